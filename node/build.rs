@@ -15,7 +15,7 @@ fn main() {
         _ => {
             let node = env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it for build scripts");
             let workspace = Path::new(&node).parent().expect("the crate is in the workspace");
-            for path in commit::inputs(workspace) {
+            for path in commit::watched_paths(workspace) {
                 println!("cargo::rerun-if-changed={}", path.display());
             }
             commit::find(workspace).unwrap_or_else(|| "unknown".into())

@@ -325,7 +325,7 @@ fn note(message: &str) {
 
 /// A service of the built-in image that runs `command`, or the image's own command if it is empty.
 fn service(name: &str, replicas: u32, command: &[&str]) -> ServiceSpec {
-    let mut container = ContainerSpec::new(rswarm_containers::image::BUILTIN);
+    let mut container = ContainerSpec::new(rswarm_containers::image::BUILTIN_IMAGE);
     container.command = command.iter().map(|word| (*word).to_owned()).collect();
     ServiceSpec::new(name, replicas, container)
 }

@@ -57,7 +57,8 @@ pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
     for _ in 0..trials {
         let begun = Spent::now(site, &node)?;
         let request = pb::UsageRequest { nodes: vec![site.id(&node)?.to_owned()], ask: Some(query) };
-        let response = client.insight.usage(request).await.context("cannot measure the tasks")?.into_inner();
+        let response =
+            client.diagnostics.usage(request).await.context("cannot measure the tasks")?.into_inner();
         let measured =
             response.nodes.first().and_then(|node| node.r#use.as_ref()).map_or(0, |all| all.each.len());
         ensure!(measured >= TASKS as usize, "only {measured} tasks are measured");

@@ -6,10 +6,10 @@ use super::note;
 use super::raft::Scratch;
 use super::schedule::{self, NOW};
 use anyhow::{Context, Result, ensure};
-use rswarm::identity::ca::{self, Root};
+use rswarm::identity::ca::{self, RootCa};
 use rswarm::identity::tls::Credentials;
-use rswarm::manager::cluster::{Fsm, frozen};
-use rswarm::manager::transport::Grpc;
+use rswarm::manager::cluster::{Fsm, freeze_state};
+use rswarm::manager::transport::GrpcTransport;
 use rswarm::manager::{LogLocation, Manager, log_identity};
 use rswarm::rpc::dial::Dialer;
 use rswarm_control::model::Role;
@@ -58,7 +58,7 @@ pub async fn run(trials: usize) -> Result<Vec<Figure>> {
         let mut offices = manager.watch_leadership();
         let led = tokio::time::timeout(WAIT_TIMEOUT, offices.wait_for(Option::is_some)).await;
         led.context("it does not come to lead")?.context("it has ended")?;
-        let state = manager.cluster().fresh().await?;
+        let state = manager.cluster().read_linearizable().await?;
         let ready = started_at.elapsed();
         let found = count(&state);
         manager.stop().await;
@@ -88,7 +88,7 @@ fn raft_member_of(state: &State, base: &Path) -> Result<(LogLocation, Member)> {
     let state_dir = base.join("restart");
     std::fs::create_dir_all(&state_dir).with_context(|| format!("cannot create {}", state_dir.display()))?;
     let epoch = ClusterEpoch::FIRST;
-    let place = LogLocation { state_dir, member_id, cluster: cluster.id, epoch, patient: false };
+    let place = LogLocation { state_dir, member_id, cluster: cluster.id, epoch, uses_wan_timeouts: false };
     let member = Member { id: RaftId(member_id), addr: me.addr.clone(), node: me.id.to_string() };
     Ok((place, member))
 }
@@ -96,7 +96,7 @@ fn raft_member_of(state: &State, base: &Path) -> Result<(LogLocation, Member)> {
 /// A dialer for other managers, of which there are none.
 fn dialer(node: &str) -> Result<Arc<Dialer>> {
     let now = SystemTime::now();
-    let root = Root::generate("bench", now)?;
+    let root = RootCa::generate("bench", now)?;
     let (key, request) = ca::request()?;
     let cert = root.sign(&request, node, "bench", now, Duration::from_secs(3600))?;
     let credentials = Credentials::new(&cert, &root.cert_pem, &key)?;
@@ -105,18 +105,18 @@ fn dialer(node: &str) -> Result<Arc<Dialer>> {
 
 /// Writes the files of a stopped manager: a snapshot of `state`, and reports of its tasks in the log.
 async fn prepare(place: &LogLocation, member: &Member, state: &State, dialer: &Arc<Dialer>) -> Result<()> {
-    log_identity::claim(&place.state_dir, place.member_id)?;
+    log_identity::claim_directory(&place.state_dir, place.member_id)?;
     let (config, me, begun) = (place.config(), member.clone(), state.clone());
-    let begin = move || begin_with(&config, &me, begun.index(), frozen(begun));
+    let begin = move || begin_with(&config, &me, begun.applied_index(), freeze_state(begun));
     tokio::task::spawn_blocking(begin).await.context("cannot initialize the log")??;
     let (fsm, _) = Fsm::new();
-    let log = Log::open(place.config(), fsm, Arc::new(Grpc::new(dialer.clone()))).await?;
+    let log = Log::open(place.config(), fsm, Arc::new(GrpcTransport::new(dialer.clone()))).await?;
     log.wait(WAIT_TIMEOUT, |status| status.is_leader()).await.context("it does not come to lead")?;
     let mut changes = state
         .tasks()
         .take(ENTRIES)
         .filter_map(|task| schedule::report(task, "it has been seen to run"))
-        .map(|change| store::encode_proposal(&Proposal { changes: vec![change], at: NOW }));
+        .map(|change| store::encode_proposal(&Proposal { changes: vec![change], proposed_at: NOW }));
     let mut under_way = JoinSet::new();
     loop {
         while under_way.len() < CONCURRENCY

@@ -4,11 +4,12 @@
 use super::figure::{Figure, Of, Samples};
 use super::note;
 use anyhow::{Context, Result, ensure};
-use rswarm_control::admission::{self, Init, NetworkSpec, Request, RequestResult};
+use rswarm_control::admission::{self, ClusterInit, NetworkSpec, Request, RequestResult};
 use rswarm_control::liveness::Heartbeats;
 use rswarm_control::model::{
     Affinity, AffinityRule, Availability, ContainerSpec, Description, Health, JoinTokens, Meta, Node,
-    NodeStatus, Observed, Preference, Resources, Role, Secret, ServiceSpec, Settings, Task, TaskSpec,
+    NodeStatus, Observed, PlacementPreference, Resources, Role, SecretString, ServiceSpec, Settings, Task,
+    TaskSpec,
 };
 use rswarm_control::{Change, ControlLoop, NodeId, Proposal, Report, State, Timestamp, tick};
 use rustix::time::{ClockId, clock_gettime};
@@ -43,7 +44,7 @@ pub fn run(trials: usize) -> Result<Vec<Figure>> {
     let (mut first, mut next) = (Samples::default(), Samples::default());
     let idle = |control_loop: &mut ControlLoop| {
         let started_at = worked();
-        let plan = control_loop.turn(&state, &heard, NOW);
+        let plan = control_loop.reconcile(&state, &heard, NOW);
         let took = (worked() - started_at).as_secs_f64() * 1_000.0;
         ensure!(plan.changes.is_empty(), "a cluster with nothing to do does something");
         Ok(took)
@@ -87,7 +88,7 @@ fn figure(
 fn plain(_: &mut TaskSpec, _: usize) {}
 
 fn spread(task: &mut TaskSpec, _: usize) {
-    task.placement.preferences.extend("spread=node.labels.zone".parse::<Preference>());
+    task.placement.preferences.extend("spread=node.labels.zone".parse::<PlacementPreference>());
 }
 
 /// Keeps the tasks of each service on different nodes, and away from those of the adjacent service.
@@ -137,7 +138,7 @@ pub fn large(nodes: usize, services: usize, replicas: u32) -> Result<State> {
     }
     let (mut control_loop, heard) = (ControlLoop::default(), Heartbeats::new(NOW));
     loop {
-        let plan = control_loop.turn(&state, &heard, NOW);
+        let plan = control_loop.reconcile(&state, &heard, NOW);
         if plan.changes.is_empty() {
             break;
         }
@@ -189,8 +190,8 @@ fn turn(state: &mut State) -> Result<bool> {
 }
 
 fn commit(state: &mut State, changes: Vec<Change>) -> Result<()> {
-    let index = state.index() + 1;
-    state.apply(index, &Proposal { changes, at: NOW })?;
+    let index = state.applied_index() + 1;
+    state.apply(index, &Proposal { changes, proposed_at: NOW })?;
     Ok(())
 }
 
@@ -225,8 +226,8 @@ fn cluster(nodes: usize) -> Result<State> {
     let capacity = Resources { nano_cpus: 16_000_000_000, memory_bytes: 64 << 30 };
     let description =
         Description { capacity, os: "linux".into(), arch: "x86_64".into(), ..Description::default() };
-    let secret = |letter: &str| Secret(letter.repeat(16));
-    let init = Init {
+    let secret = |letter: &str| SecretString(letter.repeat(16));
+    let init = ClusterInit {
         name: "bench".into(),
         id_seed: SEED,
         ca_cert_pem: String::new(),

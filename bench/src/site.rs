@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_chaos::lab::{Lab, Options};
-use rswarm_client::{Client, SOCKET};
+use rswarm_client::{Client, DEFAULT_SOCKET};
 use rswarm_control::model::{Mode, ServiceSpec};
 use rswarm_netoverlay::device::netns::Netns;
 use rswarm_proto::v1 as pb;
@@ -134,7 +134,7 @@ impl Site {
 
     /// A client of a node's daemon, which works until the daemon ends.
     pub async fn client(&self, node: &str) -> Result<Client> {
-        let socket = PathBuf::from(format!("/proc/{}/root{}", self.daemon(node)?, SOCKET));
+        let socket = PathBuf::from(format!("/proc/{}/root{}", self.daemon(node)?, DEFAULT_SOCKET));
         rswarm_client::connect(&socket, None).await.with_context(|| format!("cannot reach {node}"))
     }
 
@@ -242,7 +242,8 @@ impl Site {
             let mut client = self.client(node).await?;
             let known = client.services(&[service.to_owned()]).await?.services;
             let known = known.into_iter().next().with_context(|| format!("there is no service {service}"))?;
-            let mut spec: ServiceSpec = rswarm_client::one(known.spec.context("a service has a spec")?)?;
+            let mut spec: ServiceSpec =
+                rswarm_client::decode_one(known.spec.context("a service has a spec")?)?;
             change(&mut spec);
             let request = pb::UpdateServiceRequest {
                 service: known.id,

@@ -61,14 +61,14 @@ fn compose() -> String {
     let mut text = "services:\n".to_owned();
     for number in 0..SERVICES {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "  s{number}:\n    image: {}", rswarm_containers::image::BUILTIN);
+        let _ = writeln!(text, "  s{number}:\n    image: {}", rswarm_containers::image::BUILTIN_IMAGE);
     }
     text
 }
 
 /// Runs this program against a node, and returns the milliseconds that it took.
 async fn rswarm(site: &Site, node: &str, words: &[&str]) -> Result<f64> {
-    let socket = format!("/proc/{}/root{}", site.daemon(node)?, rswarm_client::SOCKET);
+    let socket = format!("/proc/{}/root{}", site.daemon(node)?, rswarm_client::DEFAULT_SOCKET);
     let mut command = Command::new(std::env::current_exe().context("cannot find the file of this program")?);
     command.args(["--socket", &socket]).args(words);
     let begun = Instant::now();

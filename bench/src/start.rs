@@ -44,7 +44,7 @@ async fn api(site: &Site, trials: usize) -> Result<(Samples, Samples)> {
         let directory = site.directory().join(format!("stamp-{number}"));
         fs::create_dir(&directory).with_context(|| format!("cannot make {}", directory.display()))?;
         let name = format!("bench-start-{number}");
-        let mut spec = service(&name, 1, &["/rswarm", stamp::COMMAND, INSIDE]);
+        let mut spec = service(&name, 1, &["/rswarm", stamp::COMMAND_NAME, INSIDE]);
         let task = std::sync::Arc::make_mut(&mut spec.task);
         task.containers[0].mounts.push(model::Mount::Bind {
             source: directory.display().to_string(),
@@ -57,9 +57,9 @@ async fn api(site: &Site, trials: usize) -> Result<(Samples, Samples)> {
         let request =
             rswarm_proto::v1::CreateServiceRequest { spec: Some((&spec).into()), ..Default::default() };
         tokio::time::sleep(REST).await;
-        let call = stamp::now_ns();
+        let call = stamp::boot_time_ns();
         client.control.create_service(request).await.context("cannot create a service")?;
-        let answered = stamp::now_ns();
+        let answered = stamp::boot_time_ns();
         let started_at = wait(&directory).await.with_context(|| format!("{name} does not start"))?;
         if number >= WARM_UP {
             let (first, response) = (millis(call, started_at), millis(call, answered));
@@ -94,14 +94,14 @@ async fn executor(site: &Site, trials: usize) -> Result<Samples> {
         let directory = base.join(format!("stamp-{number}"));
         fs::create_dir(&directory).with_context(|| format!("cannot make {}", directory.display()))?;
         let id = format!("bench-{number}");
-        let words = ["/rswarm", stamp::COMMAND, INSIDE].map(String::from).to_vec();
+        let words = ["/rswarm", stamp::COMMAND_NAME, INSIDE].map(String::from).to_vec();
         let mut request = ContainerRequest::new(&id, vec![image.clone()], words);
         request.mounts.push(Mount::Bind {
             source: directory.clone(),
             target: INSIDE.into(),
             readonly: false,
         });
-        let call = stamp::now_ns();
+        let call = stamp::boot_time_ns();
         executor.create(request).await?;
         executor.start(&id).await?;
         let started_at = wait(&directory).await?;

@@ -399,7 +399,7 @@ fn addresses(state: &State) -> Finding {
         service.endpoint.vips.iter().map(|(network, at)| (*network, *at, service.spec.name.clone()))
     });
     let of_gateways =
-        state.gateways().map(|(node, network, at)| (network, at, format!("the gateway of {node}")));
+        state.gateway_addresses().map(|(node, network, at)| (network, at, format!("the gateway of {node}")));
     for (network, address, holder) in of_tasks.chain(of_services).chain(of_gateways) {
         if !held.insert((network, address)) {
             return fail(format!("{address} of network {network} is held twice, once by {holder}"));
@@ -407,7 +407,7 @@ fn addresses(state: &State) -> Finding {
         let Some(network) = state.network(network) else {
             return fail(format!("{holder} has {address} on a network that is gone"));
         };
-        let last = network.subnet.nth(network.subnet.size() - 1);
+        let last = network.subnet.nth_address(network.subnet.size() - 1);
         let special = address == network.gateway || address == network.subnet.base() || Some(address) == last;
         if !network.subnet.contains(address) || special {
             return fail(format!("{holder} has {address} on {} ({})", network.name, network.subnet));
@@ -446,10 +446,10 @@ fn networks(state: &State) -> Finding {
 
 fn routes(state: &State) -> Finding {
     // One table of each kind is enough: they differ only in what they omit.
-    let Some(node) = state.nodes().nth(state.index() as usize % state.nodes().count().max(1)) else {
+    let Some(node) = state.nodes().nth(state.applied_index() as usize % state.nodes().count().max(1)) else {
         return Ok(());
     };
-    let table = endpoints::of(state, node.id);
+    let table = endpoints::table_for_node(state, node.id);
     let of_networks = table.networks.values().flat_map(|network| {
         let backends = network.services.iter().flat_map(|service| &service.backends);
         backends.map(|backend| (network.network.vni, backend))
@@ -458,7 +458,7 @@ fn routes(state: &State) -> Finding {
         table.ports.iter().flat_map(|port| port.backends.iter().map(|backend| (port.vni, backend)));
     for (vni, backend) in of_networks.chain(of_ports) {
         let network = state.networks().find(|network| network.vni == vni);
-        let owner = network.and_then(|network| state.owner_of(network.id, backend.address));
+        let owner = network.and_then(|network| state.address_owner(network.id, backend.address));
         let task = match owner {
             Some(Owner::Task(task)) => state.task(task),
             Some(Owner::Service(_) | Owner::Gateway(_)) | None => None,
@@ -489,7 +489,8 @@ fn routes(state: &State) -> Finding {
 fn routed_when_well(scene: &Scene<'_>) -> Finding {
     for fact in scene.containers.iter().filter(|fact| fact.running && !fact.was_well) {
         let Some(service) = scene.state.service(fact.service) else { continue };
-        if endpoints::routable(scene.state, service, fact.node).iter().any(|task| task.id == fact.task) {
+        if endpoints::routable_tasks(scene.state, service, fact.node).iter().any(|task| task.id == fact.task)
+        {
             return fail(format!("{} is routed to, though no probe has found it well", fact.task));
         }
     }
@@ -670,8 +671,8 @@ fn waits_once(step: &Step<'_>) -> Finding {
 /// Checks that a service waits only while one of its dependencies is not fully running.
 fn waits_for_a_reason(state: &State, service: &Service) -> Finding {
     let runs = |name: &str| {
-        let other = state.service_named(name)?;
-        let tasks = state.tasks_of(other.id).filter(|task| task.serves() && task.is_wanted());
+        let other = state.service_by_name(name)?;
+        let tasks = state.tasks_of(other.id).filter(|task| task.is_serving() && task.is_wanted());
         let slots: BTreeSet<Slot> =
             tasks.filter(|task| !is_lost(state, task)).map(|task| task.slot).collect();
         Some(slots.len() >= other.spec.mode.replicas()? as usize)

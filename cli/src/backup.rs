@@ -3,7 +3,7 @@
 use crate::output::units;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
-use rswarm_proto::backup::key::Key;
+use rswarm_proto::backup::key::BackupKey;
 use std::fs::{self, File};
 use std::io::{IsTerminal, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -28,16 +28,18 @@ impl Backup {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let to_stdout = self.output.as_os_str() == "-";
         if to_stdout && std::io::stdout().is_terminal() {
-            let failure = Failure::usage("standard output is a terminal");
-            return Err(failure.help("specify a file with --output, or redirect standard output").into());
+            let failure = Failure::usage_error("standard output is a terminal");
+            return Err(failure
+                .with_help("specify a file with --output, or redirect standard output")
+                .into());
         }
         let (key, passphrase) = match &self.passphrase_file {
             Some(path) => {
-                let (key, kdf) = Key::from_new_passphrase(secret(path)?.as_bytes())
+                let (key, kdf) = BackupKey::from_new_passphrase(read_secret_file(path)?.as_bytes())
                     .with_context(|| format!("cannot use {}", path.display()))?;
                 (key, Some(kdf))
             }
-            None => (Key::generate(), None),
+            None => (BackupKey::generate(), None),
         };
         let printed = passphrase.is_none().then(|| key.to_string());
         let request = pb::BackupRequest { key: key.as_bytes().to_vec().into(), passphrase };
@@ -46,9 +48,9 @@ impl Backup {
 
         let (done, bytes) = match to_stdout {
             true => {
-                let mut out = std::mem::replace(cx.out.raw(), Box::new(std::io::sink()));
+                let mut out = std::mem::replace(cx.out.raw_writer(), Box::new(std::io::sink()));
                 let copied = copy(&mut stream, &mut out, cx).await;
-                *cx.out.raw() = out;
+                *cx.out.raw_writer() = out;
                 copied?
             }
             false => write(&mut stream, &self.output, cx).await?,
@@ -78,7 +80,7 @@ fn render(done: &pb::BackupDone, bytes: u64, destination: &str, key: Option<&str
 }
 
 /// The contents of a file, without the final line break.
-pub(super) fn secret(path: &Path) -> Result<String> {
+pub(super) fn read_secret_file(path: &Path) -> Result<String> {
     let read = || {
         let mut text = String::new();
         File::open(path)?.take(SECRET_MAX).read_to_string(&mut text)?;
@@ -122,7 +124,7 @@ async fn copy(
     out: &mut dyn Write,
     cx: &mut Context,
 ) -> Result<(pb::BackupDone, u64)> {
-    let mut progress = cx.progress();
+    let mut progress = cx.new_progress();
     let mut bytes = 0u64;
     let done = loop {
         let chunk = stream.message().await.into_message().context("cannot back up")?;
@@ -132,8 +134,8 @@ async fn copy(
         if let Some(done) = chunk.done {
             break done;
         }
-        if cx.live {
-            progress.show(&mut cx.err, vec![format!("{} written", units::size(bytes))])?;
+        if cx.is_terminal {
+            progress.redraw(&mut cx.err, vec![format!("{} written", units::size(bytes))])?;
         }
     };
     out.flush().context("cannot write the backup")?;

@@ -1,8 +1,8 @@
 //! `rswarm ca --rotate`
 
-use super::output::units::{ago, duration, now_ms, parse_duration};
+use super::output::units::{format_duration, format_time_ago, now_ms, parse_duration};
 use crate::output::{Struct, Value, inspect};
-use crate::{Client, Context, Exit, Failure, IntoMessage, pb};
+use crate::{Client, Context, ExitStatus, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -49,12 +49,12 @@ impl Ca {
         if !self.rotate {
             let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await.into_message()?;
             if let Some(format) = self.format {
-                let text = inspect::print(&[view(&cluster)], Some(&format))?;
+                let text = inspect::print(&[ca_view(&cluster)], Some(&format))?;
                 return cx.print(&text);
             }
             cx.print(&cluster.ca_cert_pem)?;
             if let Some(progress) = cluster.rotation.filter(|_| !self.quiet) {
-                lines(&progress, now_ms()).iter().try_for_each(|line| writeln!(cx.err, "{line}"))?;
+                progress_lines(&progress, now_ms()).iter().try_for_each(|line| writeln!(cx.err, "{line}"))?;
             }
             return Ok(());
         }
@@ -68,7 +68,7 @@ impl Ca {
     }
 
     async fn wait(&self, cx: &mut Context, client: &mut Client) -> Result<()> {
-        let (started, mut progress) = (Instant::now(), cx.progress());
+        let (started, mut progress) = (Instant::now(), cx.new_progress());
         let deadline = tokio::time::sleep(self.timeout);
         tokio::pin!(deadline);
         let mut last = pb::RotationProgress::default();
@@ -80,7 +80,7 @@ impl Ca {
                     message = stream.message() => match message {
                         Ok(Some(now)) if now.rotating => {
                             if !self.quiet {
-                                progress.show(&mut cx.err, lines(&now, now_ms()))?;
+                                progress.redraw(&mut cx.err, progress_lines(&now, now_ms()))?;
                             }
                             last = now;
                         }
@@ -88,15 +88,15 @@ impl Ca {
                         // The leader changed, and the new one continues the rotation.
                         Ok(None) | Err(_) => break,
                     },
-                    () = &mut deadline => return Err(self.timed_out(&last).into()),
+                    () = &mut deadline => return Err(self.timeout_failure(&last).into()),
                     _ = tokio::signal::ctrl_c() => {
-                        let failure = Failure::new(Exit::Interrupted, "interrupted; the rotation continues in the background");
-                        return Err(failure.help("run `rswarm ca` to check its progress").into());
+                        let failure = Failure::new(ExitStatus::Interrupted, "interrupted; the rotation continues in the background");
+                        return Err(failure.with_help("run `rswarm ca` to check its progress").into());
                     }
                 }
             }
             tokio::select! {
-                () = &mut deadline => return Err(self.timed_out(&last).into()),
+                () = &mut deadline => return Err(self.timeout_failure(&last).into()),
                 () = tokio::time::sleep(RETRY_DELAY) => {}
             }
         }
@@ -106,24 +106,24 @@ impl Ca {
             writeln!(
                 cx.err,
                 "all nodes have certificates from the new root, and the old root is no longer trusted ({})",
-                duration(took)
+                format_duration(took)
             )?;
         }
         Ok(())
     }
 
-    fn timed_out(&self, last: &pb::RotationProgress) -> Failure {
-        let waits = lines(last, now_ms()).into_iter().next_back().unwrap_or_default();
+    fn timeout_failure(&self, last: &pb::RotationProgress) -> Failure {
+        let waits = progress_lines(last, now_ms()).into_iter().next_back().unwrap_or_default();
         let message =
-            format!("the rotation did not finish within {}: {}", duration(self.timeout), waits.trim());
-        Failure::new(Exit::TimedOut, message).help(
+            format!("the rotation did not finish within {}: {}", format_duration(self.timeout), waits.trim());
+        Failure::new(ExitStatus::TimedOut, message).with_help(
             "it continues in the background; bring unreachable nodes back online, remove them with `rswarm node \
              rm --force`, or finish without them with `rswarm ca --finish`",
         )
     }
 }
 
-fn view(cluster: &pb::GetClusterResponse) -> Value {
+fn ca_view(cluster: &pb::GetClusterResponse) -> Value {
     let status = |node: &pb::rotation_progress::Awaited| format!("{:?}", node.status()).to_lowercase();
     let awaited = |node: &pb::rotation_progress::Awaited| {
         Struct::new("awaited node")
@@ -153,7 +153,7 @@ fn view(cluster: &pb::GetClusterResponse) -> Value {
 }
 
 /// Human-readable rotation progress.
-fn lines(progress: &pb::RotationProgress, now_ms: u64) -> Vec<String> {
+fn progress_lines(progress: &pb::RotationProgress, now_ms: u64) -> Vec<String> {
     let pb::RotationProgress { digest, signs, nodes, trusting, moved, awaited, awaited_count, .. } = progress;
     let mut lines = vec![
         format!("new root certificate: {digest}"),
@@ -163,8 +163,11 @@ fn lines(progress: &pb::RotationProgress, now_ms: u64) -> Vec<String> {
     let names = awaited.iter().map(|node| {
         let ready = node.status() == pb::NodeStatus::Ready;
         let state = format!("{:?}", node.status()).to_lowercase();
-        let since =
-            if ready { String::new() } else { format!(" ({state} since {})", ago(node.since_ms, now_ms)) };
+        let since = if ready {
+            String::new()
+        } else {
+            format!(" ({state} since {})", format_time_ago(node.since_ms, now_ms))
+        };
         format!("{}{since}", node.hostname)
     });
     let names: Vec<String> = names.collect();
@@ -201,7 +204,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            lines(&progress, 70_000),
+            progress_lines(&progress, 70_000),
             [
                 "new root certificate: d1",
                 "trusted by: 4 of 5 nodes",

@@ -15,7 +15,7 @@ pub struct Completion {
 }
 
 /// Completes object names in bash. The generated script before it completes everything else.
-const BASH: &str = r#"
+const BASH_SCRIPT: &str = r#"
 _rswarm_names() {
     _rswarm "$@"
     local names
@@ -28,7 +28,7 @@ complete -F _rswarm_names -o bashdefault -o default rswarm
 "#;
 
 /// Completes object names in zsh. The generated script before it completes everything else.
-const ZSH: &str = r#"
+const ZSH_SCRIPT: &str = r#"
 _rswarm_names() {
     local -a names
     names=(${(f)"$("${words[1]}" candidates -- "${(@)words[1,CURRENT]}" 2>/dev/null)"})
@@ -42,21 +42,21 @@ compdef _rswarm_names rswarm
 "#;
 
 /// Completes object names in fish, in addition to the generated script before it.
-const FISH: &str = r#"
+const FISH_SCRIPT: &str = r#"
 complete -c rswarm -f -a '(rswarm candidates -- (commandline -opc) "$(commandline -ct)" 2>/dev/null)'
 "#;
 
 impl Completion {
     pub fn run(self, cx: &mut Context) -> Result<()> {
         let mut script = Vec::new();
-        clap_complete::generate(self.shell, &mut (cx.program)(), "rswarm", &mut script);
+        clap_complete::generate(self.shell, &mut (cx.build_command)(), "rswarm", &mut script);
         script.extend_from_slice(match self.shell {
-            Shell::Bash => BASH.as_bytes(),
-            Shell::Zsh => ZSH.as_bytes(),
-            Shell::Fish => FISH.as_bytes(),
+            Shell::Bash => BASH_SCRIPT.as_bytes(),
+            Shell::Zsh => ZSH_SCRIPT.as_bytes(),
+            Shell::Fish => FISH_SCRIPT.as_bytes(),
             _ => b"",
         });
-        cx.out.raw().write_all(&script)?;
+        cx.out.raw_writer().write_all(&script)?;
         Ok(())
     }
 }

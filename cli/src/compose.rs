@@ -4,7 +4,7 @@ use crate::service::logs::LogOptions;
 use crate::service::ps::{self, PsOptions};
 use crate::stack::short_names;
 use crate::stack::source::FileOptions;
-use crate::task::exec::{ExecOptions, Streams};
+use crate::task::exec::{ExecOptions, StreamOptions};
 use crate::up::ProjectOptions;
 use crate::{Context, pb};
 use anyhow::Result;
@@ -86,7 +86,7 @@ impl Compose {
                 if !names {
                     return ps::print(cx, &mut client, listed, options).await;
                 }
-                let tasks: Vec<Task> = rswarm_client::checked(listed.tasks)?;
+                let tasks: Vec<Task> = rswarm_client::decode_all(listed.tasks)?;
                 let prefix = format!("{project}_");
                 let names: std::collections::BTreeSet<&str> =
                     tasks.iter().map(|task| task.service_name.as_str()).collect();
@@ -101,10 +101,10 @@ impl Compose {
                 let service = short_names::services(&mut client, &project, &[service]).await?.concat();
                 let task = match index {
                     Some(slot) => format!("{service}.{slot}"),
-                    None => short_names::first_running(&mut client, &service).await?,
+                    None => short_names::first_running_task(&mut client, &service).await?,
                 };
                 let tty = !no_tty && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-                options.run(cx, &mut client, &task, command, Streams { interactive: true, tty }).await
+                options.run(cx, &mut client, &task, command, StreamOptions { interactive: true, tty }).await
             }
         }
     }

@@ -1,12 +1,12 @@
 //! The output of a command, and the daemon that it talks to.
 
 use super::doctor::CheckMachine;
-use super::failure::{Failure, report};
-use super::output::progress::Progress;
+use super::failure::{Failure, format_error};
+use super::output::progress::ProgressDisplay;
 pub use super::output::terminal::Color;
 use super::output::terminal::Output;
 use anyhow::{Context as _, Result};
-use rswarm_client::{Ages, Client};
+use rswarm_client::{Client, SharedResponseAge};
 use rswarm_proto::headers::Age;
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
@@ -18,19 +18,19 @@ pub struct Context {
     /// The daemon's socket.
     pub socket: PathBuf,
     /// Set if stale reads are allowed; holds the age of the oldest response.
-    pub stale: Option<Ages>,
+    pub stale_read_age: Option<SharedResponseAge>,
     /// Results.
     pub out: Output,
     /// Progress, notes and errors.
     pub err: Output,
     /// Whether `err` is a terminal, whose lines can be redrawn.
-    pub live: bool,
+    pub is_terminal: bool,
     /// Whether `err` uses colors.
-    pub colors: bool,
+    pub use_colors: bool,
     /// Width of `err` in characters.
-    pub width: usize,
+    pub terminal_width: usize,
     /// Builds the full command tree, for `completion`.
-    pub program: fn() -> clap::Command,
+    pub build_command: fn() -> clap::Command,
     /// Runs the machine checks in-process, for `doctor` without a daemon.
     pub check_machine: CheckMachine,
 }
@@ -39,14 +39,14 @@ impl fmt::Debug for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Context")
             .field("socket", &self.socket)
-            .field("live", &self.live)
+            .field("live", &self.is_terminal)
             .finish_non_exhaustive()
     }
 }
 
 impl Context {
     /// Creates a context that writes to this process's standard output and standard error.
-    pub fn of_process(
+    pub fn with_stdio(
         socket: PathBuf,
         stale: bool,
         program: fn() -> clap::Command,
@@ -63,13 +63,13 @@ impl Context {
         let is_script = has_template && !io::stdout().is_terminal();
         Self {
             socket,
-            stale: stale.then(Ages::default),
-            out: if is_script { Output::verbatim(stdout) } else { Output::new(stdout, colors) },
+            stale_read_age: stale.then(SharedResponseAge::default),
+            out: if is_script { Output::new_verbatim(stdout) } else { Output::new(stdout, colors) },
             err: Output::new(Box::new(io::stderr()), colors),
-            live,
-            colors,
-            width: if width == 0 { 80 } else { width },
-            program,
+            is_terminal: live,
+            use_colors: colors,
+            terminal_width: if width == 0 { 80 } else { width },
+            build_command: program,
             check_machine,
         }
     }
@@ -81,7 +81,7 @@ impl Context {
 
     /// Connects to the daemon.
     pub async fn client(&self) -> Result<Client> {
-        Ok(rswarm_client::connect(&self.socket, self.stale.clone()).await?)
+        Ok(rswarm_client::connect(&self.socket, self.stale_read_age.clone()).await?)
     }
 
     /// The cluster's time, against which the ages of its objects are measured. It differs from this machine's clock
@@ -93,13 +93,13 @@ impl Context {
     }
 
     /// The age of the oldest response so far, if stale reads are allowed.
-    pub fn age(&self) -> Option<Age> {
-        *self.stale.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn response_age(&self) -> Option<Age> {
+        *self.stale_read_age.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Prints how stale the responses may be.
     pub fn print_staleness(&mut self) -> io::Result<()> {
-        let Some(Age { index, staleness }) = self.age() else { return Ok(()) };
+        let Some(Age { index, staleness }) = self.response_age() else { return Ok(()) };
         let since = match staleness {
             Some(staleness) => format!("{:.1} s ago", staleness.as_secs_f64()),
             None => "never since the daemon started".into(),
@@ -113,8 +113,9 @@ impl Context {
     /// Asks whether to remove `what`.
     pub fn confirm_removal(&mut self, what: &str) -> Result<bool> {
         if !io::stdin().is_terminal() {
-            let failure = Failure::usage("cannot prompt for confirmation: standard input is not a terminal");
-            return Err(failure.help("use --force to skip the prompt").into());
+            let failure =
+                Failure::usage_error("cannot prompt for confirmation: standard input is not a terminal");
+            return Err(failure.with_help("use --force to skip the prompt").into());
         }
         writeln!(self.err, "WARNING! This will remove {what}")?;
         write!(self.err, "Are you sure you want to continue? [y/N] ")?;
@@ -125,35 +126,35 @@ impl Context {
     }
 
     /// Creates a progress display.
-    pub fn progress(&self) -> Progress {
-        Progress::new(self.live, self.width)
+    pub fn new_progress(&self) -> ProgressDisplay {
+        ProgressDisplay::new(self.is_terminal, self.terminal_width)
     }
 
     /// Returns `text` with the first occurrence of `part` colored, if colors are enabled.
-    pub fn paint(&self, color: Color, part: &str, text: &str) -> String {
-        match self.colors {
+    pub fn colorize(&self, color: Color, part: &str, text: &str) -> String {
+        match self.use_colors {
             true => text.replacen(part, &color.paint(part), 1),
             false => text.into(),
         }
     }
 
     /// Prints the warnings from a manager's response.
-    pub fn warn(&mut self, warnings: &[String]) -> io::Result<()> {
+    pub fn print_warnings(&mut self, warnings: &[String]) -> io::Result<()> {
         for warning in warnings {
-            let line = self.paint(Color::Yellow, "Warning:", &format!("Warning: {warning}"));
+            let line = self.colorize(Color::Yellow, "Warning:", &format!("Warning: {warning}"));
             writeln!(self.err, "{line}")?;
         }
         Ok(())
     }
 
     /// For commands that continue after errors: stores `error` as the final error and prints the previous one.
-    pub fn keep(
+    pub fn record_error(
         &mut self,
         last: &mut Option<anyhow::Error>,
         error: impl Into<anyhow::Error>,
     ) -> io::Result<()> {
         match last.replace(error.into()) {
-            Some(earlier) => self.err.write_all(report(&earlier).as_bytes()),
+            Some(earlier) => self.err.write_all(format_error(&earlier).as_bytes()),
             None => Ok(()),
         }
     }
@@ -162,7 +163,7 @@ impl Context {
     ///
     /// # Errors
     /// Returns the last error and prints the earlier ones.
-    pub async fn each<T>(
+    pub async fn run_for_each<T>(
         &mut self,
         objects: &[T],
         mut act: impl AsyncFnMut(&mut Self, &T) -> Result<()>,
@@ -170,7 +171,7 @@ impl Context {
         let mut last_error = None;
         for object in objects {
             if let Err(error) = act(self, object).await {
-                self.keep(&mut last_error, error)?;
+                self.record_error(&mut last_error, error)?;
             }
         }
         self.out.flush()?;

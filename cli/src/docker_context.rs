@@ -23,7 +23,7 @@ pub struct Docker {
 }
 
 /// File name of the Docker API socket, next to the daemon's socket.
-const SOCKET: &str = "docker.sock";
+const SOCKET_NAME: &str = "docker.sock";
 
 impl ContextCommand {
     pub fn run(self, cx: &mut Context) -> Result<()> {
@@ -36,14 +36,14 @@ impl ContextCommand {
 impl Docker {
     pub fn run(self, cx: &mut Context) -> Result<()> {
         if !is_name(&self.name) {
-            let failure = Failure::usage(format!("invalid context name `{}`", self.name));
+            let failure = Failure::usage_error(format!("invalid context name `{}`", self.name));
             return Err(failure
-                .help("use letters, digits and `_.+-`; the name `default` is reserved")
+                .with_help("use letters, digits and `_.+-`; the name `default` is reserved")
                 .into());
         }
-        let socket = std::path::absolute(cx.socket.with_file_name(SOCKET));
+        let socket = std::path::absolute(cx.socket.with_file_name(SOCKET_NAME));
         let socket = socket.context("cannot determine the current directory")?;
-        let file = write(&directory()?, &self.name, &socket).context("cannot write the context")?;
+        let file = write(&docker_config_dir()?, &self.name, &socket).context("cannot write the context")?;
         writeln!(cx.out, "Wrote {}. To use the Docker CLI with this node, run:\n", file.display())?;
         writeln!(cx.out, "    docker --context {0} ps\n    docker context use {0}", self.name)?;
         if !socket.exists() {
@@ -66,7 +66,7 @@ fn is_name(name: &str) -> bool {
 }
 
 /// The Docker CLI's configuration directory.
-fn directory() -> Result<PathBuf> {
+fn docker_config_dir() -> Result<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let directory = set("DOCKER_CONFIG").or_else(|| Some(set("HOME")?.join(".docker")));
     directory.context("neither DOCKER_CONFIG nor HOME is set")

@@ -4,7 +4,7 @@ mod bundle;
 
 use crate::context::Color;
 use crate::output::{Struct, Value, inspect};
-use crate::{Context, Ended, pb, rejected};
+use crate::{Context, SilentExit, failure_from_status, pb};
 use anyhow::{Context as _, Result};
 use futures_util::future::LocalBoxFuture;
 use pb::machine_check::Outcome;
@@ -38,7 +38,7 @@ pub struct ProbeOptions {
 
 impl ProbeOptions {
     /// The target for a request; empty for the daemon's setting.
-    pub fn target(&self) -> String {
+    pub fn probe_target(&self) -> String {
         self.egress_target.clone().unwrap_or_default()
     }
 }
@@ -49,9 +49,10 @@ impl Doctor {
         let report = self.check(cx).await.context("cannot check this machine")?;
         let text = render(&report.checks);
         match &self.format {
-            Some(format) => {
-                cx.print(&inspect::print(&Vec::from_iter(report.checks.iter().map(view)), Some(format))?)?
-            }
+            Some(format) => cx.print(&inspect::print(
+                &Vec::from_iter(report.checks.iter().map(check_view)),
+                Some(format),
+            )?)?,
             None => cx.print(&text)?,
         }
         cx.out.flush()?;
@@ -67,7 +68,7 @@ impl Doctor {
             )?;
         }
         match report.checks.iter().any(|check| check.outcome() == Outcome::Failed) {
-            true => Err(Ended(1).into()),
+            true => Err(SilentExit(1).into()),
             false => Ok(()),
         }
     }
@@ -77,33 +78,34 @@ impl Doctor {
         let mut client = match rswarm_client::connect(&cx.socket, None).await {
             Ok(client) => client,
             Err(error) if error.code == tonic::Code::Unavailable => {
-                return (cx.check_machine)(self.probe.target()).await;
+                return (cx.check_machine)(self.probe.probe_target()).await;
             }
             Err(error) => return Err(error.into()),
         };
-        match client.local.doctor(pb::MachineChecksRequest { egress_target: self.probe.target() }).await {
+        match client.local.doctor(pb::MachineChecksRequest { egress_target: self.probe.probe_target() }).await
+        {
             Ok(report) => Ok(report.into_inner()),
             Err(status) if status.code() == tonic::Code::Unimplemented => {
-                let failure = crate::Failure::failed("the running daemon is an older version");
+                let failure = crate::Failure::general("the running daemon is an older version");
                 Err(failure
-                    .help("restart it with `systemctl restart rswarm`; containers keep running")
+                    .with_help("restart it with `systemctl restart rswarm`; containers keep running")
                     .into())
             }
-            Err(status) => Err(rejected(&status).into()),
+            Err(status) => Err(failure_from_status(&status).into()),
         }
     }
 }
 
 /// Prints the checks that did not pass during `init` or `join`.
-pub(crate) fn warn(cx: &mut Context, checks: &[pb::MachineCheck]) -> Result<()> {
+pub(crate) fn print_failed_checks(cx: &mut Context, checks: &[pb::MachineCheck]) -> Result<()> {
     for check in checks {
-        let line = cx.paint(Color::Yellow, "Warning:", &format!("Warning: {}", check.message));
+        let line = cx.colorize(Color::Yellow, "Warning:", &format!("Warning: {}", check.message));
         writeln!(cx.err, "{line}\n  fix: {}", check.fix)?;
     }
     Ok(())
 }
 
-fn result(check: &pb::MachineCheck) -> &'static str {
+fn result_label(check: &pb::MachineCheck) -> &'static str {
     match check.outcome() {
         Outcome::Ok => "ok",
         Outcome::Skipped | Outcome::Unspecified => "skipped",
@@ -115,7 +117,7 @@ fn result(check: &pb::MachineCheck) -> &'static str {
 fn render(checks: &[pb::MachineCheck]) -> String {
     let mut text = String::new();
     for check in checks {
-        let _ = writeln!(text, "{:<8} {:<9} {}", result(check), check.name, check.message);
+        let _ = writeln!(text, "{:<8} {:<9} {}", result_label(check), check.name, check.message);
         if !check.fix.is_empty() {
             let _ = writeln!(text, "{:19}fix: {}", "", check.fix);
         }
@@ -123,10 +125,10 @@ fn render(checks: &[pb::MachineCheck]) -> String {
     text
 }
 
-fn view(check: &pb::MachineCheck) -> Value {
+fn check_view(check: &pb::MachineCheck) -> Value {
     Struct::new("check")
         .with("Name", &check.name)
-        .with("Result", result(check))
+        .with("Result", result_label(check))
         .with("Message", &check.message)
         .with("Fix", &check.fix)
         .into()

@@ -22,14 +22,14 @@ pub struct Down {
     #[arg(long, hide = true)]
     remove_orphans: bool,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
 }
 
 impl Down {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.volumes && self.wait.is_detached() {
             let why = "--volumes cannot be used with --detach: it must wait for the tasks to stop";
-            return Err(Failure::usage(why).into());
+            return Err(Failure::usage_error(why).into());
         }
         let name = self.project.name(cx, &self.source)?;
         let mut client = cx.client().await?;
@@ -41,12 +41,12 @@ impl Down {
         // The services may already have been removed.
         let names = match sets.into_iter().find(|set| set.owner == name) {
             Some(set) => {
-                let names = volumes::names(&mut client, &name, &set.services).await?;
+                let names = volumes::list_stack_volumes(&mut client, &name, &set.services).await?;
                 remove(cx, &mut client, &name, &self.wait).await?;
                 names
             }
-            None => volumes::Names {
-                own: Vec::new(),
+            None => volumes::StackVolumes {
+                owned: Vec::new(),
                 external: self.project.external_volumes(cx, &self.source, &name)?,
             },
         };

@@ -1,7 +1,7 @@
 //! `rswarm events --since 10m -f`
 
 use super::context::{Color, Context};
-use super::output::units::{now_ms, parse_moment, rfc3339};
+use super::output::units::{format_rfc3339, now_ms, parse_moment};
 use crate::output::{Filter, Struct, Value, filter, inspect};
 use crate::{Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -30,11 +30,11 @@ pub struct Events {
     more: Vec<Filter>,
 }
 
-const FILTERS: [&str; 10] =
+const FILTER_KEYS: [&str; 10] =
     ["type", "event", "service", "node", "network", "secret", "config", "container", "task", "scope"];
 
 /// The event types that rswarm emits, including `swarm`, and Docker's types that it never emits.
-const TYPES: [&str; 13] = [
+const EVENT_TYPES: [&str; 13] = [
     "config",
     "container",
     "network",
@@ -52,9 +52,9 @@ const TYPES: [&str; 13] = [
 
 /// Rejects filters that can never match. The mistake would go unnoticed in a command that waits for events.
 fn check(filters: &[Filter]) -> Result<()> {
-    filter::known(filters, &FILTERS)?;
-    filter::one_of(filters, "type", &TYPES)?;
-    filter::one_of(filters, "scope", &["swarm", "local"])
+    filter::validate_keys(filters, &FILTER_KEYS)?;
+    filter::validate_values(filters, "type", &EVENT_TYPES)?;
+    filter::validate_values(filters, "scope", &["swarm", "local"])
 }
 
 impl Events {
@@ -64,7 +64,7 @@ impl Events {
         let now = now_ms();
         let moment = |text: &Option<String>| {
             let moment = text.as_deref().map(|text| parse_moment(text, now)).transpose();
-            moment.map(Option::unwrap_or_default).map_err(Failure::usage)
+            moment.map(Option::unwrap_or_default).map_err(Failure::usage_error)
         };
         let request = pb::EventsRequest {
             since_ms: moment(&self.since)?,
@@ -77,12 +77,12 @@ impl Events {
         while let Some(batch) = stream.message().await.into_message()? {
             if batch.forgotten != 0 {
                 let text = format!("Note: events up to log entry {} are no longer retained", batch.forgotten);
-                writeln!(cx.err, "{}", cx.paint(Color::Yellow, "Note:", &text))?;
+                writeln!(cx.err, "{}", cx.colorize(Color::Yellow, "Note:", &text))?;
             }
             for event in batch.events.iter().filter(|event| matches(event, &self.filters)) {
                 let text = match &self.format {
-                    Some(format) => inspect::print(&[view(event)], Some(format))?,
-                    None => line(event),
+                    Some(format) => inspect::print(&[event_view(event)], Some(format))?,
+                    None => format_event(event),
                 };
                 cx.print(&text)?;
             }
@@ -93,7 +93,7 @@ impl Events {
 }
 
 /// The event's attributes under Docker's names. Tasks use the same names as the containers of a Docker service.
-fn attributes(event: &pb::Event) -> Vec<(String, String)> {
+fn docker_attributes(event: &pb::Event) -> Vec<(String, String)> {
     let mut all: Vec<(String, String)> =
         event.attributes.iter().map(|attribute| (attribute.name.clone(), attribute.value.clone())).collect();
     let mut add = |name: &str, value: &str| {
@@ -132,33 +132,34 @@ fn matches(event: &pb::Event, filters: &[Filter]) -> bool {
     };
     let tasks = ["container", "task"];
     let (id, name) = (event.id.as_str(), event.name.as_str());
-    filter::any(filters, "type", |kind| event.r#type == kind)
-        && filter::any(filters, "event", |action| is_action(&event.action, action))
-        && filter::any(filters, "scope", |scope| scope == "swarm")
-        && filter::any(filters, "network", |wanted| is(&["network"], id, name, wanted))
-        && filter::any(filters, "secret", |wanted| is(&["secret"], id, name, wanted))
-        && filter::any(filters, "config", |wanted| is(&["config"], id, name, wanted))
-        && filter::any(filters, "container", |wanted| is(&["container"], id, name, wanted))
-        && filter::any(filters, "task", |wanted| is(&tasks, id, name, wanted))
-        && filter::any(filters, "node", |wanted| {
+    filter::matches_any(filters, "type", |kind| event.r#type == kind)
+        && filter::matches_any(filters, "event", |action| is_action(&event.action, action))
+        && filter::matches_any(filters, "scope", |scope| scope == "swarm")
+        && filter::matches_any(filters, "network", |wanted| is(&["network"], id, name, wanted))
+        && filter::matches_any(filters, "secret", |wanted| is(&["secret"], id, name, wanted))
+        && filter::matches_any(filters, "config", |wanted| is(&["config"], id, name, wanted))
+        && filter::matches_any(filters, "container", |wanted| is(&["container"], id, name, wanted))
+        && filter::matches_any(filters, "task", |wanted| is(&tasks, id, name, wanted))
+        && filter::matches_any(filters, "node", |wanted| {
             is(&["node"], id, name, wanted) || is(&tasks, &event.node, "", wanted)
         })
-        && filter::any(filters, "service", |wanted| {
+        && filter::matches_any(filters, "service", |wanted| {
             is(&["service"], id, name, wanted) || is(&tasks, &event.service, service_name(event), wanted)
         })
 }
 
 /// The format of `docker events`.
-fn line(event: &pb::Event) -> String {
+fn format_event(event: &pb::Event) -> String {
     let pairs: Vec<String> =
-        attributes(event).iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let (at, kind, action, id) = (rfc3339(event.at_ms * 1_000_000), &event.r#type, &event.action, &event.id);
+        docker_attributes(event).iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let (at, kind, action, id) =
+        (format_rfc3339(event.at_ms * 1_000_000), &event.r#type, &event.action, &event.id);
     format!("{at} {kind} {action} {id} ({})\n", pairs.join(", "))
 }
 
 /// The keys of Docker's events, and the log entry's index.
-fn view(event: &pb::Event) -> Value {
-    let attributes = attributes(event);
+fn event_view(event: &pb::Event) -> Value {
+    let attributes = docker_attributes(event);
     let image = attributes.iter().find(|(name, _)| name == "image").map(|(_, image)| image.clone());
     let all = attributes.into_iter().map(|(name, value)| (name, value.into())).collect();
     let whole = Struct::new("event");
@@ -168,7 +169,7 @@ fn view(event: &pb::Event) -> Value {
             .with("id", event.id.as_str())
             .with("from", image.unwrap_or_default()),
         // Templates may name these fields for every event.
-        _ => whole.maybe("status", "").maybe("id", "").maybe("from", ""),
+        _ => whole.with_nonempty("status", "").with_nonempty("id", "").with_nonempty("from", ""),
     };
     whole
         .with("Type", event.r#type.as_str())
@@ -214,7 +215,7 @@ mod tests {
 
     #[test]
     fn an_event_has_dockers_keys() {
-        let json = view(&event()).to_json();
+        let json = event_view(&event()).to_json();
         for part in [
             r#""Type":"container","Action":"die","Actor":{"ID":"00000000000t1","Attributes":{"#,
             r#""from":"rswarm/demo:1""#,
@@ -224,7 +225,7 @@ mod tests {
         ] {
             assert!(json.contains(part), "{part} is not in {json}");
         }
-        let text = line(&event());
+        let text = format_event(&event());
         assert!(text.contains(" container die 00000000000t1 (") && text.ends_with(")\n"), "{text}");
     }
 
@@ -233,11 +234,11 @@ mod tests {
         let format =
             r#"{{.Status}} {{.ID}} {{.From}} {{.Scope}} {{.Time}} {{index .Actor.Attributes "exitCode"}}"#;
         let filled =
-            |event: &pb::Event| inspect::print(&[view(event)], Some(format)).expect("it is a template");
+            |event: &pb::Event| inspect::print(&[event_view(event)], Some(format)).expect("it is a template");
         assert_eq!(filled(&event()), "die 00000000000t1 rswarm/demo:1 swarm 1795216027 1\n");
         let service = pb::Event { r#type: "service".into(), ..event() };
         assert_eq!(filled(&service), "   swarm 1795216027 1\n");
-        assert!(!view(&service).to_json().contains("status"));
+        assert!(!event_view(&service).to_json().contains("status"));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The meaning of exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exit {
+pub enum ExitStatus {
     /// The request was rejected or failed.
     Failed = 1,
     /// The command line is invalid.
@@ -27,30 +27,30 @@ pub enum Exit {
 #[derive(Clone, Debug, thiserror::Error)]
 pub struct Failure {
     /// The exit code of the process.
-    pub exit: Exit,
-    what: String,
+    pub exit_status: ExitStatus,
+    message: String,
     help: Option<String>,
 }
 
 impl Failure {
     /// A failure with this exit code.
-    pub fn new(exit: Exit, what: impl Into<String>) -> Self {
-        Self { exit, what: what.into(), help: None }
+    pub fn new(exit: ExitStatus, what: impl Into<String>) -> Self {
+        Self { exit_status: exit, message: what.into(), help: None }
     }
 
-    /// A failure with the exit code [`Exit::Failed`].
-    pub fn failed(what: impl Into<String>) -> Self {
-        Self::new(Exit::Failed, what)
+    /// A failure with the exit code [`ExitStatus::Failed`].
+    pub fn general(what: impl Into<String>) -> Self {
+        Self::new(ExitStatus::Failed, what)
     }
 
     /// An invalid command line.
-    pub fn usage(what: impl Into<String>) -> Self {
-        Self::new(Exit::Usage, what)
+    pub fn usage_error(what: impl Into<String>) -> Self {
+        Self::new(ExitStatus::Usage, what)
     }
 
     /// Adds advice on what to do next.
     #[must_use]
-    pub fn help(mut self, help: impl Into<String>) -> Self {
+    pub fn with_help(mut self, help: impl Into<String>) -> Self {
         self.help = Some(help.into());
         self
     }
@@ -58,13 +58,13 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)
+        f.write_str(&self.message)
     }
 }
 
 impl From<rswarm_client::Error> for Failure {
     fn from(error: rswarm_client::Error) -> Self {
-        Self { exit: Exit::Failed, what: error.what, help: error.help }
+        Self { exit_status: ExitStatus::Failed, message: error.message, help: error.help }
     }
 }
 
@@ -72,10 +72,10 @@ impl From<rswarm_client::Error> for Failure {
 /// Everything has been printed already.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("exit code {0}")]
-pub struct Ended(pub u8);
+pub struct SilentExit(pub u8);
 
 /// The printed form of an error: the whole chain on one line, then the advice.
-pub fn report(error: &anyhow::Error) -> String {
+pub fn format_error(error: &anyhow::Error) -> String {
     let mut text = format!("Error: {}\n", rswarm_proto::errors::message(error));
     let help = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref::<Failure>() {
         Some(failure) => failure.help.clone(),
@@ -89,13 +89,13 @@ pub fn report(error: &anyhow::Error) -> String {
 
 /// The exit code of an error.
 pub fn exit_code(error: &anyhow::Error) -> u8 {
-    if let Some(Ended(code)) = error.downcast_ref() {
+    if let Some(SilentExit(code)) = error.downcast_ref() {
         return *code;
     }
     let exit = error
         .chain()
         .find_map(|cause| cause.downcast_ref::<Failure>())
-        .map_or(Exit::Failed, |failure| failure.exit);
+        .map_or(ExitStatus::Failed, |failure| failure.exit_status);
     exit as u8
 }
 
@@ -112,7 +112,7 @@ impl<T> IntoMessage for Result<tonic::Response<T>, tonic::Status> {
     type Message = T;
 
     fn into_message(self) -> Result<T, Failure> {
-        self.map(tonic::Response::into_inner).map_err(|status| rejected(&status))
+        self.map(tonic::Response::into_inner).map_err(|status| failure_from_status(&status))
     }
 }
 
@@ -121,12 +121,12 @@ impl<T> IntoMessage for Result<Option<T>, tonic::Status> {
     type Message = Option<T>;
 
     fn into_message(self) -> Result<Option<T>, Failure> {
-        self.map_err(|status| rejected(&status))
+        self.map_err(|status| failure_from_status(&status))
     }
 }
 
 /// The failure for an error status from the daemon.
-pub fn rejected(status: &tonic::Status) -> Failure {
+pub fn failure_from_status(status: &tonic::Status) -> Failure {
     rswarm_client::Error::from(status).into()
 }
 
@@ -140,19 +140,21 @@ mod tests {
     fn an_error_is_one_line_and_its_cure_another() {
         let status =
             tonic::Status::already_exists("a service named `web` exists\nhelp: choose another --name");
-        let error = Err::<(), _>(rejected(&status)).context("cannot create `web`").expect_err("it is one");
+        let error =
+            Err::<(), _>(failure_from_status(&status)).context("cannot create `web`").expect_err("it is one");
         expect![[r"
             Error: cannot create `web`: a service named `web` exists
               help: choose another --name
         "]]
-        .assert_eq(&report(&error));
+        .assert_eq(&format_error(&error));
         assert_eq!(exit_code(&error), 1);
     }
 
     #[test]
     fn the_exit_code_survives_context() {
-        let error =
-            Err::<(), _>(Failure::new(Exit::NotConverged, "no")).context("more").expect_err("it is one");
+        let error = Err::<(), _>(Failure::new(ExitStatus::NotConverged, "no"))
+            .context("more")
+            .expect_err("it is one");
         assert_eq!(exit_code(&error), 3);
     }
 }

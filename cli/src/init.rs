@@ -45,24 +45,25 @@ impl Init {
             availability: pb::Availability::from(self.availability).into(),
             force_new_cluster: self.force_new_cluster,
             address_pools: self.pools.request(),
-            egress_target: self.probe.target(),
+            egress_target: self.probe.probe_target(),
         };
         let mut client = cx.client().await?;
         if request.address_pools.is_some() && client.brief_status().await?.level_max < level::ADDRESS_POOLS {
-            let failure =
-                Failure::failed("the running daemon is an older version that does not support address pools");
-            return Err(failure.help("restart it with `systemctl restart rswarm`").into());
+            let failure = Failure::general(
+                "the running daemon is an older version that does not support address pools",
+            );
+            return Err(failure.with_help("restart it with `systemctl restart rswarm`").into());
         }
         let response = client.local.init(request).await;
         if response.is_err() {
-            started.undo(&mut client).await;
+            started.stop_unused_daemon(&mut client).await;
         }
         let (what, render): (_, fn(&pb::InitResponse) -> String) = match self.force_new_cluster {
             true => ("cannot force a new cluster", render_recovered),
             false => ("cannot initialize the cluster", render),
         };
         let response = response.into_message().context(what)?;
-        doctor::warn(cx, &response.warnings)?;
+        doctor::print_failed_checks(cx, &response.warnings)?;
         cx.print(&render(&response))
     }
 }

@@ -6,9 +6,9 @@ use crate::output::{Value, inspect};
 use crate::{Context, Failure, node, pb, view, volume};
 use anyhow::Result;
 use clap::ValueEnum;
-use rswarm_client::{Client, Error, checked, one};
+use rswarm_client::{Client, Error, decode_all, decode_one};
 use rswarm_control::model::{Content, Network, Service, Task};
-use rswarm_formats::docker::task::task;
+use rswarm_formats::docker::task::render_task;
 use tonic::Code;
 
 /// Display detailed information on objects of any type
@@ -19,7 +19,7 @@ pub struct Inspect {
     objects: Vec<String>,
     /// Object type, if the name is ambiguous
     #[arg(long = "type", value_enum, value_name = "TYPE")]
-    kind: Option<Kind>,
+    kind: Option<ObjectKind>,
     /// `json`, or a template such as '{{.ID}}'
     #[arg(short, long, value_name = "FORMAT")]
     format: Option<String>,
@@ -27,7 +27,7 @@ pub struct Inspect {
 
 /// The kind of an object, in the order in which objects are looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Kind {
+enum ObjectKind {
     #[value(alias = "container")]
     Task,
     Service,
@@ -40,7 +40,7 @@ enum Kind {
 }
 
 /// An object that matches a name.
-struct Found {
+struct FoundObject {
     view: Value,
     /// Whether the name is the object's full name or ID.
     is_exact: bool,
@@ -52,15 +52,15 @@ impl Inspect {
         let mut views = Vec::new();
         for name in &self.objects {
             let view = find(&mut client, self.kind, name).await?;
-            views.push(inspect::dated(view, cx.age()));
+            views.push(inspect::with_response_age(view, cx.response_age()));
         }
         cx.print(&inspect::print(&views, self.format.as_deref())?)
     }
 }
 
-async fn find(client: &mut Client, only: Option<Kind>, name: &str) -> Result<Value> {
+async fn find(client: &mut Client, only: Option<ObjectKind>, name: &str) -> Result<Value> {
     let (mut prefix_match, mut first_error) = (None, None);
-    let kinds = Kind::value_variants().iter().filter(|kind| only.is_none_or(|only| only == **kind));
+    let kinds = ObjectKind::value_variants().iter().filter(|kind| only.is_none_or(|only| only == **kind));
     for kind in kinds {
         match kind.find(client, name).await {
             Ok(Some(found)) if found.is_exact => return Ok(found.view),
@@ -73,7 +73,7 @@ async fn find(client: &mut Client, only: Option<Kind>, name: &str) -> Result<Val
     match (prefix_match, first_error) {
         (Some(found), _) => Ok(found.view),
         (None, Some(error)) => Err(error),
-        (None, None) => Err(Failure::failed(format!("no such object: `{name}`")).into()),
+        (None, None) => Err(Failure::general(format!("no such object: `{name}`")).into()),
     }
 }
 
@@ -83,10 +83,10 @@ fn is_about_kind(error: &anyhow::Error) -> bool {
     matches!(code, Some(Code::InvalidArgument | Code::FailedPrecondition | Code::Unimplemented))
 }
 
-impl Kind {
+impl ObjectKind {
     /// Finds the object of this kind that matches the name.
-    async fn find(self, client: &mut Client, name: &str) -> Result<Option<Found>> {
-        match self.ask(client, name).await {
+    async fn find(self, client: &mut Client, name: &str) -> Result<Option<FoundObject>> {
+        match self.find_object(client, name).await {
             Err(error) if error.downcast_ref::<Error>().is_some_and(|error| error.code == Code::NotFound) => {
                 Ok(None)
             }
@@ -94,9 +94,9 @@ impl Kind {
         }
     }
 
-    async fn ask(self, client: &mut Client, name: &str) -> Result<Option<Found>> {
+    async fn find_object(self, client: &mut Client, name: &str) -> Result<Option<FoundObject>> {
         let names = vec![name.to_owned()];
-        let found = |view: Value, id: String, its_name: &str| Found {
+        let found = |view: Value, id: String, its_name: &str| FoundObject {
             view,
             is_exact: id == name || its_name == name,
         };
@@ -106,22 +106,23 @@ impl Kind {
                 let Some(task) = client.tasks(request).await?.tasks.into_iter().next() else {
                     return Ok(None);
                 };
-                let task: Task = one(task)?;
-                Some(found(of_task(client, &task).await?, task.id.to_string(), &task.name()))
+                let task: Task = decode_one(task)?;
+                Some(found(inspect_task(client, &task).await?, task.id.to_string(), &task.name()))
             }
             Self::Service => {
-                let services: Vec<Service> = checked(client.services(&names).await?.services)?;
+                let services: Vec<Service> = decode_all(client.services(&names).await?.services)?;
                 let inspected =
-                    |of: &Service| found(view::service::service(of), of.id.to_string(), &of.spec.name);
+                    |of: &Service| found(view::service::render_service(of), of.id.to_string(), &of.spec.name);
                 services.first().map(inspected)
             }
             Self::Node => {
                 let inspected = node::inspect::find_view(client, name).await?;
-                inspected.map(|(view, is_exact)| Found { view, is_exact })
+                inspected.map(|(view, is_exact)| FoundObject { view, is_exact })
             }
             Self::Network => {
-                let networks: Vec<Network> = checked(client.networks(&names).await?)?;
-                let inspected = |of: &Network| found(view::network::network(of), of.id.to_string(), &of.name);
+                let networks: Vec<Network> = decode_all(client.networks(&names).await?)?;
+                let inspected =
+                    |of: &Network| found(view::network::render_network(of), of.id.to_string(), &of.name);
                 networks.first().map(inspected)
             }
             Self::Volume => {
@@ -129,7 +130,7 @@ impl Kind {
                 let volumes =
                     client.local.list_volumes(request).await.map_err(Error::from)?.into_inner().volumes;
                 let named = volumes.iter().find(|volume| volume.name == name);
-                named.map(|volume| Found { view: volume::inspect::view(volume), is_exact: true })
+                named.map(|volume| FoundObject { view: volume::inspect::volume_view(volume), is_exact: true })
             }
             Self::Secret | Self::Config => {
                 let kind =
@@ -137,10 +138,11 @@ impl Kind {
                 let request =
                     pb::ListContentsRequest { kind: kind.into(), contents: names, with_bytes: true };
                 let response = client.control.list_contents(request).await.map_err(Error::from)?.into_inner();
-                let contents: Vec<Content> = checked(response.contents)?;
+                let contents: Vec<Content> = decode_all(response.contents)?;
                 let bytes = response.bytes.first().map(|bytes| &bytes[..]);
-                let inspected =
-                    |of: &Content| found(view::content::content(of, bytes), of.id.to_string(), &of.name);
+                let inspected = |of: &Content| {
+                    found(view::content::render_content(of, bytes), of.id.to_string(), &of.name)
+                };
                 contents.first().map(inspected)
             }
             Self::Image => {
@@ -153,18 +155,18 @@ impl Kind {
                 let Some(image) = images.first() else { return Ok(None) };
                 let id = image.image.as_ref().map_or("", |image| image.id.as_str());
                 let is_exact = id == name || !id.trim_start_matches("sha256:").starts_with(name);
-                Some(Found { view: view::image::details(image)?, is_exact })
+                Some(FoundObject { view: view::image::image_view(image)?, is_exact })
             }
         })
     }
 }
 
 /// A task with its service and networks, if they still exist.
-async fn of_task(client: &mut Client, of: &Task) -> Result<Value> {
+async fn inspect_task(client: &mut Client, of: &Task) -> Result<Value> {
     let owner = client.services(&[of.service.to_string()]).await.ok();
     let owner = owner.and_then(|response| response.services.into_iter().next());
-    let owner: Option<Service> = owner.map(one).transpose()?;
-    let networks: Vec<Network> = checked(client.networks(&[]).await?)?;
+    let owner: Option<Service> = owner.map(decode_one).transpose()?;
+    let networks: Vec<Network> = decode_all(client.networks(&[]).await?)?;
     let networks = networks.into_iter().map(|network| (network.id, network)).collect();
-    Ok(task(of, owner.as_ref(), &networks))
+    Ok(render_task(of, owner.as_ref(), &networks))
 }

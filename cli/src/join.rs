@@ -41,15 +41,15 @@ impl Join {
             advertise_addr: self.advertise_addr.unwrap_or_default(),
             listen_addr: self.listen_addr,
             availability: pb::Availability::from(self.availability).into(),
-            egress_target: self.probe.target(),
+            egress_target: self.probe.probe_target(),
         };
         let mut client = cx.client().await?;
         let response = client.local.join(request).await;
         if response.is_err() {
-            started.undo(&mut client).await;
+            started.stop_unused_daemon(&mut client).await;
         }
         let response = response.into_message().context("cannot join the cluster")?;
-        doctor::warn(cx, &response.warnings)?;
+        doctor::print_failed_checks(cx, &response.warnings)?;
         let role = if response.role() == pb::Role::Manager { "manager" } else { "worker" };
         writeln!(cx.out, "This node joined a cluster as a {role}.")?;
         Ok(())
@@ -62,11 +62,11 @@ fn check_token(token: &str) -> Result<(), Failure> {
     match parts.as_slice() {
         ["RSWTKN", "1", digest, secret] if !digest.is_empty() && !secret.is_empty() => Ok(()),
         ["RSWTKN", version, ..] if *version != "1" && parts.len() == 4 => {
-            Err(Failure::failed(format!("unsupported join token version {version}"))
-                .help("install the version of rswarm that the cluster runs"))
+            Err(Failure::general(format!("unsupported join token version {version}"))
+                .with_help("install the version of rswarm that the cluster runs"))
         }
-        _ => Err(Failure::failed("invalid or incomplete join token: expected RSWTKN-1-DIGEST-SECRET")
-            .help("print it on a manager with `rswarm join-token worker`")),
+        _ => Err(Failure::general("invalid or incomplete join token: expected RSWTKN-1-DIGEST-SECRET")
+            .with_help("print it on a manager with `rswarm join-token worker`")),
     }
 }
 

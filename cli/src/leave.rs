@@ -29,12 +29,12 @@ impl Leave {
         if force && !keep_volumes && std::io::stdin().is_terminal() {
             let node = client.brief_status().await?.node_id;
             anyhow::ensure!(
-                cluster::confirm_abandoning(cx, &node).await?,
+                cluster::confirm_data_loss(cx, &node).await?,
                 "canceled; the node is still in the cluster"
             );
         }
         let left = client.local.leave(pb::LeaveRequest { force, keep_volumes }).await;
-        cx.warn(&left.into_message().context("cannot leave the cluster")?.warnings)?;
+        cx.print_warnings(&left.into_message().context("cannot leave the cluster")?.warnings)?;
         writeln!(cx.out, "Node left the cluster.")?;
         Ok(())
     }

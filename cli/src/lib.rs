@@ -60,7 +60,7 @@ pub mod for_ui {
     pub use crate::service::dry_run::{diff as plan_diff, file as plan_file};
     pub use crate::service::results::line as result_line;
     pub use crate::stack::project::checked as checked_project_name;
-    pub use crate::stack::request::{Mode, ResolveImage, request};
+    pub use crate::stack::request::{DeployMode, ResolveImage, request};
     pub use crate::why::view as why_view;
 }
 
@@ -70,7 +70,7 @@ pub use service::ls::LISTING as SERVICES;
 use anyhow::Result;
 use clap::Subcommand;
 use context::Context;
-use failure::{Ended, Exit, Failure, IntoMessage, rejected};
+use failure::{ExitStatus, Failure, IntoMessage, SilentExit, failure_from_status};
 use futures_util::future::LocalBoxFuture;
 use nix::unistd::Uid;
 use rswarm_client::Client;
@@ -135,10 +135,10 @@ pub enum Command {
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
     /// Manage secrets: sensitive files visible only to the containers that use them
-    #[command(subcommand, mut_subcommands(content::of_secrets))]
+    #[command(subcommand, mut_subcommands(content::with_secret_value_names))]
     Secret(content::ContentCommand),
     /// Manage configs: configuration files for containers
-    #[command(subcommand, mut_subcommands(content::of_configs))]
+    #[command(subcommand, mut_subcommands(content::with_config_value_names))]
     Config(content::ContentCommand),
     Login(login::Login),
     Logout(logout::Logout),
@@ -150,7 +150,7 @@ pub enum Command {
 
 impl Command {
     /// Whether the command only reads the cluster's objects.
-    fn only_reads(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         use content::ContentCommand as Content;
         use http::HttpCommand as Http;
         use network::NetworkCommand as Network;
@@ -234,21 +234,21 @@ impl Command {
 
 /// The user and host of this command, for the history of changes: `root@n1`. They are not verified, because
 /// the owner of the socket is trusted.
-pub fn author() -> String {
+pub fn change_author() -> String {
     let mut names =
         ["SUDO_USER", "USER", "LOGNAME"].into_iter().filter_map(|variable| std::env::var(variable).ok());
-    let user = names.find(|name| !name.is_empty()).unwrap_or_else(|| user_name(Uid::current()));
+    let user = names.find(|name| !name.is_empty()).unwrap_or_else(|| fallback_user_name(Uid::current()));
     format!("{user}@{}", rustix::system::uname().nodename().to_string_lossy())
 }
 
 /// The username to use if the environment has none. Only root's is known without the C library's NSS modules.
-fn user_name(id: Uid) -> String {
+fn fallback_user_name(id: Uid) -> String {
     if id.is_root() { "root".into() } else { id.to_string() }
 }
 
 /// Runs a command that talks to a daemon, prints any error, and returns the exit code.
 pub fn run_with_daemon(command: Command, cx: Context) -> ExitCode {
-    let only_reads = command.only_reads();
+    let only_reads = command.is_read_only();
     run_in_context(cx, only_reads, async |cx| command.run(cx).await)
 }
 
@@ -258,10 +258,10 @@ pub fn run_in_context(
     only_reads: bool,
     run: impl AsyncFnOnce(&mut Context) -> Result<()>,
 ) -> ExitCode {
-    if cx.stale.is_some() && !only_reads {
+    if cx.stale_read_age.is_some() && !only_reads {
         let why = "--stale only applies to listing or inspecting nodes, services, tasks, networks, secrets, configs and \
          stacks";
-        return ExitCode::from(report_error(Err(Failure::usage(why).into()), &mut cx));
+        return ExitCode::from(report_error(Err(Failure::usage_error(why).into()), &mut cx));
     }
     let done = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(run(&mut cx)),
@@ -298,12 +298,12 @@ fn report_error(done: Result<()>, cx: &mut Context) -> u8 {
     if is_broken_pipe(&error) {
         return 0;
     }
-    if error.is::<Ended>() {
+    if error.is::<SilentExit>() {
         return failure::exit_code(&error);
     }
-    let text = failure::report(&error);
+    let text = failure::format_error(&error);
     // If standard error is closed, the error cannot be reported.
-    let _ = cx.err.write_all(cx.paint(context::Color::Red, "Error:", &text).as_bytes());
+    let _ = cx.err.write_all(cx.colorize(context::Color::Red, "Error:", &text).as_bytes());
     failure::exit_code(&error)
 }
 
@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn root_has_a_name_without_an_environment() {
-        assert_eq!([0, 1000].map(|id| user_name(Uid::from_raw(id))), ["root", "1000"]);
+        assert_eq!([0, 1000].map(|id| fallback_user_name(Uid::from_raw(id))), ["root", "1000"]);
     }
 
     #[test]

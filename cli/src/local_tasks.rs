@@ -10,16 +10,19 @@ use tonic::{Code, Status};
 
 /// Whether the error only means that no leader is reachable.
 pub(crate) fn is_without_leader(status: &Status) -> bool {
-    status.code() == Code::Unavailable || Reason::of(status) == Some(Reason::NotManager)
+    status.code() == Code::Unavailable || Reason::from_status(status) == Some(Reason::NotManager)
 }
 
 /// The ID of the running task on this node that matches `text`.
-pub(crate) async fn running_task(client: &mut Client, text: &str) -> Option<String> {
+pub(crate) async fn find_running_task(client: &mut Client, text: &str) -> Option<String> {
     let listed = client.containers.list_containers(pb::ListContainersRequest::default()).await.ok()?;
     let running = listed.into_inner().containers.into_iter();
     let running: Vec<_> =
         running.filter(|one| matches!(one.state(), State::Running | State::Paused)).collect();
-    named(&running, text).into_iter().max_by_key(|one| one.created_at_ms).map(|one| one.task.clone())
+    matching_containers(&running, text)
+        .into_iter()
+        .max_by_key(|one| one.created_at_ms)
+        .map(|one| one.task.clone())
 }
 
 /// The log lines of the requested service or task on this node; `None` if no such task is on this node.
@@ -36,7 +39,9 @@ pub(crate) async fn logs(
     let mut chosen: Vec<_> = containers.iter().filter(is_of_service).collect();
     let mut note = None;
     if chosen.is_empty() {
-        chosen.extend(named(&containers, &request.of).into_iter().max_by_key(|one| one.created_at_ms));
+        chosen.extend(
+            matching_containers(&containers, &request.of).into_iter().max_by_key(|one| one.created_at_ms),
+        );
     } else {
         let text = format!("no leader is reachable from this node; showing only the tasks on {hostname}");
         note = Some(Ok(pb::LogLine { note: text, ..Default::default() }));
@@ -66,7 +71,7 @@ pub(crate) async fn logs(
 }
 
 /// The containers with this task name, or else the only one whose id begins with `text`.
-fn named<'a>(containers: &'a [pb::Container], text: &str) -> Vec<&'a pb::Container> {
+fn matching_containers<'a>(containers: &'a [pb::Container], text: &str) -> Vec<&'a pb::Container> {
     let by_name: Vec<_> = containers.iter().filter(|one| one.name == text).collect();
     let by_id: Vec<_> =
         containers.iter().filter(|one| !text.is_empty() && one.task.starts_with(text)).collect();

@@ -1,7 +1,7 @@
 //! `rswarm login -u alice lan:5000`
 
 use super::content::credential;
-use super::prompt::ask;
+use super::prompt::prompt_user;
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Read as _;
@@ -36,18 +36,18 @@ pub struct Login {
 impl Login {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.list {
-            for registry in credential::registries(&mut cx.client().await?).await? {
+            for registry in credential::list_registries(&mut cx.client().await?).await? {
                 writeln!(cx.out, "{registry}")?;
             }
             return Ok(());
         }
         let username = match &self.username {
             Some(username) => username.clone(),
-            None => ask(cx, "Username: ", false, NO_TERMINAL_HINT)?,
+            None => prompt_user(cx, "Username: ", false, NO_TERMINAL_HINT)?,
         };
         let password = match &self.password {
             Some(password) => {
-                cx.warn(&["using --password is insecure; use --password-stdin".into()])?;
+                cx.print_warnings(&["using --password is insecure; use --password-stdin".into()])?;
                 password.clone()
             }
             None if self.password_stdin => {
@@ -56,7 +56,7 @@ impl Login {
                 read.context("cannot read the password")?;
                 password.trim_end_matches(['\r', '\n']).to_owned()
             }
-            None => ask(cx, "Password: ", true, NO_TERMINAL_HINT)?,
+            None => prompt_user(cx, "Password: ", true, NO_TERMINAL_HINT)?,
         };
         let request = pb::LoginRequest {
             registry: self.registry,

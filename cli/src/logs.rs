@@ -17,7 +17,7 @@ pub struct Logs {
 
 impl Logs {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let of = short_names::expand(&mut cx.client().await?, &self.of).await;
+        let of = short_names::expand_name(&mut cx.client().await?, &self.of).await;
         self.options.print_all(cx, &[of]).await
     }
 }

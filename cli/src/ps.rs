@@ -1,11 +1,11 @@
 //! `rswarm ps`: the containers on this node, as Docker lists them. `rswarm node ps` says more about them as tasks.
 
-use crate::output::{Listing, Options, Struct, Value, filter, units};
+use crate::output::{ListFormat, ListOptions, Struct, Value, filter, units};
 use crate::service::ls::without_digest;
-use crate::service::ps::{HostPorts, host_ports};
+use crate::service::ps::{HostPorts, fetch_host_ports};
 use crate::{Context, pb};
 use anyhow::Result;
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::health::health_text;
 use rswarm_control::model::{Labels, Observed, Task};
 use rswarm_formats::docker::container::{NameFilter, swarm_labels};
@@ -15,7 +15,7 @@ use std::time::Duration;
 #[derive(Debug, clap::Args)]
 pub struct Ps {
     #[command(flatten)]
-    list: Options,
+    list: ListOptions,
     /// Show all containers, including stopped and not yet started ones
     #[arg(short, long)]
     all: bool,
@@ -24,7 +24,7 @@ pub struct Ps {
     no_trunc: bool,
 }
 
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("ID", "CONTAINER ID"),
         ("Image", "IMAGE"),
@@ -38,27 +38,27 @@ pub const LISTING: Listing = Listing {
         ("Labels", "LABELS"),
     ],
     table: "{{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}",
-    raw: "container_id: {{.ID}}\nimage: {{.Image}}\ncommand: {{.Command}}\ncreated_at: {{.CreatedAt}}\n\
+    raw_template: "container_id: {{.ID}}\nimage: {{.Image}}\ncommand: {{.Command}}\ncreated_at: {{.CreatedAt}}\n\
           state: {{.State}}\nstatus: {{.Status}}\nnames: {{.Names}}\nports: {{.Ports}}\n",
 };
 
 /// The default length at which commands are truncated, in characters.
-const COMMAND_CHARS: usize = 20;
+const MAX_COMMAND_CHARS: usize = 20;
 
 impl Ps {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         let filters = &self.list.filters;
-        filter::known(filters, &["id", "name", "label", "ancestor", "status", "health"])?;
+        filter::validate_keys(filters, &["id", "name", "label", "ancestor", "status", "health"])?;
         // Docker's other states are never seen here.
         let states = ["created", "running", "exited", "paused", "restarting", "removing", "dead"];
-        filter::one_of(filters, "status", &states)?;
-        filter::one_of(filters, "health", &["starting", "healthy", "unhealthy", "none"])?;
+        filter::validate_values(filters, "status", &states)?;
+        filter::validate_values(filters, "health", &["starting", "healthy", "unhealthy", "none"])?;
         let mut client = cx.client().await?;
-        let nodes = vec![client.node("self").await?];
+        let nodes = vec![client.resolve_node_name("self").await?];
         let tasks = client.tasks(pb::ListTasksRequest { nodes, ..Default::default() }).await?.tasks;
-        let tasks: Vec<Task> = checked(tasks)?;
-        let ports = host_ports(&mut client, &tasks).await?;
-        self.list.age = cx.age();
+        let tasks: Vec<Task> = decode_all(tasks)?;
+        let ports = fetch_host_ports(&mut client, &tasks).await?;
+        self.list.age = cx.response_age();
         let now_ms = cx.cluster_now_ms().await;
         cx.print(&self.render(tasks, &ports, now_ms)?)
     }
@@ -67,30 +67,32 @@ impl Ps {
         let filters = &self.list.filters;
         let all = self.all || filter::values(filters, "status").next().is_some();
         let names =
-            NameFilter::new(filter::values(filters, "name")).map_err(crate::failure::Failure::usage)?;
+            NameFilter::new(filter::values(filters, "name")).map_err(crate::failure::Failure::usage_error)?;
         tasks.retain(|task| {
             let container = task.spec.containers.first();
             (all || state(task) == "running")
-                && filter::any(filters, "id", |id| task.id.to_string().starts_with(id))
+                && filter::matches_any(filters, "id", |id| task.id.to_string().starts_with(id))
                 && [task.name(), format!("{}.{}", task.name(), task.id)]
                     .iter()
                     .any(|it| names.matches_container(it))
-                && filter::any(filters, "status", |wanted| state(task).eq_ignore_ascii_case(wanted))
-                && filter::any(filters, "health", |wanted| health(task).eq_ignore_ascii_case(wanted))
+                && filter::matches_any(filters, "status", |wanted| state(task).eq_ignore_ascii_case(wanted))
+                && filter::matches_any(filters, "health", |wanted| {
+                    health_status(task).eq_ignore_ascii_case(wanted)
+                })
                 && container.is_some_and(|container| {
                     let image = without_digest(&container.image);
                     filter::labels(filters, "label", &labels(task))
-                        && filter::any(filters, "ancestor", |wanted| {
+                        && filter::matches_any(filters, "ancestor", |wanted| {
                             image == wanted || image.rsplit_once(':').is_some_and(|(name, _)| name == wanted)
                         })
                 })
         });
         tasks.sort_by_key(|task| std::cmp::Reverse(task.meta.number));
-        let rows: Vec<Struct> = tasks.iter().map(|task| self.row(task, ports, now_ms)).collect();
+        let rows: Vec<Struct> = tasks.iter().map(|task| self.table_row(task, ports, now_ms)).collect();
         LISTING.print(&rows, "ID", &self.list)
     }
 
-    fn row(&self, task: &Task, ports: &HostPorts, now_ms: u64) -> Struct {
+    fn table_row(&self, task: &Task, ports: &HostPorts, now_ms: u64) -> Struct {
         let container = task.spec.containers.first();
         let labels: Vec<String> = labels(task).iter().map(|(key, value)| format!("{key}={value}")).collect();
         let ports = ports.get(&task.service).filter(|_| state(task) == "running");
@@ -102,7 +104,7 @@ impl Ps {
             .with("Labels", labels.join(","))
             .with("Names", task.name())
             .with("Ports", ports.cloned().unwrap_or_default())
-            .with("RunningFor", units::ago(task.meta.created_at.0, now_ms))
+            .with("RunningFor", units::format_time_ago(task.meta.created_at.0, now_ms))
             .with("State", state(task))
             .with("Status", status(task, now_ms))
     }
@@ -112,8 +114,8 @@ impl Ps {
         let command = [entrypoint, args].concat().join(" ");
         match command.chars().count() {
             0 => String::new(),
-            count if self.no_trunc || count <= COMMAND_CHARS => format!("\"{command}\""),
-            _ => format!("\"{}…\"", command.chars().take(COMMAND_CHARS - 1).collect::<String>()),
+            count if self.no_trunc || count <= MAX_COMMAND_CHARS => format!("\"{command}\""),
+            _ => format!("\"{}…\"", command.chars().take(MAX_COMMAND_CHARS - 1).collect::<String>()),
         }
     }
 }
@@ -137,7 +139,7 @@ fn state(task: &Task) -> &'static str {
 }
 
 /// The health status as Docker names it.
-fn health(task: &Task) -> &'static str {
+fn health_status(task: &Task) -> &'static str {
     match health_text(task) {
         Some("(health: starting)") => "starting",
         Some("(unhealthy)") => "unhealthy",
@@ -151,13 +153,13 @@ fn status(task: &Task, now_ms: u64) -> String {
     let since = task.status.at.0;
     match state(task) {
         "running" => {
-            let up = units::rough(Duration::from_millis(now_ms.saturating_sub(since)));
+            let up = units::humanize_duration(Duration::from_millis(now_ms.saturating_sub(since)));
             let health = health_text(task).map(|text| format!(" {text}")).unwrap_or_default();
             format!("Up {up}{health}")
         }
         "exited" => {
             let code = task.status.exit_code.map(|code| format!(" ({code})")).unwrap_or_default();
-            format!("Exited{code} {}", units::ago(since, now_ms))
+            format!("Exited{code} {}", units::format_time_ago(since, now_ms))
         }
         _ => "Created".into(),
     }
@@ -172,12 +174,12 @@ mod tests {
     use rswarm_control::model::Desired;
 
     fn printed(words: &[&str]) -> String {
-        let mut failed = samples::task(11, 1, Some(1), Desired::Shutdown, Observed::Failed);
+        let mut failed = samples::sample_task(11, 1, Some(1), Desired::Shutdown, Observed::Failed);
         failed.status.exit_code = Some(3);
-        let running = samples::task(12, 1, Some(1), Desired::Running, Observed::Running);
+        let running = samples::sample_task(12, 1, Some(1), Desired::Running, Observed::Running);
         let ports = HostPorts::from([(running.service, "*:8080->80/tcp".into())]);
         let ps: Ps = arguments(["ps"].iter().chain(words)).expect("it parses");
-        ps.render(vec![failed, running], &ports, samples::NOW).expect("it renders")
+        ps.render(vec![failed, running], &ports, samples::NOW_MS).expect("it renders")
     }
 
     #[test]

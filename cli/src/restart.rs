@@ -2,7 +2,7 @@
 
 use crate::Context;
 use crate::service::update::{find, send};
-use crate::service::wait::{self, Awaited};
+use crate::service::wait::{self, WaitTarget};
 use crate::stack::short_names;
 use crate::stack::source::FileOptions;
 use crate::up::ProjectOptions;
@@ -24,7 +24,7 @@ pub struct Restart {
     #[arg(long, hide = true)]
     no_deps: bool,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
 }
 
 impl Restart {
@@ -35,7 +35,7 @@ impl Restart {
             names = short_names::services(&mut client, &project, &self.services).await?;
         } else {
             for name in &self.services {
-                names.push(short_names::expand(&mut client, name).await);
+                names.push(short_names::expand_name(&mut client, name).await);
             }
         }
         // Resolve all names first, so that an invalid one restarts nothing.
@@ -53,9 +53,9 @@ impl Restart {
                 .await
                 .with_context(|| format!("cannot restart `{name}`"))?;
             writeln!(cx.out, "{name}")?;
-            awaited.push(Awaited::changed(name, updated.version, updated.revision));
+            awaited.push(WaitTarget::for_update(name, updated.version, updated.revision));
         }
         cx.out.flush()?;
-        wait::all(cx, &mut client, awaited, &self.wait).await
+        wait::wait_for_all(cx, &mut client, awaited, &self.wait).await
     }
 }

@@ -1,14 +1,14 @@
 //! `rswarm restore cluster.backup`
 
-use super::backup::secret;
+use super::backup::read_secret_file;
 use super::init::join_command;
 use super::node::AvailabilityArg;
-use super::prompt::ask;
+use super::prompt::prompt_user;
 use super::start::{DaemonOptions, ensure_daemon};
 use crate::output::units;
-use crate::{Context, Failure, pb, rejected};
+use crate::{Context, Failure, failure_from_status, pb};
 use anyhow::{Context as _, Result};
-use rswarm_proto::backup::{Head, key::Key};
+use rswarm_proto::backup::{Preamble, key::BackupKey};
 use rswarm_proto::v1::store::BackupHeader;
 use std::fs::File;
 use std::io::{Cursor, Read};
@@ -52,7 +52,7 @@ impl Restore {
             false => Box::new(File::open(&self.file).with_context(|| format!("cannot read {name}"))?),
         };
         let what = || format!("cannot restore from {name}");
-        let head = Head::read(&mut input).with_context(what)?;
+        let head = Preamble::read(&mut input).with_context(what)?;
         let key = self.key(cx, &head.header)?;
         let started = ensure_daemon(&cx.socket, &self.daemon, &mut cx.err)?;
         let settings = pb::RestoreHead {
@@ -65,10 +65,10 @@ impl Restore {
         let (sender, chunks) = mpsc::channel(4);
         // The reader thread is not joined, because a read from a pipe may never return.
         let feeder =
-            std::thread::spawn(move || feed(settings, Cursor::new(head.bytes).chain(input), &sender));
+            std::thread::spawn(move || send_backup(settings, Cursor::new(head.bytes).chain(input), &sender));
         let restored = client.local.restore(ReceiverStream::new(chunks)).await;
         if restored.is_err() {
-            started.undo(&mut client).await;
+            started.stop_unused_daemon(&mut client).await;
         }
         let response = match restored {
             Ok(response) => response.into_inner(),
@@ -79,35 +79,44 @@ impl Restore {
                 {
                     return Err(error).with_context(|| format!("cannot read {name}"));
                 }
-                return Err(rejected(&status)).with_context(what);
+                return Err(failure_from_status(&status)).with_context(what);
             }
         };
         cx.print(&render(&response, units::now_ms()))
     }
 
-    fn key(&self, cx: &mut Context, header: &BackupHeader) -> Result<Key> {
+    fn key(&self, cx: &mut Context, header: &BackupHeader) -> Result<BackupKey> {
         match &header.passphrase {
             Some(kdf) => {
                 if self.recovery_key_file.is_some() {
-                    let failure =
-                        Failure::usage("the backup was made with a passphrase, not with a recovery key");
-                    return Err(failure.help("provide the passphrase with --passphrase-file").into());
+                    let failure = Failure::usage_error(
+                        "the backup was made with a passphrase, not with a recovery key",
+                    );
+                    return Err(failure.with_help("provide the passphrase with --passphrase-file").into());
                 }
                 let passphrase = match &self.passphrase_file {
-                    Some(path) => secret(path)?,
-                    None => ask(cx, "Passphrase: ", true, "provide the passphrase with --passphrase-file")?,
+                    Some(path) => read_secret_file(path)?,
+                    None => prompt_user(
+                        cx,
+                        "Passphrase: ",
+                        true,
+                        "provide the passphrase with --passphrase-file",
+                    )?,
                 };
-                Key::from_passphrase(passphrase.as_bytes(), kdf)
+                BackupKey::from_passphrase(passphrase.as_bytes(), kdf)
             }
             None => {
                 if self.passphrase_file.is_some() {
-                    let failure =
-                        Failure::usage("the backup was made with a recovery key, not with a passphrase");
-                    return Err(failure.help("provide the key with --recovery-key-file").into());
+                    let failure = Failure::usage_error(
+                        "the backup was made with a recovery key, not with a passphrase",
+                    );
+                    return Err(failure.with_help("provide the key with --recovery-key-file").into());
                 }
                 let key = match &self.recovery_key_file {
-                    Some(path) => secret(path)?,
-                    None => ask(cx, "Recovery key: ", true, "provide the key with --recovery-key-file")?,
+                    Some(path) => read_secret_file(path)?,
+                    None => {
+                        prompt_user(cx, "Recovery key: ", true, "provide the key with --recovery-key-file")?
+                    }
                 };
                 Ok(key.parse()?)
             }
@@ -116,7 +125,7 @@ impl Restore {
 }
 
 /// Sends the settings, and then the file.
-fn feed(
+fn send_backup(
     settings: pb::RestoreHead,
     mut from: impl Read,
     to: &mpsc::Sender<pb::RestoreChunk>,
@@ -135,7 +144,7 @@ fn feed(
 }
 
 fn render(response: &pb::RestoreResponse, now_ms: u64) -> String {
-    let ago = units::ago(response.made_at_ms, now_ms);
+    let ago = units::format_time_ago(response.made_at_ms, now_ms);
     let mut text = format!(
         "Restored cluster {} to its state of {ago}, with {} services. This node ({}) is its only manager, in \
          epoch {}.\n",

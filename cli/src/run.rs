@@ -1,11 +1,11 @@
 //! `rswarm run -it alpine sh`: runs a standalone container on any node of the cluster.
 
 use super::context::{Color, Context};
-use super::failure::{Ended, Exit, Failure, IntoMessage, rejected, report};
+use super::failure::{ExitStatus, Failure, IntoMessage, SilentExit, failure_from_status, format_error};
 use super::service::create::{self, SpecOptions};
 use super::service::flags::{ModeArg, main};
 use super::service::wait;
-use super::task::attach::{Attach, End, Keys};
+use super::task::attach::{Attach, KeySequence, SessionEnd};
 use anyhow::Result;
 use clap::Arg;
 use clap::builder::{EnumValueParser, TypedValueParser as _};
@@ -40,13 +40,13 @@ pub struct Run {
     sig_proxy: bool,
     /// Key sequence for detaching from the container (requires a terminal on standard input)
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q")]
-    detach_keys: Keys,
+    detach_keys: KeySequence,
     /// Mount a volume or a host directory; Docker's short form of --mount
-    #[arg(short, long = "volume", value_name = "[SOURCE:]TARGET[:ro]", value_parser = short::volume,
+    #[arg(short, long = "volume", value_name = "[SOURCE:]TARGET[:ro]", value_parser = short::parse_volume,
           hide = true)]
     volumes: Vec<Mount>,
     /// Mount a tmpfs; Docker's short form of --mount
-    #[arg(long, value_name = "TARGET[:size=BYTES]", value_parser = short::tmpfs, hide = true)]
+    #[arg(long, value_name = "TARGET[:size=BYTES]", value_parser = short::parse_tmpfs, hide = true)]
     tmpfs: Vec<Mount>,
     #[command(flatten)]
     what: SpecOptions,
@@ -69,53 +69,58 @@ fn as_in_docker(arg: Arg) -> Arg {
 
 /// Hides and rejects the `service create` options that control replicas and task replacement.
 fn for_services_only(arg: Arg) -> Arg {
-    const SERVICES_ONLY: &str = "this option only applies to services; see `rswarm service create`";
-    const GROUPS: [&str; 3] = ["update_", "rollback_", "restart_"];
-    const OTHERS: [&str; 5] = ["replicas", "max_concurrent", "job_deadline", "on_node_loss", "endpoint_mode"];
+    const SERVICES_ONLY_ERROR: &str = "this option only applies to services; see `rswarm service create`";
+    const SERVICE_OPTION_PREFIXES: [&str; 3] = ["update_", "rollback_", "restart_"];
+    const SERVICE_ONLY_OPTIONS: [&str; 5] =
+        ["replicas", "max_concurrent", "job_deadline", "on_node_loss", "endpoint_mode"];
     let arg = as_in_docker(arg);
     let id = arg.get_id().as_str();
     if id == "mode" {
-        let default_value = |mode| if mode == ModeArg::Replicated { Ok(mode) } else { Err(SERVICES_ONLY) };
+        let default_value =
+            |mode| if mode == ModeArg::Replicated { Ok(mode) } else { Err(SERVICES_ONLY_ERROR) };
         return arg.hide(true).value_parser(EnumValueParser::<ModeArg>::new().try_map(default_value));
     }
-    if !GROUPS.iter().any(|group| id.starts_with(group)) && !OTHERS.contains(&id) {
+    if !SERVICE_OPTION_PREFIXES.iter().any(|group| id.starts_with(group))
+        && !SERVICE_ONLY_OPTIONS.contains(&id)
+    {
         return arg;
     }
-    arg.hide(true).value_parser(|_: &str| Err::<String, _>(SERVICES_ONLY))
+    arg.hide(true).value_parser(|_: &str| Err::<String, _>(SERVICES_ONLY_ERROR))
 }
 
 impl Run {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let networks = self.what.networks().to_vec();
-        let mut spec = standalone_job(self.what.spec()?, !self.detach);
+        let mut spec = into_standalone_job(self.what.into_spec()?, !self.detach);
         main(Arc::make_mut(&mut spec.task)).mounts.extend(self.volumes.into_iter().chain(self.tmpfs));
         let (name, stdin) = (spec.name.clone(), spec.task.containers.iter().any(|c| c.options.stdin));
         let mut client = cx.client().await?;
         let request = create::build_request(&mut client, spec, networks).await?;
-        let created = create::created(cx, &mut client, &name, request).await?;
+        let created = create::create_service(cx, &mut client, &name, request).await?;
         if self.detach {
             writeln!(cx.out, "{}", created.id)?;
             return Ok(());
         }
-        let ended = match started(cx, &mut client, &created).await {
-            Ok(task) => Attach::to(task, stdin, self.sig_proxy, self.detach_keys).listen(cx).await,
+        let ended = match wait_for_start(cx, &mut client, &created).await {
+            Ok(task) => Attach::for_task(task, stdin, self.sig_proxy, self.detach_keys).listen(cx).await,
             Err(error) => Err(error),
         };
-        if matches!(ended, Ok(End::Left)) {
+        if matches!(ended, Ok(SessionEnd::Left)) {
             return Ok(());
         }
         let request = pb::RemoveServiceRequest { service: created.id, ..Default::default() };
         let removal = client.control.remove_service(request).await;
         if let Err(status) = removal {
-            let error = anyhow::Error::new(rejected(&status)).context(format!("cannot remove `{name}`"));
-            cx.err.write_all(report(&error).as_bytes())?;
+            let error =
+                anyhow::Error::new(failure_from_status(&status)).context(format!("cannot remove `{name}`"));
+            cx.err.write_all(format_error(&error).as_bytes())?;
         }
         ended.map(drop)
     }
 }
 
 /// Makes the spec a job of one task that runs once.
-fn standalone_job(mut spec: ServiceSpec, is_attached: bool) -> ServiceSpec {
+fn into_standalone_job(mut spec: ServiceSpec, is_attached: bool) -> ServiceSpec {
     spec.mode = Mode::ReplicatedJob { completions: 1, max_concurrent: 0, deadline: Duration::ZERO };
     let task = Arc::make_mut(&mut spec.task);
     task.restart.condition = RestartCondition::None;
@@ -125,7 +130,7 @@ fn standalone_job(mut spec: ServiceSpec, is_attached: bool) -> ServiceSpec {
 }
 
 /// Waits until the task runs, and returns its id.
-async fn started(
+async fn wait_for_start(
     cx: &mut Context,
     client: &mut Client,
     created: &pb::CreateServiceResponse,
@@ -133,13 +138,13 @@ async fn started(
     let (service, version) = (created.id.clone(), created.version);
     let request = pb::WatchServiceRequest { service, version, ..Default::default() };
     let mut stream = client.control.watch_service(request).await.into_message()?;
-    let mut progress = cx.progress();
+    let mut progress = cx.new_progress();
     let last = loop {
         let message = tokio::select! {
             message = stream.message() => message.into_message()?,
             _ = tokio::signal::ctrl_c() => {
                 progress.clear(&mut cx.err)?;
-                return Err(Ended(Exit::Interrupted as u8).into());
+                return Err(SilentExit(ExitStatus::Interrupted as u8).into());
             }
         };
         let Some(message) = message else { break pb::ServiceProgress::default() };
@@ -150,22 +155,22 @@ async fn started(
         if !matches!(message.state(), State::Unspecified | State::Converging | State::Running) {
             break message;
         }
-        if cx.live {
-            progress.show(&mut cx.err, message.tasks.iter().map(wait::task_line).collect())?;
+        if cx.is_terminal {
+            progress.redraw(&mut cx.err, message.tasks.iter().map(wait::task_line).collect())?;
         }
     };
     progress.clear(&mut cx.err)?;
     let reason = if last.message.is_empty() { "reason unknown" } else { &last.message };
-    let failure = Failure::failed(format!("the container did not run: {reason}"));
+    let failure = Failure::general(format!("the container did not run: {reason}"));
     // The exit codes of a shell: 126 for a file that cannot be executed, 127 for one that does not exist.
     let request = pb::ListTasksRequest { tasks: vec![last.failing_task_id], ..Default::default() };
     let tasks = client.tasks(request).await.map(|response| response.tasks).unwrap_or_default();
     let code = tasks.first().and_then(|task| task.status.as_ref()?.exit_code);
     match code.and_then(|code| u8::try_from(code).ok()) {
         Some(code @ 1..) => {
-            let text = cx.paint(Color::Red, "Error:", &report(&failure.into()));
+            let text = cx.colorize(Color::Red, "Error:", &format_error(&failure.into()));
             cx.err.write_all(text.as_bytes())?;
-            Err(Ended(code).into())
+            Err(SilentExit(code).into())
         }
         _ => Err(failure.into()),
     }
@@ -185,7 +190,7 @@ mod tests {
         let run = parsed(&["--rm", "-it", "-e", "A=1", "--network", "back", "alpine", "sh", "-c", "exit 3"]);
         let run = run.expect("it parses");
         assert_eq!(run.what.networks().len(), 1);
-        let spec = standalone_job(run.what.spec().expect("it makes sense"), true);
+        let spec = into_standalone_job(run.what.into_spec().expect("it makes sense"), true);
         assert_eq!(spec.mode.name(), "replicated-job");
         assert_eq!(spec.task.restart.condition, RestartCondition::None);
         let container = &spec.task.containers[0];
@@ -216,7 +221,7 @@ mod tests {
         let run = parsed(&message).expect("it parses");
         assert_eq!((run.what.networks().len(), run.sig_proxy), (1, false));
         assert_eq!((run.volumes.len(), run.tmpfs.len()), (1, 1));
-        let limits = run.what.spec().expect("it makes sense").task.resources.limits;
+        let limits = run.what.into_spec().expect("it makes sense").task.resources.limits;
         assert_eq!((limits.nano_cpus, limits.memory_bytes), (1_500_000_000, 64 << 20));
     }
 

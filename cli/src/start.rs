@@ -4,7 +4,7 @@ mod unit;
 
 use crate::{Failure, pb};
 use anyhow::{Context, Result};
-use rswarm_client::{Client, SOCKET};
+use rswarm_client::{Client, DEFAULT_SOCKET};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -36,19 +36,19 @@ pub struct DaemonOptions {
 
 /// How the daemon was started.
 #[derive(Debug)]
-pub enum Started {
+pub enum StartMethod {
     /// The daemon was already running.
     AlreadyRunning,
     /// Systemd has started the daemon.
-    BySystemd(unit::Setup),
+    BySystemd(unit::UnitSetup),
     /// The daemon is a child of this process, and outlives it.
     AsChild(Child),
 }
 
-impl Started {
+impl StartMethod {
     /// Stops a daemon that was started for a cluster but did not become part of it, so that a failed command
     /// leaves nothing behind. A daemon that ran before, or is in a cluster, keeps running.
-    pub async fn undo(self, client: &mut Client) {
+    pub async fn stop_unused_daemon(self, client: &mut Client) {
         let status = client.status().await;
         if !status.is_ok_and(|status| status.state() == pb::status_response::State::Inactive) {
             return;
@@ -65,24 +65,24 @@ impl Started {
 ///
 /// # Errors
 /// If the daemon cannot be started, or does not respond in time. The error quotes the end of its log.
-pub fn ensure_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write) -> Result<Started> {
+pub fn ensure_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write) -> Result<StartMethod> {
     let state_dir = options.state_dir.as_deref();
     // The unit runs a daemon with the default paths.
-    let has_default_paths = state_dir.is_none() && socket == Path::new(SOCKET);
+    let has_default_paths = state_dir.is_none() && socket == Path::new(DEFAULT_SOCKET);
     let uses_systemd = !options.no_systemd && has_default_paths && unit::is_systemd_usable();
     if UnixStream::connect(socket).is_ok() {
         if uses_systemd {
             unit::enable_running(err)?;
         }
-        return Ok(Started::AlreadyRunning);
+        return Ok(StartMethod::AlreadyRunning);
     }
-    if uses_systemd && let Some(setup) = unit::Setup::run(err)? {
+    if uses_systemd && let Some(setup) = unit::UnitSetup::run(err)? {
         let help = "check its log with `journalctl -u rswarm`";
         if let Err(error) = wait(socket, &mut None, Path::new(STATE_DIR), help, &String::new) {
             setup.undo();
             return Err(error);
         }
-        return Ok(Started::BySystemd(setup));
+        return Ok(StartMethod::BySystemd(setup));
     }
     let state_dir = state_dir.unwrap_or(Path::new(STATE_DIR));
     let log = open_log(state_dir)?;
@@ -95,27 +95,27 @@ pub fn ensure_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write
         "Warning: this daemon will not start after a reboot; configure the init system to run `rswarm daemon` \
          at boot and `rswarm prepare-shutdown` at shutdown"
     )?;
-    Ok(child.map_or(Started::AlreadyRunning, Started::AsChild))
+    Ok(child.map_or(StartMethod::AlreadyRunning, StartMethod::AsChild))
 }
 
 /// The daemon's log, and the position at which this start begins.
-struct Log {
+struct DaemonLog {
     path: PathBuf,
     file: File,
     start: u64,
 }
 
-fn open_log(state_dir: &Path) -> Result<Log> {
+fn open_log(state_dir: &Path) -> Result<DaemonLog> {
     let rendered = state_dir.display();
     fs::create_dir_all(state_dir).with_context(|| format!("cannot create the state directory {rendered}"))?;
     let path = state_dir.join("daemon.log");
     let file = File::options().create(true).append(true).open(&path);
     let file = file.with_context(|| format!("cannot write the daemon's log {}", path.display()))?;
     let start = file.metadata().map_or(0, |metadata| metadata.len());
-    Ok(Log { path, file, start })
+    Ok(DaemonLog { path, file, start })
 }
 
-impl Log {
+impl DaemonLog {
     /// The last lines that the daemon wrote since this start.
     fn log_tail(&self) -> String {
         const BYTES_MAX: u64 = 4096;
@@ -179,16 +179,16 @@ fn wait(
             child.take().into_iter().for_each(stop);
         }
         let message = log_tail();
-        if let Some(full) = full_disk(log_dir).filter(|_| message.is_empty()) {
-            return Err(Failure::failed(format!("{what}: {full}")).help("free up disk space").into());
+        if let Some(full) = disk_full_message(log_dir).filter(|_| message.is_empty()) {
+            return Err(Failure::general(format!("{what}: {full}")).with_help("free up disk space").into());
         }
         let what = if message.is_empty() { what } else { format!("{what}; last log lines:\n  {message}\n") };
-        return Err(Failure::failed(what.trim_end()).help(help).into());
+        return Err(Failure::general(what.trim_end()).with_help(help).into());
     }
 }
 
 /// An error message if the disk of `dir` is full, because the daemon could not have logged that error itself.
-fn full_disk(dir: &Path) -> Option<String> {
+fn disk_full_message(dir: &Path) -> Option<String> {
     const FREE_BYTES_MIN: u64 = 64 << 10;
     let stats = rustix::fs::statvfs(dir).ok()?;
     let left = stats.f_bavail.saturating_mul(stats.f_frsize);
@@ -221,7 +221,7 @@ mod tests {
         let _listener = UnixListener::bind(&socket).expect("a socket");
         let mut err = Vec::new();
         let started = ensure_daemon(&socket, &DaemonOptions::default(), &mut err).expect("it answers");
-        assert!(matches!(started, Started::AlreadyRunning));
+        assert!(matches!(started, StartMethod::AlreadyRunning));
         assert!(err.is_empty());
     }
 
@@ -251,6 +251,6 @@ mod tests {
               cannot bind port 2377
               help: check its log at L
         "#]]
-        .assert_eq(&super::super::failure::report(&error));
+        .assert_eq(&super::super::failure::format_error(&error));
     }
 }

@@ -3,14 +3,14 @@
 mod headroom;
 mod problems;
 
-use super::output::units::{self, rough};
+use super::output::units::{self, humanize_duration};
 use crate::output::{Struct, Value, inspect, table};
-use crate::{Client, Context, Ended, pb};
+use crate::{Client, Context, SilentExit, pb};
 use anyhow::Result;
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::model::{Node, Role};
 use rswarm_control::problems::{Kind, Severity};
-use rswarm_formats::docker::node::host;
+use rswarm_formats::docker::node::host_part;
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::time::Duration;
@@ -60,7 +60,7 @@ pub(crate) async fn warn_about_ports(cx: &mut Context, client: &mut Client) -> R
     let is_about_ports =
         |problem: &&pb::Problem| matches!(Kind::of(&problem.kind), Some(Kind::Port | Kind::Firewall));
     let problems = status.problem_details.iter().filter(is_about_ports).take(5);
-    Ok(cx.warn(&Vec::from_iter(
+    Ok(cx.print_warnings(&Vec::from_iter(
         problems.map(|problem| format!("node {}: {}", problem.name, problem.message)),
     ))?)
 }
@@ -69,14 +69,14 @@ impl StatusArgs {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let status = cx.client().await?.status().await?;
         let text = match self.format {
-            Some(format) => inspect::print(&[view(&status)?], Some(&format))?,
+            Some(format) => inspect::print(&[status_view(&status)?], Some(&format))?,
             None => render(&status, units::now_ms())?,
         };
         cx.print(&text)?;
         cx.out.flush()?;
         match self.check.is_none_or(|min_severity| is_healthy(&status, min_severity)) {
             true => Ok(()),
-            false => Err(Ended(1).into()),
+            false => Err(SilentExit(1).into()),
         }
     }
 }
@@ -95,7 +95,7 @@ fn state_name(state: pb::status_response::State) -> &'static str {
 fn render(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
     use pb::status_response::State;
     match status.state() {
-        State::Active => active(status, now_ms),
+        State::Active => format_active_status(status, now_ms),
         State::Inactive => Ok("This node is not part of a cluster.\n\n\
              Start one here with `rswarm init`, or join one with `rswarm join --token TOKEN HOST:2377`.\n"
             .into()),
@@ -117,8 +117,8 @@ fn render(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
     }
 }
 
-fn active(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
-    let nodes: Vec<Node> = checked(status.nodes.clone())?;
+fn format_active_status(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
+    let nodes: Vec<Node> = decode_all(status.nodes.clone())?;
     let mut text = String::new();
     let (managers, workers): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.role == Role::Manager);
     let (wanted, running) = (status.tasks_wanted, status.tasks_running);
@@ -144,9 +144,9 @@ fn active(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
                 writeln!(text, "Services\t{}, {running} of {wanted} running", status.services)?;
             }
         }
-        writeln!(text, "Leader\t{}", leader(status))?;
-        writeln!(text, "Quorum\t{}", quorum(status))?;
-        if let Some(spare) = others.and_then(headroom::summary) {
+        writeln!(text, "Leader\t{}", format_leader(status))?;
+        writeln!(text, "Quorum\t{}", format_quorum(status))?;
+        if let Some(spare) = others.and_then(headroom::format_summary) {
             writeln!(text, "Spare\t{spare}")?;
         }
     } else {
@@ -164,12 +164,13 @@ fn active(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
         )?;
     }
     let role = if status.role() == pb::Role::Manager { "manager" } else { "worker" };
-    let up = rough(Duration::from_millis(now_ms.saturating_sub(status.started_at_ms))).to_lowercase();
+    let up =
+        humanize_duration(Duration::from_millis(now_ms.saturating_sub(status.started_at_ms))).to_lowercase();
     writeln!(text, "This node\t{} ({}), {role}, daemon up for {up}", status.hostname, status.node_id)?;
     if let Some(local) = &status.local_tasks {
         writeln!(text, "Tasks here\t{} running, {} not running", local.running, local.stopped.len())?;
     }
-    text = table::align(&text);
+    text = table::align_columns(&text);
     let now_ms = now_ms.saturating_add_signed(status.clock_offset_ms);
     if !nodes.is_empty() {
         text.push('\n');
@@ -182,12 +183,12 @@ fn active(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
     }
     list(&mut text, "What to do", &status.remedies);
     if let Some(capacity) = others {
-        headroom::details(&mut text, capacity);
+        headroom::write_details(&mut text, capacity);
     }
     Ok(text)
 }
 
-fn leader(status: &pb::StatusResponse) -> String {
+fn format_leader(status: &pb::StatusResponse) -> String {
     match status.managers.iter().find(|manager| manager.leader) {
         Some(manager) => format!("{} ({}), term {}", manager.hostname, manager.addr, status.term),
         None if status.leader_id.is_empty() => "none".into(),
@@ -195,7 +196,7 @@ fn leader(status: &pb::StatusResponse) -> String {
     }
 }
 
-fn quorum(status: &pb::StatusResponse) -> String {
+fn format_quorum(status: &pb::StatusResponse) -> String {
     let voters = status.managers.iter().filter(|manager| manager.voter).count();
     let reachable = status.managers.iter().filter(|manager| manager.voter && manager.reachable).count();
     if voters == 0 {
@@ -218,7 +219,7 @@ fn quorum(status: &pb::StatusResponse) -> String {
 
 fn node_table(status: &pb::StatusResponse, nodes: &[Node], now_ms: u64) -> Result<String> {
     let mut nodes: Vec<&Node> = nodes.iter().collect();
-    nodes.sort_by(|a, b| crate::output::order::natural(&a.hostname, &b.hostname).then(a.id.cmp(&b.id)));
+    nodes.sort_by(|a, b| crate::output::order::natural_cmp(&a.hostname, &b.hostname).then(a.id.cmp(&b.id)));
     // Only a leader updates the status of nodes.
     let heading = if status.quorum { "STATUS" } else { "LAST KNOWN STATUS" };
     let mut text = format!("NODE\tROLE\t{heading}\tAVAILABILITY\tADDRESS\tSINCE\n");
@@ -233,10 +234,10 @@ fn node_table(status: &pb::StatusResponse, nodes: &[Node], now_ms: u64) -> Resul
             super::node::status_name(node.status),
             super::node::availability_name(node.availability),
             node.addr,
-            units::ago(node.status_since.0, now_ms).to_lowercase(),
+            units::format_time_ago(node.status_since.0, now_ms).to_lowercase(),
         )?;
     }
-    Ok(table::align(&text))
+    Ok(table::align_columns(&text))
 }
 
 /// Adds a list, unless it is empty.
@@ -250,12 +251,12 @@ fn list(text: &mut String, heading: &str, lines: &[String]) {
 }
 
 /// A time; `Nil` if it is zero.
-fn since(at_ms: u64) -> Value {
+fn optional_time_value(at_ms: u64) -> Value {
     if at_ms == 0 { Value::Nil } else { Value::time_ms(at_ms) }
 }
 
-fn view(status: &pb::StatusResponse) -> Result<Value> {
-    let nodes: Vec<Node> = checked(status.nodes.clone())?;
+fn status_view(status: &pb::StatusResponse) -> Result<Value> {
+    let nodes: Vec<Node> = decode_all(status.nodes.clone())?;
     let leader = Some(status.leader_id.as_str()).filter(|id| !id.is_empty());
     let manager = |manager: &pb::ManagerStatus| {
         Struct::new("manager")
@@ -265,9 +266,10 @@ fn view(status: &pb::StatusResponse) -> Result<Value> {
             .with("Leader", manager.leader)
             .with("Reachable", manager.reachable)
             .with("Voter", manager.voter)
-            .with("MissingSince", since(manager.missing_since_ms))
+            .with("MissingSince", optional_time_value(manager.missing_since_ms))
     };
-    let nodes: Vec<Value> = nodes.iter().map(|node| super::view::node::node(node, None, &[], None)).collect();
+    let nodes: Vec<Value> =
+        nodes.iter().map(|node| super::view::node::node_view(node, None, &[], None)).collect();
     Ok(Struct::new("status")
         .with("State", state_name(status.state()))
         .with("NodeID", &status.node_id)
@@ -284,15 +286,18 @@ fn view(status: &pb::StatusResponse) -> Result<Value> {
         .with("Services", status.services)
         .with("TasksRunning", status.tasks_running)
         .with("TasksWanted", status.tasks_wanted)
-        .with("LocalTasks", status.local_tasks.as_ref().map_or(Value::Nil, local_tasks))
+        .with("LocalTasks", status.local_tasks.as_ref().map_or(Value::Nil, local_tasks_view))
         .with("Problems", status.problems.as_slice())
-        .with("Troubles", Value::from(status.problem_details.iter().map(problems::view).collect::<Vec<_>>()))
-        .with("TroubleCounts", problems::counts(status))
+        .with(
+            "Troubles",
+            Value::from(status.problem_details.iter().map(problems::problem_view).collect::<Vec<_>>()),
+        )
+        .with("TroubleCounts", problems::counts_by_kind(status))
         .with("Cures", status.remedies.as_slice())
-        .with("Spare", status.spare.as_ref().map_or(Value::Nil, headroom::view))
+        .with("Spare", status.spare.as_ref().map_or(Value::Nil, headroom::headroom_view))
         .with("Incarnation", status.epoch)
         .with("Level", status.level)
-        .with("LeaderlessSince", since(status.leaderless_since_ms))
+        .with("LeaderlessSince", optional_time_value(status.leaderless_since_ms))
         .with("Version", &status.version)
         .with("Error", &status.error)
         .with("StartedAt", Value::time_ms(status.started_at_ms))
@@ -301,7 +306,7 @@ fn view(status: &pb::StatusResponse) -> Result<Value> {
         .into())
 }
 
-fn local_tasks(tasks: &pb::LocalTasks) -> Value {
+fn local_tasks_view(tasks: &pb::LocalTasks) -> Value {
     Struct::new("tasks").with("Running", tasks.running).with("Stopped", tasks.stopped.as_slice()).into()
 }
 
@@ -311,7 +316,7 @@ fn docker_swarm_info(status: &pb::StatusResponse) -> Struct {
         status.role() == pb::Role::Manager && status.state() == pb::status_response::State::Active;
     Struct::new("swarm")
         .with("NodeID", &status.node_id)
-        .with("NodeAddr", host(&status.addr))
+        .with("NodeAddr", host_part(&status.addr))
         .with("LocalNodeState", state_name(status.state()))
         .with("ControlAvailable", is_manager)
         .with("Error", &status.error)
@@ -338,8 +343,8 @@ mod tests {
         };
         pb::StatusResponse {
             state: State::Active.into(),
-            node_id: samples::node("n1", 1).id.to_string(),
-            leader_id: samples::node("n1", 1).id.to_string(),
+            node_id: samples::sample_node("n1", 1).id.to_string(),
+            leader_id: samples::sample_node("n1", 1).id.to_string(),
             cluster_id: "0000000000clu".into(),
             hostname: "n1".into(),
             role: pb::Role::Manager.into(),
@@ -351,13 +356,13 @@ mod tests {
                 manager("n3", false, false),
             ],
             nodes: [("n10", 10), ("n1", 1), ("n2", 2)]
-                .map(|(name, id)| (&samples::node(name, id)).into())
+                .map(|(name, id)| (&samples::sample_node(name, id)).into())
                 .to_vec(),
             services: 2,
             tasks_running: 4,
             tasks_wanted: 5,
             problems: vec!["manager n3 has not been heard from for 8 s".into()],
-            started_at_ms: samples::NOW - 7_200_000,
+            started_at_ms: samples::NOW_MS - 7_200_000,
             ..Default::default()
         }
     }
@@ -380,7 +385,7 @@ mod tests {
             What is wrong:
               - manager n3 has not been heard from for 8 s
         "#]]
-        .assert_eq(&render(&response(), samples::NOW).expect("it renders"));
+        .assert_eq(&render(&response(), samples::NOW_MS).expect("it renders"));
     }
 
     #[test]
@@ -405,10 +410,10 @@ mod tests {
         lost.quorum = false;
         lost.managers[1].reachable = false;
         assert_eq!(
-            quorum(&lost),
+            format_quorum(&lost),
             "LOST: fewer than 2 of 3 managers can reach each other; changes are rejected"
         );
-        assert!(render(&lost, samples::NOW).expect("it renders").contains("LAST KNOWN STATUS"));
+        assert!(render(&lost, samples::NOW_MS).expect("it renders").contains("LAST KNOWN STATUS"));
     }
 
     #[test]
@@ -422,7 +427,7 @@ mod tests {
             Contact     LOST: this node cannot reach a leader
             This node   n1 (0000000000001), worker, daemon up for 2 hours
         "#]]
-        .assert_eq(&render(&worker, samples::NOW).expect("it renders"));
+        .assert_eq(&render(&worker, samples::NOW_MS).expect("it renders"));
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use crate::Context;
 use crate::stack::deploy::{DeployOptions, deploy};
 use crate::stack::project::checked;
-use crate::stack::request::Mode;
-use crate::stack::source::{FileOptions, Source};
+use crate::stack::request::DeployMode;
+use crate::stack::source::{FileOptions, ProjectSource};
 use anyhow::Result;
 use rswarm_control::model::ComposeProject;
 use rswarm_formats::compose::service_name;
@@ -57,22 +57,22 @@ impl Up {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         if self.waits || self.wait_timeout.is_some() {
             let timeout = self.wait_timeout.filter(|seconds| *seconds > 0);
-            self.options.wait.insist(timeout.map(|seconds| Duration::from_secs(seconds.into())));
+            self.options.wait.force_wait(timeout.map(|seconds| Duration::from_secs(seconds.into())));
         }
-        let mut source = Source::open(&self.project.files, &self.options.source)?;
-        source.want(&self.services);
+        let mut source = ProjectSource::open(&self.project.files, &self.options.source)?;
+        source.enable_services(&self.services);
         let name = match &self.project.name {
             Some(name) => checked(name)?.to_owned(),
             None => source.name(cx)?,
         };
         let project =
             ComposeProject { anonymous_generation: self.renew_anon_volumes.into(), ..Default::default() };
-        let mode = Mode {
+        let mode = DeployMode {
             prune: self.remove_orphans,
-            compose: Some(project),
-            named: self.services.iter().map(|key| service_name(&name, key)).collect(),
+            compose_project: Some(project),
+            selected_services: self.services.iter().map(|key| service_name(&name, key)).collect(),
             ignores_dependencies: self.no_deps,
-            recreates: self.force_recreate,
+            force_recreate: self.force_recreate,
         };
         deploy(cx, source, &name, mode, &self.options).await
     }
@@ -88,7 +88,7 @@ impl ProjectOptions {
     pub fn name(&self, cx: &mut Context, options: &FileOptions) -> Result<String> {
         match &self.name {
             Some(name) => Ok(checked(name)?.to_owned()),
-            None => Source::open(&self.files, options)?.name(cx),
+            None => ProjectSource::open(&self.files, options)?.name(cx),
         }
     }
 
@@ -99,7 +99,7 @@ impl ProjectOptions {
         options: &FileOptions,
         name: &str,
     ) -> Result<Vec<String>> {
-        let mut source = match Source::open(&self.files, options) {
+        let mut source = match ProjectSource::open(&self.files, options) {
             Err(_) if self.files.is_empty() => return Ok(Vec::new()),
             opened => opened?,
         };

@@ -39,8 +39,8 @@ impl Update {
             && self.task_history_limit.is_none()
             && self.rebalance_on_return.is_none()
         {
-            let failure = Failure::failed("nothing to change");
-            return Err(failure.help("see `rswarm update --help` for the available options").into());
+            let failure = Failure::general("nothing to change");
+            return Err(failure.with_help("see `rswarm update --help` for the available options").into());
         }
         let placement = self.placement.map(|strategy| match strategy {
             StrategyArg::Spread => pb::PlacementStrategy::Spread.into(),
@@ -56,7 +56,7 @@ impl Update {
         };
         let mut client = cx.client().await?;
         let updated = client.control.update_cluster(request).await;
-        cx.warn(&updated.into_message().context("cannot update the cluster")?.warnings)?;
+        cx.print_warnings(&updated.into_message().context("cannot update the cluster")?.warnings)?;
         writeln!(cx.out, "Cluster updated.")?;
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The capacity of nodes, how much of it is reserved, and how much is in use. Nodes are measured only for
 //! commands that show it.
 
-use crate::output::units::{cpus, memory, size};
+use crate::output::units::{format_cpus, format_memory, size};
 use crate::output::{Struct, Value};
 use rswarm_client::Client;
 use rswarm_control::huge_pages;
@@ -10,22 +10,22 @@ use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 
 /// The node list columns that require measuring disk usage.
-const OF_FILES: [&str; 3] = ["ImagesDisk", "VolumesDisk", "ContainersDisk"];
+const DISK_USAGE_COLUMNS: [&str; 3] = ["ImagesDisk", "VolumesDisk", "ContainersDisk"];
 /// The filesystem to show where only one fits.
 const MAIN_DISK: &str = "images";
 /// The text for an unknown value.
-const UNKNOWN: &str = "--";
+const UNKNOWN_PLACEHOLDER: &str = "--";
 
 /// Resource usage by node ID.
 #[derive(Debug, Default)]
-pub struct Usages {
+pub struct NodeUsages {
     /// The reservations of tasks that have not exited.
-    reserved: BTreeMap<String, Resources>,
-    measured: BTreeMap<String, pb::NodeUsage>,
+    reservations: BTreeMap<String, Resources>,
+    measurements: BTreeMap<String, pb::NodeUsage>,
 }
 
 /// Whether a format refers to one of these fields.
-pub fn names<'a>(format: Option<&str>, fields: impl IntoIterator<Item = &'a str>) -> bool {
+pub fn uses_any_field<'a>(format: Option<&str>, fields: impl IntoIterator<Item = &'a str>) -> bool {
     let format = format.unwrap_or_default();
     let names = |field: &str| {
         let ends = |rest: &str| !rest.starts_with(|next: char| next.is_ascii_alphanumeric());
@@ -35,19 +35,19 @@ pub fn names<'a>(format: Option<&str>, fields: impl IntoIterator<Item = &'a str>
 }
 
 /// Whether a list in this format needs disk usage.
-pub fn of_files(format: Option<&str>) -> bool {
-    format == Some("json") || names(format, OF_FILES)
+pub fn needs_disk_usage(format: Option<&str>) -> bool {
+    format == Some("json") || uses_any_field(format, DISK_USAGE_COLUMNS)
 }
 
 /// Measures these nodes, or all if there are none. A node that cannot be measured is not an error; its entry
 /// contains the reason. If the whole call fails, only nodes that were given have an entry.
-pub async fn measure(
+pub async fn fetch_node_usage(
     client: &mut Client,
     nodes: Vec<String>,
     query: pb::UseRequest,
 ) -> BTreeMap<String, pb::NodeUsage> {
     let request = pb::UsageRequest { nodes: nodes.clone(), ask: Some(query) };
-    match client.insight.usage(request).await {
+    match client.diagnostics.usage(request).await {
         Ok(response) => {
             response.into_inner().nodes.into_iter().map(|usage| (usage.node.clone(), usage)).collect()
         }
@@ -62,7 +62,7 @@ pub async fn measure(
     }
 }
 
-impl Usages {
+impl NodeUsages {
     /// Combines task reservations with measured usage.
     pub fn new(tasks: &[pb::Task], measured: BTreeMap<String, pb::NodeUsage>) -> Self {
         let mut reserved: BTreeMap<String, Resources> = BTreeMap::new();
@@ -73,38 +73,38 @@ impl Usages {
             sum.nano_cpus = sum.nano_cpus.saturating_add(one.nano_cpus);
             sum.memory_bytes = sum.memory_bytes.saturating_add(one.memory_bytes);
         }
-        Self { reserved, measured }
+        Self { reservations: reserved, measurements: measured }
     }
 
     /// The resources that tasks have reserved on a node.
-    pub fn reserved(&self, node: &Node) -> Resources {
-        self.reserved.get(&node.id.to_string()).copied().unwrap_or_default()
+    pub fn reserved_on(&self, node: &Node) -> Resources {
+        self.reservations.get(&node.id.to_string()).copied().unwrap_or_default()
     }
 
-    fn of(&self, node: &Node) -> Option<&pb::NodeUse> {
-        self.measured.get(&node.id.to_string())?.r#use.as_ref()
+    fn measured_on(&self, node: &Node) -> Option<&pb::NodeUse> {
+        self.measurements.get(&node.id.to_string())?.r#use.as_ref()
     }
 
     /// Adds a node's capacity, reservations and use to its row in the list of nodes.
-    pub fn row(&self, row: Struct, node: &Node) -> Struct {
-        let (capacity, reserved) = (node.description.capacity, self.reserved(node));
-        let used = self.of(node);
+    pub fn extend_row(&self, row: Struct, node: &Node) -> Struct {
+        let (capacity, reserved) = (node.description.capacity, self.reserved_on(node));
+        let used = self.measured_on(node);
         let of = |part: fn(&pb::NodeUse) -> Option<pb::Used>, text: fn(pb::Used) -> String| {
-            used.and_then(part).map_or(UNKNOWN.to_owned(), text)
+            used.and_then(part).map_or(UNKNOWN_PLACEHOLDER.to_owned(), text)
         };
         let disk = |name: &str, text: fn(&pb::DiskUse) -> Option<String>| {
             let disk = used.and_then(|used| used.disks.iter().find(|disk| disk.of == name));
-            disk.and_then(text).unwrap_or(UNKNOWN.to_owned())
+            disk.and_then(text).unwrap_or(UNKNOWN_PLACEHOLDER.to_owned())
         };
         let taken = |disk: &pb::DiskUse| disk.used_bytes.map(size);
-        row.with("CPUs", cpus(capacity.nano_cpus))
-            .with("ReservedCPUs", cpus(reserved.nano_cpus))
-            .with("UsedCPUs", of(|used| used.machine, |used| rounded(used.nano_cpus)))
-            .with("TasksCPUs", of(|used| used.tasks, |used| rounded(used.nano_cpus)))
-            .with("Memory", memory(capacity.memory_bytes))
-            .with("ReservedMemory", memory(reserved.memory_bytes))
-            .with("UsedMemory", of(|used| used.machine, |used| memory(used.memory_bytes)))
-            .with("TasksMemory", of(|used| used.tasks, |used| memory(used.memory_bytes)))
+        row.with("CPUs", format_cpus(capacity.nano_cpus))
+            .with("ReservedCPUs", format_cpus(reserved.nano_cpus))
+            .with("UsedCPUs", of(|used| used.machine, |used| format_rounded_cpus(used.nano_cpus)))
+            .with("TasksCPUs", of(|used| used.tasks, |used| format_rounded_cpus(used.nano_cpus)))
+            .with("Memory", format_memory(capacity.memory_bytes))
+            .with("ReservedMemory", format_memory(reserved.memory_bytes))
+            .with("UsedMemory", of(|used| used.machine, |used| format_memory(used.memory_bytes)))
+            .with("TasksMemory", of(|used| used.tasks, |used| format_memory(used.memory_bytes)))
             .with("PIDs", of(|used| used.machine, |used| used.pids.to_string()))
             .with("MaxPIDs", of(|used| used.total, |used| used.pids.to_string()))
             .with("TasksPIDs", of(|used| used.tasks, |used| used.pids.to_string()))
@@ -116,8 +116,8 @@ impl Usages {
     }
 
     /// The field `Usage` of `node inspect`. `None` if the node was not measured.
-    pub fn view(&self, node: &Node) -> Option<Struct> {
-        let measured = self.measured.get(&node.id.to_string())?;
+    pub fn usage_view(&self, node: &Node) -> Option<Struct> {
+        let measured = self.measurements.get(&node.id.to_string())?;
         let Some(used) = &measured.r#use else {
             return Some(Struct::new("Usage").with("Trouble", &measured.problem));
         };
@@ -132,7 +132,7 @@ impl Usages {
                 .with("Of", &disk.of)
                 .with("TotalBytes", disk.total_bytes)
                 .with("FreeBytes", disk.free_bytes)
-                .maybe("UsedBytes", disk.used_bytes)
+                .with_nonempty("UsedBytes", disk.used_bytes)
         };
         let pages = |pages: &pb::HugePagesUse| {
             Struct::new("HugePages")
@@ -144,9 +144,9 @@ impl Usages {
         let disks: Vec<Value> = used.disks.iter().map(|one| disk(one).into()).collect();
         Some(
             Struct::new("Usage")
-                .maybe("Machine", used.machine.map(view))
-                .maybe("Total", used.total.map(view))
-                .maybe("Tasks", used.tasks.map(view))
+                .with_nonempty("Machine", used.machine.map(view))
+                .with_nonempty("Total", used.total.map(view))
+                .with_nonempty("Tasks", used.tasks.map(view))
                 .with("Disks", disks)
                 .with("HugePages", huge_pages),
         )
@@ -154,7 +154,7 @@ impl Usages {
 
     /// A node's usage for `--pretty`, one item per line.
     pub fn pretty_lines(&self, node: &Node) -> Vec<(&'static str, String)> {
-        let Some(measured) = self.measured.get(&node.id.to_string()) else { return Vec::new() };
+        let Some(measured) = self.measurements.get(&node.id.to_string()) else { return Vec::new() };
         let Some(used) = &measured.r#use else { return vec![("Error", measured.problem.clone())] };
         let tasks =
             |text: fn(pb::Used) -> String| used.tasks.map(|tasks| format!(" ({} by tasks)", text(tasks)));
@@ -164,15 +164,19 @@ impl Usages {
             (
                 "CPUs",
                 with(
-                    format!("{} of {}", rounded(machine.nano_cpus), cpus(total.nano_cpus)),
-                    tasks(|tasks| rounded(tasks.nano_cpus)),
+                    format!("{} of {}", format_rounded_cpus(machine.nano_cpus), format_cpus(total.nano_cpus)),
+                    tasks(|tasks| format_rounded_cpus(tasks.nano_cpus)),
                 ),
             ),
             (
                 "Memory",
                 with(
-                    format!("{} of {}", memory(machine.memory_bytes), memory(total.memory_bytes)),
-                    tasks(|tasks| memory(tasks.memory_bytes)),
+                    format!(
+                        "{} of {}",
+                        format_memory(machine.memory_bytes),
+                        format_memory(total.memory_bytes)
+                    ),
+                    tasks(|tasks| format_memory(tasks.memory_bytes)),
                 ),
             ),
             (
@@ -186,13 +190,13 @@ impl Usages {
                 "volumes" => "Volumes",
                 _ => "Containers",
             };
-            let taken = disk.used_bytes.map_or(UNKNOWN.to_owned(), size);
+            let taken = disk.used_bytes.map_or(UNKNOWN_PLACEHOLDER.to_owned(), size);
             let free = format!("{} of {} free", size(disk.free_bytes), size(disk.total_bytes));
             lines.push((name, format!("{taken}, {free}")));
         }
         for pages in used.huge_pages.iter().filter(|pages| pages.total_bytes > 0) {
-            let used = memory(pages.total_bytes.saturating_sub(pages.free_bytes));
-            let (total, size) = (memory(pages.total_bytes), huge_pages::name(pages.page_bytes));
+            let used = format_memory(pages.total_bytes.saturating_sub(pages.free_bytes));
+            let (total, size) = (format_memory(pages.total_bytes), huge_pages::name(pages.page_bytes));
             lines.push(("Huge Pages", format!("{used} of {total} in pages of {size}")));
         }
         lines
@@ -200,9 +204,9 @@ impl Usages {
 }
 
 /// CPUs, rounded to a hundredth because the value is a measurement.
-pub fn rounded(nanos: u64) -> String {
-    const HUNDREDTH: u64 = 10_000_000;
-    cpus(nanos.saturating_add(HUNDREDTH / 2) / HUNDREDTH * HUNDREDTH)
+pub fn format_rounded_cpus(nanos: u64) -> String {
+    const NANOS_PER_CENTICPU: u64 = 10_000_000;
+    format_cpus(nanos.saturating_add(NANOS_PER_CENTICPU / 2) / NANOS_PER_CENTICPU * NANOS_PER_CENTICPU)
 }
 
 #[cfg(test)]
@@ -211,7 +215,7 @@ pub(crate) mod tests {
     use crate::view::samples;
 
     /// The usage of the first node, and for the second the reason why it is unknown.
-    pub fn sample() -> Usages {
+    pub fn sample() -> NodeUsages {
         let used = |nano_cpus, memory_bytes, pids| Some(pb::Used { nano_cpus, memory_bytes, pids });
         let disk = |of: &str, used_bytes| pb::DiskUse {
             of: of.into(),
@@ -238,11 +242,11 @@ pub(crate) mod tests {
             history: None,
         };
         let usage = |id: u64, error: &str, known: Option<pb::NodeUse>| {
-            let node = samples::node("n", id).id.to_string();
+            let node = samples::sample_node("n", id).id.to_string();
             (node.clone(), pb::NodeUsage { node, problem: error.into(), r#use: known })
         };
         let measured = [usage(1, "", Some(known)), usage(2, "it is down", None)].into();
-        Usages::new(&[], measured)
+        NodeUsages::new(&[], measured)
     }
 
     #[test]
@@ -259,27 +263,31 @@ pub(crate) mod tests {
             }),
             ..Default::default()
         };
-        let node = samples::node("n1", 1);
-        let (here, there) = (node.id.to_string(), samples::node("n2", 2).id.to_string());
+        let node = samples::sample_node("n1", 1);
+        let (here, there) = (node.id.to_string(), samples::sample_node("n2", 2).id.to_string());
         let tasks = [
             task(&here, pb::Observed::Running),
             task(&here, pb::Observed::Assigned),
             task(&here, pb::Observed::Failed),
             task(&there, pb::Observed::Running),
         ];
-        let usages = Usages::new(&tasks, BTreeMap::new());
+        let usages = NodeUsages::new(&tasks, BTreeMap::new());
         let one = Resources { nano_cpus: 1_000_000_000, memory_bytes: 2 << 30 };
-        assert_eq!(usages.reserved(&node), one);
-        assert_eq!(usages.reserved(&samples::node("n3", 3)), Resources::default());
-        assert_eq!(usages.view(&node), None, "nobody asked");
+        assert_eq!(usages.reserved_on(&node), one);
+        assert_eq!(usages.reserved_on(&samples::sample_node("n3", 3)), Resources::default());
+        assert_eq!(usages.usage_view(&node), None, "nobody asked");
     }
 
     #[test]
     fn a_format_is_searched_for_whole_names() {
-        assert!(names(Some("{{.ID}} {{.CPUs}}"), ["CPUs"]));
-        assert!(names(Some("{{json .Usage.Machine}}"), ["Usage"]));
-        assert!(!names(Some("{{.MemoryX}} Memory"), ["Memory"]));
-        assert!(!names(None, ["Memory"]));
-        assert!(of_files(Some("json")) && of_files(Some("{{.ImagesDisk}}")) && !of_files(Some("{{.Disk}}")));
+        assert!(uses_any_field(Some("{{.ID}} {{.CPUs}}"), ["CPUs"]));
+        assert!(uses_any_field(Some("{{json .Usage.Machine}}"), ["Usage"]));
+        assert!(!uses_any_field(Some("{{.MemoryX}} Memory"), ["Memory"]));
+        assert!(!uses_any_field(None, ["Memory"]));
+        assert!(
+            needs_disk_usage(Some("json"))
+                && needs_disk_usage(Some("{{.ImagesDisk}}"))
+                && !needs_disk_usage(Some("{{.Disk}}"))
+        );
     }
 }

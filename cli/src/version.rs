@@ -17,21 +17,22 @@ impl Version {
     /// An unresponsive daemon is not an error.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let status = async { cx.client().await.ok()?.brief_status().await.ok() }.await;
-        let daemon = status.as_ref().map(|status| Build { version: &status.version, commit: &status.commit });
-        let client = Build { version: env!("CARGO_PKG_VERSION"), commit: build_commit::get() };
+        let daemon =
+            status.as_ref().map(|status| BuildInfo { version: &status.version, commit: &status.commit });
+        let client = BuildInfo { version: env!("CARGO_PKG_VERSION"), commit: build_commit::get() };
         cx.print(&render(client, daemon, self.format.as_deref())?)
     }
 }
 
 #[derive(Clone, Copy)]
-struct Build<'a> {
+struct BuildInfo<'a> {
     version: &'a str,
     /// Empty for a daemon that does not report it.
     commit: &'a str,
 }
 
-impl Build<'_> {
-    fn text(self) -> String {
+impl BuildInfo<'_> {
+    fn into_text(self) -> String {
         if self.commit.is_empty() {
             self.version.into()
         } else {
@@ -39,18 +40,18 @@ impl Build<'_> {
         }
     }
 
-    fn value(self) -> Value {
+    fn into_value(self) -> Value {
         Struct::new("version").with("Version", self.version).with("GitCommit", self.commit).into()
     }
 }
 
-fn render(client: Build<'_>, daemon: Option<Build<'_>>, format: Option<&str>) -> Result<String> {
+fn render(client: BuildInfo<'_>, daemon: Option<BuildInfo<'_>>, format: Option<&str>) -> Result<String> {
     let Some(format) = format else {
-        let daemon = daemon.map_or_else(|| "not responding".into(), Build::text);
-        return Ok(format!("Client:  {}\nDaemon:  {daemon}\n", client.text()));
+        let daemon = daemon.map_or_else(|| "not responding".into(), BuildInfo::into_text);
+        return Ok(format!("Client:  {}\nDaemon:  {daemon}\n", client.into_text()));
     };
-    let daemon = daemon.map_or(Value::Nil, Build::value);
-    let both = Struct::new("versions").with("Client", client.value()).with("Server", daemon);
+    let daemon = daemon.map_or(Value::Nil, BuildInfo::into_value);
+    let both = Struct::new("versions").with("Client", client.into_value()).with("Server", daemon);
     inspect::print(&[both.into()], Some(format))
 }
 
@@ -60,8 +61,8 @@ mod tests {
 
     #[test]
     fn each_side_shows_its_version_and_the_commit_if_it_has_one() {
-        let client = Build { version: "0.2.0", commit: "0a1b2c3" };
-        let old = Build { version: "0.1.0", commit: "" };
+        let client = BuildInfo { version: "0.2.0", commit: "0a1b2c3" };
+        let old = BuildInfo { version: "0.1.0", commit: "" };
         let template = "{{.Client.Version}} {{.Client.GitCommit}} {{.Server.Version}}";
         for (daemon, format, expected) in [
             (None, None, "Client:  0.2.0 (0a1b2c3)\nDaemon:  not responding\n"),

@@ -1,6 +1,6 @@
 //! `rswarm why web.1`
 
-use super::output::units::{rfc3339, rough};
+use super::output::units::{format_rfc3339, humanize_duration};
 use crate::output::{Struct, Value, inspect, table};
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -26,24 +26,24 @@ pub struct Why {
 }
 
 /// The default length at which reasons are truncated, in characters.
-const REASON_CHARS: usize = 60;
+const MAX_REASON_CHARS: usize = 60;
 
 impl Why {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let of = match self.kind.as_str() {
             "node" => self.of.clone(),
-            _ => crate::stack::short_names::expand(&mut client, &self.of).await,
+            _ => crate::stack::short_names::expand_name(&mut client, &self.of).await,
         };
-        let of = client.node(&of).await?;
+        let of = client.resolve_node_name(&of).await?;
         let request = pb::WhyRequest { of, r#type: self.kind };
-        let mut explanation = client.insight.why(request.clone()).await;
+        let mut explanation = client.diagnostics.why(request.clone()).await;
         // The leader may have changed during the call.
         if explanation
             .as_ref()
             .is_err_and(|status| matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Unknown))
         {
-            explanation = client.insight.why(request).await;
+            explanation = client.diagnostics.why(request).await;
         }
         let explanation =
             explanation.into_message().with_context(|| format!("cannot explain `{}`", self.of))?;
@@ -57,17 +57,21 @@ impl Why {
 
 /// The human-readable explanation. `no_trunc` disables truncation of reasons and IDs.
 pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool) -> Result<String> {
-    let mut text =
-        format!("{} {} {}.\n\n", table::titled(&explanation.r#type), explanation.name, explanation.summary);
+    let mut text = format!(
+        "{} {} {}.\n\n",
+        table::capitalize(&explanation.r#type),
+        explanation.name,
+        explanation.summary
+    );
     let mut facts = format!("Id\t{}\n", explanation.id);
     for fact in &explanation.facts {
         writeln!(facts, "{}\t{}", fact.name, fact.text)?;
     }
-    text += &table::align(&facts);
+    text += &table::align_columns(&facts);
     if !explanation.waits.is_empty() {
         text += "\nWaiting\n";
         for wait in &explanation.waits {
-            writeln!(text, "  {}", waiting(wait, now_ms))?;
+            writeln!(text, "  {}", format_wait(wait, now_ms))?;
         }
     }
     if !explanation.refusals.is_empty() {
@@ -80,36 +84,46 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
         }
     }
     if let Some(choice) = &explanation.choice {
-        text += &chosen(choice)?;
+        text += &format_placement(choice)?;
     }
     if !explanation.past.is_empty() {
         text += "\nHistory\n";
         let mut lines = "AT\tINDEX\tWHO\tWHAT\tBY\tWHY\n".to_owned();
         for past in &explanation.past {
             let index = if past.index == 0 { "-".to_owned() } else { past.index.to_string() };
-            let why = if no_trunc { past.why.clone() } else { cut(&past.why, REASON_CHARS) };
-            let whom = if no_trunc { past.whom.clone() } else { cut(&past.whom, 12) };
-            writeln!(lines, "{}\t{index}\t{whom}\t{}\t{}\t{why}", moment(past.at_ms), past.what, past.by)?;
+            let why = if no_trunc { past.why.clone() } else { truncate_text(&past.why, MAX_REASON_CHARS) };
+            let whom = if no_trunc { past.whom.clone() } else { truncate_text(&past.whom, 12) };
+            writeln!(
+                lines,
+                "{}\t{index}\t{whom}\t{}\t{}\t{why}",
+                format_timestamp(past.at_ms),
+                past.what,
+                past.by
+            )?;
         }
-        text += &table::align(&lines);
+        text += &table::align_columns(&lines);
     }
     Ok(text)
 }
 
-fn waiting(wait: &Wait, now_ms: u64) -> String {
+fn format_wait(wait: &Wait, now_ms: u64) -> String {
     let mut text = format!("{} is waiting for {}", wait.who, wait.what);
     if wait.since_ms != 0 {
         let ago = Duration::from_millis(now_ms.saturating_sub(wait.since_ms));
-        text += &format!(", since {} ({} ago)", clock(wait.since_ms), rough(ago).to_lowercase());
+        text += &format!(
+            ", since {} ({} ago)",
+            format_time_of_day(wait.since_ms),
+            humanize_duration(ago).to_lowercase()
+        );
     }
     if wait.next_ms != 0 {
         let left = Duration::from_millis(wait.next_ms.saturating_sub(now_ms)).as_secs_f32();
-        text += &format!(", until {} (in {left:.1} s)", clock(wait.next_ms));
+        text += &format!(", until {} (in {left:.1} s)", format_time_of_day(wait.next_ms));
     }
     text
 }
 
-fn chosen(choice: &Choice) -> Result<String> {
+fn format_placement(choice: &Choice) -> Result<String> {
     let mut text = "\nPlacement if scheduled now\n".to_owned();
     if !choice.refused.is_empty() {
         writeln!(text, "  its node is no longer eligible: {}", choice.refused)?;
@@ -128,11 +142,11 @@ fn chosen(choice: &Choice) -> Result<String> {
         let mark = if *decides { " ←" } else { "" };
         writeln!(lines, "  {what}\t{here}\t{there}{mark}")?;
     }
-    text += &table::align(&lines);
+    text += &table::align_columns(&lines);
     Ok(text)
 }
 
-fn cut(text: &str, at: usize) -> String {
+fn truncate_text(text: &str, at: usize) -> String {
     match text.char_indices().nth(at) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
@@ -140,13 +154,13 @@ fn cut(text: &str, at: usize) -> String {
 }
 
 /// Date and time, to the millisecond.
-fn moment(ms: u64) -> String {
-    let text = rfc3339(ms * 1_000_000);
+fn format_timestamp(ms: u64) -> String {
+    let text = format_rfc3339(ms * 1_000_000);
     text.get(..19).map_or(text.clone(), |start| format!("{}.{:03}", start.replace('T', " "), ms % 1000))
 }
 
-fn clock(ms: u64) -> String {
-    rfc3339(ms * 1_000_000).get(11..19).unwrap_or_default().to_owned()
+fn format_time_of_day(ms: u64) -> String {
+    format_rfc3339(ms * 1_000_000).get(11..19).unwrap_or_default().to_owned()
 }
 
 /// The explanation as `--format json` prints it.
@@ -179,12 +193,12 @@ pub fn view(explanation: &pb::Explanation) -> Value {
         .with("Nearest", explanation.nearest.as_str());
     let object = match &explanation.choice {
         None => object,
-        Some(choice) => object.with("Placement", placement(choice)),
+        Some(choice) => object.with("Placement", placement_view(choice)),
     };
     object.with("History", Value::List(explanation.past.iter().map(past).collect())).into()
 }
 
-fn placement(choice: &Choice) -> Struct {
+fn placement_view(choice: &Choice) -> Struct {
     let criterion = |criterion: &Criterion| -> Value {
         let what = Struct::new("criterion").with("What", criterion.what.as_str());
         let both = what.with("Here", criterion.here.as_str()).with("There", criterion.there.as_str());
@@ -262,7 +276,7 @@ mod tests {
             ],
             refused: String::new(),
         };
-        let text = chosen(&choice).expect("it renders");
+        let text = format_placement(&choice).expect("it renders");
         assert!(text.contains("its node ranks 1 of 3") && text.contains("4 ←"), "{text}");
     }
 }

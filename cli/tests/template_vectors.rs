@@ -1,7 +1,7 @@
 //! Tests `--format` templates against the recorded results in `tests/data/go-template-vectors.json`.
 
 use rswarm_cli::output::inspect;
-use rswarm_cli::output::listing::Options;
+use rswarm_cli::output::listing::ListOptions;
 use rswarm_cli::output::template::Template;
 use rswarm_cli::output::units;
 use rswarm_cli::output::value::{Struct, Value};
@@ -38,7 +38,7 @@ fn value(path: &str, json: &Json) -> Value {
                 object = object.with(name.clone(), value(&format!("{path}.{name}"), item));
             }
             if path.is_empty() {
-                object = object.maybe("UpdateStatus", Value::Nil);
+                object = object.with_nonempty("UpdateStatus", Value::Nil);
             }
             Value::Struct(object)
         }
@@ -65,7 +65,7 @@ fn templates_give_the_recorded_results() {
     for vector in file["vectors"].as_array().expect("vectors") {
         let (command, format) =
             (vector["cmd"].as_str().expect("text"), vector["format"].as_str().expect("text"));
-        let options = Options { format: Some(format.into()), ..Options::default() };
+        let options = ListOptions { format: Some(format.into()), ..ListOptions::default() };
         let printed = match command {
             "service inspect" => inspect::print(std::slice::from_ref(&service), Some(format)),
             "node ls" => NODES.print(std::slice::from_ref(&node), "ID", &options),
@@ -115,7 +115,7 @@ fn a_broken_template_is_an_error_that_says_where() {
         ("{{define \"a\"}}{{template \"a\"}}{{end}}{{template \"a\"}}", "exceeded maximum template depth"),
     ] {
         let template = Template::parse(source).expect(source);
-        let error = template.fill(&Value::List(vec![])).expect_err(source).to_string();
+        let error = template.render(&Value::List(vec![])).expect_err(source).to_string();
         assert!(error.contains(why), "{source}: {error}");
     }
 }
@@ -130,13 +130,13 @@ mod properties {
         #[test]
         fn no_text_makes_the_engine_panic(source in "(\\{\\{-? ?(if|range|with|end|else|printf|index|slice|\\.A|\\$x|:=|\"%5d\"|1|\\(|\\)|\\||é)* ?-?\\}\\}|x)*") {
             if let Ok(template) = Template::parse(&source) {
-                let _ = template.fill(&Struct::new("thing").with("A", "b").into());
+                let _ = template.render(&Struct::new("thing").with("A", "b").into());
             }
         }
 
         #[test]
         fn no_random_text_makes_the_engine_panic(source: String) {
-            let _ = Template::parse(&source).map(|template| template.fill(&Value::Nil));
+            let _ = Template::parse(&source).map(|template| template.render(&Value::Nil));
         }
     }
 }

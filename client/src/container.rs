@@ -1,6 +1,6 @@
 //! A container of the daemon's node, with the ID, name and labels that Docker's tools know it by.
 
-use crate::{Result, one, pb};
+use crate::{Result, decode_one, pb};
 use rswarm_control::assignment::AssignedTask;
 use rswarm_control::model::{ContainerSpec, Resources, STACK_LABEL};
 use rswarm_formats::docker::container::swarm_labels;
@@ -22,8 +22,8 @@ pub struct Container {
 impl Container {
     /// Converts the daemon's message.
     pub fn new(mut state: pb::Container) -> Result<Self> {
-        let task = state.assigned.take().map(one).transpose()?;
-        Ok(Self { id: container_id::of_text(&state.task), state, task })
+        let task = state.assigned.take().map(decode_one).transpose()?;
+        Ok(Self { id: container_id::from_task_id_text(&state.task), state, task })
     }
 
     /// The container's name: `web.1.` and the task's id, as in Docker.
@@ -32,7 +32,7 @@ impl Container {
     }
 
     /// Whether it is running or paused.
-    pub fn runs(&self) -> bool {
+    pub fn is_running_or_paused(&self) -> bool {
         matches!(self.state.state(), State::Running | State::Paused)
     }
 
@@ -47,7 +47,7 @@ impl Container {
     }
 
     /// When it was created, in milliseconds since the Unix epoch.
-    pub fn created_ms(&self) -> u64 {
+    pub fn created_at_ms(&self) -> u64 {
         match self.state.created_at_ms {
             0 => self.state.started_at_ns / 1_000_000,
             created => created,

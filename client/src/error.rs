@@ -5,14 +5,14 @@ use tonic::{Code, Status};
 
 /// A request that failed, with advice for the user.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{what}")]
+#[error("{message}")]
 pub struct Error {
     /// The kind of the failure, for clients that act on it.
     pub code: Code,
     /// A more specific cause, if the daemon gave one.
     pub reason: Option<Reason>,
     /// The cause, on one line.
-    pub what: String,
+    pub message: String,
     /// Advice on what to do next.
     pub help: Option<String>,
 }
@@ -20,11 +20,11 @@ pub struct Error {
 impl Error {
     /// An error without advice.
     pub fn new(code: Code, what: impl Into<String>) -> Self {
-        Self { code, reason: None, what: what.into(), help: None }
+        Self { code, reason: None, message: what.into(), help: None }
     }
 
     #[must_use]
-    pub(crate) fn help(self, help: &str) -> Self {
+    pub(crate) fn with_help(self, help: &str) -> Self {
         Self { help: Some(help.into()), ..self }
     }
 }
@@ -38,21 +38,23 @@ impl From<Status> for Error {
 impl From<&Status> for Error {
     fn from(status: &Status) -> Self {
         let message = status.message();
-        let failed = |what: &str| Self { reason: Reason::of(status), ..Self::new(status.code(), what) };
+        let failed =
+            |what: &str| Self { reason: Reason::from_status(status), ..Self::new(status.code(), what) };
         match status.code() {
             // This text is tonic's. It has no code of its own, and no typed source once a daemon has relayed it.
             Code::Unavailable if message.is_empty() || message.contains("transport error") => {
-                failed("lost the connection to the daemon").help("check the daemon log and `rswarm status`")
+                failed("lost the connection to the daemon")
+                    .with_help("check the daemon log and `rswarm status`")
             }
             Code::Unimplemented if message.is_empty() => failed("the daemon does not support this request")
-                .help("it runs a different version; see `rswarm version`"),
+                .with_help("it runs a different version; see `rswarm version`"),
             code if message.is_empty() => failed(code.description()),
             _ => {
                 // The daemon may send its advice on a second line.
                 let mut lines = message.splitn(2, "\n");
                 let error = failed(lines.next().unwrap_or_default());
                 match lines.next().map(|help| help.trim().trim_start_matches("help: ")) {
-                    Some(help) if !help.is_empty() => error.help(help),
+                    Some(help) if !help.is_empty() => error.with_help(help),
                     _ => error,
                 }
             }

@@ -11,7 +11,7 @@ mod retrying_channel;
 
 pub use container::Container;
 pub use error::Error;
-pub use retrying_channel::{Ages, RetryingChannel};
+pub use retrying_channel::{RetryingChannel, SharedResponseAge};
 
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
@@ -36,7 +36,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// The default path of the daemon's socket.
-pub const SOCKET: &str = "/run/rswarm/rswarm.sock";
+pub const DEFAULT_SOCKET: &str = "/run/rswarm/rswarm.sock";
 
 /// The maximum response size, in bytes. It fits the task list of a large cluster.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
@@ -51,7 +51,7 @@ pub struct Client {
     /// The cluster's events.
     pub events: EventLogClient<Channel>,
     /// Explanations of the cluster's state.
-    pub insight: InsightClient<RetryingChannel>,
+    pub diagnostics: InsightClient<RetryingChannel>,
     /// Operations on this machine only.
     pub local: LocalClient<Channel>,
     /// Image registry lookups, made from this machine.
@@ -66,77 +66,77 @@ pub struct Client {
 ///
 /// # Errors
 /// If no daemon is listening there, with a hint for the user.
-pub async fn connect(socket: &Path, ages: Option<Ages>) -> Result<Client> {
-    let channel = channel(socket).await?;
-    Ok(clients(channel.clone(), RetryingChannel::new(channel, ages)))
+pub async fn connect(socket: &Path, ages: Option<SharedResponseAge>) -> Result<Client> {
+    let channel = connect_channel(socket).await?;
+    Ok(build_clients(channel.clone(), RetryingChannel::new(channel, ages)))
 }
 
 /// Connects to the daemon at `socket`. On a worker, a manager serves reads and masks values that look like secrets.
 pub async fn connect_or_masked(socket: &Path) -> Result<Client> {
-    let channel = channel(socket).await?;
-    Ok(clients(channel.clone(), RetryingChannel::new(channel, None).or_masked()))
+    let channel = connect_channel(socket).await?;
+    Ok(build_clients(channel.clone(), RetryingChannel::new(channel, None).allow_masked_reads()))
 }
 
-async fn channel(socket: &Path) -> Result<Channel> {
+async fn connect_channel(socket: &Path) -> Result<Channel> {
     // Try to connect first, because the channel's own error has little detail.
-    UnixStream::connect(socket).await.map_err(|error| unreachable_daemon(socket, &error))?;
-    Ok(channel_to(socket.to_owned()))
+    UnixStream::connect(socket).await.map_err(|error| daemon_unreachable_error(socket, &error))?;
+    Ok(lazy_channel(socket.to_owned()))
 }
 
 /// Not `async`, so that the HTTP client is compiled once here and not in every calling crate.
-fn channel_to(path: PathBuf) -> Channel {
+fn lazy_channel(path: PathBuf) -> Channel {
     let connector = tower::service_fn(move |_: Uri| {
         let path = path.clone();
         async move { Ok::<_, io::Error>(TokioIo::new(UnixStream::connect(path).await?)) }
     });
-    endpoint().connect_with_connector_lazy(connector)
+    base_endpoint().connect_with_connector_lazy(connector)
 }
 
 /// Creates clients that connect through `connect`, for code that runs in the daemon's process.
-pub fn over(connect: impl Fn() -> io::Result<UnixStream> + Send + 'static) -> Client {
-    over_boxed(Box::new(connect))
+pub fn with_connector(connect: impl Fn() -> io::Result<UnixStream> + Send + 'static) -> Client {
+    with_boxed_connector(Box::new(connect))
 }
 
-fn over_boxed(connect: Box<dyn Fn() -> io::Result<UnixStream> + Send>) -> Client {
+fn with_boxed_connector(connect: Box<dyn Fn() -> io::Result<UnixStream> + Send>) -> Client {
     let connector = tower::service_fn(move |_: Uri| {
         let connected = connect().map(TokioIo::new);
         async move { connected }
     });
-    let channel = endpoint().connect_with_connector_lazy(connector);
-    clients(channel.clone(), RetryingChannel::new(channel, None))
+    let channel = base_endpoint().connect_with_connector_lazy(connector);
+    build_clients(channel.clone(), RetryingChannel::new(channel, None))
 }
 
-fn endpoint() -> Endpoint {
+fn base_endpoint() -> Endpoint {
     Endpoint::from_static("http://rswarm.local")
         .initial_stream_window_size(windows::LOCAL_STREAM_BYTES)
         .initial_connection_window_size(windows::CONNECTION_BYTES)
 }
 
-fn clients(channel: Channel, retrying: RetryingChannel) -> Client {
+fn build_clients(channel: Channel, retrying: RetryingChannel) -> Client {
     Client {
         containers: ContainersClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         control: ControlClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         local: LocalClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         events: EventLogClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
-        insight: InsightClient::new(retrying).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        diagnostics: InsightClient::new(retrying).max_decoding_message_size(RESPONSE_BYTES_MAX),
         registries: RegistriesClient::new(channel.clone()),
         uploads: UploadsClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         tasks: TasksClient::new(channel),
     }
 }
 
-fn unreachable_daemon(socket: &Path, error: &std::io::Error) -> Error {
+fn daemon_unreachable_error(socket: &Path, error: &std::io::Error) -> Error {
     let socket = socket.display();
     match error.kind() {
         ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
-            Error::new(Code::Unavailable, format!("no rswarm daemon is listening on {socket}")).help(
+            Error::new(Code::Unavailable, format!("no rswarm daemon is listening on {socket}")).with_help(
                 "start one with `rswarm init` or `rswarm join`, or `systemctl start rswarm`; \
                  if it listens elsewhere, specify its socket with --socket or RSWARM_SOCKET",
             )
         }
         ErrorKind::PermissionDenied => {
             Error::new(Code::PermissionDenied, format!("permission denied on the daemon socket {socket}"))
-                .help("run the command as root, or as a member of the socket's group")
+                .with_help("run the command as root, or as a member of the socket's group")
         }
         _ => Error::new(Code::Unavailable, format!("cannot reach the rswarm daemon at {socket}: {error}")),
     }
@@ -158,7 +158,7 @@ impl Client {
     }
 
     /// Resolves `self` to the local node's ID. Any other name is returned unchanged.
-    pub async fn node(&mut self, name: &str) -> Result<String> {
+    pub async fn resolve_node_name(&mut self, name: &str) -> Result<String> {
         Ok(if name == "self" { self.status().await?.node_id } else { name.to_owned() })
     }
 
@@ -181,7 +181,7 @@ impl Client {
 
     /// The secrets, configs or credentials with these names, or all of that kind. With `with_bytes`, configs include
     /// their data.
-    pub async fn contents<M>(
+    pub async fn fetch_contents<M>(
         &mut self,
         kind: pb::ContentKind,
         names: &[String],
@@ -193,7 +193,7 @@ impl Client {
         let request = pb::ListContentsRequest { kind: kind.into(), contents: names.to_vec(), with_bytes };
         let response = self.list_contents(request).await?;
         let mut bytes = response.bytes.into_iter();
-        Ok(checked(response.contents)?.into_iter().map(|content| (content, bytes.next())).collect())
+        Ok(decode_all(response.contents)?.into_iter().map(|content| (content, bytes.next())).collect())
     }
 
     fn list_contents(
@@ -252,20 +252,20 @@ impl Client {
 ///
 /// # Errors
 /// If one is invalid, because the daemon runs a different version.
-pub fn checked<W, M>(wire: Vec<W>) -> Result<Vec<M>>
+pub fn decode_all<W, M>(wire: Vec<W>) -> Result<Vec<M>>
 where
     M: TryFrom<W, Error = rswarm_proto::Invalid>,
 {
-    wire.into_iter().map(one).collect()
+    wire.into_iter().map(decode_one).collect()
 }
 
 /// Converts and validates one object from the daemon's response.
-pub fn one<W, M>(wire: W) -> Result<M>
+pub fn decode_one<W, M>(wire: W) -> Result<M>
 where
     M: TryFrom<W, Error = rswarm_proto::Invalid>,
 {
     M::try_from(wire).map_err(|invalid| {
         let error = Error::new(Code::Internal, format!("invalid response from the daemon: {invalid}"));
-        error.help("it runs a different version; see `rswarm version`")
+        error.with_help("it runs a different version; see `rswarm version`")
     })
 }

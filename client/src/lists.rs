@@ -1,6 +1,6 @@
 //! List calls that scale to thousands of objects. The daemon omits fields that Docker clients never see.
 
-use crate::{Client, Result, checked, one, pb};
+use crate::{Client, Result, decode_all, decode_one, pb};
 use rswarm_control::model::{Network, Node, Role, Service, Task};
 use rswarm_control::{NetworkId, NodeId, ServiceId};
 use rswarm_formats::docker::node::Manager;
@@ -10,26 +10,27 @@ use std::collections::BTreeMap;
 /// All services without their earlier specs.
 pub async fn services(client: &mut Client) -> Result<Vec<Service>> {
     let request = pb::ListServicesRequest { previous_max: Some(0), ..Default::default() };
-    checked(client.control.list_services(request).await?.into_inner().services)
+    decode_all(client.control.list_services(request).await?.into_inner().services)
 }
 
 /// The named services, or all services, with only the fields needed to render their tasks. Task specs are empty unless
 /// requested.
-pub async fn owners(
+pub async fn fetch_task_services(
     mut client: Client,
     services: &[String],
     with_specs: bool,
 ) -> Result<BTreeMap<ServiceId, Service>> {
     let (services, without_tasks) = (services.to_vec(), !with_specs);
     let request = pb::ListServicesRequest { services, previous_max: Some(0), without_tasks };
-    let services: Vec<Service> = checked(client.control.list_services(request).await?.into_inner().services)?;
+    let services: Vec<Service> =
+        decode_all(client.control.list_services(request).await?.into_inner().services)?;
     Ok(services.into_iter().map(|service| (service.id, service)).collect())
 }
 
 /// All nodes.
 pub async fn nodes(client: &mut Client) -> Result<BTreeMap<NodeId, Node>> {
     let response = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
-    let nodes: Vec<Node> = checked(response.nodes)?;
+    let nodes: Vec<Node> = decode_all(response.nodes)?;
     Ok(nodes.into_iter().map(|node| (node.id, node)).collect())
 }
 
@@ -37,18 +38,18 @@ pub async fn nodes(client: &mut Client) -> Result<BTreeMap<NodeId, Node>> {
 pub async fn tasks(mut client: Client, services: &[String], nodes: &[String]) -> Result<Vec<Task>> {
     let (services, nodes) = (services.to_vec(), nodes.to_vec());
     let request = pb::ListTasksRequest { services, nodes, brief: true, ..Default::default() };
-    let Tasks(tasks) = one(client.tasks(request).await?.tasks)?;
+    let Tasks(tasks) = decode_one(client.tasks(request).await?.tasks)?;
     Ok(tasks)
 }
 
 /// All networks.
 pub async fn networks(client: &mut Client) -> Result<BTreeMap<NetworkId, Network>> {
-    let networks: Vec<Network> = checked(client.networks(&[]).await?)?;
+    let networks: Vec<Network> = decode_all(client.networks(&[]).await?)?;
     Ok(networks.into_iter().map(|network| (network.id, network)).collect())
 }
 
 /// A manager's status according to the node list; `None` for a worker.
-pub fn manager(node: &Node, list: &pb::ListNodesResponse) -> Option<Manager> {
+pub fn manager_status(node: &Node, list: &pb::ListNodesResponse) -> Option<Manager> {
     let id = node.id.to_string();
     let leader = id == list.leader_id;
     let reachable = leader || list.reachable_managers.contains(&id);

@@ -8,20 +8,20 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 /// The feature level of daemons that do not report one.
-const UNREPORTED_LEVEL: u32 = 5;
+const DEFAULT_FEATURE_LEVEL: u32 = 5;
 
 /// Checks that the daemon supports all options of a call.
 ///
 /// # Errors
 /// If the daemon is too old.
 pub async fn check(channel: Channel, path: &str, body: &[u8]) -> Result<(), Status> {
-    let needed = request_level::of_call(path, body);
-    if needed <= UNREPORTED_LEVEL {
+    let needed = request_level::required_level(path, body);
+    if needed <= DEFAULT_FEATURE_LEVEL {
         return Ok(());
     }
     // If this request fails, the call itself will fail too and report the reason.
     match LocalClient::new(channel).status(pb::StatusRequest { brief: true, ..Default::default() }).await {
-        Ok(status) if status.get_ref().level_max.max(UNREPORTED_LEVEL) < needed => {
+        Ok(status) if status.get_ref().level_max.max(DEFAULT_FEATURE_LEVEL) < needed => {
             Err(Status::failed_precondition(
                 "the daemon on this machine runs an earlier version of rswarm, which would ignore some of these options: \
              upgrade all managers, and restart their daemons",

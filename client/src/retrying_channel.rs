@@ -8,7 +8,7 @@ use http::HeaderValue;
 use http_body_util::{BodyExt, Full};
 use rswarm_proto::headers::{Age, MASKED, REQUEST_ID, STALE, is_read, request_id};
 use rswarm_proto::request_level::is_plan;
-use rswarm_proto::secret::random;
+use rswarm_proto::secret::random_bytes;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,30 +27,30 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The service whose calls are retried: each is a single message.
 const RETRIED_SERVICE: &str = "/rswarm.v1.Control/";
 /// The calls of that service that have a streaming response.
-const STREAMS: [&str; 3] =
+const STREAMING_METHODS: [&str; 3] =
     ["/rswarm.v1.Control/ExportVolume", "/rswarm.v1.Control/WatchService", "/rswarm.v1.Control/Logs"];
 
 /// The age of the stalest response, if stale reads are allowed.
-pub type Ages = Arc<Mutex<Option<Age>>>;
+pub type SharedResponseAge = Arc<Mutex<Option<Age>>>;
 
 /// A channel to a daemon.
 #[derive(Clone, Debug)]
 pub struct RetryingChannel {
     channel: Channel,
     /// Set if stale reads are allowed.
-    ages: Option<Ages>,
+    stale_read_age: Option<SharedResponseAge>,
     /// Whether responses may contain masked values.
     may_be_masked: bool,
 }
 
 impl RetryingChannel {
     /// Wraps `channel`. With `ages`, stale reads are allowed.
-    pub fn new(channel: Channel, ages: Option<Ages>) -> Self {
-        Self { channel, ages, may_be_masked: false }
+    pub fn new(channel: Channel, ages: Option<SharedResponseAge>) -> Self {
+        Self { channel, stale_read_age: ages, may_be_masked: false }
     }
 
     /// Allows reads on a worker too, with values that look like secrets masked.
-    pub fn or_masked(self) -> Self {
+    pub fn allow_masked_reads(self) -> Self {
         Self { may_be_masked: true, ..self }
     }
 }
@@ -67,7 +67,7 @@ impl Service<http::Request<Body>> for RetryingChannel {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let Self { channel, ages, may_be_masked } = self.clone();
+        let Self { channel, stale_read_age: ages, may_be_masked } = self.clone();
         let path = request.uri().path();
         if is_plan(path) {
             return Box::pin(send_checked(channel, request));
@@ -77,7 +77,7 @@ impl Service<http::Request<Body>> for RetryingChannel {
         }
         let ages = ages.filter(|_| is_read(path));
         let may_be_masked = may_be_masked && is_read(path);
-        let streams = STREAMS.contains(&path);
+        let streams = STREAMING_METHODS.contains(&path);
         let headers = request.headers_mut();
         if ages.is_some() {
             headers.insert(STALE, HeaderValue::from_static("1"));
@@ -86,7 +86,7 @@ impl Service<http::Request<Body>> for RetryingChannel {
             headers.insert(MASKED, HeaderValue::from_static("1"));
         }
         if !headers.contains_key(REQUEST_ID) {
-            let id = request_id(random());
+            let id = request_id(random_bytes());
             headers.insert(
                 REQUEST_ID,
                 HeaderValue::from_bytes(id.as_encoded_bytes()).expect("hex digits are a valid header value"),
@@ -97,7 +97,7 @@ impl Service<http::Request<Body>> for RetryingChannel {
                 true => send_once(channel, request).await?,
                 false => send_with_retries(channel, request).await?,
             };
-            if let (Some(ages), Some(age)) = (ages, Age::told(response.headers())) {
+            if let (Some(ages), Some(age)) = (ages, Age::from_headers(response.headers())) {
                 // Keep the age of the stalest response.
                 let mut stalest = ages.lock().unwrap_or_else(PoisonError::into_inner);
                 let older = stalest.is_none_or(|stalest| age.index < stalest.index);

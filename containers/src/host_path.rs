@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 pub(crate) use mount_table::MountTable;
-pub use mount_table::shared_mounts;
+pub use mount_table::network_mounts;
 use tokio::sync::{Semaphore, oneshot};
 
 /// The maximum number of threads that one file system can block.
@@ -26,21 +26,21 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const LINKS_MAX: usize = 40;
 
 /// The permits for threads, by file system.
-static POOLS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
+static SEMAPHORES_BY_FS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
 /// The unresponsive paths, with the number of callers that wait for each.
-static STALLED: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
+static STALLED_PATHS: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
 
 /// Checks that a path exists and that its file system responds. Waits for as long as that takes.
 pub async fn probe(path: &Path) -> io::Result<()> {
     let mounts = Arc::new(run("/proc", MountTable::read).await?);
-    let mut walk = Walk { resolved: "/".into(), remaining: Vec::new(), links: 0 };
+    let mut walk = PathResolver { resolved: "/".into(), remaining: Vec::new(), symlink_count: 0 };
     walk.push(&std::path::absolute(path)?);
     // Walk one file system at a time, so that a symlink to a hung mount does not block a thread of the file system
     // that holds the link.
     loop {
-        let (mount, mounts) = (mounts.containing(&walk.next()).to_owned(), mounts.clone());
+        let (mount, mounts) = (mounts.mount_point_of(&walk.next()).to_owned(), mounts.clone());
         let pool = mount.to_string_lossy().into_owned();
-        match run(&pool, move || walk.within(&mount, &mounts)).await?? {
+        match run(&pool, move || walk.resolve_within(&mount, &mounts)).await?? {
             Some(rest) => walk = rest,
             None => return Ok(()),
         }
@@ -63,7 +63,7 @@ pub async fn run<T: Send + 'static>(
     file_system: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    let permit = pool(file_system).acquire_owned().await.map_err(io::Error::other)?;
+    let permit = semaphore_for(file_system).acquire_owned().await.map_err(io::Error::other)?;
     let (sender, result) = oneshot::channel();
     std::thread::Builder::new().name("host-path".into()).spawn(move || {
         let _permit = permit;
@@ -72,37 +72,37 @@ pub async fn run<T: Send + 'static>(
     result.await.map_err(|_| io::Error::other(format!("the access to {file_system} has panicked")))
 }
 
-/// Awaits an access to `path`. Once that takes too long, calls `on_stall` and lists the path in [`stalled`].
+/// Awaits an access to `path`. Once that takes too long, calls `on_stall` and lists the path in [`stalled_paths`].
 pub async fn watch<T>(path: &str, access: impl Future<Output = T>, on_stall: impl FnOnce()) -> T {
     let mut access = std::pin::pin!(access);
     if let Ok(result) = tokio::time::timeout(STALL_TIMEOUT, &mut access).await {
         return result;
     }
-    *lock(&STALLED).entry(path.into()).or_default() += 1;
-    let _listed = Stall(path);
+    *lock(&STALLED_PATHS).entry(path.into()).or_default() += 1;
+    let _listed = StallGuard(path);
     on_stall();
     access.await
 }
 
 /// The unresponsive paths that callers are waiting for.
-pub fn stalled() -> Vec<String> {
-    lock(&STALLED).keys().cloned().collect()
+pub fn stalled_paths() -> Vec<String> {
+    lock(&STALLED_PATHS).keys().cloned().collect()
 }
 
-/// Takes a caller off [`STALLED`] when it is dropped.
-struct Stall<'a>(&'a str);
+/// Takes a caller off [`STALLED_PATHS`] when it is dropped.
+struct StallGuard<'a>(&'a str);
 
-impl Drop for Stall<'_> {
+impl Drop for StallGuard<'_> {
     fn drop(&mut self) {
-        lock(&STALLED).retain(|path, callers| {
+        lock(&STALLED_PATHS).retain(|path, callers| {
             *callers -= usize::from(path == self.0);
             *callers > 0
         });
     }
 }
 
-fn pool(file_system: &str) -> Arc<Semaphore> {
-    let mut pools = lock(&POOLS);
+fn semaphore_for(file_system: &str) -> Arc<Semaphore> {
+    let mut pools = lock(&SEMAPHORES_BY_FS);
     pools.retain(|_, pool| pool.strong_count() > 0);
     pools.get(file_system).and_then(Weak::upgrade).unwrap_or_else(|| {
         let pool = Arc::new(Semaphore::new(THREADS_MAX));
@@ -116,15 +116,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Path resolution (`path_resolution(7)`), one component at a time.
-struct Walk {
+struct PathResolver {
     /// The part that is resolved: it has no symbolic links.
     resolved: PathBuf,
     /// The remaining components, in reverse order.
     remaining: Vec<OsString>,
-    links: usize,
+    symlink_count: usize,
 }
 
-impl Walk {
+impl PathResolver {
     /// Resolves `path` before the remaining components.
     fn push(&mut self, path: &Path) {
         if path.is_absolute() {
@@ -145,10 +145,10 @@ impl Walk {
     }
 
     /// Continues until the path leaves `mount`, and returns the rest. `None` at the end of the path.
-    fn within(mut self, mount: &Path, mounts: &MountTable) -> io::Result<Option<Self>> {
+    fn resolve_within(mut self, mount: &Path, mounts: &MountTable) -> io::Result<Option<Self>> {
         loop {
             let next = self.next();
-            if mounts.containing(&next) != mount {
+            if mounts.mount_point_of(&next) != mount {
                 return Ok(Some(self));
             }
             if self.remaining.pop().is_none() {
@@ -159,8 +159,8 @@ impl Walk {
             // The links in /proc are not paths.
             if !fs::symlink_metadata(&next)?.is_symlink() || mount == Path::new("/proc") {
                 self.resolved = next;
-            } else if self.links < LINKS_MAX {
-                self.links += 1;
+            } else if self.symlink_count < LINKS_MAX {
+                self.symlink_count += 1;
                 self.push(&fs::read_link(&next)?);
             } else {
                 return Err(rustix::io::Errno::LOOP.into());

@@ -18,9 +18,9 @@ use crate::files;
 
 /// Opens the root of the tree. The first layer is the topmost. `tmp` is for an empty directory.
 pub fn open(layers: &[PathBuf], tmp: &Path) -> io::Result<OwnedFd> {
-    const METHODS: [MountMethod; 2] = [mount_per_layer, mount_legacy];
+    const MOUNT_METHODS: [MountMethod; 2] = [mount_per_layer, mount_legacy];
     let first = usize::from(!overlay_takes_single_layers());
-    open_in(layers, tmp, &METHODS[first..])
+    open_in(layers, tmp, &MOUNT_METHODS[first..])
 }
 
 /// A method of mounting layers. The second path is a directory that the mount may cover.
@@ -69,7 +69,7 @@ fn mount_legacy(layers: &[&Path], mount_point: &Path) -> io::Result<OwnedFd> {
         // Descriptor numbers keep the names short enough to fit in a page. The kernel rejects layers that were opened
         // in another mount namespace.
         let opened: Vec<OwnedFd> =
-            layers.iter().map(|layer| files::directory(layer)).collect::<io::Result<_>>()?;
+            layers.iter().map(|layer| files::open_directory(layer)).collect::<io::Result<_>>()?;
         let names: Vec<String> =
             opened.iter().map(|layer| format!("/proc/self/fd/{}", layer.as_raw_fd())).collect();
         let marks = if in_user_namespace() { ",userxattr" } else { "" };

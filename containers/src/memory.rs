@@ -19,12 +19,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub struct MemoryDirectory {
     path: PathBuf,
     /// Held while files are written or removed, because the first mounts the file system, and the last unmounts it.
-    guard: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 /// The owner and the permissions of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Access {
+pub struct FileOwnership {
     /// The UID on the host.
     pub uid: u32,
     /// The GID on the host.
@@ -33,15 +33,15 @@ pub struct Access {
     pub mode: u32,
 }
 
-impl Access {
+impl FileOwnership {
     /// Only root can read the file.
-    pub const ROOT: Self = Self { uid: 0, gid: 0, mode: 0o600 };
+    pub const ROOT_ONLY: Self = Self { uid: 0, gid: 0, mode: 0o600 };
 }
 
 impl MemoryDirectory {
     /// The directory at `path`, which need not exist. Nothing else may use it.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), guard: Mutex::default() }
+        Self { path: path.into(), write_lock: Mutex::default() }
     }
 
     /// The path of the directory itself.
@@ -55,7 +55,7 @@ impl MemoryDirectory {
     }
 
     /// The names of the files and directories here.
-    pub fn names(&self) -> io::Result<Vec<String>> {
+    pub fn list_names(&self) -> io::Result<Vec<String>> {
         let entries = match fs::read_dir(&self.path) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -65,8 +65,8 @@ impl MemoryDirectory {
     }
 
     /// Writes a new file, replacing any with the same name. Parent directories in `name` are created.
-    pub fn write(&self, name: impl AsRef<Path>, bytes: &[u8], access: Access) -> io::Result<()> {
-        let _guard = self.guard();
+    pub fn write(&self, name: impl AsRef<Path>, bytes: &[u8], access: FileOwnership) -> io::Result<()> {
+        let _guard = self.lock_writes();
         let path = self.prepare_path(name)?;
         let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?;
         file.write_all(bytes)?;
@@ -76,7 +76,7 @@ impl MemoryDirectory {
 
     /// Listens on a new socket, replacing any with the same name. Any user who can reach it may connect.
     pub fn listen(&self, directory: impl AsRef<Path>, name: &str) -> io::Result<UnixListener> {
-        let _guard = self.guard();
+        let _guard = self.lock_writes();
         let path = self.prepare_path(directory.as_ref().join(name))?;
         // Socket addresses are limited in length, and the path may be long.
         let directory = fs::File::open(self.path(directory))?;
@@ -93,7 +93,7 @@ impl MemoryDirectory {
 
     /// Removes a file or a directory tree. Succeeds if it does not exist.
     pub fn remove(&self, name: impl AsRef<Path>) -> io::Result<()> {
-        let _guard = self.guard();
+        let _guard = self.lock_writes();
         let path = self.path(name);
         let removed = match fs::symlink_metadata(&path) {
             Ok(found) if found.is_dir() => fs::remove_dir_all(&path),
@@ -120,8 +120,8 @@ impl MemoryDirectory {
         }
     }
 
-    fn guard(&self) -> MutexGuard<'_, ()> {
-        self.guard.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_writes(&self) -> MutexGuard<'_, ()> {
+        self.write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_mounted(&self) -> bool {
@@ -141,7 +141,7 @@ impl MemoryDirectory {
     }
 
     fn unmount_if_empty(&self) -> io::Result<()> {
-        if !self.is_mounted() || !self.names()?.is_empty() {
+        if !self.is_mounted() || !self.list_names()?.is_empty() {
             return Ok(());
         }
         umount2(&self.path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?;
@@ -162,9 +162,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let memory = MemoryDirectory::new(directory.path().join("memory"));
         memory.remove("absent").unwrap();
-        assert_eq!(memory.names().unwrap(), Vec::<String>::new());
-        memory.write("a/b", b"one", Access { uid: 7, gid: 8, mode: 0o440 }).unwrap();
-        memory.write("c", b"two", Access::ROOT).unwrap();
+        assert_eq!(memory.list_names().unwrap(), Vec::<String>::new());
+        memory.write("a/b", b"one", FileOwnership { uid: 7, gid: 8, mode: 0o440 }).unwrap();
+        memory.write("c", b"two", FileOwnership::ROOT_ONLY).unwrap();
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
         let mark = format!("{} ramfs ", memory.path.display());
         assert!(mounts.contains(&mark), "it could be swapped: {mounts}");
@@ -174,7 +174,7 @@ mod tests {
         // A restarted daemon finds the files, and replaces one that a reader has open.
         let memory = MemoryDirectory::new(directory.path().join("memory"));
         let mut held = fs::File::open(memory.path("c")).unwrap();
-        memory.write("c", b"thr", Access::ROOT).unwrap();
+        memory.write("c", b"thr", FileOwnership::ROOT_ONLY).unwrap();
         memory.append("c", b"ee").unwrap();
         assert!(memory.append("d", b"x").is_err());
         assert_eq!(io::read_to_string(&mut held).unwrap(), "two");

@@ -5,13 +5,13 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
 /// Parses a timestamp such as `2026-11-21T01:02:03.123456789Z` into nanoseconds since the epoch.
-pub fn nanos(stamp: &str) -> Option<u64> {
+pub fn parse_nanos(stamp: &str) -> Option<u64> {
     let time = DateTime::strptime("%Y-%m-%dT%H:%M:%S%.fZ", stamp).ok()?;
     Offset::UTC.to_timestamp(time).ok()?.as_nanosecond().try_into().ok()
 }
 
-/// The inverse of [`nanos`], from milliseconds.
-pub fn stamp(millis: u64) -> String {
+/// The inverse of [`parse_nanos`], from milliseconds.
+pub fn format_millis(millis: u64) -> String {
     let time = Timestamp::from_nanosecond(i128::from(millis) * 1_000_000).unwrap_or(Timestamp::MAX);
     format!("{time:.9}")
 }
@@ -23,12 +23,17 @@ mod tests {
     #[test]
     fn stamps_and_numbers_are_the_same_moments() {
         for millis in [0, 951_782_399_999, 951_782_400_000, 1_795_222_923_123, 4_107_542_400_000] {
-            assert_eq!(nanos(&stamp(millis)), Some(millis * 1_000_000), "{}", stamp(millis));
+            assert_eq!(
+                parse_nanos(&format_millis(millis)),
+                Some(millis * 1_000_000),
+                "{}",
+                format_millis(millis)
+            );
         }
-        assert_eq!(stamp(951_782_400_000), "2000-02-29T00:00:00.000000000Z");
-        assert!(stamp(u64::MAX).starts_with("9999-"));
-        assert_eq!(nanos("1970-01-01T00:00:01Z"), Some(1_000_000_000));
-        assert_eq!(nanos("1970-01-01T00:00:01.5Z"), Some(1_500_000_000));
+        assert_eq!(format_millis(951_782_400_000), "2000-02-29T00:00:00.000000000Z");
+        assert!(format_millis(u64::MAX).starts_with("9999-"));
+        assert_eq!(parse_nanos("1970-01-01T00:00:01Z"), Some(1_000_000_000));
+        assert_eq!(parse_nanos("1970-01-01T00:00:01.5Z"), Some(1_500_000_000));
     }
 
     #[test]
@@ -42,7 +47,7 @@ mod tests {
             "x-11-21T01:02:03.1Z",
             "2026-11-21T9000000000000000000:02:03Z",
         ] {
-            assert_eq!(nanos(text), None, "{text}");
+            assert_eq!(parse_nanos(text), None, "{text}");
         }
     }
 }

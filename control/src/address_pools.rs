@@ -23,22 +23,22 @@ pub fn default_pools() -> Vec<Subnet> {
 }
 
 /// The pool of a cluster that is created through the Docker API, whose clients expect Docker's default.
-pub const DOCKER_POOL: &str = "10.0.0.0/8";
-/// The prefix length of the subnets in [`DOCKER_POOL`].
+pub const DOCKER_DEFAULT_POOL: &str = "10.0.0.0/8";
+/// The prefix length of the subnets in [`DOCKER_DEFAULT_POOL`].
 pub const DOCKER_POOL_PREFIX: u32 = 24;
 
 /// The address ranges that a new subnet must not overlap (`taken`), and those that it avoids if possible (`routes`).
 #[derive(Debug, Default)]
-pub(crate) struct Occupied {
+pub(crate) struct OccupiedRanges {
     /// The subnets of networks, and the addresses of nodes.
     pub(crate) taken: Vec<Subnet>,
     /// The routes of nodes.
     pub(crate) routes: Vec<Subnet>,
 }
 
-impl Occupied {
-    pub(crate) fn of(state: &State) -> Self {
-        let addresses = allocator::hosts(state).map(|(_, address)| address);
+impl OccupiedRanges {
+    pub(crate) fn from_state(state: &State) -> Self {
+        let addresses = allocator::node_addresses(state).map(|(_, address)| address);
         let nodes = state.nodes().filter(|node| node.status != NodeStatus::Left);
         let mut routes: Vec<Subnet> = nodes.flat_map(|node| &node.description.routes).copied().collect();
         routes.sort();
@@ -48,7 +48,7 @@ impl Occupied {
 
     /// Returns the first free subnet in the pools, trying `prefixes` in order. If host routes cover every free subnet
     /// (as with some corporate VPNs), returns one that overlaps a route; `status` reports the overlap.
-    pub(crate) fn free(
+    pub(crate) fn find_free_subnet(
         &self,
         pools: &[Subnet],
         prefixes: impl Iterator<Item = u8> + Clone,
@@ -63,16 +63,16 @@ impl Occupied {
     pub(crate) fn for_default_network(&self, settings: &Settings) -> Option<Subnet> {
         let smallest = settings.address_pool_prefix;
         // It leaves at least half of the pools to other networks, if they have more than one subnet.
-        let widest = settings.address_pools.iter().map(|pool| pool.prefix()).min()?;
+        let widest = settings.address_pools.iter().map(|pool| pool.prefix_len()).min()?;
         let largest = (widest + 1).max(DEFAULT_NETWORK_PREFIX).min(smallest);
-        self.free(&settings.address_pools, largest..=smallest)
+        self.find_free_subnet(&settings.address_pools, largest..=smallest)
     }
 }
 
 /// The first free subnet of the pools, with the given prefix length or else the configured one.
 pub(crate) fn free_subnet(state: &State, settings: &Settings, prefix: Option<u8>) -> Option<Subnet> {
     let prefix = prefix.unwrap_or(settings.address_pool_prefix);
-    Occupied::of(state).free(&settings.address_pools, prefix..=prefix)
+    OccupiedRanges::from_state(state).find_free_subnet(&settings.address_pools, prefix..=prefix)
 }
 
 /// Whether the pools have a subnet with this prefix that overlaps none of the routes.
@@ -82,7 +82,10 @@ pub fn has_free_subnet(pools: &[Subnet], prefix: u8, routes: &[Subnet]) -> bool 
 
 /// Whether a subnet lies inside one of the pools.
 pub(crate) fn is_in_pools(subnet: Subnet, settings: &Settings) -> bool {
-    settings.address_pools.iter().any(|pool| pool.prefix() <= subnet.prefix() && pool.overlaps(subnet))
+    settings
+        .address_pools
+        .iter()
+        .any(|pool| pool.prefix_len() <= subnet.prefix_len() && pool.overlaps(subnet))
 }
 
 /// A warning if the default network lies outside the pools, as it does if they were changed while it was in use.
@@ -91,18 +94,18 @@ pub fn default_network_warning(state: &State) -> Option<String> {
     let Network { name, subnet, .. } = &**state.network(cluster.default_network)?;
     (!is_in_pools(*subnet, &cluster.settings)).then(|| {
         format!(
-            "network {name} keeps its subnet {subnet} because it is in use. To change the subnet, {REPLACE_DEFAULT}"
+            "network {name} keeps its subnet {subnet} because it is in use. To change the subnet, {REPLACE_DEFAULT_HINT}"
         )
     })
 }
 
 /// How to give the default network another subnet.
-pub(crate) const REPLACE_DEFAULT: &str = "move its services to another network or remove them, then run `rswarm network update --subnet auto default`";
+pub(crate) const REPLACE_DEFAULT_HINT: &str = "move its services to another network or remove them, then run `rswarm network update --subnet auto default`";
 
 /// How to give a network another subnet.
 pub(crate) fn how_to_move(network: &Network) -> String {
     match network.name == DEFAULT_NETWORK {
-        true => REPLACE_DEFAULT.into(),
+        true => REPLACE_DEFAULT_HINT.into(),
         false => "remove the network and create it again, with --subnet or after `rswarm update --default-addr-pool CIDR`".into(),
     }
 }

@@ -2,7 +2,7 @@
 //! managers may have changed. In a large cluster, most changes affect few nodes.
 
 use crate::assignment::{RouteFiles, gateway_settings};
-use crate::diff::sides;
+use crate::diff::before_and_after;
 use crate::http::has_gateway;
 use crate::ids::{NodeId, ServiceId};
 use crate::model::{ContentKind, Health, Mode, Node, Observed, Role, Task};
@@ -28,7 +28,7 @@ impl Default for AffectedNodes {
 
 impl AffectedNodes {
     /// Whether a node is affected.
-    pub fn has(&self, node: NodeId) -> bool {
+    pub fn contains(&self, node: NodeId) -> bool {
         match self {
             Self::All => true,
             Self::These(nodes) => nodes.contains(&node),
@@ -36,7 +36,7 @@ impl AffectedNodes {
     }
 
     /// The union of both sets.
-    pub fn with(self, other: &Self) -> Self {
+    pub fn union(self, other: &Self) -> Self {
         match (self, other) {
             (Self::These(mut nodes), Self::These(others)) => {
                 nodes.extend(others);
@@ -49,10 +49,10 @@ impl AffectedNodes {
 
 /// The nodes affected by the change from `before` to `after`. If one state was derived from the other, the
 /// cost depends on the number of changes and not on the size of the state.
-pub fn between(before: &State, after: &State) -> AffectedNodes {
+pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
     let mut nodes = BTreeSet::new();
     for change in before.node_map().diff(after.node_map()) {
-        let (old, new) = sides(change);
+        let (old, new) = before_and_after(change);
         let sessions =
             |node: &Arc<Node>| (node.addr.clone(), node.role, node.raft, node.session, has_gateway(node));
         if old.map(sessions) == new.map(sessions) {
@@ -65,14 +65,14 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
         nodes.extend(old.or(new).map(|node| node.id));
     }
     for change in before.all_tasks().diff(after.all_tasks()) {
-        let (old, new) = sides(change);
+        let (old, new) = before_and_after(change);
         let is_same = |(old, new): (&Arc<Task>, &Arc<Task>)| assigned_fields(old) == assigned_fields(new);
         if !old.zip(new).is_some_and(is_same) {
             nodes.extend(old.into_iter().chain(new).filter_map(|task| task.node));
         }
     }
     for change in before.service_map().diff(after.service_map()) {
-        match sides(change) {
+        match before_and_after(change) {
             (Some(old), Some(new))
                 if old.spec.depends_on.keys().eq(new.spec.depends_on.keys())
                     && old.declaration == new.declaration
@@ -82,7 +82,7 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
         }
     }
     for change in before.volume_report_map().diff(after.volume_report_map()) {
-        let (old, new) = sides(change);
+        let (old, new) = before_and_after(change);
         nodes.extend(old.or(new).map(|report| report.node));
     }
     // Any node may have a copy or a reader of a volume, and volumes change rarely.
@@ -96,8 +96,9 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
     }
     // Nodes pull images with credentials, and their gateways have certificates.
     let of_nodes = |state: &State| {
-        let certificates = state.contents_of(ContentKind::Secret).filter(|content| content.is_certificate());
-        let all = state.contents_of(ContentKind::Credential).chain(certificates);
+        let certificates =
+            state.contents_by_kind(ContentKind::Secret).filter(|content| content.is_certificate());
+        let all = state.contents_by_kind(ContentKind::Credential).chain(certificates);
         all.map(|content| (content.id, content.meta.version)).collect::<Vec<_>>()
     };
     if !before.shares_contents_with(after) && of_nodes(before) != of_nodes(after) {
@@ -105,16 +106,16 @@ pub fn between(before: &State, after: &State) -> AffectedNodes {
     }
     if gateway_settings(before) != gateway_settings(after)
         || (!before.shares_contents_with(after) || !before.http_references().eq(after.http_references()))
-            && RouteFiles::of(before) != RouteFiles::of(after)
+            && RouteFiles::from_state(before) != RouteFiles::from_state(after)
     {
         return AffectedNodes::All;
     }
     for change in before.network_map().diff(after.network_map()) {
         // A new or removed network needs no check: the addresses of its tasks have changed too.
-        if let (Some(old), Some(new)) = sides(change)
+        if let (Some(old), Some(new)) = before_and_after(change)
             && old != new
         {
-            nodes.extend(after.owners_in(new.id).filter_map(|(_, owner)| match owner {
+            nodes.extend(after.address_owners(new.id).filter_map(|(_, owner)| match owner {
                 Owner::Task(task) => after.task(task)?.node,
                 Owner::Gateway(node) => Some(node),
                 Owner::Service(_) => None,
@@ -134,10 +135,10 @@ const URGENT_TASKS_MAX: usize = 20;
 
 /// Nodes with new tasks of services that are now fully scheduled: such a service only waits for its nodes to be
 /// notified. Services that are still growing, or get many tasks at once, can wait.
-pub fn completed(before: &State, after: &State) -> BTreeSet<NodeId> {
+pub fn fully_scheduled_nodes(before: &State, after: &State) -> BTreeSet<NodeId> {
     let mut new_tasks: BTreeMap<ServiceId, Vec<NodeId>> = BTreeMap::new();
     for change in before.all_tasks().diff(after.all_tasks()) {
-        let (old, new) = sides(change);
+        let (old, new) = before_and_after(change);
         let Some(new) = new.filter(|task| task.is_live() && task.is_wanted()) else { continue };
         let placement = |task: &Arc<Task>| (task.node, task.desired);
         if let Some(node) = new.node.filter(|_| old.map(placement) != Some(placement(new))) {
@@ -194,7 +195,7 @@ mod tests {
         testbed.tick();
         assert_eq!(places(&testbed.state, small).len(), 10);
         assert!(testbed.state.tasks_of(large).count() < 2_000, "there is more to come");
-        assert_eq!(completed(&before, &testbed.state), places(&testbed.state, small));
+        assert_eq!(fully_scheduled_nodes(&before, &testbed.state), places(&testbed.state, small));
     }
 
     #[test]
@@ -207,7 +208,7 @@ mod tests {
         let before = testbed.state.clone();
         testbed.tick();
         assert_eq!(testbed.tasks(large).iter().filter(|task| task.node.is_some()).count(), 100);
-        assert_eq!(completed(&before, &testbed.state), BTreeSet::new());
+        assert_eq!(fully_scheduled_nodes(&before, &testbed.state), BTreeSet::new());
         testbed.all_run();
         let ended = testbed.tasks(large)[0].id;
         testbed.report(ended, Observed::Failed);
@@ -216,8 +217,8 @@ mod tests {
         let before = testbed.state.clone();
         testbed.tick();
         let successor = testbed.tasks(large).into_iter().last().expect("tasks");
-        assert_eq!(completed(&before, &testbed.state), successor.node.into_iter().collect());
-        assert_eq!(completed(&testbed.state, &testbed.state), BTreeSet::new());
+        assert_eq!(fully_scheduled_nodes(&before, &testbed.state), successor.node.into_iter().collect());
+        assert_eq!(fully_scheduled_nodes(&testbed.state, &testbed.state), BTreeSet::new());
     }
 
     #[test]
@@ -229,6 +230,6 @@ mod tests {
         testbed.service(wide);
         let before = testbed.state.clone();
         testbed.tick();
-        assert_eq!(completed(&before, &testbed.state), BTreeSet::new());
+        assert_eq!(fully_scheduled_nodes(&before, &testbed.state), BTreeSet::new());
     }
 }

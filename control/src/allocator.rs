@@ -25,7 +25,7 @@ pub const VNI_MAX: u32 = 0x00ff_ffff;
 pub(crate) fn allocate(builder: &mut PlanBuilder) {
     let mut new: Vec<Arc<Task>> = builder
         .state()
-        .unplaced()
+        .unscheduled_tasks()
         .filter(|task| task.observed == Observed::New && task.is_wanted())
         .cloned()
         .collect();
@@ -33,24 +33,24 @@ pub(crate) fn allocate(builder: &mut PlanBuilder) {
     let mut used_up = BTreeSet::new();
     let reserved = if new.is_empty() { BTreeSet::new() } else { static_addresses(builder.state()) };
     for task in new {
-        reclaim(builder, &task);
-        match addresses(builder.state(), &task, &reserved, &mut used_up) {
+        reclaim_static_addresses(builder, &task);
+        match allocate_addresses(builder.state(), &task, &reserved, &mut used_up) {
             Ok(addresses) => builder.propose(Change::Allocate { task: task.id, addresses }),
-            Err(note) => builder.note(&task, &note, Some(PendingReason::Other)),
+            Err(note) => builder.record_pending_reason(&task, &note, Some(PendingReason::Other)),
         }
     }
 }
 
 /// The static IP addresses that services request for their tasks. The subnets of networks do not overlap.
 pub(crate) fn static_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
-    let specs = state.services().flat_map(|service| [&service.spec, service.desired()]);
+    let specs = state.services().flat_map(|service| [&service.spec, service.desired_spec()]);
     specs.flat_map(|spec| spec.task.addresses.values().copied()).collect()
 }
 
 /// Frees a task's static addresses. A holder on a lost node would keep them for a day, so it is marked orphaned.
-fn reclaim(builder: &mut PlanBuilder, task: &Task) {
+fn reclaim_static_addresses(builder: &mut PlanBuilder, task: &Task) {
     for (network, address) in &task.spec.addresses {
-        let Some(Owner::Task(holder)) = builder.state().owner_of(*network, *address) else { continue };
+        let Some(Owner::Task(holder)) = builder.state().address_owner(*network, *address) else { continue };
         let Some(holder) = builder.state().task(holder).cloned() else { continue };
         if builder.state().is_lost(&holder) && !builder.state().keeps_slot(&holder) {
             let message = format!("its node is lost, and {} needs its address", task.name());
@@ -61,7 +61,7 @@ fn reclaim(builder: &mut PlanBuilder, task: &Task) {
 
 /// The task's addresses. Networks that are `used_up` are not searched again: no address is released during a
 /// reconcile pass, and each search would scan every address.
-fn addresses(
+fn allocate_addresses(
     state: &State,
     task: &Task,
     reserved: &BTreeSet<Ipv4Addr>,
@@ -71,13 +71,13 @@ fn addresses(
     for id in &task.spec.networks {
         let Some(network) = state.network(*id) else { return Err(format!("network {id} is gone")) };
         let found = match task.spec.addresses.get(id) {
-            Some(address) => Some(holder(state, *id, *address).map_or(Ok(*address), Err)?),
+            Some(address) => Some(address_in_use_error(state, *id, *address).map_or(Ok(*address), Err)?),
             None if used_up.contains(id) => None,
             None => free_address(state, network, task.meta.number, reserved),
         };
         let Some(address) = found else {
             used_up.insert(*id);
-            return Err(full(network));
+            return Err(network_exhausted_error(network));
         };
         addresses.push((*id, address));
     }
@@ -85,8 +85,8 @@ fn addresses(
 }
 
 /// The error message for a static address that is already in use, if it is.
-fn holder(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<String> {
-    match state.owner_of(network, address)? {
+fn address_in_use_error(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<String> {
+    match state.address_owner(network, address)? {
         Owner::Gateway(_) => None,
         Owner::Service(id) => {
             Some(format!("address {address} is the virtual IP of service {}", state.service(id)?.spec.name))
@@ -101,7 +101,7 @@ fn holder(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<String
 }
 
 /// The error message for an exhausted network.
-pub(crate) fn full(network: &Network) -> String {
+pub(crate) fn network_exhausted_error(network: &Network) -> String {
     format!(
         "network {} has no free address left in {}",
         network.name,
@@ -122,12 +122,12 @@ pub(crate) fn free_address(
     let range = network.ip_range.unwrap_or(network.subnet);
     let hosts = range.size().saturating_sub(2);
     let start = number.checked_rem(hosts)?;
-    let at = |step: u64| range.nth(1 + (start + step) % hosts);
+    let at = |step: u64| range.nth_address(1 + (start + step) % hosts);
     let find = |is_free: &dyn Fn(Ipv4Addr) -> bool| {
         let mut all = (0..hosts).filter_map(at);
         all.find(|address| *address != network.gateway && !reserved.contains(address) && is_free(*address))
     };
-    find(&|address| state.owner_of(network.id, address).is_none())
+    find(&|address| state.address_owner(network.id, address).is_none())
         // Gateways work without an address, so theirs can be reclaimed.
         .or_else(|| find(&|address| !state.is_taken(network.id, address)))
 }
@@ -136,7 +136,7 @@ pub(crate) fn free_address(
 ///
 /// # Errors
 /// A message for the user if an address or port is not available.
-pub(crate) fn endpoint(
+pub(crate) fn allocate_endpoint(
     state: &State,
     id: ServiceId,
     number: u64,
@@ -145,15 +145,15 @@ pub(crate) fn endpoint(
 ) -> Result<Endpoint, String> {
     Ok(Endpoint {
         vips: match spec.endpoint.mode {
-            EndpointMode::Vip => vips(state, &spec.task.networks, &current.vips, number)?,
+            EndpointMode::Vip => allocate_vips(state, &spec.task.networks, &current.vips, number)?,
             EndpointMode::Dnsrr => BTreeMap::new(),
         },
-        ports: ports(state, id, &spec.endpoint, &current.ports)?,
+        ports: allocate_ports(state, id, &spec.endpoint, &current.ports)?,
     })
 }
 
 /// The virtual IPs of a service. It keeps its current ones on the networks that it still joins.
-pub(crate) fn vips(
+pub(crate) fn allocate_vips(
     state: &State,
     networks: &[NetworkId],
     current: &BTreeMap<NetworkId, Ipv4Addr>,
@@ -163,7 +163,8 @@ pub(crate) fn vips(
         (Some(vip), _) => Ok((*id, *vip)),
         (None, Some(network)) => Ok((
             *id,
-            free_address(state, network, number, &static_addresses(state)).ok_or_else(|| full(network))?,
+            free_address(state, network, number, &static_addresses(state))
+                .ok_or_else(|| network_exhausted_error(network))?,
         )),
         (None, None) => Err(format!("network {id} is gone")),
     };
@@ -175,7 +176,7 @@ pub(crate) fn vips(
 ///
 /// # Errors
 /// Names the port that is taken and its owner, or says that all ports are taken.
-pub(crate) fn ports(
+pub(crate) fn allocate_ports(
     state: &State,
     service: ServiceId,
     spec: &EndpointSpec,
@@ -199,7 +200,7 @@ pub(crate) fn ports(
                 }
                 // A service that got this port under an older version may still be changed.
                 let is_kept = current.iter().any(|p| p.published == published && p.protocol == protocol);
-                if !is_kept && let Some(Node { hostname, addr, .. }) = daemon_on(state, published) {
+                if !is_kept && let Some(Node { hostname, addr, .. }) = node_listening_on(state, published) {
                     return Err(format!(
                         "port {published} is already in use by the daemon of node {hostname} ({addr}); publish another \
                          port"
@@ -236,24 +237,24 @@ fn free_port(state: &State, protocol: Protocol, taken: &BTreeSet<(u16, Protocol)
         .collect();
     DYNAMIC_PORTS
         .filter(|port| !in_use.contains(&(*port, protocol)) && !taken.contains(&(*port, protocol)))
-        .find(|port| daemon_on(state, *port).is_none())
+        .find(|port| node_listening_on(state, *port).is_none())
 }
 
 /// A node whose daemon listens on `port`, for TCP and UDP.
-fn daemon_on(state: &State, port: u16) -> Option<&Node> {
+fn node_listening_on(state: &State, port: u16) -> Option<&Node> {
     let mut nodes = state.nodes().filter(|node| node.status != NodeStatus::Left);
     let node = nodes.find(|node| node.addr.parse::<SocketAddr>().is_ok_and(|addr| addr.port() == port));
     node.map(|node| &**node)
 }
 
 /// The nodes with their own addresses. Containers in a subnet with such an address could not reach that node.
-pub(crate) fn hosts(state: &State) -> impl Iterator<Item = (&Node, Subnet)> {
+pub(crate) fn node_addresses(state: &State) -> impl Iterator<Item = (&Node, Subnet)> {
     let members = state.nodes().filter(|node| node.status != NodeStatus::Left);
-    members.filter_map(|node| Some((node.as_ref(), host(&node.addr)?)))
+    members.filter_map(|node| Some((node.as_ref(), host_subnet(&node.addr)?)))
 }
 
 /// The IPv4 address of an `ip:port`, as a /32 subnet.
-pub(crate) fn host(addr: &str) -> Option<Subnet> {
+pub(crate) fn host_subnet(addr: &str) -> Option<Subnet> {
     match addr.parse::<SocketAddr>().ok()?.ip().to_canonical() {
         IpAddr::V4(address) => Subnet::new(address, 32).ok(),
         IpAddr::V6(_) => None,
@@ -262,11 +263,11 @@ pub(crate) fn host(addr: &str) -> Option<Subnet> {
 
 /// The first subnet in the pools that overlaps none of `taken`.
 pub(crate) fn free_block(pools: &[Subnet], prefix: u8, taken: &[Subnet]) -> Option<Subnet> {
-    let pools = pools.iter().filter(|pool| pool.prefix() <= prefix && prefix <= 32);
+    let pools = pools.iter().filter(|pool| pool.prefix_len() <= prefix && prefix <= 32);
     pools.into_iter().find_map(|pool| {
         let step = 1u64 << (32 - prefix);
         let mut offset = 0;
-        while let Some(base) = pool.nth(offset) {
+        while let Some(base) = pool.nth_address(offset) {
             let subnet = Subnet::new(base, prefix).ok()?;
             match taken.iter().find(|other| other.overlaps(subnet)) {
                 None => return Some(subnet),
@@ -289,6 +290,6 @@ pub(crate) fn free_vni(state: &State) -> Option<u32> {
 }
 
 /// The default gateway of a new network's containers: the first address.
-pub(crate) fn gateway(subnet: Subnet) -> Option<Ipv4Addr> {
-    subnet.nth(1).filter(|_| subnet.size() >= 4)
+pub(crate) fn default_gateway(subnet: Subnet) -> Option<Ipv4Addr> {
+    subnet.nth_address(1).filter(|_| subnet.size() >= 4)
 }

@@ -6,7 +6,7 @@ use crate::model::{API_LABEL, ApiSocket, ContainerSpec, Mount, ServiceSpec};
 use crate::state::State;
 
 /// Substrings of the applications' image names.
-const MUTATING_IMAGES: [&str; 6] = [
+const WRITE_ACCESS_IMAGES: [&str; 6] = [
     "portainer/agent",
     "portainer/portainer",
     "shepherd",
@@ -16,23 +16,24 @@ const MUTATING_IMAGES: [&str; 6] = [
 ];
 
 /// A warning that a service runs such an application without the role that it needs.
-pub(crate) fn warning(state: &State, service: ServiceId) -> Option<String> {
+pub(crate) fn missing_role_warning(state: &State, service: ServiceId) -> Option<String> {
     let spec = &state.service(service)?.spec;
     let is_stuck = |container: &&ContainerSpec| {
         container.options.api == ApiSocket::Viewer
-            && MUTATING_IMAGES.iter().any(|part| container.image.contains(part))
+            && WRITE_ACCESS_IMAGES.iter().any(|part| container.image.contains(part))
     };
     let container = spec.task.containers.iter().find(is_stuck)?;
     let label = format!(
         "add `--label {API_LABEL}=admin` (in a Compose file: `deploy: {{labels: {{{API_LABEL}: admin}}}}`)"
     );
     let writable = "mount the socket without `readonly` or `ro`";
-    let fix = match ApiSocket::label(&spec.labels, &container.labels).and_then(ApiSocket::named) {
-        None if container.has_read_only_socket() => format!("{label}, and {writable}"),
-        None => label,
-        Some(ApiSocket::Admin) => writable.to_owned(),
-        Some(ApiSocket::Viewer | ApiSocket::Node) => return None,
-    };
+    let fix =
+        match ApiSocket::role_from_labels(&spec.labels, &container.labels).and_then(ApiSocket::from_name) {
+            None if container.has_read_only_socket() => format!("{label}, and {writable}"),
+            None => label,
+            Some(ApiSocket::Admin) => writable.to_owned(),
+            Some(ApiSocket::Viewer | ApiSocket::Node) => return None,
+        };
     let image = &container.image;
     Some(format!(
         "{image} needs write access to the Docker socket but has read-only access; to grant it, {fix}"
@@ -43,7 +44,10 @@ pub(crate) fn warning(state: &State, service: ServiceId) -> Option<String> {
 pub(crate) fn full_access_warning(state: &State, service: ServiceId) -> Option<String> {
     let spec = &state.service(service)?.spec;
     let has_real_socket = |container: &ContainerSpec| {
-        container.mounts.iter().any(|mount| mount.is_rswarm_socket() && !container.replaces(mount))
+        container
+            .mounts
+            .iter()
+            .any(|mount| mount.is_rswarm_socket() && !container.replaces_socket_mount(mount))
     };
     if spec.task.containers.iter().any(has_real_socket) {
         return Some(format!(
@@ -54,7 +58,7 @@ pub(crate) fn full_access_warning(state: &State, service: ServiceId) -> Option<S
     }
     let mut mounts = spec.task.containers.iter().flat_map(|container| &container.mounts);
     // Monitoring agents mount `/` and `/run` for other reasons.
-    let is_deliberate = |mount: &Mount| mount.host_path().is_some_and(|path| path.len() > 1);
+    let is_deliberate = |mount: &Mount| mount.host_path_components().is_some_and(|path| path.len() > 1);
     let Mount::Bind { source, .. } = mounts.find(|it| it.exposes_daemon() && is_deliberate(it))? else {
         return None;
     };
@@ -66,12 +70,13 @@ pub(crate) fn full_access_warning(state: &State, service: ServiceId) -> Option<S
 }
 
 /// Why a service has more access than its spec suggests. Earlier versions stored such specs.
-pub(crate) fn unenforced_role(spec: &ServiceSpec) -> Option<String> {
+pub(crate) fn unenforced_role_warning(spec: &ServiceSpec) -> Option<String> {
     spec.task.containers.iter().find_map(|container| {
-        let is_viewer = ApiSocket::label(&spec.labels, &container.labels) == Some(ApiSocket::Viewer.name());
+        let is_viewer =
+            ApiSocket::role_from_labels(&spec.labels, &container.labels) == Some(ApiSocket::Viewer.name());
         container.mounts.iter().find_map(|mount| {
             let Mount::Bind { source, read_only, .. } = mount else { return None };
-            let is_open = mount.is_rswarm_socket() && !container.replaces(mount);
+            let is_open = mount.is_rswarm_socket() && !container.replaces_socket_mount(mount);
             (is_open && (is_viewer || *read_only) || is_viewer && mount.exposes_daemon()).then(|| {
                 format!("the mount of {source} gives full access to the cluster instead of viewer access")
             })
@@ -98,7 +103,7 @@ mod tests {
             testbed.upgrade();
             let id = testbed.service(mounting(source));
             assert_eq!(full_access_warning(&testbed.state, id).is_some(), warns, "{source}");
-            assert_eq!(unenforced_role(&testbed.state.service(id).expect("it exists").spec), None);
+            assert_eq!(unenforced_role_warning(&testbed.state.service(id).expect("it exists").spec), None);
         }
         let mut testbed = Testbed::new();
         testbed.upgrade();
@@ -110,7 +115,7 @@ mod tests {
         let warning = full_access_warning(&testbed.state, id).expect("a warning");
         assert!(warning.contains("stops working when the daemon restarts"), "{warning}");
         assert!(
-            unenforced_role(&mounting("/run/rswarm/docker.sock")).is_some(),
+            unenforced_role_warning(&mounting("/run/rswarm/docker.sock")).is_some(),
             "an earlier version stored it"
         );
     }
@@ -132,7 +137,7 @@ mod tests {
         let mut testbed = Testbed::new();
         testbed.upgrade();
         let service = testbed.service(spec);
-        warning(&testbed.state, service)
+        missing_role_warning(&testbed.state, service)
     }
 
     #[test]

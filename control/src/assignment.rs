@@ -9,8 +9,8 @@ use crate::http::has_gateway;
 use crate::ids::{NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::images;
 use crate::model::{
-    Claims, ContentKind, Desired, GatewaySettings, Health, HttpReference, Network, Observed, Slot, Task,
-    TaskSpec,
+    ContentKind, Desired, GatewaySettings, Health, HttpReference, Network, Observed, ResourceClaims, Slot,
+    Task, TaskSpec,
 };
 use crate::state::State;
 use crate::template::Placeholders;
@@ -28,9 +28,9 @@ pub struct Assignment {
     pub networks: BTreeMap<NetworkId, Arc<Network>>,
     /// The payloads that this node's live tasks need: secrets, configs and registry credentials. The session sends
     /// them in advance.
-    pub payloads: BTreeSet<PayloadId>,
+    pub payload_ids: BTreeSet<PayloadId>,
     /// The payloads that are TLS certificates for the node's gateway.
-    pub certificates: BTreeSet<PayloadId>,
+    pub certificate_ids: BTreeSet<PayloadId>,
     /// The payloads that the gateway's routes use.
     pub route_files: RouteFiles,
     /// The settings of the node's gateway.
@@ -43,31 +43,39 @@ pub struct Assignment {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteFiles {
     /// The htpasswd files.
-    pub passwords: BTreeMap<String, PayloadId>,
+    pub password_files: BTreeMap<String, PayloadId>,
     /// The maintenance pages.
-    pub pages: BTreeMap<String, PayloadId>,
+    pub maintenance_pages: BTreeMap<String, PayloadId>,
     /// The certificates that users have added.
     pub own_certificates: BTreeSet<PayloadId>,
 }
 
 impl RouteFiles {
     /// Collects the files of all routes.
-    pub(crate) fn of(state: &State) -> Self {
-        let certificates = state.contents_of(ContentKind::Secret).filter(|it| it.is_certificate());
+    pub(crate) fn from_state(state: &State) -> Self {
+        let certificates = state.contents_by_kind(ContentKind::Secret).filter(|it| it.is_certificate());
         let own = certificates.filter(|it| !it.labels.contains_key(crate::model::ACME_LABEL));
-        let mut files =
-            Self { own_certificates: own.map(|it| it.current().1.payload).collect(), ..Self::default() };
+        let mut files = Self {
+            own_certificates: own.map(|it| it.current_version().1.payload).collect(),
+            ..Self::default()
+        };
         for reference in state.http_references() {
             let HttpReference::File(kind, name) = reference else { continue };
-            let into = if *kind == ContentKind::Secret { &mut files.passwords } else { &mut files.pages };
-            into.extend(state.content_named(*kind, name).map(|it| (name.clone(), it.current().1.payload)));
+            let into = if *kind == ContentKind::Secret {
+                &mut files.password_files
+            } else {
+                &mut files.maintenance_pages
+            };
+            into.extend(
+                state.content_by_name(*kind, name).map(|it| (name.clone(), it.current_version().1.payload)),
+            );
         }
         files
     }
 
     /// The payload ids of the password files and pages.
-    pub fn payloads(&self) -> impl Iterator<Item = PayloadId> {
-        self.passwords.values().chain(self.pages.values()).copied()
+    pub fn payload_ids(&self) -> impl Iterator<Item = PayloadId> {
+        self.password_files.values().chain(self.maintenance_pages.values()).copied()
     }
 }
 
@@ -80,19 +88,19 @@ pub struct AssignedTask {
     pub service_name: String,
     pub slot: Slot,
     pub spec: Arc<TaskSpec>,
-    pub desired: Desired,
+    pub desired_state: Desired,
     /// Whether the managers have recorded a terminal state for the task, in which case it must not run.
-    pub ended: bool,
+    pub is_terminal: bool,
     /// Whether the managers know that the task was started: a node that has no trace of it must not start it
     /// again.
-    pub started: bool,
+    pub was_started: bool,
     /// Whether the managers know that the task is unhealthy: it gets no new connections, and may be stopped.
-    pub unhealthy: bool,
+    pub is_unhealthy: bool,
     pub addresses: Vec<(NetworkId, Ipv4Addr)>,
     /// The named generic resources that were allocated to the task on its node.
-    pub claims: Claims,
+    pub resource_claims: ResourceClaims,
     /// The credentials with which the task's image is pulled.
-    pub credential: Option<PayloadId>,
+    pub registry_credential: Option<PayloadId>,
     /// The names of the services that the task's service depends on, for the order of a [shutdown](crate::shutdown).
     pub depends_on: Vec<String>,
     pub storage: TaskStorage,
@@ -101,7 +109,7 @@ pub struct AssignedTask {
 impl<'a> Placeholders<'a> {
     /// The values for `task` on the node with this id and hostname.
     pub fn new(task: &'a AssignedTask, node_id: &'a str, hostname: &'a str) -> Self {
-        Self::with((task.service, &task.service_name), (task.slot, task.id), (node_id, hostname))
+        Self::from_parts((task.service, &task.service_name), (task.slot, task.id), (node_id, hostname))
     }
 }
 
@@ -111,29 +119,45 @@ impl AssignedTask {
         format!("{}.{}", self.service_name, self.slot)
     }
 
-    fn of(state: &State, task: &Task, credential: Option<PayloadId>) -> Self {
+    fn from_task(state: &State, task: &Task, credential: Option<PayloadId>) -> Self {
         Self {
             id: task.id,
             service: task.service,
             service_name: task.service_name.clone(),
             slot: task.slot,
             spec: task.spec.clone(),
-            desired: task.desired,
-            ended: !task.is_live(),
-            started: task.observed >= Observed::Starting,
-            unhealthy: task.is_live() && task.status.health == Health::Unhealthy,
+            desired_state: task.desired,
+            is_terminal: !task.is_live(),
+            was_started: task.observed >= Observed::Starting,
+            is_unhealthy: task.is_live() && task.status.health == Health::Unhealthy,
             addresses: task.addresses.clone(),
-            claims: task.claims.clone(),
-            credential,
-            depends_on: dependencies(state, task).cloned().collect(),
-            storage: TaskStorage::of(state, task),
+            resource_claims: task.claims.clone(),
+            registry_credential: credential,
+            depends_on: dependency_names(state, task).cloned().collect(),
+            storage: TaskStorage::from_task(state, task),
         }
     }
 
-    /// Whether this still describes `task`, that is, whether [`Self::of`] would return the same.
+    /// Whether this still describes `task`, that is, whether [`Self::from_state`] would return the same.
     fn is_up_to_date(&self, state: &State, task: &Task, its_credential: Option<PayloadId>) -> bool {
-        let Self { id, service, service_name, slot, spec, desired, addresses, claims, .. } = self;
-        let Self { ended, started, unhealthy, credential, .. } = self;
+        let Self {
+            id,
+            service,
+            service_name,
+            slot,
+            spec,
+            desired_state: desired,
+            addresses,
+            resource_claims: claims,
+            ..
+        } = self;
+        let Self {
+            is_terminal: ended,
+            was_started: started,
+            is_unhealthy: unhealthy,
+            registry_credential: credential,
+            ..
+        } = self;
         let is_live = task.is_live();
         (id, service, slot, desired) == (&task.id, &task.service, &task.slot, &task.desired)
             && *ended != is_live
@@ -142,15 +166,15 @@ impl AssignedTask {
             && (spec, service_name) == (&task.spec, &task.service_name)
             && (addresses, claims) == (&task.addresses, &task.claims)
             && *credential == its_credential
-            && self.depends_on.iter().eq(dependencies(state, task))
-            && self.storage == TaskStorage::of(state, task)
+            && self.depends_on.iter().eq(dependency_names(state, task))
+            && self.storage == TaskStorage::from_task(state, task)
     }
 
     /// The environment variables that describe a container's generic resources, named as in Docker. The value lists the
     /// resource names, or is the count if the resources are unnamed.
-    pub fn generic_env(&self) -> Vec<(String, String)> {
+    pub fn generic_resource_env(&self) -> Vec<(String, String)> {
         let entry = |(kind, count): (&String, &u64)| {
-            let value = match self.claims.get(kind) {
+            let value = match self.resource_claims.get(kind) {
                 Some(names) => names.iter().cloned().collect::<Vec<_>>().join(","),
                 None => count.to_string(),
             };
@@ -161,19 +185,19 @@ impl AssignedTask {
 
     /// Whether the task should stop once it no longer receives connections.
     pub fn is_to_end(&self) -> bool {
-        !self.ended && (self.unhealthy || !self.is_wanted())
+        !self.is_terminal && (self.is_unhealthy || !self.is_wanted())
     }
 
     /// Whether the task may run, now or after its restart delay.
     pub fn is_wanted(&self) -> bool {
-        !self.ended && self.desired <= Desired::Running
+        !self.is_terminal && self.desired_state <= Desired::Running
     }
 }
 
 /// The difference between two assignments: new and changed entries, and those that are no longer listed.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
-pub struct Difference {
+pub struct AssignmentDelta {
     pub tasks: Vec<AssignedTask>,
     pub removed_tasks: Vec<TaskId>,
     pub networks: Vec<Arc<Network>>,
@@ -189,7 +213,7 @@ pub struct Difference {
 }
 
 /// The assignment of `node`.
-pub fn of(state: &State, node: NodeId) -> Assignment {
+pub fn for_node(state: &State, node: NodeId) -> Assignment {
     let mut assignment = Assignment::default();
     assignment.update(state, node);
     assignment
@@ -198,7 +222,7 @@ pub fn of(state: &State, node: NodeId) -> Assignment {
 impl Assignment {
     /// Updates this to the current assignment of `node`, and returns the difference. Allocates nothing for
     /// unchanged parts.
-    pub fn update(&mut self, state: &State, node: NodeId) -> Difference {
+    pub fn update(&mut self, state: &State, node: NodeId) -> AssignmentDelta {
         // Sorted by id.
         let tasks: Vec<&Arc<Task>> = state.tasks_on(node).collect();
         let live = tasks.iter().filter(|task| task.is_live());
@@ -206,45 +230,47 @@ impl Assignment {
         let networks: BTreeSet<NetworkId> = of_tasks.chain(state.gateway_networks(node)).collect();
         let networks: Vec<&Arc<Network>> = networks.into_iter().filter_map(|id| state.network(id)).collect();
 
-        let credentials = credentials(state);
+        let credentials = registry_credentials(state);
         let needed = |task: &&Arc<Task>| {
-            task.spec.payloads().chain(credential(&credentials, task)).collect::<Vec<_>>()
+            task.spec.payload_ids().chain(pull_credential(&credentials, task)).collect::<Vec<_>>()
         };
-        let certificates = certificates(state, node);
+        let certificates = gateway_certificates(state, node);
         let serves_http = state.node(node).is_some_and(|node| has_gateway(node));
-        let route_files = if serves_http { RouteFiles::of(state) } else { RouteFiles::default() };
+        let route_files = if serves_http { RouteFiles::from_state(state) } else { RouteFiles::default() };
         let of_tasks = tasks.iter().filter(|task| task.is_live()).flat_map(needed);
-        let volumes = volumes::of(state, node, |image| credentials.get(images::registry(image)).copied());
-        let moves = volumes.values().filter_map(|volume| volume.transfer.as_ref());
-        let of_moves = moves.flat_map(|transfer| &transfer.images).filter_map(|image| image.credential);
+        let volumes = volumes::assigned_volumes(state, node, |image| {
+            credentials.get(images::registry_host(image)).copied()
+        });
+        let moves = volumes.values().filter_map(|volume| volume.active_move.as_ref());
+        let of_moves =
+            moves.flat_map(|transfer| &transfer.images).filter_map(|image| image.registry_credential);
         let payloads: BTreeSet<PayloadId> = of_tasks
             .chain(certificates.iter().copied())
-            .chain(route_files.payloads())
+            .chain(route_files.payload_ids())
             .chain(of_moves)
             .collect();
 
         let is_changed = |task: &&&Arc<Task>| {
-            !self
-                .tasks
-                .get(&task.id)
-                .is_some_and(|existing| existing.is_up_to_date(state, task, credential(&credentials, task)))
+            !self.tasks.get(&task.id).is_some_and(|existing| {
+                existing.is_up_to_date(state, task, pull_credential(&credentials, task))
+            })
         };
         let is_gone = |id: &&TaskId| tasks.binary_search_by_key(*id, |task| task.id).is_err();
         let is_new = |network: &&&Arc<Network>| self.networks.get(&network.id) != Some(**network);
         let is_left = |id: &&NetworkId| networks.binary_search_by_key(*id, |network| network.id).is_err();
-        let difference = Difference {
+        let difference = AssignmentDelta {
             tasks: tasks
                 .iter()
                 .filter(is_changed)
-                .map(|task| AssignedTask::of(state, task, credential(&credentials, task)))
+                .map(|task| AssignedTask::from_task(state, task, pull_credential(&credentials, task)))
                 .collect(),
             removed_tasks: self.tasks.keys().filter(is_gone).copied().collect(),
             networks: networks.iter().filter(is_new).map(|network| Arc::clone(network)).collect(),
             removed_networks: self.networks.keys().filter(is_left).copied().collect(),
-            payloads: payloads.difference(&self.payloads).copied().collect(),
-            removed_payloads: self.payloads.difference(&payloads).copied().collect(),
-            certificates: certificates.difference(&self.certificates).copied().collect(),
-            removed_certificates: self.certificates.difference(&certificates).copied().collect(),
+            payloads: payloads.difference(&self.payload_ids).copied().collect(),
+            removed_payloads: self.payload_ids.difference(&payloads).copied().collect(),
+            certificates: certificates.difference(&self.certificate_ids).copied().collect(),
+            removed_certificates: self.certificate_ids.difference(&certificates).copied().collect(),
             route_files: Some(route_files).filter(|files| *files != self.route_files),
             gateway: gateway_settings(state).filter(|settings| **settings != self.gateway).cloned(),
             removed_volumes: self
@@ -258,12 +284,12 @@ impl Assignment {
                 .filter(|volume| self.volumes.get(&volume.name) != Some(volume))
                 .collect(),
         };
-        self.follow(difference.clone());
+        self.apply_delta(difference.clone());
         difference
     }
 
     /// Applies a difference that was computed against this assignment.
-    pub fn follow(&mut self, difference: Difference) {
+    pub fn apply_delta(&mut self, difference: AssignmentDelta) {
         for id in difference.removed_tasks {
             self.tasks.remove(&id);
         }
@@ -271,13 +297,13 @@ impl Assignment {
             self.networks.remove(&id);
         }
         for id in difference.removed_payloads {
-            self.payloads.remove(&id);
+            self.payload_ids.remove(&id);
         }
-        self.payloads.extend(difference.payloads);
+        self.payload_ids.extend(difference.payloads);
         for id in difference.removed_certificates {
-            self.certificates.remove(&id);
+            self.certificate_ids.remove(&id);
         }
-        self.certificates.extend(difference.certificates);
+        self.certificate_ids.extend(difference.certificates);
         if let Some(files) = difference.route_files {
             self.route_files = files;
         }
@@ -298,36 +324,36 @@ pub(crate) fn gateway_settings(state: &State) -> Option<&GatewaySettings> {
 }
 
 /// The names of the services that a live task's service depends on.
-fn dependencies<'a>(state: &'a State, task: &Task) -> impl Iterator<Item = &'a String> {
+fn dependency_names<'a>(state: &'a State, task: &Task) -> impl Iterator<Item = &'a String> {
     let service = task.is_live().then(|| state.service(task.service)).flatten();
     service.into_iter().flat_map(|service| service.spec.depends_on.keys())
 }
 
 /// The certificates for a node's gateway.
-fn certificates(state: &State, node: NodeId) -> BTreeSet<PayloadId> {
+fn gateway_certificates(state: &State, node: NodeId) -> BTreeSet<PayloadId> {
     if !state.node(node).is_some_and(|node| has_gateway(node)) {
         return BTreeSet::new();
     }
-    let secrets = state.contents_of(ContentKind::Secret).filter(|content| content.is_certificate());
-    secrets.map(|content| content.current().1.payload).collect()
+    let secrets = state.contents_by_kind(ContentKind::Secret).filter(|content| content.is_certificate());
+    secrets.map(|content| content.current_version().1.payload).collect()
 }
 
 /// The credentials for registries, by the registry's host.
-fn credentials(state: &State) -> BTreeMap<&str, PayloadId> {
-    let all = state.contents_of(ContentKind::Credential);
-    all.map(|content| (content.name.as_str(), content.current().1.payload)).collect()
+fn registry_credentials(state: &State) -> BTreeMap<&str, PayloadId> {
+    let all = state.contents_by_kind(ContentKind::Credential);
+    all.map(|content| (content.name.as_str(), content.current_version().1.payload)).collect()
 }
 
 /// The credentials with which a live task's image is pulled, if there are any for its registry.
-fn credential(credentials: &BTreeMap<&str, PayloadId>, task: &Task) -> Option<PayloadId> {
+fn pull_credential(credentials: &BTreeMap<&str, PayloadId>, task: &Task) -> Option<PayloadId> {
     if credentials.is_empty() || !task.is_live() {
         return None;
     }
     let image = &task.spec.containers.first()?.image;
-    credentials.get(images::registry(image)).copied()
+    credentials.get(images::registry_host(image)).copied()
 }
 
-impl Difference {
+impl AssignmentDelta {
     /// Whether there is nothing to send.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -346,16 +372,16 @@ mod tests {
         let (mut held, mut followed) = (Assignment::default(), Assignment::default());
         let mut sent = 0;
         for replicas in [3, 5, 0, 1] {
-            match testbed.state.service_named("web") {
+            match testbed.state.service_by_name("web") {
                 None => drop(testbed.service(spec("web", replicas))),
                 Some(_) => testbed.scale("web", replicas),
             }
             testbed.settle();
             let difference = held.update(&testbed.state, node);
             sent += usize::from(!difference.is_empty());
-            followed.follow(difference);
+            followed.apply_delta(difference);
             assert_eq!(followed, held);
-            assert_eq!(held, of(&testbed.state, node));
+            assert_eq!(held, for_node(&testbed.state, node));
             assert!(held.update(&testbed.state, node).is_empty(), "there is nothing to say twice");
         }
         assert_eq!(sent, 4);
@@ -364,12 +390,12 @@ mod tests {
     #[test]
     fn every_node_gets_the_certificates_and_no_other_secret() {
         use crate::admission::{ContentSpec, Request, RequestResult};
-        use crate::model::{CERTIFICATE_LABEL, Opaque};
+        use crate::model::{CERTIFICATE_LABEL, RedactedBytes};
         let mut testbed = Testbed::new();
         let nodes = [testbed.node("n1", 64), testbed.node("n2", 64)];
         testbed.upgrade();
         let mut secret = |name: &str, label: Option<&str>| {
-            let added = testbed.ask(&Request::AddPayload(Opaque(name.as_bytes().into())));
+            let added = testbed.ask(&Request::AddPayload(RedactedBytes(name.as_bytes().into())));
             let Ok(RequestResult::Payload(payload)) = added else { panic!("{added:?}") };
             let labels = label.map(|label| (label.to_owned(), String::new())).into_iter().collect();
             let spec = ContentSpec {
@@ -381,26 +407,26 @@ mod tests {
             };
             let before = testbed.state.clone();
             testbed.ask(&Request::CreateContent(spec)).expect("a secret");
-            (payload, crate::affected_nodes::between(&before, &testbed.state))
+            (payload, crate::affected_nodes::affected_between(&before, &testbed.state))
         };
         let (_, few) = secret("password", None);
         let (certificate, all) = secret("a.test", Some(CERTIFICATE_LABEL));
         let labels = [(crate::model::HTTP_LABEL.to_owned(), "false".to_owned())];
         let before = testbed.state.clone();
         testbed.alter(nodes[1], |node| node.labels = labels.into());
-        assert!(crate::affected_nodes::between(&before, &testbed.state).has(nodes[1]));
-        assert!(of(&testbed.state, nodes[1]).payloads.is_empty(), "it answers no requests");
+        assert!(crate::affected_nodes::affected_between(&before, &testbed.state).contains(nodes[1]));
+        assert!(for_node(&testbed.state, nodes[1]).payload_ids.is_empty(), "it answers no requests");
         testbed.alter(nodes[1], |node| node.labels.clear());
         let before = testbed.state.clone();
         testbed.alter(nodes[1], |node| node.description.level = crate::level::HTTP_ROUTES - 1);
-        assert!(crate::affected_nodes::between(&before, &testbed.state).has(nodes[1]));
-        assert!(of(&testbed.state, nodes[1]).payloads.is_empty(), "its program has no gateway");
+        assert!(crate::affected_nodes::affected_between(&before, &testbed.state).contains(nodes[1]));
+        assert!(for_node(&testbed.state, nodes[1]).payload_ids.is_empty(), "its program has no gateway");
         testbed.alter(nodes[1], |node| node.description.level = crate::level::LATEST);
         for node in nodes {
-            assert!(!few.has(node) && all.has(node));
-            let assignment = of(&testbed.state, node);
+            assert!(!few.contains(node) && all.contains(node));
+            let assignment = for_node(&testbed.state, node);
             assert_eq!(
-                (&assignment.payloads, &assignment.certificates),
+                (&assignment.payload_ids, &assignment.certificate_ids),
                 (&[certificate].into(), &[certificate].into())
             );
         }
@@ -413,13 +439,13 @@ mod tests {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
         testbed.upgrade();
-        let mut held = of(&testbed.state, node);
+        let mut held = for_node(&testbed.state, node);
         let trusted = vec!["10.0.0.0/8".parse().expect("a block")];
         for gateways in [GatewaySettings { trusted, log: true }, GatewaySettings::default()] {
             let before = testbed.state.clone();
             let settings = Settings { gateways: gateways.clone(), ..Settings::default() };
             testbed.ask(&Request::UpdateSettings { version: None, settings }).expect("a setting");
-            assert!(crate::affected_nodes::between(&before, &testbed.state).has(node));
+            assert!(crate::affected_nodes::affected_between(&before, &testbed.state).contains(node));
             assert_eq!(held.update(&testbed.state, node).gateway, Some(gateways.clone()));
             assert_eq!(held.gateway, gateways);
             assert!(held.update(&testbed.state, node).is_empty());
@@ -433,7 +459,7 @@ mod tests {
         let service = testbed.service(spec("web", 2));
         testbed.tick();
         for node in [one, other] {
-            let assignment = of(&testbed.state, node);
+            let assignment = for_node(&testbed.state, node);
             assert!(
                 testbed
                     .tasks(service)

@@ -5,7 +5,7 @@ use crate::ids::{NodeId, ServiceId};
 use crate::level;
 use crate::model::problem_kind::Kind;
 use crate::model::{Node, NodeCondition, NodeStatus, Subnet};
-use crate::scheduler::may_hold;
+use crate::scheduler::satisfies_constraints;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::fmt;
@@ -54,14 +54,14 @@ impl Node {
 }
 
 /// The change that records a node's report. `None` if the state already has it, or the feature level is too low.
-pub fn note(
+pub fn record_report(
     state: &State,
     node: NodeId,
     routes: &[Subnet],
     reported: &[NodeCondition],
     now: Timestamp,
 ) -> Option<Change> {
-    let recorded = state.node(node).filter(|_| state.level() >= level::CONDITIONS)?;
+    let recorded = state.node(node).filter(|_| state.feature_level() >= level::NODE_CONDITIONS)?;
     let is_settled = |peer| is_settled(state, peer, now);
     let relevant = reported.iter().filter(|condition| condition.peer.is_none_or(is_settled));
     let mut conditions: Vec<NodeCondition> = relevant.map(|condition| sanitize(condition, now)).collect();
@@ -73,7 +73,7 @@ pub fn note(
         let before = recorded.conditions.iter().find(|before| before.is_same(condition));
         condition.since = before.map_or(now, |before| before.since);
     }
-    let routes = widest(routes.iter().copied());
+    let routes = widest_routes(routes.iter().copied());
     let is_changed = conditions != recorded.conditions || routes != recorded.description.routes;
     is_changed.then_some(Change::NoteHost { node, routes, conditions })
 }
@@ -86,33 +86,33 @@ pub fn is_settled(state: &State, peer: NodeId, now: Timestamp) -> bool {
 }
 
 /// The recorded conditions of a node that still apply. Those of a node that is not ready may be stale.
-pub fn current<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = &'a NodeCondition> {
+pub fn active_conditions<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = &'a NodeCondition> {
     let is_ready = move |id| state.node(id).is_some_and(|node| node.status == NodeStatus::Ready);
     node.conditions.iter().filter(move |condition| is_ready(node.id) && condition.peer.is_none_or(is_ready))
 }
 
 /// The routes that are worth recording, sorted: at most [`ROUTES_MAX`], none inside another. Those shorter than /8
 /// are left out, because VPNs use them in place of a default route.
-pub fn widest(routes: impl Iterator<Item = Subnet>) -> Vec<Subnet> {
-    let mut routes: Vec<Subnet> = routes.filter(|route| route.prefix() >= 8).collect();
+pub fn widest_routes(routes: impl Iterator<Item = Subnet>) -> Vec<Subnet> {
+    let mut routes: Vec<Subnet> = routes.filter(|route| route.prefix_len() >= 8).collect();
     routes.sort();
     routes.dedup_by(|inner, outer| outer.overlaps(*inner));
-    routes.sort_by_key(|route| route.prefix());
+    routes.sort_by_key(|route| route.prefix_len());
     routes.truncate(ROUTES_MAX);
     routes.sort();
     routes
 }
 
 /// Warnings about nodes on which a service may run without its resource limits.
-pub(crate) fn warnings(state: &State, service: ServiceId) -> Vec<String> {
+pub(crate) fn unenforced_limit_warnings(state: &State, service: ServiceId) -> Vec<String> {
     const NODES_MAX: usize = 3;
     let Some(task) = state.service(service).map(|service| &service.spec.task) else { return Vec::new() };
     if task.resources.limits == Default::default() {
         return Vec::new();
     }
-    let nodes = state.nodes().filter(|node| may_hold(&task.placement, node));
+    let nodes = state.nodes().filter(|node| satisfies_constraints(&task.placement, node));
     let unenforced = nodes.filter_map(|node| {
-        let condition = current(state, node).find(|condition| condition.kind() == Kind::Cgroup)?;
+        let condition = active_conditions(state, node).find(|condition| condition.kind() == Kind::Cgroup)?;
         Some(format!("on node {}, {condition}", node.hostname))
     });
     unenforced.take(NODES_MAX).collect()
@@ -120,7 +120,7 @@ pub(crate) fn warnings(state: &State, service: ServiceId) -> Vec<String> {
 
 /// The condition for a node whose clock is this many milliseconds behind the cluster's time, or ahead of it if
 /// negative. `None` if the difference does not matter.
-pub fn clock_skew(offset_ms: i64) -> Option<NodeCondition> {
+pub fn clock_skew_condition(offset_ms: i64) -> Option<NodeCondition> {
     // The text is coarse, because the difference shrinks all the time.
     let amount = match offset_ms.unsigned_abs() / 60_000 {
         0 => return None,

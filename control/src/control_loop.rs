@@ -3,7 +3,7 @@
 use crate::liveness::{self, Heartbeats};
 use crate::model::{Role, Service};
 use crate::orchestrator::{PassBudget, SLOTS_PER_PASS_MAX, SlotCache};
-use crate::plan::{Caches, Hold, Plan, PlanBuilder};
+use crate::plan::{Caches, Plan, PlanBuilder, RecordedWait};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use crate::unchanged::UnchangedServices;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// node that is not [`Ready`](crate::model::NodeStatus::Ready) sends a heartbeat. It keeps no memory between
 /// calls, so a new leader continues at the same point.
 pub fn tick(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
-    ControlLoop::default().turn(state, heartbeats, now)
+    ControlLoop::default().reconcile(state, heartbeats, now)
 }
 
 /// Compute time budget of a reconcile pass; after a longer one, the next pass does less.
@@ -34,14 +34,18 @@ const COMPUTE_TIME_BUDGET: Duration = Duration::from_millis(75);
 #[derive(Debug)]
 pub struct ControlLoop {
     /// Maximum number of slots that a pass adds or removes, not counting services that only need a few.
-    slots: usize,
-    unchanged: UnchangedServices,
+    slots_per_pass: usize,
+    unchanged_services: UnchangedServices,
     memory: Caches,
 }
 
 impl Default for ControlLoop {
     fn default() -> Self {
-        Self { slots: SLOTS_PER_PASS_MAX, unchanged: UnchangedServices::default(), memory: Caches::default() }
+        Self {
+            slots_per_pass: SLOTS_PER_PASS_MAX,
+            unchanged_services: UnchangedServices::default(),
+            memory: Caches::default(),
+        }
     }
 }
 
@@ -50,30 +54,32 @@ impl ControlLoop {
     #[cfg(test)]
     pub(crate) fn thorough() -> Self {
         let mut this = Self::default();
-        *this.memory.of() = SlotCache::thorough();
+        *this.memory.get_or_default() = SlotCache::thorough();
         this
     }
 
     /// Adjusts the size of the next pass to the compute time of the last one: client requests wait for
     /// the current pass and the next.
-    pub fn took(&mut self, compute_time: Duration) {
+    pub fn record_compute_time(&mut self, compute_time: Duration) {
         let slots = match compute_time {
-            long if long > COMPUTE_TIME_BUDGET => self.slots / 2,
+            long if long > COMPUTE_TIME_BUDGET => self.slots_per_pass / 2,
             // Most of a pass's time does not depend on the number of changes.
-            short if short < COMPUTE_TIME_BUDGET * 2 / 3 => self.slots * 2,
-            _ => self.slots,
+            short if short < COMPUTE_TIME_BUDGET * 2 / 3 => self.slots_per_pass * 2,
+            _ => self.slots_per_pass,
         };
-        self.slots = slots.clamp(SLOTS_PER_PASS_MAX / 4, SLOTS_PER_PASS_MAX);
+        self.slots_per_pass = slots.clamp(SLOTS_PER_PASS_MAX / 4, SLOTS_PER_PASS_MAX);
     }
 
     /// See [`tick`].
-    pub fn turn(&mut self, state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
+    pub fn reconcile(&mut self, state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
         let mut builder = PlanBuilder::new(state, now);
         builder.memory = std::mem::take(&mut self.memory);
-        *builder.memory.of() = PassBudget::default();
+        *builder.memory.get_or_default() = PassBudget::default();
         self.build_plan(&mut builder, heartbeats);
         self.memory = std::mem::take(&mut builder.memory);
-        self.memory.of::<SlotCache>().keep(|service| !state.task_map(service).is_empty());
+        self.memory
+            .get_or_default::<SlotCache>()
+            .retain_services(|service| !state.task_map(service).is_empty());
         builder.finish()
     }
 
@@ -84,62 +90,64 @@ impl ControlLoop {
         correct_clock(builder);
         raise_level(builder);
         liveness::watch(builder, heartbeats);
-        builder.reach = heartbeats.reach(builder.state(), builder.now);
-        root_ca::step(builder);
-        reaper::end(builder);
-        rebalance::step(builder);
-        volumes::step(builder);
+        builder.reachable_nodes = heartbeats.reachable_nodes(builder.state(), builder.now);
+        root_ca::advance_rotation(builder);
+        reaper::finalize_abandoned_tasks(builder);
+        rebalance::advance_rebalance(builder);
+        volumes::reconcile_volumes(builder);
         orchestrator::start(builder);
-        rollout::activate(builder);
-        self.unchanged.invalidate(builder.state(), builder.now);
-        *builder.memory.of() = self.budget(builder);
+        rollout::activate_pending_specs(builder);
+        self.unchanged_services.invalidate(builder.state(), builder.now);
+        *builder.memory.get_or_default() = self.distribute_budget(builder);
         let mut reconciled = Vec::new();
         for service in builder.state().service_ids() {
-            if let Some(wake_at) = self.unchanged.of(builder.state(), service) {
+            if let Some(wake_at) = self.unchanged_services.cached_wakeup(builder.state(), service) {
                 wake_at.into_iter().for_each(|wake_at| builder.wake_at(wake_at));
                 continue;
             }
             let before = builder.state().clone();
-            let wake_at = builder.during(|builder| orchestrator::reconcile(builder, service));
+            let wake_at = builder.capture_wakeup(|builder| orchestrator::reconcile(builder, service));
             reconciled.push((service, before, wake_at));
         }
         loop {
-            place(builder);
-            let gave_up = rebalance::give_up(builder);
+            schedule_pending_tasks(builder);
+            let gave_up = rebalance::abort_stuck_rebalances(builder);
             // Tasks that became unnecessary in this pass need not wait for the next.
-            reaper::end(builder);
+            reaper::finalize_abandoned_tasks(builder);
             // The result of this pass may make moves worthwhile, or no longer so, and may let services start.
-            let mut changed = rebalance::step(builder);
+            let mut changed = rebalance::advance_rebalance(builder);
             changed.extend(orchestrator::start(builder));
-            changed.extend(rollout::activate(builder));
+            changed.extend(rollout::activate_pending_specs(builder));
             if !gave_up && changed.is_empty() {
                 break;
             }
             changed.into_iter().for_each(|service| orchestrator::reconcile(builder, service));
         }
         for service in builder.state().service_ids() {
-            if self.unchanged.of(builder.state(), service).is_none() {
-                reaper::forget(builder, service);
+            if self.unchanged_services.cached_wakeup(builder.state(), service).is_none() {
+                reaper::prune_task_history(builder, service);
             }
         }
         rollout::record_outcomes(builder);
         reaper::remove_abandoned_networks(builder);
-        gateways::step(builder);
-        payloads::step(builder);
+        gateways::reconcile_addresses(builder);
+        payloads::collect_unused(builder);
         for (service, before, wake_at) in reconciled {
             let existing = builder.state().service(service).cloned();
             // A service that only waits for its share of slots still needs changes.
-            if existing.is_none_or(|service| orchestrator::lacks(builder, &service) == 0) {
-                self.unchanged.remember(&before, builder.state(), service, wake_at);
+            if existing.is_none_or(|service| orchestrator::replica_gap(builder, &service) == 0) {
+                self.unchanged_services.cache_if_unchanged(&before, builder.state(), service, wake_at);
             }
         }
     }
 
     /// Distributes the slot budget of one pass among the services. Skipped services need none.
-    fn budget(&self, builder: &mut PlanBuilder) -> PassBudget {
-        let changed = |service: &&Arc<Service>| self.unchanged.of(builder.state(), service.id).is_none();
+    fn distribute_budget(&self, builder: &mut PlanBuilder) -> PassBudget {
+        let changed = |service: &&Arc<Service>| {
+            self.unchanged_services.cached_wakeup(builder.state(), service.id).is_none()
+        };
         let changed: Vec<Arc<Service>> = builder.state().services().filter(changed).cloned().collect();
-        PassBudget::of(builder, &changed, self.slots)
+        PassBudget::distribute(builder, &changed, self.slots_per_pass)
     }
 }
 
@@ -147,7 +155,7 @@ impl ControlLoop {
 /// leader's clock is known to be correct.
 fn correct_clock(builder: &mut PlanBuilder) {
     let state = builder.state();
-    if state.clock().is_ahead_of(builder.now) && state.level() >= level::CLOCK {
+    if state.cluster_time().is_ahead_of(builder.now) && state.feature_level() >= level::CLOCK_CORRECTION {
         builder.propose(Change::SetClockBack);
     }
 }
@@ -157,8 +165,11 @@ fn raise_level(builder: &mut PlanBuilder) {
     let state = builder.state();
     let Some(cluster) = state.cluster() else { return };
     let managers = state.nodes().filter(|node| node.role == Role::Manager);
-    let common =
-        managers.map(|node| level::of(&node.description)).min().unwrap_or(level::OLDEST).min(level::LATEST);
+    let common = managers
+        .map(|node| level::reported_by_node(&node.description))
+        .min()
+        .unwrap_or(level::OLDEST)
+        .min(level::LATEST);
     if common > cluster.level {
         let version = cluster.meta.version;
         builder.propose(Change::SetLevel { version, level: common });
@@ -166,19 +177,19 @@ fn raise_level(builder: &mut PlanBuilder) {
 }
 
 /// Allocates addresses to pending tasks and schedules them, where possible.
-pub(crate) fn place(builder: &mut PlanBuilder) {
+pub(crate) fn schedule_pending_tasks(builder: &mut PlanBuilder) {
     loop {
         allocator::allocate(builder);
         // A pending task may require releasing a volume from its home node, or moving the volume.
-        while builder.state().unplaced().next().is_some() && settle_volumes(builder) {
+        while builder.state().unscheduled_tasks().next().is_some() && reconcile_volumes(builder) {
             allocator::allocate(builder);
         }
         scheduler::schedule(builder);
         let before = builder.len();
-        settle_volumes(builder);
-        let mut again = orchestrator::unblock(builder);
+        reconcile_volumes(builder);
+        let mut again = orchestrator::resolve_deadlocks(builder);
         // Unschedulable slots may allow other slots of their service to continue.
-        again.extend(orchestrator::waiting(builder.state()));
+        again.extend(orchestrator::unschedulable_services(builder.state()));
         again.into_iter().for_each(|service| orchestrator::reconcile(builder, service));
         if builder.len() == before {
             break;
@@ -187,17 +198,19 @@ pub(crate) fn place(builder: &mut PlanBuilder) {
 }
 
 /// Updates the volumes, and the services that this affects. Returns whether anything has changed.
-fn settle_volumes(builder: &mut PlanBuilder) -> bool {
+fn reconcile_volumes(builder: &mut PlanBuilder) -> bool {
     let before = builder.len();
-    volumes::step(builder).into_iter().for_each(|service| orchestrator::reconcile(builder, service));
+    volumes::reconcile_volumes(builder)
+        .into_iter()
+        .for_each(|service| orchestrator::reconcile(builder, service));
     builder.len() != before
 }
 
 /// The waits that the next reconcile pass would record.
-pub(crate) fn holds(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Vec<Hold> {
+pub(crate) fn pending_waits(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Vec<RecordedWait> {
     let mut builder = PlanBuilder::new(state, now);
     ControlLoop::default().build_plan(&mut builder, heartbeats);
-    builder.holds().to_vec()
+    builder.recorded_waits().to_vec()
 }
 
 #[cfg(test)]
@@ -212,8 +225,8 @@ mod tests {
         testbed.service(spec("web", 2_000));
         let mut control_loop = ControlLoop::default();
         let mut opens = |took| {
-            control_loop.took(Duration::from_millis(took));
-            let plan = control_loop.turn(&testbed.state, &testbed.heartbeats, testbed.now);
+            control_loop.record_compute_time(Duration::from_millis(took));
+            let plan = control_loop.reconcile(&testbed.state, &testbed.heartbeats, testbed.now);
             let opened = plan.changes.iter().filter(|change| matches!(change, Change::CreateTask(_)));
             opened.count()
         };
@@ -235,8 +248,8 @@ mod tests {
             let (web, other) = (testbed.service(web), testbed.service(spec("other", 700)));
             let (mut control_loop, mut turns) = (ControlLoop::default(), 0);
             loop {
-                control_loop.took(compute_time);
-                let plan = control_loop.turn(&testbed.state, &testbed.heartbeats, testbed.now);
+                control_loop.record_compute_time(compute_time);
+                let plan = control_loop.reconcile(&testbed.state, &testbed.heartbeats, testbed.now);
                 if plan.changes.is_empty() {
                     let places = |service| testbed.tasks(service).iter().map(|t| (t.slot, t.node)).collect();
                     let places: Vec<Vec<_>> = vec![places(web), places(other)];

@@ -2,7 +2,9 @@
 
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::{Desired, Node, NodeStatus, Observed, Service, Slot, Task};
-use crate::orchestrator::{self, is_done, is_given_up, is_settled_on, runs_spec_of, seconds, slots};
+use crate::orchestrator::{
+    self, format_seconds, is_done, is_given_up, is_settled_on, open_slots, runs_spec_of,
+};
 
 use crate::state::State;
 use crate::time::Timestamp;
@@ -11,32 +13,32 @@ use std::sync::Arc;
 
 /// The progress of a service.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Progress {
+pub struct ServiceProgress {
     /// Desired number of tasks; for a job, of completions.
     pub replicas: u32,
     /// Whether it is a job.
-    pub job: bool,
+    pub is_job: bool,
     /// Number of slots that have completed: in a job, or in a service that [may](Service::may_complete).
     pub completed: u32,
     /// Number of slots with a running, healthy and ready task on a reachable node.
     pub running: u32,
     /// Number of those that run the current spec.
-    pub current: u32,
+    pub up_to_date: u32,
     /// Number of tasks that still have to stop.
-    pub leaving: u32,
+    pub stopping: u32,
     /// The summary of the above.
-    pub verdict: Verdict,
+    pub status: ConvergenceStatus,
     /// When the newest running task started.
-    pub since: Option<Timestamp>,
+    pub last_started_at: Option<Timestamp>,
     /// The task that blocks convergence, if there is one.
-    pub problem: Option<StuckTask>,
+    pub stuck_task: Option<StuckTask>,
     /// Why the service has no tasks yet, if it waits for others: `waits for db to be healthy`.
-    pub held: Option<String>,
+    pub blocked_reason: Option<String>,
 }
 
 /// The summary of a service's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ConvergenceStatus {
     /// The service matches its spec.
     Settled,
     /// The service may still converge without intervention.
@@ -62,41 +64,44 @@ pub struct StuckTask {
     pub message: String,
 }
 
-impl Progress {
+impl ServiceProgress {
     /// Whether the service matches its spec.
     pub fn is_settled(&self) -> bool {
-        self.verdict == Verdict::Settled
+        self.status == ConvergenceStatus::Settled
     }
 }
 
 /// The number of tasks that a service should have now. For a global service, that is the number of nodes that
 /// may run a task or have one already, without tasks on lost nodes. For a job, it is the remaining runs, up
 /// to the number that may run at once.
-pub fn wanted(state: &State, service: &Service) -> u32 {
-    orchestrator::wanted(state, service)
+pub fn desired_task_count(state: &State, service: &Service) -> u32 {
+    orchestrator::desired_task_count(state, service)
 }
 
 /// The number of tasks that should be running in the cluster, excluding one-shot tasks that have completed.
-pub fn all_wanted(state: &State) -> u32 {
+pub fn cluster_desired_count(state: &State) -> u32 {
     let is_one_shot = |service: &&Arc<Service>| service.may_complete();
-    let done = state.services().filter(is_one_shot).filter_map(|it| Some(progress(state, it.id)?.completed));
-    state.services().map(|service| wanted(state, service)).sum::<u32>().saturating_sub(done.sum())
+    let done =
+        state.services().filter(is_one_shot).filter_map(|it| Some(service_progress(state, it.id)?.completed));
+    state.services().map(|service| desired_task_count(state, service)).sum::<u32>().saturating_sub(done.sum())
 }
 
 /// How long all tasks must have run before a rollout succeeds.
-pub(crate) const STABLE: std::time::Duration = std::time::Duration::from_secs(5);
+pub(crate) const STABILITY_PERIOD: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The total desired number of tasks of a service; for a job, of completions.
-pub fn total(state: &State, service: &Service) -> u32 {
+pub fn total_task_count(state: &State, service: &Service) -> u32 {
     match service.spec.mode.is_job() {
-        true => service.spec.mode.replicas().unwrap_or_else(|| orchestrator::holders(state, service)),
-        false => wanted(state, service),
+        true => {
+            service.spec.mode.replicas().unwrap_or_else(|| orchestrator::eligible_node_count(state, service))
+        }
+        false => desired_task_count(state, service),
     }
 }
 
 /// The number of a job's slots that have completed.
-pub fn completed(state: &State, service: &Service) -> u32 {
-    if service.spec.mode.is_job() { orchestrator::completed(state, service) } else { 0 }
+pub fn completed_slot_count(state: &State, service: &Service) -> u32 {
+    if service.spec.mode.is_job() { orchestrator::completed_slot_count(state, service) } else { 0 }
 }
 
 /// A service's task counts, for listings.
@@ -117,13 +122,13 @@ pub fn task_counts(state: &State, service: &Service) -> TaskCounts {
     let runs = |task: &&Arc<Task>| {
         task.observed == Observed::Running
             && task.is_wanted()
-            && state.home(task).is_some_and(|node| !node.status.is_lost())
+            && state.node_of_task(task).is_some_and(|node| !node.status.is_lost())
     };
     TaskCounts {
         running: state.tasks_of(service.id).filter(runs).count() as u32,
-        desired: wanted(state, service),
-        completed: completed(state, service),
-        total: total(state, service),
+        desired: desired_task_count(state, service),
+        completed: completed_slot_count(state, service),
+        total: total_task_count(state, service),
     }
 }
 
@@ -134,22 +139,22 @@ pub fn is_current(service: &Service, task: &Task, node: Option<&Node>) -> bool {
 }
 
 /// The progress of a service; `None` if it does not exist.
-pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
+pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProgress> {
     let service = state.service(service)?;
-    let mut progress = Progress {
-        replicas: total(state, service),
-        job: service.spec.mode.is_job(),
-        completed: completed(state, service),
+    let mut progress = ServiceProgress {
+        replicas: total_task_count(state, service),
+        is_job: service.spec.mode.is_job(),
+        completed: completed_slot_count(state, service),
         running: 0,
-        current: 0,
-        leaving: 0,
-        verdict: Verdict::Converging,
-        since: None,
-        problem: None,
-        held: None,
+        up_to_date: 0,
+        stopping: 0,
+        status: ConvergenceStatus::Converging,
+        last_started_at: None,
+        stuck_task: None,
+        blocked_reason: None,
     };
     if service.held && progress.replicas > 0 {
-        progress.held = held(state, service);
+        progress.blocked_reason = blocked_reason(state, service);
         return Some(progress);
     }
     let mut waiting = None;
@@ -159,24 +164,24 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
         let lost = state.is_lost(task);
         if task.is_live() && !task.is_wanted() {
             // A task on a lost node will not stop while the client waits.
-            progress.leaving += u32::from(!lost && task.node.is_some());
+            progress.stopping += u32::from(!lost && task.node.is_some());
         }
-        let seen = state.home(task).is_some_and(|node| node.status == NodeStatus::Ready);
-        if task.is_wanted() && seen && task.serves() {
+        let seen = state.node_of_task(task).is_some_and(|node| node.status == NodeStatus::Ready);
+        if task.is_wanted() && seen && task.is_serving() {
             running.insert(task.slot);
             if is_settled_on(state, service, task) {
                 current.insert(task.slot);
             }
-            progress.since = progress.since.max(task.status.running_at);
+            progress.last_started_at = progress.last_started_at.max(task.status.running_at);
         }
         if task.is_live() && task.is_wanted() && !task.note.is_empty() {
             waiting = waiting.or(Some(task));
         }
     }
     let count = |slots: BTreeSet<Slot>| u32::try_from(slots.len()).unwrap_or(u32::MAX);
-    (progress.running, progress.current) = (count(running), count(current));
-    let slots = slots(state, service.id);
-    let moved = slots.values().find_map(|tasks| orchestrator::moving(state, service, tasks.first()?));
+    (progress.running, progress.up_to_date) = (count(running), count(current));
+    let slots = open_slots(state, service.id);
+    let moved = slots.values().find_map(|tasks| orchestrator::moving_volume(state, service, tasks.first()?));
     let ended = slots
         .values()
         .filter(|tasks| is_given_up(service, tasks) || orchestrator::has_finished(state, service, tasks))
@@ -189,51 +194,52 @@ pub fn progress(state: &State, service: ServiceId) -> Option<Progress> {
     let given_up = failed.first().copied();
     let paused = service.update_status.as_ref().filter(|status| status.state.is_paused());
     let updating = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
-    let reached = match progress.job {
+    let reached = match progress.is_job {
         true => progress.completed >= progress.replicas,
         false => {
-            progress.current + progress.completed == progress.replicas && progress.running == progress.current
+            progress.up_to_date + progress.completed == progress.replicas
+                && progress.running == progress.up_to_date
         }
     };
     let expired = service.expired_at.is_some() && !reached;
     // A job continues with its other slots after giving up one.
     let given_up = given_up.filter(|_| {
         let over = |tasks: &Vec<Arc<Task>>| is_done(tasks) || is_given_up(service, tasks);
-        !progress.job || slots.len() >= progress.replicas as usize && slots.values().all(over)
+        !progress.is_job || slots.len() >= progress.replicas as usize && slots.values().all(over)
     });
-    progress.verdict = match () {
-        () if expired => Verdict::GivenUp,
-        () if paused.is_some() && !reached => Verdict::Paused,
-        () if reached && progress.leaving == 0 && !updating && service.rebalance.is_none() => {
-            Verdict::Settled
+    progress.status = match () {
+        () if expired => ConvergenceStatus::GivenUp,
+        () if paused.is_some() && !reached => ConvergenceStatus::Paused,
+        () if reached && progress.stopping == 0 && !updating && service.rebalance.is_none() => {
+            ConvergenceStatus::Settled
         }
-        () if waiting.is_some() => Verdict::Pending,
-        () if given_up.is_some() => Verdict::GivenUp,
-        () => Verdict::Converging,
+        () if waiting.is_some() => ConvergenceStatus::Pending,
+        () if given_up.is_some() => ConvergenceStatus::GivenUp,
+        () => ConvergenceStatus::Converging,
     };
     let culprit = paused.and_then(|status| status.failed_task).and_then(|id| state.task(id));
     let unhealthy = || state.tasks_of(service.id).find(|task| task.is_kept_unhealthy());
     let failing = || unhealthy().or_else(|| last_failure(state, service));
     if expired {
         let last = state.tasks_of(service.id).filter(|task| task.observed != Observed::Completed);
-        progress.problem = last.max_by_key(|task| task.meta.number).map(|task| StuckTask {
+        progress.stuck_task = last.max_by_key(|task| task.meta.number).map(|task| StuckTask {
             message: format!(
                 "the job was stopped at its deadline, {} s after it started",
                 service.spec.mode.deadline().as_secs()
             ),
-            ..problem(task)
+            ..describe_stuck_task(task)
         });
-    } else if progress.verdict != Verdict::Settled {
+    } else if progress.status != ConvergenceStatus::Settled {
         let task = culprit.or(waiting).or(given_up).or_else(failing);
-        progress.problem = task.map(|task| problem(task));
-        progress.held = moved.map(|volume| format!("waits for {} to move", volume.describe()));
+        progress.stuck_task = task.map(|task| describe_stuck_task(task));
+        progress.blocked_reason = moved.map(|volume| format!("waits for {} to move", volume.describe()));
     }
     Some(progress)
 }
 
 /// Why a new service has no tasks yet, or its pending spec has not taken effect: `waits for db to be healthy`.
-pub fn held(state: &State, service: &Service) -> Option<String> {
-    let awaited = orchestrator::awaited(state, service);
+pub fn blocked_reason(state: &State, service: &Service) -> Option<String> {
+    let awaited = orchestrator::describe_unmet(state, service);
     (!awaited.is_empty()).then(|| format!("waits for {}", awaited.join(", and for ")))
 }
 
@@ -245,14 +251,16 @@ pub fn is_removed(state: &State, service: ServiceId) -> bool {
 
 /// Returns a message if a service that was never updated has exceeded the progress deadline in its update config.
 /// Updates check that deadline themselves.
-pub fn overdue(state: &State, service: ServiceId, now: Timestamp) -> Option<String> {
+pub fn deadline_exceeded_message(state: &State, service: ServiceId, now: Timestamp) -> Option<String> {
     let service = state.service(service)?;
-    let deadline = seconds(service.spec.update.progress_deadline);
-    due(state, service).filter(|due| *due <= now).map(|_| format!("no task came to run within {deadline}"))
+    let deadline = format_seconds(service.spec.update.progress_deadline);
+    progress_deadline(state, service)
+        .filter(|due| *due <= now)
+        .map(|_| format!("no task came to run within {deadline}"))
 }
 
 /// When a service that was never updated exceeds its progress deadline, unless another task starts first.
-pub(crate) fn due(state: &State, service: &Service) -> Option<Timestamp> {
+pub(crate) fn progress_deadline(state: &State, service: &Service) -> Option<Timestamp> {
     let deadline = service.spec.update.progress_deadline;
     if service.update_status.is_some() || service.held || service.spec.mode.is_job() || deadline.is_zero() {
         return None;
@@ -289,7 +297,7 @@ fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>
 }
 
 /// Describes a task that keeps its service from converging.
-pub fn problem(task: &Task) -> StuckTask {
+pub fn describe_stuck_task(task: &Task) -> StuckTask {
     let text = match task.observed {
         Observed::Completed if task.spec.restart.condition != crate::model::RestartCondition::Any => {
  "it exited immediately with code 0, unlike the long-running task that it replaces".into()
@@ -314,7 +322,7 @@ mod tests {
         testbed.report(task, Observed::Running);
         testbed.report(task, Observed::Completed);
         while !testbed.tick().changes.is_empty() {}
-        let problem = progress(&testbed.state, service).and_then(|progress| progress.problem);
+        let problem = service_progress(&testbed.state, service).and_then(|progress| progress.stuck_task);
         let problem = problem.expect("it is not as its spec says");
         assert_eq!(problem.task, task);
         assert!(problem.message.contains("exited with code 0 and is restarted"), "{}", problem.message);

@@ -5,7 +5,7 @@
 ///
 /// # Errors
 /// If a quote is not closed.
-pub fn fields(text: &str) -> Result<Vec<String>, String> {
+pub fn split_fields(text: &str) -> Result<Vec<String>, String> {
     let mut fields = vec![String::new()];
     let mut chars = text.chars().peekable();
     let mut is_quoted = false;
@@ -22,7 +22,7 @@ pub fn fields(text: &str) -> Result<Vec<String>, String> {
     if is_quoted { Err(format!("unterminated quote in `{text}`")) } else { Ok(fields) }
 }
 
-/// Quotes a field so that [`fields`] reads it back unchanged.
+/// Quotes a field so that [`split_fields`] reads it back unchanged.
 pub fn quote(field: &str) -> String {
     if field.contains([',', '"']) { format!("\"{}\"", field.replace('"', "\"\"")) } else { field.to_owned() }
 }
@@ -40,8 +40,8 @@ mod tests {
             ("\"say \"\"hi\"\"\",", &["say \"hi\"", ""]),
             ("a\"b", &["a\"b"]),
         ] {
-            assert_eq!(fields(text).expect(text), is);
+            assert_eq!(split_fields(text).expect(text), is);
         }
-        assert!(fields("a,\"b").is_err());
+        assert!(split_fields("a,\"b").is_err());
     }
 }

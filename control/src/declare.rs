@@ -52,7 +52,7 @@ macro_rules! declare {
 
         impl $crate::field::Field for $name {
             fn needs(&self) -> u32 {
-                let fields = [$($crate::field::since([$($own,)? $level][0], &self.$field)),+];
+                let fields = [$($crate::field::level_if_set([$($own,)? $level][0], &self.$field)),+];
                 fields.into_iter().fold(0, u32::max)$(.max($later(self)))?
             }
 
@@ -92,7 +92,7 @@ macro_rules! declare {
                     Self::$variant { $(0: $content)? $($($field),+)? } => {
                         let own: u32 = [$($own,)? $level][0];
                         own $(.max($content.needs()))?
-                            $($(.max($crate::field::since([$($field_level,)? own][0], $field)))+)?
+                            $($(.max($crate::field::level_if_set([$($field_level,)? own][0], $field)))+)?
                     }
                 )+};
                 needed$(.max($later(self)))?

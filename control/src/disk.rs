@@ -1,11 +1,11 @@
 //! Disk usage thresholds for image garbage collection and for disk pressure, under which a node receives no new tasks.
 
 /// Percentage points by which usage has to fall below a threshold before its effect ends.
-const HYSTERESIS: u64 = 2;
+const HYSTERESIS_PERCENT: u64 = 2;
 /// Percentage points below its threshold at which image garbage collection stops.
-const GC_MARGIN: u64 = 5;
-const GC_DEFAULT: u8 = 85;
-const PRESSURE_DEFAULT: u8 = 95;
+const GC_MARGIN_PERCENT: u64 = 5;
+const DEFAULT_GC_PERCENT: u8 = 85;
+const DEFAULT_PRESSURE_PERCENT: u8 = 95;
 /// With the default threshold, a disk with this much free space is not under pressure, however large it is.
 const PLENTY_BYTES: u64 = 5 << 30;
 
@@ -24,23 +24,23 @@ pub struct DiskUsage {
 
 impl DiskUsage {
     /// The used share of the space, in percent, rounded down.
-    pub fn percent(self) -> u64 {
-        percent(self.used_bytes, self.available_bytes)
+    pub fn space_percent(self) -> u64 {
+        used_percent(self.used_bytes, self.available_bytes)
     }
 
     /// The used share of the inodes, in percent, rounded down.
     pub fn inode_percent(self) -> u64 {
-        percent(self.used_inodes, self.available_inodes)
+        used_percent(self.used_inodes, self.available_inodes)
     }
 
     fn highest_percent(self) -> u64 {
-        self.percent().max(self.inode_percent())
+        self.space_percent().max(self.inode_percent())
     }
 }
 
 /// The resource that is running out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pressure {
+pub enum DiskPressure {
     /// Disk space.
     Space,
     /// Inodes.
@@ -59,21 +59,21 @@ pub struct Thresholds {
 impl Thresholds {
     /// The threshold of disk pressure.
     pub fn pressure_percent(self) -> u8 {
-        self.pressure.unwrap_or(PRESSURE_DEFAULT)
+        self.pressure.unwrap_or(DEFAULT_PRESSURE_PERCENT)
     }
 
     /// Whether the disk is under pressure. `was_under_pressure` keeps the result from flapping.
-    pub fn pressure(self, usage: DiskUsage, was_under_pressure: bool) -> Option<Pressure> {
+    pub fn detect_pressure(self, usage: DiskUsage, was_under_pressure: bool) -> Option<DiskPressure> {
         let threshold = Some(u64::from(self.pressure_percent())).filter(|percent| *percent < 100)?;
         let (threshold, plenty) = match was_under_pressure {
-            true => (threshold.saturating_sub(HYSTERESIS).max(1), PLENTY_BYTES + PLENTY_BYTES / 10),
+            true => (threshold.saturating_sub(HYSTERESIS_PERCENT).max(1), PLENTY_BYTES + PLENTY_BYTES / 10),
             false => (threshold, PLENTY_BYTES),
         };
         let has_plenty = self.pressure.is_none() && usage.available_bytes >= plenty;
-        if usage.percent() >= threshold && !has_plenty {
-            return Some(Pressure::Space);
+        if usage.space_percent() >= threshold && !has_plenty {
+            return Some(DiskPressure::Space);
         }
-        (usage.inode_percent() >= threshold).then_some(Pressure::Inodes)
+        (usage.inode_percent() >= threshold).then_some(DiskPressure::Inodes)
     }
 
     /// Whether unused images are ever removed.
@@ -83,13 +83,13 @@ impl Thresholds {
 
     /// Whether an image should be removed. Once `is_collecting`, removal continues to `GC_MARGIN` below the threshold.
     pub fn needs_gc(self, usage: DiskUsage, is_collecting: bool) -> bool {
-        let threshold = u64::from(self.image_gc.unwrap_or(GC_DEFAULT));
-        let margin = if is_collecting { GC_MARGIN } else { 0 };
+        let threshold = u64::from(self.image_gc.unwrap_or(DEFAULT_GC_PERCENT));
+        let margin = if is_collecting { GC_MARGIN_PERCENT } else { 0 };
         threshold < 100 && usage.highest_percent() >= threshold.saturating_sub(margin)
     }
 }
 
-fn percent(used: u64, available: u64) -> u64 {
+fn used_percent(used: u64, available: u64) -> u64 {
     let percent = (u128::from(used) * 100).checked_div(u128::from(used) + u128::from(available));
     percent.map_or(0, |percent| u64::try_from(percent).unwrap_or(100))
 }
@@ -109,22 +109,22 @@ mod tests {
 
     #[test]
     fn pressure_begins_at_the_threshold_and_ends_below_it() {
-        let pressure = |percent, was| Thresholds::default().pressure(disk(20, percent), was).is_some();
+        let pressure = |percent, was| Thresholds::default().detect_pressure(disk(20, percent), was).is_some();
         assert_eq!([pressure(94, false), pressure(95, false)], [false, true]);
         assert_eq!([pressure(93, true), pressure(92, true)], [true, false]);
     }
 
     #[test]
     fn a_large_disk_with_plenty_of_space_is_only_under_pressure_if_configured_so() {
-        assert_eq!(Thresholds::default().pressure(disk(2000, 97), false), None);
+        assert_eq!(Thresholds::default().detect_pressure(disk(2000, 97), false), None);
         let strict = Thresholds { pressure: Some(95), ..Thresholds::default() };
-        assert_eq!(strict.pressure(disk(2000, 97), false), Some(Pressure::Space));
+        assert_eq!(strict.detect_pressure(disk(2000, 97), false), Some(DiskPressure::Space));
     }
 
     #[test]
     fn inodes_count_like_space() {
         let usage = DiskUsage { used_inodes: 99, available_inodes: 1, ..disk(2000, 10) };
-        assert_eq!(Thresholds::default().pressure(usage, false), Some(Pressure::Inodes));
+        assert_eq!(Thresholds::default().detect_pressure(usage, false), Some(DiskPressure::Inodes));
         assert!(Thresholds::default().needs_gc(usage, false));
     }
 
@@ -136,6 +136,6 @@ mod tests {
             [false, true, true, false]
         );
         let off = Thresholds { image_gc: Some(100), pressure: Some(100) };
-        assert!(!off.needs_gc(disk(20, 100), true) && off.pressure(disk(20, 100), true).is_none());
+        assert!(!off.needs_gc(disk(20, 100), true) && off.detect_pressure(disk(20, 100), true).is_none());
     }
 }

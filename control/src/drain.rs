@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// A task that is still on a drained node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remaining {
+pub struct RemainingTask {
     /// The task.
     pub task: TaskId,
     /// The task's name: `web.1`.
@@ -17,10 +17,10 @@ pub struct Remaining {
 }
 
 /// The tasks that have not left a drained node yet, by name.
-pub fn remaining(state: &State, node: NodeId) -> Vec<Remaining> {
+pub fn remaining_tasks(state: &State, node: NodeId) -> Vec<RemainingTask> {
     let live = state.tasks_on(node).filter(|task| task.is_live());
-    let mut remaining: Vec<Remaining> = live
-        .map(|task| Remaining { task: task.id, name: task.name(), message: blocking_reason(state, task) })
+    let mut remaining: Vec<RemainingTask> = live
+        .map(|task| RemainingTask { task: task.id, name: task.name(), message: blocking_reason(state, task) })
         .collect();
     remaining.sort_by(|one, other| (&one.name, one.task).cmp(&(&other.name, other.task)));
     remaining

@@ -22,7 +22,7 @@ pub(crate) trait Field {
 }
 
 /// The feature level that the value needs in a field introduced at `level`.
-pub(crate) fn since(level: u32, value: &impl Field) -> u32 {
+pub(crate) fn level_if_set(level: u32, value: &impl Field) -> u32 {
     match value.needs() {
         0 => 0,
         own => own.max(level),
@@ -60,13 +60,13 @@ impl Field for Timestamp {
 }
 
 /// The feature level of a collection. It counts as set if it has any element, even a default one.
-fn of_all<'a, T: Field + 'a>(elements: impl IntoIterator<Item = &'a T>) -> u32 {
+fn collection_level<'a, T: Field + 'a>(elements: impl IntoIterator<Item = &'a T>) -> u32 {
     elements.into_iter().map(|element| element.needs().max(BASE_LEVEL)).max().unwrap_or(0)
 }
 
 impl<T: Field> Field for Option<T> {
     fn needs(&self) -> u32 {
-        of_all(self)
+        collection_level(self)
     }
 
     fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
@@ -76,7 +76,7 @@ impl<T: Field> Field for Option<T> {
 
 impl<T: Field> Field for Vec<T> {
     fn needs(&self) -> u32 {
-        of_all(self)
+        collection_level(self)
     }
 
     fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {
@@ -86,13 +86,13 @@ impl<T: Field> Field for Vec<T> {
 
 impl<T: Field> Field for BTreeSet<T> {
     fn needs(&self) -> u32 {
-        of_all(self)
+        collection_level(self)
     }
 }
 
 impl<K: Field, V: Field> Field for BTreeMap<K, V> {
     fn needs(&self) -> u32 {
-        of_all(self.keys()).max(of_all(self.values()))
+        collection_level(self.keys()).max(collection_level(self.values()))
     }
 
     fn times(&mut self, visit: &dyn Fn(&mut Timestamp)) {

@@ -19,32 +19,32 @@ use std::sync::Arc;
 const CHANGES_MAX: usize = 1_000;
 
 /// Allocates the addresses that gateways are missing, and releases those that they no longer need.
-pub(crate) fn step(builder: &mut PlanBuilder) {
-    if builder.state().level() < level::HTTP_ROUTES {
+pub(crate) fn reconcile_addresses(builder: &mut PlanBuilder) {
+    if builder.state().feature_level() < level::HTTP_ROUTES {
         return;
     }
-    let (settled, state) = builder.cached_state::<Settled>();
-    if settled.holds(state) {
+    let (settled, state) = builder.cache_and_state::<ReconciledSnapshot>();
+    if settled.is_current(state) {
         return;
     }
-    let (changes, is_complete) = changes(state);
+    let (changes, is_complete) = plan_changes(state);
     if is_complete && changes.is_empty() {
-        *settled = Settled::of(state);
+        *settled = ReconciledSnapshot::from_state(state);
     }
     changes.into_iter().for_each(|change| builder.propose(change));
 }
 
 /// A snapshot of the state in which all gateway addresses were correct. They stay correct while it is unchanged.
 #[derive(Default)]
-struct Settled {
+struct ReconciledSnapshot {
     cluster: Option<Arc<Cluster>>,
     nodes: OrdMap<NodeId, Arc<Node>>,
     services: OrdMap<ServiceId, Arc<Service>>,
     gateways: OrdMap<(NodeId, NetworkId), Ipv4Addr>,
 }
 
-impl Settled {
-    fn of(state: &State) -> Self {
+impl ReconciledSnapshot {
+    fn from_state(state: &State) -> Self {
         Self {
             cluster: state.cluster().cloned(),
             nodes: state.node_map().clone(),
@@ -53,7 +53,7 @@ impl Settled {
         }
     }
 
-    fn holds(&self, state: &State) -> bool {
+    fn is_current(&self, state: &State) -> bool {
         let clusters = self.cluster.as_ref().zip(state.cluster());
         clusters.is_some_and(|(before, now)| Arc::ptr_eq(before, now))
             && self.nodes.ptr_eq(state.node_map())
@@ -63,14 +63,14 @@ impl Settled {
 }
 
 /// Returns the next changes, and whether the result is final, that is, independent of future task changes.
-fn changes(state: &State) -> (Vec<Change>, bool) {
+fn plan_changes(state: &State) -> (Vec<Change>, bool) {
     let routed: BTreeSet<NetworkId> = state
         .services()
         .filter(|service| is_routed(state, service))
         // External clients reach a task through its first network.
         .filter_map(|service| service.spec.task.networks.first().copied())
         .collect();
-    let allocated: BTreeSet<NetworkId> = state.gateways().map(|(_, network, _)| network).collect();
+    let allocated: BTreeSet<NetworkId> = state.gateway_addresses().map(|(_, network, _)| network).collect();
     let left: BTreeSet<NetworkId> =
         allocated.difference(&routed).filter(|network| has_routed_tasks(state, **network)).copied().collect();
     let mut is_complete = left.is_empty();
@@ -79,14 +79,14 @@ fn changes(state: &State) -> (Vec<Change>, bool) {
         !state.node(node).is_some_and(|node| has_gateway(node))
             || !routed.contains(&network) && !left.contains(&network)
     };
-    let over = state.gateways().filter(|(node, network, _)| is_over(*node, *network));
+    let over = state.gateway_addresses().filter(|(node, network, _)| is_over(*node, *network));
     let mut changes: Vec<Change> =
         over.map(|(node, network, _)| Change::SetGateway { node, network, address: None }).collect();
     for network in routed.into_iter().filter_map(|id| state.network(id)) {
         let needs_address =
             |node: &&Arc<Node>| has_gateway(node) && state.gateway_address(node.id, network.id).is_none();
         let nodes: Vec<NodeId> = state.nodes().filter(needs_address).map(|node| node.id).collect();
-        let addresses = spare(state, network, nodes.len());
+        let addresses = spare_addresses(state, network, nodes.len());
         is_complete &= addresses.len() == nodes.len();
         changes.extend(nodes.into_iter().zip(addresses).map(|(node, address)| Change::SetGateway {
             node,
@@ -100,7 +100,7 @@ fn changes(state: &State) -> (Vec<Change>, bool) {
 
 /// Whether a network that routed services have left still has their tasks, to which gateways may be connected.
 fn has_routed_tasks(state: &State, network: NetworkId) -> bool {
-    state.owners_in(network).any(|(address, owner)| {
+    state.address_owners(network).any(|(address, owner)| {
         let Owner::Task(task) = owner else { return false };
         let is_reached = |service| state.service(service).is_none_or(|service| is_routed(state, service));
         state.task(task).is_some_and(|task| {
@@ -110,18 +110,19 @@ fn has_routed_tasks(state: &State, network: NetworkId) -> bool {
 }
 
 /// At most `count` spare addresses, taken from the top of the subnet. Services and tasks start at the bottom.
-fn spare(state: &State, network: &Network, count: usize) -> Vec<Ipv4Addr> {
+fn spare_addresses(state: &State, network: &Network, count: usize) -> Vec<Ipv4Addr> {
     if count == 0 {
         return Vec::new();
     }
     // The first address is the network address, and the last is the broadcast address.
     let hosts = network.subnet.size().saturating_sub(2);
     // The containers' default gateway also uses an address.
-    let used = state.owners_in(network.id).count() as u64 + 1;
+    let used = state.address_owners(network.id).count() as u64 + 1;
     let capacity = usize::try_from((hosts / 2).saturating_sub(used)).unwrap_or(usize::MAX);
-    let is_free =
-        |address: &Ipv4Addr| *address != network.gateway && state.owner_of(network.id, *address).is_none();
-    let addresses = (1..=hosts).rev().filter_map(|number| network.subnet.nth(number));
+    let is_free = |address: &Ipv4Addr| {
+        *address != network.gateway && state.address_owner(network.id, *address).is_none()
+    };
+    let addresses = (1..=hosts).rev().filter_map(|number| network.subnet.nth_address(number));
     addresses.filter(is_free).take(count.min(capacity)).collect()
 }
 

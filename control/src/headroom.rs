@@ -19,16 +19,16 @@ const WORK_MAX: usize = 4_000_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Headroom {
     /// The nodes whose loss the cluster could not absorb, sorted by hostname.
-    pub losses: Vec<Loss>,
+    pub intolerable_losses: Vec<NodeLoss>,
     /// Number of nodes that were checked, the fullest first.
-    pub examined: usize,
+    pub examined_nodes: usize,
     /// Number of nodes with tasks that other nodes would take over.
-    pub of: usize,
+    pub candidate_nodes: usize,
 }
 
 /// A node whose loss the cluster could not absorb.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Loss {
+pub struct NodeLoss {
     /// The node.
     pub node: NodeId,
     /// The node's hostname.
@@ -47,51 +47,59 @@ pub struct Shortfall {
     /// The number of tasks.
     pub tasks: usize,
     /// The reason, worded as in the status of a waiting task.
-    pub why: String,
+    pub reason: String,
 }
 
 /// Checks whether the cluster can absorb the loss of any one node at this moment. Tasks that are bound to
 /// their node, or wait for it by policy, are left out, as no other node takes them over.
-pub fn headroom(state: &State, now: Timestamp) -> Headroom {
-    within(state, now, WORK_MAX)
+pub fn compute_headroom(state: &State, now: Timestamp) -> Headroom {
+    headroom_within_budget(state, now, WORK_MAX)
 }
 
-fn within(state: &State, now: Timestamp, mut work: usize) -> Headroom {
+fn headroom_within_budget(state: &State, now: Timestamp, mut work: usize) -> Headroom {
     let nodes = state.nodes().count();
     let movable = |node: &Arc<Node>| {
-        let tasks: Vec<Arc<Task>> = state.tasks_on(node.id).filter(|t| moves(state, t)).cloned().collect();
+        let tasks: Vec<Arc<Task>> =
+            state.tasks_on(node.id).filter(|t| is_reschedulable(state, t)).cloned().collect();
         (!tasks.is_empty()).then(|| (node.clone(), tasks))
     };
     let mut candidates: Vec<_> =
         state.nodes().filter(|node| !node.status.is_lost()).filter_map(movable).collect();
-    candidates.sort_by_key(|(node, tasks)| (Reverse(fullness(node, tasks)), Reverse(tasks.len()), node.id));
+    candidates
+        .sort_by_key(|(node, tasks)| (Reverse(reserved_share(node, tasks)), Reverse(tasks.len()), node.id));
     let all: usize = state.nodes().map(|node| state.tasks_on(node.id).count()).sum();
-    let mut report = Headroom { of: candidates.len(), ..Headroom::default() };
+    let mut report = Headroom { candidate_nodes: candidates.len(), ..Headroom::default() };
     for (node, tasks) in candidates {
         let services: BTreeSet<ServiceId> = tasks.iter().map(|task| task.service).collect();
         let Some(left) = work.checked_sub(nodes + all + services.len() * nodes) else { break };
         work = left;
-        report.examined += 1;
-        let shortfalls = without(state, now, &node, &tasks, &services);
+        report.examined_nodes += 1;
+        let shortfalls = simulate_node_loss(state, now, &node, &tasks, &services);
         if !shortfalls.is_empty() {
-            report.losses.push(Loss { node: node.id, hostname: node.hostname.clone(), shortfalls });
+            report.intolerable_losses.push(NodeLoss {
+                node: node.id,
+                hostname: node.hostname.clone(),
+                shortfalls,
+            });
         }
     }
-    report.losses.sort_by(|one, other| (&one.hostname, one.node).cmp(&(&other.hostname, other.node)));
+    report
+        .intolerable_losses
+        .sort_by(|one, other| (&one.hostname, one.node).cmp(&(&other.hostname, other.node)));
     report
 }
 
 /// Whether another node takes over the task if its node is lost.
-fn moves(state: &State, task: &Task) -> bool {
+fn is_reschedulable(state: &State, task: &Task) -> bool {
     task.is_live()
         && task.is_wanted()
         && task.slot.node().is_none()
         && state.service(task.service).is_some()
-        && state.node_loss(task) != OnNodeLoss::Wait
+        && state.node_loss_policy(task) != OnNodeLoss::Wait
 }
 
 /// The share of a node that these tasks reserve, in millionths: of CPU or memory, whichever is higher.
-fn fullness(node: &Node, tasks: &[Arc<Task>]) -> u128 {
+fn reserved_share(node: &Node, tasks: &[Arc<Task>]) -> u128 {
     let sum = |of: fn(&Task) -> u64| tasks.iter().map(|task| u128::from(of(task))).sum::<u128>();
     let share = |used: u128, all: u64| (used * 1_000_000).checked_div(u128::from(all)).unwrap_or(0);
     let capacity = node.description.capacity;
@@ -100,7 +108,7 @@ fn fullness(node: &Node, tasks: &[Arc<Task>]) -> u128 {
 }
 
 /// The tasks that would be unschedulable if the node with these tasks were lost permanently.
-fn without(
+fn simulate_node_loss(
     state: &State,
     now: Timestamp,
     node: &Node,
@@ -111,14 +119,14 @@ fn without(
     let (id, was, status) = (node.id, node.status, NodeStatus::Down);
     builder.propose(Change::SetNodeStatus { node: id, was, status, message: String::new() });
     let ends = |task: &&Arc<Task>| {
-        state.service(task.service).is_some() && state.node_loss(task) != OnNodeLoss::Replace
+        state.service(task.service).is_some() && state.node_loss_policy(task) != OnNodeLoss::Replace
     };
     for task in tasks.iter().filter(ends) {
         let (observed, message) = (Observed::Orphaned, String::new());
         builder.propose(Change::EndTask { task: task.id, observed, message });
     }
     services.iter().for_each(|service| orchestrator::reconcile(&mut builder, *service));
-    control_loop::place(&mut builder);
+    control_loop::schedule_pending_tasks(&mut builder);
 
     let after = builder.state();
     let mut short: BTreeMap<ServiceId, Shortfall> = BTreeMap::new();
@@ -134,7 +142,7 @@ fn without(
             service,
             name: waiting.service_name.clone(),
             tasks: 0,
-            why: waiting.status_text(),
+            reason: waiting.status_text(),
         };
         short.entry(service).or_insert_with(new).tasks += 1;
     }
@@ -164,15 +172,15 @@ mod tests {
         }
         testbed.settle();
         let before = testbed.state.clone();
-        output.assert_eq(&message(&headroom(&testbed.state, testbed.now)));
+        output.assert_eq(&message(&compute_headroom(&testbed.state, testbed.now)));
         assert_eq!(testbed.state.snapshot(), before.snapshot(), "nothing is changed");
     }
 
     fn message(report: &Headroom) -> String {
-        let mut lines = vec![format!("{} of {} nodes", report.examined, report.of)];
-        for Loss { hostname, shortfalls, .. } in &report.losses {
+        let mut lines = vec![format!("{} of {} nodes", report.examined_nodes, report.candidate_nodes)];
+        for NodeLoss { hostname, shortfalls, .. } in &report.intolerable_losses {
             let tasks =
-                shortfalls.iter().map(|short| format!("{} of {}: {}", short.tasks, short.name, short.why));
+                shortfalls.iter().map(|short| format!("{} of {}: {}", short.tasks, short.name, short.reason));
             lines.push(format!("{hostname}: {}", tasks.collect::<Vec<_>>().join(", ")));
         }
         lines.join("\n")
@@ -254,8 +262,11 @@ mod tests {
         testbed.service(of_memory("web", 8, 100));
         testbed.service(of_memory("db", 1, 4000));
         testbed.settle();
-        let report = within(&testbed.state, testbed.now, 30);
-        assert_eq!((report.examined, report.of, report.losses[0].hostname.as_str()), (1, 9, "n7"));
-        assert_eq!(super::headroom(&testbed.state, testbed.now).examined, 9);
+        let report = headroom_within_budget(&testbed.state, testbed.now, 30);
+        assert_eq!(
+            (report.examined_nodes, report.candidate_nodes, report.intolerable_losses[0].hostname.as_str()),
+            (1, 9, "n7")
+        );
+        assert_eq!(super::compute_headroom(&testbed.state, testbed.now).examined_nodes, 9);
     }
 }

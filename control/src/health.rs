@@ -7,12 +7,12 @@ use crate::time::Timestamp;
 
 /// The health check of one container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Monitor {
+pub struct HealthMonitor {
     check: HealthCheck,
     started_at: Timestamp,
     status: Status,
     /// Consecutive failures, excluding those ignored during the start period.
-    failures: u32,
+    consecutive_failures: u32,
     next_at: Timestamp,
 }
 
@@ -27,12 +27,18 @@ pub enum Status {
     Unhealthy,
 }
 
-impl Monitor {
+impl HealthMonitor {
     /// A monitor for a container started at `started_at`. A container that was already running when it was
     /// found is checked at once.
     pub fn new(check: HealthCheck, started_at: Timestamp, now: Timestamp) -> Self {
-        let mut this = Self { check, started_at, status: Status::Starting, failures: 0, next_at: started_at };
-        this.next_at = this.due(started_at).max(now);
+        let mut this = Self {
+            check,
+            started_at,
+            status: Status::Starting,
+            consecutive_failures: 0,
+            next_at: started_at,
+        };
+        this.next_at = this.next_probe_at(started_at).max(now);
         this
     }
 
@@ -47,26 +53,26 @@ impl Monitor {
     }
 
     /// Records a check that began at `probed_at` and ended at `now`, and returns the status after it.
-    pub fn answered(&mut self, passed: bool, probed_at: Timestamp, now: Timestamp) -> Status {
+    pub fn record_probe(&mut self, passed: bool, probed_at: Timestamp, now: Timestamp) -> Status {
         match self.status {
             Status::Unhealthy if !self.check.recovers => return Status::Unhealthy,
-            _ if passed => (self.status, self.failures) = (Status::Healthy, 0),
+            _ if passed => (self.status, self.consecutive_failures) = (Status::Healthy, 0),
             Status::Unhealthy => {}
             Status::Starting if probed_at < self.start_period_end() => {}
             Status::Starting | Status::Healthy => {
-                self.failures += 1;
-                if self.failures >= self.check.retries {
+                self.consecutive_failures += 1;
+                if self.consecutive_failures >= self.check.retries {
                     self.status = Status::Unhealthy;
                 }
             }
         }
-        self.next_at = self.due(now);
+        self.next_at = self.next_probe_at(now);
         self.status
     }
 
     /// Records that the container was paused until `now` and could not be checked.
-    pub fn resumed(&mut self, now: Timestamp) {
-        self.next_at = self.due(now);
+    pub fn record_resume(&mut self, now: Timestamp) {
+        self.next_at = self.next_probe_at(now);
     }
 
     /// The end of the start period. Until then, failures do not count unless the check has succeeded before.
@@ -75,7 +81,7 @@ impl Monitor {
         self.started_at.after(if period.is_zero() { self.check.interval } else { period })
     }
 
-    fn due(&self, from: Timestamp) -> Timestamp {
+    fn next_probe_at(&self, from: Timestamp) -> Timestamp {
         let (regular, ends) = (from.after(self.check.interval), self.start_period_end());
         if self.status != Status::Starting || from >= ends {
             return regular;
@@ -90,15 +96,15 @@ impl Monitor {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadinessMonitor {
     readiness: Readiness,
-    ready: Option<bool>,
-    failures: u32,
+    is_ready: Option<bool>,
+    consecutive_failures: u32,
     next_at: Timestamp,
 }
 
 impl ReadinessMonitor {
     /// A monitor whose first probe is due immediately.
     pub fn new(readiness: Readiness, now: Timestamp) -> Self {
-        Self { readiness, ready: None, failures: 0, next_at: now }
+        Self { readiness, is_ready: None, consecutive_failures: 0, next_at: now }
     }
 
     /// When the next probe is due.
@@ -109,19 +115,19 @@ impl ReadinessMonitor {
     /// Records a probe that ended at `now`, and returns whether the container is ready; `None` if that is not
     /// known yet. A new monitor (after a daemon restart) then leaves the earlier result in place, until
     /// the probe has failed often enough.
-    pub fn answered(&mut self, passed: bool, now: Timestamp) -> Option<bool> {
+    pub fn record_probe(&mut self, passed: bool, now: Timestamp) -> Option<bool> {
         self.next_at = now.after(self.readiness.interval);
-        self.failures = if passed { 0 } else { self.failures.saturating_add(1) };
+        self.consecutive_failures = if passed { 0 } else { self.consecutive_failures.saturating_add(1) };
         if passed {
-            self.ready = Some(true);
-        } else if self.failures >= self.readiness.retries {
-            self.ready = Some(false);
+            self.is_ready = Some(true);
+        } else if self.consecutive_failures >= self.readiness.retries {
+            self.is_ready = Some(false);
         }
-        self.ready
+        self.is_ready
     }
 
     /// Records that the container was paused until `now` and could not be probed.
-    pub fn resumed(&mut self, now: Timestamp) {
+    pub fn record_resume(&mut self, now: Timestamp) {
         self.next_at = now.after(self.readiness.interval);
     }
 }
@@ -166,13 +172,13 @@ mod tests {
     /// seconds), and returns when each ran and the status after it.
     fn told(times: &str, answers: &str) -> String {
         let start = Timestamp(1_000_000);
-        let mut monitor = Monitor::new(check(times), start, start);
+        let mut monitor = HealthMonitor::new(check(times), start, start);
         let mut out = String::new();
         for response in answers.split_whitespace() {
             let (took, passed) = response.split_at(response.len() - 1);
             let probed_at = monitor.next_at();
             let now = probed_at.after(Duration::from_secs(took.parse().unwrap_or(0)));
-            let status = monitor.answered(passed == "+", probed_at, now);
+            let status = monitor.record_probe(passed == "+", probed_at, now);
             let letter = match status {
                 Status::Starting => "s",
                 Status::Healthy => "H",
@@ -208,22 +214,22 @@ mod tests {
     #[test]
     fn a_running_container_is_checked_at_once_and_has_no_second_start_period() {
         let (start, now) = (Timestamp(1_000_000), Timestamp(1_100_000));
-        let mut monitor = Monitor::new(check("interval=30 period=60 retries=2"), start, now);
+        let mut monitor = HealthMonitor::new(check("interval=30 period=60 retries=2"), start, now);
         assert_eq!(monitor.next_at(), now);
-        assert_eq!(monitor.answered(false, now, now), Status::Starting);
+        assert_eq!(monitor.record_probe(false, now, now), Status::Starting);
         let later = monitor.next_at();
         assert_eq!(later, now.after(Duration::from_secs(30)));
-        assert_eq!(monitor.answered(false, later, later), Status::Unhealthy);
+        assert_eq!(monitor.record_probe(false, later, later), Status::Unhealthy);
     }
 
     #[test]
     fn the_next_check_after_a_pause_waits_for_an_interval() {
         let start = Timestamp(1_000_000);
-        let mut monitor = Monitor::new(check("interval=30"), start, start);
+        let mut monitor = HealthMonitor::new(check("interval=30"), start, start);
         let probed_at = monitor.next_at();
-        monitor.answered(true, probed_at, probed_at);
+        monitor.record_probe(true, probed_at, probed_at);
         let resumed = Timestamp(5_000_000);
-        monitor.resumed(resumed);
+        monitor.record_resume(resumed);
         assert_eq!(monitor.next_at(), resumed.after(Duration::from_secs(30)));
         assert_eq!(monitor.status(), Status::Healthy);
     }
@@ -234,7 +240,7 @@ mod tests {
         let mut gate = ReadinessMonitor::new(Readiness { retries: 2, ..Readiness::new(Probe::Tcp(80)) }, now);
         assert_eq!(gate.next_at(), now);
         let report: Vec<_> = [false, true, false, true, false, false, false, true]
-            .map(|passed| gate.answered(passed, now))
+            .map(|passed| gate.record_probe(passed, now))
             .into();
         let (ready, not) = (Some(true), Some(false));
         assert_eq!(report, [None, ready, ready, ready, ready, not, not, ready]);

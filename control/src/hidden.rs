@@ -1,4 +1,4 @@
-//! Redacts environment variables and volume options that look like secrets. Viewers see [`HIDDEN`] instead of their
+//! Redacts environment variables and volume options that look like secrets. Viewers see [`REDACTED`] instead of their
 //! values. When a client writes that back, the value is left unchanged.
 
 use crate::model::{EnvVar, Mount, ServiceSpec};
@@ -6,13 +6,14 @@ use crate::rejection::Rejection;
 use std::sync::Arc;
 
 /// The placeholder for a redacted value.
-pub const HIDDEN: &str = "***";
+pub const REDACTED: &str = "***";
 /// Substrings of variable names that indicate a secret.
-const SECRETS: [&str; 8] = ["AUTH", "CREDENTIAL", "KEY", "PASS", "PRIVATE", "PWD", "SECRET", "TOKEN"];
+const SECRET_SUBSTRINGS: [&str; 8] =
+    ["AUTH", "CREDENTIAL", "KEY", "PASS", "PRIVATE", "PWD", "SECRET", "TOKEN"];
 /// Abbreviations that indicate a secret only as a whole word in a name.
 const SECRET_WORDS: [&str; 7] = ["PAT", "PEPPER", "PSK", "PSW", "PW", "SALT", "SIG"];
 /// Substrings of variable names that indicate a URL, which may contain a password.
-const ADDRESSES: [&str; 3] = ["DSN", "URI", "URL"];
+const URL_SUBSTRINGS: [&str; 3] = ["DSN", "URI", "URL"];
 
 /// Whether a variable looks like a secret, by its name or by its value.
 pub fn is_secret(name: &str, value: &str) -> bool {
@@ -31,7 +32,7 @@ pub fn contains_secret(text: &str) -> bool {
 
 fn is_secret_name(name: &str) -> bool {
     let is_secret = |word: &str| SECRET_WORDS.iter().any(|secret| word.eq_ignore_ascii_case(secret));
-    has_part(name, &SECRETS) || name.split(|c: char| !c.is_ascii_alphabetic()).any(is_secret)
+    has_part(name, &SECRET_SUBSTRINGS) || name.split(|c: char| !c.is_ascii_alphabetic()).any(is_secret)
 }
 
 /// Looks for `password=x`, `"password": "x"` and `--password x`.
@@ -83,16 +84,19 @@ fn has_part(name: &str, parts: &[&str]) -> bool {
 ///
 /// # Errors
 /// If a variable has no current value to restore and is unlikely to mean the placeholder literally.
-pub(crate) fn reveal(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
+pub(crate) fn restore_redacted(
+    spec: &mut ServiceSpec,
+    before: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
     reveal_volume_options(spec, before)?;
     let mut variables = spec.task.containers.iter().flat_map(|container| &container.env);
-    if !variables.any(|variable| variable.value == HIDDEN) {
+    if !variables.any(|variable| variable.value == REDACTED) {
         return Ok(());
     }
     for (at, container) in Arc::make_mut(&mut spec.task).containers.iter_mut().enumerate() {
         let existing =
             before.and_then(|before| before.task.containers.get(at)).map(|existing| &existing.env[..]);
-        for variable in container.env.iter_mut().filter(|variable| variable.value == HIDDEN) {
+        for variable in container.env.iter_mut().filter(|variable| variable.value == REDACTED) {
             variable.value = resolve_placeholder(&variable.name, existing.unwrap_or_default())?;
         }
     }
@@ -100,21 +104,21 @@ pub(crate) fn reveal(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Re
 }
 
 fn reveal_volume_options(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
-    let is_hidden = |mount: &Mount| matches!(mount, Mount::Volume { spec, .. } if spec.options.values().any(|it| it == HIDDEN));
+    let is_hidden = |mount: &Mount| matches!(mount, Mount::Volume { spec, .. } if spec.options.values().any(|it| it == REDACTED));
     if !spec.task.containers.iter().flat_map(|container| &container.mounts).any(is_hidden) {
         return Ok(());
     }
     let existing = before.iter().flat_map(|before| &before.task.containers).flat_map(|it| &it.mounts);
     for mount in Arc::make_mut(&mut spec.task).containers.iter_mut().flat_map(|it| &mut it.mounts) {
         let Mount::Volume { source, spec, .. } = mount else { continue };
-        for (name, value) in spec.options.iter_mut().filter(|(_, value)| *value == HIDDEN) {
+        for (name, value) in spec.options.iter_mut().filter(|(_, value)| *value == REDACTED) {
             let current = existing.clone().find_map(|mount| match mount {
                 Mount::Volume { source: other, spec, .. } if other == source => spec.options.get(name),
                 _ => None,
             });
             *value = current.cloned().ok_or_else(|| {
                 Rejection::Invalid(format!(
-                    "volume {source}: `{HIDDEN}` is a placeholder for the hidden option {name}; specify the actual value"
+                    "volume {source}: `{REDACTED}` is a placeholder for the hidden option {name}; specify the actual value"
                 ))
             })?;
         }
@@ -122,16 +126,16 @@ fn reveal_volume_options(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -
     Ok(())
 }
 
-/// The value that a client's [`HIDDEN`] placeholder stands for.
+/// The value that a client's [`REDACTED`] placeholder stands for.
 fn resolve_placeholder(name: &str, existing: &[EnvVar]) -> Result<String, Rejection> {
     let now = existing.iter().rev().find(|variable| variable.name == name).map(|variable| &variable.value);
     match now {
-        Some(value) if value == HIDDEN || is_secret(name, value) => Ok(value.clone()),
-        _ if is_secret_name(name) || has_part(name, &ADDRESSES) => Err(Rejection::Invalid(format!(
-            "env {name}: `{HIDDEN}` is a placeholder for a hidden value, but the service has no such value to keep; \
+        Some(value) if value == REDACTED || is_secret(name, value) => Ok(value.clone()),
+        _ if is_secret_name(name) || has_part(name, &URL_SUBSTRINGS) => Err(Rejection::Invalid(format!(
+            "env {name}: `{REDACTED}` is a placeholder for a hidden value, but the service has no such value to keep; \
              specify the actual value"
         ))),
-        _ => Ok(HIDDEN.to_owned()),
+        _ => Ok(REDACTED.to_owned()),
     }
 }
 
@@ -185,7 +189,7 @@ mod tests {
     }
 
     fn values(testbed: &Testbed) -> Vec<String> {
-        let service = testbed.state.service_named("web").expect("it was made");
+        let service = testbed.state.service_by_name("web").expect("it was made");
         service.spec.task.containers[0].env.iter().map(|variable| variable.value.clone()).collect()
     }
 
@@ -194,8 +198,13 @@ mod tests {
         let mut testbed = Testbed::new();
         let address = "postgres://app:hunter2@db/app";
         testbed.service(web(&[("PASSWORD", "hunter2"), ("DB", address), ("MASK", "+++"), ("COLOR", "blue")]));
-        testbed.update(web(&[("COLOR", "red"), ("MASK", HIDDEN), ("DB", HIDDEN), ("PASSWORD", HIDDEN)]));
-        assert_eq!(values(&testbed), ["red", HIDDEN, address, "hunter2"], "MASK was never hidden");
+        testbed.update(web(&[
+            ("COLOR", "red"),
+            ("MASK", REDACTED),
+            ("DB", REDACTED),
+            ("PASSWORD", REDACTED),
+        ]));
+        assert_eq!(values(&testbed), ["red", REDACTED, address, "hunter2"], "MASK was never hidden");
         testbed.update(web(&[("PASSWORD", "new")]));
         assert_eq!(values(&testbed), ["new"]);
     }
@@ -216,9 +225,9 @@ mod tests {
             };
             with_task(spec("web", 1), |task| task.containers[0].mounts.push(mount))
         };
-        let (mut sent, stored) = (share(HIDDEN), share("username=u,password=p"));
-        assert!(reveal(&mut sent.clone(), None).is_err());
-        assert_eq!((reveal(&mut sent, Some(&stored)), sent), (Ok(()), stored));
+        let (mut sent, stored) = (share(REDACTED), share("username=u,password=p"));
+        assert!(restore_redacted(&mut sent.clone(), None).is_err());
+        assert_eq!((restore_redacted(&mut sent, Some(&stored)), sent), (Ok(()), stored));
     }
 
     #[test]
@@ -226,12 +235,12 @@ mod tests {
         let mut testbed = Testbed::new();
         let create = |env: &[(&str, &str)]| Request::CreateService { spec: web(env), networks: Vec::new() };
         for name in ["DB_PASSWORD", "DATABASE_URL"] {
-            let message = testbed.message(&create(&[(name, HIDDEN)]));
+            let message = testbed.message(&create(&[(name, REDACTED)]));
             assert!(
                 message.starts_with(&format!("Invalid: env {name}: `***` is a placeholder")),
                 "{message}"
             );
         }
-        assert_eq!(testbed.message(&create(&[("MASK", HIDDEN)])), "done");
+        assert_eq!(testbed.message(&create(&[("MASK", REDACTED)])), "done");
     }
 }

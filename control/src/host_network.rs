@@ -36,7 +36,7 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Rejection> {
 
 /// A warning about published ports that the cluster does not serve. As in Docker Swarm, they are accepted if
 /// their mode is `host`.
-pub fn warning(state: &State, service: ServiceId) -> Option<String> {
+pub fn unserved_ports_warning(state: &State, service: ServiceId) -> Option<String> {
     let spec = &state.service(service)?.spec;
     if !spec.task.is_on_host() || spec.endpoint.ports.is_empty() {
         return None;
@@ -71,7 +71,7 @@ mod tests {
     }
 
     fn named(testbed: &Testbed, name: &str) -> Arc<Service> {
-        testbed.state.service_named(name).expect("it was made").clone()
+        testbed.state.service_by_name(name).expect("it was made").clone()
     }
 
     #[test]
@@ -84,15 +84,20 @@ mod tests {
         let agent = named(&testbed, "agent");
         assert!(agent.spec.task.is_on_host() && agent.spec.task.networks.is_empty());
         assert!(agent.endpoint.vips.is_empty());
-        assert!(warning(&testbed.state, agent.id).expect("a port").contains("from sharing a node"));
+        assert!(
+            unserved_ports_warning(&testbed.state, agent.id).expect("a port").contains("from sharing a node")
+        );
         testbed.settle();
         let tasks = testbed.tasks(agent.id);
         assert_eq!(tasks.len(), 2, "one on each node that takes tasks");
         for task in tasks {
             assert_eq!((task.observed, task.addresses.len()), (Observed::Running, 0));
             let node = task.node.expect("it runs");
-            assert_eq!(assignment::of(&testbed.state, node).networks.len(), 0);
-            assert!(endpoints::of(&testbed.state, node).ports.is_empty(), "the port is left to the program");
+            assert_eq!(assignment::for_node(&testbed.state, node).networks.len(), 0);
+            assert!(
+                endpoints::table_for_node(&testbed.state, node).ports.is_empty(),
+                "the port is left to the program"
+            );
         }
     }
 

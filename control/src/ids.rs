@@ -22,7 +22,7 @@ macro_rules! ids {
         impl $name {
             /// The ID of the `number`th object in a cluster with this seed.
             pub fn mint(seed: u64, number: u64) -> Self {
-                Self(mix(number ^ seed))
+                Self(splitmix64(number ^ seed))
             }
         }
 
@@ -82,7 +82,7 @@ impl fmt::Display for RaftId {
 }
 
 /// A bijection on 64 bits that spreads similar inputs far apart (the finalizer of `SplitMix64`).
-fn mix(mut x: u64) -> u64 {
+fn splitmix64(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const DOCKER_HUB: &str = "docker.io";
 
 /// The registry in an image's name: `nginx` is on [`DOCKER_HUB`].
-pub fn registry(image: &str) -> &str {
+pub fn registry_host(image: &str) -> &str {
     match image.split_once('/') {
         Some(("index.docker.io", _)) | None => DOCKER_HUB,
         Some((host, _))
@@ -26,7 +26,7 @@ pub fn registry(image: &str) -> &str {
 
 /// An image, identified by its digest on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pinned {
+pub struct PinnedImage {
     /// `sha256:…`
     pub digest: String,
     /// The platforms it was built for; empty if unknown.
@@ -39,7 +39,7 @@ pub enum RegistryResponse {
     /// The name currently resolves to this image.
     Has {
         /// The image.
-        image: Pinned,
+        image: PinnedImage,
         /// The registry or mirror that responded.
         host: String,
     },
@@ -55,27 +55,27 @@ pub struct LocalImage {
     /// The manager's hostname.
     pub manager: String,
     /// The image.
-    pub image: Pinned,
+    pub image: PinnedImage,
     /// Whether the command was run on this manager.
-    pub typed: bool,
+    pub is_request_origin: bool,
     /// Whether a user tagged it there (by pull, build or tag), as opposed to it being pulled for a service.
     pub by_hand: bool,
 }
 
 /// The image that a service will use for a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Choice {
+pub struct ImageChoice {
     /// The image.
-    pub image: Pinned,
+    pub image: PinnedImage,
     /// The manager or registry that the choice is based on, for display.
-    pub from: String,
+    pub source: String,
     /// A warning that names the managers with other images, if there are any.
     pub warning: Option<String>,
 }
 
 /// The error for an image name that cannot be resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unknown {
+pub enum UnresolvedImage {
     /// The registry has no such image, and no manager has one.
     NotFound(String),
     /// The registry did not respond: a node may still be able to pull the image.
@@ -85,44 +85,46 @@ pub enum Unknown {
 /// Resolves `name`, given the registry's response and the managers' local images (`local_images`).
 ///
 /// # Errors
-/// [`Unknown`], with the registry's message, if neither the registry nor a manager has the image.
-pub fn choose(
+/// [`UnresolvedImage`], with the registry's message, if neither the registry nor a manager has the image.
+pub fn resolve_image(
     name: &str,
     response: RegistryResponse,
     mut local_images: Vec<LocalImage>,
-) -> Result<Choice, Unknown> {
+) -> Result<ImageChoice, UnresolvedImage> {
     let message = match response {
         RegistryResponse::Has { image, host } => {
-            return Ok(Choice { image, from: format!("from {host}"), warning: None });
+            return Ok(ImageChoice { image, source: format!("from {host}"), warning: None });
         }
         RegistryResponse::Lacks(ref message) | RegistryResponse::None(ref message) => message.clone(),
     };
-    local_images.sort_by(|a, b| (!a.typed, !a.by_hand, &a.manager).cmp(&(!b.typed, !b.by_hand, &b.manager)));
+    local_images.sort_by(|a, b| {
+        (!a.is_request_origin, !a.by_hand, &a.manager).cmp(&(!b.is_request_origin, !b.by_hand, &b.manager))
+    });
     let Some(first) = local_images.first().cloned() else {
         return Err(match response {
-            RegistryResponse::Lacks(_) => Unknown::NotFound(message),
-            _ => Unknown::RegistryUnavailable(message),
+            RegistryResponse::Lacks(_) => UnresolvedImage::NotFound(message),
+            _ => UnresolvedImage::RegistryUnavailable(message),
         });
     };
-    let reason = if first.typed { " because the command was run there" } else { "" };
+    let reason = if first.is_request_origin { " because the command was run there" } else { "" };
     let from = format!("from node {}", first.manager);
     let others =
         local_images.iter().filter(|other| other.by_hand && other.image.digest != first.image.digest);
     let others: Vec<String> =
-        others.map(|other| format!("{} has {}", other.manager, short(&other.image.digest))).collect();
+        others.map(|other| format!("{} has {}", other.manager, short_digest(&other.image.digest))).collect();
     let warning = (!others.is_empty()).then(|| {
         format!(
             "managers have different images under the name {name}: {}, and {} has {}, which is used{reason}",
             others.join(", "),
             first.manager,
-            short(&first.image.digest)
+            short_digest(&first.image.digest)
         )
     });
-    Ok(Choice { image: first.image, from, warning })
+    Ok(ImageChoice { image: first.image, source: from, warning })
 }
 
 /// Shortens a digest for display.
-pub fn short(digest: &str) -> &str {
+pub fn short_digest(digest: &str) -> &str {
     digest.get(.."sha256:".len() + 12).unwrap_or(digest)
 }
 
@@ -136,15 +138,15 @@ pub struct RetainedImage {
     /// The platforms it was built for, as far as known.
     pub platforms: Vec<Platform>,
     /// When a service last requested the image, if one still uses it.
-    pub since: Option<Timestamp>,
+    pub last_requested_at: Option<Timestamp>,
     /// Whether this is the image most recently requested under this name.
-    pub newest: bool,
+    pub is_newest: bool,
     /// The names of the services.
     pub services: BTreeSet<String>,
 }
 
 /// The images that services use or could roll back to, most recently requested first.
-pub fn retained(state: &State) -> Vec<RetainedImage> {
+pub fn retained_images(state: &State) -> Vec<RetainedImage> {
     let mut images: BTreeMap<(&str, Option<&str>), RetainedImage> = BTreeMap::new();
     for service in state.services() {
         let former = service.previous.iter().map(|revision| (&revision.spec, None));
@@ -156,20 +158,20 @@ pub fn retained(state: &State) -> Vec<RetainedImage> {
                     name: container.image.clone(),
                     digest: container.image_digest.clone(),
                     platforms: spec.task.placement.platforms.clone(),
-                    since: None,
-                    newest: false,
+                    last_requested_at: None,
+                    is_newest: false,
                     services: BTreeSet::new(),
                 });
-                entry.since = entry.since.max(since);
+                entry.last_requested_at = entry.last_requested_at.max(since);
                 entry.services.insert(service.spec.name.clone());
             }
         }
     }
     let mut images: Vec<RetainedImage> = images.into_values().collect();
-    images.sort_by_key(|entry| std::cmp::Reverse(entry.since));
+    images.sort_by_key(|entry| std::cmp::Reverse(entry.last_requested_at));
     let mut names = BTreeSet::new();
     for entry in &mut images {
-        entry.newest = entry.since.is_some() && names.insert(entry.name.clone());
+        entry.is_newest = entry.last_requested_at.is_some() && names.insert(entry.name.clone());
     }
     images
 }
@@ -177,7 +179,7 @@ pub fn retained(state: &State) -> Vec<RetainedImage> {
 /// The images, by name and digest, that a node must not garbage-collect: those that services use, and those that a
 /// service or stack rollback would use. Images of revisions older than the previous one are [retained] only by
 /// managers.
-pub fn needed(state: &State, is_manager: bool) -> BTreeSet<(&str, Option<&str>)> {
+pub fn required_images(state: &State, is_manager: bool) -> BTreeSet<(&str, Option<&str>)> {
     fn images(spec: &ServiceSpec) -> impl Iterator<Item = (&str, Option<&str>)> {
         spec.task.containers.iter().map(|it| (it.image.as_str(), it.image_digest.as_deref()))
     }
@@ -192,7 +194,7 @@ pub fn needed(state: &State, is_manager: bool) -> BTreeSet<(&str, Option<&str>)>
     }
     for service in state.services() {
         needed.extend(service.previous.last().into_iter().flat_map(|previous| images(&previous.spec)));
-        needed.extend(images(&service.spec).chain(images(service.desired())));
+        needed.extend(images(&service.spec).chain(images(service.desired_spec())));
     }
     needed
 }
@@ -204,8 +206,8 @@ mod tests {
     use expect_test::{Expect, expect};
     use std::time::Duration;
 
-    fn image(letter: char) -> Pinned {
-        Pinned { digest: format!("sha256:{}", String::from(letter).repeat(64)), platforms: Vec::new() }
+    fn image(letter: char) -> PinnedImage {
+        PinnedImage { digest: format!("sha256:{}", String::from(letter).repeat(64)), platforms: Vec::new() }
     }
 
     /// Parses `n1=a`; `n2=b!` if the command was run there, `n3=c~` if the image was only pulled for a service.
@@ -214,7 +216,7 @@ mod tests {
         LocalImage {
             manager: manager.into(),
             image: image(what.chars().next().expect("an image")),
-            typed: what.contains('!'),
+            is_request_origin: what.contains('!'),
             by_hand: !what.contains('~'),
         }
     }
@@ -224,10 +226,10 @@ mod tests {
         for turn in 0..managers.len().max(1) {
             let mut local_images: Vec<LocalImage> = managers.iter().map(|text| held(text)).collect();
             local_images.rotate_left(turn);
-            output.assert_eq(&match choose("app", response.clone(), local_images) {
-                Ok(Choice { image, from, warning }) => {
+            output.assert_eq(&match resolve_image("app", response.clone(), local_images) {
+                Ok(ImageChoice { image, source: from, warning }) => {
                     let warning = warning.map(|warning| format!("\n{warning}")).unwrap_or_default();
-                    format!("{}, {from}{warning}", short(&image.digest))
+                    format!("{}, {from}{warning}", short_digest(&image.digest))
                 }
                 Err(unknown) => format!("{unknown:?}"),
             });
@@ -275,11 +277,11 @@ mod tests {
         let report = |testbed: &Testbed| {
             let line = |entry: &RetainedImage| {
                 let digest = entry.digest.as_deref().unwrap_or_default();
-                let requested = if entry.since.is_some() { "asked for" } else { "former" };
-                let newest = if entry.newest { ", newest" } else { "" };
+                let requested = if entry.last_requested_at.is_some() { "asked for" } else { "former" };
+                let newest = if entry.is_newest { ", newest" } else { "" };
                 format!("{}@{digest} of {:?}: {requested}{newest}", entry.name, entry.services)
             };
-            retained(&testbed.state).iter().map(line).collect::<Vec<_>>().join("\n")
+            retained_images(&testbed.state).iter().map(line).collect::<Vec<_>>().join("\n")
         };
         expect![[r#"
             app@3 of {"web"}: asked for, newest
@@ -297,7 +299,7 @@ mod tests {
         testbed.update(of("db", "pg", "4"));
         testbed.update(of("db", "pg", "5"));
         let digests = |is_manager| {
-            needed(&testbed.state, is_manager)
+            required_images(&testbed.state, is_manager)
                 .into_iter()
                 .filter_map(|(_, digest)| digest)
                 .collect::<String>()

@@ -6,16 +6,16 @@
 use crate::model::{PendingReason, TaskReason};
 
 /// The beginning of a node's warning that its daemon has panicked. Older managers match on it.
-pub const PANICKED: &str = "its daemon has panicked";
+pub const PANIC_WARNING_PREFIX: &str = "its daemon has panicked";
 
 /// The reason in a task's error or status message.
-pub(crate) fn task_reason(message: &str) -> Option<TaskReason> {
-    TaskReason::ALL.iter().copied().find(|reason| message.starts_with(reason.prefix()))
+pub(crate) fn parse_task_reason(message: &str) -> Option<TaskReason> {
+    TaskReason::ALL.iter().copied().find(|reason| message.starts_with(reason.message_prefix()))
 }
 
 /// The reason in the note of a task that has no node.
-pub fn pending_reason(note: &str) -> PendingReason {
-    const PHRASES: [(&str, PendingReason); 17] = [
+pub fn parse_pending_reason(note: &str) -> PendingReason {
+    const PENDING_REASON_PHRASES: [(&str, PendingReason); 17] = [
         (", not on ", PendingReason::Volume),
         ("waiting for its data: ", PendingReason::Volume),
         (" already in use on ", PendingReason::Port),
@@ -34,7 +34,7 @@ pub fn pending_reason(note: &str) -> PendingReason {
         (" paused", PendingReason::Node),
         (" not ready", PendingReason::Node),
     ];
-    PHRASES
+    PENDING_REASON_PHRASES
         .iter()
         .find(|(phrase, _)| note.contains(phrase))
         .map_or(PendingReason::Other, |(_, reason)| *reason)
@@ -42,7 +42,7 @@ pub fn pending_reason(note: &str) -> PendingReason {
 
 /// The warning about a panic among a node's warnings.
 pub(crate) fn panic_warning(warnings: &[String]) -> Option<&str> {
-    warnings.iter().map(String::as_str).find(|warning| warning.starts_with(PANICKED))
+    warnings.iter().map(String::as_str).find(|warning| warning.starts_with(PANIC_WARNING_PREFIX))
 }
 
 /// Whether the error of an overlay connection is about a rejected certificate.
@@ -69,7 +69,7 @@ mod tests {
             ("cannot start: waiting for a lock", None),
             ("", None),
         ] {
-            assert_eq!(task_reason(message), reason, "{message}");
+            assert_eq!(parse_task_reason(message), reason, "{message}");
         }
     }
 
@@ -85,10 +85,10 @@ mod tests {
             reason: Some(TaskReason::NotReady),
             ..testbed.report_of(task, Observed::Running)
         };
-        let reduced = Change::Report(report.clone().at_level(6));
+        let reduced = Change::Report(report.clone().downgrade_to_level(6));
         assert!(crate::field::Field::needs(&reduced) <= 6, "a cluster at level 6 can store it");
         testbed.commit(vec![reduced]).expect("reports are never stale");
-        assert_eq!(testbed.tasks(service)[0].detail(TaskReason::Blocked), Some("the database"));
+        assert_eq!(testbed.tasks(service)[0].reason_detail(TaskReason::Blocked), Some("the database"));
         testbed.commit(vec![Change::Report(report)]).expect("reports are never stale");
         assert_eq!(testbed.tasks(service)[0].reason(), Some(TaskReason::NotReady));
     }
@@ -101,8 +101,8 @@ mod tests {
             panic_warning: "reworded".into(),
             ..Description::default()
         };
-        assert_eq!(description.clone().at_level(7).last_panic(), Some("reworded"));
-        assert_eq!(description.at_level(6).last_panic(), Some(warning));
+        assert_eq!(description.clone().downgrade_to_level(7).last_panic(), Some("reworded"));
+        assert_eq!(description.downgrade_to_level(6).last_panic(), Some(warning));
         assert_eq!(Description::default().last_panic(), None);
     }
 }

@@ -16,7 +16,7 @@
 //! | 6, 7 | see `docs/upgrades.md` |
 //!
 //! Workers need not understand the log, but an older worker would silently ignore container options that it does not
-//! support. So a task with such options is only placed on nodes that report the required level ([`of_task`]).
+//! support. So a task with such options is only placed on nodes that report the required level ([`required_by_task`]).
 //!
 //! Every addition to the log has a level above that of the last release. It is part of the declaration of the field
 //! or the change (`declare.rs`), and a test rejects an addition without it. The constants here are for decisions
@@ -30,33 +30,33 @@ pub const OLDEST: u32 = BASE_LEVEL;
 /// The level that this binary supports.
 pub const LATEST: u32 = 7;
 /// The level from which responses to requests are stored.
-pub const REQUESTS: u32 = 2;
+pub const REQUEST_DEDUPLICATION: u32 = 2;
 /// The level from which results of health checks are events.
 pub const HEALTH_EVENTS: u32 = 3;
 /// The level from which services can be rebalanced.
 pub const REBALANCE: u32 = 3;
 /// The level from which containers have a [`RuntimeOptions`](crate::model::RuntimeOptions), and limits of running tasks can
 /// be changed.
-pub const PROFILES: u32 = 3;
+pub const RUNTIME_OPTIONS: u32 = 3;
 
 /// The level from which networks can be isolated and services can have allow lists, which older nodes do not
 /// enforce. It also allows services without a shared virtual IP.
-pub const POLICY: u32 = 4;
+pub const NETWORK_POLICY: u32 = 4;
 /// The level from which the root certificate can be rotated: managers can store a rotation, and nodes follow
 /// it.
-pub const ROTATION: u32 = 5;
+pub const CA_ROTATION: u32 = 5;
 
 /// The level from which services can have aliases, which the DNS servers of older nodes do not resolve.
-pub const ALIASES: u32 = 5;
+pub const SERVICE_ALIASES: u32 = 5;
 
 /// The level from which the managers know each node's volumes.
-pub const VOLUME_PLACES: u32 = 6;
+pub const VOLUME_LOCATIONS: u32 = 6;
 /// The level from which services and networks may belong to a stack, which has [releases](crate::model::Release).
-pub const DECLARATIONS: u32 = 6;
+pub const STACK_RELEASES: u32 = 6;
 /// The level from which there are secrets, configs and credentials.
-pub const CONTENTS: u32 = 6;
+pub const SECRETS_AND_CONFIGS: u32 = 6;
 /// The level from which the grace period of a stopping task can be shortened.
-pub const SHORTER_STOP: u32 = 6;
+pub const STOP_GRACE_REDUCTION: u32 = 6;
 /// The level from which a new service may wait for its dependencies.
 pub const DEPENDENCIES: u32 = 6;
 /// The level from which containers can have their own Docker API socket.
@@ -64,17 +64,17 @@ pub const API_SOCKETS: u32 = 6;
 /// The level from which services may have HTTP routes, and gateways may have overlay addresses.
 pub const HTTP_ROUTES: u32 = 6;
 /// The level from which the cluster obtains ACME certificates for the hosts of routes.
-pub const CERTIFICATES: u32 = 6;
+pub const ACME_CERTIFICATES: u32 = 6;
 /// The level from which specs preserve the [original form](crate::model::Spelling) that Docker clients sent, roles
 /// apply to the node's own socket, and logs can have attributes.
 pub const DOCKER_CLIENTS: u32 = 7;
 /// The level from which the cluster's time can be set back.
-pub const CLOCK: u32 = 6;
+pub const CLOCK_CORRECTION: u32 = 6;
 /// The level from which the managers know that a node is [shutting down](crate::shutdown), or that its daemon is
 /// restarting.
-pub const SHUTDOWN: u32 = 7;
+pub const NODE_SHUTDOWN: u32 = 7;
 /// The level from which nodes report their [conditions](crate::conditions).
-pub const CONDITIONS: u32 = 7;
+pub const NODE_CONDITIONS: u32 = 7;
 /// The level from which the address pools can be changed, and the default network replaced.
 pub const ADDRESS_POOLS: u32 = 7;
 /// The level from which [volumes](crate::volumes) are objects with a home node and a generation.
@@ -90,22 +90,22 @@ pub const REASON_CODES: u32 = 7;
 
 /// The level from which a daemon supports everything in a task's spec. An older one would silently ignore
 /// some of it.
-pub fn of_task(spec: &TaskSpec) -> u32 {
+pub fn required_by_task(spec: &TaskSpec) -> u32 {
     spec.needs().max(OLDEST)
 }
 
 /// Whether a node supports everything in a task's spec.
-pub(crate) fn knows(node: &Node, spec: &TaskSpec) -> bool {
-    let its = of(&node.description);
-    its >= LATEST || its >= of_task(spec)
+pub(crate) fn node_supports(node: &Node, spec: &TaskSpec) -> bool {
+    let its = reported_by_node(&node.description);
+    its >= LATEST || its >= required_by_task(spec)
 }
 
 /// The level from which managers can store the whole spec.
-pub fn of_spec(spec: &ServiceSpec) -> u32 {
+pub fn required_by_service(spec: &ServiceSpec) -> u32 {
     spec.needs().max(OLDEST)
 }
 
 /// The level that a daemon reports in its description; the oldest if it reports none.
-pub fn of(description: &Description) -> u32 {
+pub fn reported_by_node(description: &Description) -> u32 {
     description.level.max(OLDEST)
 }

@@ -103,7 +103,8 @@ pub use plan::Plan;
 pub use service_warnings::service_warnings;
 pub use state::events;
 pub use state::{
-    Applied, Change, NewTask, Proposal, Report, RequestId, Requests, Rollback, Snapshot, Stale, State,
+    ApplyResult, Change, NewTask, Proposal, Report, RequestCache, RequestId, Rollback, Snapshot,
+    StaleProposal, State,
 };
 pub use support::http_options as supports_http_options;
 pub use time::Timestamp;

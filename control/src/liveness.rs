@@ -5,7 +5,7 @@
 
 use crate::ids::NodeId;
 use crate::model::{Node, NodeStatus, Observed};
-use crate::plan::{HoldReason, HoldSubject, PlanBuilder, Reach};
+use crate::plan::{HoldReason, HoldSubject, PlanBuilder, ReachableNodes};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval of a node's heartbeats.
-pub const HEARTBEAT: Duration = Duration::from_millis(250);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without a heartbeat after which a node is suspect and gets no new connections.
 pub const SUSPECT_AFTER: Duration = Duration::from_millis(1_000);
 /// Time without a heartbeat after which a node is down. With the start of a replacement, failover takes three seconds.
@@ -32,7 +32,7 @@ pub const RESCHEDULING_PAUSE_PERCENT: usize = 55;
 pub const RESCHEDULING_PAUSE_NODES_MIN: usize = 5;
 
 /// A node that has had no confirmation from a leader for this long stops its fenced tasks.
-pub const LEASE: Duration = Duration::from_secs(6);
+pub const LEASE_DURATION: Duration = Duration::from_secs(6);
 /// Grace period after which those tasks are killed, even if their own is longer.
 pub const LEASE_GRACE: Duration = Duration::from_secs(4);
 /// Time without a heartbeat after which a down node has certainly stopped its fenced tasks, even if its clock runs 5%
@@ -51,9 +51,9 @@ const LEADER_DISCOVERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The heartbeats that a leader has received during its term.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Heartbeats {
-    since: Timestamp,
+    tracking_since: Timestamp,
     /// The leader's own node.
-    here: Option<NodeId>,
+    leader_node: Option<NodeId>,
     nodes: BTreeMap<NodeId, LastHeartbeat>,
 }
 
@@ -61,70 +61,70 @@ pub struct Heartbeats {
 struct LastHeartbeat {
     at: Timestamp,
     /// The longest recent gap between two heartbeats; decays over time.
-    gap: Duration,
+    longest_gap: Duration,
 }
 
 impl Heartbeats {
     /// No heartbeats yet, for a leader whose term began at `since`. Timeouts are measured from then.
     pub fn new(since: Timestamp) -> Self {
-        Self { since, here: None, nodes: BTreeMap::new() }
+        Self { tracking_since: since, leader_node: None, nodes: BTreeMap::new() }
     }
 
     /// Sets the leader's own node, which is present even if it has not opened a session yet.
-    pub fn lead_on(&mut self, node: NodeId) {
-        self.here = Some(node);
+    pub fn set_leader_node(&mut self, node: NodeId) {
+        self.leader_node = Some(node);
     }
 
     /// The nodes that may get new tasks, judged by their heartbeats.
-    pub(crate) fn reach(&self, state: &State, now: Timestamp) -> Reach {
+    pub(crate) fn reachable_nodes(&self, state: &State, now: Timestamp) -> ReachableNodes {
         let is_confirmed = |node: &Node| {
-            let is_new = node.status_since >= self.since;
-            is_new || self.here == Some(node.id) || self.nodes.contains_key(&node.id)
+            let is_new = node.status_since >= self.tracking_since;
+            is_new || self.leader_node == Some(node.id) || self.nodes.contains_key(&node.id)
         };
         let open = |node: &&Arc<Node>| node.accepts_tasks();
         let (heartbeats, unconfirmed): (Vec<_>, Vec<_>) =
             state.nodes().filter(open).partition(|node| is_confirmed(node));
         // Nodes that took long to find the leader are still reconnecting.
-        if heartbeats.is_empty() || unconfirmed.is_empty() || self.since > now {
-            return Reach::All;
+        if heartbeats.is_empty() || unconfirmed.is_empty() || self.tracking_since > now {
+            return ReachableNodes::All;
         }
-        let due = self.since.after(LEADER_DISCOVERY_TIMEOUT);
+        let due = self.tracking_since.after(LEADER_DISCOVERY_TIMEOUT);
         if unconfirmed.len() > 1 && now < due {
-            return Reach::Wait(due);
+            return ReachableNodes::Wait(due);
         }
-        Reach::Without(unconfirmed.into_iter().map(|node| node.id).collect())
+        ReachableNodes::Without(unconfirmed.into_iter().map(|node| node.id).collect())
     }
 
     /// Records a heartbeat of a node.
-    pub fn beat(&mut self, node: NodeId, at: Timestamp) {
-        let beat = self.nodes.entry(node).or_insert(LastHeartbeat { at, gap: HEARTBEAT });
-        let pause = at.since(beat.at.max(self.since));
+    pub fn record_heartbeat(&mut self, node: NodeId, at: Timestamp) {
+        let beat = self.nodes.entry(node).or_insert(LastHeartbeat { at, longest_gap: HEARTBEAT_INTERVAL });
+        let pause = at.since(beat.at.max(self.tracking_since));
         // A gap this long was an outage, and does not reflect the node's normal jitter.
         if pause < DOWN_AFTER {
-            beat.gap = pause.max(beat.gap.mul_f32(0.9)).max(HEARTBEAT);
+            beat.longest_gap = pause.max(beat.longest_gap.mul_f32(0.9)).max(HEARTBEAT_INTERVAL);
         }
         beat.at = if beat.at.is_ahead_of(at) { at } else { beat.at.max(at) };
     }
 
     /// Records that the cluster's time was set back to `now`, so that no node's last heartbeat lies in the future.
     pub fn set_back(&mut self, now: Timestamp) {
-        self.since = self.since.min(now);
+        self.tracking_since = self.tracking_since.min(now);
         self.nodes.values_mut().for_each(|beat| beat.at = beat.at.min(now));
     }
 
     /// Records that the leader itself was not running until `at`, because it or its machine was paused.
     /// Heartbeats missed before then are ignored.
-    pub fn resumed(&mut self, at: Timestamp) {
-        self.since = self.since.max(at);
+    pub fn record_leader_resume(&mut self, at: Timestamp) {
+        self.tracking_since = self.tracking_since.max(at);
     }
 
     /// Forgets a removed node.
-    pub fn forget(&mut self, node: NodeId) {
+    pub fn remove_node(&mut self, node: NodeId) {
         self.nodes.remove(&node);
     }
 
     /// When this leader last received a heartbeat from a node.
-    pub fn last(&self, node: NodeId) -> Option<Timestamp> {
+    pub fn last_heartbeat_at(&self, node: NodeId) -> Option<Timestamp> {
         self.nodes.get(&node).map(|beat| beat.at)
     }
 
@@ -142,12 +142,12 @@ impl Heartbeats {
             }
             _ => Timestamp::default(),
         };
-        self.last(node.id).unwrap_or_default().max(self.since).max(ready_since)
+        self.last_heartbeat_at(node.id).unwrap_or_default().max(self.tracking_since).max(ready_since)
     }
 
     /// Whether a node that is down sends heartbeats again.
     fn is_back(&self, node: &Node, now: Timestamp) -> bool {
-        self.last(node.id).is_some_and(|last| now.since(last) < self.timeouts(node.id).0)
+        self.last_heartbeat_at(node.id).is_some_and(|last| now.since(last) < self.timeouts(node.id).0)
     }
 
     /// The heartbeat timeouts after which a node is suspect and down. A node that is often late,
@@ -155,8 +155,8 @@ impl Heartbeats {
     pub fn timeouts(&self, node: NodeId) -> (Duration, Duration) {
         match self.nodes.get(&node) {
             Some(beat) => (
-                (beat.gap * 5 / 2).clamp(SUSPECT_AFTER, SUSPECT_MAX),
-                (beat.gap * 5).clamp(DOWN_AFTER, DOWN_MAX),
+                (beat.longest_gap * 5 / 2).clamp(SUSPECT_AFTER, SUSPECT_MAX),
+                (beat.longest_gap * 5).clamp(DOWN_AFTER, DOWN_MAX),
             ),
             // After a change of leader, nodes need a moment to open a session with the new one.
             None => (SUSPECT_AFTER * 2, DOWN_AFTER),
@@ -170,7 +170,7 @@ impl Heartbeats {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReschedulingPause {
     /// Number of unresponsive nodes.
-    pub silent: usize,
+    pub unresponsive_nodes: usize,
     /// Number of all nodes.
     pub nodes: usize,
     /// If enough nodes have reconnected, the deadline for the remaining ones to do so.
@@ -227,17 +227,17 @@ fn rescheduling_pause_if(
     let needed = (0..=back.len()).find(|some| are_many(silent + some))?;
     back.sort_unstable_by(|one, other| other.cmp(one));
     let until = needed.checked_sub(1).map(|last| back[last]);
-    Some(ReschedulingPause { silent, nodes, until })
+    Some(ReschedulingPause { unresponsive_nodes: silent, nodes, until })
 }
 
 pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
     let rescheduling_pause = rescheduling_pause(builder.state(), heartbeats, builder.now);
     let nodes: Vec<_> = builder.state().nodes().cloned().collect();
     for node in nodes {
-        let (status, due) = verdict(&node, heartbeats, builder.now, rescheduling_pause);
+        let (status, due) = evaluate_status(&node, heartbeats, builder.now, rescheduling_pause);
         match due {
             Some(due) if node.status == NodeStatus::Suspect => {
-                builder.hold(HoldSubject::Node(node.id), due, HoldReason::HeartbeatTimeout);
+                builder.defer_until(HoldSubject::Node(node.id), due, HoldReason::HeartbeatTimeout);
             }
             Some(due) => builder.wake_at(due),
             None => {}
@@ -250,7 +250,7 @@ pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
                     None | Some(ReschedulingPause { until: Some(_), .. }) => {
                         format!("not heard from for {silence:.1} s")
                     }
-                    Some(ReschedulingPause { silent, nodes, until: None }) => format!(
+                    Some(ReschedulingPause { unresponsive_nodes: silent, nodes, until: None }) => format!(
                         "not heard from for {silence:.1} s; {silent} of {nodes} nodes are silent at once, so nothing is \
                          replaced for {} s",
                         RESCHEDULING_PAUSE.as_secs()
@@ -262,19 +262,23 @@ pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
             };
             builder.propose(Change::SetNodeStatus { node: node.id, was: node.status, status, message });
         }
-        fence(builder, heartbeats, node.id);
+        orphan_fenced_tasks(builder, heartbeats, node.id);
     }
 }
 
 /// Marks the fenced tasks of a node as orphaned once it has been down so long that it has certainly stopped them. A new
 /// leader does not know the node's last heartbeat, and waits the full time.
-fn fence(builder: &mut PlanBuilder, heartbeats: &Heartbeats, id: NodeId) {
+fn orphan_fenced_tasks(builder: &mut PlanBuilder, heartbeats: &Heartbeats, id: NodeId) {
     if builder.state().node(id).is_none_or(|node| node.status != NodeStatus::Down) {
         return;
     }
     let fenced = builder.state().tasks_on(id).filter(|task| task.is_live() && task.spec.is_fenced());
     let fenced: Vec<_> = fenced.map(|task| task.id).collect();
-    let due = heartbeats.last(id).unwrap_or_default().max(heartbeats.since).after(FENCED_AFTER);
+    let due = heartbeats
+        .last_heartbeat_at(id)
+        .unwrap_or_default()
+        .max(heartbeats.tracking_since)
+        .after(FENCED_AFTER);
     if !fenced.is_empty() && due > builder.now {
         return builder.wake_at(due);
     }
@@ -285,7 +289,7 @@ fn fence(builder: &mut PlanBuilder, heartbeats: &Heartbeats, id: NodeId) {
 }
 
 /// A node's current status, and when it changes next if no heartbeat arrives.
-fn verdict(
+fn evaluate_status(
     node: &Node,
     heartbeats: &Heartbeats,
     now: Timestamp,
@@ -308,7 +312,7 @@ fn verdict(
         NodeStatus::Ready | NodeStatus::Suspect if now >= down_at => (NodeStatus::Down, None),
         NodeStatus::Ready | NodeStatus::Suspect => match now.since(since) {
             silence if silence >= suspect_after => (NodeStatus::Suspect, Some(down_at)),
-            _ if node.status == NodeStatus::Suspect && heartbeats.last(node.id).is_none() => {
+            _ if node.status == NodeStatus::Suspect && heartbeats.last_heartbeat_at(node.id).is_none() => {
                 (NodeStatus::Suspect, Some(down_at))
             }
             // Timestamps are whole milliseconds, and the timeout is not.
@@ -324,10 +328,10 @@ mod tests {
 
     fn beats(heartbeats: &mut Heartbeats, node: NodeId, from: u64, pauses: &[u64]) -> u64 {
         let mut at = from;
-        heartbeats.beat(node, Timestamp(at));
+        heartbeats.record_heartbeat(node, Timestamp(at));
         for pause in pauses {
             at += pause;
-            heartbeats.beat(node, Timestamp(at));
+            heartbeats.record_heartbeat(node, Timestamp(at));
         }
         at
     }
@@ -364,12 +368,16 @@ mod tests {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
         let late = testbed.now.after(Duration::from_secs(3600));
-        testbed.heartbeats.beat(node, late);
+        testbed.heartbeats.record_heartbeat(node, late);
         testbed.heartbeats.set_back(testbed.now);
-        assert_eq!(testbed.heartbeats.last(node), Some(testbed.now));
-        testbed.heartbeats.beat(node, late);
-        testbed.heartbeats.beat(node, testbed.now);
-        assert_eq!(testbed.heartbeats.last(node), Some(testbed.now), "this one was on its way meanwhile");
+        assert_eq!(testbed.heartbeats.last_heartbeat_at(node), Some(testbed.now));
+        testbed.heartbeats.record_heartbeat(node, late);
+        testbed.heartbeats.record_heartbeat(node, testbed.now);
+        assert_eq!(
+            testbed.heartbeats.last_heartbeat_at(node),
+            Some(testbed.now),
+            "this one was on its way meanwhile"
+        );
     }
 
     #[test]
@@ -378,7 +386,7 @@ mod tests {
         let node = testbed.node("n1", 64);
         testbed.tick();
         testbed.pass(Duration::from_secs(60));
-        testbed.heartbeats.resumed(testbed.now);
+        testbed.heartbeats.record_leader_resume(testbed.now);
         assert_eq!(testbed.tick().changes, []);
         assert_eq!(testbed.state.node(node).expect("a member").status, NodeStatus::Ready);
     }
@@ -411,14 +419,14 @@ mod tests {
             testbed.tasks(service).iter().map(|task| task.node).collect::<Vec<_>>()
         };
         assert!(placed(&mut testbed, "nobody-was-heard").iter().all(Option::is_some), "there is no telling");
-        testbed.heartbeats.lead_on(n2);
+        testbed.heartbeats.set_leader_node(n2);
         assert_eq!(placed(&mut testbed, "only-itself"), [None, None], "the others are given a moment");
         assert!(testbed.tick().wake_at.is_some_and(|at| at <= testbed.now.after(LEADER_DISCOVERY_TIMEOUT)));
-        testbed.heartbeats.beat(n3, testbed.now);
+        testbed.heartbeats.record_heartbeat(n3, testbed.now);
         let both = placed(&mut testbed, "all-but-one");
         assert!(both.contains(&Some(n2)) && both.contains(&Some(n3)), "{both:?}");
         testbed.heartbeats = Heartbeats::new(testbed.now);
-        testbed.heartbeats.lead_on(n1);
+        testbed.heartbeats.set_leader_node(n1);
         testbed.pass(LEADER_DISCOVERY_TIMEOUT);
         assert_eq!(placed(&mut testbed, "after-a-moment"), [Some(n1), Some(n1)]);
     }
@@ -432,7 +440,8 @@ mod tests {
         testbed.tick();
         assert_eq!(testbed.state.node(node).expect("a member").status, NodeStatus::Down);
         let (hostname, addr) = ("n1".into(), "192.0.2.9:2377".into());
-        let session = crate::admission::Session { node, hostname, addr, description: Default::default() };
+        let session =
+            crate::admission::SessionRequest { node, hostname, addr, description: Default::default() };
         testbed.ask(&crate::admission::Request::OpenSession(session)).expect("a member");
         testbed.tick();
         assert_eq!(testbed.state.node(node).expect("a member").status, NodeStatus::Ready);
@@ -445,7 +454,7 @@ mod tests {
     fn a_session_without_a_beat_makes_a_node_suspect_before_it_is_down() {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
-        testbed.heartbeats.beat(node, testbed.now);
+        testbed.heartbeats.record_heartbeat(node, testbed.now);
         testbed.pass(Duration::from_secs(60));
         let opened = testbed.now;
         testbed.alter(node, |node| (node.status, node.status_since) = (NodeStatus::Ready, opened));
@@ -465,7 +474,7 @@ mod tests {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
         testbed.alter(node, |node| node.description.restarting = true);
-        testbed.heartbeats.beat(node, testbed.now);
+        testbed.heartbeats.record_heartbeat(node, testbed.now);
         let mut status_after = |time| {
             testbed.pass(time);
             testbed.tick();
@@ -480,7 +489,7 @@ mod tests {
     fn the_next_look_is_when_something_is_due() {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
-        testbed.heartbeats.beat(node, testbed.now);
+        testbed.heartbeats.record_heartbeat(node, testbed.now);
         let plan = testbed.tick();
         assert_eq!(plan.wake_at, Some(testbed.now.after(SUSPECT_AFTER)));
     }
@@ -496,7 +505,7 @@ mod tests {
         }
         testbed.pass(Duration::from_secs(60));
         for node in &nodes[6..] {
-            testbed.heartbeats.beat(*node, testbed.now);
+            testbed.heartbeats.record_heartbeat(*node, testbed.now);
         }
         assert_eq!(rescheduling_pause(&testbed.state, &testbed.heartbeats, testbed.now), None);
     }

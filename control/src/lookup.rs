@@ -3,7 +3,7 @@
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::{Content, ContentKind, Network, Node, Observed, Service, Task};
 use crate::rejection::Rejection;
-use crate::spelling::hint;
+use crate::spelling::typo_hint;
 use crate::state::State;
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub(crate) fn find_network_id(networks: &[&Network], text: &str) -> Result<Netwo
 
 /// The secret, config or credential that `text` names.
 pub fn find_content(state: &State, kind: ContentKind, text: &str) -> Result<Arc<Content>, Rejection> {
-    let all = state.contents_of(kind);
+    let all = state.contents_by_kind(kind);
     find(
         kind.word(),
         text,
@@ -114,15 +114,15 @@ impl TaskSelection {
     }
 
     /// The selected tasks, sorted by ID.
-    pub fn of<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Arc<Task>> {
+    pub fn select_from<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Arc<Task>> {
         // The tasks of a single service are found without scanning all others.
         let only = self.services.first().filter(|_| self.services.len() == 1);
         let all = only.is_none().then(|| state.tasks()).into_iter().flatten();
         all.chain(only.into_iter().flat_map(|service| state.tasks_of(*service)))
-            .filter(move |task| self.has(task))
+            .filter(move |task| self.matches(task))
     }
 
-    fn has(&self, task: &Task) -> bool {
+    fn matches(&self, task: &Task) -> bool {
         (self.services.is_empty() || self.services.contains(&task.service))
             && (self.nodes.is_empty() || task.node.is_some_and(|node| self.nodes.contains(&node)))
             && (self.tasks.is_empty() || self.tasks.contains(&task.id))
@@ -153,8 +153,8 @@ pub fn find_any(state: &State, text: &str, kind: &str) -> Result<ObjectRef, Reje
     let task_names: Vec<String> = state.tasks().map(|task| task.name()).collect();
     let hints = [
         service_hint(state, text),
-        hint(text, state.nodes().map(|node| node.hostname.as_str())),
-        hint(text, task_names.iter().map(String::as_str)),
+        typo_hint(text, state.nodes().map(|node| node.hostname.as_str())),
+        typo_hint(text, task_names.iter().map(String::as_str)),
     ];
     let hint = hints.into_iter().find(|hint| !hint.is_empty()).unwrap_or_default();
     Err(Rejection::NotFound(format!("no such task, service or node: {text}{hint}")))
@@ -166,7 +166,7 @@ pub fn no_such_service_or_task(state: &State, text: &str) -> Rejection {
 }
 
 fn service_hint(state: &State, text: &str) -> String {
-    hint(text, state.services().map(|service| service.spec.name.as_str()))
+    typo_hint(text, state.services().map(|service| service.spec.name.as_str()))
 }
 
 /// A full id takes precedence over a name, and a name over an id prefix.
@@ -205,7 +205,7 @@ fn find_described<T: Clone>(
             }
         }
     }
-    let hint = hint(text, all.iter().map(|(_, name, _)| name.as_str()));
+    let hint = typo_hint(text, all.iter().map(|(_, name, _)| name.as_str()));
     Err(Rejection::NotFound(format!("no such {kind}: {text}{hint}")))
 }
 
@@ -250,7 +250,7 @@ mod tests {
             let texts = |texts: &[&str]| texts.iter().map(ToString::to_string).collect::<Vec<_>>();
             let requested =
                 TaskSelection::find(&testbed.state, &texts(services), &texts(nodes), &texts(tasks));
-            requested.map(|requested| requested.of(&testbed.state).count())
+            requested.map(|requested| requested.select_from(&testbed.state).count())
         };
         assert_eq!(count(&[], &[], &[]), Ok(3));
         assert_eq!(count(&["web"], &["n1"], &[]), Ok(2));

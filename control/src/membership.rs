@@ -26,7 +26,7 @@ pub fn raft_membership(state: &State) -> BTreeMap<RaftId, RaftMember> {
 
 /// A change of the Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum MembershipChange {
     /// Adds a voter, or records its new address.
     Add(RaftId, RaftMember),
     /// Removes a voter.
@@ -35,7 +35,7 @@ pub enum Step {
 
 /// The changes that turn the current `voters` into the desired members. The leader applies the first one, or the next
 /// if that fails: an unresponsive new manager must not block the removal of another.
-pub fn steps(state: &State, voters: &BTreeMap<RaftId, RaftMember>) -> Vec<Step> {
+pub fn membership_changes(state: &State, voters: &BTreeMap<RaftId, RaftMember>) -> Vec<MembershipChange> {
     let members = raft_membership(state);
     if members.is_empty() {
         // The cluster's first changes have yet to be applied.
@@ -43,16 +43,17 @@ pub fn steps(state: &State, voters: &BTreeMap<RaftId, RaftMember>) -> Vec<Step> 
     }
     let gone: Vec<RaftId> = voters.keys().filter(|id| !members.contains_key(id)).copied().collect();
     let missing = members.into_iter().filter(|(id, member)| voters.get(id) != Some(member));
-    let mut steps: Vec<Step> = missing
+    let mut steps: Vec<MembershipChange> = missing
         .map(|(id, member)| {
             // A node has one member ID at a time: if it was demoted and promoted again, the old one is removed first.
             match gone.iter().find(|old| voters[old].node == member.node) {
-                Some(old) => Step::Remove(*old),
-                None => Step::Add(id, member),
+                Some(old) => MembershipChange::Remove(*old),
+                None => MembershipChange::Add(id, member),
             }
         })
         .collect();
-    let rest: Vec<Step> = gone.into_iter().map(Step::Remove).filter(|step| !steps.contains(step)).collect();
+    let rest: Vec<MembershipChange> =
+        gone.into_iter().map(MembershipChange::Remove).filter(|step| !steps.contains(step)).collect();
     steps.extend(rest);
     steps
 }
@@ -91,18 +92,22 @@ mod tests {
         };
         // The second was demoted and promoted again, the third demoted, the fourth promoted.
         let voters = BTreeMap::from([(RaftId(1), member(0)), (RaftId(2), member(1)), (RaftId(3), member(2))]);
-        let expected = [Step::Add(RaftId(4), member(3)), Step::Remove(RaftId(2)), Step::Remove(RaftId(3))];
-        assert_eq!(steps(&testbed.state, &voters), expected);
+        let expected = [
+            MembershipChange::Add(RaftId(4), member(3)),
+            MembershipChange::Remove(RaftId(2)),
+            MembershipChange::Remove(RaftId(3)),
+        ];
+        assert_eq!(membership_changes(&testbed.state, &voters), expected);
 
         let mut moved = voters.clone();
         moved.insert(RaftId(1), RaftMember { node: nodes[0], addr: "192.0.2.1:2377".into() });
         assert_eq!(
-            steps(&testbed.state, &moved)[0],
-            Step::Add(RaftId(1), member(0)),
+            membership_changes(&testbed.state, &moved)[0],
+            MembershipChange::Add(RaftId(1), member(0)),
             "it has another address"
         );
         let settled =
             BTreeMap::from([(RaftId(1), member(0)), (RaftId(5), member(1)), (RaftId(4), member(3))]);
-        assert_eq!(steps(&testbed.state, &settled), []);
+        assert_eq!(membership_changes(&testbed.state, &settled), []);
     }
 }

@@ -16,7 +16,7 @@ const UNSET_CLOCK_JUMP_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 /// The cluster time in microseconds, given the `wall` clock and the latest cluster time `seen`. `last` is the previous
 /// result on this machine, with the time elapsed since. If the machine has just been started, `just_started`
 /// returns whether its clock is known to be correct.
-pub fn time_us(
+pub fn cluster_time_us(
     last: Option<(Duration, u64)>,
     wall: Timestamp,
     seen: Timestamp,

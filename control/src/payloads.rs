@@ -6,11 +6,11 @@ use crate::time::Timestamp;
 
 /// The last state in which there was nothing to collect, and the time until which that remains true.
 #[derive(Default)]
-struct Seen(Option<(State, Option<Timestamp>)>);
+struct CollectionCache(Option<(State, Option<Timestamp>)>);
 
-pub(crate) fn step(builder: &mut PlanBuilder) {
+pub(crate) fn collect_unused(builder: &mut PlanBuilder) {
     let now = builder.now;
-    let (seen, state) = builder.cached_state::<Seen>();
+    let (seen, state) = builder.cache_and_state::<CollectionCache>();
     if state.payloads().next().is_none() {
         seen.0 = None;
         return;

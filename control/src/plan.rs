@@ -27,10 +27,10 @@ pub(crate) struct PlanBuilder {
     /// The caches of the parts of the control loop.
     pub(crate) memory: Caches,
     /// Which nodes have sent the leader a heartbeat.
-    pub(crate) reach: Reach,
-    turn: Transaction,
+    pub(crate) reachable_nodes: ReachableNodes,
+    transaction: Transaction,
     plan: Plan,
-    holds: Vec<Hold>,
+    waits: Vec<RecordedWait>,
 }
 
 impl PlanBuilder {
@@ -38,30 +38,32 @@ impl PlanBuilder {
         Self {
             now,
             memory: Caches::default(),
-            reach: Reach::All,
-            turn: Transaction::new(state.clone(), state.index() + 1, now),
+            reachable_nodes: ReachableNodes::All,
+            transaction: Transaction::new(state.clone(), state.applied_index() + 1, now),
             plan: Plan::default(),
-            holds: Vec::new(),
+            waits: Vec::new(),
         }
     }
 
     pub(crate) fn state(&self) -> &State {
-        &self.turn.state
+        &self.transaction.state
     }
 
     /// The caller's cache, found by its type, and the state that the plan leads to.
-    pub(crate) fn cached_state<M: Any + Default + Send>(&mut self) -> (&mut M, &State) {
-        (self.memory.of(), &self.turn.state)
+    pub(crate) fn cache_and_state<M: Any + Default + Send>(&mut self) -> (&mut M, &State) {
+        (self.memory.get_or_default(), &self.transaction.state)
     }
 
     pub(crate) fn propose(&mut self, change: Change) {
-        self.turn.apply(&change).expect("a planned change must apply to the state that it was derived from");
+        self.transaction
+            .apply(&change)
+            .expect("a planned change must apply to the state that it was derived from");
         self.plan.changes.push(change);
     }
 
     /// Records why a task is waiting, unless that is already recorded.
-    pub(crate) fn note(&mut self, task: &Task, note: &str, reason: Option<PendingReason>) {
-        let reason = reason.filter(|_| self.state().level() >= crate::level::REASON_CODES);
+    pub(crate) fn record_pending_reason(&mut self, task: &Task, note: &str, reason: Option<PendingReason>) {
+        let reason = reason.filter(|_| self.state().feature_level() >= crate::level::REASON_CODES);
         if note != task.note || reason != task.status.pending_reason {
             self.propose(Change::Note { task: task.id, note: note.to_owned(), reason });
         }
@@ -73,7 +75,7 @@ impl PlanBuilder {
     }
 
     /// Runs `work`, and returns the time for which it requests another pass, if any.
-    pub(crate) fn during(&mut self, work: impl FnOnce(&mut Self)) -> Option<Timestamp> {
+    pub(crate) fn capture_wakeup(&mut self, work: impl FnOnce(&mut Self)) -> Option<Timestamp> {
         let before = self.plan.wake_at.take();
         work(self);
         let during = self.plan.wake_at;
@@ -82,19 +84,19 @@ impl PlanBuilder {
     }
 
     /// Requests another pass at `until`, and records what waits for it.
-    pub(crate) fn hold(&mut self, subject: HoldSubject, until: Timestamp, why: HoldReason) {
+    pub(crate) fn defer_until(&mut self, subject: HoldSubject, until: Timestamp, why: HoldReason) {
         self.wake_at(until);
-        let hold = Hold { subject, until: Some(until), why };
-        if !self.holds.contains(&hold) {
-            self.holds.push(hold);
+        let hold = RecordedWait { subject, until: Some(until), reason: why };
+        if !self.waits.contains(&hold) {
+            self.waits.push(hold);
         }
     }
 
     /// Records an object that waits for something other than time.
-    pub(crate) fn hold_back(&mut self, subject: HoldSubject, why: HoldReason) {
-        let hold = Hold { subject, until: None, why };
-        if !self.holds.contains(&hold) {
-            self.holds.push(hold);
+    pub(crate) fn record_wait(&mut self, subject: HoldSubject, why: HoldReason) {
+        let hold = RecordedWait { subject, until: None, reason: why };
+        if !self.waits.contains(&hold) {
+            self.waits.push(hold);
         }
     }
 
@@ -103,8 +105,8 @@ impl PlanBuilder {
         self.plan.changes.len()
     }
 
-    pub(crate) fn holds(&self) -> &[Hold] {
-        &self.holds
+    pub(crate) fn recorded_waits(&self) -> &[RecordedWait] {
+        &self.waits
     }
 
     pub(crate) fn finish(self) -> Plan {
@@ -112,13 +114,19 @@ impl PlanBuilder {
     }
 
     /// Creates a task in a slot. It starts immediately if its start time has passed and the slot is not `occupied`.
-    pub(crate) fn create_task(&mut self, service: ServiceId, slot: Slot, start: Start, occupied: &Occupied) {
+    pub(crate) fn create_task(
+        &mut self,
+        service: ServiceId,
+        slot: Slot,
+        start: StartSchedule,
+        occupied: &OccupiedSlots,
+    ) {
         let number = self.state().next_number();
         let id = TaskId::mint(self.state().id_seed(), number);
         let spec_version = self.state().service(service).map_or(0, |service| service.spec_version);
-        let may_start = start.at <= self.now && !occupied.contains(&slot);
+        let may_start = start.not_before <= self.now && !occupied.contains(&slot);
         let desired = if may_start { Desired::Running } else { Desired::Ready };
-        let Start { at: start_at, restarts, failures } = start;
+        let StartSchedule { not_before: start_at, restarts, failures } = start;
         self.propose(Change::CreateTask(NewTask {
             id,
             number,
@@ -133,19 +141,19 @@ impl PlanBuilder {
     }
 
     /// Stops a task. One that never ran is also removed from the history.
-    pub(crate) fn dismiss(&mut self, task: &Task) {
+    pub(crate) fn stop_or_remove_task(&mut self, task: &Task) {
         let never_ran = task.status.running_at.is_none();
-        self.want(task.id, if never_ran { Desired::Remove } else { Desired::Shutdown });
+        self.set_desired_state(task.id, if never_ran { Desired::Remove } else { Desired::Shutdown });
     }
 
-    pub(crate) fn want(&mut self, task: TaskId, desired: Desired) {
+    pub(crate) fn set_desired_state(&mut self, task: TaskId, desired: Desired) {
         self.propose(Change::SetDesired { task, desired });
     }
 }
 
 /// The nodes to which a leader may give new tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Reach {
+pub(crate) enum ReachableNodes {
     /// All nodes that are ready.
     All,
     /// Use these nodes only as a last resort: their status is ready, but they have not sent a heartbeat to this leader
@@ -162,7 +170,7 @@ pub(crate) enum Reach {
 pub(crate) struct Caches(Vec<Box<dyn Any + Send>>);
 
 impl Caches {
-    pub(crate) fn of<M: Any + Default + Send>(&mut self) -> &mut M {
+    pub(crate) fn get_or_default<M: Any + Default + Send>(&mut self) -> &mut M {
         let at = self.0.iter().position(|memory| memory.is::<M>()).unwrap_or_else(|| {
             self.0.push(Box::<M>::default());
             self.0.len() - 1
@@ -179,11 +187,11 @@ impl fmt::Debug for Caches {
 
 /// A decision to wait, with its reason, which [`explain`](crate::explain) shows to users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Hold {
+pub(crate) struct RecordedWait {
     pub(crate) subject: HoldSubject,
     /// The latest time at which the decision is reevaluated.
     pub(crate) until: Option<Timestamp>,
-    pub(crate) why: HoldReason,
+    pub(crate) reason: HoldReason,
 }
 
 /// The object that waits.
@@ -215,21 +223,21 @@ pub(crate) enum HoldReason {
 
 /// The earliest start of a new task, and the restart counters of its slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Start {
-    pub(crate) at: Timestamp,
+pub(crate) struct StartSchedule {
+    pub(crate) not_before: Timestamp,
     pub(crate) restarts: u32,
     pub(crate) failures: u32,
 }
 
 impl State {
     /// The node of a task, if it has one that still exists.
-    pub(crate) fn home(&self, task: &Task) -> Option<&Arc<Node>> {
+    pub(crate) fn node_of_task(&self, task: &Task) -> Option<&Arc<Node>> {
         task.node.and_then(|node| self.node(node))
     }
 
     /// Whether a task's node is lost, so that the task must be replaced.
     pub(crate) fn is_lost(&self, task: &Task) -> bool {
-        match (task.node, self.home(task)) {
+        match (task.node, self.node_of_task(task)) {
             (None, _) => false,
             (Some(_), Some(node)) => node.status.is_lost(),
             (Some(_), None) => true,
@@ -237,24 +245,24 @@ impl State {
     }
 
     /// The tasks of a service that may be running, as far as is known.
-    pub(crate) fn occupying(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
-        self.tasks_of(service).filter(|task| self.may_run(task))
+    pub(crate) fn possibly_running_tasks(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
+        self.tasks_of(service).filter(|task| self.may_be_running(task))
     }
 
     /// Whether a task may be running, as far as is known.
-    pub(crate) fn may_run(&self, task: &Task) -> bool {
+    pub(crate) fn may_be_running(&self, task: &Task) -> bool {
         let was_started = task.is_live() && task.has_begun() && task.node.is_some();
         was_started && (!self.is_lost(task) || self.keeps_slot(task))
     }
 
     /// The slots of a service in which a task may be running, as far as is known.
-    pub(crate) fn occupied(&self, service: ServiceId) -> Occupied {
-        self.occupying(service).map(|task| task.slot).collect()
+    pub(crate) fn occupied_slots(&self, service: ServiceId) -> OccupiedSlots {
+        self.possibly_running_tasks(service).map(|task| task.slot).collect()
     }
 }
 
 /// Slots in which a task may be running.
-pub(crate) type Occupied = BTreeSet<Slot>;
+pub(crate) type OccupiedSlots = BTreeSet<Slot>;
 
 impl Task {
     /// Whether the task was told to run. A task that is only being prepared may coexist with another.

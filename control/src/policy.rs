@@ -15,7 +15,7 @@ pub fn is_closed(is_isolated: bool, allow: &[Allow]) -> bool {
 
 /// The decision about connections on one network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum PolicyDecision {
     /// No rule applies.
     Open,
     /// This entry of the allow list permits it.
@@ -27,7 +27,7 @@ pub enum Verdict {
     },
 }
 
-impl Verdict {
+impl PolicyDecision {
     /// Whether the connection is permitted.
     pub fn is_allowed(&self) -> bool {
         !matches!(self, Self::Missing { .. })
@@ -35,13 +35,21 @@ impl Verdict {
 }
 
 /// Whether tasks of the service named `from` may connect to a port of the tasks of `to` on a network.
-pub fn judge(network: &Network, from: &str, to: &Service, port: u16, protocol: Protocol) -> Verdict {
+pub fn evaluate_policy(
+    network: &Network,
+    from: &str,
+    to: &Service,
+    port: u16,
+    protocol: Protocol,
+) -> PolicyDecision {
     let allow = &to.spec.endpoint.allow;
     if !is_closed(network.isolated, allow) {
-        return Verdict::Open;
+        return PolicyDecision::Open;
     }
-    let entry = allow.iter().find(|entry| entry.from == from && entry.covers(port, protocol));
-    entry.map_or(Verdict::Missing { isolated: network.isolated }, |entry| Verdict::Allowed(entry.clone()))
+    let entry = allow.iter().find(|entry| entry.from == from && entry.allows_port(port, protocol));
+    entry.map_or(PolicyDecision::Missing { isolated: network.isolated }, |entry| {
+        PolicyDecision::Allowed(entry.clone())
+    })
 }
 
 /// The paths over which one service may reach another.
@@ -49,9 +57,9 @@ pub fn judge(network: &Network, from: &str, to: &Service, port: u16, protocol: P
 pub struct Reachability {
     /// The networks that both services have joined, in the order in which the client resolves names: the name
     /// of the other service resolves to its address on the first of them.
-    pub networks: Vec<(NetworkId, Verdict)>,
+    pub networks: Vec<(NetworkId, PolicyDecision)>,
     /// The published node ports at which any client can reach the other service.
-    pub published: Vec<(u16, PortMode)>,
+    pub published_ports: Vec<(u16, PortMode)>,
 }
 
 impl Reachability {
@@ -62,7 +70,7 @@ impl Reachability {
 }
 
 /// The paths from one service to a port of another. `network` looks up networks by id.
-pub fn ways<'a>(
+pub fn compute_reachability<'a>(
     from: &Service,
     to: &Service,
     port: u16,
@@ -72,9 +80,12 @@ pub fn ways<'a>(
     let common = from.spec.task.networks.iter().filter(|id| to.spec.task.networks.contains(id));
     let judged = common
         .filter_map(|id| network(*id))
-        .map(|network| (network.id, judge(network, &from.spec.name, to, port, protocol)));
+        .map(|network| (network.id, evaluate_policy(network, &from.spec.name, to, port, protocol)));
     let published = to.endpoint.ports.iter().filter(|p| p.target == port && p.protocol == protocol);
-    Reachability { networks: judged.collect(), published: published.map(|p| (p.published, p.mode)).collect() }
+    Reachability {
+        networks: judged.collect(),
+        published_ports: published.map(|p| (p.published, p.mode)).collect(),
+    }
 }
 
 #[cfg(test)]
@@ -109,23 +120,24 @@ mod tests {
         let networks: BTreeMap<NetworkId, String> =
             testbed.state.networks().map(|network| (network.id, network.name.clone())).collect();
         let report = |from: &str, to: &str, port, protocol| {
-            let find = |name: &str| testbed.state.service_named(name).expect("it is there").clone();
-            let ways =
-                ways(&find(from), &find(to), port, protocol, |id| testbed.state.network(id).map(|n| &**n));
+            let find = |name: &str| testbed.state.service_by_name(name).expect("it is there").clone();
+            let ways = compute_reachability(&find(from), &find(to), port, protocol, |id| {
+                testbed.state.network(id).map(|n| &**n)
+            });
             let words: Vec<String> = ways
                 .networks
                 .iter()
                 .map(|(id, verdict)| {
                     let verdict = match verdict {
-                        Verdict::Open => "open".to_owned(),
-                        Verdict::Allowed(entry) => format!("allows {entry}"),
-                        Verdict::Missing { isolated: true } => "isolated".to_owned(),
-                        Verdict::Missing { isolated: false } => "not listed".to_owned(),
+                        PolicyDecision::Open => "open".to_owned(),
+                        PolicyDecision::Allowed(entry) => format!("allows {entry}"),
+                        PolicyDecision::Missing { isolated: true } => "isolated".to_owned(),
+                        PolicyDecision::Missing { isolated: false } => "not listed".to_owned(),
                     };
                     format!("{}: {verdict}", networks[id])
                 })
                 .collect();
-            (ways.is_allowed(), words.join(", "), ways.published.len())
+            (ways.is_allowed(), words.join(", "), ways.published_ports.len())
         };
         use Protocol::{Tcp, Udp};
         let table = [

@@ -13,9 +13,9 @@ pub const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
 const WINDOW_HISTORY_MAX: u32 = 100;
 
 /// Moves tasks on which no node will report to a terminal state.
-pub(crate) fn end(builder: &mut PlanBuilder) {
+pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) {
     let mut endings = Vec::new();
-    for task in builder.state().unplaced().filter(|task| !task.is_wanted()) {
+    for task in builder.state().unscheduled_tasks().filter(|task| !task.is_wanted()) {
         endings.push((task.id, Observed::Shutdown, "no longer wanted before it had a node"));
     }
     let gone = |node: &&Arc<Node>| matches!(node.status, NodeStatus::Left | NodeStatus::Down);
@@ -46,20 +46,20 @@ pub(crate) fn remove_abandoned_networks(builder: &mut PlanBuilder) {
     let state = builder.state();
     let is_abandoned = |network: &&Arc<Network>| {
         network.declaration.as_ref().is_some_and(|declaration| declaration.abandoned)
-            && state.network_user(network.id).is_none()
+            && state.describe_network_user(network.id).is_none()
     };
     let unused: Vec<NetworkId> = state.networks().filter(is_abandoned).map(|network| network.id).collect();
     unused.into_iter().for_each(|network| builder.propose(Change::RemoveNetwork { network }));
 }
 
 /// Deletes a service's terminated tasks that are marked for removal or exceed the history limit.
-pub(crate) fn forget(builder: &mut PlanBuilder, id: ServiceId) {
-    let mut unwanted = builder.leaving(id);
+pub(crate) fn prune_task_history(builder: &mut PlanBuilder, id: ServiceId) {
+    let mut unwanted = builder.tasks_to_remove(id);
     unwanted.retain(|task| !task.is_live());
     let mut unwanted: Vec<TaskId> = unwanted.iter().map(|task| task.id).collect();
     let service = builder.state().service(id).cloned();
     let slots = match &service {
-        Some(service) => builder.unsettled(service),
+        Some(service) => builder.unsettled_slots(service),
         None => builder.slots(id),
     };
     let state = builder.state();
@@ -72,12 +72,12 @@ pub(crate) fn forget(builder: &mut PlanBuilder, id: ServiceId) {
     for tasks in slots.values() {
         // The last task of a slot whose restart policy is exhausted records that fact.
         let given_up = usize::from(!tasks.iter().any(|task| task.is_wanted() && task.is_live()));
-        let keep = tasks.last().map_or(0, |task| history(&task.spec.restart, limit)).max(given_up);
+        let keep = tasks.last().map_or(0, |task| history_limit(&task.spec.restart, limit)).max(given_up);
         let keep = keep.max(counted);
         let ended: Vec<_> = tasks.iter().filter(|task| !task.is_live()).collect();
         let surplus = ended.len().saturating_sub(keep);
         // The last task that ran shows where its data is, and so where the next one must run.
-        let follows = tasks.last().is_some_and(|task| task.spec.follows_data());
+        let follows = tasks.last().is_some_and(|task| task.spec.is_pinned_to_data());
         let ran = ended.iter().rfind(|task| follows && task.status.running_at.is_some()).map(|task| task.id);
         unwanted.extend(ended[..surplus].iter().map(|task| task.id).filter(|task| Some(*task) != ran));
     }
@@ -88,7 +88,7 @@ pub(crate) fn forget(builder: &mut PlanBuilder, id: ServiceId) {
 
 /// The number of terminated tasks to retain per slot: the cluster's history limit, or more if the restart policy needs
 /// them to count attempts.
-fn history(policy: &RestartPolicy, limit: u32) -> usize {
+fn history_limit(policy: &RestartPolicy, limit: u32) -> usize {
     let counted = match policy.max_attempts {
         Some(max) if !policy.window.is_zero() => max.saturating_add(1).min(WINDOW_HISTORY_MAX),
         Some(_) | None => 0,

@@ -7,10 +7,10 @@ use crate::ids::{ServiceId, TaskId};
 use crate::level;
 use crate::lookup::find_service;
 use crate::model::{Availability, Mode, NodeStatus, Observed, Rebalance, Service, Task};
-use crate::orchestrator::{self, AUTHOR};
+use crate::orchestrator::{self, AUTO_ROLLBACK_AUTHOR};
 use crate::plan::{HoldReason, HoldSubject, PlanBuilder};
 use crate::rejection::Rejection;
-use crate::scheduler::{NodeSet, movable};
+use crate::scheduler::{NodeSet, movable_tasks};
 use crate::state::{Change, RequestResult, State};
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,18 +30,20 @@ pub(crate) fn admit(
     names: &[String],
     now: Timestamp,
 ) -> Result<(Vec<Change>, RequestResult), Rejection> {
-    if state.level() < level::REBALANCE {
+    if state.feature_level() < level::REBALANCE {
         return Err(Rejection::FailedPrecondition(
             "rebalancing requires all managers to run this version: upgrade the other managers first".into(),
         ));
     }
     let services: Vec<Arc<Service>> = match names {
-        [] => state.services().filter(|service| obstacle(state, service).is_none()).cloned().collect(),
+        [] => state.services().filter(|service| blocking_reason(state, service).is_none()).cloned().collect(),
         names => {
             let found: Result<Vec<_>, Rejection> =
                 names.iter().map(|name| find_service(state, name)).collect();
             let found = found?;
-            if let Some((service, why)) = found.iter().find_map(|s| obstacle(state, s).map(|why| (s, why))) {
+            if let Some((service, why)) =
+                found.iter().find_map(|s| blocking_reason(state, s).map(|why| (s, why)))
+            {
                 let name = &service.spec.name;
                 return Err(Rejection::FailedPrecondition(format!(
                     "service {name} cannot be rebalanced: {why}"
@@ -58,7 +60,7 @@ pub(crate) fn admit(
     let begin = |service: &Arc<Service>| {
         // Moves that have already begun continue.
         let moving = service.rebalance.as_ref().map(|under_way| under_way.moving.clone()).unwrap_or_default();
-        let left = budget(state, service);
+        let left = max_moves(state, service);
         let rebalance = Rebalance { since: now, author: String::new(), left, gentle: false, moving };
         (service.id, Change::SetRebalance { service: service.id, since: None, rebalance: Some(rebalance) })
     };
@@ -67,7 +69,7 @@ pub(crate) fn admit(
 }
 
 /// The reason why a service's tasks cannot be moved.
-fn obstacle(state: &State, service: &Service) -> Option<String> {
+fn blocking_reason(state: &State, service: &Service) -> Option<String> {
     let is_pinned = || {
         !state.volume_map().is_empty()
             && state.tasks_of(service.id).any(|task| crate::volume_use::is_pinned(state, task))
@@ -84,8 +86,8 @@ fn obstacle(state: &State, service: &Service) -> Option<String> {
 }
 
 /// Maximum number of tasks to move, so that a rebalance ends even if placement rules contradict each other.
-fn budget(state: &State, service: &Service) -> u32 {
-    u32::try_from(movable(state, service).len()).unwrap_or(u32::MAX).saturating_mul(MOVES_PER_TASK_MAX)
+fn max_moves(state: &State, service: &Service) -> u32 {
+    u32::try_from(movable_tasks(state, service).len()).unwrap_or(u32::MAX).saturating_mul(MOVES_PER_TASK_MAX)
 }
 
 /// The next tasks that would be better placed on another node, at most `width`, with the reasons. They are
@@ -97,7 +99,7 @@ fn next(node_set: &mut NodeSet, state: &State, service: &Service, width: usize) 
     let mut filled = BTreeSet::new();
     // Tasks with the same spec on the same node have the same result.
     let mut settled = BTreeSet::new();
-    for task in movable(state, service) {
+    for task in movable_tasks(state, service) {
         if moves.len() == width {
             break;
         }
@@ -108,13 +110,13 @@ fn next(node_set: &mut NodeSet, state: &State, service: &Service, width: usize) 
         {
             continue;
         }
-        let Some(better) = node_set.better(state, service, &task) else {
+        let Some(better) = node_set.find_better_node(state, service, &task) else {
             settled.insert((task.node, task.spec_version));
             continue;
         };
-        moves.insert(task.id, better.why);
+        moves.insert(task.id, better.reason);
         if moves.len() < width {
-            node_set.shift(state, &task, better.node);
+            node_set.move_task(state, &task, better.node);
         }
         filled.insert(better.node);
         settled.clear();
@@ -124,8 +126,8 @@ fn next(node_set: &mut NodeSet, state: &State, service: &Service, width: usize) 
 
 /// Takes the next step, for one service at a time: a move is evaluated when all other moves are complete, so
 /// that an immediate second pass has nothing to do. Returns the changed services.
-pub(crate) fn step(builder: &mut PlanBuilder) -> Vec<ServiceId> {
-    if builder.state().level() < level::REBALANCE {
+pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
+    if builder.state().feature_level() < level::REBALANCE {
         return Vec::new();
     }
     on_return(builder);
@@ -190,7 +192,7 @@ pub(crate) fn step(builder: &mut PlanBuilder) -> Vec<ServiceId> {
 
 /// Aborts rebalances that cannot continue: the new task must run before the old one stops, and there is no capacity
 /// for both. Returns whether there were any, so that other services may move.
-pub(crate) fn give_up(builder: &mut PlanBuilder) -> bool {
+pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder) -> bool {
     let state = builder.state();
     let waits = |moving: &TaskId| {
         let task = state.task(*moving).filter(|task| task.is_live() && task.is_wanted());
@@ -243,11 +245,11 @@ fn is_quiet(builder: &mut PlanBuilder, service: &Service, rebalance: &Rebalance)
         return false;
     }
     let due = newest
-        .map(|newest| newest.after(service.active_update_config().rest()))
+        .map(|newest| newest.after(service.active_update_config().delay_between_slots()))
         .filter(|due| *due > builder.now);
     match due.filter(|_| !rebalance.moving.is_empty()) {
         Some(due) => {
-            builder.hold(HoldSubject::Service(service.id), due, HoldReason::UpdateDelay);
+            builder.defer_until(HoldSubject::Service(service.id), due, HoldReason::UpdateDelay);
             false
         }
         None => true,
@@ -274,14 +276,15 @@ fn on_return(builder: &mut PlanBuilder) {
     settings.rebalance_since = Some(*seen);
     builder.propose(Change::SetSettings { version: cluster.meta.version, settings });
     let mut node_set = NodeSet::new(builder.state(), builder.now, None);
-    let may =
-        |service: &&Arc<Service>| obstacle(builder.state(), service).is_none() && service.rebalance.is_none();
+    let may = |service: &&Arc<Service>| {
+        blocking_reason(builder.state(), service).is_none() && service.rebalance.is_none()
+    };
     for service in builder.state().services().filter(may).cloned().collect::<Vec<_>>() {
         if next(&mut node_set, builder.state(), &service, 1).is_empty() {
             continue;
         }
-        let (since, author) = (builder.now, AUTHOR.to_owned());
-        let left = budget(builder.state(), &service);
+        let (since, author) = (builder.now, AUTO_ROLLBACK_AUTHOR.to_owned());
+        let left = max_moves(builder.state(), &service);
         let rebalance = Some(Rebalance { since, author, left, gentle: true, moving: BTreeMap::new() });
         builder.propose(Change::SetRebalance { service: service.id, since: None, rebalance });
     }

@@ -25,7 +25,7 @@ pub enum Rejection {
 
 impl Rejection {
     /// Prefixes the message with the object that it is about, for requests that affect several.
-    pub(crate) fn about(self, object: &str) -> Self {
+    pub(crate) fn with_object_prefix(self, object: &str) -> Self {
         let add = |text: String| format!("{object}: {text}");
         match self {
             Self::NotFound(text) => Self::NotFound(add(text)),
@@ -39,7 +39,7 @@ impl Rejection {
 }
 
 /// The error on a machine that is not part of a cluster.
-pub(crate) fn no_cluster() -> Rejection {
+pub(crate) fn no_cluster_error() -> Rejection {
     Rejection::FailedPrecondition(
         "this machine is not part of a cluster; run `rswarm init` or `rswarm join`".into(),
     )

@@ -7,7 +7,7 @@
 
 use crate::ids::NodeId;
 use crate::level;
-use crate::model::{Cluster, Description, JoinTokens, Node, NodeStatus, Rotation, Secret};
+use crate::model::{Cluster, Description, JoinTokens, Node, NodeStatus, Rotation, SecretString};
 use crate::plan::PlanBuilder;
 use crate::rejection::Rejection;
 use crate::state::{Change, RequestResult, State};
@@ -25,43 +25,45 @@ const SUPERSEDED_ROOTS_MAX: usize = 4;
 #[derive(Clone, Debug, PartialEq)]
 pub struct NextRoot {
     /// The root that it replaces.
-    pub replaces: String,
+    pub replaced_root: String,
     /// The certificate.
     pub cert_pem: String,
     /// The certificate's key.
-    pub key_pem: Secret,
+    pub key_pem: SecretString,
     /// See [`Rotation::digest`].
     pub digest: String,
     /// See [`Rotation::cross_pem`].
     pub cross_pem: String,
     /// See [`Rotation::tokens`].
-    pub tokens: JoinTokens,
+    pub join_tokens: JoinTokens,
 }
 
 /// The certificate authority that signs certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Signer<'a> {
+pub struct SigningCa<'a> {
     /// The CA certificate.
     pub cert_pem: &'a str,
     /// The CA key.
-    pub key_pem: &'a Secret,
+    pub key_pem: &'a SecretString,
     /// The cross-signed certificate that links it to the root named in join tokens, if that is a different one.
     pub cross_pem: Option<&'a str>,
 }
 
 impl Cluster {
     /// The CA that currently signs certificates.
-    pub fn signer(&self) -> Signer<'_> {
+    pub fn signing_ca(&self) -> SigningCa<'_> {
         match self.rotation.as_deref().filter(|rotation| rotation.signs) {
-            Some(next) => {
-                Signer { cert_pem: &next.cert_pem, key_pem: &next.key_pem, cross_pem: Some(&next.cross_pem) }
-            }
-            None => Signer { cert_pem: &self.ca_cert_pem, key_pem: &self.ca_key_pem, cross_pem: None },
+            Some(next) => SigningCa {
+                cert_pem: &next.cert_pem,
+                key_pem: &next.key_pem,
+                cross_pem: Some(&next.cross_pem),
+            },
+            None => SigningCa { cert_pem: &self.ca_cert_pem, key_pem: &self.ca_key_pem, cross_pem: None },
         }
     }
 
     /// The roots that nodes trust besides the one that join tokens name.
-    pub fn also_trusted(&self) -> impl Iterator<Item = &str> {
+    pub fn extra_trusted_roots(&self) -> impl Iterator<Item = &str> {
         self.rotation.iter().flat_map(|next| {
             std::iter::once(next.cert_pem.as_str()).chain(next.former.iter().map(String::as_str))
         })
@@ -74,7 +76,7 @@ impl Cluster {
 ///
 /// A certificate that is not valid yet is renewed immediately: the signer's clock was ahead, so the
 /// certificate would also expire too late.
-pub fn renewal_due(valid: &Range<u64>, share: u64, now: Timestamp) -> Duration {
+pub fn time_until_renewal(valid: &Range<u64>, share: u64, now: Timestamp) -> Duration {
     let now = now.0 / 1000;
     if valid.start > now {
         return Duration::ZERO;
@@ -86,42 +88,48 @@ pub fn renewal_due(valid: &Range<u64>, share: u64, now: Timestamp) -> Duration {
 
 /// The progress of a root rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct RotationProgress {
     /// The next root's digest.
     pub digest: String,
     /// When the rotation began.
     pub began_at: Timestamp,
     /// Whether the next root already signs, so that nodes request certificates from it; before that they only
     /// learn to trust it.
-    pub signs: bool,
+    pub next_root_signs: bool,
     /// The number of nodes.
     pub nodes: usize,
     /// The number of nodes that trust the next root.
-    pub trusting: usize,
+    pub trusting_nodes: usize,
     /// The number of nodes with a certificate issued by the next root.
-    pub moved: usize,
+    pub reissued_nodes: usize,
     /// The nodes that must confirm before the next step.
-    pub awaited: Vec<NodeId>,
+    pub pending_nodes: Vec<NodeId>,
 }
 
 /// The progress of the current rotation, if there is one.
-pub fn progress(state: &State) -> Option<Progress> {
+pub fn rotation_progress(state: &State) -> Option<RotationProgress> {
     let rotation = state.cluster()?.rotation.as_deref()?;
-    let count = |those: &BTreeSet<NodeId>| members(state).filter(|node| those.contains(&node.id)).count();
-    Some(Progress {
+    let count =
+        |those: &BTreeSet<NodeId>| member_nodes(state).filter(|node| those.contains(&node.id)).count();
+    Some(RotationProgress {
         digest: rotation.digest.clone(),
         began_at: rotation.began_at,
-        signs: rotation.signs,
-        nodes: members(state).count(),
-        trusting: count(&rotation.trusted_by),
-        moved: count(&rotation.moved),
-        awaited: awaited(state, rotation).map(|node| node.id).collect(),
+        next_root_signs: rotation.signs,
+        nodes: member_nodes(state).count(),
+        trusting_nodes: count(&rotation.trusted_by),
+        reissued_nodes: count(&rotation.moved),
+        pending_nodes: pending_nodes(state, rotation).map(|node| node.id).collect(),
     })
 }
 
 /// The change that records a node's certificate report: the digests of the roots that it `trusts`, and of its
 /// certificate's `issuer`. `None` if this is already recorded, or no rotation is in progress.
-pub fn note(state: &State, node: NodeId, trusts: &[String], issuer: &str) -> Option<Change> {
+pub fn record_certificate_report(
+    state: &State,
+    node: NodeId,
+    trusts: &[String],
+    issuer: &str,
+) -> Option<Change> {
     let rotation = state.cluster()?.rotation.as_deref()?;
     state.node(node)?;
     let trusts = trusts.contains(&rotation.digest);
@@ -132,7 +140,7 @@ pub fn note(state: &State, node: NodeId, trusts: &[String], issuer: &str) -> Opt
 }
 
 /// The nodes that are in the cluster or may come back to it.
-fn members(state: &State) -> impl Iterator<Item = &Node> {
+fn member_nodes(state: &State) -> impl Iterator<Item = &Node> {
     state.nodes().map(AsRef::as_ref).filter(|node| node.status != NodeStatus::Left)
 }
 
@@ -143,19 +151,19 @@ fn is_online(node: &Node) -> bool {
 /// The nodes that must confirm before the next step. An offline node need not trust the next root yet, because the
 /// old root cross-signs it. But a node without a certificate from the next root could never reconnect once the old
 /// root is dropped.
-fn awaited<'a>(state: &'a State, rotation: &'a Rotation) -> impl Iterator<Item = &'a Node> {
-    members(state).filter(|node| match rotation.signs {
+fn pending_nodes<'a>(state: &'a State, rotation: &'a Rotation) -> impl Iterator<Item = &'a Node> {
+    member_nodes(state).filter(|node| match rotation.signs {
         false => is_online(node) && !rotation.trusted_by.contains(&node.id),
         true => !rotation.moved.contains(&node.id),
     })
 }
 
 /// Takes the next step of the rotation once all nodes have confirmed the last.
-pub(crate) fn step(builder: &mut PlanBuilder) {
+pub(crate) fn advance_rotation(builder: &mut PlanBuilder) {
     let state = builder.state();
     let Some(cluster) = state.cluster() else { return };
     let Some(rotation) = cluster.rotation.as_deref() else { return };
-    if awaited(state, rotation).next().is_some() {
+    if pending_nodes(state, rotation).next().is_some() {
         return;
     }
     let version = cluster.meta.version;
@@ -171,9 +179,9 @@ pub(crate) fn rotate(
     next: &NextRoot,
     now: Timestamp,
 ) -> Result<(Vec<Change>, RequestResult), Rejection> {
-    let cluster = state.cluster().ok_or_else(crate::rejection::no_cluster)?;
-    support::rotates(state)?;
-    if cluster.ca_cert_pem != next.replaces {
+    let cluster = state.cluster().ok_or_else(crate::rejection::no_cluster_error)?;
+    support::check_ca_rotation(state)?;
+    if cluster.ca_cert_pem != next.replaced_root {
         return Err(Rejection::Conflict(
             "the root certificate was replaced concurrently: check it with `rswarm ca` and try again".into(),
         ));
@@ -198,7 +206,7 @@ pub(crate) fn rotate(
         key_pem: next.key_pem.clone(),
         digest: next.digest.clone(),
         cross_pem: next.cross_pem.clone(),
-        tokens: next.tokens.clone(),
+        tokens: next.join_tokens.clone(),
         former,
         signs: false,
         trusted_by: BTreeSet::new(),
@@ -209,14 +217,14 @@ pub(crate) fn rotate(
 }
 
 /// Completes a rotation without waiting for offline nodes.
-pub(crate) fn give_up(state: &State) -> Result<(Vec<Change>, RequestResult), Rejection> {
-    let cluster = state.cluster().ok_or_else(crate::rejection::no_cluster)?;
+pub(crate) fn force_complete_rotation(state: &State) -> Result<(Vec<Change>, RequestResult), Rejection> {
+    let cluster = state.cluster().ok_or_else(crate::rejection::no_cluster_error)?;
     let Some(rotation) = cluster.rotation.as_deref() else {
         return Err(Rejection::FailedPrecondition(
             "no CA rotation is in progress; start one with `rswarm ca --rotate`".into(),
         ));
     };
-    if let Some(node) = awaited(state, rotation).find(|node| is_online(node)) {
+    if let Some(node) = pending_nodes(state, rotation).find(|node| is_online(node)) {
         let what = if rotation.signs { "has no certificate from" } else { "does not trust" };
         return Err(Rejection::FailedPrecondition(format!(
             "node {} is online but {what} the new root CA yet: try again shortly, and check its log if this persists",
@@ -234,7 +242,7 @@ pub(crate) fn give_up(state: &State) -> Result<(Vec<Change>, RequestResult), Rej
 /// Checks that a joining machine understands root rotations, if one is in progress.
 pub(crate) fn check(state: &State, hostname: &str, description: &Description) -> Result<(), Rejection> {
     let rotates = state.cluster().is_some_and(|cluster| cluster.rotation.is_some());
-    if !rotates || level::of(description) >= level::ROTATION {
+    if !rotates || level::reported_by_node(description) >= level::CA_ROTATION {
         return Ok(());
     }
     Err(Rejection::FailedPrecondition(format!(

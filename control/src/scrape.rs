@@ -17,7 +17,7 @@ pub const NETWORK_LABEL: &str = "prometheus.network";
 
 /// A task's scrape target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Target {
+pub struct ScrapeTarget {
     /// The address with the port.
     pub addr: SocketAddr,
     /// The network of the address; none if it is the node's own.
@@ -34,13 +34,13 @@ pub fn port(service: &Service) -> Option<u16> {
 ///
 /// The network that the service names comes first, then one that the client is on. Other clients are probably outside
 /// the cluster, and can reach ports on the task's node. Without such a port, Prometheus shows the target as down.
-pub fn target(
+pub fn scrape_target(
     service: &Service,
     task: &Task,
     node: Option<&Node>,
     networks: &BTreeMap<NetworkId, Network>,
     client: Option<IpAddr>,
-) -> Option<Target> {
+) -> Option<ScrapeTarget> {
     let port = port(service)?;
     if (task.desired, task.observed) != (Desired::Running, Observed::Running) {
         return None;
@@ -48,7 +48,7 @@ pub fn target(
     let on = |is_chosen: &dyn Fn(&Network) -> bool| {
         let mut addresses = task.addresses.iter();
         let (network, at) = addresses.find(|(id, _)| networks.get(id).is_some_and(is_chosen))?;
-        Some(Target { addr: SocketAddr::new(IpAddr::V4(*at), port), network: Some(*network) })
+        Some(ScrapeTarget { addr: SocketAddr::new(IpAddr::V4(*at), port), network: Some(*network) })
     };
     let named = service.spec.labels.get(NETWORK_LABEL);
     on(&|network| named == Some(&network.name))
@@ -58,7 +58,7 @@ pub fn target(
 }
 
 /// The target on the task's node, if the port there leads to this specific task.
-fn on_node(service: &Service, task: &Task, node: &Node, port: u16) -> Option<Target> {
+fn on_node(service: &Service, task: &Task, node: &Node, port: u16) -> Option<ScrapeTarget> {
     let is_own = |published: &&PublishedPort| {
         (published.target, published.protocol, published.mode) == (port, Protocol::Tcp, PortMode::Host)
     };
@@ -67,7 +67,7 @@ fn on_node(service: &Service, task: &Task, node: &Node, port: u16) -> Option<Tar
         false => service.endpoint.ports.iter().find(is_own)?.published,
     };
     let node: SocketAddr = node.addr.parse().ok()?;
-    Some(Target { addr: SocketAddr::new(node.ip(), port), network: None })
+    Some(ScrapeTarget { addr: SocketAddr::new(node.ip(), port), network: None })
 }
 
 #[cfg(test)]
@@ -111,9 +111,9 @@ mod tests {
         let tasks = testbed.tasks(service.id);
         let found = tasks.iter().filter_map(|task| {
             let node = task.node.and_then(|node| state.node(node)).map(|node| &**node);
-            target(service, task, node, &networks, client)
+            scrape_target(service, task, node, &networks, client)
         });
-        let rendered = found.map(|Target { addr, network }| match network {
+        let rendered = found.map(|ScrapeTarget { addr, network }| match network {
             Some(network) => format!("{}:{}", networks[&network].name, addr.port()),
             None => addr.to_string(),
         });
@@ -152,8 +152,8 @@ mod tests {
         let mesh = run(&mut testbed, mesh, &["front"], &[label]);
         let host = run(&mut testbed, spec("host", 1), &["host"], &[label]);
         let inside = |name: &str| {
-            let network = testbed.state.network_named(name).expect("it exists");
-            network.subnet.nth(200).map(IpAddr::V4)
+            let network = testbed.state.network_by_name(name).expect("it exists");
+            network.subnet.nth_address(200).map(IpAddr::V4)
         };
         let (front, back, outside) = (inside("front"), inside("back"), Some(IpAddr::from([198, 51, 100, 7])));
         for (service, client, expected) in [

@@ -9,21 +9,21 @@ use std::net::{IpAddr, SocketAddr};
 
 /// All warnings about a service as it is now.
 pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
-    let mut warnings = writers::warnings(state, service);
-    warnings.extend(volumes::warnings(state, service));
-    warnings.extend(unschedulable::reasons(state, service));
-    warnings.extend(host_network::warning(state, service));
-    warnings.extend(api_programs::warning(state, service));
+    let mut warnings = writers::shared_write_warnings(state, service);
+    warnings.extend(volumes::volume_warnings(state, service));
+    warnings.extend(unschedulable::global_service_reasons(state, service));
+    warnings.extend(host_network::unserved_ports_warning(state, service));
+    warnings.extend(api_programs::missing_role_warning(state, service));
     warnings.extend(api_programs::full_access_warning(state, service));
-    warnings.extend(conditions::warnings(state, service));
-    warnings.extend(unknown_addresses(state, service));
+    warnings.extend(conditions::unenforced_limit_warnings(state, service));
+    warnings.extend(unknown_address_warnings(state, service));
     warnings.extend(route_status::service_warnings(state, service));
     warnings
 }
 
 /// Warnings about ports that are bound to an address that no node seems to have.
-fn unknown_addresses(state: &State, service: ServiceId) -> Vec<String> {
-    let Some(spec) = state.service(service).map(|service| service.desired()) else { return Vec::new() };
+fn unknown_address_warnings(state: &State, service: ServiceId) -> Vec<String> {
+    let Some(spec) = state.service(service).map(|service| service.desired_spec()) else { return Vec::new() };
     let has = |node: &Node, address: IpAddr| {
         node.addr.parse::<SocketAddr>().is_ok_and(|own| own.ip() == address)
             || matches!(address, IpAddr::V4(address) if node.description.routes.iter().any(|route| route.contains(address)))

@@ -14,9 +14,9 @@ use std::time::Duration;
 /// How long an evicted task keeps running while it waits for the leader's stop request.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The grace period of a task whose spec the node does not know.
-pub const DEFAULT_GRACE: Duration = Duration::from_secs(10);
+pub const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The error of a task that its node has stopped without a request from the leader.
-pub const INTERRUPTED: &str = "stopped because its node shut down";
+pub const NODE_SHUTDOWN_ERROR: &str = "stopped because its node shut down";
 
 /// The settings that let a node stop its tasks in dependency order, even without a leader or a daemon.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,29 +30,29 @@ pub struct StopSettings {
     /// The services whose tasks stop after this one.
     pub depends_on: Vec<String>,
     /// The time between the stop signal and SIGKILL.
-    pub grace: Duration,
+    pub grace_period: Duration,
 }
 
 impl StopPlan {
     /// The plan for the live tasks of an assignment.
-    pub fn of(assignment: &Assignment) -> Self {
-        let live = assignment.tasks.values().filter(|task| !task.ended);
+    pub fn from_assignment(assignment: &Assignment) -> Self {
+        let live = assignment.tasks.values().filter(|task| !task.is_terminal);
         let settings = live.map(|task| {
             let (service, depends_on) = (task.service_name.clone(), task.depends_on.clone());
-            let grace = task.spec.stop_grace().unwrap_or(DEFAULT_GRACE);
-            (task.id, StopSettings { service, depends_on, grace })
+            let grace = task.spec.stop_grace().unwrap_or(DEFAULT_GRACE_PERIOD);
+            (task.id, StopSettings { service, depends_on, grace_period: grace })
         });
         Self(settings.collect())
     }
 
     /// The grace period of a task.
-    pub fn grace(&self, task: TaskId) -> Duration {
-        self.0.get(&task).map_or(DEFAULT_GRACE, |settings| settings.grace)
+    pub fn grace_period(&self, task: TaskId) -> Duration {
+        self.0.get(&task).map_or(DEFAULT_GRACE_PERIOD, |settings| settings.grace_period)
     }
 
     /// The running tasks that may stop now, because no other running task depends on them. If they all depend on one
     /// another, that is all of them.
-    pub fn stoppable(&self, running: &BTreeSet<TaskId>) -> BTreeSet<TaskId> {
+    pub fn stoppable_tasks(&self, running: &BTreeSet<TaskId>) -> BTreeSet<TaskId> {
         let known = running.iter().filter_map(|task| self.0.get(task));
         let needed: BTreeSet<&String> = known.flat_map(|settings| &settings.depends_on).collect();
         let is_free = |task: &TaskId| self.0.get(task).is_none_or(|its| !needed.contains(&its.service));
@@ -61,11 +61,11 @@ impl StopPlan {
     }
 
     /// An upper bound of the time to stop these tasks, if each takes `overhead` besides its grace period.
-    pub fn duration_max(&self, mut running: BTreeSet<TaskId>, overhead: Duration) -> Duration {
+    pub fn max_duration(&self, mut running: BTreeSet<TaskId>, overhead: Duration) -> Duration {
         let mut total = Duration::ZERO;
         while !running.is_empty() {
-            let wave = self.stoppable(&running);
-            let longest = wave.iter().map(|task| self.grace(*task)).max().unwrap_or_default();
+            let wave = self.stoppable_tasks(&running);
+            let longest = wave.iter().map(|task| self.grace_period(*task)).max().unwrap_or_default();
             total = total.saturating_add(longest).saturating_add(overhead);
             running.retain(|task| !wave.contains(task));
         }

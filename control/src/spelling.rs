@@ -4,23 +4,23 @@
 const WORD_MAX: usize = 64;
 
 /// Escapes control characters and truncates the text, so that it is safe to print in a terminal.
-pub fn shown(text: &str) -> String {
+pub fn sanitize_for_display(text: &str) -> String {
     text.escape_debug().take(80).collect()
 }
 
 /// `; did you mean …?` if the word looks like a typo of one of the known words, otherwise an empty string.
-pub fn hint<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+pub fn typo_hint<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     if word.len() > WORD_MAX {
         return String::new();
     }
     let known = known.into_iter().filter(|known| known.len() <= WORD_MAX);
-    let near = known.map(|known| (edits(word, known), known)).min();
+    let near = known.map(|known| (edit_distance(word, known), known)).min();
     let near = near.filter(|(edits, _)| *edits <= 1 + word.chars().count() / 3);
     near.map_or(String::new(), |(_, known)| format!("; did you mean `{known}`?"))
 }
 
 /// The Levenshtein distance between two words.
-pub fn edits(one: &str, other: &str) -> usize {
+pub fn edit_distance(one: &str, other: &str) -> usize {
     let other: Vec<char> = other.chars().collect();
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (above, a) in one.chars().enumerate() {
@@ -43,16 +43,20 @@ mod tests {
         for (one, other, count) in
             [("", "abc", 3), ("--replica", "--replicas", 1), ("Hostnaem", "Hostname", 2)]
         {
-            assert_eq!((edits(one, other), edits(other, one)), (count, count), "{one} {other}");
+            assert_eq!(
+                (edit_distance(one, other), edit_distance(other, one)),
+                (count, count),
+                "{one} {other}"
+            );
         }
     }
 
     #[test]
     fn a_word_with_a_typing_error_is_recognised() {
         let known = ["image", "ports", "networks"];
-        assert_eq!(hint("imgae", known), "; did you mean `image`?");
-        assert_eq!(hint("port", known), "; did you mean `ports`?");
-        assert_eq!(hint("command", known), "");
-        assert_eq!(hint("x", []), "");
+        assert_eq!(typo_hint("imgae", known), "; did you mean `image`?");
+        assert_eq!(typo_hint("port", known), "; did you mean `ports`?");
+        assert_eq!(typo_hint("command", known), "");
+        assert_eq!(typo_hint("x", []), "");
     }
 }

@@ -6,19 +6,19 @@ use crate::rejection::Rejection;
 use crate::state::State;
 
 /// Checks that the managers can store the whole spec, and that nodes support what is new in it.
-pub(crate) fn admits(
+pub(crate) fn check_spec_supported(
     state: &State,
     spec: &ServiceSpec,
     before: Option<&ServiceSpec>,
 ) -> Result<(), Rejection> {
     let allow = &spec.endpoint.allow;
     if !allow.is_empty() && before.is_none_or(|before| before.endpoint.allow != *allow) {
-        enforced(state)?;
+        check_network_policies(state)?;
     }
     let aliases = &spec.endpoint.aliases;
     if !aliases.is_empty() && before.is_none_or(|before| before.endpoint.aliases != *aliases) {
-        has_level(state, level::ALIASES)?;
-        require_on_all_nodes(state, level::ALIASES, "support network aliases")?;
+        has_level(state, level::SERVICE_ALIASES)?;
+        require_on_all_nodes(state, level::SERVICE_ALIASES, "support network aliases")?;
     }
     let http = &spec.endpoint.http;
     if !http.is_empty() && before.is_none_or(|before| before.endpoint.http != *http) {
@@ -37,7 +37,7 @@ pub(crate) fn admits(
     if containers.any(|it| it.options.log.has_attributes()) && before.is_none_or(|it| it.task != spec.task) {
         require_on_all_nodes(state, level::DOCKER_CLIENTS, "support the log options `env` and `labels`")?;
     }
-    stores(state, spec)
+    check_spec_storable(state, spec)
 }
 
 /// Checks that managers can store the options and settings of routes, and that all nodes apply them.
@@ -47,13 +47,13 @@ pub fn http_options(state: &State) -> Result<(), Rejection> {
 }
 
 /// Whether all nodes can run containers as Docker Compose does.
-pub(crate) fn follows_compose(state: &State) -> bool {
-    state.level() >= level::COMPOSE && require_on_all_nodes(state, level::COMPOSE, "").is_ok()
+pub(crate) fn supports_compose(state: &State) -> bool {
+    state.feature_level() >= level::COMPOSE && require_on_all_nodes(state, level::COMPOSE, "").is_ok()
 }
 
 /// Checks that the managers can store the whole spec. An older manager would drop the fields that it does not know.
-fn stores(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
-    has_level(state, level::of_spec(spec))
+fn check_spec_storable(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
+    has_level(state, level::required_by_service(spec))
 }
 
 /// Checks that all managers support this feature level.
@@ -61,41 +61,41 @@ fn stores(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
 /// # Errors
 /// If some of them do not.
 pub fn has_level(state: &State, needed: u32) -> Result<(), Rejection> {
-    if needed <= state.level() {
+    if needed <= state.feature_level() {
         return Ok(());
     }
     Err(Rejection::FailedPrecondition(format!(
         "some managers run an rswarm version that does not support these options (feature level {}, required: \
          {needed}): upgrade all managers first",
-        state.level()
+        state.feature_level()
     )))
 }
 
 /// Checks that managers can store network policies, and that all nodes enforce them.
-pub(crate) fn enforced(state: &State) -> Result<(), Rejection> {
-    has_level(state, level::POLICY)?;
-    require_on_all_nodes(state, level::POLICY, "enforce network policies")
+pub(crate) fn check_network_policies(state: &State) -> Result<(), Rejection> {
+    has_level(state, level::NETWORK_POLICY)?;
+    require_on_all_nodes(state, level::NETWORK_POLICY, "enforce network policies")
 }
 
 /// Checks that managers can store a rotation of the root certificate, and that all nodes follow it.
-pub(crate) fn rotates(state: &State) -> Result<(), Rejection> {
-    has_level(state, level::ROTATION)?;
-    require_on_all_nodes(state, level::ROTATION, "support CA rotation")
+pub(crate) fn check_ca_rotation(state: &State) -> Result<(), Rejection> {
+    has_level(state, level::CA_ROTATION)?;
+    require_on_all_nodes(state, level::CA_ROTATION, "support CA rotation")
 }
 
 /// Checks that managers can store secrets, configs and credentials.
-pub(crate) fn keeps_contents(state: &State) -> Result<(), Rejection> {
-    has_level(state, level::CONTENTS)
+pub(crate) fn check_secrets_and_configs(state: &State) -> Result<(), Rejection> {
+    has_level(state, level::SECRETS_AND_CONFIGS)
 }
 
 /// Checks that managers can store which stack an object belongs to.
-pub(crate) fn declares(state: &State) -> Result<(), Rejection> {
-    has_level(state, level::DECLARATIONS)
+pub(crate) fn check_stacks(state: &State) -> Result<(), Rejection> {
+    has_level(state, level::STACK_RELEASES)
 }
 
 fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Result<(), Rejection> {
     let mut present = state.nodes().filter(|node| node.status != NodeStatus::Left);
-    match present.find(|node| level::of(&node.description) < needed) {
+    match present.find(|node| level::reported_by_node(&node.description) < needed) {
         None => Ok(()),
         Some(node) => Err(Rejection::FailedPrecondition(format!(
             "node {} runs an rswarm version that does not {what}: upgrade it first, or remove it if it is gone",
@@ -109,7 +109,7 @@ fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Result<(), Re
 /// # Errors
 /// If the daemon would not understand the log.
 pub fn check(state: &State, hostname: &str, description: &Description) -> Result<(), Rejection> {
-    let (its, ours) = (level::of(description), state.level());
+    let (its, ours) = (level::reported_by_node(description), state.feature_level());
     if its >= ours {
         return Ok(());
     }
@@ -126,7 +126,7 @@ pub fn check(state: &State, hostname: &str, description: &Description) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::level::{LATEST, OLDEST, REQUESTS};
+    use crate::level::{LATEST, OLDEST, REQUEST_DEDUPLICATION};
     use crate::model::Role;
     use crate::state::Change;
     use crate::testing::{Testbed, init};
@@ -138,26 +138,26 @@ mod tests {
     #[test]
     fn the_level_rises_with_the_last_manager_and_never_falls() {
         let mut testbed = Testbed::new();
-        let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
+        let bootstrap_node = crate::admission::bootstrap_ids(init().id_seed).1;
         let other = testbed.node("m2", 64);
         testbed.alter(other, |node| node.role = Role::Manager);
         let worker = testbed.node("w1", 64);
         testbed.tick();
-        assert_eq!(testbed.state.level(), 1, "nobody has said more");
+        assert_eq!(testbed.state.feature_level(), 1, "nobody has said more");
         speaks(&mut testbed, bootstrap_node, LATEST);
         testbed.tick();
-        assert_eq!(testbed.state.level(), 1, "m2 has not");
+        assert_eq!(testbed.state.feature_level(), 1, "m2 has not");
         speaks(&mut testbed, other, 9);
         testbed.tick();
         assert_eq!(
-            testbed.state.level(),
+            testbed.state.feature_level(),
             LATEST,
             "workers need not, and what nobody here knows is not reached"
         );
         speaks(&mut testbed, other, 1);
         speaks(&mut testbed, worker, 1);
         testbed.tick();
-        assert_eq!(testbed.state.level(), LATEST);
+        assert_eq!(testbed.state.feature_level(), LATEST);
     }
 
     #[test]
@@ -165,12 +165,12 @@ mod tests {
         let mut testbed = Testbed::new();
         let once =
             || Change::Once { request: crate::RequestId(1), answer: crate::admission::RequestResult::Done };
-        assert_eq!(testbed.state.beyond(&[once()]), Some(REQUESTS));
-        assert_eq!(testbed.state.beyond(&[]), None);
-        let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
-        speaks(&mut testbed, bootstrap_node, REQUESTS);
+        assert_eq!(testbed.state.unmet_feature_level(&[once()]), Some(REQUEST_DEDUPLICATION));
+        assert_eq!(testbed.state.unmet_feature_level(&[]), None);
+        let bootstrap_node = crate::admission::bootstrap_ids(init().id_seed).1;
+        speaks(&mut testbed, bootstrap_node, REQUEST_DEDUPLICATION);
         testbed.tick();
-        assert_eq!(testbed.state.beyond(&[once()]), None);
+        assert_eq!(testbed.state.unmet_feature_level(&[once()]), None);
     }
 
     #[test]
@@ -179,11 +179,14 @@ mod tests {
         use crate::testing::spec;
         let mut testbed = Testbed::new();
         let mut waiting = spec("web", 1);
-        assert_eq!(stores(&testbed.state, &waiting), Ok(()));
+        assert_eq!(check_spec_storable(&testbed.state, &waiting), Ok(()));
         waiting.depends_on.insert("db".into(), Condition::Started);
-        assert!(matches!(stores(&testbed.state, &waiting), Err(Rejection::FailedPrecondition(_))));
+        assert!(matches!(
+            check_spec_storable(&testbed.state, &waiting),
+            Err(Rejection::FailedPrecondition(_))
+        ));
         testbed.upgrade();
-        assert_eq!(stores(&testbed.state, &waiting), Ok(()));
+        assert_eq!(check_spec_storable(&testbed.state, &waiting), Ok(()));
     }
 
     #[test]
@@ -191,7 +194,7 @@ mod tests {
         use crate::admission::{NetworkSpec, Request};
 
         let mut testbed = Testbed::new();
-        let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
+        let bootstrap_node = crate::admission::bootstrap_ids(init().id_seed).1;
         let worker = testbed.node("w1", 64);
         let mut guarded = crate::testing::spec("db", 1);
         guarded.endpoint.allow.push("web".parse().expect("an entry"));
@@ -210,7 +213,7 @@ mod tests {
         assert_eq!(report(&mut testbed), ["done", "done"]);
         // A node that is downgraded later does not block changes that leave the list as it is.
         speaks(&mut testbed, worker, OLDEST);
-        let mut spec = testbed.state.service_named("db").expect("it was made").spec.clone();
+        let mut spec = testbed.state.service_by_name("db").expect("it was made").spec.clone();
         spec.labels.insert("x".into(), "y".into());
         let mut update = |spec: &crate::model::ServiceSpec| {
             let (service, networks) = ("db".to_owned(), Vec::new());
@@ -226,7 +229,7 @@ mod tests {
         let mut testbed = Testbed::new();
         let old = Description { engine_version: "0.0.9".into(), ..Description::default() };
         check(&testbed.state, "n9", &old).expect("the cluster is of the oldest level");
-        let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
+        let bootstrap_node = crate::admission::bootstrap_ids(init().id_seed).1;
         speaks(&mut testbed, bootstrap_node, 2);
         testbed.tick();
         let report = check(&testbed.state, "n9", &old).expect_err("it is too old").to_string();

@@ -21,7 +21,7 @@ pub struct Placeholders<'a> {
 
 impl<'a> Placeholders<'a> {
     /// The values for a task on the node with this id and hostname.
-    pub(crate) fn with(
+    pub(crate) fn from_parts(
         (service, service_name): (ServiceId, &'a str),
         (slot, task): (Slot, TaskId),
         (node_id, hostname): (&'a str, &'a str),
@@ -30,12 +30,12 @@ impl<'a> Placeholders<'a> {
     }
 
     /// The values for any task of a slot, on any node.
-    pub(crate) fn of_slot(service: &'a Service, slot: Slot) -> Self {
-        Self::with((service.id, &service.spec.name), (slot, TaskId(0)), ("", ""))
+    pub(crate) fn for_slot(service: &'a Service, slot: Slot) -> Self {
+        Self::from_parts((service.id, &service.spec.name), (slot, TaskId(0)), ("", ""))
     }
 
     /// The values for a task without a node, as if it were placed on this one.
-    pub(crate) fn of(task: &'a Task, node_id: &'a str, hostname: &'a str) -> Self {
+    pub(crate) fn for_task(task: &'a Task, node_id: &'a str, hostname: &'a str) -> Self {
         let Task { id, service, service_name, slot, .. } = task;
         Self { service: *service, service_name, slot: *slot, task: *id, node_id, hostname }
     }
@@ -47,12 +47,12 @@ impl<'a> Placeholders<'a> {
 
     /// Replaces every known placeholder in `text`. Anything else in braces is left alone, because variables
     /// may contain templates of other programs.
-    pub fn fill(&self, text: &str) -> String {
+    pub fn expand(&self, text: &str) -> String {
         let mut filled = String::with_capacity(text.len());
         let mut rest = text;
         while let Some((before, after)) = rest.split_once("{{") {
             filled.push_str(before);
-            match after.split_once("}}").and_then(|(key, tail)| Some((self.word(key.trim())?, tail))) {
+            match after.split_once("}}").and_then(|(key, tail)| Some((self.lookup(key.trim())?, tail))) {
                 Some((word, tail)) => {
                     filled.push_str(&word);
                     rest = tail;
@@ -68,7 +68,7 @@ impl<'a> Placeholders<'a> {
     }
 
     /// The value of a placeholder that is given without its braces, such as `.Task.Slot`.
-    pub fn word(&self, key: &str) -> Option<String> {
+    pub fn lookup(&self, key: &str) -> Option<String> {
         Some(match key {
             ".Service.ID" => self.service.to_string(),
             ".Service.Name" => self.service_name.to_owned(),
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     #[rustfmt::skip]
     fn known_placeholders_are_filled_and_others_left_alone() {
-        let message = Placeholders::with((ServiceId(8), "web"), (Slot::Replica(3), TaskId(7)), ("0n1", "n1"));
+        let message = Placeholders::from_parts((ServiceId(8), "web"), (Slot::Replica(3), TaskId(7)), ("0n1", "n1"));
         for (text, filled) in [
             ("plain",                                "plain"),
             ("{{.Service.Name}}-{{.Task.Slot}}",     "web-3"),
@@ -98,8 +98,8 @@ mod tests {
             ("{\"a\":{\"b\":1}} {{",                 "{\"a\":{\"b\":1}} {{"),
             ("{{{{.Task.Slot}}",                     "{{3"),
         ] {
-            assert_eq!(message.fill(text), filled);
+            assert_eq!(message.expand(text), filled);
         }
-        assert_eq!(message.fill("{{.Task.Name}}"), format!("web.3.{}", TaskId(7)));
+        assert_eq!(message.expand("{{.Task.Name}}"), format!("web.3.{}", TaskId(7)));
     }
 }

@@ -1,12 +1,12 @@
 //! A small cluster for unit tests.
 
-use crate::admission::{self, Init, Join, Rejection, Request, RequestResult, Session};
+use crate::admission::{self, ClusterInit, JoinRequest, Rejection, Request, RequestResult, SessionRequest};
 use crate::control_loop::{ControlLoop, tick};
 use crate::ids::{NodeId, PayloadId, ServiceId, TaskId};
 use crate::liveness::Heartbeats;
 use crate::model::*;
 use crate::plan::Plan;
-use crate::state::{Applied, Change, Proposal, Report, Stale, State};
+use crate::state::{ApplyResult, Change, Proposal, Report, StaleProposal, State};
 use crate::time::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,9 +37,9 @@ impl Testbed {
         testbed
     }
 
-    pub(crate) fn commit(&mut self, changes: Vec<Change>) -> Result<Applied, Stale> {
+    pub(crate) fn commit(&mut self, changes: Vec<Change>) -> Result<ApplyResult, StaleProposal> {
         self.index += 1;
-        self.state.apply(self.index, &Proposal { changes, at: self.now })
+        self.state.apply(self.index, &Proposal { changes, proposed_at: self.now })
     }
 
     pub(crate) fn ask(&mut self, request: &Request) -> Result<RequestResult, Rejection> {
@@ -68,11 +68,12 @@ impl Testbed {
         let addr = format!("192.0.{}.{}:2377", 2 + number / 250, number % 250);
         let (hostname, availability) = (hostname.to_owned(), Availability::Active);
         let session = (hostname.clone(), addr.clone(), description.clone());
-        let join = Join { secret, hostname, addr, availability, description };
+        let join = JoinRequest { secret, hostname, addr, availability, description };
         let Ok(RequestResult::Node(node)) = self.ask(&Request::Join(join)) else { panic!("a valid token") };
         let (hostname, addr, description) = session;
-        self.ask(&Request::OpenSession(Session { node, hostname, addr, description })).expect("a member");
-        self.heartbeats.beat(node, self.now);
+        self.ask(&Request::OpenSession(SessionRequest { node, hostname, addr, description }))
+            .expect("a member");
+        self.heartbeats.record_heartbeat(node, self.now);
         node
     }
 
@@ -102,7 +103,7 @@ impl Testbed {
 
     /// Adds a payload for a secret or config.
     pub(crate) fn payload(&mut self, bytes: &[u8]) -> PayloadId {
-        match self.ask(&Request::AddPayload(Opaque(bytes.into()))) {
+        match self.ask(&Request::AddPayload(RedactedBytes(bytes.into()))) {
             Ok(RequestResult::Payload(id)) => id,
             other => panic!("{other:?}"),
         }
@@ -121,13 +122,13 @@ impl Testbed {
     }
 
     pub(crate) fn tick(&mut self) -> Plan {
-        let plan = self.control_loop.turn(&self.state, &self.heartbeats, self.now);
+        let plan = self.control_loop.reconcile(&self.state, &self.heartbeats, self.now);
         assert_eq!(
             plan,
             tick(&self.state, &self.heartbeats, self.now),
             "a leader's memory makes no difference"
         );
-        let thorough = ControlLoop::thorough().turn(&self.state, &self.heartbeats, self.now);
+        let thorough = ControlLoop::thorough().reconcile(&self.state, &self.heartbeats, self.now);
         assert_eq!(plan, thorough, "what it does not look at makes no difference");
         if !plan.changes.is_empty() {
             self.commit(plan.changes.clone()).expect("a plan can be applied");
@@ -197,13 +198,13 @@ pub(crate) fn testbed() -> Testbed {
     testbed
 }
 
-pub(crate) fn init() -> Init {
-    Init {
+pub(crate) fn init() -> ClusterInit {
+    ClusterInit {
         name: "test".into(),
         id_seed: 7,
         ca_cert_pem: "cert".into(),
-        ca_key_pem: Secret("key".into()),
-        tokens: JoinTokens { worker: Secret("w".repeat(16)), manager: Secret("m".repeat(16)) },
+        ca_key_pem: SecretString("key".into()),
+        tokens: JoinTokens { worker: SecretString("w".repeat(16)), manager: SecretString("m".repeat(16)) },
         settings: Settings::default(),
         hostname: "m1".into(),
         addr: "192.0.2.1:2377".into(),

@@ -22,7 +22,7 @@ pub(crate) struct UnchangedServices {
     nodes: OrdMap<NodeId, Arc<Node>>,
     volumes: OrdMap<String, Arc<Volume>>,
     /// All services of the last pass.
-    listed: OrdMap<ServiceId, Arc<Service>>,
+    last_services: OrdMap<ServiceId, Arc<Service>>,
     services: BTreeMap<ServiceId, CheckedService>,
 }
 
@@ -38,7 +38,7 @@ impl UnchangedServices {
     /// Invalidates services that may need changes at `now`: their wake-up time has passed, or a node or the settings
     /// have changed. Also evicts removed services.
     pub(crate) fn invalidate(&mut self, state: &State, now: Timestamp) {
-        let same_cluster = same(self.cluster.as_ref(), state.cluster());
+        let same_cluster = is_same_arc(self.cluster.as_ref(), state.cluster());
         if !same_cluster || now < self.now || !self.volumes.ptr_eq(state.volume_map()) {
             self.services.clear();
         }
@@ -57,7 +57,7 @@ impl UnchangedServices {
             }
         }
         // A removed service is not looked at again, and would stay in memory.
-        for change in self.listed.diff(state.service_map()) {
+        for change in self.last_services.diff(state.service_map()) {
             if let DiffItem::Remove(service, _) = change {
                 self.services.remove(service);
             }
@@ -67,19 +67,19 @@ impl UnchangedServices {
         self.cluster = state.cluster().cloned();
         self.nodes = state.node_map().clone();
         self.volumes = state.volume_map().clone();
-        self.listed = state.service_map().clone();
+        self.last_services = state.service_map().clone();
     }
 
     /// `None` if the service must be reconciled now; otherwise the time at which it must be, if there is one.
-    pub(crate) fn of(&self, state: &State, service: ServiceId) -> Option<Option<Timestamp>> {
+    pub(crate) fn cached_wakeup(&self, state: &State, service: ServiceId) -> Option<Option<Timestamp>> {
         let seen = self.services.get(&service)?;
-        let is_same = same(seen.service.as_ref(), state.service(service))
+        let is_same = is_same_arc(seen.service.as_ref(), state.service(service))
             && seen.tasks.ptr_eq(&state.task_map(service));
         is_same.then_some(seen.wake_at)
     }
 
     /// Caches a service if a pass has changed nothing about it.
-    pub(crate) fn remember(
+    pub(crate) fn cache_if_unchanged(
         &mut self,
         before: &State,
         after: &State,
@@ -87,8 +87,8 @@ impl UnchangedServices {
         wake_at: Option<Timestamp>,
     ) {
         let tasks = after.task_map(service);
-        let is_same =
-            same(before.service(service), after.service(service)) && tasks.ptr_eq(&before.task_map(service));
+        let is_same = is_same_arc(before.service(service), after.service(service))
+            && tasks.ptr_eq(&before.task_map(service));
         let service_now = after.service(service).cloned();
         if is_same && service_now.as_ref().is_none_or(|service| depends_on_its_own(service)) {
             self.services.insert(service, CheckedService { service: service_now, tasks, wake_at });
@@ -108,7 +108,7 @@ fn depends_on_its_own(service: &Service) -> bool {
     }
 }
 
-fn same<T>(left: Option<&Arc<T>>, right: Option<&Arc<T>>) -> bool {
+fn is_same_arc<T>(left: Option<&Arc<T>>, right: Option<&Arc<T>>) -> bool {
     match (left, right) {
         (None, None) => true,
         (Some(left), Some(right)) => Arc::ptr_eq(left, right),

@@ -7,12 +7,12 @@ use crate::scheduler;
 use crate::state::State;
 
 /// The reasons why no node may run a task of a global service; `None` if one may, or has one.
-pub fn reasons(state: &State, service: ServiceId) -> Option<String> {
+pub fn global_service_reasons(state: &State, service: ServiceId) -> Option<String> {
     let service = state.service(service).filter(|service| service.spec.mode.is_global())?;
-    if convergence::total(state, service) > 0 {
+    if convergence::total_task_count(state, service) > 0 {
         return None;
     }
-    let refusals = scheduler::closed(state, &service.spec.task)?;
+    let refusals = scheduler::eligibility_failures(state, &service.spec.task)?;
     Some(format!("{} has no tasks: {refusals}", service.spec.name))
 }
 
@@ -35,11 +35,11 @@ mod tests {
         let fits = testbed.service(requested("fits", "node.hostname==n1"));
         let lost = testbed.service(requested("lost", "node.labels.disk==ssd"));
         testbed.tick();
-        assert_eq!(reasons(&testbed.state, fits), None);
-        let report = reasons(&testbed.state, lost).expect("no node has the label");
+        assert_eq!(global_service_reasons(&testbed.state, fits), None);
+        let report = global_service_reasons(&testbed.state, lost).expect("no node has the label");
         expect_test::expect!["lost has no tasks: no suitable node (1 node not ready; node.labels.disk==ssd does not hold on 1 node; n1 has no node.labels.disk)"]
             .assert_eq(&report);
         let replicated = testbed.service(spec("none", 0));
-        assert_eq!(reasons(&testbed.state, replicated), None, "it is to have no tasks");
+        assert_eq!(global_service_reasons(&testbed.state, replicated), None, "it is to have no tasks");
     }
 }

@@ -7,50 +7,50 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The uploads of a spec, each with its volume.
-pub fn of_spec(spec: &TaskSpec) -> impl Iterator<Item = (&str, &Upload)> {
+pub fn spec_uploads(spec: &TaskSpec) -> impl Iterator<Item = (&str, &Upload)> {
     spec.mounts().filter_map(Mount::upload)
 }
 
 /// The uploads that services mount now.
-pub fn current(state: &State) -> impl Iterator<Item = (&str, &Upload)> {
-    state.services().flat_map(|service| of_spec(&service.spec.task))
+pub fn mounted_uploads(state: &State) -> impl Iterator<Item = (&str, &Upload)> {
+    state.services().flat_map(|service| spec_uploads(&service.spec.task))
 }
 
 /// The digests of the uploads that services mount, or would after a rollback.
-pub fn retained(state: &State) -> BTreeSet<String> {
+pub fn retained_digests(state: &State) -> BTreeSet<String> {
     let revisions = state.services().flat_map(|service| &service.previous).map(|revision| &revision.spec);
     let releases = state.releases().flat_map(|release| &release.set.services).map(|service| &service.spec);
-    let former = revisions.chain(releases).flat_map(|spec| of_spec(&spec.task));
-    former.chain(current(state)).map(|(_, upload)| upload.digest.clone()).collect()
+    let former = revisions.chain(releases).flat_map(|spec| spec_uploads(&spec.task));
+    former.chain(mounted_uploads(state)).map(|(_, upload)| upload.digest.clone()).collect()
 }
 
 /// Whether a live task of the node mounts the upload.
 pub fn is_assigned(state: &State, node: NodeId, digest: &str) -> bool {
     let mut live = state.tasks_on(node).filter(|task| task.is_live());
-    live.any(|task| of_spec(&task.spec).any(|(_, upload)| upload.digest == digest))
+    live.any(|task| spec_uploads(&task.spec).any(|(_, upload)| upload.digest == digest))
 }
 
 /// The current upload for a volume: the most recently deployed one among those that services mount.
-pub(crate) fn newest<'a>(state: &'a State, volume: &str) -> Option<&'a Upload> {
-    current(state)
+pub(crate) fn newest_upload<'a>(state: &'a State, volume: &str) -> Option<&'a Upload> {
+    mounted_uploads(state)
         .filter(|(name, _)| *name == volume)
         .map(|(_, upload)| upload)
         .max_by_key(|upload| upload.sequence)
 }
 
 /// The volumes for which a task's upload is not the newest. The task must not undo the merge of the newest upload.
-pub(crate) fn superseded(state: &State, task: &Task) -> BTreeSet<String> {
+pub(crate) fn superseded_volumes(state: &State, task: &Task) -> BTreeSet<String> {
     let is_superseded = |(volume, own): &(&str, &Upload)| {
-        !volume.is_empty() && newest(state, volume).is_some_and(|newest| newest.digest != own.digest)
+        !volume.is_empty() && newest_upload(state, volume).is_some_and(|newest| newest.digest != own.digest)
     };
-    of_spec(&task.spec).filter(is_superseded).map(|(volume, _)| volume.to_owned()).collect()
+    spec_uploads(&task.spec).filter(is_superseded).map(|(volume, _)| volume.to_owned()).collect()
 }
 
 /// Warnings about mount targets at which a service now has a different project volume, with different files.
-pub fn switched(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
+pub fn volume_switch_warnings(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
     let warning = |mount: &Mount| {
-        let (name, target) = (mount.local_volume()?, mount.target());
-        let former = before.task.mounts().find(|former| former.target() == target)?.local_volume()?;
+        let (name, target) = (mount.local_volume_name()?, mount.target());
+        let former = before.task.mounts().find(|former| former.target() == target)?.local_volume_name()?;
         (name != former && Upload::is_volume(name) && Upload::is_volume(former)).then(|| {
             format!(
                 "{} now mounts volume {name} at {target}; files that it wrote there earlier remain in volume {former}",
@@ -62,7 +62,7 @@ pub fn switched(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
 }
 
 /// The nodes with a copy of the volume that tasks can mount.
-pub fn holders<'a>(state: &'a State, volume: &str) -> Vec<&'a Arc<Node>> {
+pub fn nodes_with_copy<'a>(state: &'a State, volume: &str) -> Vec<&'a Arc<Node>> {
     let home = state.volume(volume).and_then(|volume| volume.single_home());
     let has_copy = |node: &Node| {
         state

@@ -20,11 +20,11 @@ pub struct AssignedVolume {
     /// See [`Volume::source_generation`](crate::model::Volume::source_generation).
     pub source_generation: u64,
     /// See [`Volume::aborted`](crate::model::Volume::aborted).
-    pub aborted: u64,
+    pub aborted_generation: u64,
     /// The generations of the copies that the node deletes.
-    pub discard: Vec<u64>,
+    pub discarded_generations: Vec<u64>,
     /// The move in progress. The node is its source if it is the home node, and its target otherwise.
-    pub transfer: Option<AssignedMove>,
+    pub active_move: Option<AssignedMove>,
 }
 
 /// A node's relation to the current copy of a volume.
@@ -50,9 +50,9 @@ pub struct AssignedMove {
     /// Its address.
     pub peer_addr: String,
     /// Whether the tasks are stopped for the final sync.
-    pub finalizing: bool,
+    pub is_finalizing: bool,
     /// The generation of a stale copy on the target that the move may overwrite, so that less is sent; or 0.
-    pub base: u64,
+    pub base_generation: u64,
     /// The images that the target pulls before any task stops.
     pub images: Vec<MoveImage>,
 }
@@ -65,7 +65,7 @@ pub struct MoveImage {
     /// Its digest, if it is resolved.
     pub digest: Option<String>,
     /// The credentials for its registry.
-    pub credential: Option<PayloadId>,
+    pub registry_credential: Option<PayloadId>,
 }
 
 /// A change to the copies of one volume on a node.
@@ -92,7 +92,7 @@ impl CopyStep {
 
 /// Whether a container may mount a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Access {
+pub enum MountAccess {
     /// Mounting is allowed. If the node has no active copy, it creates one with this generation.
     Granted(u64),
     /// Mounting must wait until the node or the managers have taken another step.
@@ -110,12 +110,12 @@ pub fn next_step(assigned: Option<&AssignedVolume>, copies: &[VolumeCopy]) -> Op
             let is_pending = volume.role == VolumeRole::Home
                 && volume.origin == VolumeOrigin::Copy
                 && volume.source_generation == copy.generation;
-            let is_moving = volume.transfer.as_ref().is_some_and(|it| it.generation == copy.generation);
-            !is_pending && !is_moving && copy.generation <= volume.generation.max(volume.aborted)
+            let is_moving = volume.active_move.as_ref().is_some_and(|it| it.generation == copy.generation);
+            !is_pending && !is_moving && copy.generation <= volume.generation.max(volume.aborted_generation)
         }
-        (CopyLocation::Stale, Some(volume)) => volume.discard.contains(&copy.generation),
+        (CopyLocation::Stale, Some(volume)) => volume.discarded_generations.contains(&copy.generation),
         (CopyLocation::Active, Some(volume)) => {
-            volume.role == VolumeRole::Away && volume.discard.contains(&copy.generation)
+            volume.role == VolumeRole::Away && volume.discarded_generations.contains(&copy.generation)
         }
         (_, None) => false,
     };
@@ -125,32 +125,33 @@ pub fn next_step(assigned: Option<&AssignedVolume>, copies: &[VolumeCopy]) -> Op
 }
 
 /// Whether a container may mount the volume `name`. One that does not need the current copy only reads.
-pub fn access(
+pub fn mount_access(
     name: &str,
     assigned: Option<&AssignedVolume>,
     copies: &[VolumeCopy],
     needs_current: bool,
-) -> Access {
-    let active = active(copies);
+) -> MountAccess {
+    let active = active_copy(copies);
     let recovery = || {
         format!(
             "`rswarm volume ls --cluster` shows its copies, `rswarm volume adopt {name} --node NODE` chooses one, and \
              `rswarm volume reset {name}` starts empty"
         )
     };
-    let denied = |why: &str| Access::Denied(format!("volume {name} {why}; {}", recovery()));
+    let denied = |why: &str| MountAccess::Denied(format!("volume {name} {why}; {}", recovery()));
     let is_busy = |volume: &AssignedVolume| {
         step_of_active(volume, copies).is_some()
             || copies.iter().any(|copy| awaits_removal(volume, copy))
-            || volume.role == VolumeRole::Home && volume.transfer.as_ref().is_some_and(|it| it.finalizing)
+            || volume.role == VolumeRole::Home
+                && volume.active_move.as_ref().is_some_and(|it| it.is_finalizing)
     };
     match (assigned.map(|volume| (volume, volume.role)), active) {
-        (_, Some(copy)) if copy.has_options => Access::Granted(0),
+        (_, Some(copy)) if copy.has_options => MountAccess::Granted(0),
         (Some((_, VolumeRole::Away | VolumeRole::Unknown)), _) if needs_current => {
             denied("does not have its current copy on this node")
         }
-        (Some((volume, _)), _) if is_busy(volume) => Access::Wait,
-        (Some((_, VolumeRole::Unknown)), Some(copy)) if copy.sealed_for != 0 => Access::Wait,
+        (Some((volume, _)), _) if is_busy(volume) => MountAccess::Wait,
+        (Some((_, VolumeRole::Unknown)), Some(copy)) if copy.sealed_for != 0 => MountAccess::Wait,
         (_, Some(copy)) if copy.sealed_for != 0 => {
             denied("was being moved from this node, so this copy may be stale")
         }
@@ -162,18 +163,18 @@ pub fn access(
                 denied("has only stale copies on this node")
             }
             VolumeOrigin::Existing | VolumeOrigin::Unstamped | VolumeOrigin::Empty => {
-                Access::Granted(volume.generation)
+                MountAccess::Granted(volume.generation)
             }
             VolumeOrigin::Copy | VolumeOrigin::Stored => {
                 denied("is missing on this node, which had its data")
             }
         },
-        _ => Access::Granted(0),
+        _ => MountAccess::Granted(0),
     }
 }
 
 /// The copy that containers mount.
-pub fn active(copies: &[VolumeCopy]) -> Option<&VolumeCopy> {
+pub fn active_copy(copies: &[VolumeCopy]) -> Option<&VolumeCopy> {
     copies.iter().find(|copy| copy.location == CopyLocation::Active)
 }
 
@@ -191,11 +192,11 @@ fn step_of_active(volume: &AssignedVolume, copies: &[VolumeCopy]) -> Option<Copy
             && matches!(copy.location, CopyLocation::Stale | CopyLocation::Incoming)
     };
     let source = copies.iter().find(is_source).filter(|_| volume.role == VolumeRole::Home);
-    let Some(copy) = active(copies) else {
+    let Some(copy) = active_copy(copies) else {
         return source.map(|copy| CopyStep::Promote(copy.location, copy.generation));
     };
     let is_moved = volume.role == VolumeRole::Away || copy.generation != volume.generation;
-    let is_aborted = copy.sealed_for != 0 && copy.sealed_for <= volume.aborted;
+    let is_aborted = copy.sealed_for != 0 && copy.sealed_for <= volume.aborted_generation;
     match volume.role {
         _ if copy.has_options => None,
         VolumeRole::Away => (1..volume.generation).contains(&copy.generation).then_some(CopyStep::Displace),
@@ -205,12 +206,12 @@ fn step_of_active(volume: &AssignedVolume, copies: &[VolumeCopy]) -> Option<Copy
         VolumeRole::Unknown | VolumeRole::Independent => None,
         VolumeRole::Home if copy.generation == volume.generation => {
             let finalizing =
-                volume.transfer.as_ref().filter(|transfer| transfer.finalizing && copy.sealed_for == 0);
+                volume.active_move.as_ref().filter(|transfer| transfer.is_finalizing && copy.sealed_for == 0);
             finalizing.map(|transfer| CopyStep::Seal(transfer.generation))
         }
         VolumeRole::Home => match volume.origin {
             VolumeOrigin::Existing
-                if copy.generation > volume.generation || copy.sealed_for > volume.aborted =>
+                if copy.generation > volume.generation || copy.sealed_for > volume.aborted_generation =>
             {
                 None
             }

@@ -1,4 +1,4 @@
-//! The worker: decides how a node carries out its assignment. It sends [`Effect`]s to the executor, which
+//! The worker: decides how a node carries out its assignment. It sends [`SequencedAction`]s to the executor, which
 //! responds with an [`Observation`], and produces reports for the managers.
 //!
 //! Effects are idempotent and numbered. The executor ignores an effect that is older than the last one for
@@ -6,12 +6,12 @@
 
 use crate::assignment::{AssignedTask, Assignment};
 use crate::ids::{NodeId, PayloadId, TaskId};
-use crate::liveness::{LEASE, LEASE_GRACE};
+use crate::liveness::{LEASE_DURATION, LEASE_GRACE};
 use crate::model::{Desired, Health, Observed, TaskReason, TaskResources, TaskSpec};
-use crate::shutdown::{DEFAULT_GRACE, INTERRUPTED};
+use crate::shutdown::{DEFAULT_GRACE_PERIOD, NODE_SHUTDOWN_ERROR};
 use crate::state::Report;
 use crate::time::Timestamp;
-use message::Message;
+use message::StatusMessage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -25,14 +25,14 @@ pub struct Worker {
     node: NodeId,
     generation: u64,
     /// The assigned tasks. `None` before the first assignment arrives: nothing is stopped until then.
-    assigned: Option<BTreeMap<TaskId, AssignedTask>>,
-    held: BTreeMap<TaskId, LocalTask>,
+    assigned_tasks: Option<BTreeMap<TaskId, AssignedTask>>,
+    local_tasks: BTreeMap<TaskId, LocalTask>,
     lease: Lease,
     /// Set once the machine is shutting down.
     shutdown: Option<eviction::Shutdown>,
 }
 
-/// The lease that allows fenced tasks to run on this node. It expires [`LEASE`](crate::liveness::LEASE) after the node
+/// The lease that allows fenced tasks to run on this node. It expires [`LEASE_DURATION`](crate::liveness::LEASE_DURATION) after the node
 /// sent the last message that a leader acknowledged, as measured by the node's own clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lease {
@@ -47,7 +47,7 @@ enum Lease {
 
 /// An action with its sequence number.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Effect {
+pub struct SequencedAction {
     /// The sequence number, which increases with every effect of a worker.
     pub generation: u64,
     /// The action.
@@ -151,30 +151,30 @@ pub enum Observation {
 /// A task that may have a container or other resources on this node.
 #[derive(Clone, Debug)]
 struct LocalTask {
-    observed: Observed,
-    pending: PendingRequest,
+    observed_state: Observed,
+    pending_request: PendingRequest,
     /// The grace period of the last request to stop; the longest possible before the first.
-    grace: Duration,
-    message: Message,
-    error: Message,
+    grace_period: Duration,
+    message: StatusMessage,
+    error: StatusMessage,
     exit_code: Option<i32>,
     pid: Option<u32>,
     /// Whether the task was stopped because the lease had expired.
-    fenced: bool,
+    is_fenced: bool,
     /// Whether the task is being stopped because the machine is shutting down.
-    evicted: bool,
+    is_evicted: bool,
     health: Health,
     /// Whether the task is being stopped because it is unhealthy.
     stopping_unhealthy: bool,
     /// The last result of the readiness probe.
-    ready: Option<bool>,
+    is_ready: Option<bool>,
     /// The last [`Observation::Warning`].
     warning: String,
     /// The limits and files that the executor last received; `None` if an earlier daemon sent them.
     applied_config: Option<LiveConfig>,
     /// Number of consecutive failed in-place updates, and whether to try again.
-    refusals: u32,
-    refused: bool,
+    update_failures: u32,
+    should_retry_update: bool,
     /// The task's slot and spec; `None` if the managers have not sent them to this daemon.
     slot_spec: Option<volume_exclusion::SlotSpec>,
 }
@@ -184,12 +184,12 @@ struct LocalTask {
 struct LiveConfig {
     resources: TaskResources,
     /// The payload IDs of its secrets and configs.
-    payloads: Vec<PayloadId>,
+    payload_ids: Vec<PayloadId>,
 }
 
 impl LiveConfig {
-    fn of(spec: &TaskSpec) -> Self {
-        Self { resources: spec.resources.clone(), payloads: spec.payloads().collect() }
+    fn from_spec(spec: &TaskSpec) -> Self {
+        Self { resources: spec.resources.clone(), payload_ids: spec.payload_ids().collect() }
     }
 }
 
@@ -212,118 +212,122 @@ impl Worker {
         let mut this = Self {
             node,
             generation: 0,
-            assigned: None,
-            held: BTreeMap::new(),
+            assigned_tasks: None,
+            local_tasks: BTreeMap::new(),
             lease: Lease::Unknown,
             shutdown: None,
         };
         for (task, observation) in found {
             let mut held = LocalTask::new();
-            held.see(observation, false);
-            this.held.insert(task, held);
+            held.record_observation(observation, false);
+            this.local_tasks.insert(task, held);
         }
         this
     }
 
     /// Sets the complete assignment of this node. All other tasks are stopped and removed.
-    pub fn assign(&mut self, assignment: &Assignment) -> Vec<Effect> {
-        self.assigned = Some(assignment.tasks.clone());
-        let tasks: BTreeSet<TaskId> = assignment.tasks.keys().chain(self.held.keys()).copied().collect();
+    pub fn set_assignment(&mut self, assignment: &Assignment) -> Vec<SequencedAction> {
+        self.assigned_tasks = Some(assignment.tasks.clone());
+        let tasks: BTreeSet<TaskId> =
+            assignment.tasks.keys().chain(self.local_tasks.keys()).copied().collect();
         // This happens before any task starts, as a task may have to wait for one that comes later in the
         // list.
-        for (task, held) in self.held.iter_mut().filter(|(_, held)| held.slot_spec.is_none()) {
-            held.slot_spec = assignment.tasks.get(task).map(volume_exclusion::SlotSpec::of);
+        for (task, held) in self.local_tasks.iter_mut().filter(|(_, held)| held.slot_spec.is_none()) {
+            held.slot_spec = assignment.tasks.get(task).map(volume_exclusion::SlotSpec::from_task);
         }
-        let mut effects = Effects { generation: &mut self.generation, list: Vec::new() };
+        let mut effects = ActionQueue { generation: &mut self.generation, list: Vec::new() };
         for task in tasks {
             let assigned = assignment.tasks.get(&task);
-            let is_new = assigned.is_some_and(AssignedTask::is_wanted) && !self.held.contains_key(&task);
+            let is_new =
+                assigned.is_some_and(AssignedTask::is_wanted) && !self.local_tasks.contains_key(&task);
             if is_new && self.shutdown.is_some() {
                 continue;
             }
             let before = effects.list.len();
-            step(self.node, self.lease, &assignment.tasks, &mut self.held, task, &mut effects);
+            advance_task(self.node, self.lease, &assignment.tasks, &mut self.local_tasks, task, &mut effects);
             // The managers do not know yet that the task has ended; an earlier report may have been lost.
-            let Some(held) = self.held.get_mut(&task) else { continue };
+            let Some(held) = self.local_tasks.get_mut(&task) else { continue };
             let is_unreported =
-                assigned.is_some_and(|assigned| !assigned.ended) && held.observed.is_terminal();
+                assigned.is_some_and(|assigned| !assigned.is_terminal) && held.observed_state.is_terminal();
             if is_unreported && effects.list.len() == before {
                 if assigned.is_some_and(|assigned| !assigned.is_wanted()) {
-                    held.observed = Observed::Shutdown;
+                    held.observed_state = Observed::Shutdown;
                 }
-                effects.push(Action::Report(held.report(task, self.node)));
+                effects.push(Action::Report(held.build_report(task, self.node)));
             }
         }
         effects.list
     }
 
     /// Handles an observation of the executor.
-    pub fn observe(&mut self, task: TaskId, observation: Observation) -> Vec<Effect> {
-        let mut effects = Effects { generation: &mut self.generation, list: Vec::new() };
-        let assigned = self.assigned.as_ref().map(|tasks| tasks.get(&task));
-        let Some(held) = self.held.get_mut(&task) else { return Vec::new() };
+    pub fn handle_observation(&mut self, task: TaskId, observation: Observation) -> Vec<SequencedAction> {
+        let mut effects = ActionQueue { generation: &mut self.generation, list: Vec::new() };
+        let assigned = self.assigned_tasks.as_ref().map(|tasks| tasks.get(&task));
+        let Some(held) = self.local_tasks.get_mut(&task) else { return Vec::new() };
         if observation == Observation::Gone {
-            self.held.remove(&task);
+            self.local_tasks.remove(&task);
         } else {
             let unwanted = assigned.flatten().is_some_and(|assigned| !assigned.is_wanted());
-            if held.see(observation, unwanted) {
-                effects.push(Action::Report(held.report(task, self.node)));
+            if held.record_observation(observation, unwanted) {
+                effects.push(Action::Report(held.build_report(task, self.node)));
             }
         }
-        if let Some(assigned) = &self.assigned {
-            step(self.node, self.lease, assigned, &mut self.held, task, &mut effects);
+        if let Some(assigned) = &self.assigned_tasks {
+            advance_task(self.node, self.lease, assigned, &mut self.local_tasks, task, &mut effects);
         }
-        let has_ended = self.held.get(&task).is_none_or(|held| held.observed.is_terminal());
-        if let Some(assigned) = self.assigned.as_ref().filter(|_| has_ended) {
-            volume_exclusion::next(self.node, self.lease, assigned, &mut self.held, &mut effects);
+        let has_ended = self.local_tasks.get(&task).is_none_or(|held| held.observed_state.is_terminal());
+        if let Some(assigned) = self.assigned_tasks.as_ref().filter(|_| has_ended) {
+            volume_exclusion::next(self.node, self.lease, assigned, &mut self.local_tasks, &mut effects);
         }
         if let Some(shutdown) = self.shutdown.as_ref().filter(|_| has_ended) {
-            shutdown.evict(self.node, &mut self.held, &mut effects);
+            shutdown.evict_stoppable(self.node, &mut self.local_tasks, &mut effects);
         }
         effects.list
     }
 
     /// Renews the lease after a leader has acknowledged a message that the node sent at `sent_at`. Fenced tasks may run
     /// for one lease period from then. Times come from the node's own clock, which must advance during suspend.
-    pub fn renew(&mut self, sent_at: Timestamp, now: Timestamp) -> Vec<Effect> {
-        let until = sent_at.after(LEASE);
+    pub fn renew(&mut self, sent_at: Timestamp, now: Timestamp) -> Vec<SequencedAction> {
+        let until = sent_at.after(LEASE_DURATION);
         if until <= now || matches!(self.lease, Lease::Until(current) if current >= until) {
             return Vec::new();
         }
         let resumed = !matches!(self.lease, Lease::Until(_));
         self.lease = Lease::Until(until);
-        let Some(assigned) = self.assigned.as_ref().filter(|_| resumed && self.shutdown.is_none()) else {
+        let Some(assigned) = self.assigned_tasks.as_ref().filter(|_| resumed && self.shutdown.is_none())
+        else {
             return Vec::new();
         };
-        let mut effects = Effects { generation: &mut self.generation, list: Vec::new() };
+        let mut effects = ActionQueue { generation: &mut self.generation, list: Vec::new() };
         for task in assigned.values().filter(|task| task.spec.is_fenced()) {
-            step(self.node, self.lease, assigned, &mut self.held, task.id, &mut effects);
+            advance_task(self.node, self.lease, assigned, &mut self.local_tasks, task.id, &mut effects);
         }
         effects.list
     }
 
     /// Stops the fenced tasks if the lease has expired, since other tasks may soon replace them. Tasks that
     /// have not started are not started any more.
-    pub fn fence(&mut self, now: Timestamp) -> Vec<Effect> {
+    pub fn enforce_lease(&mut self, now: Timestamp) -> Vec<SequencedAction> {
         if !matches!(self.lease, Lease::Until(until) if until <= now) {
             return Vec::new();
         }
         self.lease = Lease::Lapsed;
-        let mut effects = Effects { generation: &mut self.generation, list: Vec::new() };
-        for (task, held) in self.held.iter_mut().filter(|(_, held)| !held.observed.is_terminal()) {
-            let assigned = self.assigned.as_ref().and_then(|assigned| assigned.get(task));
-            if assigned.is_some_and(|assigned| assigned.spec.is_fenced()) && !held.fenced {
-                (held.pending, held.fenced) = (PendingRequest::Stop, true);
-                let (grace, delay) = (grace(assigned).min(LEASE_GRACE), Duration::ZERO);
-                held.grace = grace;
+        let mut effects = ActionQueue { generation: &mut self.generation, list: Vec::new() };
+        for (task, held) in self.local_tasks.iter_mut().filter(|(_, held)| !held.observed_state.is_terminal())
+        {
+            let assigned = self.assigned_tasks.as_ref().and_then(|assigned| assigned.get(task));
+            if assigned.is_some_and(|assigned| assigned.spec.is_fenced()) && !held.is_fenced {
+                (held.pending_request, held.is_fenced) = (PendingRequest::Stop, true);
+                let (grace, delay) = (grace_period(assigned).min(LEASE_GRACE), Duration::ZERO);
+                held.grace_period = grace;
                 effects.push(Action::Stop { task: *task, grace, delay });
             }
         }
         effects.list
     }
 
-    /// The end of the lease, at which [`Worker::fence`] must be called; `None` without one.
-    pub fn leased_until(&self) -> Option<Timestamp> {
+    /// The end of the lease, at which [`Worker::enforce_lease`] must be called; `None` without one.
+    pub fn lease_expiry(&self) -> Option<Timestamp> {
         match self.lease {
             Lease::Until(until) => Some(until),
             Lease::Unknown | Lease::Lapsed => None,
@@ -331,130 +335,137 @@ impl Worker {
     }
 
     /// The fenced tasks that may still be running.
-    pub fn leased(&self) -> impl Iterator<Item = TaskId> {
-        let fenced = |task: &TaskId| self.assigned(*task).is_some_and(|assigned| assigned.spec.is_fenced());
-        let live = self.held.iter().filter(|(_, held)| !held.observed.is_terminal());
+    pub fn leased_tasks(&self) -> impl Iterator<Item = TaskId> {
+        let fenced =
+            |task: &TaskId| self.assigned_task(*task).is_some_and(|assigned| assigned.spec.is_fenced());
+        let live = self.local_tasks.iter().filter(|(_, held)| !held.observed_state.is_terminal());
         live.map(|(task, _)| *task).filter(fenced)
     }
 
     /// Reports about all tasks, for a new session: reports in flight may have been lost with the last one.
-    pub fn reports(&self) -> Vec<Report> {
-        self.held.iter().map(|(task, held)| held.report(*task, self.node)).collect()
+    pub fn all_reports(&self) -> Vec<Report> {
+        self.local_tasks.iter().map(|(task, held)| held.build_report(*task, self.node)).collect()
     }
 
     /// The last observed state of each task that may have resources on this node.
-    pub fn held(&self) -> impl Iterator<Item = (TaskId, Observed)> {
-        self.held.iter().map(|(task, held)| (*task, held.observed))
+    pub fn local_task_states(&self) -> impl Iterator<Item = (TaskId, Observed)> {
+        self.local_tasks.iter().map(|(task, held)| (*task, held.observed_state))
     }
 
     /// A task's assignment, if it has one.
-    pub fn assigned(&self, task: TaskId) -> Option<&AssignedTask> {
-        self.assigned.as_ref()?.get(&task)
+    pub fn assigned_task(&self, task: TaskId) -> Option<&AssignedTask> {
+        self.assigned_tasks.as_ref()?.get(&task)
     }
 }
 
-struct Effects<'a> {
+struct ActionQueue<'a> {
     generation: &'a mut u64,
-    list: Vec<Effect>,
+    list: Vec<SequencedAction>,
 }
 
-impl Effects<'_> {
+impl ActionQueue<'_> {
     fn push(&mut self, action: Action) {
         *self.generation += 1;
-        self.list.push(Effect { generation: *self.generation, action });
+        self.list.push(SequencedAction { generation: *self.generation, action });
     }
 }
 
 /// Takes the next step for one task, unless an earlier one is still in progress.
-fn step(
+fn advance_task(
     node: NodeId,
     lease: Lease,
     tasks: &BTreeMap<TaskId, AssignedTask>,
     held: &mut BTreeMap<TaskId, LocalTask>,
     id: TaskId,
-    effects: &mut Effects<'_>,
+    effects: &mut ActionQueue<'_>,
 ) {
     let assigned = tasks.get(&id);
     let wanted = assigned.filter(|task| task.is_wanted());
-    let waits = wanted.is_some_and(|task| volume_exclusion::must_wait(task, tasks, held));
+    let waits = wanted.is_some_and(|task| volume_exclusion::must_wait_for_writer(task, tasks, held));
     let Some(this) = held.get_mut(&id) else {
-        let Some(assigned) = assigned.filter(|task| !task.ended) else { return };
-        let mut new =
-            LocalTask { slot_spec: Some(volume_exclusion::SlotSpec::of(assigned)), ..LocalTask::new() };
+        let Some(assigned) = assigned.filter(|task| !task.is_terminal) else { return };
+        let mut new = LocalTask {
+            slot_spec: Some(volume_exclusion::SlotSpec::from_task(assigned)),
+            ..LocalTask::new()
+        };
         match wanted {
-            Some(task) if !task.started => {
-                (new.observed, new.pending) = (Observed::Preparing, PendingRequest::Prepare);
-                new.applied_config = Some(LiveConfig::of(&task.spec));
-                effects.push(Action::Report(new.report(id, node)));
+            Some(task) if !task.was_started => {
+                (new.observed_state, new.pending_request) = (Observed::Preparing, PendingRequest::Prepare);
+                new.applied_config = Some(LiveConfig::from_spec(&task.spec));
+                effects.push(Action::Report(new.build_report(id, node)));
                 effects.push(Action::Prepare(Box::new(task.clone())));
                 held.insert(id, new);
             }
             Some(_) => {
                 // A task is started only once, even if its container has vanished.
-                new.observed = Observed::Orphaned;
-                new.error = Message::plain("its container is gone; the node's state was lost");
-                effects.push(Action::Report(new.report(id, node)));
+                new.observed_state = Observed::Orphaned;
+                new.error = StatusMessage::without_reason("its container is gone; the node's state was lost");
+                effects.push(Action::Report(new.build_report(id, node)));
             }
             None => {
-                new.observed = Observed::Shutdown;
-                effects.push(Action::Report(Report { task: assigned.id, ..new.report(id, node) }));
+                new.observed_state = Observed::Shutdown;
+                effects.push(Action::Report(Report { task: assigned.id, ..new.build_report(id, node) }));
             }
         }
         return;
     };
-    let ended = this.observed.is_terminal();
+    let ended = this.observed_state.is_terminal();
     match (wanted, assigned) {
         // Another effect would cancel its stop.
-        (Some(_), _) if this.evicted => {}
-        (Some(task), _) if this.observed == Observed::Ready && this.pending == PendingRequest::Nothing => {
+        (Some(_), _) if this.is_evicted => {}
+        (Some(task), _)
+            if this.observed_state == Observed::Ready && this.pending_request == PendingRequest::Nothing =>
+        {
             let may_run = !task.spec.is_fenced() || matches!(lease, Lease::Until(_));
-            if task.desired == Desired::Running && may_run && !waits {
-                (this.observed, this.pending) = (Observed::Starting, PendingRequest::Start);
+            if task.desired_state == Desired::Running && may_run && !waits {
+                (this.observed_state, this.pending_request) = (Observed::Starting, PendingRequest::Start);
                 effects.push(Action::Start(id));
-                effects.push(Action::Report(this.report(id, node)));
+                effects.push(Action::Report(this.build_report(id, node)));
             }
         }
         // An earlier daemon stopped during the preparation, so it is repeated.
-        (Some(task), _) if this.observed < Observed::Ready && this.pending == PendingRequest::Nothing => {
-            this.pending = PendingRequest::Prepare;
-            this.applied_config = Some(LiveConfig::of(&task.spec));
+        (Some(task), _)
+            if this.observed_state < Observed::Ready && this.pending_request == PendingRequest::Nothing =>
+        {
+            this.pending_request = PendingRequest::Prepare;
+            this.applied_config = Some(LiveConfig::from_spec(&task.spec));
             effects.push(Action::Prepare(Box::new(task.clone())));
         }
         (Some(task), _) if this.stopping_unhealthy && !ended => {
             // The managers first tell other nodes to send no more connections. The wait for that is limited.
-            let (pending, delay) = match task.unhealthy {
+            let (pending, delay) = match task.is_unhealthy {
                 true => (PendingRequest::Stop, Duration::ZERO),
                 false => (PendingRequest::StopSoon, UNROUTE_TIMEOUT),
             };
-            if this.pending != pending && this.pending != PendingRequest::Stop {
-                (this.pending, this.grace) = (pending, grace(Some(task)));
-                effects.push(Action::Stop { task: id, grace: this.grace, delay });
+            if this.pending_request != pending && this.pending_request != PendingRequest::Stop {
+                (this.pending_request, this.grace_period) = (pending, grace_period(Some(task)));
+                effects.push(Action::Stop { task: id, grace: this.grace_period, delay });
             }
         }
         // A fenced task must keep stopping, and another effect would cancel that.
-        (Some(task), _) if this.observed == Observed::Running && !this.fenced => {
-            let config = Some(LiveConfig::of(&task.spec));
+        (Some(task), _) if this.observed_state == Observed::Running && !this.is_fenced => {
+            let config = Some(LiveConfig::from_spec(&task.spec));
             let others = this.applied_config != config;
-            if others || this.refused {
-                this.refusals = if others { 0 } else { this.refusals };
-                (this.applied_config, this.refused) = (config, false);
-                let delay = update_retry_delay(this.refusals);
+            if others || this.should_retry_update {
+                this.update_failures = if others { 0 } else { this.update_failures };
+                (this.applied_config, this.should_retry_update) = (config, false);
+                let delay = update_retry_delay(this.update_failures);
                 effects.push(Action::UpdateInPlace { task: Box::new(task.clone()), delay });
             }
         }
         (Some(_), _) => {}
         (None, None) if ended => {
-            if this.pending != PendingRequest::Remove {
-                this.pending = PendingRequest::Remove;
+            if this.pending_request != PendingRequest::Remove {
+                this.pending_request = PendingRequest::Remove;
                 effects.push(Action::Remove(id));
             }
         }
         // The task has exited but is still in the task history, so its logs are kept.
         (None, Some(_)) if ended => {}
         (None, _) => {
-            let grace = grace(assigned);
-            if this.pending != PendingRequest::Stop || grace < this.grace {
-                (this.pending, this.grace) = (PendingRequest::Stop, grace);
+            let grace = grace_period(assigned);
+            if this.pending_request != PendingRequest::Stop || grace < this.grace_period {
+                (this.pending_request, this.grace_period) = (PendingRequest::Stop, grace);
                 effects.push(Action::Stop { task: id, grace, delay: Duration::ZERO });
             }
         }
@@ -477,68 +488,69 @@ fn update_retry_delay(refusals: u32) -> Duration {
 pub const UNROUTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The error of a fenced task that its node stopped by itself.
-pub const FENCED: &str = "stopped by its node, which could not reach the managers";
+pub const FENCED_ERROR: &str = "stopped by its node, which could not reach the managers";
 
 /// The longest grace period of the task's containers, or the default for an unknown task.
-fn grace(assigned: Option<&AssignedTask>) -> Duration {
-    assigned.and_then(|task| task.spec.stop_grace()).unwrap_or(DEFAULT_GRACE)
+fn grace_period(assigned: Option<&AssignedTask>) -> Duration {
+    assigned.and_then(|task| task.spec.stop_grace()).unwrap_or(DEFAULT_GRACE_PERIOD)
 }
 
 impl LocalTask {
     fn new() -> Self {
         Self {
-            observed: Observed::Accepted,
-            pending: PendingRequest::Nothing,
-            grace: Duration::MAX,
-            message: Message::default(),
-            error: Message::default(),
+            observed_state: Observed::Accepted,
+            pending_request: PendingRequest::Nothing,
+            grace_period: Duration::MAX,
+            message: StatusMessage::default(),
+            error: StatusMessage::default(),
             exit_code: None,
             pid: None,
-            fenced: false,
-            evicted: false,
+            is_fenced: false,
+            is_evicted: false,
             health: Health::Unchecked,
             stopping_unhealthy: false,
-            ready: None,
+            is_ready: None,
             warning: String::new(),
             applied_config: None,
-            refusals: 0,
-            refused: false,
+            update_failures: 0,
+            should_retry_update: false,
             slot_spec: None,
         }
     }
 
     /// Records an observation, and returns whether anything changed. A task in a terminal state never changes.
-    fn see(&mut self, observation: Observation, unwanted: bool) -> bool {
-        if self.observed.is_terminal() {
+    fn record_observation(&mut self, observation: Observation, unwanted: bool) -> bool {
+        if self.observed_state.is_terminal() {
             return false;
         }
         let snapshot = |this: &Self| {
             let text = (this.message.clone(), this.error.clone(), this.warning.clone());
-            (this.observed, text, this.pid, this.health, this.ready)
+            (this.observed_state, text, this.pid, this.health, this.is_ready)
         };
         let before = snapshot(self);
         let is_unhealthy = self.stopping_unhealthy;
-        let stopping = self.pending == PendingRequest::Stop && !is_unhealthy;
+        let stopping = self.pending_request == PendingRequest::Stop && !is_unhealthy;
         let settle = |this: &mut Self, observed, completes: PendingRequest| {
-            this.observed = this.observed.max(observed);
-            if this.pending == completes {
-                this.pending = PendingRequest::Nothing;
+            this.observed_state = this.observed_state.max(observed);
+            if this.pending_request == completes {
+                this.pending_request = PendingRequest::Nothing;
             }
         };
         match observation {
             // A late result of a probe must not bring the task back into load balancing.
-            Observation::Ready | Observation::Unhealthy(_) | Observation::Degraded(_) if self.evicted => {}
-            Observation::Unpreparable(_) if self.evicted => self.interrupt(None, unwanted),
-            Observation::Interrupted(exit_code) => self.interrupt(exit_code, unwanted),
+            Observation::Ready | Observation::Unhealthy(_) | Observation::Degraded(_) if self.is_evicted => {}
+            Observation::Unpreparable(_) if self.is_evicted => self.record_node_shutdown(None, unwanted),
+            Observation::Interrupted(exit_code) => self.record_node_shutdown(exit_code, unwanted),
             // The message is stale: its step has already finished.
             Observation::Preparing(_)
-                if self.observed >= Observed::Ready && self.pending != PendingRequest::Start => {}
+                if self.observed_state >= Observed::Ready
+                    && self.pending_request != PendingRequest::Start => {}
             Observation::Preparing(awaited) => {
                 settle(self, Observed::Preparing, PendingRequest::Nothing);
                 self.message = if awaited.is_empty() {
-                    Message::default()
+                    StatusMessage::default()
                 } else {
-                    Message::new(TaskReason::Blocked, &awaited)
+                    StatusMessage::new(TaskReason::Blocked, &awaited)
                 };
             }
             Observation::Prepared => {
@@ -556,7 +568,7 @@ impl LocalTask {
             Observation::StartupProbeFailed(text)
                 if self.health == Health::Starting && self.message.is_empty() =>
             {
-                self.message = Message::new(TaskReason::StartupProbeFailed, &text);
+                self.message = StatusMessage::new(TaskReason::StartupProbeFailed, &text);
             }
             Observation::Healthy if !is_unhealthy && self.pid.is_some() => {
                 settle(self, Observed::Running, PendingRequest::Start);
@@ -570,17 +582,17 @@ impl LocalTask {
                 self.stopping_unhealthy = matches!(observation, Observation::Unhealthy(_));
                 let colon = if text.is_empty() { "" } else { ": " };
                 self.health = Health::Unhealthy;
-                self.error = Message::new(TaskReason::Unhealthy, &format!("{colon}{text}"));
+                self.error = StatusMessage::new(TaskReason::Unhealthy, &format!("{colon}{text}"));
                 self.message.clear();
             }
             Observation::Ready => {
-                self.ready = Some(true);
+                self.is_ready = Some(true);
                 self.message.clear();
             }
-            Observation::Unready(text) if self.ready != Some(false) => {
-                self.ready = Some(false);
+            Observation::Unready(text) if self.is_ready != Some(false) => {
+                self.is_ready = Some(false);
                 if self.message.is_empty() {
-                    self.message = Message::new(TaskReason::NotReady, &text);
+                    self.message = StatusMessage::new(TaskReason::NotReady, &text);
                 }
             }
             // The observation contains nothing new, or the task no longer has a container.
@@ -596,53 +608,67 @@ impl LocalTask {
             }
             Observation::Warning(warning) => self.warning = warning,
             Observation::UpdatedInPlace => {
-                self.refusals = 0;
+                self.update_failures = 0;
                 if !is_unhealthy {
                     self.error.clear();
                 }
             }
             Observation::UpdateRejected(text) => {
                 // Only the first failure is reported, as above.
-                if self.refusals == 0 && !is_unhealthy {
+                if self.update_failures == 0 && !is_unhealthy {
                     let has_files = self
                         .applied_config
                         .as_ref()
-                        .is_some_and(|applied_config| !applied_config.payloads.is_empty());
+                        .is_some_and(|applied_config| !applied_config.payload_ids.is_empty());
                     // Older managers and scripts match this exact text for a task without files.
                     let rejected = if has_files { "limits and files" } else { "limits" };
-                    self.error = Message::new(
+                    self.error = StatusMessage::new(
                         TaskReason::UpdateRejected,
                         &format!("the {rejected} asked for: {text}"),
                     );
                 }
-                (self.refusals, self.refused) = (self.refusals.saturating_add(1), true);
+                (self.update_failures, self.should_retry_update) =
+                    (self.update_failures.saturating_add(1), true);
             }
             Observation::Unpreparable(error) => {
                 let observed = if stopping || unwanted { Observed::Shutdown } else { Observed::Rejected };
-                self.end(observed, None, Message::plain(error));
+                self.set_terminal_state(observed, None, StatusMessage::without_reason(error));
             }
             Observation::Ended { exit_code, error } => {
-                self.exit(exit_code, Message::plain(error), stopping, unwanted)
+                self.record_exit(exit_code, StatusMessage::without_reason(error), stopping, unwanted)
             }
             Observation::OutOfMemory(code) => {
-                self.exit(Some(code), Message::new(TaskReason::OutOfMemory, ""), stopping, unwanted);
+                self.record_exit(
+                    Some(code),
+                    StatusMessage::new(TaskReason::OutOfMemory, ""),
+                    stopping,
+                    unwanted,
+                );
             }
             Observation::Lost(error) => {
                 let observed = if stopping || unwanted { Observed::Shutdown } else { Observed::Orphaned };
-                self.end(observed, None, Message::plain(error));
+                self.set_terminal_state(observed, None, StatusMessage::without_reason(error));
             }
-            Observation::Gone => self.end(Observed::Orphaned, None, Message::plain("its container is gone")),
+            Observation::Gone => self.set_terminal_state(
+                Observed::Orphaned,
+                None,
+                StatusMessage::without_reason("its container is gone"),
+            ),
         }
         before != snapshot(self)
     }
 
     /// Records that the task has exited, or could not be started.
-    fn exit(&mut self, exit_code: Option<i32>, error: Message, stopping: bool, unwanted: bool) {
-        if self.evicted {
-            return self.interrupt(exit_code, unwanted);
+    fn record_exit(&mut self, exit_code: Option<i32>, error: StatusMessage, stopping: bool, unwanted: bool) {
+        if self.is_evicted {
+            return self.record_node_shutdown(exit_code, unwanted);
         }
-        if self.fenced {
-            return self.end(Observed::Orphaned, exit_code, Message::plain(FENCED));
+        if self.is_fenced {
+            return self.set_terminal_state(
+                Observed::Orphaned,
+                exit_code,
+                StatusMessage::without_reason(FENCED_ERROR),
+            );
         }
         let observed = match exit_code {
             _ if stopping || unwanted => Observed::Shutdown,
@@ -651,30 +677,34 @@ impl LocalTask {
             Some(_) | None => Observed::Failed,
         };
         let error = match observed {
-            Observed::Failed if self.stopping_unhealthy && !self.warning.is_empty() => Message {
+            Observed::Failed if self.stopping_unhealthy && !self.warning.is_empty() => StatusMessage {
                 reason: self.error.reason,
                 text: format!("{}; it {}", self.error.text, self.warning),
             },
             Observed::Failed if self.stopping_unhealthy => std::mem::take(&mut self.error),
             // A task that was asked to stop and was killed by a signal did not fail.
-            Observed::Shutdown if exit_code.is_some_and(|code| code > 128) => Message::default(),
+            Observed::Shutdown if exit_code.is_some_and(|code| code > 128) => StatusMessage::default(),
             _ => error,
         };
-        self.end(observed, exit_code, error);
+        self.set_terminal_state(observed, exit_code, error);
     }
 
     /// Marks a task as stopped by a node shutdown. If the managers did not request the stop, it is reported as
     /// `Orphaned`, the only state that restart policies do not count.
-    fn interrupt(&mut self, exit_code: Option<i32>, unwanted: bool) {
+    fn record_node_shutdown(&mut self, exit_code: Option<i32>, unwanted: bool) {
         match unwanted {
-            true => self.end(Observed::Shutdown, exit_code, Message::default()),
-            false => self.end(Observed::Orphaned, exit_code, Message::plain(INTERRUPTED)),
+            true => self.set_terminal_state(Observed::Shutdown, exit_code, StatusMessage::default()),
+            false => self.set_terminal_state(
+                Observed::Orphaned,
+                exit_code,
+                StatusMessage::without_reason(NODE_SHUTDOWN_ERROR),
+            ),
         }
     }
 
-    fn end(&mut self, observed: Observed, exit_code: Option<i32>, error: Message) {
-        self.observed = observed;
-        self.pending = PendingRequest::Nothing;
+    fn set_terminal_state(&mut self, observed: Observed, exit_code: Option<i32>, error: StatusMessage) {
+        self.observed_state = observed;
+        self.pending_request = PendingRequest::Nothing;
         self.message.clear();
         self.warning.clear();
         self.exit_code = exit_code;
@@ -685,18 +715,18 @@ impl LocalTask {
         }
     }
 
-    fn report(&self, task: TaskId, node: NodeId) -> Report {
+    fn build_report(&self, task: TaskId, node: NodeId) -> Report {
         Report {
             task,
             node,
-            observed: self.observed,
+            observed: self.observed_state,
             message: if self.message.is_empty() { &self.warning } else { &self.message.text }.clone(),
             error: self.error.text.clone(),
             reason: if self.error.is_empty() { self.message.reason } else { self.error.reason },
             exit_code: self.exit_code,
             pid: self.pid,
             health: self.health,
-            ready: self.ready,
+            ready: self.is_ready,
             exposed_port: 0,
             closed_ports: Vec::new(),
         }
@@ -704,7 +734,7 @@ impl LocalTask {
 }
 
 /// A short description, for tests and logs.
-impl std::fmt::Display for Effect {
+impl std::fmt::Display for SequencedAction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.action {
             Action::Prepare(task) => write!(f, "prepare {}", task.id),

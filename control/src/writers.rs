@@ -7,13 +7,13 @@ use crate::model::{Mode, Mount, Service, TaskSpec, UpdateOrder, VolumeSpec};
 use crate::state::State;
 
 /// A volume on the task's node to which the task may write.
-struct Volume<'a> {
+struct WritableVolume<'a> {
     /// The name as the user wrote it, which may be a template.
     name: &'a str,
     spec: &'a VolumeSpec,
 }
 
-impl Volume<'_> {
+impl WritableVolume<'_> {
     /// Whether each task has its own volume.
     fn is_of_one_task(&self) -> bool {
         [".Task.ID", ".Task.Name"].iter().any(|word| self.name.contains(word))
@@ -25,51 +25,52 @@ impl Volume<'_> {
     }
 
     /// Whether this is the same volume as that of another service's task on the same node.
-    fn is(&self, other: &Self) -> bool {
+    fn is_same_volume(&self, other: &Self) -> bool {
         let is_plain = !self.name.contains("{{");
         is_plain && self.name == other.name
-            || self.directory().is_some() && self.directory() == other.directory()
+            || self.host_directory().is_some() && self.host_directory() == other.host_directory()
     }
 
-    fn directory(&self) -> Option<&String> {
+    fn host_directory(&self) -> Option<&String> {
         self.spec.options.get("device")
     }
 
     /// Whether this may be the same volume for another task of the same slot, as far as is known before
     /// either has a node.
-    fn may_be(&self, other: &Self) -> bool {
+    fn may_be_same_volume(&self, other: &Self) -> bool {
         if self.is_of_one_task() || other.is_of_one_task() {
             return false;
         }
         self.name == other.name
             || [self, other].iter().any(|volume| volume.name.contains("{{"))
-            || self.directory().is_some() && self.directory() == other.directory()
+            || self.host_directory().is_some() && self.host_directory() == other.host_directory()
     }
 }
 
-fn volumes(spec: &TaskSpec) -> impl Iterator<Item = Volume<'_>> {
+fn volumes(spec: &TaskSpec) -> impl Iterator<Item = WritableVolume<'_>> {
     let mounts = spec.containers.iter().flat_map(|container| &container.mounts);
     mounts.filter_map(|mount| match mount {
         Mount::Volume { spec, read_only: false, .. } => {
-            mount.local_volume().map(|name| Volume { name, spec })
+            mount.local_volume_name().map(|name| WritableVolume { name, spec })
         }
         Mount::Volume { .. } | Mount::Bind { .. } | Mount::Tmpfs { .. } => None,
     })
 }
 
 /// Whether two tasks of one slot may write to the same volume if they run on the same node.
-pub(crate) fn collide(one: &TaskSpec, other: &TaskSpec) -> bool {
-    volumes(one).any(|mine| volumes(other).any(|its| mine.may_be(&its)))
+pub(crate) fn may_share_volume(one: &TaskSpec, other: &TaskSpec) -> bool {
+    volumes(one).any(|mine| volumes(other).any(|its| mine.may_be_same_volume(&its)))
 }
 
 /// Warnings about other tasks that may write to the same files as the tasks of a service.
-pub fn warnings(state: &State, service: ServiceId) -> Vec<String> {
+pub fn shared_write_warnings(state: &State, service: ServiceId) -> Vec<String> {
     let Some(service) = state.service(service) else { return Vec::new() };
     let mut warnings = Vec::new();
     for volume in volumes(&service.spec.task) {
         let name = volume.name;
         let several = matches!(service.spec.mode, Mode::Replicated { replicas } if replicas > 1);
-        let is_uploaded = crate::uploads::of_spec(&service.spec.task).any(|(uploaded, _)| uploaded == name);
+        let is_uploaded =
+            crate::uploads::spec_uploads(&service.spec.task).any(|(uploaded, _)| uploaded == name);
         if several
             && service.spec.task.placement.max_per_node != 1
             && !volume.is_of_one_slot()
@@ -88,14 +89,14 @@ pub fn warnings(state: &State, service: ServiceId) -> Vec<String> {
         let others = state
             .services()
             .filter(|other| other.id != service.id && is_stranger(other) && is_at_work(state, other));
-        for other in others.filter(|other| volumes(&other.spec.task).any(|its| volume.is(&its))) {
+        for other in others.filter(|other| volumes(&other.spec.task).any(|its| volume.is_same_volume(&its))) {
             let by_hand = other.spec.task.containers.iter().any(|container| container.options.standalone);
             let what = if by_hand { "container" } else { "service" };
             warnings.push(format!("{what} {} also writes to volume {name}", other.spec.name));
         }
     }
     if service.spec.update.order == UpdateOrder::StartFirst {
-        let paths = directories(&service.spec.task).map(|path| {
+        let paths = writable_host_dirs(&service.spec.task).map(|path| {
             format!("with start-first, the old and new tasks on a node write to {path} at the same time")
         });
         warnings.extend(paths);
@@ -108,8 +109,8 @@ fn is_at_work(state: &State, service: &Service) -> bool {
 }
 
 /// Directories of the node to which a task may write, except those that never contain user data.
-fn directories(spec: &TaskSpec) -> impl Iterator<Item = &str> {
-    spec.mounts().filter_map(Mount::data_path)
+fn writable_host_dirs(spec: &TaskSpec) -> impl Iterator<Item = &str> {
+    spec.mounts().filter_map(Mount::writable_data_path)
 }
 
 #[cfg(test)]
@@ -128,7 +129,7 @@ mod tests {
             (spec.task, spec.update.order) = (Arc::new(task), UpdateOrder::StartFirst);
             let service = testbed.service(spec);
             testbed.tick();
-            warnings(&testbed.state, service)
+            shared_write_warnings(&testbed.state, service)
         };
         assert_eq!(requested("db", 1, spec("data", false, &[])), [""; 0]);
         assert_eq!(requested("reader", 1, spec("data", true, &[])), [""; 0]);
@@ -190,9 +191,12 @@ mod tests {
             (spec("data-{{.Task.ID}}", false, &[]), false),
             (spec("data", false, &nfs), false),
         ] {
-            assert_eq!(collide(&data, &other), does, "{other:?}");
-            assert_eq!(collide(&other, &data), does, "{other:?}");
+            assert_eq!(may_share_volume(&data, &other), does, "{other:?}");
+            assert_eq!(may_share_volume(&other, &data), does, "{other:?}");
         }
-        assert!(collide(&spec("a", false, &directory), &spec("b", false, &directory)), "it is one directory");
+        assert!(
+            may_share_volume(&spec("a", false, &directory), &spec("b", false, &directory)),
+            "it is one directory"
+        );
     }
 }

@@ -13,31 +13,37 @@ const EVENTS_MAX: usize = 1024;
 const ACTION_CHARS_MAX: usize = 512;
 
 /// The recent events, and their subscribers.
-pub struct Activity {
-    recent: Mutex<VecDeque<pb::Event>>,
+pub struct EventLog {
+    recent_events: Mutex<VecDeque<pb::Event>>,
     sender: broadcast::Sender<pb::Event>,
 }
 
-impl Default for Activity {
+impl Default for EventLog {
     fn default() -> Self {
-        Self { recent: Mutex::default(), sender: broadcast::Sender::new(EVENTS_MAX) }
+        Self { recent_events: Mutex::default(), sender: broadcast::Sender::new(EVENTS_MAX) }
     }
 }
 
-impl Activity {
+impl EventLog {
     /// Records an event of a container, with Docker's name for the action.
-    pub fn container(&self, executor: &Executor, id: &str, action: &str, attributes: &[(&str, &str)]) {
+    pub fn record_container_event(
+        &self,
+        executor: &Executor,
+        id: &str,
+        action: &str,
+        attributes: &[(&str, &str)],
+    ) {
         let name = executor.inspect(id).ok().and_then(|mut it| it.labels.remove(NAME_LABEL));
         self.record("container", action, (id, &name.unwrap_or_default()), attributes);
     }
 
     /// Records an event of an image.
-    pub fn image(&self, action: &str, id: &str, name: &str) {
+    pub fn record_image_event(&self, action: &str, id: &str, name: &str) {
         self.record("image", action, (id, name), &[]);
     }
 
     /// Records that a volume was created or removed.
-    pub fn volume(&self, name: &str, exists: bool) {
+    pub fn record_volume_event(&self, name: &str, exists: bool) {
         self.record(
             "volume",
             if exists { "create" } else { "destroy" },
@@ -48,7 +54,7 @@ impl Activity {
 
     /// Returns the events since `since_ms`, and a receiver for all later ones.
     pub fn subscribe(&self, since_ms: u64) -> (Vec<pb::Event>, broadcast::Receiver<pb::Event>) {
-        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = self.recent_events.lock().unwrap_or_else(PoisonError::into_inner);
         (recent.iter().filter(|event| event.at_ms >= since_ms).cloned().collect(), self.sender.subscribe())
     }
 
@@ -66,7 +72,7 @@ impl Activity {
             attributes: attributes.iter().map(attribute).collect(),
             ..Default::default()
         };
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent_events.lock().unwrap_or_else(PoisonError::into_inner);
         if recent.len() == EVENTS_MAX {
             recent.pop_front();
         }
@@ -82,11 +88,11 @@ mod tests {
 
     #[test]
     fn a_subscriber_gets_the_recent_events_and_then_each_new_one() {
-        let activity = Activity::default();
-        (0..=EVENTS_MAX).for_each(|number| activity.volume(&number.to_string(), true));
+        let activity = EventLog::default();
+        (0..=EVENTS_MAX).for_each(|number| activity.record_volume_event(&number.to_string(), true));
         let (recent, mut later) = activity.subscribe(0);
         assert_eq!((recent.len(), recent[0].id.as_str()), (EVENTS_MAX, "1"));
-        activity.volume("data", false);
+        activity.record_volume_event("data", false);
         assert_eq!(later.try_recv().map(|event| event.action), Ok("destroy".into()));
         assert!(activity.subscribe(u64::MAX).0.is_empty());
     }

@@ -32,7 +32,7 @@ pub async fn bind(state_dir: &Path, identity: Identity) -> Result<(Identity, Tcp
 
 /// The address that a node uses to connect to itself when its advertise address may not work: behind NAT, that
 /// address belongs to a router, and the port may differ.
-pub fn local(identity: &Identity) -> Option<SocketAddr> {
+pub fn self_connect_address(identity: &Identity) -> Option<SocketAddr> {
     let listen: SocketAddr = identity.listen_addr.parse().ok()?;
     let advertised: SocketAddr = identity.advertise_addr.parse().ok()?;
     if !listen.ip().is_unspecified() {
@@ -52,7 +52,7 @@ pub fn check_family(listen: SocketAddr, advertise: SocketAddr) -> Result<()> {
     Ok(())
 }
 
-fn addresses() -> Result<Vec<IpAddr>> {
+fn interface_addresses() -> Result<Vec<IpAddr>> {
     let all = nix::ifaddrs::getifaddrs().context("cannot list this machine's addresses")?;
     let ip = |address: nix::sys::socket::SockaddrStorage| {
         let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
@@ -63,7 +63,7 @@ fn addresses() -> Result<Vec<IpAddr>> {
 
 /// Whether an "ip:port" is an address of this machine itself.
 pub fn is_local(addr: &str) -> bool {
-    let (Ok(addr), Ok(own)) = (addr.parse::<SocketAddr>(), addresses()) else { return false };
+    let (Ok(addr), Ok(own)) = (addr.parse::<SocketAddr>(), interface_addresses()) else { return false };
     own.contains(&addr.ip())
 }
 

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const MISSES_MAX: u32 = 2;
 
 /// Watches this machine's address until `stop`.
-pub async fn follow(daemon: Arc<Daemon>, stop: CancellationToken) {
+pub async fn watch_address(daemon: Arc<Daemon>, stop: CancellationToken) {
     let mut missing = 0;
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -32,7 +32,7 @@ pub async fn follow(daemon: Arc<Daemon>, stop: CancellationToken) {
         if is_local(&identity.advertise_addr) {
             missing = 0;
             if !identity.advertises_own
-                && let Err(error) = member.advertises_own()
+                && let Err(error) = member.mark_address_local()
             {
                 tracing::warn!(
                     error = format!("{error:#}"),
@@ -46,7 +46,7 @@ pub async fn follow(daemon: Arc<Daemon>, stop: CancellationToken) {
             continue;
         }
         missing = 0;
-        if let Err(error) = catch_up(&daemon).await {
+        if let Err(error) = restart_if_changed(&daemon).await {
             tracing::error!(
                 error = format!("{error:#}"),
                 "cannot reconnect to the cluster from the new address yet"
@@ -56,7 +56,7 @@ pub async fn follow(daemon: Arc<Daemon>, stop: CancellationToken) {
 }
 
 /// Restarts the member at the machine's current address, if the address has changed.
-pub async fn catch_up(daemon: &Arc<Daemon>) -> Result<()> {
+pub async fn restart_if_changed(daemon: &Arc<Daemon>) -> Result<()> {
     let Membership::Active(member) = daemon.membership() else { return Ok(()) };
     let identity = member.identity();
     let Some(next) = changed_address(&identity) else { return Ok(()) };
@@ -66,7 +66,7 @@ pub async fn catch_up(daemon: &Arc<Daemon>) -> Result<()> {
 
 /// Stops the member and starts it again with the new address. Containers keep running.
 async fn restart_member(daemon: &Arc<Daemon>, member: &Arc<Member>, next: SocketAddr) -> Result<()> {
-    let changing = daemon.changing.lock().await;
+    let changing = daemon.membership_lock.lock().await;
     let is_same = matches!(daemon.membership(), Membership::Active(now) if Arc::ptr_eq(&now, member));
     if !is_same {
         return Ok(());

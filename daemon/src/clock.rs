@@ -26,17 +26,17 @@ pub fn now() -> Timestamp {
 /// time server. Only then may it also go backward: once the clock is synchronized, and through
 /// [`Change::SetClockBack`](rswarm_control::Change::SetClockBack), which the leader proposes when it sees that cluster
 /// time is ahead.
-pub fn after(seen: Timestamp) -> Timestamp {
+pub fn cluster_time_after(seen: Timestamp) -> Timestamp {
     let uptime = clock_gettime(ClockId::Boottime).tv_sec;
     let is_synchronized: &dyn Fn() -> bool =
         &|| CAN_BE_SET_BACK.load(Ordering::Relaxed) && wall_clock::is_synchronized();
-    CLOCK.after(now(), Instant::now(), seen, (uptime < BOOT_WINDOW_SECS).then_some(is_synchronized))
+    CLOCK.time_after(now(), Instant::now(), seen, (uptime < BOOT_WINDOW_SECS).then_some(is_synchronized))
 }
 
 /// Observes a new state, in which cluster time may have been set back.
-pub fn follow(before: Timestamp, state: &State) {
-    CAN_BE_SET_BACK.store(state.level() >= level::CLOCK, Ordering::Relaxed);
-    if before.is_ahead_of(state.clock()) {
+pub fn observe_state(before: Timestamp, state: &State) {
+    CAN_BE_SET_BACK.store(state.feature_level() >= level::CLOCK_CORRECTION, Ordering::Relaxed);
+    if before.is_ahead_of(state.cluster_time()) {
         *CLOCK.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }
@@ -68,7 +68,7 @@ struct MonotonicClock(Mutex<Option<(Instant, u64)>>);
 
 impl MonotonicClock {
     /// Shortly after boot, `just_started` returns whether the wall clock is known to be correct.
-    fn after(
+    fn time_after(
         &self,
         wall: Timestamp,
         at: Instant,
@@ -77,7 +77,7 @@ impl MonotonicClock {
     ) -> Timestamp {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = last.map(|(then, time_us)| (at.saturating_duration_since(then), time_us));
-        let time = monotonic::time_us(before, wall, seen, just_started);
+        let time = monotonic::cluster_time_us(before, wall, seen, just_started);
         *last = Some((at, time));
         Timestamp(time / 1000)
     }
@@ -97,7 +97,7 @@ mod tests {
 
         fn after(&self, passed: u64, wall: u64, seen: u64) -> u64 {
             let at = self.1 + Duration::from_millis(passed);
-            self.0.after(Timestamp(wall), at, Timestamp(seen), None).0
+            self.0.time_after(Timestamp(wall), at, Timestamp(seen), None).0
         }
     }
 
@@ -144,7 +144,7 @@ mod tests {
         let is_synchronized: &dyn Fn() -> bool = &|| false;
         let after = |passed, wall, is_new: bool| {
             let at = began + Duration::from_millis(passed);
-            clock.after(Timestamp(wall), at, Timestamp(0), is_new.then_some(is_synchronized)).0
+            clock.time_after(Timestamp(wall), at, Timestamp(0), is_new.then_some(is_synchronized)).0
         };
         let day = 24 * 3_600_000;
         assert_eq!(after(0, 1_000, true), 1_000, "the time at which the machine was switched off");
@@ -158,7 +158,7 @@ mod tests {
         let (clock, began) = (MonotonicClock(Mutex::new(None)), Instant::now());
         let after = |passed, wall, seen, is_synchronized: bool| {
             let at = began + Duration::from_millis(passed);
-            clock.after(Timestamp(wall), at, Timestamp(seen), Some(&|| is_synchronized)).0
+            clock.time_after(Timestamp(wall), at, Timestamp(seen), Some(&|| is_synchronized)).0
         };
         let hour = 3_600_000;
         assert_eq!(after(0, 1_000 + hour, 0, false), 1_000 + hour, "the clock shows local time");

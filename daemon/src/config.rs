@@ -4,14 +4,14 @@ mod egress_target;
 mod file;
 
 pub use egress_target::EgressTarget;
-pub use file::{Key, Otlp, Registry, tables};
+pub use file::{ConfigKey, Otlp, Registry, documented_tables};
 
 use anyhow::{Context, Result};
 use file::File;
 use rswarm_containers::cdi;
 use rswarm_containers::executor::UserIds;
 use rswarm_control::disk::Thresholds;
-use rswarm_control::model::{GenericResources, Labels, stocks};
+use rswarm_control::model::{GenericResources, Labels, parse_node_resources};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -80,7 +80,7 @@ pub struct Config {
     pub metrics_addr: Option<SocketAddr>,
     /// Whether to use longer Raft timeouts: two heartbeats per second, and elections after 1.5
     /// to 3 s.
-    pub patient: bool,
+    pub uses_wan_timeouts: bool,
     /// The host ID range for containers with their own user namespace.
     pub user_ids: UserIds,
     /// The OCI runtime that creates containers. If `None`, the shims do.
@@ -96,7 +96,7 @@ pub struct Config {
     /// The labels that constraints read as `engine.labels.KEY`.
     pub labels: Labels,
     /// The generic resources that this machine offers to tasks.
-    pub generic: GenericResources,
+    pub generic_resources: GenericResources,
     /// Per-registry settings, by "host" or "host:port".
     pub registries: BTreeMap<String, Registry>,
     /// The OpenTelemetry collector. If `None`, nothing is exported.
@@ -106,7 +106,7 @@ pub struct Config {
     /// The disk usage thresholds for image garbage collection, and for no longer scheduling tasks on the node.
     pub disk_thresholds: Thresholds,
     /// Warnings about keys in the file that have no effect any more.
-    pub obsolete: Vec<String>,
+    pub obsolete_key_warnings: Vec<String>,
 }
 
 impl Config {
@@ -137,28 +137,31 @@ impl Config {
                 .or(file.listen_addr)
                 .unwrap_or_else(|| SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT))),
             metrics_addr: flags.metrics_addr.or(file.metrics_addr),
-            patient: flags.patient || file.patient,
+            uses_wan_timeouts: flags.patient || file.patient,
             user_ids: file
                 .user_ids
                 .map_or(Ok(UserIds::default()), |text| text.parse())
                 .map_err(|error| anyhow::anyhow!("user-ids: {error}"))
                 .with_context(unusable)?,
             runtime: flags.runtime.or(file.runtime),
-            cdi_spec_dirs: file.cdi_spec_dirs.unwrap_or_else(|| cdi::DIRECTORIES.map(PathBuf::from).to_vec()),
+            cdi_spec_dirs: file
+                .cdi_spec_dirs
+                .unwrap_or_else(|| cdi::DEFAULT_SPEC_DIRS.map(PathBuf::from).to_vec()),
             shared_paths: absolute_paths(file.shared_paths.unwrap_or_default()).with_context(unusable)?,
             docker_port,
             insecure_registries: file.insecure_registries,
             labels: labels(&file.labels).with_context(unusable)?,
-            generic: stocks(&file.generic_resources).with_context(unusable)?,
+            generic_resources: parse_node_resources(&file.generic_resources).with_context(unusable)?,
             registries: file.registry,
             otlp: file.otlp,
             egress_target: egress_target(file.egress_target).with_context(unusable)?,
             disk_thresholds: Thresholds {
-                image_gc: percent("image-gc-threshold", file.image_gc_threshold).with_context(unusable)?,
-                pressure: percent("disk-pressure-threshold", file.disk_pressure_threshold)
+                image_gc: validate_percent("image-gc-threshold", file.image_gc_threshold)
+                    .with_context(unusable)?,
+                pressure: validate_percent("disk-pressure-threshold", file.disk_pressure_threshold)
                     .with_context(unusable)?,
             },
-            obsolete: Vec::from_iter(file.trunk_port.map(|_| {
+            obsolete_key_warnings: Vec::from_iter(file.trunk_port.map(|_| {
                 format!("trunk-port in {path} is obsolete and has no effect: all container traffic uses UDP")
             })),
         })
@@ -171,7 +174,7 @@ fn egress_target(configured: Option<String>) -> Result<EgressTarget> {
     text.parse().context("egress-target")
 }
 
-fn percent(key: &str, value: Option<u8>) -> Result<Option<u8>> {
+fn validate_percent(key: &str, value: Option<u8>) -> Result<Option<u8>> {
     anyhow::ensure!(
         value.is_none_or(|percent| (1..=100).contains(&percent)),
         "{key} must be a percentage from 1 to 100"
@@ -229,12 +232,12 @@ fn read(path: &Path) -> Result<File> {
 /// name of an interface), or this machine's only one.
 pub fn advertise_addr(given: &str, port: u16) -> Result<SocketAddr> {
     if let Ok(addr) = given.parse::<SocketAddr>() {
-        return specified(addr);
+        return require_specific_ip(addr);
     }
     if let Ok(ip) = given.trim_matches(['[', ']']).parse::<IpAddr>() {
-        return specified(SocketAddr::new(ip, port));
+        return require_specific_ip(SocketAddr::new(ip, port));
     }
-    let addresses = addresses()?;
+    let addresses = interface_addresses()?;
     let (name, port) = match given.rsplit_once(':') {
         Some((name, text)) => (name, text.parse().with_context(|| format!("`{text}` is not a port"))?),
         None => (given, port),
@@ -244,7 +247,7 @@ pub fn advertise_addr(given: &str, port: u16) -> Result<SocketAddr> {
         let (_, ip) = found.with_context(|| {
             format!(
                 "`{name}` is neither an address nor an interface of this machine; it has {}",
-                listing(&addresses)
+                format_addresses(&addresses)
             )
         })?;
         return Ok(SocketAddr::new(*ip, port));
@@ -259,12 +262,12 @@ pub fn advertise_addr(given: &str, port: u16) -> Result<SocketAddr> {
         ),
         _ => anyhow::bail!(
             "could not choose an address to advertise: this machine has {}; choose one with --advertise-addr",
-            listing(&addresses)
+            format_addresses(&addresses)
         ),
     }
 }
 
-fn specified(addr: SocketAddr) -> Result<SocketAddr> {
+fn require_specific_ip(addr: SocketAddr) -> Result<SocketAddr> {
     anyhow::ensure!(
         !addr.ip().is_unspecified(),
         "cannot advertise {}: other nodes need an address that they can reach",
@@ -279,14 +282,14 @@ fn specified(addr: SocketAddr) -> Result<SocketAddr> {
     Ok(SocketAddr::new(addr.ip().to_canonical(), addr.port()))
 }
 
-fn listing(addresses: &[(String, IpAddr)]) -> String {
+fn format_addresses(addresses: &[(String, IpAddr)]) -> String {
     let entries: Vec<String> = addresses.iter().map(|(name, ip)| format!("{ip} ({name})")).collect();
     if entries.is_empty() { "only loopback".into() } else { entries.join(", ") }
 }
 
 /// This machine's addresses with their interfaces, IPv4 first, without loopback and link-local ones, and without
 /// those of interfaces that rswarm itself made.
-fn addresses() -> Result<Vec<(String, IpAddr)>> {
+fn interface_addresses() -> Result<Vec<(String, IpAddr)>> {
     let all = nix::ifaddrs::getifaddrs().context("cannot list this machine's addresses")?;
     let mut found: Vec<(String, IpAddr)> = all
         .filter_map(|interface| {
@@ -370,7 +373,7 @@ mod tests {
         let otlp = config("[otlp]\nendpoint = \"http://collector:4318\"").unwrap().otlp;
         assert_eq!(otlp.map(|otlp| otlp.endpoint), Some("http://collector:4318".into()));
         assert_eq!(config("").unwrap().otlp, None, "nothing is sent by default");
-        assert!(config("trunk-port = 2378").unwrap().obsolete[0].contains("obsolete"));
+        assert!(config("trunk-port = 2378").unwrap().obsolete_key_warnings[0].contains("obsolete"));
         assert_eq!(config("image-gc-threshold = 70").unwrap().disk_thresholds.image_gc, Some(70));
         assert!(
             config("disk-pressure-threshold = 0").is_err() && config("image-gc-threshold = 101").is_err()
@@ -379,7 +382,7 @@ mod tests {
             .unwrap();
         assert_eq!(good.labels["rack"], "r1");
         assert_eq!(good.labels["fast"], "");
-        assert_eq!(good.generic["gpu"].len(), 2);
+        assert_eq!(good.generic_resources["gpu"].len(), 2);
         for bad in ["labels = [\"=x\"]", "labels = [\"a=1\", \"a=2\"]", "generic-resources = [\"gpu\"]"] {
             let error = format!("{:#}", config(bad).unwrap_err());
             assert!(error.contains("rswarm.toml: "), "{error}");

@@ -4,7 +4,7 @@
 //! Containers are the children of their shims and keep running, unless the whole machine is shutting down.
 
 use crate::address_change;
-use crate::agent::shutdown::{running, stop_containers};
+use crate::agent::shutdown::{running_tasks, stop_containers};
 use crate::api;
 use crate::config::Config;
 use crate::handover;
@@ -19,8 +19,8 @@ use crate::task_sockets::{TaskSocket, TaskSockets};
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
 use rswarm_containers::executor::Executor;
-use rswarm_containers::image::{Registries, Store};
-use rswarm_containers::volume::Volumes;
+use rswarm_containers::image::{RegistrySettings, Store};
+use rswarm_containers::volume::VolumeStore;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::windows;
 use std::fs::File;
@@ -59,36 +59,36 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     if let Err(error) = crate::machine::without_dumped_memory() {
         tracing::warn!(%error, "cannot exclude memory from core dumps; they may contain secrets");
     }
-    let mut service = systemd::Service::detect();
+    let mut service = systemd::SystemdService::detect();
     if let Some(service) = &mut service
-        && let Err(error) = service.delegate(&mut config).await
+        && let Err(error) = service.delegate_cgroup(&mut config).await
     {
         let (error, parent) = (format!("{error:#}"), &config.cgroup_parent);
         tracing::warn!(error, "systemd delegates no cgroup: new containers run in /{parent}");
     }
-    config.obsolete.iter().for_each(|warning| tracing::warn!("{warning}"));
+    config.obsolete_key_warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let config = Arc::new(config);
     // Install the handlers before creating the socket, so that a daemon that responds can also be stopped gracefully.
     let stop_signal = stop_signal()?;
     let stop = CancellationToken::new();
-    let incoming = listen::unix(&config.socket, stop.clone()).await?;
+    let incoming = listen::accept_unix(&config.socket, stop.clone()).await?;
     let images = Store::open(config.state_dir.join("images"))
         .with_context(|| format!("cannot open the image store in {}", config.state_dir.display()))?;
-    let volumes = Volumes::open(config.state_dir.join("volumes"), config.run_dir.join("mounts"))
+    let volumes = VolumeStore::open(config.state_dir.join("volumes"), config.run_dir.join("mounts"))
         .with_context(|| format!("cannot open the volumes in {}", config.state_dir.display()))?;
     let uploads = rswarm_containers::upload::Store::open(config.state_dir.join("uploads"))
         .with_context(|| format!("cannot open the uploads in {}", config.state_dir.display()))?;
     let executor = open_executor(&config, "/sys/fs/cgroup").await?;
     let (task_sockets, from_containers) = TaskSockets::new(sockets);
-    let activity = Arc::<crate::activity::Activity>::default();
+    let activity = Arc::<crate::activity::EventLog>::default();
     let observer = activity.clone();
-    volumes.observe(move |name, exists| observer.volume(name, exists));
+    volumes.set_observer(move |name, exists| observer.record_volume_event(name, exists));
     let host_services = HostServices {
         activity,
         config: config.clone(),
         executor: Arc::new(executor),
         images: Arc::new(images),
-        registries: Arc::new(registries(&config)),
+        registries: Arc::new(registry_settings(&config)),
         volumes: Arc::new(volumes),
         uploads: Arc::new(uploads),
         task_sockets: Arc::new(task_sockets),
@@ -100,7 +100,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         crate::background::spawn(daemon.clone().resume(resuming, first));
     }
 
-    crate::background::spawn(address_change::follow(daemon.clone(), stop.child_token()));
+    crate::background::spawn(address_change::watch_address(daemon.clone(), stop.child_token()));
 
     let owner = daemon.clone();
     let control = api::control::Control::new(Arc::new(move || owner.member().ok()));
@@ -115,7 +115,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         .add_service(pb::insight_server::InsightServer::new(control.clone()))
         .add_service(pb::event_log_server::EventLogServer::new(control.clone()))
         .add_service(api::registries::server(&daemon.host_services, manager))
-        .add_service(pb::containers_server::ContainersServer::new(api::containers::Containers::new(
+        .add_service(pb::containers_server::ContainersServer::new(api::containers::ContainersService::new(
             daemon.clone(),
         )))
         .add_service(pb::control_server::ControlServer::new(control).max_encoding_message_size(64 << 20))
@@ -139,11 +139,11 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         if let Ok(member) = daemon.member() {
             member.agent().announce_restart().await;
         }
-    } else if let Err(error) = systemd::with_extended_timeout(crate::shutdown::prepare(&daemon)).await {
+    } else if let Err(error) = systemd::with_extended_timeout(crate::shutdown::stop_tasks(&daemon)).await {
         tracing::error!("{error:#}");
     }
     let shutdown = async {
-        let _changing = daemon.changing.lock().await;
+        let _changing = daemon.membership_lock.lock().await;
         let Membership::Active(member) = daemon.membership() else { return Ok(()) };
         let sockets = member.stop().await;
         if !is_shutdown
@@ -164,7 +164,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     }
     stop.cancel();
     served.abort();
-    daemon.host_services.executor.tidy().await;
+    daemon.host_services.executor.remove_parent_cgroups().await;
     for file in [&config.socket, &config.run_dir.join(RUN_LOCK)] {
         let _ = std::fs::remove_file(file);
     }
@@ -190,7 +190,7 @@ pub async fn shut_down_offline(mut config: Config) -> Result<usize> {
     // No container is started, so skip the runtime check and cgroup creation. Each container records its own.
     config.runtime = None;
     let executor = open_executor(&config, "/dev/null").await?;
-    let tasks = running(&executor).len();
+    let tasks = running_tasks(&executor).len();
     systemd::with_extended_timeout(stop_containers(&executor, &config.run_dir)).await?;
     Ok(tasks)
 }
@@ -210,9 +210,9 @@ async fn open_executor(config: &Config, cgroup_mount: &str) -> Result<Executor> 
 }
 
 /// The registry settings from the configuration, with this machine's credentials.
-fn registries(config: &Config) -> Registries {
-    let mut registries = Registries::from_environment();
-    registries.logins = Some(config.state_dir.join("registry-logins.json"));
+fn registry_settings(config: &Config) -> RegistrySettings {
+    let mut registries = RegistrySettings::from_environment();
+    registries.login_file = Some(config.state_dir.join("registry-logins.json"));
     config.insecure_registries.iter().for_each(|host| registries.add_plain_http(host));
     for (host, settings) in &config.registries {
         if settings.plain_http {
@@ -224,7 +224,7 @@ fn registries(config: &Config) -> Registries {
             }
         }
         if let Some(ca) = &settings.ca {
-            registries.roots.insert(host.clone(), ca.clone());
+            registries.ca_files.insert(host.clone(), ca.clone());
         }
     }
     registries

@@ -3,7 +3,7 @@
 //! starts. Builds without debug assertions ignore both.
 
 /// All failpoints: the steps of replacing any small file, of `init`, of `join`, and of a renewal.
-pub const POINTS: [&str; 13] = [
+pub const FAILPOINTS: [&str; 13] = [
     "identity.opened",
     "identity.written",
     "identity.synced",
@@ -19,27 +19,27 @@ pub const POINTS: [&str; 13] = [
     "renewal.saved",
 ];
 
-fn armed() -> Option<String> {
+fn armed_failpoint() -> Option<String> {
     cfg!(debug_assertions).then(|| std::env::var("RSWARM_DIES_AT").ok()).flatten()
 }
 
 /// Whether a failpoint in the renewal is set; the certificate then counts as due for renewal.
 #[inline]
-pub fn renews() -> bool {
-    armed().is_some_and(|at| at.starts_with("renewal."))
+pub fn forces_renewal() -> bool {
+    armed_failpoint().is_some_and(|at| at.starts_with("renewal."))
 }
 
 /// Aborts the process if the failpoint `point` is set.
 #[inline]
-pub fn reach(point: &str) {
-    debug_assert!(POINTS.contains(&point), "{point} is not a registered failpoint");
-    if armed().is_some_and(|at| at == point) {
+pub fn abort_if_armed(point: &str) {
+    debug_assert!(FAILPOINTS.contains(&point), "{point} is not a registered failpoint");
+    if armed_failpoint().is_some_and(|at| at == point) {
         std::process::abort();
     }
 }
 
 /// Panics if the failpoint of `part` is set. Called when a component starts for the first time.
-pub fn panic(part: &str) {
+pub fn panic_if_armed(part: &str) {
     let points =
         cfg!(debug_assertions).then(|| std::env::var("FAILPOINTS").ok()).flatten().unwrap_or_default();
     let panics = points.split(',').any(|point| point.strip_prefix("panic.") == Some(part));

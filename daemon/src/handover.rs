@@ -58,13 +58,13 @@ pub fn leave(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
 pub fn receive(run_dir: &Path) -> Sockets {
     let socket_path = run_dir.join(HANDOVER_SOCKET);
     let Ok(stream) = UnixStream::connect(&socket_path) else { return Sockets::new() };
-    let received = received(stream);
+    let received = receive_sockets(stream);
     received
         .inspect_err(|error| tracing::warn!(%error, "cannot take over the previous daemon's sockets"))
         .unwrap_or_default()
 }
 
-fn received(stream: UnixStream) -> io::Result<Sockets> {
+fn receive_sockets(stream: UnixStream) -> io::Result<Sockets> {
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
     let (_, held) = take(stream.as_fd())?;
     let held = held.into_iter().next().ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -84,11 +84,11 @@ pub fn dispatch() -> Option<ExitCode> {
     let socket_path =
         arguments.next().filter(|first| first == OsStr::new(HOLD_COMMAND)).and_then(|_| arguments.next())?;
     // Nobody reads this process's output, so an error is only an exit code.
-    Some(if hold(Path::new(&socket_path)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Some(if hold_sockets(Path::new(&socket_path)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Waits for the next daemon, and sends it this process's standard input: the socket pair end that holds the sockets.
-fn hold(socket_path: &Path) -> io::Result<()> {
+fn hold_sockets(socket_path: &Path) -> io::Result<()> {
     let listener = UnixListener::from(io::stdout().as_fd().try_clone_to_owned()?);
     let ready_count = rustix::event::poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&HOLD_TIMEOUT))?;
     std::fs::remove_file(socket_path)?;

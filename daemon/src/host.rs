@@ -1,24 +1,24 @@
 //! The services of this machine that a member of a cluster uses: containers, images and volumes.
 
-use crate::activity::Activity;
+use crate::activity::EventLog;
 use crate::config::Config;
 use crate::task_sockets::TaskSockets;
 use rswarm_containers::executor::Executor;
-use rswarm_containers::image::{Registries, Store};
+use rswarm_containers::image::{RegistrySettings, Store};
 use rswarm_containers::upload;
-use rswarm_containers::volume::Volumes;
+use rswarm_containers::volume::VolumeStore;
 use std::sync::Arc;
 
 /// The services of this machine that a member uses.
 #[derive(Clone)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct HostServices {
-    pub activity: Arc<Activity>,
+    pub activity: Arc<EventLog>,
     pub config: Arc<Config>,
     pub executor: Arc<Executor>,
     pub images: Arc<Store>,
-    pub registries: Arc<Registries>,
-    pub volumes: Arc<Volumes>,
+    pub registries: Arc<RegistrySettings>,
+    pub volumes: Arc<VolumeStore>,
     pub uploads: Arc<upload::Store>,
     pub task_sockets: Arc<TaskSockets>,
 }

@@ -13,10 +13,10 @@ use rswarm_control::state::{Change, State};
 const CLOCK_SKEW_SECONDS: u64 = 60;
 
 /// Returns the certificates that gateways can use, and the secret name and error of each unusable one.
-pub fn all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>) {
+pub fn load_all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>) {
     let (mut usable, mut unusable) = (Vec::new(), Vec::new());
     for content in state.contents().filter(|content| content.is_certificate()) {
-        let Some(payload) = state.payload(content.current().1.payload) else { continue };
+        let Some(payload) = state.payload(content.current_version().1.payload) else { continue };
         let is_renewed = content.labels.contains_key(ACME_LABEL);
         // Loading a key is slow, so skip keys that the cluster generated itself.
         match parse(&content.name, &payload.bytes.0, is_renewed, !is_renewed) {
@@ -29,11 +29,14 @@ pub fn all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>) {
 
 /// Rejects changes that would store a certificate that gateways cannot use.
 pub fn check(state: &State, changes: &[Change]) -> Result<(), Rejection> {
-    for (name, bytes, is_renewed) in certificates::stored_by(state, changes) {
+    for (name, bytes, is_renewed) in certificates::certificates_in_changes(state, changes) {
         let checked = parse(name, bytes, is_renewed, true).and_then(|certificate| {
             let now = clock::now().0 / 1000;
-            ensure!(is_renewed || certificate.valid.end > now, "it has expired");
-            ensure!(is_renewed || certificate.valid.start <= now + CLOCK_SKEW_SECONDS, "it is not valid yet");
+            ensure!(is_renewed || certificate.validity.end > now, "it has expired");
+            ensure!(
+                is_renewed || certificate.validity.start <= now + CLOCK_SKEW_SECONDS,
+                "it is not valid yet"
+            );
             Ok(())
         });
         checked.map_err(|error| {
@@ -52,5 +55,5 @@ fn parse(secret: &str, bytes: &[u8], is_renewed: bool, checks_key: bool) -> Resu
     if checks_key {
         rswarm_gateway::check_key_pair(pem)?;
     }
-    Ok(HostsCertificate { secret: secret.to_owned(), hosts, valid: ca::validity(pem)?, is_renewed })
+    Ok(HostsCertificate { secret: secret.to_owned(), hosts, validity: ca::validity(pem)?, is_renewed })
 }

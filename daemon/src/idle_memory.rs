@@ -12,16 +12,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A thread that worked for more than 1/N of the time is busy, and would need the memory again immediately.
 const BUSY_DIVISOR: u32 = 10;
 
-static RELEASE: OnceLock<fn()> = OnceLock::new();
+static RELEASE_HOOK: OnceLock<fn()> = OnceLock::new();
 
 thread_local! {
-    static WORK: Cell<Option<Work>> = const { Cell::new(None) };
+    static WORK: Cell<Option<BusyTime>> = const { Cell::new(None) };
 }
 
 /// Sets the function that releases the calling thread's free memory. Only the binary knows its allocator.
 pub fn release_with(release: fn()) {
     // Only one program runs in a process, so a second call sets the same function.
-    let _ = RELEASE.set(release);
+    let _ = RELEASE_HOOK.set(release);
 }
 
 /// Lets the worker threads of a runtime return memory while they are idle.
@@ -31,38 +31,38 @@ pub fn watch(runtime: &mut Builder) -> &mut Builder {
 
 fn resume() {
     let now = Instant::now();
-    WORK.set(Some(WORK.get().map_or(Work::new(now), |work| Work { resumed: now, ..work })));
+    WORK.set(Some(WORK.get().map_or(BusyTime::new(now), |work| BusyTime { resumed_at: now, ..work })));
 }
 
 fn pause() {
     let now = Instant::now();
-    let (work, is_due) = WORK.get().unwrap_or(Work::new(now)).pause(now);
+    let (work, is_due) = WORK.get().unwrap_or(BusyTime::new(now)).pause(now);
     WORK.set(Some(work));
-    if is_due && let Some(release) = RELEASE.get() {
+    if is_due && let Some(release) = RELEASE_HOOK.get() {
         release();
     }
 }
 
 /// A thread's busy time since it last checked whether to release memory.
 #[derive(Clone, Copy)]
-struct Work {
+struct BusyTime {
     since: Instant,
     /// When the thread last had something to do.
-    resumed: Instant,
+    resumed_at: Instant,
     busy: Duration,
 }
 
-impl Work {
+impl BusyTime {
     fn new(now: Instant) -> Self {
-        Self { since: now, resumed: now, busy: Duration::ZERO }
+        Self { since: now, resumed_at: now, busy: Duration::ZERO }
     }
 
     /// Accounts for a thread going idle. Also returns whether it should release memory now.
     fn pause(self, now: Instant) -> (Self, bool) {
-        let busy = self.busy + now.saturating_duration_since(self.resumed);
+        let busy = self.busy + now.saturating_duration_since(self.resumed_at);
         let passed = now.saturating_duration_since(self.since);
         match passed < CHECK_INTERVAL {
-            true => (Self { busy, resumed: now, ..self }, false),
+            true => (Self { busy, resumed_at: now, ..self }, false),
             false => (Self::new(now), busy * BUSY_DIVISOR <= passed),
         }
     }
@@ -75,10 +75,11 @@ mod tests {
     /// How often a thread returns memory in a minute in which it works for `busy_ms` of each 100 ms.
     fn releases(busy_ms: u64) -> usize {
         let begun = Instant::now();
-        let mut work = Work::new(begun);
+        let mut work = BusyTime::new(begun);
         let turns = (0..600).map(|turn| {
             let resumed = begun + Duration::from_millis(100 * turn);
-            let (next, is_due) = Work { resumed, ..work }.pause(resumed + Duration::from_millis(busy_ms));
+            let (next, is_due) =
+                BusyTime { resumed_at: resumed, ..work }.pause(resumed + Duration::from_millis(busy_ms));
             work = next;
             is_due
         });

@@ -1,7 +1,7 @@
 //! Facts about this machine: its name, its capacity, and its limits.
 
 use crate::host::HostServices;
-use rswarm_containers::cdi::Devices;
+use rswarm_containers::cdi::DeviceRegistry;
 use rswarm_control::huge_pages::kind;
 use rswarm_control::level;
 use rswarm_control::model::{Description, GenericResource, GenericResources, Resources};
@@ -19,15 +19,15 @@ pub fn hostname() -> String {
 /// The machine's description for the managers: capacity, platform, and warnings. `underlay` is the network
 /// that connects it to other nodes.
 pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Description {
-    let devices = Devices::latest(&host_services.config.cdi_spec_dirs).await;
+    let devices = DeviceRegistry::load_or_cached(&host_services.config.cdi_spec_dirs).await;
     let kernel = nix::sys::utsname::uname().ok();
     let shared = host_services
         .config
         .shared_paths
         .iter()
         .cloned()
-        .chain(rswarm_containers::host_path::shared_mounts());
-    let panic_warning = crate::supervisor::warning();
+        .chain(rswarm_containers::host_path::network_mounts());
+    let panic_warning = crate::supervisor::panic_warning();
     Description {
         capacity: lab_capacity()
             .unwrap_or(Resources { nano_cpus: nano_cpus(), memory_bytes: memory_bytes() }),
@@ -35,10 +35,10 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
         arch: std::env::consts::ARCH.into(),
         kernel: kernel.map(|names| names.release().to_string_lossy().into_owned()).unwrap_or_default(),
         engine_version: env!("CARGO_PKG_VERSION").into(),
-        warnings: crate::doctor::cgroups::condition(&host_services.executor)
+        warnings: crate::doctor::cgroups::cgroup_condition(&host_services.executor)
             .map(|condition| condition.to_string())
             .into_iter()
-            .chain(host_services.config.obsolete.iter().cloned())
+            .chain(host_services.config.obsolete_key_warnings.iter().cloned())
             .chain(devices.warnings.iter().cloned())
             .chain(panic_warning.clone())
             .collect(),
@@ -46,14 +46,14 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
         labels: host_services.config.labels.clone(),
         // Resources from the configuration file override detected ones.
         generic: devices
-            .stocks()
+            .allocatable_resources()
             .into_iter()
-            .chain(huge_pages(huge_pages::sizes(), |size| huge_pages::pages(size).0))
-            .chain(host_services.config.generic.clone())
+            .chain(huge_pages(huge_pages::supported_sizes(), |size| huge_pages::page_counts(size).0))
+            .chain(host_services.config.generic_resources.clone())
             .collect(),
         devices: devices.names(),
-        level: level(),
-        packet_max: underlay.packet().into(),
+        level: max_feature_level(),
+        packet_max: underlay.packet_max().into(),
         shutting_down: false,
         restarting: false,
         routes: crate::doctor::routes::read().await.unwrap_or_default(),
@@ -71,7 +71,7 @@ fn huge_pages(sizes: Vec<u64>, count: impl Fn(u64) -> u64) -> GenericResources {
 const LEVEL_MAX: &str = "RSWARM_LEVEL_MAX";
 
 /// The highest feature level of the Raft log that this daemon supports.
-pub fn level() -> u32 {
+pub fn max_feature_level() -> u32 {
     let max = std::env::var(LEVEL_MAX).ok().and_then(|text| text.parse().ok());
     max.map_or(level::LATEST, |max: u32| max.clamp(level::OLDEST, level::LATEST))
 }
@@ -87,7 +87,7 @@ fn read(text: &str) -> Option<Resources> {
     Some(Resources { nano_cpus: cpus.parse().ok()?, memory_bytes: memory.parse().ok()? })
 }
 
-fn cpus() -> u64 {
+fn cpu_count() -> u64 {
     std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u64)
 }
 
@@ -113,12 +113,12 @@ pub fn raise_file_limit() -> std::io::Result<()> {
 
 /// The machine's memory, in bytes.
 pub fn memory_bytes() -> u64 {
-    crate::machine_load::memory().0
+    crate::machine_load::memory_total_and_used().0
 }
 
 /// The machine's CPU capacity, in nano-CPUs.
 pub fn nano_cpus() -> u64 {
-    cpus() * 1_000_000_000
+    cpu_count() * 1_000_000_000
 }
 
 #[cfg(test)]

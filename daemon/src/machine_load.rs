@@ -4,12 +4,12 @@ use std::fs;
 
 /// The total time of all CPUs, in kernel ticks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ticks {
+pub struct CpuTicks {
     busy: u64,
-    all: u64,
+    total: u64,
 }
 
-impl Ticks {
+impl CpuTicks {
     /// Reads the current counters.
     pub fn now() -> Self {
         Self::read(&fs::read_to_string("/proc/stat").unwrap_or_default())
@@ -20,12 +20,12 @@ impl Ticks {
         let each: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
         // user, nice, system, idle, iowait, irq, softirq, steal; guest time is included in the first two.
         let of = |columns: &[usize]| columns.iter().filter_map(|column| each.get(*column)).sum();
-        Self { busy: of(&[0, 1, 2, 5, 6]), all: of(&[0, 1, 2, 3, 4, 5, 6, 7]) }
+        Self { busy: of(&[0, 1, 2, 5, 6]), total: of(&[0, 1, 2, 3, 4, 5, 6, 7]) }
     }
 
     /// The mean usage since `then`, in nano-CPUs; the machine has `nano_cpus`.
     pub fn used_since(self, then: Self, nano_cpus: u64) -> u64 {
-        let (busy, all) = (self.busy.saturating_sub(then.busy), self.all.saturating_sub(then.all));
+        let (busy, all) = (self.busy.saturating_sub(then.busy), self.total.saturating_sub(then.total));
         match all {
             0 => 0,
             all => (u128::from(nano_cpus) * u128::from(busy.min(all)) / u128::from(all)) as u64,
@@ -34,7 +34,7 @@ impl Ticks {
 }
 
 /// The machine's memory, and how much of it is in use, in bytes.
-pub fn memory() -> (u64, u64) {
+pub fn memory_total_and_used() -> (u64, u64) {
     read_memory(&fs::read_to_string("/proc/meminfo").unwrap_or_default())
 }
 
@@ -48,7 +48,7 @@ fn read_memory(text: &str) -> (u64, u64) {
 }
 
 /// The limit on processes and threads, and their current number.
-pub fn processes() -> (u64, u64) {
+pub fn process_limit_and_count() -> (u64, u64) {
     let number = |path| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
     let limits = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"].map(number);
     let max = limits.into_iter().flatten().min().unwrap_or(0);
@@ -65,13 +65,13 @@ mod tests {
 
     #[test]
     fn processors_are_in_use_when_they_neither_idle_nor_wait() {
-        let then = Ticks::read("cpu  100 10 50 800 40 0 0 0 30 0\ncpu0 1 2 3 4\n");
-        assert_eq!(then, Ticks { busy: 160, all: 1000 });
-        let now = Ticks::read("cpu  120 10 60 850 55 3 2 0 30 0\n");
-        assert_eq!(now, Ticks { busy: 195, all: 1100 });
+        let then = CpuTicks::read("cpu  100 10 50 800 40 0 0 0 30 0\ncpu0 1 2 3 4\n");
+        assert_eq!(then, CpuTicks { busy: 160, total: 1000 });
+        let now = CpuTicks::read("cpu  120 10 60 850 55 3 2 0 30 0\n");
+        assert_eq!(now, CpuTicks { busy: 195, total: 1100 });
         assert_eq!(now.used_since(then, 2_000_000_000), 700_000_000);
         assert_eq!(then.used_since(now, 2_000_000_000), 0, "it never runs backwards");
-        assert_eq!(Ticks::read("nothing"), Ticks::default());
+        assert_eq!(CpuTicks::read("nothing"), CpuTicks::default());
     }
 
     #[test]
@@ -85,10 +85,10 @@ mod tests {
 
     #[test]
     fn this_machine_uses_something() {
-        assert!(Ticks::now().all > 0);
-        let (total, used) = memory();
+        assert!(CpuTicks::now().total > 0);
+        let (total, used) = memory_total_and_used();
         assert!(0 < used && used < total, "{used} of {total}");
-        let (max, there) = processes();
+        let (max, there) = process_limit_and_count();
         assert!(0 < there && there < max, "{there} of {max}");
     }
 }

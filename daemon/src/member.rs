@@ -9,7 +9,7 @@ mod roots;
 mod uploads;
 
 use crate::agent::{self, Agent, MemberStatus};
-use crate::blobs::{ImageReplicator, Nodes};
+use crate::blobs::{ImageReplicator, PeerNodes};
 use crate::host::HostServices;
 use crate::identity::tls::Credentials;
 use crate::identity::{Identity, ManagerAddr};
@@ -44,7 +44,7 @@ use tonic::transport::Channel;
 const ELECTION_HEARTBEATS: u32 = 30;
 
 /// Serves other nodes' calls on a member's control port.
-pub type Serve = fn(&Arc<Member>, TcpListener) -> Result<()>;
+pub type ServeFn = fn(&Arc<Member>, TcpListener) -> Result<()>;
 
 /// This machine as a member of a cluster.
 pub struct Member {
@@ -63,15 +63,15 @@ pub struct Member {
     stop: CancellationToken,
     tracker: TaskTracker,
     /// Held while a certificate is requested.
-    renewing: tokio::sync::Mutex<()>,
+    renewal_lock: tokio::sync::Mutex<()>,
     /// Held while the manager is started or stopped.
-    changing: tokio::sync::Mutex<()>,
+    role_change_lock: tokio::sync::Mutex<()>,
     /// The reason why the manager's log was lost, while it waits for a new Raft member ID.
-    lost: Mutex<Option<String>>,
+    log_loss_reason: Mutex<Option<String>>,
     /// The state of this manager's Raft membership, which the agent reports to the leader.
     member_status: watch::Sender<MemberStatus>,
     /// Set when the cluster rejects this node in its current role.
-    rejected: watch::Sender<Option<Denial>>,
+    denial: watch::Sender<Option<Denial>>,
 }
 
 /// The reason why the cluster rejects this node in its current role, and the fix.
@@ -97,7 +97,7 @@ impl Member {
         identity: Identity,
         listener: TcpListener,
         bootstrap: Option<BootstrapManager>,
-        serve: Serve,
+        serve: ServeFn,
     ) -> Result<Arc<Self>> {
         let node: NodeId = identity.node.parse().context("the node identity file has an invalid node ID")?;
         let cluster: ClusterId =
@@ -105,12 +105,12 @@ impl Member {
         // Reuse a running manager's credentials, so that a renewal replaces them in one place.
         let (manager, (credentials, dialer)) = match bootstrap {
             Some(bootstrap) => (Some(bootstrap.manager), bootstrap.connections),
-            None => (None, connections(&identity)?),
+            None => (None, create_connections(&identity)?),
         };
         let stop = CancellationToken::new();
         let tracker = TaskTracker::new();
         let superseded = identity.superseded.map(ClusterEpoch);
-        let (rejected, _) = watch::channel(superseded.map(Denial::outdated));
+        let (rejected, _) = watch::channel(superseded.map(Denial::outdated_epoch));
         let state_dir = host_services.config.state_dir.clone();
 
         let mut lost = None;
@@ -123,12 +123,14 @@ impl Member {
                     cluster,
                     &identity,
                     member_id,
-                    host_services.config.patient,
+                    host_services.config.uses_wan_timeouts,
                 );
                 match Manager::start(location, dialer.clone(), None).await {
                     Ok(manager) => Some(manager),
                     Err(error) => {
-                        let Some(message) = manager::log_identity::lost(&error) else { return Err(error) };
+                        let Some(message) = manager::log_identity::describe_log_loss(&error) else {
+                            return Err(error);
+                        };
                         tracing::error!(
                             why = message,
                             "this manager has lost its Raft log and does not vote until it gets a new member ID"
@@ -142,7 +144,7 @@ impl Member {
         };
         let (member_status, status_receiver) =
             watch::channel(manager_role::member_status(&identity, lost.is_some()));
-        let agent = Agent::start(agent::Settings {
+        let agent = Agent::start(agent::AgentConfig {
             host_services: host_services.clone(),
             node,
             identity: identity.clone(),
@@ -150,7 +152,7 @@ impl Member {
             dialer: dialer.clone(),
             member_status: status_receiver,
             stop: stop.child_token(),
-            tracker: tracker.clone(),
+            task_tracker: tracker.clone(),
         });
         let agent = match agent.await {
             Ok(agent) => agent,
@@ -174,15 +176,15 @@ impl Member {
             conditions: Conditions::default(),
             stop,
             tracker,
-            renewing: tokio::sync::Mutex::new(()),
-            changing: tokio::sync::Mutex::new(()),
-            lost: Mutex::new(lost),
+            renewal_lock: tokio::sync::Mutex::new(()),
+            role_change_lock: tokio::sync::Mutex::new(()),
+            log_loss_reason: Mutex::new(lost),
             member_status,
-            rejected: rejected,
+            denial: rejected,
         });
         serve(&member, listener)?;
-        let managers = member.agent.known_managers();
-        let nodes = Nodes::new(node, member.dialer.clone(), Box::new(managers));
+        let managers = member.agent.managers_provider();
+        let nodes = PeerNodes::new(node, member.dialer.clone(), Box::new(managers));
         member.host_services.images.set_peers(Some(Arc::new(nodes)));
         let (images, registries) =
             (member.host_services.images.clone(), member.host_services.registries.clone());
@@ -190,22 +192,25 @@ impl Member {
         let replicator =
             ImageReplicator::new(images, registries, Arc::new(move || this.upgrade()?.manager()));
         member.tracker.spawn(replicator.run(member.stop.clone()));
-        member.keep("conditions", conditions::monitor);
-        member.keep("image garbage collector", image_gc::run);
-        member.keep("uploads", uploads::keep);
-        member.keep("role", Self::follow_role);
-        member.keep("manager's log", Self::supervise_log);
-        member.keep("certificate", Self::renew);
-        member.keep("root certificates", Self::follow_roots);
+        member.spawn_supervised("conditions", conditions::monitor_conditions);
+        member.spawn_supervised("image garbage collector", image_gc::run);
+        member.spawn_supervised("uploads", uploads::replicate_uploads);
+        member.spawn_supervised("role", Self::follow_role);
+        member.spawn_supervised("manager's log", Self::supervise_log);
+        member.spawn_supervised("certificate", Self::renew);
+        member.spawn_supervised("root certificates", Self::follow_roots);
         Ok(member)
     }
 
-    fn keep<W>(self: &Arc<Self>, part: &'static str, work: impl Fn(Arc<Self>) -> W + Send + 'static)
-    where
+    fn spawn_supervised<W>(
+        self: &Arc<Self>,
+        part: &'static str,
+        work: impl Fn(Arc<Self>) -> W + Send + 'static,
+    ) where
         W: Future<Output = ()> + Send + 'static,
     {
         let this = self.clone();
-        self.tracker.spawn(supervisor::keep(part, self.stop.clone(), move || work(this.clone())));
+        self.tracker.spawn(supervisor::supervise(part, self.stop.clone(), move || work(this.clone())));
     }
 
     /// The services of this machine that the member uses.
@@ -234,15 +239,15 @@ impl Member {
     }
 
     /// The reason why the cluster rejects this node in its current role, if it does.
-    pub fn rejected(&self) -> Option<Denial> {
-        let denial = self.rejected.borrow().clone();
-        denial.or_else(|| self.agent.is_left_behind().then(Denial::left_behind))
+    pub fn denial(&self) -> Option<Denial> {
+        let denial = self.denial.borrow().clone();
+        denial.or_else(|| self.agent.is_left_behind().then(Denial::missed_root_rotation))
     }
 
     /// Returns once the cluster rejects this node in its current role.
-    pub async fn denied(&self) {
+    pub async fn wait_until_denied(&self) {
         // An error means that the member has stopped, and with it all callers.
-        let _ = self.rejected.subscribe().wait_for(Option::is_some).await;
+        let _ = self.denial.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Stops the member; containers keep running. Returns the overlay's sockets for the next daemon.
@@ -257,11 +262,11 @@ impl Member {
         self.host_services.images.set_peers(None);
         self.tracker.close();
         self.tracker.wait().await;
-        self.agent.hand_over().await
+        self.agent.hand_over_sockets().await
     }
 
     /// Canceled when the member stops.
-    pub fn stopping(&self) -> &CancellationToken {
+    pub fn stop_token(&self) -> &CancellationToken {
         &self.stop
     }
 
@@ -288,10 +293,12 @@ pub struct BootstrapManager {
 }
 
 /// Makes the connections for an identity.
-pub fn connections(identity: &Identity) -> Result<Connections> {
-    let credentials = Credentials::of(identity)?;
+pub fn create_connections(identity: &Identity) -> Result<Connections> {
+    let credentials = Credentials::from_identity(identity)?;
     let dialer = Dialer::new(credentials.clone(), identity.cluster.clone())?;
-    let dialer = dialer.at(&identity.node, &identity.advertise_addr).via(crate::address::local(identity));
+    let dialer = dialer
+        .with_identity(&identity.node, &identity.advertise_addr)
+        .with_local_address(crate::address::self_connect_address(identity));
     Ok((credentials, Arc::new(dialer)))
 }
 
@@ -349,8 +356,8 @@ pub const FORCE_LEAVE_HINT: &str = "`rswarm leave --force` removes this node fro
 
 /// A follower that has not heard from its leader for 3.5 heartbeats forwards no calls to it until it is heard
 /// again or another manager leads.
-fn fresh(status: &rswarm_raft::Status) -> Duration {
-    status.heartbeat * 7 / 2
+fn leader_contact_timeout(status: &rswarm_raft::Status) -> Duration {
+    status.heartbeat_interval * 7 / 2
 }
 /// A forwarded call is abandoned once the leader has been unresponsive for this many heartbeats.
 const LEADER_LOST_HEARTBEATS: u32 = 30;
@@ -360,7 +367,7 @@ const LEADER_SEARCH_HEARTBEATS: u32 = 30;
 
 impl FindLeader for Member {
     fn reads(&self) -> bool {
-        self.rejected().is_none() && self.lost().is_none() && self.manager().is_some()
+        self.denial().is_none() && self.log_loss_reason().is_none() && self.manager().is_some()
     }
 
     fn managers(&self) -> Vec<Channel> {
@@ -376,7 +383,9 @@ impl FindLeader for Member {
 
     fn deduplicates_requests(&self) -> bool {
         let manager = self.manager.load();
-        manager.as_ref().is_some_and(|manager| manager.cluster().state().level() >= level::REQUESTS)
+        manager
+            .as_ref()
+            .is_some_and(|manager| manager.cluster().state().feature_level() >= level::REQUEST_DEDUPLICATION)
     }
 
     fn admits(&self, level: u32) -> BoxFuture<'_, Result<(), Status>> {
@@ -386,7 +395,7 @@ impl FindLeader for Member {
                 return Ok(());
             }
             // This manager may not know yet that the last of the other managers has been upgraded.
-            let state = manager.cluster().fresh().await?;
+            let state = manager.cluster().read_linearizable().await?;
             admission::has_level(&state, level).map_err(|rejected| rejection_status(&rejected))
         })
     }
@@ -394,16 +403,16 @@ impl FindLeader for Member {
     fn search(&self) -> Duration {
         let manager = self.manager.load();
         manager.as_ref().map_or(Duration::ZERO, |manager| {
-            manager.cluster().log().status().heartbeat * LEADER_SEARCH_HEARTBEATS
+            manager.cluster().log().status().heartbeat_interval * LEADER_SEARCH_HEARTBEATS
         })
     }
 
     fn leader(&self) -> BoxFuture<'_, Result<Leader, Status>> {
         Box::pin(async move {
-            if let Some(denial) = self.rejected() {
+            if let Some(denial) = self.denial() {
                 return Err(Status::failed_precondition(denial.to_string()));
             }
-            if let Some(lost) = self.lost() {
+            if let Some(lost) = self.log_loss_reason() {
                 return Err(Status::failed_precondition(format!(
                     "this manager has lost its Raft log ({lost}) and is waiting to be restored from the other managers: \
                     run the command on one of them; if there are none, the cluster state is lost, and {FORCE_LEAVE_HINT}"
@@ -424,7 +433,7 @@ impl FindLeader for Member {
             };
             let log = manager.cluster().log().clone();
             let (mut status, mut leadership) = (log.watch(), manager.watch_leadership());
-            let election_timeout = log.status().heartbeat * ELECTION_HEARTBEATS;
+            let election_timeout = log.status().heartbeat_interval * ELECTION_HEARTBEATS;
             let found = async {
                 loop {
                     status.mark_unchanged();
@@ -436,7 +445,7 @@ impl FindLeader for Member {
                                 return Ok(Leader::Me);
                             }
                         }
-                        Some(leader) if leader_seen_within(&now, fresh(&now)).is_some() => {
+                        Some(leader) if leader_seen_within(&now, leader_contact_timeout(&now)).is_some() => {
                             let channel = self.dialer.channel(&leader.node, &leader.addr, Purpose::Calls);
                             return channel
                                 .map(|channel| Leader::Other { node: leader.node, channel })
@@ -455,7 +464,9 @@ impl FindLeader for Member {
                     }
                 }
             };
-            tokio::time::timeout(election_timeout, found).await.unwrap_or_else(|_| Err(no_leader(&manager)))
+            tokio::time::timeout(election_timeout, found)
+                .await
+                .unwrap_or_else(|_| Err(no_leader_error(&manager)))
         })
     }
 
@@ -471,12 +482,13 @@ impl FindLeader for Member {
                 if another
                     || now
                         .quorum_seen_at
-                        .is_some_and(|at| at.elapsed() > now.heartbeat * LEADER_LOST_HEARTBEATS)
+                        .is_some_and(|at| at.elapsed() > now.heartbeat_interval * LEADER_LOST_HEARTBEATS)
                 {
                     return;
                 }
                 // The log is closed when this manager stops; no call waits then.
-                if let Ok(Err(_)) = tokio::time::timeout(fresh(&now), status.changed()).await {
+                if let Ok(Err(_)) = tokio::time::timeout(leader_contact_timeout(&now), status.changed()).await
+                {
                     return;
                 }
             }
@@ -484,7 +496,7 @@ impl FindLeader for Member {
     }
 }
 
-fn no_leader(manager: &Manager) -> Status {
+fn no_leader_error(manager: &Manager) -> Status {
     let managers = manager.cluster().state().nodes().filter(|node| node.role == Role::Manager).count();
     Status::unavailable(format!(
         "the cluster has no leader: more than half of its {managers} managers must be online and reach each \

@@ -3,7 +3,7 @@
 use crate::address;
 use crate::host::HostServices;
 use crate::identity::Identity;
-use crate::member::{BootstrapManager, Member, Serve};
+use crate::member::{BootstrapManager, Member, ServeFn};
 use crate::rpc::access::Roles;
 use crate::rpc::forward::{FindLeader, Leader};
 use anyhow::Result;
@@ -31,9 +31,9 @@ pub struct Daemon {
     pub started_at: SystemTime,
     membership: RwLock<Membership>,
     /// Serves other nodes' calls.
-    serve: Serve,
+    serve: ServeFn,
     /// Held while the membership changes, so that `init`, `join` and `leave` exclude each other.
-    pub changing: Mutex<()>,
+    pub membership_lock: Mutex<()>,
 }
 
 /// This machine's membership in a cluster.
@@ -49,9 +49,9 @@ pub enum Membership {
 
 impl Daemon {
     /// Creates a daemon that is not in a cluster yet. `serve` handles calls once it becomes a member.
-    pub fn new(host_services: HostServices, serve: Serve) -> Self {
+    pub fn new(host_services: HostServices, serve: ServeFn) -> Self {
         let (membership, changing) = (RwLock::new(Membership::Inactive), Mutex::new(()));
-        Self { host_services, started_at: wall_clock::now(), membership, serve, changing }
+        Self { host_services, started_at: wall_clock::now(), membership, serve, membership_lock: changing }
     }
 
     /// The current membership.
@@ -59,7 +59,7 @@ impl Daemon {
         self.membership.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces the membership. The caller holds [`Daemon::changing`].
+    /// Replaces the membership. The caller holds [`Daemon::membership_lock`].
     pub fn set_membership(&self, membership: Membership) {
         *self.membership.write().unwrap_or_else(PoisonError::into_inner) = membership;
     }
@@ -92,7 +92,7 @@ impl Daemon {
 
     /// Makes one attempt to resume. Returns true if no retry is needed.
     pub async fn resumed(&self, last_error: &mut Option<String>) -> bool {
-        let _changing = self.changing.lock().await;
+        let _changing = self.membership_lock.lock().await;
         if last_error.is_some() && !matches!(self.membership(), Membership::Failed(_)) {
             return true;
         }

@@ -34,18 +34,18 @@ pub fn start(
         identity.listen_addr.parse().context("the node identity file has an invalid listen address")?;
     let cluster = identity.cluster.clone();
     let node_of = move |chain: &[CertificateDer<'_>]| {
-        let (its_cluster, node) = ca::subject(chain.first()?)?;
+        let (its_cluster, node) = ca::parse_subject(chain.first()?)?;
         (its_cluster == cluster).then(|| NodeId::new(node))
     };
-    let (host_servers, upstreams) = watch::channel(host_servers());
+    let (host_servers, upstreams) = watch::channel(host_dns_servers());
     let reset_key = digest(&SHA256, identity.key_pem.as_bytes());
     let overlay = rswarm_netoverlay::Config {
         mesh: peer::Config {
             node: NodeId::new(&identity.node),
             listen,
-            server: tls::server(credentials.clone(), ALPN)?,
+            server: tls::mutual_tls_server(credentials.clone(), ALPN)?,
             client: tls::client(credentials, ALPN)?,
-            server_name: ca::any_node(&identity.cluster),
+            server_name: ca::any_node_name(&identity.cluster),
             identity: Arc::new(node_of),
             reset_key: Some(reset_key.as_ref().try_into().context("SHA-256 has 32 bytes")?),
             underlay,
@@ -83,7 +83,7 @@ pub fn start(
     Ok(overlay)
 }
 
-fn host_servers() -> Vec<SocketAddr> {
+fn host_dns_servers() -> Vec<SocketAddr> {
     name_servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }
 
@@ -94,7 +94,7 @@ async fn follow_host_servers(servers: watch::Sender<Vec<SocketAddr>>) {
             () = servers.closed() => return,
             () = tokio::time::sleep(RESOLV_CONF_INTERVAL) => {}
         }
-        let now = host_servers();
+        let now = host_dns_servers();
         servers.send_if_modified(|before| {
             // The file may be empty while it is being rewritten.
             let differs = !now.is_empty() && now != *before;

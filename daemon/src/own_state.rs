@@ -21,11 +21,11 @@ impl OwnState {
 
     /// A linearizable read: the state includes every write that was acknowledged before this call. Returns `None` on a
     /// node that forwards reads to a manager.
-    pub fn fresh(&self) -> BoxFuture<'static, Result<Option<Arc<State>>, Status>> {
+    pub fn read_linearizable(&self) -> BoxFuture<'static, Result<Option<Arc<State>>, Status>> {
         let cluster = self.cluster();
         Box::pin(async move {
             match cluster {
-                Some(cluster) => cluster.fresh().await.map(Some),
+                Some(cluster) => cluster.read_linearizable().await.map(Some),
                 None => Ok(None),
             }
         })

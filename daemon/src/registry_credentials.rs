@@ -1,13 +1,13 @@
 //! Registry credentials that the cluster stores for all nodes. A manager reads them from the state; other nodes
 //! receive them with the tasks that need them.
 
-use rswarm_containers::image::{Credentials, Registries};
+use rswarm_containers::image::{Credentials, RegistrySettings};
 use rswarm_control::model::ContentKind;
 use rswarm_control::state::State;
 use std::sync::Arc;
 
 /// The registry settings, plus the credentials for `registry` that are encoded in `bytes`.
-pub fn with_bytes(registries: &Arc<Registries>, registry: &str, bytes: &[u8]) -> Arc<Registries> {
+pub fn with_bytes(registries: &Arc<RegistrySettings>, registry: &str, bytes: &[u8]) -> Arc<RegistrySettings> {
     match Credentials::from_json(bytes) {
         Ok(credentials) => Arc::new(registries.with_shared(registry, credentials)),
         Err(error) => {
@@ -19,9 +19,13 @@ pub fn with_bytes(registries: &Arc<Registries>, registry: &str, bytes: &[u8]) ->
 }
 
 /// The registry settings, plus the cluster's stored credentials for `registry`, if any.
-pub fn with_state(registries: &Arc<Registries>, registry: &str, state: &State) -> Arc<Registries> {
-    let stored = state.content_named(ContentKind::Credential, registry);
-    match stored.and_then(|content| state.payload(content.current().1.payload)) {
+pub fn with_state(
+    registries: &Arc<RegistrySettings>,
+    registry: &str,
+    state: &State,
+) -> Arc<RegistrySettings> {
+    let stored = state.content_by_name(ContentKind::Credential, registry);
+    match stored.and_then(|content| state.payload(content.current_version().1.payload)) {
         Some(payload) => with_bytes(registries, registry, &payload.bytes.0),
         None => registries.clone(),
     }

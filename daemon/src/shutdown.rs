@@ -1,6 +1,6 @@
 //! Prepares this machine for a shutdown: stops its tasks and hands over leadership.
 
-use crate::agent::shutdown::{running, stop_containers};
+use crate::agent::shutdown::{running_tasks, stop_containers};
 use crate::membership::Daemon;
 use anyhow::Result;
 pub use rswarm_proto::v1::PrepareShutdownRequest;
@@ -11,19 +11,20 @@ use tokio::sync::Mutex;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Stops the tasks of a running daemon, and returns how many there were.
-pub(crate) async fn prepare(daemon: &Daemon) -> Result<usize> {
+pub(crate) async fn stop_tasks(daemon: &Daemon) -> Result<usize> {
     // A second request waits for the first, instead of cutting its connection draining short.
     static IN_PROGRESS: Mutex<()> = Mutex::const_new(());
     let _exclusive = IN_PROGRESS.lock().await;
     let host = &daemon.host_services;
-    let tasks = running(&host.executor).len();
+    let tasks = running_tasks(&host.executor).len();
     tracing::info!(tasks, "the machine is shutting down: stopping tasks");
     if let Ok(member) = daemon.member() {
         member.agent().shut_down().await;
         // Last, so that no election delays the draining.
         if let Some(manager) = member.manager().filter(|manager| manager.leadership().is_some())
             && let Ok(Err(error)) =
-                tokio::time::timeout(TRANSFER_TIMEOUT, manager.cluster().log().transfer(None)).await
+                tokio::time::timeout(TRANSFER_TIMEOUT, manager.cluster().log().transfer_leadership(None))
+                    .await
         {
             tracing::info!(reason = %error, "leadership was not transferred");
         }

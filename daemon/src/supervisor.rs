@@ -4,7 +4,7 @@
 use crate::failpoint;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use rswarm_control::legacy::PANICKED;
+use rswarm_control::legacy::PANIC_WARNING_PREFIX;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -27,13 +27,13 @@ const MESSAGE_MAX: usize = 300;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Panic {
     /// The component, or the thread if the panic was outside any component.
-    pub part: String,
+    pub component: String,
     /// The source location, such as `daemon/src/agent/session.rs:210`.
-    pub place: String,
+    pub location: String,
     /// The last panic's message.
     pub message: String,
     /// The number of panics.
-    pub times: u64,
+    pub count: u64,
     /// The time of the first, in milliseconds since the epoch.
     pub first_ms: u64,
     /// The time of the last, in milliseconds since the epoch.
@@ -59,13 +59,13 @@ pub fn panics() -> Vec<Panic> {
 }
 
 /// The node's warning for the managers, if there was a panic.
-pub fn warning() -> Option<String> {
+pub fn panic_warning() -> Option<String> {
     let records = records();
     let last = records.values().max_by_key(|panic| panic.last_ms)?;
-    let Panic { part, place, message, .. } = last;
-    let times: u64 = records.values().map(|panic| panic.times).sum();
+    let Panic { component: part, location: place, message, .. } = last;
+    let times: u64 = records.values().map(|panic| panic.count).sum();
     let times = if times == 1 { "once".to_owned() } else { format!("{times} times") };
-    Some(format!("{PANICKED} {times} since it started, last in `{part}`: {message} ({place})"))
+    Some(format!("{PANIC_WARNING_PREFIX} {times} since it started, last in `{part}`: {message} ({place})"))
 }
 
 /// Records all panics from now on, including those that only fail a single call.
@@ -74,13 +74,13 @@ pub fn watch() {
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            note(panic);
+            record_panic(panic);
             before(panic);
         }));
     });
 }
 
-fn note(panic: &PanicHookInfo<'_>) {
+fn record_panic(panic: &PanicHookInfo<'_>) {
     let thread = std::thread::current();
     let file = panic.location().map_or("", |at| at.file());
     let part = match (PART.get(), thread.name()) {
@@ -97,15 +97,15 @@ fn note(panic: &PanicHookInfo<'_>) {
         return;
     }
     let new = || Panic {
-        part: key.0.clone(),
-        place,
+        component: key.0.clone(),
+        location: place,
         message: String::new(),
-        times: 0,
+        count: 0,
         first_ms: now_ms,
         last_ms: now_ms,
     };
     let record = records.entry(key.clone()).or_insert_with(new);
-    (record.times, record.last_ms, record.message) = (record.times + 1, now_ms, message);
+    (record.count, record.last_ms, record.message) = (record.count + 1, now_ms, message);
 }
 
 /// The crate that a source file belongs to: `netoverlay`, or `openraft-0.10.0`.
@@ -130,12 +130,12 @@ impl Supervised {
 
     /// Runs the component's work to completion. Returns true if it panicked and should restart, after waiting for a
     /// delay that grows with repeated panics.
-    pub async fn panics(&mut self, work: impl Future<Output = ()>) -> bool {
+    pub async fn run_catching_panic(&mut self, work: impl Future<Output = ()>) -> bool {
         let (name, began) = (self.name, Instant::now());
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         let work = async {
             if is_first {
-                failpoint::panic(name);
+                failpoint::panic_if_armed(name);
             }
             work.await;
         };
@@ -170,7 +170,7 @@ impl Supervised {
 /// Runs a stateless component: `begin` is called again after each panic.
 ///
 /// The work is boxed, so that the supervision loop and the runtime's task code are compiled once for all components.
-pub fn keep<'a, W: Future<Output = ()> + Send + 'a>(
+pub fn supervise<'a, W: Future<Output = ()> + Send + 'a>(
     name: &'static str,
     stop: CancellationToken,
     begin: impl Fn() -> W + Send + 'a,
@@ -184,7 +184,7 @@ type StartFn<'a> = Box<dyn Fn() -> BoxFuture<'a, ()> + Send + 'a>;
 
 async fn keep_boxed(name: &'static str, stop: CancellationToken, begin: StartFn<'_>) {
     let mut part = Supervised::new(name, &stop);
-    while part.panics(begin()).await {}
+    while part.run_catching_panic(begin()).await {}
 }
 
 #[cfg(test)]
@@ -193,19 +193,19 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     fn told(part: &str) -> Vec<(u64, String)> {
-        let of_part = panics().into_iter().filter(|panic| panic.part == part);
-        of_part.map(|panic| (panic.times, panic.message)).collect()
+        let of_part = panics().into_iter().filter(|panic| panic.component == part);
+        of_part.map(|panic| (panic.count, panic.message)).collect()
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_part_that_panics_restarts_beside_the_others_and_is_remembered() {
         watch();
         let (stop, begun) = (CancellationToken::new(), AtomicU32::new(0));
-        let other = tokio::spawn(keep("other part", stop.clone(), {
+        let other = tokio::spawn(supervise("other part", stop.clone(), {
             let stop = stop.clone();
             move || stop.clone().cancelled_owned()
         }));
-        keep("tried part", stop.clone(), || async {
+        supervise("tried part", stop.clone(), || async {
             let time = begun.fetch_add(1, Ordering::Relaxed);
             // The work is also supervised across an await point, after which another thread may poll it.
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -227,7 +227,7 @@ mod tests {
             stop.cancel();
             panic!("in the end");
         };
-        keep("last part", stop.clone(), work).await;
+        supervise("last part", stop.clone(), work).await;
         assert_eq!(begun.load(Ordering::Relaxed), 1);
     }
 

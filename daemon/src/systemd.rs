@@ -8,7 +8,7 @@
 use crate::config::Config;
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{SigSet, Signal};
-use rswarm_shim::cgroup::{Cgroup, Layout};
+use rswarm_shim::cgroup::{Cgroup, CgroupLayout};
 use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -26,36 +26,39 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const EXTEND_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The system service whose main process this daemon is.
-pub struct Service {
+pub struct SystemdService {
     /// The name of the companion unit.
-    companion: String,
+    companion_unit: String,
     /// The companion's cgroup, once it runs.
     cgroup: Option<String>,
 }
 
-impl Service {
+impl SystemdService {
     /// `None` for a daemon that was started in another way, such as in a lab or by hand.
     pub fn detect() -> Option<Self> {
         let is_main = std::env::var("SYSTEMD_EXEC_PID").ok()? == std::process::id().to_string();
-        let companion = companion_of(&own_cgroup()?).filter(|_| is_main)?;
-        Some(Self { companion, cgroup: None })
+        let companion = companion_unit_name(&own_cgroup()?).filter(|_| is_main)?;
+        Some(Self { companion_unit: companion, cgroup: None })
     }
 
     /// Starts the companion unit if it is not running, and makes its cgroup the default parent of containers.
-    pub async fn delegate(&mut self, config: &mut Config) -> Result<()> {
-        let show = ["show", "--property=ControlGroup", "--value", &self.companion];
-        let mut cgroup = output(Command::new("systemctl").args(show)).await?;
-        let former = format!("system.slice/{}", self.companion);
+    pub async fn delegate_cgroup(&mut self, config: &mut Config) -> Result<()> {
+        let show = ["show", "--property=ControlGroup", "--value", &self.companion_unit];
+        let mut cgroup = command_output(Command::new("systemctl").args(show)).await?;
+        let former = format!("system.slice/{}", self.companion_unit);
         if cgroup.is_empty() && is_populated(&former) {
             // systemd cannot start a unit in a cgroup that has controllers enabled for its children.
-            tracing::warn!(unit = self.companion, "the unit has stopped; its containers stay in its cgroup");
+            tracing::warn!(
+                unit = self.companion_unit,
+                "the unit has stopped; its containers stay in its cgroup"
+            );
             cgroup = former;
         } else if cgroup.is_empty() {
             self.start_companion(config).await?;
-            cgroup = output(Command::new("systemctl").args(show)).await?;
+            cgroup = command_output(Command::new("systemctl").args(show)).await?;
         }
         let cgroup = cgroup.trim_matches('/');
-        ensure!(!cgroup.is_empty(), "{} has no cgroup", self.companion);
+        ensure!(!cgroup.is_empty(), "{} has no cgroup", self.companion_unit);
         if !config.has_own_cgroup_parent {
             config.cgroup_parent = format!("{cgroup}/tasks");
         }
@@ -90,9 +93,9 @@ impl Service {
             ),
         ];
         let mut command = Command::new("systemd-run");
-        command.args(["--quiet", "--collect", "--unit", &self.companion]);
+        command.args(["--quiet", "--collect", "--unit", &self.companion_unit]);
         command.args(properties.iter().flat_map(|property| ["--property", property]));
-        output(command.arg(program).arg(HOLD_COMMAND)).await.map(drop)
+        command_output(command.arg(program).arg(HOLD_COMMAND)).await.map(drop)
     }
 
     /// Moves a process that outlives the daemon out of the daemon's unit, where systemd would warn about it.
@@ -147,8 +150,9 @@ pub fn dispatch() -> Option<ExitCode> {
     let entered =
         own_cgroup().as_deref().and_then(holder_cgroup).context("cgroups are not mounted").and_then(|leaf| {
             // Do not enable controllers in the parent cgroups.
-            let plain = Cgroup { layout: Layout { unified_controls: false, ..leaf.layout }, path: leaf.path };
-            Ok(plain.create().and_then(|()| plain.enter(false))?)
+            let plain =
+                Cgroup { layout: CgroupLayout { unified_controls: false, ..leaf.layout }, path: leaf.path };
+            Ok(plain.create().and_then(|()| plain.add_current_process(false))?)
         });
     if let Err(error) = entered {
         eprintln!("Error: cannot use the delegated cgroup: {error:#}");
@@ -163,7 +167,7 @@ pub fn dispatch() -> Option<ExitCode> {
 /// The leaf of the companion's cgroup for processes that are not containers.
 fn holder_cgroup(unit_cgroup: &str) -> Option<Cgroup> {
     Some(Cgroup {
-        layout: Layout::detect(Path::new("/sys/fs/cgroup"))?,
+        layout: CgroupLayout::detect(Path::new("/sys/fs/cgroup"))?,
         path: format!("{unit_cgroup}/holder"),
     })
 }
@@ -182,7 +186,7 @@ fn is_populated(cgroup: &str) -> bool {
 }
 
 /// The name of the companion for a system service's cgroup.
-fn companion_of(cgroup: &str) -> Option<String> {
+fn companion_unit_name(cgroup: &str) -> Option<String> {
     let (slices, unit) = cgroup.rsplit_once('/')?;
     let is_system = slices.split('/').all(|slice| slice.ends_with(".slice"));
     let name = unit.strip_suffix(".service").filter(|_| is_system)?;
@@ -202,7 +206,7 @@ async fn run(command: &mut Command) -> Result<std::process::Output> {
 }
 
 /// The standard output of a command that must succeed.
-async fn output(command: &mut Command) -> Result<String> {
+async fn command_output(command: &mut Command) -> Result<String> {
     let output = run(command).await?;
     let program = command.as_std().get_program().display();
     ensure!(output.status.success(), "{program} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
@@ -223,7 +227,7 @@ mod tests {
             ("rswarm-lab/one/n1", None),
             ("", None),
         ] {
-            assert_eq!(companion_of(cgroup).as_deref(), companion, "{cgroup}");
+            assert_eq!(companion_unit_name(cgroup).as_deref(), companion, "{cgroup}");
         }
     }
 }

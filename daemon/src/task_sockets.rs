@@ -38,7 +38,7 @@ pub struct TaskSocket {
 #[derive(Clone)]
 pub struct TaskAccess {
     peer: Peer,
-    arrived: mpsc::Sender<Connection>,
+    connections: mpsc::Sender<Connection>,
 }
 
 impl TaskAccess {
@@ -49,7 +49,7 @@ impl TaskAccess {
     pub fn connect(&self) -> io::Result<UnixStream> {
         let (near, far) = UnixStream::pair()?;
         let connection = IdentifiedConnection::new(far, self.peer.clone());
-        let accepted = self.arrived.try_send(Ok(connection));
+        let accepted = self.connections.try_send(Ok(connection));
         accepted.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
         Ok(near)
     }
@@ -57,8 +57,8 @@ impl TaskAccess {
 
 /// All sockets in containers of this machine.
 pub struct TaskSockets {
-    offered: mpsc::Sender<TaskSocket>,
-    arrived: mpsc::Sender<Connection>,
+    new_sockets: mpsc::Sender<TaskSocket>,
+    connections: mpsc::Sender<Connection>,
     /// The open sockets, by container ID.
     open: Mutex<BTreeMap<String, CancellationToken>>,
 }
@@ -67,13 +67,16 @@ impl TaskSockets {
     /// Sends new sockets to `offered`. Also returns the stream of connections made with containers' permissions.
     pub fn new(offered: mpsc::Sender<TaskSocket>) -> (Self, ReceiverStream<Connection>) {
         let (arrived, arrivals) = mpsc::channel(ACCEPT_BACKLOG);
-        (Self { offered, arrived, open: Mutex::default() }, ReceiverStream::new(arrivals))
+        (
+            Self { new_sockets: offered, connections: arrived, open: Mutex::default() },
+            ReceiverStream::new(arrivals),
+        )
     }
 
     /// Listens on a container's socket, if it has one. Does nothing if the socket is already open.
     pub async fn open(&self, executor: &Executor, container: &Container) -> Result<()> {
         let id = &container.id;
-        let kind = container.labels.get(LABEL).and_then(|name| ApiSocket::named(name));
+        let kind = container.labels.get(LABEL).and_then(|name| ApiSocket::from_name(name));
         let (Some(task), Some(socket)) = (id.parse().ok(), kind) else { return Ok(()) };
         if self.sockets().contains_key(id) {
             return Ok(());
@@ -82,8 +85,9 @@ impl TaskSockets {
         let paths = paths.map(|(_, path)| path.clone()).collect();
         let listener = executor.listen(id, paths).await?;
         let permit =
-            self.offered.reserve().await.context("the Docker API server is not running on this node")?;
-        let access = TaskAccess { peer: Peer::Container { task, socket }, arrived: self.arrived.clone() };
+            self.new_sockets.reserve().await.context("the Docker API server is not running on this node")?;
+        let access =
+            TaskAccess { peer: Peer::Container { task, socket }, connections: self.connections.clone() };
         let ended = CancellationToken::new();
         self.sockets().insert(id.clone(), ended.clone());
         permit.send(TaskSocket { task: id.clone(), listener, access, ended });
@@ -108,18 +112,18 @@ impl TaskSockets {
 
 /// Whether a container gets a socket of its own in place of this mount.
 pub fn is_replaced(spec: &ContainerSpec, mount: &Mount) -> bool {
-    spec.replaces(mount)
+    spec.replaces_socket_mount(mount)
 }
 
 /// The paths at which a container finds its own socket.
-pub fn paths(spec: &ContainerSpec) -> Vec<String> {
+pub fn socket_paths(spec: &ContainerSpec) -> Vec<String> {
     let replaced = spec.mounts.iter().filter(|mount| is_replaced(spec, mount));
     replaced.map(|mount| mount.target().to_owned()).collect()
 }
 
 /// The labels from which a restarted daemon restores a container's socket.
 pub fn labels(spec: &ContainerSpec) -> Vec<(String, String)> {
-    let paths = paths(spec).into_iter().enumerate();
+    let paths = socket_paths(spec).into_iter().enumerate();
     let mut labels: Vec<_> = paths.map(|(order, path)| (format!("{LABEL}.{order:03}"), path)).collect();
     if !labels.is_empty() {
         labels.push((LABEL.to_owned(), spec.options.api.name().to_owned()));
@@ -143,9 +147,9 @@ mod tests {
         };
         let mut spec = ContainerSpec::new("traefik");
         spec.mounts = vec![bind("/srv", "/srv"), bind("/var/run/docker.sock", "/tmp/docker.sock")];
-        assert_eq!((paths(&spec), labels(&spec)), (Vec::new(), Vec::new()), "it has that of its node");
+        assert_eq!((socket_paths(&spec), labels(&spec)), (Vec::new(), Vec::new()), "it has that of its node");
         spec.options.api = ApiSocket::Viewer;
-        assert_eq!(paths(&spec), ["/tmp/docker.sock"]);
+        assert_eq!(socket_paths(&spec), ["/tmp/docker.sock"]);
         let label = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         assert_eq!(
             labels(&spec),

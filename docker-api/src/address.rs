@@ -5,7 +5,7 @@ use http::Uri;
 
 /// A parsed request URI.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Address {
+pub(crate) struct RequestUri {
     /// The version of the API, if the path begins with one.
     pub(crate) version: Option<(u32, u32)>,
     /// The decoded path segments after the version. None is empty.
@@ -14,9 +14,9 @@ pub(crate) struct Address {
     pub(crate) query: Vec<(String, String)>,
 }
 
-impl Address {
+impl RequestUri {
     pub(crate) fn read(uri: &Uri) -> Result<Self, Failure> {
-        let mut path = uri.path().split('/').skip(1).map(decoded).collect::<Result<Vec<_>, _>>()?;
+        let mut path = uri.path().split('/').skip(1).map(percent_decode).collect::<Result<Vec<_>, _>>()?;
         // Some clients end the path with a slash.
         while path.last().is_some_and(String::is_empty) {
             path.pop();
@@ -32,7 +32,7 @@ impl Address {
         let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
         let pair = |pair: &str| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Ok((decoded(&key.replace('+', " "))?, decoded(&value.replace('+', " "))?))
+            Ok((percent_decode(&key.replace('+', " "))?, percent_decode(&value.replace('+', " "))?))
         };
         let query = pairs.map(pair).collect::<Result<_, Failure>>()?;
         Ok(Self { version, path, query })
@@ -46,7 +46,7 @@ pub(crate) fn version(text: &str) -> Option<(u32, u32)> {
 }
 
 /// Percent-decodes a URI component.
-fn decoded(text: &str) -> Result<String, Failure> {
+fn percent_decode(text: &str) -> Result<String, Failure> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
@@ -67,15 +67,17 @@ fn decoded(text: &str) -> Result<String, Failure> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Address, u16> {
+    fn read(text: &str) -> Result<RequestUri, u16> {
         let uri: Uri = text.parse().expect("it is an address");
-        Address::read(&uri).map_err(|failure| failure.status.as_u16())
+        RequestUri::read(&uri).map_err(|failure| failure.status.as_u16())
     }
 
     #[test]
     fn a_path_is_decoded() {
-        assert_eq!(decoded("library%2Fnginx%3A1").as_deref().ok(), Some("library/nginx:1"));
-        assert!(decoded("%4").is_err() && decoded("%ff").is_err() && decoded("%zz").is_err());
+        assert_eq!(percent_decode("library%2Fnginx%3A1").as_deref().ok(), Some("library/nginx:1"));
+        assert!(
+            percent_decode("%4").is_err() && percent_decode("%ff").is_err() && percent_decode("%zz").is_err()
+        );
     }
 
     #[test]
@@ -84,7 +86,7 @@ mod tests {
         assert_eq!((version("volumes"), version("v1"), version("1.41")), (None, None, None));
         let listed = read("/v1.41/tasks/?a=b+c&a&&").expect("it is whole");
         let query = vec![("a".to_owned(), "b c".to_owned()), ("a".to_owned(), String::new())];
-        assert_eq!(listed, Address { version: Some((1, 41)), path: vec!["tasks".to_owned()], query });
+        assert_eq!(listed, RequestUri { version: Some((1, 41)), path: vec!["tasks".to_owned()], query });
     }
 
     #[test]

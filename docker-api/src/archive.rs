@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
-use rswarm_formats::short::rfc3339;
+use rswarm_formats::short::format_rfc3339;
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::StreamKind as Kind;
 use rswarm_proto::v1::enter_output::What as Output;
@@ -16,9 +16,9 @@ use std::io;
 use tokio::sync::mpsc;
 
 /// The header with the properties of the file at the path.
-const STAT: &str = "x-docker-container-path-stat";
+const STAT_HEADER: &str = "x-docker-container-path-stat";
 /// The size of a tar archive's blocks.
-const BLOCK: usize = 512;
+const TAR_BLOCK_SIZE: usize = 512;
 /// The maximum number of bytes before the first file's own header, such as a long name.
 const PREAMBLE_BYTES_MAX: usize = 1 << 20;
 /// The number of chunks buffered for a slow client.
@@ -32,25 +32,25 @@ pub(crate) async fn read(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let mut stream = open(api, name, copy).await?;
     let mut begin = BytesMut::new();
     let stat = loop {
-        if let Some(stat) = stat(&path, &begin) {
+        if let Some(stat) = stat_first_entry(&path, &begin) {
             break stat;
         }
         match stream.next().await? {
             Some(Output::Stdout(bytes)) if begin.len() < PREAMBLE_BYTES_MAX => {
                 begin.extend_from_slice(&bytes)
             }
-            Some(Output::Failed(failed)) => return Err(missing(&path, name, &failed.message)),
-            _ => return Err(missing(&path, name, "the node sent no archive")),
+            Some(Output::Failed(failed)) => return Err(path_not_found_error(&path, name, &failed.message)),
+            _ => return Err(path_not_found_error(&path, name, "the node sent no archive")),
         }
     };
     let stat = HeaderValue::try_from(BASE64_STANDARD.encode(stat.to_string()))
         .map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     if call.method == Method::HEAD {
-        return Ok(Reply::empty(StatusCode::OK).header(HeaderName::from_static(STAT), stat));
+        return Ok(Reply::empty(StatusCode::OK).header(HeaderName::from_static(STAT_HEADER), stat));
     }
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(send(begin.freeze(), stream, sender));
-    Ok(Reply::stream("application/x-tar", receiver).header(HeaderName::from_static(STAT), stat))
+    Ok(Reply::stream("application/x-tar", receiver).header(HeaderName::from_static(STAT_HEADER), stat))
 }
 
 async fn send(begin: Bytes, mut stream: TaskStream, sender: mpsc::Sender<io::Result<Bytes>>) {
@@ -80,8 +80,8 @@ pub(crate) async fn write(api: &Api, call: &mut Call, name: &str) -> Result<Repl
         path: path(call)?,
         into: true,
         follow: true,
-        archive: call.flag("copyUIDGID"),
-        replace: !call.flag("noOverwriteDirNonDir"),
+        archive: call.query_flag("copyUIDGID"),
+        replace: !call.query_flag("noOverwriteDirNonDir"),
         ..Default::default()
     };
     let mut stream = open(api, name, copy).await?;
@@ -110,7 +110,7 @@ async fn open(api: &Api, name: &str, copy: pb::CopyStream) -> Result<TaskStream,
     TaskStream::open(api, &mut client, task, Kind::Copy(copy), false).await
 }
 
-fn missing(path: &str, name: &str, why: &str) -> Failure {
+fn path_not_found_error(path: &str, name: &str, why: &str) -> Failure {
     let message = format!("Could not find the file {path} in container {name}: {why}");
     Failure::new(StatusCode::NOT_FOUND, message)
 }
@@ -124,20 +124,20 @@ fn path(call: &Call) -> Result<String, Failure> {
 }
 
 /// The metadata of the first file in an archive that starts with `begin`. Returns `None` if more bytes are needed.
-fn stat(path: &str, begin: &[u8]) -> Option<Json> {
+fn stat_first_entry(path: &str, begin: &[u8]) -> Option<Json> {
     let mut rest = begin;
     loop {
-        let (header, behind) = rest.split_at_checked(BLOCK)?;
+        let (header, behind) = rest.split_at_checked(TAR_BLOCK_SIZE)?;
         let text = |from: usize, to: usize| {
             let field = &header[from..to];
             let end = field.iter().position(|byte| *byte == 0).unwrap_or(field.len());
             String::from_utf8_lossy(&field[..end]).into_owned()
         };
-        let size = number(&header[124..136]);
+        let size = parse_tar_number(&header[124..136]);
         let kind = header[156];
         // Long names and extended attributes precede the file's own header.
         if matches!(kind, b'x' | b'g' | b'L' | b'K') {
-            let size = usize::try_from(size).ok()?.checked_next_multiple_of(BLOCK)?;
+            let size = usize::try_from(size).ok()?.checked_next_multiple_of(TAR_BLOCK_SIZE)?;
             rest = behind.get(size..)?;
             continue;
         }
@@ -145,15 +145,15 @@ fn stat(path: &str, begin: &[u8]) -> Option<Json> {
         return Some(json!({
             "name": name.filter(|name| !name.is_empty()).unwrap_or("/"),
             "size": size,
-            "mode": mode(number(&header[100..108]), kind),
-            "mtime": rfc3339(number(&header[136..148]).saturating_mul(1_000_000_000)),
+            "mode": go_file_mode(parse_tar_number(&header[100..108]), kind),
+            "mtime": format_rfc3339(parse_tar_number(&header[136..148]).saturating_mul(1_000_000_000)),
             "linkTarget": if kind == b'2' { text(157, 257) } else { String::new() },
         }));
     }
 }
 
 /// Parses a numeric tar header field: octal, or base-256 if the high bit is set.
-fn number(field: &[u8]) -> u64 {
+fn parse_tar_number(field: &[u8]) -> u64 {
     if field.first().is_some_and(|first| first & 0x80 != 0) {
         return field.iter().skip(1).fold(0, |sum, byte| (sum << 8) | u64::from(*byte));
     }
@@ -162,7 +162,7 @@ fn number(field: &[u8]) -> u64 {
 }
 
 /// A file mode in Go's `os.FileMode` format, which Docker clients use to detect directories and symlinks.
-fn mode(bits: u64, kind: u8) -> u64 {
+fn go_file_mode(bits: u64, kind: u8) -> u64 {
     let kind: u64 = match kind {
         b'2' => 1 << 27,
         b'3' => (1 << 26) | (1 << 21),
@@ -182,7 +182,7 @@ mod tests {
 
     /// The header of a file in a tar archive.
     fn header(kind: u8, mode: &str, size: &str, link: &str) -> Vec<u8> {
-        let mut header = vec![0; BLOCK];
+        let mut header = vec![0; TAR_BLOCK_SIZE];
         for (at, text) in [(100, mode), (124, size), (136, "15300151233"), (157, link)] {
             header[at..at + text.len()].copy_from_slice(text.as_bytes());
         }
@@ -193,10 +193,10 @@ mod tests {
     #[test]
     fn the_first_file_is_described_behind_its_attributes() {
         let mut archive = header(b'x', "", "00000000010", "");
-        archive.extend([0; BLOCK]);
-        assert_eq!(stat("/etc", &archive), None);
+        archive.extend([0; TAR_BLOCK_SIZE]);
+        assert_eq!(stat_first_entry("/etc", &archive), None);
         archive.extend(header(b'5', "0001777", "00000000000", ""));
-        let report = stat("/etc/", &archive).expect("it is whole");
+        let report = stat_first_entry("/etc/", &archive).expect("it is whole");
         assert_eq!(
             (&report["name"], &report["mode"]),
             (&json!("etc"), &json!((1_u64 << 31) | (1 << 20) | 0o777))
@@ -206,9 +206,12 @@ mod tests {
 
     #[test]
     fn a_link_names_its_target() {
-        let report = stat("/a/b", &header(b'2', "0000777", "0", "c")).expect("it is whole");
+        let report = stat_first_entry("/a/b", &header(b'2', "0000777", "0", "c")).expect("it is whole");
         assert_eq!((&report["name"], &report["linkTarget"]), (&json!("b"), &json!("c")));
         assert_eq!(report["mode"], (1_u64 << 27) | 0o777);
-        assert_eq!(stat("/", &header(b'0', "0000644", "17", "")).expect("it is whole")["size"], 15);
+        assert_eq!(
+            stat_first_entry("/", &header(b'0', "0000644", "17", "")).expect("it is whole")["size"],
+            15
+        );
     }
 }

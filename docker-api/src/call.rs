@@ -1,7 +1,7 @@
 //! A parsed request.
 
 use crate::Failure;
-use crate::address::{self, Address};
+use crate::address::{self, RequestUri};
 use crate::limits::{Limiter, Permit, SocketLimits};
 use crate::upload::{self, BODY_TIMEOUT, BufferedBody, Upload};
 use bytes::Bytes;
@@ -37,7 +37,7 @@ impl Call {
     pub(crate) fn new(mut request: http::Request<Incoming>, share: &SocketLimits) -> Result<Self, Failure> {
         let upgrade = hyper::upgrade::on(&mut request);
         let (Parts { method, uri, headers, .. }, body) = request.into_parts();
-        let Address { version, path, query } = Address::read(&uri)?;
+        let RequestUri { version, path, query } = RequestUri::read(&uri)?;
         let newest = || address::version(&format!("v{}", crate::VERSION));
         let version = version.or_else(newest).unwrap_or_default();
         Ok(Self {
@@ -55,30 +55,30 @@ impl Call {
 
     /// The value of a query parameter; empty if it is absent.
     pub(crate) fn query(&self, key: &str) -> &str {
-        self.all(key).last().unwrap_or_default()
+        self.query_values(key).last().unwrap_or_default()
     }
 
     /// All values of a query parameter.
-    pub(crate) fn all(&self, key: &str) -> impl Iterator<Item = &str> {
+    pub(crate) fn query_values(&self, key: &str) -> impl Iterator<Item = &str> {
         self.query.iter().filter(move |(known, _)| known == key).map(|(_, value)| value.as_str())
     }
 
     /// Parses a boolean query parameter as Docker does.
-    pub(crate) fn flag(&self, key: &str) -> bool {
+    pub(crate) fn query_flag(&self, key: &str) -> bool {
         !matches!(self.query(key).trim().to_lowercase().as_str(), "" | "0" | "no" | "false" | "none")
     }
 
-    pub(crate) async fn json(&mut self) -> Result<Json, Failure> {
-        let body = self.bytes(JSON_BYTES_MAX).await?;
+    pub(crate) async fn read_json(&mut self) -> Result<Json, Failure> {
+        let body = self.read_bytes(JSON_BYTES_MAX).await?;
         serde_json::from_slice(&body)
             .map_err(|error| Failure::invalid(format!("the body is not JSON: {error}")))
     }
 
     /// The whole body, if it has at most `max_bytes` bytes.
-    pub(crate) async fn bytes(&mut self, max_bytes: usize) -> Result<Bytes, Failure> {
+    pub(crate) async fn read_bytes(&mut self, max_bytes: usize) -> Result<Bytes, Failure> {
         let Some(body) = self.body.take() else { return Ok(Bytes::new()) };
         let BufferedBody { bytes, permit } =
-            upload::whole(body, max_bytes, BODY_TIMEOUT, &self.large_bodies).await?;
+            upload::read_body(body, max_bytes, BODY_TIMEOUT, &self.large_bodies).await?;
         self._permit = permit;
         Ok(bytes)
     }

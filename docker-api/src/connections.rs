@@ -31,7 +31,7 @@ pub(crate) struct Connections {
 
 impl Connections {
     pub(crate) fn new(api: Api) -> Self {
-        let permits = Arc::new(Semaphore::new(api.share.connections));
+        let permits = Arc::new(Semaphore::new(api.limits.connections));
         Self { api: Arc::new(api), permits, open: JoinSet::new() }
     }
 
@@ -41,7 +41,7 @@ impl Connections {
     }
 
     /// Serves requests on a connection, if `opened` succeeds.
-    pub(crate) fn answer<S>(
+    pub(crate) fn serve_connection<S>(
         &mut self,
         permit: OwnedSemaphorePermit,
         opened: impl Future<Output = Option<S>> + Send + 'static,
@@ -52,7 +52,7 @@ impl Connections {
         self.open.spawn(async move {
             let _permit = permit;
             let Some(stream) = opened.await else { return };
-            let response = |request| answer(api.clone(), request);
+            let response = |request| handle_request(api.clone(), request);
             let served = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEADER_TIMEOUT)
@@ -72,19 +72,19 @@ pub(crate) async fn pause(error: &io::Error) {
     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
 }
 
-async fn answer(
+async fn handle_request(
     api: Arc<Api>,
     request: hyper::Request<Incoming>,
 ) -> Result<http::Response<Body>, Infallible> {
-    let mut reply = match Call::new(request, &api.share) {
+    let mut reply = match Call::new(request, &api.limits) {
         Ok(mut call) => {
             let is_head = call.method == http::Method::HEAD;
-            let reply = routes::answer(&api, &mut call).await;
+            let reply = routes::dispatch(&api, &mut call).await;
             call.discard_body().await;
-            let reply = reply.unwrap_or_else(|failure| Reply::failed(&failure));
+            let reply = reply.unwrap_or_else(|failure| Reply::from_failure(&failure));
             if is_head { reply.without_body() } else { reply }
         }
-        Err(failure) => Reply::failed(&failure),
+        Err(failure) => Reply::from_failure(&failure),
     };
     reply.sign();
     Ok(reply.0)

@@ -4,29 +4,30 @@ use crate::{AUTHOR, Api, Call, Client, Failure, Filters, Reply, pb, versions};
 use bytes::Bytes;
 use http::StatusCode;
 use rswarm_control::model::{Content, ContentKind};
-use rswarm_formats::docker::content::content;
+use rswarm_formats::docker::content::render_content;
 use rswarm_formats::docker::value::Value;
-use rswarm_formats::docker::{field, read};
+use rswarm_formats::docker::{get_ignoring_case, read};
 use rswarm_formats::draft::ContentDraft;
 use serde_json::json;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["id", "label", "name", "names"])?;
-    let all: Vec<(Content, _)> = api.client().await?.contents(kind(call).into(), &[], true).await?;
-    let passing = all.iter().filter(|(content, _)| passes(&filters, content));
-    let rendered: Vec<Value> = passing.map(|(of, bytes)| content(of, bytes.as_deref())).collect();
+    let all: Vec<(Content, _)> = api.client().await?.fetch_contents(kind(call).into(), &[], true).await?;
+    let passing = all.iter().filter(|(content, _)| passes_filters(&filters, content));
+    let rendered: Vec<Value> = passing.map(|(of, bytes)| render_content(of, bytes.as_deref())).collect();
     Ok(Reply::value(&rendered.into()))
 }
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (kind, name) = (kind(call), call.path[1].clone());
     let (of, bytes) = find(&mut api.client().await?, kind, &name).await?;
-    Ok(Reply::value(&content(&of, bytes.as_deref())))
+    Ok(Reply::value(&render_content(&of, bytes.as_deref())))
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let kind = kind(call);
-    let (ContentDraft { name, labels, template, bytes, .. }, _) = read::content(&call.json().await?, kind)?;
+    let (ContentDraft { name, labels, template, bytes, .. }, _) =
+        read::parse_content(&call.read_json().await?, kind)?;
     let mut client = api.client().await?;
     let request = pb::CreateContentRequest {
         kind: pb::ContentKind::from(kind).into(),
@@ -43,14 +44,14 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 /// a stack can be redeployed after one of its files has changed.
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (kind, name, version) = (kind(call), call.path[1].clone(), versions::read(call)?);
-    let json = call.json().await?;
-    let (draft, _) = read::content(&json, kind)?;
+    let json = call.read_json().await?;
+    let (draft, _) = read::parse_content(&json, kind)?;
     let mut client = api.client().await?;
     let (before, _) = find(&mut client, kind, &name).await?;
     if draft.name != before.name || (draft.template && !before.template) {
         return Err(Failure::invalid(format!("only the labels and the data of a {kind} can change")));
     }
-    let has_data = field(&json, "Data").as_str().is_some_and(|data| !data.is_empty());
+    let has_data = get_ignoring_case(&json, "Data").as_str().is_some_and(|data| !data.is_empty());
     let payload = match has_data {
         true => client.add_payload(draft.bytes.0.to_vec().into()).await?,
         false => String::new(),
@@ -84,12 +85,12 @@ async fn find(
     kind: ContentKind,
     name: &str,
 ) -> Result<(Content, Option<Bytes>), Failure> {
-    let found = client.contents(kind.into(), &[name.to_owned()], true).await?.into_iter().next();
+    let found = client.fetch_contents(kind.into(), &[name.to_owned()], true).await?.into_iter().next();
     found.ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, format!("{kind} {name} not found")))
 }
 
 /// The `name` filter matches a prefix, and `names` matches exactly.
-fn passes(filters: &Filters, content: &Content) -> bool {
+fn passes_filters(filters: &Filters, content: &Content) -> bool {
     filters.passes("id", |id| content.id.to_string().starts_with(id))
         && filters.passes("name", |name| content.name.starts_with(name))
         && filters.passes("names", |name| content.name == name)

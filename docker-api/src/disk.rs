@@ -1,11 +1,11 @@
 //! Disk usage of this machine's images, containers and volumes.
 
 use crate::{Api, Call, Failure, Reply, containers, images, pb};
-use rswarm_formats::short::rfc3339;
+use rswarm_formats::short::format_rfc3339;
 use serde_json::{Value as Json, json};
 
 /// The first API version that returns a summary per object type.
-const SUMMARIES: (u32, u32) = (1, 52);
+const SUMMARY_API_VERSION: (u32, u32) = (1, 52);
 
 /// The disk usage of one object type.
 #[derive(Default)]
@@ -33,18 +33,18 @@ impl DiskUsage {
 
 pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
-    let containers = containers::all(&mut client).await?;
-    let images = images::all(&mut client).await?;
+    let containers = containers::list_all(&mut client).await?;
+    let images = images::list_all(&mut client).await?;
     let volumes = client
         .local
         .list_volumes(pb::ListVolumesRequest { names: Vec::new(), sizes: true })
         .await?
         .into_inner()
         .volumes;
-    let images = of_images(&images, &containers);
-    let containers = of_containers(containers);
-    let volumes = of_volumes(&volumes);
-    if call.version < SUMMARIES {
+    let images = image_usage(&images, &containers);
+    let containers = container_usage(containers);
+    let volumes = volume_usage(&volumes);
+    if call.version < SUMMARY_API_VERSION {
         let rendered = |image| images::for_version(image, call.version);
         return Ok(Reply::json(&json!({
             "LayersSize": images.total_bytes,
@@ -54,7 +54,7 @@ pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
             "BuildCache": [],
         })));
     }
-    let verbose = call.flag("verbose");
+    let verbose = call.query_flag("verbose");
     Ok(Reply::json(&json!({
         "ImageUsage": images.summary(verbose),
         "ContainerUsage": containers.summary(verbose),
@@ -64,13 +64,13 @@ pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
 }
 
 /// Images share layers, so their total is less than the sum of their sizes.
-fn of_images(images: &[images::Image], containers: &[Json]) -> DiskUsage {
+fn image_usage(images: &[images::Image], containers: &[Json]) -> DiskUsage {
     let mut used = DiskUsage { total_bytes: images::layers_bytes(images), ..DiskUsage::default() };
     let mut needed = Vec::new();
     for image in images {
         let id = image.id();
         let count = containers.iter().filter(|container| container["ImageID"] == id).count();
-        let mut rendered = image.listed();
+        let mut rendered = image.list_json();
         rendered["Containers"] = json!(count);
         // Before API 1.52, the CLI subtracts the unshared size of each used image from the total.
         let others = images::layers_bytes(images.iter().filter(|other| !std::ptr::eq(*other, image)));
@@ -86,19 +86,19 @@ fn of_images(images: &[images::Image], containers: &[Json]) -> DiskUsage {
 }
 
 /// Nothing is reclaimable: exited containers stay for as long as their tasks are in the history.
-fn of_containers(containers: Vec<Json>) -> DiskUsage {
+fn container_usage(containers: Vec<Json>) -> DiskUsage {
     let active = containers.iter().filter(|container| container["State"] == "running").count();
     let total_bytes = containers.iter().filter_map(|container| container["SizeRw"].as_u64()).sum();
     DiskUsage { active, total_bytes, items: containers, ..DiskUsage::default() }
 }
 
-fn of_volumes(volumes: &[pb::Volume]) -> DiskUsage {
+fn volume_usage(volumes: &[pb::Volume]) -> DiskUsage {
     let rendered = |volume: &pb::Volume| {
         json!({
             "Name": volume.name,
             "Driver": "local",
             "Mountpoint": volume.path,
-            "CreatedAt": rfc3339(volume.created_at_ms.saturating_mul(1_000_000)),
+            "CreatedAt": format_rfc3339(volume.created_at_ms.saturating_mul(1_000_000)),
             "Labels": volume.labels,
             "Options": volume.options,
             "Scope": "local",
@@ -131,10 +131,10 @@ mod tests {
         let images =
             [image("a", vec![layer("x", 5), layer("y", 2)]), image("b", vec![layer("x", 5), layer("z", 3)])];
         let containers = [json!({ "ImageID": "a", "State": "running" })];
-        let used = of_images(&images, &containers);
+        let used = image_usage(&images, &containers);
         assert_eq!((used.total_bytes, used.reclaimable_bytes, used.active), (10, 3, 1));
         assert!(used.items.iter().all(|image| image["SharedSize"] == 5), "{:?}", used.items);
         assert_eq!(used.summary(false)["TotalCount"], 2);
-        assert_eq!(of_containers(containers.into()).active, 1);
+        assert_eq!(container_usage(containers.into()).active, 1);
     }
 }

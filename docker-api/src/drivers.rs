@@ -3,11 +3,11 @@
 use rswarm_control::model::LOG_DRIVERS;
 use rswarm_formats::docker::value::{Struct, Value};
 
-pub(crate) const VOLUME: [&str; 1] = ["local"];
-pub(crate) const NETWORK: [&str; 2] = ["host", "overlay"];
+pub(crate) const VOLUME_DRIVERS: [&str; 1] = ["local"];
+pub(crate) const NETWORK_DRIVERS: [&str; 2] = ["host", "overlay"];
 
 /// Adds the drivers to a node. Some clients cannot show a node without them.
-pub(crate) fn added(mut node: Struct) -> Struct {
+pub(crate) fn with_drivers(mut node: Struct) -> Struct {
     if let Some(Value::Struct(description)) = node.get("Description") {
         let mut description = description.clone();
         if let Some(Value::Struct(engine)) = description.get("Engine") {
@@ -20,7 +20,8 @@ pub(crate) fn added(mut node: Struct) -> Struct {
 }
 
 fn plugins() -> Vec<Struct> {
-    let kinds: [(&str, &[&str]); 3] = [("Log", &LOG_DRIVERS), ("Network", &NETWORK), ("Volume", &VOLUME)];
+    let kinds: [(&str, &[&str]); 3] =
+        [("Log", &LOG_DRIVERS), ("Network", &NETWORK_DRIVERS), ("Volume", &VOLUME_DRIVERS)];
     let mut plugins = Vec::new();
     for (kind, names) in kinds {
         let plugin = |name: &&str| Struct::new("PluginDescription").with("Type", kind).with("Name", *name);
@@ -38,7 +39,7 @@ mod tests {
         let engine = Struct::new("EngineDescription").with("EngineVersion", "1");
         let node =
             Struct::new("Node").with("Description", Struct::new("NodeDescription").with("Engine", engine));
-        let json = Value::from(added(node)).to_json();
+        let json = Value::from(with_drivers(node)).to_json();
         let json: serde_json::Value = serde_json::from_str(&json).expect("it is JSON");
         let engine = &json["Description"]["Engine"];
         assert_eq!(engine["EngineVersion"], "1");

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 
 /// The object types that can be used as event filters. Each filter also matches events of other types.
-pub(crate) const OBJECTS: [&str; 7] =
+pub(crate) const OBJECT_TYPES: [&str; 7] =
     ["service", "node", "secret", "config", "network", "container", "volume"];
 
 /// An event in Docker's form.
@@ -32,11 +32,13 @@ impl Event {
         let kind = event.r#type.as_str();
         // Cluster-level volume events use different actions than Docker's.
         let is_local = event.index == u64::MAX;
-        if !(OBJECTS.contains(&kind) || kind == "image") || matches!(kind, "volume" | "image") && !is_local {
+        if !(OBJECT_TYPES.contains(&kind) || kind == "image")
+            || matches!(kind, "volume" | "image") && !is_local
+        {
             return None;
         }
         let is_container = kind == "container";
-        let id = if is_container { container_id::of_text(&event.id) } else { event.id.clone() };
+        let id = if is_container { container_id::from_task_id_text(&event.id) } else { event.id.clone() };
         let mut read = Self {
             index: event.index,
             at_ms: event.at_ms,

@@ -19,13 +19,13 @@ pub(crate) enum Update {
     Broken(Arc<str>),
 }
 
-type Shared = Arc<Mutex<Option<broadcast::Sender<Update>>>>;
+type SharedSender = Arc<Mutex<Option<broadcast::Sender<Update>>>>;
 
 /// The shared stream, which stays open while it has subscribers.
 #[derive(Default)]
-pub(crate) struct Feed(Shared);
+pub(crate) struct EventFeed(SharedSender);
 
-impl Feed {
+impl EventFeed {
     /// Subscribes to the feed. The first subscriber opens the stream with `open`. Some events may predate the call.
     pub(crate) async fn join<S>(
         &self,
@@ -47,7 +47,7 @@ impl Feed {
 }
 
 /// Forwards events until the stream ends or the last client disconnects.
-async fn forward<S>(shared: Shared, mut events: S, sender: broadcast::Sender<Update>)
+async fn forward<S>(shared: SharedSender, mut events: S, sender: broadcast::Sender<Update>)
 where
     S: Stream<Item = Result<pb::EventBatch, Status>> + Unpin,
 {
@@ -109,7 +109,7 @@ mod tests {
 
     #[tokio::test]
     async fn clients_share_a_stream_until_the_last_is_gone() {
-        let feed = Feed::default();
+        let feed = EventFeed::default();
         let (sender, events) = stream();
         let mut first = feed.join(async { Ok(events) }).await.expect("it opens");
         let none = async { Err::<ReceiverStream<Sent>, _>(Failure::invalid("another stream was opened")) };
@@ -129,7 +129,7 @@ mod tests {
 
     #[tokio::test]
     async fn clients_learn_that_the_stream_has_broken_and_the_next_opens_another() {
-        let feed = Feed::default();
+        let feed = EventFeed::default();
         let (sender, events) = stream();
         let mut first = feed.join(async { Ok(events) }).await.expect("it opens");
         sender.send(Err(Status::unavailable("lost"))).await.expect("the feed reads");

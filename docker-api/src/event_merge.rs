@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 
 /// The time of an event, and its line in the response.
-pub(crate) type Line = (u64, io::Result<Bytes>);
+pub(crate) type EventLine = (u64, io::Result<Bytes>);
 
 /// How long past events are collected, and how many, before they are sorted and sent.
 const REPLAY_TIME: Duration = Duration::from_millis(300);
@@ -17,9 +17,9 @@ const REPLAY_LINES_MAX: usize = 10_000;
 
 /// The lines of both sources, until `cluster` ends. With `is_replay`, past events are in chronological order.
 pub(crate) fn merge(
-    mut cluster: mpsc::Receiver<Line>,
+    mut cluster: mpsc::Receiver<EventLine>,
     mut local: Streaming<pb::EventBatch>,
-    to_lines: impl Fn(pb::EventBatch) -> Vec<Line> + Send + 'static,
+    to_lines: impl Fn(pb::EventBatch) -> Vec<EventLine> + Send + 'static,
     is_replay: bool,
 ) -> mpsc::Receiver<io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(1);

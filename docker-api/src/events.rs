@@ -1,10 +1,10 @@
 //! The events of the cluster and of this node's containers, with Docker's names.
 
-use crate::event::{Event, OBJECTS};
+use crate::event::{Event, OBJECT_TYPES};
 use crate::event_feed::Update;
-use crate::event_merge::{self, Line};
-use crate::masked::masked;
-use crate::moment::{moment, now_ms};
+use crate::event_merge::{self, EventLine};
+use crate::masked::masked_request;
+use crate::timestamp::{now_ms, parse_timestamp};
 use crate::{Api, Call, Client, Failure, Filters, Reply, pb};
 use std::io;
 use std::time::Duration;
@@ -42,12 +42,12 @@ const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(2);
 
 /// The events that a client wants.
 #[derive(Clone)]
-struct Listener {
+struct Subscription {
     filters: Filters,
     /// This node. Events of other nodes' containers are left out, because clients would look for the containers here.
     node: String,
     /// Events up to and including this Raft log index are skipped.
-    after: u64,
+    after_index: u64,
     /// From this time on, the local node reports container starts and exits, so the managers' copies are skipped.
     local_since_ms: u64,
 }
@@ -59,9 +59,9 @@ struct Position {
     at_ms: u64,
 }
 
-type Sender = mpsc::Sender<Line>;
+type Sender = mpsc::Sender<EventLine>;
 
-pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
+pub(crate) async fn stream_events(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
     let mut client = api.client().await?;
     let status = client.brief_status().await?;
@@ -70,10 +70,11 @@ pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
         // A worker has no Raft log, so new events can only be identified by their timestamps.
         "" if status.applied == 0 => (now_ms(), 0),
         "" => (earlier_ms, status.applied),
-        since => (moment(since)?, 0),
+        since => (parse_timestamp(since)?, 0),
     };
-    let until_ms = moment(call.query("until"))?;
-    let mut listener = Listener { filters, node: status.node_id.clone(), after, local_since_ms: u64::MAX };
+    let until_ms = parse_timestamp(call.query("until"))?;
+    let mut listener =
+        Subscription { filters, node: status.node_id.clone(), after_index: after, local_since_ms: u64::MAX };
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
     let is_replay = !call.query("since").is_empty();
     let request = pb::WatchActivityRequest { since_ms: if is_replay { since_ms } else { now_ms() } };
@@ -89,7 +90,7 @@ pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
         // A worker sees its own container events without the managers, and sooner.
         let own = client.containers.watch_containers(pb::WatchContainersRequest { until_ms }).await?;
         tokio::spawn(forward(listener.clone(), own.into_inner(), sender.clone()));
-        let listener = Listener { local_since_ms: now_ms(), ..listener };
+        let listener = Subscription { local_since_ms: now_ms(), ..listener };
         let request = pb::EventsRequest { since_ms, until_ms, follow: true };
         tokio::spawn(forward_cluster_events(listener, client, request, sender));
     } else if after == 0 || until_ms != 0 {
@@ -97,8 +98,8 @@ pub(crate) async fn follow(api: &Api, call: &Call) -> Result<Reply, Failure> {
     } else {
         let feed = api.events.join(events(client.clone(), since_ms, 0)).await?;
         // Everything that the feed has already delivered is older than this.
-        listener.after = client.brief_status().await?.applied;
-        tokio::spawn(share(listener, feed, client, sender));
+        listener.after_index = client.brief_status().await?.applied;
+        tokio::spawn(forward_shared_feed(listener, feed, client, sender));
     }
     Ok(Reply::stream("application/json", receiver))
 }
@@ -114,13 +115,13 @@ async fn events(
 }
 
 /// Forwards events from the shared feed. A client that lags continues on its own stream from its current position.
-async fn share(
-    mut listener: Listener,
+async fn forward_shared_feed(
+    mut listener: Subscription,
     mut feed: broadcast::Receiver<Update>,
     client: Client,
     sender: Sender,
 ) {
-    let (mut last, mut last_ms) = (listener.after, now_ms());
+    let (mut last, mut last_ms) = (listener.after_index, now_ms());
     loop {
         let update = tokio::select! {
             () = sender.closed() => return,
@@ -141,7 +142,7 @@ async fn share(
         }
     }
     drop(feed);
-    listener.after = listener.after.max(last);
+    listener.after_index = listener.after_index.max(last);
     match events(client, last_ms.saturating_sub(CLOCK_SKEW_MS), 0).await {
         Ok(events) => forward(listener, events, sender).await,
         Err(failure) => abort_response(&failure.message, &sender).await,
@@ -149,7 +150,7 @@ async fn share(
 }
 
 /// Sends events until there are no more, or until the client disconnects.
-async fn forward(listener: Listener, events: Streaming<pb::EventBatch>, sender: Sender) {
+async fn forward(listener: Subscription, events: Streaming<pb::EventBatch>, sender: Sender) {
     if let Err(status) = listener.relay(events, &sender, &mut Position::default()).await {
         abort_response(status.message(), &sender).await;
     }
@@ -157,14 +158,14 @@ async fn forward(listener: Listener, events: Streaming<pb::EventBatch>, sender: 
 
 /// Forwards the events that a worker receives from managers, reconnecting when a manager goes away.
 async fn forward_cluster_events(
-    mut listener: Listener,
+    mut listener: Subscription,
     mut client: Client,
     mut request: pb::EventsRequest,
     sender: Sender,
 ) {
     let mut reached = Position::default();
     loop {
-        if let Ok(events) = client.events.events(masked(request)).await
+        if let Ok(events) = client.events.events(masked_request(request)).await
             && let Err(status) = listener.relay(events.into_inner(), &sender, &mut reached).await
         {
             tracing::debug!(%status, "event stream from the manager failed");
@@ -172,7 +173,7 @@ async fn forward_cluster_events(
         if request.until_ms != 0 && request.until_ms <= now_ms() {
             return;
         }
-        listener.after = listener.after.max(reached.index);
+        listener.after_index = listener.after_index.max(reached.index);
         request.since_ms = request.since_ms.max(reached.at_ms);
         tokio::select! {
             () = sender.closed() => return,
@@ -186,7 +187,7 @@ async fn abort_response(message: &str, sender: &Sender) {
     let _ = sender.send((u64::MAX, Err(io::Error::other(message.to_owned())))).await;
 }
 
-impl Listener {
+impl Subscription {
     /// Forwards matching events until the stream ends or the client disconnects.
     async fn relay(
         &self,
@@ -221,7 +222,7 @@ impl Listener {
     }
 
     fn wants(&self, event: &Event) -> bool {
-        if event.index <= self.after || event.node.as_ref().is_some_and(|node| *node != self.node) {
+        if event.index <= self.after_index || event.node.as_ref().is_some_and(|node| *node != self.node) {
             return false;
         }
         let is_reported_locally = event.node.is_some() && LOCAL_ACTIONS.contains(&event.action.as_str());
@@ -239,7 +240,7 @@ impl Listener {
             })
             && ["daemon", "plugin"].iter().all(|kind| filters.values(kind).is_empty())
             && (event.kind == "volume" || filters.values("volume").is_empty())
-            && OBJECTS.iter().all(|kind| filters.passes(kind, is))
+            && OBJECT_TYPES.iter().all(|kind| filters.passes(kind, is))
             && filters.labels("label", attributes)
     }
 }
@@ -274,7 +275,7 @@ mod tests {
     fn heard(filters: &str, event: &pb::Event) -> Option<Json> {
         let filters = Filters::read(filters, &FILTERS).expect("these are filters");
         let event = Event::read(event)?;
-        let listener = Listener { filters, node: "n1".into(), after: 16, local_since_ms: u64::MAX };
+        let listener = Subscription { filters, node: "n1".into(), after_index: 16, local_since_ms: u64::MAX };
         listener.wants(&event).then(|| serde_json::from_slice(&event.line).expect("a line of JSON"))
     }
 
@@ -310,7 +311,7 @@ mod tests {
     fn a_worker_hears_of_its_own_containers_once() {
         let filters = Filters::default();
         let begun = event("container").at_ms;
-        let listener = Listener { filters, node: "n1".into(), after: 0, local_since_ms: begun };
+        let listener = Subscription { filters, node: "n1".into(), after_index: 0, local_since_ms: begun };
         let hears = |action: &str, at_ms| {
             let (action, node) = (action.to_owned(), "n1".to_owned());
             let event = pb::Event { action, node, at_ms, ..event("container") };

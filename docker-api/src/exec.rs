@@ -4,8 +4,8 @@ use crate::containers::Containers;
 use crate::task_stream::{TaskStream, input};
 use crate::{Api, Call, Failure, Reply, pb};
 use http::StatusCode;
-use rswarm_formats::docker::field;
-use rswarm_proto::secret::random;
+use rswarm_formats::docker::get_ignoring_case;
+use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::StreamKind as Kind;
 use serde_json::{Value as Json, json};
@@ -20,7 +20,7 @@ const EXECS_BYTES_MAX: usize = 16 << 20;
 
 /// The exec instances that clients have created, and the terminals in use.
 #[derive(Default)]
-pub(crate) struct Execs(Mutex<ExecTable>);
+pub(crate) struct ExecRegistry(Mutex<ExecTable>);
 
 #[derive(Default)]
 struct ExecTable {
@@ -36,11 +36,11 @@ struct Exec {
     container: String,
     task: String,
     stream_kind: pb::ExecStream,
-    progress: Progress,
+    progress: ExecState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Progress {
+enum ExecState {
     Created,
     Running,
     /// With the exit code, if it is known.
@@ -49,7 +49,7 @@ enum Progress {
 
 impl Exec {
     /// The size of its configuration in memory.
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         let texts = self
             .stream_kind
             .args
@@ -60,23 +60,23 @@ impl Exec {
     }
 }
 
-impl Execs {
-    fn table(&self) -> MutexGuard<'_, ExecTable> {
+impl ExecRegistry {
+    fn lock_table(&self) -> MutexGuard<'_, ExecTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores an exec instance, evicting older ones if there are too many.
     fn add(&self, exec: Exec) -> Result<(), Failure> {
-        let bytes = exec.bytes();
+        let bytes = exec.size_bytes();
         if bytes > EXECS_BYTES_MAX {
             return Err(Failure::invalid("the exec command and its environment are too large"));
         }
-        let mut table = self.table();
+        let mut table = self.lock_table();
         let execs = &mut table.execs;
         while execs.len() >= EXECS_MAX
-            || execs.iter().map(Exec::bytes).sum::<usize>() > EXECS_BYTES_MAX - bytes
+            || execs.iter().map(Exec::size_bytes).sum::<usize>() > EXECS_BYTES_MAX - bytes
         {
-            let idle = execs.iter().position(|exec| exec.progress != Progress::Running);
+            let idle = execs.iter().position(|exec| exec.progress != ExecState::Running);
             let idle = idle.ok_or_else(|| {
                 let message = "too many exec instances are running; try again after one exits";
                 Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)
@@ -88,66 +88,67 @@ impl Execs {
     }
 
     fn get(&self, id: &str) -> Result<Exec, Failure> {
-        let found = self.table().execs.iter().find(|exec| exec.id == id).cloned();
+        let found = self.lock_table().execs.iter().find(|exec| exec.id == id).cloned();
         found.ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, format!("No such exec instance: {id}")))
     }
 
     /// Marks an exec instance as running. It can run only once.
     fn begin(&self, id: &str) -> Result<Exec, Failure> {
         let exec = self.get(id)?;
-        let mut table = self.table();
-        let fresh = table.execs.iter_mut().find(|exec| exec.id == id && exec.progress == Progress::Created);
+        let mut table = self.lock_table();
+        let fresh = table.execs.iter_mut().find(|exec| exec.id == id && exec.progress == ExecState::Created);
         let Some(fresh) = fresh else {
             return Err(Failure::new(StatusCode::CONFLICT, format!("exec command {id} has already run")));
         };
-        fresh.progress = Progress::Running;
+        fresh.progress = ExecState::Running;
         Ok(exec)
     }
 
-    fn end(&self, id: &str, code: Option<i32>) {
-        let mut table = self.table();
+    fn record_exit(&self, id: &str, code: Option<i32>) {
+        let mut table = self.lock_table();
         table.terminals.remove(id);
         if let Some(exec) = table.execs.iter_mut().find(|exec| exec.id == id) {
-            exec.progress = Progress::Ended(code);
+            exec.progress = ExecState::Ended(code);
         }
     }
 }
 
 /// A running exec or attach session. The client may disconnect before it starts, so dropping this guard marks it
 /// as finished.
-struct Run {
-    execs: Arc<Execs>,
+struct ExecGuard {
+    execs: Arc<ExecRegistry>,
     id: String,
     code: Option<i32>,
 }
 
-impl Run {
+impl ExecGuard {
     fn new(api: &Api, id: &str) -> Self {
         Self { execs: api.execs.clone(), id: id.to_owned(), code: None }
     }
 
-    fn ended(mut self, code: Option<i32>) {
+    fn finish(mut self, code: Option<i32>) {
         self.code = code;
     }
 }
 
-impl Drop for Run {
+impl Drop for ExecGuard {
     fn drop(&mut self) {
-        self.execs.end(&self.id, self.code);
+        self.execs.record_exit(&self.id, self.code);
     }
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
-    let body = call.json().await?;
-    let container = running(api, name).await?;
-    let id = format!("{:032x}{:032x}", u128::from_le_bytes(random()), u128::from_le_bytes(random()));
+    let body = call.read_json().await?;
+    let container = find_running(api, name).await?;
+    let id =
+        format!("{:032x}{:032x}", u128::from_le_bytes(random_bytes()), u128::from_le_bytes(random_bytes()));
     let (task, stream_kind) = (container.task, stream_kind(&body)?);
     api.execs.add(Exec {
         id: id.clone(),
         container: container.id,
         task,
         stream_kind,
-        progress: Progress::Created,
+        progress: ExecState::Created,
     })?;
     Ok(Reply::json(&json!({ "Id": id })).status(StatusCode::CREATED))
 }
@@ -155,15 +156,15 @@ pub(crate) async fn create(api: &Api, call: &mut Call, name: &str) -> Result<Rep
 /// Parses the exec configuration in a request body.
 pub(crate) fn stream_kind(body: &Json) -> Result<pb::ExecStream, Failure> {
     let texts = |key: &str| -> Vec<String> {
-        let values = field(body, key).as_array().into_iter().flatten();
+        let values = get_ignoring_case(body, key).as_array().into_iter().flatten();
         values.filter_map(Json::as_str).map(str::to_owned).collect()
     };
-    let text = |key: &str| field(body, key).as_str().unwrap_or_default().to_owned();
+    let text = |key: &str| get_ignoring_case(body, key).as_str().unwrap_or_default().to_owned();
     let args = texts("Cmd");
     if args.is_empty() {
         return Err(Failure::invalid("No exec command specified"));
     }
-    if field(body, "Privileged") == true {
+    if get_ignoring_case(body, "Privileged") == true {
         return Err(Failure::unsupported("privileged exec is not supported"));
     }
     Ok(pb::ExecStream {
@@ -171,31 +172,32 @@ pub(crate) fn stream_kind(body: &Json) -> Result<pb::ExecStream, Failure> {
         env: texts("Env"),
         user: text("User"),
         workdir: text("WorkingDir"),
-        stdin: field(body, "AttachStdin") == true,
-        tty: (field(body, "Tty") == true).then(|| console(body)),
+        stdin: get_ignoring_case(body, "AttachStdin") == true,
+        tty: (get_ignoring_case(body, "Tty") == true).then(|| console_size(body)),
         detach: false,
     })
 }
 
 /// The client's terminal size. Old clients send it in a later request.
-fn console(body: &Json) -> pb::WindowSize {
-    let side =
-        |index: usize| field(body, "ConsoleSize")[index].as_u64().and_then(|side| u32::try_from(side).ok());
+fn console_size(body: &Json) -> pb::WindowSize {
+    let side = |index: usize| {
+        get_ignoring_case(body, "ConsoleSize")[index].as_u64().and_then(|side| u32::try_from(side).ok())
+    };
     let [rows, columns] = [0, 1].map(|index| side(index).filter(|side| *side > 0));
     pb::WindowSize { rows: rows.unwrap_or(24), columns: columns.unwrap_or(80) }
 }
 
 pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply, Failure> {
-    let body = call.json().await?;
+    let body = call.read_json().await?;
     let mut client = api.client().await?;
     let Exec { task, mut stream_kind, .. } = api.execs.begin(id)?;
-    let run = Run::new(api, id);
-    stream_kind.detach = field(&body, "Detach") == true;
+    let run = ExecGuard::new(api, id);
+    stream_kind.detach = get_ignoring_case(&body, "Detach") == true;
     let (detach, tty) = (stream_kind.detach, stream_kind.tty.is_some());
     let opened = TaskStream::open(api, &mut client, task, Kind::Exec(stream_kind), tty).await?;
     if detach {
-        let failed = opened.failed().cloned();
-        run.ended(failed.as_ref().map(|failed| failed.code));
+        let failed = opened.start_error().cloned();
+        run.finish(failed.as_ref().map(|failed| failed.code));
         return match failed {
             Some(failed) => Err(Failure::invalid(failed.message)),
             None => Ok(Reply::empty(StatusCode::OK)),
@@ -205,21 +207,21 @@ pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply,
 }
 
 /// Connects the client, and registers the terminal's input channel while the process runs.
-fn connect(call: &mut Call, run: Run, opened: TaskStream) -> Result<Reply, Failure> {
-    run.execs.table().terminals.insert(run.id.clone(), opened.input());
-    opened.connect(call, move |code| run.ended(code))
+fn connect(call: &mut Call, run: ExecGuard, opened: TaskStream) -> Result<Reply, Failure> {
+    run.execs.lock_table().terminals.insert(run.id.clone(), opened.input());
+    opened.connect(call, move |code| run.finish(code))
 }
 
 pub(crate) fn inspect(api: &Api, id: &str) -> Result<Reply, Failure> {
     let Exec { id, container, stream_kind, progress, .. } = api.execs.get(id)?;
     let code = match progress {
-        Progress::Ended(code) => code,
-        Progress::Created | Progress::Running => None,
+        ExecState::Ended(code) => code,
+        ExecState::Created | ExecState::Running => None,
     };
     Ok(Reply::json(&json!({
         "ID": id,
         "ContainerID": container,
-        "Running": progress == Progress::Running,
+        "Running": progress == ExecState::Running,
         "ExitCode": code,
         "ProcessConfig": {
             "tty": stream_kind.tty.is_some(),
@@ -242,7 +244,7 @@ pub(crate) async fn resize(api: &Api, call: &Call, id: &str) -> Result<Reply, Fa
         text.parse().map_err(|_| Failure::invalid(format!("invalid terminal size: {key}={text}")))
     };
     let size = pb::WindowSize { rows: side("h")?, columns: side("w")? };
-    let terminal = api.execs.table().terminals.get(id).cloned();
+    let terminal = api.execs.lock_table().terminals.get(id).cloned();
     let terminal = terminal.ok_or_else(|| {
         Failure::new(
             StatusCode::CONFLICT,
@@ -254,29 +256,29 @@ pub(crate) async fn resize(api: &Api, call: &Call, id: &str) -> Result<Reply, Fa
 }
 
 pub(crate) async fn resize_container(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let container = running(api, name).await?;
+    let container = find_running(api, name).await?;
     resize(api, call, &container.id).await
 }
 
 pub(crate) async fn attach(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
-    let container = running(api, name).await?;
-    let stream_kind = Kind::Attach(pb::AttachStream { stdin: call.flag("stdin"), size: None });
+    let container = find_running(api, name).await?;
+    let stream_kind = Kind::Attach(pb::AttachStream { stdin: call.query_flag("stdin"), size: None });
     let opened = TaskStream::open(api, &mut api.client().await?, container.task, stream_kind, false).await?;
-    connect(call, Run::new(api, &container.id), opened)
+    connect(call, ExecGuard::new(api, &container.id), opened)
 }
 
 /// The IDs of a running container.
-struct Running {
+struct RunningContainer {
     id: String,
     task: String,
 }
 
-async fn running(api: &Api, name: &str) -> Result<Running, Failure> {
+async fn find_running(api: &Api, name: &str) -> Result<RunningContainer, Failure> {
     let containers = Containers::fetch(&mut api.client().await?).await?;
     let container = containers.find(name)?;
     let (id, task) = (container.id.clone(), container.state.task.clone());
-    match container.runs() {
-        true => Ok(Running { id, task }),
+    match container.is_running_or_paused() {
+        true => Ok(RunningContainer { id, task }),
         false => Err(Failure::new(StatusCode::CONFLICT, format!("container {id} is not running"))),
     }
 }
@@ -288,36 +290,36 @@ mod tests {
     fn exec(id: &str) -> Exec {
         let (container, task) = (String::new(), String::new());
         let stream_kind = pb::ExecStream::default();
-        Exec { id: id.into(), container, task, stream_kind, progress: Progress::Created }
+        Exec { id: id.into(), container, task, stream_kind, progress: ExecState::Created }
     }
 
     #[test]
     fn a_program_runs_once_and_keeps_its_exit_code() {
-        let execs = Execs::default();
+        let execs = ExecRegistry::default();
         execs.add(exec("a")).expect("there is room");
         assert!(execs.begin("b").is_err() && execs.begin("a").is_ok() && execs.begin("a").is_err());
-        execs.end("a", Some(3));
-        assert_eq!(execs.get("a").map(|exec| exec.progress).ok(), Some(Progress::Ended(Some(3))));
+        execs.record_exit("a", Some(3));
+        assert_eq!(execs.get("a").map(|exec| exec.progress).ok(), Some(ExecState::Ended(Some(3))));
     }
 
     #[test]
     fn a_program_without_a_client_does_not_count_as_running() {
-        let execs = Arc::new(Execs::default());
+        let execs = Arc::new(ExecRegistry::default());
         let run = |id: &str| {
             execs.add(exec(id)).expect("there is room");
             execs.begin(id).expect("it is new");
-            Run { execs: execs.clone(), id: id.into(), code: None }
+            ExecGuard { execs: execs.clone(), id: id.into(), code: None }
         };
         drop(run("a"));
-        run("b").ended(Some(3));
+        run("b").finish(Some(3));
         let progress = |id| execs.get(id).map(|exec| exec.progress).ok();
-        assert_eq!(progress("a"), Some(Progress::Ended(None)));
-        assert_eq!(progress("b"), Some(Progress::Ended(Some(3))));
+        assert_eq!(progress("a"), Some(ExecState::Ended(None)));
+        assert_eq!(progress("b"), Some(ExecState::Ended(Some(3))));
     }
 
     #[test]
     fn programs_that_run_are_not_forgotten() {
-        let execs = Execs::default();
+        let execs = ExecRegistry::default();
         for number in 0..EXECS_MAX {
             execs.add(exec(&number.to_string())).expect("there is room");
         }
@@ -328,7 +330,7 @@ mod tests {
 
     #[test]
     fn long_descriptions_do_not_fill_the_memory() {
-        let execs = Execs::default();
+        let execs = ExecRegistry::default();
         let long = |id: &str, bytes| {
             let mut long = exec(id);
             long.stream_kind.args = vec!["x".repeat(bytes)];

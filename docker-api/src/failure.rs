@@ -45,10 +45,10 @@ impl From<rswarm_client::Error> for Failure {
         let help = error.help.map(|help| format!("; {help}")).unwrap_or_default();
         let message = if elsewhere {
             // Clients match on the first sentence.
-            let what = error.what.replacen("this", "This", 1);
+            let what = error.message.replacen("this", "This", 1);
             format!("This node is not a swarm manager. {what}{help}")
         } else {
-            format!("{}{help}", error.what)
+            format!("{}{help}", error.message)
         };
         Self { status, message }
     }

@@ -1,7 +1,7 @@
 //! Filters of lists: `{"label":{"a=b":true}}`, or `{"label":["a=b"]}` from old clients.
 
 use crate::Failure;
-use crate::moment::moment;
+use crate::timestamp::parse_timestamp;
 use rswarm_formats::docker::container::NameFilter;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ impl Filters {
     }
 
     /// The value of a boolean filter.
-    pub(crate) fn boolean(&self, name: &str) -> Result<Option<bool>, Failure> {
+    pub(crate) fn parse_bool(&self, name: &str) -> Result<Option<bool>, Failure> {
         match self.values(name) {
             [] => Ok(None),
             [value] if ["1", "t", "true"].contains(&value.to_lowercase().as_str()) => Ok(Some(true)),
@@ -82,7 +82,7 @@ impl Filters {
     pub(crate) fn until_ms(&self) -> Result<Option<u64>, Failure> {
         match self.values("until") {
             [] => Ok(None),
-            [value] => moment(value).map(Some),
+            [value] => parse_timestamp(value).map(Some),
             _ => Err(Failure::invalid("more than one until filter specified")),
         }
     }

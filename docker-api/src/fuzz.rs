@@ -1,12 +1,12 @@
 //! Entry points for untrusted bytes, used by the fuzzer (`fuzz/` beside the workspace) and by the tests that replay its
 //! inputs. No input may cause a panic, and an accepted URI must survive a round trip.
 
-use crate::address::Address;
-use crate::moment::moment;
+use crate::address::RequestUri;
+use crate::timestamp::parse_timestamp;
 use crate::{Filters, exec, volumes};
 use http::Uri;
 use rswarm_control::model::{ContentKind, ServiceSpec};
-use rswarm_formats::docker::read::{self, Absent};
+use rswarm_formats::docker::read::{self, AbsentKeys};
 use rswarm_formats::docker::service::sparse_spec;
 use rswarm_formats::docker::value::Value;
 use serde_json::{Value as Json, json};
@@ -18,26 +18,26 @@ const FILTERS: [&str; 4] = ["id", "label", "name", "until"];
 
 /// Fuzzes a request URI: a path and a query, which may contain filters and timestamps.
 pub fn address(bytes: &[u8]) {
-    let Ok(Ok(address)) = Uri::try_from(bytes).map(|uri| Address::read(&uri)) else { return };
+    let Ok(Ok(address)) = Uri::try_from(bytes).map(|uri| RequestUri::read(&uri)) else { return };
     // Escaping may make it exceed the maximum URI length.
     if let Ok(uri) = Uri::try_from(written(&address)) {
-        assert_eq!(Address::read(&uri).ok(), Some(address.clone()), "{uri} is another address");
+        assert_eq!(RequestUri::read(&uri).ok(), Some(address.clone()), "{uri} is another address");
     }
     for (_, value) in &address.query {
         filters(value);
-        let _ = moment(value);
+        let _ = parse_timestamp(value);
     }
 }
 
 /// Fuzzes a JSON request body: a service, network, secret, config, volume or exec configuration.
 pub fn body(bytes: &[u8]) {
     let Ok(json) = serde_json::from_slice::<Json>(bytes) else { return };
-    if let Ok((draft, _)) = read::service(&json, Absent::Default) {
+    if let Ok((draft, _)) = read::parse_service(&json, AbsentKeys::Default) {
         again(&draft.spec);
     }
-    let _ = read::network(&json);
+    let _ = read::parse_network(&json);
     for kind in [ContentKind::Secret, ContentKind::Config] {
-        let _ = read::content(&json, kind);
+        let _ = read::parse_content(&json, kind);
     }
     let _ = volumes::request(&json);
     let _ = exec::stream_kind(&json);
@@ -47,7 +47,7 @@ pub fn body(bytes: &[u8]) {
 fn again(spec: &ServiceSpec) {
     let text = Value::from(sparse_spec(spec)).to_json();
     let json = serde_json::from_str(&text).expect("services are written as JSON");
-    let _ = read::service(&json, Absent::Kept(spec));
+    let _ = read::parse_service(&json, AbsentKeys::Kept(spec));
 }
 
 /// Parses filters in both the current and the legacy format.
@@ -62,7 +62,7 @@ fn filters(text: &str) {
 }
 
 /// Serializes a URI, percent-encoding all bytes and not only the reserved ones.
-fn written(address: &Address) -> String {
+fn written(address: &RequestUri) -> String {
     let mut text = address.version.map(|(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
     for part in &address.path {
         text.push('/');
@@ -118,9 +118,9 @@ mod tests {
             path in prop::collection::vec("\\PC{1,8}", 0..5),
             query in prop::collection::vec(("\\PC{0,8}", "\\PC{0,8}"), 0..5),
         ) {
-            let sent = Address { version: Some((1, 41)), path, query };
+            let sent = RequestUri { version: Some((1, 41)), path, query };
             let uri = Uri::try_from(written(&sent)).expect("it is an address");
-            prop_assert_eq!(Address::read(&uri).ok(), Some(sent));
+            prop_assert_eq!(RequestUri::read(&uri).ok(), Some(sent));
         }
 
         #[test]

@@ -31,7 +31,6 @@ mod lookup;
 mod machine;
 mod masked;
 mod metrics;
-mod moment;
 mod networks;
 mod nodes;
 mod registry_auth;
@@ -47,6 +46,7 @@ mod task_stream;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod timestamp;
 mod tls_port;
 mod unchanged;
 mod upload;
@@ -91,11 +91,11 @@ pub(crate) struct Api {
     /// The task whose container the clients run in, if any. Such clients can read cluster state even on a worker.
     pub(crate) own_task: Option<String>,
     /// The exec instances that clients have created.
-    execs: Arc<exec::Execs>,
-    unchanged: unchanged::Unchanged,
+    execs: Arc<exec::ExecRegistry>,
+    no_op_updates: unchanged::NoOpUpdates,
     metrics: Metrics,
-    share: limits::SocketLimits,
-    events: event_feed::Feed,
+    limits: limits::SocketLimits,
+    events: event_feed::EventFeed,
 }
 
 impl Api {
@@ -107,9 +107,9 @@ impl Api {
             read_state: None,
             own_task: None,
             execs: Arc::default(),
-            unchanged: unchanged::Unchanged::default(),
-            share: limits::SocketLimits::of_machine(),
-            events: event_feed::Feed::default(),
+            no_op_updates: unchanged::NoOpUpdates::default(),
+            limits: limits::SocketLimits::for_host(),
+            events: event_feed::EventFeed::default(),
         }
     }
 
@@ -129,9 +129,9 @@ impl Api {
             read_state: None,
             own_task: Some(task),
             execs: Arc::default(),
-            unchanged: unchanged::Unchanged::default(),
-            share: limits::SocketLimits::of_container(),
-            events: event_feed::Feed::default(),
+            no_op_updates: unchanged::NoOpUpdates::default(),
+            limits: limits::SocketLimits::for_container(),
+            events: event_feed::EventFeed::default(),
         }
     }
 

@@ -23,7 +23,7 @@ pub(crate) struct SocketLimits {
 
 impl SocketLimits {
     /// The limits for host clients or remote clients.
-    pub(crate) fn of_machine() -> Self {
+    pub(crate) fn for_host() -> Self {
         Self {
             connections: 1_024,
             streams: Limiter::new(1_024, None),
@@ -33,7 +33,7 @@ impl SocketLimits {
     }
 
     /// For the clients in a container.
-    pub(crate) fn of_container() -> Self {
+    pub(crate) fn for_container() -> Self {
         Self {
             connections: 256,
             streams: Limiter::new(128, Some(&CONTAINER_STREAMS)),
@@ -46,8 +46,8 @@ impl SocketLimits {
 /// Limits the concurrency of one kind of work.
 #[derive(Clone)]
 pub(crate) struct Limiter {
-    own: Arc<Semaphore>,
-    common: Option<&'static Semaphore>,
+    socket_permits: Arc<Semaphore>,
+    shared_permits: Option<&'static Semaphore>,
 }
 
 /// An acquired permit, which is released on drop.
@@ -58,14 +58,14 @@ pub(crate) struct Permit {
 
 impl Limiter {
     fn new(own: usize, common: Option<&'static Semaphore>) -> Self {
-        Self { own: Arc::new(Semaphore::new(own)), common }
+        Self { socket_permits: Arc::new(Semaphore::new(own)), shared_permits: common }
     }
 
     /// Waits for a permit. This always succeeds eventually, because the semaphores are never closed.
     pub(crate) async fn take(&self) -> Option<Permit> {
         // In this order, a container never queues for more shared permits than its own limit.
-        let own = self.own.clone().acquire_owned().await.ok()?;
-        let common = match self.common {
+        let own = self.socket_permits.clone().acquire_owned().await.ok()?;
+        let common = match self.shared_permits {
             Some(common) => Some(common.acquire().await.ok()?),
             None => None,
         };
@@ -74,8 +74,8 @@ impl Limiter {
 
     /// Acquires a permit if one is available.
     pub(crate) fn try_acquire(&self) -> Option<Permit> {
-        let own = self.own.clone().try_acquire_owned().ok()?;
-        let common = match self.common {
+        let own = self.socket_permits.clone().try_acquire_owned().ok()?;
+        let common = match self.shared_permits {
             Some(common) => Some(common.try_acquire().ok()?),
             None => None,
         };
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn a_greedy_container_leaves_places_for_others() {
         let (greedy, other, machine) =
-            (SocketLimits::of_container(), SocketLimits::of_container(), SocketLimits::of_machine());
+            (SocketLimits::for_container(), SocketLimits::for_container(), SocketLimits::for_host());
         let kinds: [fn(&SocketLimits) -> Limiter; 3] =
             [|share| share.streams.clone(), |share| share.copies.clone(), |share| share.large_bodies.clone()];
         for kind in kinds {

@@ -1,10 +1,10 @@
 //! The output of services and tasks.
 
-use crate::masked::masked;
-use crate::moment::moment;
+use crate::masked::masked_request;
+use crate::timestamp::parse_timestamp;
 use crate::{Api, Call, Client, Failure, Reply, pb, services, streams, tasks};
 use bytes::Bytes;
-use rswarm_formats::short::rfc3339;
+use rswarm_formats::short::format_rfc3339;
 use std::collections::BTreeMap;
 use std::io;
 use tokio::sync::mpsc;
@@ -20,21 +20,21 @@ const CACHED_TASKS_MAX: usize = 4_096;
 /// `/services/{id}/logs` and `/tasks/{id}/logs`.
 pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (of_service, name) = (call.path[0] == "services", call.path[1].clone());
-    let (stdout, stderr) = (call.flag("stdout"), call.flag("stderr"));
+    let (stdout, stderr) = (call.query_flag("stdout"), call.query_flag("stderr"));
     if !stdout && !stderr {
         return Err(Failure::invalid("Bad parameters: you must choose at least one stream"));
     }
     let mut request = pb::LogsRequest {
         of: String::new(),
-        follow: call.flag("follow"),
+        follow: call.query_flag("follow"),
         // As in Docker, everything but a number means all.
         tail: call.query("tail").parse::<u32>().map_or(-1, i64::from),
-        since_ms: moment(call.query("since"))?,
-        until_ms: moment(call.query("until"))?,
+        since_ms: parse_timestamp(call.query("since"))?,
+        until_ms: parse_timestamp(call.query("until"))?,
         stdout,
         stderr,
     };
-    let (with_times, with_details) = (call.flag("timestamps"), call.flag("details"));
+    let (with_times, with_details) = (call.query_flag("timestamps"), call.query_flag("details"));
     let mut client = api.client().await?;
     let task = if of_service {
         let service = services::find(&mut client, &name).await?;
@@ -46,7 +46,7 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         task.spec
     };
     let is_terminal = task.containers.first().is_some_and(|container| container.tty);
-    let lines = client.control.logs(masked(request)).await?.into_inner();
+    let lines = client.control.logs(masked_request(request)).await?.into_inner();
     let (sink, chunks) = mpsc::channel(CHANNEL_CAPACITY);
     let log_details = with_details.then(|| LogDetails {
         client,
@@ -54,13 +54,13 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         cache: BTreeMap::new(),
     });
     let output =
-        Output { stdout, stderr, with_times, is_terminal, log_details, partial_lines: BTreeMap::new() };
+        LogStream { stdout, stderr, with_times, is_terminal, log_details, partial_lines: BTreeMap::new() };
     tokio::spawn(output.copy(lines, sink));
     Ok(Reply::stream(streams::kind(is_terminal, call.version), chunks))
 }
 
 /// The state of a log stream to a client.
-struct Output {
+struct LogStream {
     stdout: bool,
     stderr: bool,
     with_times: bool,
@@ -72,7 +72,7 @@ struct Output {
     partial_lines: BTreeMap<(String, bool), (u64, Vec<u8>)>,
 }
 
-impl Output {
+impl LogStream {
     /// Sends all lines, until the client or the daemon closes its stream.
     async fn copy(mut self, mut lines: Streaming<pb::LogLine>, sink: mpsc::Sender<io::Result<Bytes>>) {
         loop {
@@ -81,7 +81,7 @@ impl Output {
                 next = lines.message() => next,
             };
             let chunk = match next {
-                Ok(Some(line)) => self.chunk(line).await,
+                Ok(Some(line)) => self.push_chunk(line).await,
                 Ok(None) => break,
                 Err(status) => {
                     let message = format!("the log stream was interrupted: {}\n", status.message());
@@ -97,7 +97,7 @@ impl Output {
             }
         }
         for ((task, is_stderr), (at_ns, text)) in std::mem::take(&mut self.partial_lines) {
-            let chunk = self.line(&task, is_stderr, at_ns, &text).await;
+            let chunk = self.format_line(&task, is_stderr, at_ns, &text).await;
             if sink.send(Ok(chunk)).await.is_err() {
                 return;
             }
@@ -105,10 +105,10 @@ impl Output {
     }
 
     /// Returns a line once it is complete. Long lines arrive in chunks, possibly interleaved with other streams' lines.
-    async fn chunk(&mut self, next: pb::LogLine) -> Option<Bytes> {
+    async fn push_chunk(&mut self, next: pb::LogLine) -> Option<Bytes> {
         // A note says that the lines of a task are missing.
         if !next.note.is_empty() {
-            return Some(self.line(&next.task_id, true, next.at_ns, next.note.as_bytes()).await);
+            return Some(self.format_line(&next.task_id, true, next.at_ns, next.note.as_bytes()).await);
         }
         let is_wanted = if next.stderr { self.stderr } else { self.stdout };
         if !is_wanted {
@@ -121,20 +121,20 @@ impl Output {
             return None;
         }
         let (at_ns, text) = self.partial_lines.remove(&of)?;
-        Some(self.line(&of.0, of.1, at_ns, &text).await)
+        Some(self.format_line(&of.0, of.1, at_ns, &text).await)
     }
 
-    async fn line(&mut self, task: &str, is_stderr: bool, at_ns: u64, text: &[u8]) -> Bytes {
+    async fn format_line(&mut self, task: &str, is_stderr: bool, at_ns: u64, text: &[u8]) -> Bytes {
         let mut line = Vec::with_capacity(text.len() + 1);
         if self.with_times {
-            line.extend_from_slice(format!("{} ", rfc3339(at_ns)).as_bytes());
+            line.extend_from_slice(format!("{} ", format_rfc3339(at_ns)).as_bytes());
         }
         if let Some(log_details) = &mut self.log_details {
-            line.extend_from_slice(log_details.of(task).await.as_bytes());
+            line.extend_from_slice(log_details.for_task(task).await.as_bytes());
         }
         line.extend_from_slice(text);
         line.push(b'\n');
-        streams::chunk(self.is_terminal, is_stderr, &line)
+        streams::frame_output(self.is_terminal, is_stderr, &line)
     }
 }
 
@@ -146,7 +146,7 @@ struct LogDetails {
 }
 
 impl LogDetails {
-    async fn of(&mut self, task: &str) -> String {
+    async fn for_task(&mut self, task: &str) -> String {
         if let Some(cached) = self.cache.get(task) {
             return cached.clone();
         }
@@ -171,9 +171,9 @@ impl LogDetails {
 mod tests {
     use super::*;
 
-    fn output(is_terminal: bool) -> Output {
+    fn output(is_terminal: bool) -> LogStream {
         let partial_lines = BTreeMap::new();
-        Output {
+        LogStream {
             stdout: true,
             stderr: false,
             with_times: true,
@@ -196,18 +196,18 @@ mod tests {
     #[tokio::test]
     async fn each_line_is_one_frame() {
         let mut output = output(false);
-        assert_eq!(output.chunk(line("1", "one ", true)).await, None);
-        let other = output.chunk(line("2", "other", false)).await.expect("a line");
+        assert_eq!(output.push_chunk(line("1", "one ", true)).await, None);
+        let other = output.push_chunk(line("2", "other", false)).await.expect("a line");
         assert_eq!(&other[..], b"\x01\0\0\0\0\0\0\x1b2026-11-20T23:07:07Z other\n");
-        let whole = output.chunk(line("1", "line", false)).await.expect("a line");
+        let whole = output.push_chunk(line("1", "line", false)).await.expect("a line");
         assert!(whole.ends_with(b" one line\n"), "{whole:?}");
         let unwanted = pb::LogLine { stderr: true, ..line("1", "error", false) };
-        assert_eq!(output.chunk(unwanted).await, None);
+        assert_eq!(output.push_chunk(unwanted).await, None);
     }
 
     #[tokio::test]
     async fn a_terminal_has_no_frames() {
-        let text = output(true).chunk(line("1", "one", false)).await.expect("a line");
+        let text = output(true).push_chunk(line("1", "one", false)).await.expect("a line");
         assert_eq!(&text[..], b"2026-11-20T23:07:07Z one\n");
     }
 }

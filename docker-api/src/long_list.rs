@@ -20,7 +20,7 @@ impl Reply {
         let mut list = LongList { values, chunk: "[".to_owned(), is_begun: false, is_complete: false };
         list.write();
         if list.is_complete {
-            return Self::written("application/json", list.chunk);
+            return Self::with_content_type("application/json", list.chunk);
         }
         Self::chunked("application/json", list)
     }

@@ -3,17 +3,17 @@
 use std::fs::read_to_string;
 
 /// The kernel's release; empty if unknown.
-pub(crate) fn kernel() -> String {
+pub(crate) fn kernel_release() -> String {
     read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
 }
 
-pub(crate) fn cpus() -> u64 {
+pub(crate) fn cpu_count() -> u64 {
     std::thread::available_parallelism().map_or(1, |count| count.get() as u64)
 }
 
 /// The size of the memory in bytes; 0 if unknown.
 pub(crate) fn memory_bytes() -> u64 {
-    total(&read_to_string("/proc/meminfo").unwrap_or_default()).unwrap_or_default()
+    parse_mem_total(&read_to_string("/proc/meminfo").unwrap_or_default()).unwrap_or_default()
 }
 
 /// The contents of `/proc/PID/status`; empty if the process has exited.
@@ -21,7 +21,7 @@ pub(crate) fn process_status(pid: u32) -> String {
     read_to_string(format!("/proc/{pid}/status")).unwrap_or_default()
 }
 
-fn total(meminfo: &str) -> Option<u64> {
+fn parse_mem_total(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     kib.checked_mul(1024)
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn amounts_are_found_among_others() {
-        assert_eq!(total("MemTotal:        2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
-        assert_eq!(total(""), None);
+        assert_eq!(parse_mem_total("MemTotal:        2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
+        assert_eq!(parse_mem_total(""), None);
     }
 }

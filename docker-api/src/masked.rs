@@ -6,7 +6,7 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 
 /// Builds a request that accepts a masked response.
-pub(crate) fn masked<T>(message: T) -> Request<T> {
+pub(crate) fn masked_request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(MASKED, MetadataValue::from_static("1"));
     request

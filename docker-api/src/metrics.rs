@@ -9,7 +9,7 @@ pub(crate) async fn scrape(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let accept = call.headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let (content_type, mut chunks) = api.metrics.scrape(accept, call.query("part")).await?;
     Ok(match chunks.len() {
-        1 => Reply::written(content_type, chunks.remove(0)),
+        1 => Reply::with_content_type(content_type, chunks.remove(0)),
         _ => Reply::chunked(content_type, chunks.into_iter().map(Bytes::from)),
     })
 }

@@ -3,13 +3,13 @@
 use crate::containers::Containers;
 use crate::{Api, Call, Failure, Filters, Reply, pb};
 use http::StatusCode;
-use rswarm_client::{Client, lists, one};
+use rswarm_client::{Client, decode_one, lists};
 use rswarm_control::admission::DEFAULT_NETWORK;
 use rswarm_control::model::{HOST_NETWORK, Network, PublishedPort, Service, Task};
 use rswarm_control::{NetworkId, State};
-use rswarm_formats::docker::network::described;
+use rswarm_formats::docker::network::network_struct;
 use rswarm_formats::docker::value::{Struct, Value};
-use rswarm_formats::docker::{field, read};
+use rswarm_formats::docker::{get_ignoring_case, read};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// All networks, from the state.
-pub(crate) fn of(state: &State) -> BTreeMap<NetworkId, Network> {
+pub(crate) fn all_networks(state: &State) -> BTreeMap<NetworkId, Network> {
     state.networks().map(|network| (network.id, Network::clone(network))).collect()
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn of(state: &State) -> BTreeMap<NetworkId, Network> {
 pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Network, Failure> {
     let found = client.networks(&[name.to_owned()]).await?.into_iter().next();
     let missing = || Failure::new(StatusCode::NOT_FOUND, format!("network {name} not found"));
-    Ok(one(found.ok_or_else(missing)?)?)
+    Ok(decode_one(found.ok_or_else(missing)?)?)
 }
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
@@ -36,11 +36,11 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &known)?;
     let mut client = api.client().await?;
     let networks = lists::networks(&mut client).await?;
-    let (names, dangling) = (filters.names()?, filters.boolean("dangling")?);
+    let (names, dangling) = (filters.names()?, filters.parse_bool("dangling")?);
     filters.check("type", &["builtin", "custom"])?;
-    let used = if dangling.is_some() { used(&mut client).await? } else { BTreeSet::new() };
+    let used = if dangling.is_some() { networks_in_use(&mut client).await? } else { BTreeSet::new() };
     let passing = networks.values().filter(|network| {
-        passes(&filters, network)
+        passes_filters(&filters, network)
             && names.matches(&network.name)
             && dangling.is_none_or(|dangling| dangling != used.contains(&network.id))
     });
@@ -48,7 +48,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 }
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (name, is_verbose) = (call.path[1].clone(), call.flag("verbose"));
+    let (name, is_verbose) = (call.path[1].clone(), call.query_flag("verbose"));
     let mut client = api.client().await?;
     let network = match find(&mut client, &name).await {
         Err(failure) if failure.status == StatusCode::NOT_FOUND && name == HOST_NETWORK => {
@@ -63,15 +63,17 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
     }
     let services = lists::services(&mut client).await?;
     let tasks = lists::tasks(client, &[], &[]).await?;
-    Ok(Reply::value(&view.with("Services", members(&network, &services, &tasks)).into()))
+    Ok(Reply::value(&view.with("Services", services_json(&network, &services, &tasks)).into()))
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let json = call.json().await?;
-    let (spec, notes) = read::network(&json)?;
+    let json = call.read_json().await?;
+    let (spec, notes) = read::parse_network(&json)?;
     // Compose expects a bridge network for standalone containers, which it would then fail to create.
-    if spec.labels.contains_key("com.docker.compose.network") && field(&json, "Driver") != "overlay" {
-        return crate::containers::reject();
+    if spec.labels.contains_key("com.docker.compose.network")
+        && get_ignoring_case(&json, "Driver") != "overlay"
+    {
+        return crate::containers::reject_standalone();
     }
     let request = pb::CreateNetworkRequest::from(&spec);
     let created = api.client().await?.control.create_network(request).await?.into_inner();
@@ -109,7 +111,7 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     let filters = Filters::read(call.query("filters"), &["label", "label!", "until"])?;
     let until_ms = filters.until_ms()?;
     let mut client = api.client().await?;
-    let (networks, used) = (lists::networks(&mut client).await?, used(&mut client).await?);
+    let (networks, used) = (lists::networks(&mut client).await?, networks_in_use(&mut client).await?);
     let mut removed = Vec::new();
     for network in networks.into_values() {
         let is_unused = network.name != DEFAULT_NETWORK && !used.contains(&network.id);
@@ -129,7 +131,7 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
 }
 
 /// `connect` and `disconnect`.
-pub(crate) async fn reconnect(_: &Api, _: &mut Call) -> Result<Reply, Failure> {
+pub(crate) async fn reject_connect(_: &Api, _: &mut Call) -> Result<Reply, Failure> {
     Err(Failure::unsupported(
         "a container keeps the networks with which it was started; change those of its service with \
          `docker service update --network-add` or `--network-rm`, or name them in `rswarm run --network`",
@@ -137,7 +139,7 @@ pub(crate) async fn reconnect(_: &Api, _: &mut Call) -> Result<Reply, Failure> {
 }
 
 /// The networks that services or tasks use.
-async fn used(client: &mut Client) -> Result<BTreeSet<NetworkId>, Failure> {
+async fn networks_in_use(client: &mut Client) -> Result<BTreeSet<NetworkId>, Failure> {
     let services = lists::services(client).await?;
     let tasks = lists::tasks(client.clone(), &[], &[]).await?;
     let of_services = services.iter().flat_map(|service| service.spec.task.networks.iter().copied());
@@ -145,7 +147,7 @@ async fn used(client: &mut Client) -> Result<BTreeSet<NetworkId>, Failure> {
     Ok(of_services.chain(of_tasks.map(|(network, _)| *network)).collect())
 }
 
-fn passes(filters: &Filters, network: &Network) -> bool {
+fn passes_filters(filters: &Filters, network: &Network) -> bool {
     let kind = if network.name == DEFAULT_NETWORK { "builtin" } else { "custom" };
     filters.passes("id", |id| network.id.to_string().contains(id))
         && filters.passes("driver", |driver| driver == "overlay")
@@ -156,7 +158,7 @@ fn passes(filters: &Filters, network: &Network) -> bool {
 
 /// Renders a network with the extra keys that only API clients expect.
 fn render(network: &Network) -> Struct {
-    let mut view = described(network);
+    let mut view = network_struct(network);
     if let Some(Value::Map(options)) = view.get("Options") {
         let mut options = options.clone();
         // Declarative tools recreate the network if an option that they requested is missing.
@@ -183,7 +185,7 @@ fn host_network() -> Struct {
 }
 
 /// The services on a network by name, with their tasks.
-fn members(network: &Network, services: &[Service], tasks: &[Task]) -> Value {
+fn services_json(network: &Network, services: &[Service], tasks: &[Task]) -> Value {
     let port = |port: &PublishedPort| format!("Target: {}, Publish: {}", port.target, port.published);
     let member = |task: &Task| {
         let (_, at) = task.addresses.iter().find(|(id, _)| *id == network.id).filter(|_| task.is_live())?;
@@ -229,7 +231,7 @@ mod tests {
         };
         let passes = |text: &str| {
             let known = ["name", "scope", "type", "driver", "label"];
-            passes(&Filters::read(text, &known).expect("a filter"), &network)
+            passes_filters(&Filters::read(text, &known).expect("a filter"), &network)
         };
         assert!(passes(r#"{"name":["front"],"scope":{"swarm":true},"type":["custom"],"label":["a=b"]}"#));
         assert!(!passes(r#"{"driver":["bridge"]}"#) && !passes(r#"{"type":["builtin"]}"#));

@@ -3,9 +3,9 @@
 use crate::lookup::find;
 use crate::{Api, Call, Failure, Filters, Reply, drivers, pb, versions};
 use http::StatusCode;
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::model::Node;
-use rswarm_formats::docker::field;
+use rswarm_formats::docker::get_ignoring_case;
 use rswarm_formats::docker::node;
 use rswarm_formats::docker::value::Value;
 use serde_json::Value as Json;
@@ -16,7 +16,7 @@ const FILTERS: [&str; 6] = ["id", "label", "membership", "name", "node.label", "
 /// All nodes, with the state of the managers.
 struct Nodes {
     all: Vec<Node>,
-    rest: pb::ListNodesResponse,
+    managers: pb::ListNodesResponse,
     /// The root certificate that every node trusts. Docker clients compare it with the cluster's to see whether a CA
     /// rotation has completed.
     root: String,
@@ -27,8 +27,8 @@ impl Nodes {
         let mut client = api.client().await?;
         let root = client.control.get_cluster(pb::GetClusterRequest {}).await?.into_inner().ca_cert_pem;
         let mut rest = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
-        let all = checked(std::mem::take(&mut rest.nodes))?;
-        Ok(Self { all, rest, root })
+        let all = decode_all(std::mem::take(&mut rest.nodes))?;
+        Ok(Self { all, managers: rest, root })
     }
 
     fn find(&self, text: &str) -> Result<&Node, Failure> {
@@ -36,12 +36,12 @@ impl Nodes {
     }
 
     fn render(&self, node: &Node) -> Value {
-        let manager = rswarm_client::lists::manager(node, &self.rest);
-        drivers::added(node::node(node, manager, node::state(node.status), &self.root)).into()
+        let manager = rswarm_client::lists::manager_status(node, &self.managers);
+        drivers::with_drivers(node::render_node(node, manager, node::state(node.status), &self.root)).into()
     }
 }
 
-fn passes(node: &Node, filters: &Filters) -> bool {
+fn passes_filters(node: &Node, filters: &Filters) -> bool {
     filters.passes("id", |id| node.id.to_string().starts_with(id))
         && filters.passes("name", |name| node.hostname.starts_with(name))
         && filters.passes("role", |role| node.role.to_string() == role)
@@ -53,7 +53,7 @@ fn passes(node: &Node, filters: &Filters) -> bool {
 pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
     let nodes = Nodes::fetch(api).await?;
-    let passing = nodes.all.iter().filter(|node| passes(node, &filters));
+    let passing = nodes.all.iter().filter(|node| passes_filters(node, &filters));
     Ok(Reply::value(&Value::List(passing.map(|node| nodes.render(node)).collect())))
 }
 
@@ -64,22 +64,22 @@ pub(crate) async fn inspect(api: &Api, name: &str) -> Result<Reply, Failure> {
 
 pub(crate) async fn update(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
     let version = versions::read(call)?;
-    let spec = call.json().await?;
+    let spec = call.read_json().await?;
     let nodes = Nodes::fetch(api).await?;
-    let request = change(nodes.find(name)?, version, &spec)?;
+    let request = update_request(nodes.find(name)?, version, &spec)?;
     api.client().await?.control.update_node(request).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
 
 pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let request =
-        pb::RemoveNodeRequest { node: name.to_owned(), force: call.flag("force"), keep_volumes: false };
+        pb::RemoveNodeRequest { node: name.to_owned(), force: call.query_flag("force"), keep_volumes: false };
     api.client().await?.control.remove_node(request).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
 
 /// Parses a node availability.
-pub(crate) fn availability(word: &Json) -> Result<pb::Availability, Failure> {
+pub(crate) fn parse_availability(word: &Json) -> Result<pb::Availability, Failure> {
     match word.as_str().map(str::to_lowercase).as_deref() {
         Some("active") => Ok(pb::Availability::Active),
         Some("pause") => Ok(pb::Availability::Pause),
@@ -89,20 +89,20 @@ pub(crate) fn availability(word: &Json) -> Result<pb::Availability, Failure> {
 }
 
 /// Builds the request that replaces a node's spec. Taints are preserved if the client does not know about them.
-fn change(node: &Node, version: u64, spec: &Json) -> Result<pb::UpdateNodeRequest, Failure> {
-    let role = match field(spec, "Role").as_str().map(str::to_lowercase).as_deref() {
+fn update_request(node: &Node, version: u64, spec: &Json) -> Result<pb::UpdateNodeRequest, Failure> {
+    let role = match get_ignoring_case(spec, "Role").as_str().map(str::to_lowercase).as_deref() {
         Some("worker") => pb::Role::Worker,
         Some("manager") => pb::Role::Manager,
-        _ => return Err(Failure::invalid(format!("invalid Role: {}", field(spec, "Role")))),
+        _ => return Err(Failure::invalid(format!("invalid Role: {}", get_ignoring_case(spec, "Role")))),
     };
-    let availability = availability(field(spec, "Availability"))?;
+    let availability = parse_availability(get_ignoring_case(spec, "Availability"))?;
     let invalid = |error: serde_json::Error| Failure::invalid(format!("invalid labels or taints: {error}"));
     let labels: Option<BTreeMap<String, String>> =
-        serde_json::from_value(field(spec, "Labels").clone()).map_err(invalid)?;
+        serde_json::from_value(get_ignoring_case(spec, "Labels").clone()).map_err(invalid)?;
     let labels = labels.unwrap_or_default();
     let had: BTreeSet<String> = node.taints.iter().map(ToString::to_string).collect();
     let taints: Option<BTreeSet<String>> =
-        serde_json::from_value(field(spec, "Taints").clone()).map_err(invalid)?;
+        serde_json::from_value(get_ignoring_case(spec, "Taints").clone()).map_err(invalid)?;
     let taints = taints.unwrap_or_else(|| had.clone());
     Ok(pb::UpdateNodeRequest {
         node: node.id.to_string(),
@@ -148,7 +148,7 @@ pub(crate) mod tests {
     #[test]
     fn a_node_is_written_with_dockers_words() {
         let rest = pb::ListNodesResponse { leader_id: node().id.to_string(), ..Default::default() };
-        let nodes = Nodes { all: vec![node()], rest, root: "PEM".into() };
+        let nodes = Nodes { all: vec![node()], managers: rest, root: "PEM".into() };
         let json: Json = serde_json::from_str(&nodes.render(&nodes.all[0]).to_json()).expect("it is JSON");
         assert_eq!(json["Version"]["Index"], 7);
         assert_eq!(json["Spec"]["Role"], "manager");
@@ -165,18 +165,19 @@ pub(crate) mod tests {
     fn a_whole_spec_replaces_labels() {
         let spec =
             json!({ "Labels": { "zone": "a", "new": "2" }, "Role": "worker", "Availability": "drain" });
-        let request = change(&node(), 7, &spec).expect("it is a spec");
+        let request = update_request(&node(), 7, &spec).expect("it is a spec");
         assert_eq!((request.role(), request.availability()), (pb::Role::Worker, pb::Availability::Drain));
         assert_eq!(request.labels_add, [("new".to_owned(), "2".to_owned())].into());
         assert_eq!((request.labels_rm, request.version), (vec!["old".to_owned()], 7));
-        assert!(change(&node(), 7, &json!({ "Role": "king", "Availability": "active" })).is_err());
-        assert!(change(&node(), 7, &json!({ "Role": "worker" })).is_err());
+        assert!(update_request(&node(), 7, &json!({ "Role": "king", "Availability": "active" })).is_err());
+        assert!(update_request(&node(), 7, &json!({ "Role": "worker" })).is_err());
     }
 
     #[test]
     fn nodes_are_filtered_as_in_docker() {
-        let passes =
-            |filters: &str| passes(&node(), &Filters::read(filters, &FILTERS).expect("these are filters"));
+        let passes = |filters: &str| {
+            passes_filters(&node(), &Filters::read(filters, &FILTERS).expect("these are filters"))
+        };
         for yes in [
             "",
             r#"{"name":["n"]}"#,

@@ -4,7 +4,7 @@ use crate::{AUTHOR, Client, Failure};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::HeaderMap;
-use rswarm_control::images::registry;
+use rswarm_control::images::registry_host;
 use rswarm_control::model::ServiceSpec;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ pub(crate) async fn store(
     let Some(credentials) = credentials else { return Ok(()) };
     let payload = client.add_payload(credentials.to_string().into()).await?;
     let registries: BTreeSet<&str> =
-        spec.task.containers.iter().map(|container| registry(&container.image)).collect();
+        spec.task.containers.iter().map(|container| registry_host(&container.image)).collect();
     for registry in registries {
         client.store_credentials(registry, &payload, AUTHOR).await?;
     }

@@ -31,7 +31,7 @@ impl Reply {
     fn new(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Self {
         let body: Bytes = body.into();
         if body.len() > CHUNK_BYTES {
-            return Self::chunked(kind, cut(body)).status(status);
+            return Self::chunked(kind, split_chunks(body)).status(status);
         }
         let mut response = Response::new(Full::new(body).map_err(|never| match never {}).boxed());
         *response.status_mut() = status;
@@ -53,7 +53,7 @@ impl Reply {
     }
 
     /// A response with a generated text body of the given content type.
-    pub(crate) fn written(kind: &'static str, text: String) -> Self {
+    pub(crate) fn with_content_type(kind: &'static str, text: String) -> Self {
         Self::new(StatusCode::OK, kind, text)
     }
 
@@ -93,7 +93,7 @@ impl Reply {
         Self(Response::from_parts(head, Empty::new().map_err(|never| match never {}).boxed()))
     }
 
-    pub(crate) fn failed(failure: &Failure) -> Self {
+    pub(crate) fn from_failure(failure: &Failure) -> Self {
         Self::json(&json!({ "message": failure.message })).status(failure.status)
     }
 
@@ -112,7 +112,7 @@ impl Reply {
 }
 
 /// Splits a long response into chunks.
-fn cut(mut rest: Bytes) -> impl Iterator<Item = Bytes> {
+fn split_chunks(mut rest: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
         let next = rest.split_to(rest.len().min(CHUNK_BYTES));
         // Without the copy, each chunk would keep the whole buffer alive.
@@ -155,7 +155,7 @@ mod tests {
     async fn an_unread_answer_does_not_stay_in_memory() {
         let bytes = Bytes::from(vec![7; 3 * CHUNK_BYTES]);
         let (sender, mut receiver) = mpsc::channel(1);
-        tokio::spawn(send_chunks(cut(bytes.clone()), Duration::from_millis(20), sender));
+        tokio::spawn(send_chunks(split_chunks(bytes.clone()), Duration::from_millis(20), sender));
         while !bytes.is_unique() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

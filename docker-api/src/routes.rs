@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use rswarm_proto::v1::task_action_request::What;
 
 /// Dispatches a request. Unknown routes get 501.
-pub(crate) async fn answer(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
+pub(crate) async fn dispatch(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let path = call.path.clone();
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
     // HEAD is handled as GET, and the body is dropped later.
@@ -33,7 +33,7 @@ pub(crate) async fn answer(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         ("POST", ["networks", "prune"]) => networks::prune(api, call).await,
         ("GET", ["networks", _]) => networks::inspect(api, call).await,
         ("DELETE", ["networks", _]) => networks::remove(api, call).await,
-        ("POST", ["networks", _, "connect" | "disconnect"]) => networks::reconnect(api, call).await,
+        ("POST", ["networks", _, "connect" | "disconnect"]) => networks::reject_connect(api, call).await,
         ("GET", ["secrets" | "configs"]) => contents::list(api, call).await,
         ("POST", ["secrets" | "configs", "create"]) => contents::create(api, call).await,
         ("GET", ["secrets" | "configs", _]) => contents::inspect(api, call).await,
@@ -59,19 +59,21 @@ pub(crate) async fn answer(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         ("POST", ["containers", name, "exec"]) => exec::create(api, call, name).await,
         ("POST", ["containers", name, "resize"]) => exec::resize_container(api, call, name).await,
         ("POST", ["containers", name, "kill"]) => containers::kill(api, call, name).await,
-        ("POST", ["containers", name, "pause"]) => containers::ask(api, name, What::Pause).await,
+        ("POST", ["containers", name, "pause"]) => containers::set_paused(api, name, What::Pause).await,
         ("POST", ["containers", name, "restart"]) => containers::restart(api, call, name).await,
         ("POST", ["containers", name, "start"]) => containers::start(api, name).await,
         ("POST", ["containers", name, "stop"]) => containers::stop(api, call, name).await,
-        ("POST", ["containers", name, "unpause"]) => containers::ask(api, name, What::Unpause).await,
+        ("POST", ["containers", name, "unpause"]) => containers::set_paused(api, name, What::Unpause).await,
         ("POST", ["containers", name, "wait"]) => containers::wait(api, call, name).await,
         ("GET", ["exec", id, "json"]) => exec::inspect(api, id),
         ("POST", ["exec", id, "resize"]) => exec::resize(api, call, id).await,
         ("POST", ["exec", id, "start"]) => exec::start(api, call, id).await,
-        ("GET", ["events"]) => events::follow(api, call).await,
+        ("GET", ["events"]) => events::stream_events(api, call).await,
         ("GET", ["distribution", name @ .., "json"]) => images::distribution(api, &name.join("/")).await,
         ("GET", ["images", "json"]) => images::list(api, call).await,
-        ("GET", ["images", "get"]) => images::save(api, call.all("names").map(str::to_owned).collect()).await,
+        ("GET", ["images", "get"]) => {
+            images::save(api, call.query_values("names").map(str::to_owned).collect()).await
+        }
         ("GET", ["images", name @ .., "get"]) => images::save(api, vec![name.join("/")]).await,
         ("GET", ["images", name @ .., "history"]) => images::history(api, &name.join("/")).await,
         ("GET", ["images", name @ .., "json"]) => images::inspect(api, call, &name.join("/")).await,
@@ -95,12 +97,12 @@ pub(crate) async fn answer(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         ("POST", ["swarm", "update"]) => swarm::update(api, call).await,
         ("POST", ["swarm", "unlock"]) => swarm::unlock(),
         ("DELETE", ["containers", name]) => containers::remove(api, name).await,
-        ("POST" | "DELETE", ["containers", ..] | ["commit"]) => containers::reject(),
-        _ => Err(unknown(call)),
+        ("POST" | "DELETE", ["containers", ..] | ["commit"]) => containers::reject_standalone(),
+        _ => Err(unknown_route_error(call)),
     }
 }
 
-fn unknown(call: &Call) -> Failure {
+fn unknown_route_error(call: &Call) -> Failure {
     let path = call.path.join("/");
     Failure::new(StatusCode::NOT_IMPLEMENTED, format!("{} /{path} is not supported by rswarm", call.method))
 }

@@ -44,25 +44,25 @@ pub(crate) struct ServiceCache {
 
 impl ServiceCache {
     /// The services on these networks.
-    pub(crate) fn on(networks: &BTreeMap<NetworkId, Network>) -> Self {
+    pub(crate) fn for_networks(networks: &BTreeMap<NetworkId, Network>) -> Self {
         // The JSON of an address contains its network's prefix.
         let prefixes: Vec<(NetworkId, u8)> =
-            networks.values().map(|network| (network.id, network.subnet.prefix())).collect();
+            networks.values().map(|network| (network.id, network.subnet.prefix_len())).collect();
         Self { cache: &CACHE, networks: CACHE.hasher.hash_one(prefixes) }
     }
 
     /// The cache key of a service in a response. Its JSON contains the status, if there is one.
     pub(crate) fn key(&self, service: &pb::Service, status: Option<&pb::ServiceStatus>) -> Key {
-        self.key_of(service.id.clone(), status, service_bytes(service))
+        self.cache_key(service.id.clone(), status, service_bytes(service))
     }
 
     /// Like [`ServiceCache::key`], for a service in the in-process state, where every change increments its version.
     pub(crate) fn key_in_state(&self, service: &Service, status: Option<&pb::ServiceStatus>) -> Key {
         let Meta { version, updated_at, .. } = service.meta;
-        self.key_of(service.id.to_string(), status, ("in state", version, updated_at.0))
+        self.cache_key(service.id.to_string(), status, ("in state", version, updated_at.0))
     }
 
-    fn key_of(&self, id: String, status: Option<&pb::ServiceStatus>, rendered: impl Hash) -> Key {
+    fn cache_key(&self, id: String, status: Option<&pb::ServiceStatus>, rendered: impl Hash) -> Key {
         let status = status.map(|status| (status.running, status.desired, status.completed, status.total));
         (id, self.cache.hasher.hash_one((self.networks, status, rendered)))
     }
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn each_shown_value_changes_the_key() {
-        let known = ServiceCache::on(&BTreeMap::new());
+        let known = ServiceCache::for_networks(&BTreeMap::new());
         let service = pb::Service { id: "one".into(), revision: 1, ..Default::default() };
         let status = pb::ServiceStatus { running: 1, ..Default::default() };
         let key = known.key(&service, None);

@@ -4,13 +4,13 @@ use crate::service_cache::ServiceCache;
 use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, networks, pb, registry_auth, versions};
 use http::StatusCode;
 use http::header::USER_AGENT;
-use rswarm_client::{Client, lists, one};
+use rswarm_client::{Client, decode_one, lists};
 use rswarm_control::admission::{DEFAULT_NETWORK, NetworkRef, Rejection, apply_job_defaults, generate_name};
 use rswarm_control::model::{Network, Service, ServiceSpec};
 use rswarm_control::{NetworkId, State, convergence};
 use rswarm_formats::docker::network::address;
-use rswarm_formats::docker::read::{self, Absent};
-use rswarm_formats::docker::spelling::{self, View};
+use rswarm_formats::docker::read::{self, AbsentKeys};
+use rswarm_formats::docker::spelling::{self, ClientView};
 use rswarm_formats::docker::value::{Struct, Value};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -19,9 +19,9 @@ use std::sync::Arc;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["id", "label", "mode", "name", "runtime"])?;
-    let with_status = call.flag("status");
+    let with_status = call.query_flag("status");
     if let Some(state) = api.state().await? {
-        return Ok(Reply::list(in_state(&state, &filters, with_status).into_iter()));
+        return Ok(Reply::list(render_from_state(&state, &filters, with_status).into_iter()));
     }
     let mut client = api.client().await?;
     let request = pb::ListServicesRequest { previous_max: Some(1), ..Default::default() };
@@ -30,30 +30,30 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (pb::ListServicesResponse { services, statuses }, networks) = (response?.into_inner(), networks?);
     let all = services.into_iter().zip(statuses);
     let all = all.map(|(service, status)| (service, with_status.then_some(status)));
-    Ok(Reply::list(in_answer(all, &filters, &networks)?.into_iter()))
+    Ok(Reply::list(render_from_response(all, &filters, &networks)?.into_iter()))
 }
 
 /// Renders the matching services from the in-process state, with their statuses if requested.
-fn in_state(state: &State, filters: &Filters, with_status: bool) -> Vec<Value> {
-    let networks = networks::of(state);
-    let cache = ServiceCache::on(&networks);
-    let passing = state.services().filter(|service| passes(filters, service));
+fn render_from_state(state: &State, filters: &Filters, with_status: bool) -> Vec<Value> {
+    let networks = networks::all_networks(state);
+    let cache = ServiceCache::for_networks(&networks);
+    let passing = state.services().filter(|service| passes_filters(filters, service));
     let rendered = passing.map(|service| {
         let status = with_status.then(|| pb::ServiceStatus::from(convergence::task_counts(state, service)));
         let key = cache.key_in_state(service, status.as_ref());
         let json = cache.get(&key);
-        json.unwrap_or_else(|| cache.add(key, written(service, status.as_ref(), &networks)))
+        json.unwrap_or_else(|| cache.add(key, serialize_service(service, status.as_ref(), &networks)))
     });
-    rendered.map(|json| Struct::of_json("Service", json).into()).collect()
+    rendered.map(|json| Struct::from_json("Service", json).into()).collect()
 }
 
 /// Renders the matching services from a daemon response, with their statuses if requested.
-fn in_answer(
+fn render_from_response(
     services: impl Iterator<Item = (pb::Service, Option<pb::ServiceStatus>)>,
     filters: &Filters,
     networks: &BTreeMap<NetworkId, Network>,
 ) -> Result<Vec<Value>, Failure> {
-    let cache = ServiceCache::on(networks);
+    let cache = ServiceCache::for_networks(networks);
     let mut list = Vec::new();
     for (service, status) in services {
         let key = cache.key(&service, status.as_ref());
@@ -61,27 +61,27 @@ fn in_answer(
         let json = match filters.is_empty().then(|| cache.get(&key)).flatten() {
             Some(json) => json,
             None => {
-                let service: Service = one(service)?;
-                if !passes(filters, &service) {
+                let service: Service = decode_one(service)?;
+                if !passes_filters(filters, &service) {
                     continue;
                 }
-                cache.add(key, written(&service, status.as_ref(), networks))
+                cache.add(key, serialize_service(&service, status.as_ref(), networks))
             }
         };
-        list.push(Struct::of_json("Service", json).into());
+        list.push(Struct::from_json("Service", json).into());
     }
     Ok(list)
 }
 
 /// The JSON of a service in a list.
-fn written(
+fn serialize_service(
     service: &Service,
     status: Option<&pb::ServiceStatus>,
     networks: &BTreeMap<NetworkId, Network>,
 ) -> String {
-    let view = shown(service, networks, View::default());
+    let view = render_service(service, networks, ClientView::default());
     let view = match status {
-        Some(status) => view.with("ServiceStatus", counts(status)),
+        Some(status) => view.with("ServiceStatus", task_counts(status)),
         None => view,
     };
     Value::from(view).to_json()
@@ -89,22 +89,22 @@ fn written(
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let name = call.path[1].clone();
-    let view = View {
-        with_defaults: call.flag("insertDefaults"),
+    let view = ClientView {
+        with_defaults: call.query_flag("insertDefaults"),
         with_legacy_networks: call.version < (1, 44),
         default_network: None,
     };
     let mut client = api.client().await?;
     let mut service = find(&mut client, &name).await?;
-    api.unchanged.complete(&mut service);
+    api.no_op_updates.fill_previous_spec(&mut service);
     let networks = lists::networks(&mut client).await?;
-    Ok(Reply::value(&shown(&service, &networks, view).into()))
+    Ok(Reply::value(&render_service(&service, &networks, view).into()))
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let credentials = registry_auth::read(&call.headers)?;
     let mut client = api.client().await?;
-    let (spec, warnings) = submitted(&mut client, call, None).await?;
+    let (spec, warnings) = parse_submitted_spec(&mut client, call, None).await?;
     // The managers need the credentials to resolve the image.
     registry_auth::store(&mut client, credentials, &spec).await?;
     let request = pb::CreateServiceRequest {
@@ -125,7 +125,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     let warnings: Vec<String> = match rollback.as_str() {
         "" | "none" => {
             let credentials = registry_auth::read(&call.headers)?;
-            let (spec, warnings) = submitted(&mut client, call, Some(&before.spec)).await?;
+            let (spec, warnings) = parse_submitted_spec(&mut client, call, Some(&before.spec)).await?;
             registry_auth::store(&mut client, credentials, &spec).await?;
             let request = pb::UpdateServiceRequest {
                 service: before.id.to_string(),
@@ -136,7 +136,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
                 abandon_data: false,
             };
             let updated = client.control.update_service(request).await?.into_inner();
-            api.unchanged.updated(&before);
+            api.no_op_updates.record_update(&before);
             [warnings, updated.warnings].concat()
         }
         "previous" => roll_back(&mut client, &before, version).await?,
@@ -169,22 +169,22 @@ async fn roll_back(client: &mut Client, before: &Service, version: u64) -> Resul
 pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Service, Failure> {
     let found = client.services(&[name.to_owned()]).await?.services.into_iter().next();
     let missing = || Failure::new(StatusCode::NOT_FOUND, format!("service {name} not found"));
-    Ok(one(found.ok_or_else(missing)?)?)
+    Ok(decode_one(found.ok_or_else(missing)?)?)
 }
 
 /// The spec in a request, with warnings about it. `before` is the spec that it replaces.
-async fn submitted(
+async fn parse_submitted_spec(
     client: &mut Client,
     call: &mut Call,
     before: Option<&ServiceSpec>,
 ) -> Result<(ServiceSpec, Vec<String>), Failure> {
-    let absent = before.map_or(Absent::Default, Absent::Kept);
-    let (draft, sent, notes) = read::submitted_service(&call.json().await?, absent)?;
+    let absent = before.map_or(AbsentKeys::Default, AbsentKeys::Kept);
+    let (draft, sent, notes) = read::parse_submitted_service(&call.read_json().await?, absent)?;
     let mut warnings: Vec<String> = notes.iter().map(ToString::to_string).collect();
     // The recorded spelling refers to networks by ID, so the names are resolved before the request is sent.
     let networks = if draft.networks.is_empty() { BTreeMap::new() } else { lists::networks(client).await? };
     let find = |name: &str| NetworkRef::find(networks.values(), name);
-    let mut spec = draft.resolved(find).map_err(|rejection| match rejection {
+    let mut spec = draft.resolve_networks(find).map_err(|rejection| match rejection {
         Rejection::NotFound(_) => Failure::new(StatusCode::NOT_FOUND, rejection.to_string()),
         _ => Failure::invalid(rejection.to_string()),
     })?;
@@ -213,7 +213,7 @@ async fn submitted(
     Ok((spec, warnings))
 }
 
-fn passes(filters: &Filters, service: &Service) -> bool {
+fn passes_filters(filters: &Filters, service: &Service) -> bool {
     let spec = &service.spec;
     filters.passes("id", |id| service.id.to_string().starts_with(id))
         && filters.passes("name", |name| spec.name.starts_with(name))
@@ -222,7 +222,7 @@ fn passes(filters: &Filters, service: &Service) -> bool {
         && filters.labels("label", &spec.labels)
 }
 
-fn shown(service: &Service, networks: &BTreeMap<NetworkId, Network>, view: View) -> Struct {
+fn render_service(service: &Service, networks: &BTreeMap<NetworkId, Network>, view: ClientView) -> Struct {
     let mut joined = service
         .spec
         .task
@@ -231,12 +231,12 @@ fn shown(service: &Service, networks: &BTreeMap<NetworkId, Network>, view: View)
         .chain(service.previous.last().into_iter().flat_map(|it| &it.spec.task.networks));
     let default_network =
         joined.find(|id| networks.get(id).is_some_and(|it| it.name == DEFAULT_NETWORK)).copied();
-    spelling::service(service, View { default_network, ..view }, |network, at| {
+    spelling::render_service(service, ClientView { default_network, ..view }, |network, at| {
         address(at, networks.get(&network))
     })
 }
 
-fn counts(status: &pb::ServiceStatus) -> Value {
+fn task_counts(status: &pb::ServiceStatus) -> Value {
     Struct::new("ServiceStatus")
         .with("RunningTasks", status.running)
         .with("DesiredTasks", status.desired)
@@ -278,15 +278,15 @@ mod tests {
         let (service, networks, filters) = (service(), BTreeMap::new(), Filters::default());
         let status = pb::ServiceStatus { running: 1, desired: 2, ..Default::default() };
         for status in [None, Some(status)] {
-            let mut alone = shown(&service, &networks, View::default());
+            let mut alone = render_service(&service, &networks, ClientView::default());
             if let Some(status) = &status {
-                alone = alone.with("ServiceStatus", counts(status));
+                alone = alone.with("ServiceStatus", task_counts(status));
             }
             let alone = Value::List(vec![alone.into()]).to_json();
             // The second pass hits the cache.
             for _ in 0..2 {
                 let services = [(pb::Service::from(&service), status)].into_iter();
-                let list = in_answer(services, &filters, &networks).expect("it is valid");
+                let list = render_from_response(services, &filters, &networks).expect("it is valid");
                 assert_eq!(Value::List(list).to_json(), alone);
             }
         }
@@ -299,12 +299,13 @@ mod tests {
             let mut service = service();
             (service.meta.version, service.author) = (version, format!("author {version}"));
             let alone =
-                Value::List(vec![shown(&service, &BTreeMap::new(), View::default()).into()]).to_json();
+                Value::List(vec![render_service(&service, &BTreeMap::new(), ClientView::default()).into()])
+                    .to_json();
             let state = State::restore(Snapshot { services: vec![Arc::new(service)], ..Default::default() });
             for _ in 0..2 {
-                assert_eq!(Value::List(in_state(&state, &filters, false)).to_json(), alone);
+                assert_eq!(Value::List(render_from_state(&state, &filters, false)).to_json(), alone);
             }
-            let counted = Value::List(in_state(&state, &filters, true)).to_json();
+            let counted = Value::List(render_from_state(&state, &filters, true)).to_json();
             let counts = r#""ServiceStatus":{"RunningTasks":0,"DesiredTasks":1,"#;
             assert!(counted.contains(counts), "{counted}");
         }

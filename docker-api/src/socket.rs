@@ -16,7 +16,7 @@ use tokio::net::{UnixListener, UnixStream};
 /// If the socket cannot be created, or another process is listening on it.
 pub async fn serve(socket: &Path, daemon: PathBuf, state: ReadState) -> Result<()> {
     let listener = listen(socket).await?;
-    let _file = SocketFile { path: socket.to_owned(), identity: identity(socket) };
+    let _file = SocketFile { path: socket.to_owned(), identity: file_identity(socket) };
     accept(listener, Api::new(daemon).with_state(state)).await
 }
 
@@ -28,14 +28,14 @@ struct SocketFile {
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        if self.identity.is_some() && identity(&self.path) == self.identity {
+        if self.identity.is_some() && file_identity(&self.path) == self.identity {
             let _ = std::fs::remove_file(&self.path);
         }
     }
 }
 
 /// The device and inode numbers of a file.
-fn identity(path: &Path) -> Option<(u64, u64)> {
+fn file_identity(path: &Path) -> Option<(u64, u64)> {
     std::fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()))
 }
 
@@ -51,7 +51,7 @@ pub async fn serve_container(
 ) -> Result<()> {
     listener.set_nonblocking(true).context("cannot use the container's socket")?;
     let listener = UnixListener::from_std(listener).context("cannot use the container's socket")?;
-    accept(listener, Api::for_container(task, rswarm_client::over(connect))).await
+    accept(listener, Api::for_container(task, rswarm_client::with_connector(connect))).await
 }
 
 /// Serves all connections. Dropping the future closes them.
@@ -67,7 +67,7 @@ async fn accept_all(listener: UnixListener, api: Api) -> Result<()> {
     loop {
         let permit = connections.permit().await?;
         match listener.accept().await {
-            Ok((stream, _)) => connections.answer(permit, std::future::ready(Some(stream))),
+            Ok((stream, _)) => connections.serve_connection(permit, std::future::ready(Some(stream))),
             Err(error) => pause(&error).await,
         }
     }

@@ -18,7 +18,7 @@ pub(crate) fn kind(tty: bool, version: (u32, u32)) -> &'static str {
 }
 
 /// Frames a chunk of stdout or stderr.
-pub(crate) fn chunk(tty: bool, stderr: bool, bytes: &[u8]) -> Bytes {
+pub(crate) fn frame_output(tty: bool, stderr: bool, bytes: &[u8]) -> Bytes {
     frame(tty, if stderr { STDERR } else { STDOUT }, bytes)
 }
 
@@ -40,8 +40,8 @@ mod tests {
 
     #[test]
     fn a_frame_names_its_stream_and_its_length() {
-        assert_eq!(chunk(false, true, b"ab").as_ref(), b"\x02\0\0\0\0\0\0\x02ab");
-        assert_eq!(chunk(true, true, b"ab").as_ref(), b"ab");
+        assert_eq!(frame_output(false, true, b"ab").as_ref(), b"\x02\0\0\0\0\0\0\x02ab");
+        assert_eq!(frame_output(true, true, b"ab").as_ref(), b"ab");
         assert_eq!(kind(false, (1, 41)), kind(true, (1, 52)));
     }
 }

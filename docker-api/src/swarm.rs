@@ -1,16 +1,16 @@
 //! The `/swarm` endpoints: init, join, leave, join tokens and cluster settings.
 
-use crate::nodes::availability;
+use crate::nodes::parse_availability;
 use crate::{Api, Call, Client, Failure, Reply, pb, versions};
 use http::StatusCode;
-use rswarm_control::address_pools::{DOCKER_POOL, DOCKER_POOL_PREFIX};
-use rswarm_formats::docker::field;
-use rswarm_formats::short::rfc3339;
+use rswarm_control::address_pools::{DOCKER_DEFAULT_POOL, DOCKER_POOL_PREFIX};
+use rswarm_formats::docker::get_ignoring_case;
+use rswarm_formats::short::format_rfc3339;
 use serde_json::{Value as Json, json};
 use tonic::Code;
 
 /// Docker's default listen address. The daemon has its own default.
-const LISTEN: &str = "0.0.0.0:2377";
+const DOCKER_LISTEN_ADDR: &str = "0.0.0.0:2377";
 
 pub(crate) async fn inspect(api: &Api) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
@@ -27,7 +27,7 @@ pub(crate) async fn inspect(api: &Api) -> Result<Reply, Failure> {
 
 /// The cluster without its tokens.
 pub(crate) fn render(cluster: &pb::GetClusterResponse) -> Json {
-    let time = |at_ms: u64| rfc3339(at_ms.saturating_mul(1_000_000));
+    let time = |at_ms: u64| format_rfc3339(at_ms.saturating_mul(1_000_000));
     json!({
         "ID": cluster.cluster_id,
         "Version": { "Index": cluster.version },
@@ -55,17 +55,18 @@ fn spec(cluster: &pb::GetClusterResponse) -> Json {
 }
 
 pub(crate) async fn init(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let body = call.json().await?;
-    supported(&body)?;
-    let name = text(field(&body, "Spec"), "Name");
-    let changes = Changes::between(&json!({ "Name": name }), field(&body, "Spec"))?;
-    let force_new_cluster = field(&body, "ForceNewCluster") == true;
-    let docker_pool = || pb::AddressPools { pools: vec![DOCKER_POOL.into()], prefix: DOCKER_POOL_PREFIX };
+    let body = call.read_json().await?;
+    reject_unsupported(&body)?;
+    let name = string_field(get_ignoring_case(&body, "Spec"), "Name");
+    let changes = Changes::between(&json!({ "Name": name }), get_ignoring_case(&body, "Spec"))?;
+    let force_new_cluster = get_ignoring_case(&body, "ForceNewCluster") == true;
+    let docker_pool =
+        || pb::AddressPools { pools: vec![DOCKER_DEFAULT_POOL.into()], prefix: DOCKER_POOL_PREFIX };
     let request = pb::InitRequest {
-        advertise_addr: text(&body, "AdvertiseAddr"),
+        advertise_addr: string_field(&body, "AdvertiseAddr"),
         listen_addr: listen_addr(&body),
         name,
-        availability: wanted_availability(&body)?.into(),
+        availability: requested_availability(&body)?.into(),
         force_new_cluster,
         address_pools: address_pools(&body)?.or_else(|| (!force_new_cluster).then(docker_pool)),
         egress_target: String::new(),
@@ -80,15 +81,15 @@ pub(crate) async fn init(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 }
 
 pub(crate) async fn join(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let body = call.json().await?;
-    supported(&body)?;
-    let addrs = field(&body, "RemoteAddrs").as_array().into_iter().flatten();
+    let body = call.read_json().await?;
+    reject_unsupported(&body)?;
+    let addrs = get_ignoring_case(&body, "RemoteAddrs").as_array().into_iter().flatten();
     let request = pb::JoinRequest {
-        token: text(&body, "JoinToken"),
+        token: string_field(&body, "JoinToken"),
         addrs: addrs.filter_map(Json::as_str).map(str::to_owned).collect(),
-        advertise_addr: text(&body, "AdvertiseAddr"),
+        advertise_addr: string_field(&body, "AdvertiseAddr"),
         listen_addr: listen_addr(&body),
-        availability: wanted_availability(&body)?.into(),
+        availability: requested_availability(&body)?.into(),
         egress_target: String::new(),
     };
     let mut client = api.client().await?;
@@ -98,11 +99,11 @@ pub(crate) async fn join(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 }
 
 pub(crate) async fn leave(api: &Api, call: &Call) -> Result<Reply, Failure> {
-    let request = pb::LeaveRequest { force: call.flag("force"), keep_volumes: false };
+    let request = pb::LeaveRequest { force: call.query_flag("force"), keep_volumes: false };
     match api.client().await?.local.leave(request).await {
         Ok(_) => Ok(Reply::empty(StatusCode::OK)),
         // Docker's SDK treats 503 as success when it forces a node to leave.
-        Err(status) if status.code() == Code::FailedPrecondition && !call.flag("force") => {
+        Err(status) if status.code() == Code::FailedPrecondition && !call.query_flag("force") => {
             Err(Failure { status: StatusCode::SERVICE_UNAVAILABLE, ..status.into() })
         }
         Err(status) => Err(status.into()),
@@ -121,7 +122,7 @@ async fn check_not_member(client: &mut Client) -> Result<(), Failure> {
 
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let version = versions::read(call)?;
-    let mut wanted = call.json().await?;
+    let mut wanted = call.read_json().await?;
     let mut client = api.client().await?;
     let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await?.into_inner();
     if version != cluster.version {
@@ -133,8 +134,8 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         spec.retain(|key, _| !["defaultaddrpool", "subnetsize"].contains(&key.to_lowercase().as_str()));
     }
     let changes = Changes::between(&spec(&cluster), &wanted)?;
-    if call.flag("rotateManagerUnlockKey") {
-        return Err(unsupported("the unlock key"));
+    if call.query_flag("rotateManagerUnlockKey") {
+        return Err(unsupported_error("the unlock key"));
     }
     if address_pools.is_some() {
         client
@@ -144,7 +145,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     }
     changes.apply(&mut client).await?;
     for (key, role) in [("rotateWorkerToken", pb::Role::Worker), ("rotateManagerToken", pb::Role::Manager)] {
-        if call.flag(key) {
+        if call.query_flag(key) {
             client.control.rotate_join_token(pb::RotateJoinTokenRequest { role: role.into() }).await?;
         }
     }
@@ -174,13 +175,15 @@ impl Changes {
         const LIMIT: &str = "Orchestration.TaskHistoryRetentionLimit";
         const ROTATE: &str = "CAConfig.ForceRotate";
         let mut others = Vec::new();
-        differing("", now, wanted, &mut others);
+        collect_changed_paths("", now, wanted, &mut others);
         if let Some(path) =
             others.iter().find(|path| ![LIMIT, ROTATE].iter().any(|it| it.eq_ignore_ascii_case(path)))
         {
-            return Err(unsupported(path));
+            return Err(unsupported_error(path));
         }
-        let limit = |spec: &Json| field(field(spec, "Orchestration"), "TaskHistoryRetentionLimit").clone();
+        let limit = |spec: &Json| {
+            get_ignoring_case(get_ignoring_case(spec, "Orchestration"), "TaskHistoryRetentionLimit").clone()
+        };
         let task_history_limit = match limit(wanted) {
             Json::Null => None,
             same if same == limit(now) => None,
@@ -209,12 +212,12 @@ impl Changes {
 }
 
 /// Adds the paths of all values in `wanted` that are neither empty nor the same as in `now`.
-fn differing(path: &str, now: &Json, wanted: &Json, found: &mut Vec<String>) {
+fn collect_changed_paths(path: &str, now: &Json, wanted: &Json, found: &mut Vec<String>) {
     let is_empty = match wanted {
         Json::Object(fields) => {
             for (name, value) in fields {
                 let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-                differing(&path, field(now, name), value, found);
+                collect_changed_paths(&path, get_ignoring_case(now, name), value, found);
             }
             return;
         }
@@ -230,14 +233,14 @@ fn differing(path: &str, now: &Json, wanted: &Json, found: &mut Vec<String>) {
 }
 
 /// Rejects unsupported settings instead of silently ignoring them.
-fn supported(body: &Json) -> Result<(), Failure> {
+fn reject_unsupported(body: &Json) -> Result<(), Failure> {
     // Container traffic is sent from the advertised address; the port is Docker's default.
-    let default = json!({ "DataPathAddr": field(body, "AdvertiseAddr"), "DataPathPort": 4789 });
+    let default = json!({ "DataPathAddr": get_ignoring_case(body, "AdvertiseAddr"), "DataPathPort": 4789 });
     for key in ["AutoLockManagers", "DataPathAddr", "DataPathPort"] {
         let mut found = Vec::new();
-        differing(key, &default[key], field(body, key), &mut found);
+        collect_changed_paths(key, &default[key], get_ignoring_case(body, key), &mut found);
         if let Some(path) = found.first() {
-            return Err(unsupported(path));
+            return Err(unsupported_error(path));
         }
     }
     Ok(())
@@ -245,32 +248,33 @@ fn supported(body: &Json) -> Result<(), Failure> {
 
 /// `DefaultAddrPool` and `SubnetSize`; `None` if they are empty or Docker's default.
 fn address_pools(body: &Json) -> Result<Option<pb::AddressPools>, Failure> {
-    let invalid = |key: &str| Failure::invalid(format!("invalid {key}: {}", field(body, key)));
-    let pools: Option<Vec<String>> = serde_json::from_value(field(body, "DefaultAddrPool").clone())
-        .map_err(|_| invalid("DefaultAddrPool"))?;
-    let prefix: Option<u32> =
-        serde_json::from_value(field(body, "SubnetSize").clone()).map_err(|_| invalid("SubnetSize"))?;
+    let invalid = |key: &str| Failure::invalid(format!("invalid {key}: {}", get_ignoring_case(body, key)));
+    let pools: Option<Vec<String>> =
+        serde_json::from_value(get_ignoring_case(body, "DefaultAddrPool").clone())
+            .map_err(|_| invalid("DefaultAddrPool"))?;
+    let prefix: Option<u32> = serde_json::from_value(get_ignoring_case(body, "SubnetSize").clone())
+        .map_err(|_| invalid("SubnetSize"))?;
     let (pools, prefix) = (pools.unwrap_or_default(), prefix.unwrap_or_default());
     Ok((!pools.is_empty() || ![0, DOCKER_POOL_PREFIX].contains(&prefix))
         .then_some(pb::AddressPools { pools, prefix }))
 }
 
-fn unsupported(what: &str) -> Failure {
+fn unsupported_error(what: &str) -> Failure {
     Failure::unsupported(format!("setting {what} is not supported by rswarm"))
 }
 
-fn text(body: &Json, key: &str) -> String {
-    field(body, key).as_str().unwrap_or_default().to_owned()
+fn string_field(body: &Json, key: &str) -> String {
+    get_ignoring_case(body, key).as_str().unwrap_or_default().to_owned()
 }
 
 fn listen_addr(body: &Json) -> String {
-    Some(text(body, "ListenAddr")).filter(|addr| addr != LISTEN).unwrap_or_default()
+    Some(string_field(body, "ListenAddr")).filter(|addr| addr != DOCKER_LISTEN_ADDR).unwrap_or_default()
 }
 
-fn wanted_availability(body: &Json) -> Result<pb::Availability, Failure> {
-    match field(body, "Availability").as_str() {
+fn requested_availability(body: &Json) -> Result<pb::Availability, Failure> {
+    match get_ignoring_case(body, "Availability").as_str() {
         None | Some("") => Ok(pb::Availability::Active),
-        Some(_) => availability(field(body, "Availability")),
+        Some(_) => parse_availability(get_ignoring_case(body, "Availability")),
     }
 }
 
@@ -313,15 +317,15 @@ mod tests {
             "ForceNewCluster": false, "AutoLockManagers": false, "Availability": "", "DefaultAddrPool": [],
             "SubnetSize": 24,
         });
-        assert!(supported(&body).is_ok());
+        assert!(reject_unsupported(&body).is_ok());
         assert_eq!(listen_addr(&body), "");
-        assert_eq!(wanted_availability(&body).ok(), Some(pb::Availability::Active));
+        assert_eq!(requested_availability(&body).ok(), Some(pb::Availability::Active));
         body["DefaultAddrPool"] = json!(["10.1.0.0/16"]);
         body["ListenAddr"] = json!("eth1");
         let pools = pb::AddressPools { pools: vec!["10.1.0.0/16".into()], prefix: 24 };
         assert_eq!(address_pools(&body).ok(), Some(Some(pools)));
         body["AutoLockManagers"] = json!(true);
-        assert!(supported(&body).is_err());
+        assert!(reject_unsupported(&body).is_err());
         assert_eq!(listen_addr(&body), "eth1");
     }
 }

@@ -1,13 +1,13 @@
 //! System endpoints: ping, version, and information about the node and its cluster membership.
 
 use crate::containers::Containers;
-use crate::moment::now_ms;
+use crate::timestamp::now_ms;
 use crate::{Api, Call, Client, Failure, Reply, drivers, machine, pb};
 use http::{HeaderName, HeaderValue, StatusCode};
 use rswarm_control::model::LOG_DRIVERS;
-use rswarm_formats::docker::field;
-use rswarm_formats::docker::node::host;
-use rswarm_formats::short::rfc3339;
+use rswarm_formats::docker::get_ignoring_case;
+use rswarm_formats::docker::node::host_part;
+use rswarm_formats::short::format_rfc3339;
 use rswarm_proto::v1::container::State;
 use rswarm_proto::v1::status_response::State as Membership;
 use rswarm_system::platform::architecture;
@@ -50,7 +50,7 @@ pub(crate) async fn version(api: &Api) -> Result<Reply, Failure> {
         "Arch": architecture(),
         "GitCommit": status.commit,
         "GoVersion": "",
-        "KernelVersion": machine::kernel(),
+        "KernelVersion": machine::kernel_release(),
         // The Docker CLI shows these details instead of the values above.
         "Components": [{
             "Name": "Engine",
@@ -60,7 +60,7 @@ pub(crate) async fn version(api: &Api) -> Result<Reply, Failure> {
                 "MinAPIVersion": crate::VERSION_MIN,
                 "Os": "linux",
                 "Arch": architecture(),
-                "KernelVersion": machine::kernel(),
+                "KernelVersion": machine::kernel_release(),
                 "GitCommit": status.commit,
                 "Experimental": "false",
             },
@@ -89,22 +89,22 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
         "Driver": "overlay2",
         "DriverStatus": [],
         "Plugins": {
-            "Volume": drivers::VOLUME,
-            "Network": drivers::NETWORK,
+            "Volume": drivers::VOLUME_DRIVERS,
+            "Network": drivers::NETWORK_DRIVERS,
             "Authorization": null,
             "Log": LOG_DRIVERS,
         },
-        "SystemTime": rfc3339(now_ms().saturating_mul(1_000_000)),
+        "SystemTime": format_rfc3339(now_ms().saturating_mul(1_000_000)),
         "LoggingDriver": "local",
         "CgroupDriver": "cgroupfs",
         "CgroupVersion": machine::cgroup_version(),
-        "KernelVersion": machine::kernel(),
+        "KernelVersion": machine::kernel_release(),
         "OperatingSystem": rswarm_system::os_release::distribution(),
         "OSType": "linux",
         "Architecture": std::env::consts::ARCH,
         "IndexServerAddress": "https://index.docker.io/v1/",
         // A lab node gets only a share of the machine.
-        "NCPU": if node.is_some() { capacity.nano_cpus / 1_000_000_000 } else { machine::cpus() },
+        "NCPU": if node.is_some() { capacity.nano_cpus / 1_000_000_000 } else { machine::cpu_count() },
         "MemTotal": if node.is_some() { capacity.memory_bytes } else { machine::memory_bytes() },
         "DockerRootDir": status.state_dir,
         "Labels": described.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>(),
@@ -117,12 +117,12 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
     for (feature, controller) in KERNEL_FEATURES {
         rendered[feature] = json!(!status.missing_controllers.iter().any(|missing| missing == controller));
     }
-    rendered["Swarm"] = swarm(api, &mut client, &status).await;
+    rendered["Swarm"] = swarm_info(api, &mut client, &status).await;
     Ok(Reply::json(&rendered))
 }
 
 /// The node's cluster membership.
-async fn swarm(api: &Api, client: &mut Client, status: &pb::StatusResponse) -> Json {
+async fn swarm_info(api: &Api, client: &mut Client, status: &pb::StatusResponse) -> Json {
     let sees_cluster = status.role() == pb::Role::Manager || api.own_task.is_some();
     let is_manager = status.state() == Membership::Active && sees_cluster;
     let state = match status.state() {
@@ -135,7 +135,7 @@ async fn swarm(api: &Api, client: &mut Client, status: &pb::StatusResponse) -> J
     let managers: Vec<Json> = status.managers.iter().map(manager).collect();
     let mut rendered = json!({
         "NodeID": status.node_id,
-        "NodeAddr": host(&status.addr),
+        "NodeAddr": host_part(&status.addr),
         "LocalNodeState": state,
         "ControlAvailable": is_manager,
         "Error": status.error,
@@ -163,8 +163,8 @@ async fn swarm(api: &Api, client: &mut Client, status: &pb::StatusResponse) -> J
 
 /// Checks a client's credentials for a registry, and keeps them for later pulls.
 pub(crate) async fn auth(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let body = call.json().await?;
-    let text = |key: &str| field(&body, key).as_str().unwrap_or_default().to_owned();
+    let body = call.read_json().await?;
+    let text = |key: &str| get_ignoring_case(&body, key).as_str().unwrap_or_default().to_owned();
     let request = pb::LoginRequest {
         registry: text("serveraddress"),
         username: text("username"),

@@ -21,7 +21,7 @@ const CHANNEL_CAPACITY: usize = 16;
 /// How often to check whether an idle client has disconnected. If the process is idle too, the stream would leak.
 const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The read buffer size, in bytes.
-const CHUNK: usize = 32 * 1024;
+const READ_BUFFER_BYTES: usize = 32 * 1024;
 
 /// An open stream to a process, or to the files of a container.
 pub(crate) struct TaskStream {
@@ -31,7 +31,7 @@ pub(crate) struct TaskStream {
     credit: u64,
     tty: bool,
     /// Why the process failed to start.
-    failed: Option<pb::EnterFailed>,
+    start_error: Option<pb::EnterFailed>,
     _permit: Permit,
 }
 
@@ -48,7 +48,7 @@ impl TaskStream {
         kind: Kind,
         tty: bool,
     ) -> Result<Self, Failure> {
-        let permits = if matches!(kind, Kind::Copy(_)) { &api.share.copies } else { &api.share.streams };
+        let permits = if matches!(kind, Kind::Copy(_)) { &api.limits.copies } else { &api.limits.streams };
         let permit = permits.try_acquire().ok_or_else(|| {
             let message = "too many exec, attach or copy sessions on this node; try again later";
             Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)
@@ -58,14 +58,15 @@ impl TaskStream {
         // Cannot fail: the channel is empty and the receiver is alive.
         let _ = sender.send(open).await;
         let output = client.containers.enter(ReceiverStream::new(receiver)).await?.into_inner();
-        let mut stream = Self { input: sender, output, credit: u64::MAX, tty, failed: None, _permit: permit };
+        let mut stream =
+            Self { input: sender, output, credit: u64::MAX, tty, start_error: None, _permit: permit };
         loop {
             match stream.next().await? {
                 Some(Output::Opened(_)) => return Ok(stream),
                 Some(Output::Streams(streams)) => stream.tty = streams.tty,
                 Some(Output::Credit(bytes)) => stream.credit = bytes,
                 Some(Output::Failed(failed)) => {
-                    stream.failed = Some(failed);
+                    stream.start_error = Some(failed);
                     return Ok(stream);
                 }
                 Some(_) => {}
@@ -88,8 +89,8 @@ impl TaskStream {
     }
 
     /// Why the process failed to start.
-    pub(crate) fn failed(&self) -> Option<&pb::EnterFailed> {
-        self.failed.as_ref()
+    pub(crate) fn start_error(&self) -> Option<&pb::EnterFailed> {
+        self.start_error.as_ref()
     }
 
     /// Connects the client to the process. `ended` receives the exit code before the client sees EOF.
@@ -120,11 +121,11 @@ impl TaskStream {
 
     /// Streams the output as an ordinary response, for clients that send no input.
     fn stream_output(self, kind: &'static str, ended: impl FnOnce(Option<i32>) + Send + 'static) -> Reply {
-        let (near, mut far) = tokio::io::duplex(CHUNK);
+        let (near, mut far) = tokio::io::duplex(READ_BUFFER_BYTES);
         let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
         tokio::spawn(self.relay(near, ended));
         tokio::spawn(async move {
-            let mut buffer = vec![0; CHUNK];
+            let mut buffer = vec![0; READ_BUFFER_BYTES];
             loop {
                 let read = tokio::select! {
                     () = sender.closed() => return,
@@ -142,28 +143,31 @@ impl TaskStream {
     /// Relays bytes in both directions until the process exits or the client disconnects.
     async fn relay(mut self, connection: impl AsyncRead + AsyncWrite, ended: impl FnOnce(Option<i32>)) {
         let (mut reader, mut writer) = tokio::io::split(connection);
-        let code = match self.failed.take() {
+        let code = match self.start_error.take() {
             Some(failed) => {
-                let message = streams::chunk(self.tty, true, format!("{}\r\n", failed.message).as_bytes());
+                let message =
+                    streams::frame_output(self.tty, true, format!("{}\r\n", failed.message).as_bytes());
                 let _ = writer.write_all(&message).await;
                 Some(failed.code)
             }
-            None => self.pass(&mut reader, &mut writer).await,
+            None => self.copy_both_ways(&mut reader, &mut writer).await,
         };
         ended(code);
         let _ = writer.shutdown().await;
     }
 
-    async fn pass(
+    async fn copy_both_ways(
         &mut self,
         reader: &mut (impl AsyncRead + Unpin),
         writer: &mut (impl AsyncWrite + Unpin),
     ) -> Option<i32> {
-        let mut buffer = vec![0; CHUNK];
+        let mut buffer = vec![0; READ_BUFFER_BYTES];
         let (mut sent, mut reads) = (0_u64, true);
         loop {
             // Stay within the credit, so that output is never blocked behind input.
-            let max_bytes = usize::try_from(self.credit.saturating_sub(sent)).unwrap_or(CHUNK).min(CHUNK);
+            let max_bytes = usize::try_from(self.credit.saturating_sub(sent))
+                .unwrap_or(READ_BUFFER_BYTES)
+                .min(READ_BUFFER_BYTES);
             let message = tokio::select! {
                 message = self.output.message() => message,
                 read = reader.read(&mut buffer[..max_bytes]), if reads && max_bytes > 0 => {
@@ -189,8 +193,8 @@ impl TaskStream {
                 }
             };
             let chunk = match message.ok()??.what? {
-                Output::Stdout(bytes) => streams::chunk(self.tty, false, &bytes),
-                Output::Stderr(bytes) => streams::chunk(self.tty, true, &bytes),
+                Output::Stdout(bytes) => streams::frame_output(self.tty, false, &bytes),
+                Output::Stderr(bytes) => streams::frame_output(self.tty, true, &bytes),
                 Output::Credit(bytes) => {
                     self.credit = bytes;
                     continue;
@@ -198,7 +202,7 @@ impl TaskStream {
                 Output::ExitCode(code) => return Some(code),
                 Output::Failed(failed) => {
                     let text = format!("{}\r\n", failed.message);
-                    let _ = writer.write_all(&streams::chunk(self.tty, true, text.as_bytes())).await;
+                    let _ = writer.write_all(&streams::frame_output(self.tty, true, text.as_bytes())).await;
                     return Some(failed.code);
                 }
                 Output::Opened(_) | Output::End(_) | Output::Streams(_) => continue,

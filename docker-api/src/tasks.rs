@@ -2,11 +2,11 @@
 
 use crate::{Api, Call, Failure, Filters, Reply, networks, pb};
 use http::StatusCode;
-use rswarm_client::{Client, lists, one};
+use rswarm_client::{Client, decode_one, lists};
 use rswarm_control::admission::{Rejection, TaskSelection};
 use rswarm_control::model::{Desired, Network, Node, Observed, Service, Slot, Task};
 use rswarm_control::{NetworkId, NodeId, ServiceId, State, convergence};
-use rswarm_formats::docker::task::{desired_state, task};
+use rswarm_formats::docker::task::{desired_state, render_task};
 use rswarm_formats::docker::task_list::TaskList;
 use rswarm_formats::docker::value::Value;
 use std::collections::BTreeMap;
@@ -21,32 +21,32 @@ const FILTERS: [&str; 8] = [UP_TO_DATE, "desired-state", "id", "label", "name", 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
     let state = api.state().await?;
-    let found = match state.and_then(|state| Found::in_state(&state, &filters).ok()) {
+    let found = match state.and_then(|state| TaskListing::from_state(&state, &filters).ok()) {
         Some(found) => found,
         // The daemon reports the error if there is no such service or node.
-        None => Found::fetch(api, &filters).await?,
+        None => TaskListing::fetch(api, &filters).await?,
     };
     Ok(Reply::list(found.render(filters)))
 }
 
 /// The tasks that match the client's service and node filters, with the objects needed to render them and to apply the
 /// other filters.
-struct Found {
+struct TaskListing {
     tasks: Vec<Arc<Task>>,
-    owners: BTreeMap<ServiceId, Arc<Service>>,
-    homes: BTreeMap<NodeId, Arc<Node>>,
+    services: BTreeMap<ServiceId, Arc<Service>>,
+    nodes: BTreeMap<NodeId, Arc<Node>>,
     networks: BTreeMap<NetworkId, Network>,
 }
 
-impl Found {
-    fn in_state(state: &State, filters: &Filters) -> Result<Self, Rejection> {
+impl TaskListing {
+    fn from_state(state: &State, filters: &Filters) -> Result<Self, Rejection> {
         let requested = TaskSelection::find(state, filters.values("service"), filters.values("node"), &[])?;
         Ok(Self {
             // Only the pointers are copied.
-            tasks: requested.of(state).cloned().collect(),
-            owners: state.services().map(|service| (service.id, service.clone())).collect(),
-            homes: state.nodes().map(|node| (node.id, node.clone())).collect(),
-            networks: networks::of(state),
+            tasks: requested.select_from(state).cloned().collect(),
+            services: state.services().map(|service| (service.id, service.clone())).collect(),
+            nodes: state.nodes().map(|node| (node.id, node.clone())).collect(),
+            networks: networks::all_networks(state),
         })
     }
 
@@ -56,7 +56,7 @@ impl Found {
         let is_progress = !filters.values(UP_TO_DATE).is_empty();
         // Send the requests concurrently, so that the daemon writes one response while another is read.
         let (owners, tasks, networks) = tokio::join!(
-            lists::owners(client.clone(), services, is_progress),
+            lists::fetch_task_services(client.clone(), services, is_progress),
             lists::tasks(client.clone(), services, nodes),
             lists::networks(&mut client),
         );
@@ -65,21 +65,22 @@ impl Found {
         let homes = if needs_nodes { lists::nodes(&mut client).await? } else { BTreeMap::new() };
         Ok(Self {
             tasks: tasks.into_iter().map(Arc::new).collect(),
-            owners: owners.into_iter().map(|(id, owner)| (id, Arc::new(owner))).collect(),
-            homes: homes.into_iter().map(|(id, home)| (id, Arc::new(home))).collect(),
+            services: owners.into_iter().map(|(id, owner)| (id, Arc::new(owner))).collect(),
+            nodes: homes.into_iter().map(|(id, home)| (id, Arc::new(home))).collect(),
             networks,
         })
     }
 
     /// Renders the tasks that match the filters.
     fn render(self, filters: Filters) -> impl Iterator<Item = Value> + Send + 'static {
-        let Self { tasks, owners, homes, networks } = self;
+        let Self { tasks, services: owners, nodes: homes, networks } = self;
         let mut list = TaskList::new(networks);
         tasks.into_iter().filter_map(move |task| {
             let owner = owners.get(&task.service).map(|owner| &**owner);
             let home = task.node.and_then(|node| homes.get(&node)).map(|home| &**home);
             let task = shut_down_if_lost(task, home);
-            passes(&filters, &task, owner, home).then(|| as_in_docker(list.task(&task, owner), &task, owner))
+            passes_filters(&filters, &task, owner, home)
+                .then(|| as_in_docker(list.render_task(&task, owner), &task, owner))
         })
     }
 }
@@ -93,14 +94,14 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
         Err(error) if error.code == Code::NotFound => None,
         owner => owner?.services.into_iter().next(),
     };
-    let owner: Option<Service> = owner.map(one).transpose()?;
+    let owner: Option<Service> = owner.map(decode_one).transpose()?;
     let networks = lists::networks(&mut client).await?;
     let home = match found.slot.node() {
         Some(node) => lists::nodes(&mut client).await?.remove(&node),
         None => None,
     };
     let found = shut_down_if_lost(Arc::new(found), home.as_ref());
-    Ok(Reply::value(&as_in_docker(task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
+    Ok(Reply::value(&as_in_docker(render_task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
 }
 
 /// Finds a task by ID, name or ID prefix.
@@ -108,7 +109,7 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Task, Failur
     let request = pb::ListTasksRequest { tasks: vec![name.to_owned()], ..Default::default() };
     let found = client.tasks(request).await?.tasks.into_iter().next();
     let missing = || Failure::new(StatusCode::NOT_FOUND, format!("task {name} not found"));
-    Ok(one(found.ok_or_else(missing)?)?)
+    Ok(decode_one(found.ok_or_else(missing)?)?)
 }
 
 /// A global task on a lost node is kept for the node's return. Swarm shuts such a task down, and its clients, such as
@@ -136,7 +137,7 @@ fn as_in_docker(mut json: Value, task: &Task, owner: Option<&Service>) -> Value 
 }
 
 /// `owner` is the task's service, and `home` its node, if they still exist.
-fn passes(filters: &Filters, task: &Task, owner: Option<&Service>, home: Option<&Node>) -> bool {
+fn passes_filters(filters: &Filters, task: &Task, owner: Option<&Service>, home: Option<&Node>) -> bool {
     // Stacks label both services and containers, and clients list a stack's tasks after its services are removed.
     let labels = match (owner, task.spec.containers.first()) {
         (Some(service), _) => filters.labels("label", &service.spec.labels),
@@ -167,7 +168,7 @@ fn is_up_to_date(service: &Service, task: &Task, home: Option<&Node>) -> bool {
 mod tests {
     use super::*;
     use rswarm_control::model::{
-        Claims, ContainerSpec, Endpoint, Meta, NodeStatus, ServiceSpec, TaskSpec, TaskStatus,
+        ContainerSpec, Endpoint, Meta, NodeStatus, ResourceClaims, ServiceSpec, TaskSpec, TaskStatus,
     };
     use rswarm_control::{Snapshot, TaskId, Timestamp};
 
@@ -185,7 +186,7 @@ mod tests {
             observed: Observed::Running,
             status: TaskStatus::default(),
             addresses: Vec::new(),
-            claims: Claims::new(),
+            claims: ResourceClaims::new(),
             note: String::new(),
             start_at: Timestamp::default(),
             restarts: 0,
@@ -223,10 +224,10 @@ mod tests {
         let state = State::restore(Snapshot { tasks: vec![running.clone()], ..Default::default() });
         let listed = |filters: &str| {
             let filters = Filters::read(filters, &FILTERS).expect("a filter");
-            let found = Found::in_state(&state, &filters).expect("it names nothing");
+            let found = TaskListing::from_state(&state, &filters).expect("it names nothing");
             Value::List(found.render(filters).collect()).to_json()
         };
-        let alone = super::task(&running, None, &BTreeMap::new());
+        let alone = super::render_task(&running, None, &BTreeMap::new());
         assert_eq!(listed(""), Value::List(vec![alone]).to_json());
         assert_eq!(listed(r#"{"desired-state":["shutdown"]}"#), "[]");
     }
@@ -237,7 +238,8 @@ mod tests {
         job.spec.mode = rswarm_control::model::Mode::GlobalJob { deadline: std::time::Duration::ZERO };
         for (desired, is_part) in [(Desired::Running, true), (Desired::Shutdown, false)] {
             let task = task(ContainerSpec::new("nginx"), desired);
-            let json = as_in_docker(super::task(&task, Some(&job), &BTreeMap::new()), &task, Some(&job));
+            let json =
+                as_in_docker(super::render_task(&task, Some(&job), &BTreeMap::new()), &task, Some(&job));
             assert_eq!(json.to_json().contains("JobIteration"), is_part);
         }
     }
@@ -251,10 +253,10 @@ mod tests {
         let running = Arc::new(Task { slot: Slot::Node(id), node: Some(id), spec_version: 3, ..running });
         for (status, expected) in [(NodeStatus::Ready, 1), (NodeStatus::Down, 0)] {
             for filter in [r#"{"_up-to-date":{"true":true}}"#, r#"{"desired-state":["running"]}"#] {
-                let found = Found {
+                let found = TaskListing {
                     tasks: vec![running.clone()],
-                    owners: [(service.id, service.clone())].into(),
-                    homes: [(id, Arc::new(Node { id, status, ..crate::nodes::tests::node() }))].into(),
+                    services: [(service.id, service.clone())].into(),
+                    nodes: [(id, Arc::new(Node { id, status, ..crate::nodes::tests::node() }))].into(),
                     networks: BTreeMap::new(),
                 };
                 let listed = found.render(Filters::read(filter, &FILTERS).expect("a filter")).count();
@@ -269,7 +271,7 @@ mod tests {
         container.labels.insert("com.docker.stack.namespace".into(), "shop".into());
         let left = task(container, Desired::Remove);
         let passes =
-            |text: &str| passes(&Filters::read(text, &FILTERS).expect("a filter"), &left, None, None);
+            |text: &str| passes_filters(&Filters::read(text, &FILTERS).expect("a filter"), &left, None, None);
         assert!(passes(r#"{"label":{"com.docker.stack.namespace=shop":true}}"#));
         assert!(passes(r#"{"name":["shop_web.1"],"desired-state":["remove","running"]}"#));
         assert!(!passes(r#"{"label":["com.docker.stack.namespace=other"]}"#));
@@ -287,7 +289,7 @@ mod tests {
             ("nginx:1", Desired::Shutdown, false),
         ] {
             let task = task(ContainerSpec::new(image), desired);
-            assert_eq!(passes(&filters, &task, Some(&service), None), counts, "{image}, {desired:?}");
+            assert_eq!(passes_filters(&filters, &task, Some(&service), None), counts, "{image}, {desired:?}");
         }
     }
 }

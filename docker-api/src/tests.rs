@@ -19,7 +19,7 @@ async fn get(path: &str, state: Result<Option<Arc<State>>, Status>) -> String {
     let mut connections = Connections::new(Api::new(PathBuf::new()).with_state(Arc::new(read)));
     let (mut client, server) = UnixStream::pair().expect("a pair of sockets");
     let permit = connections.permit().await.expect("there is room");
-    connections.answer(permit, std::future::ready(Some(server)));
+    connections.serve_connection(permit, std::future::ready(Some(server)));
     let request = format!("GET {path} HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\r\n");
     client.write_all(request.as_bytes()).await.expect("it reads");
     let mut response = String::new();

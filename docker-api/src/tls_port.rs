@@ -38,16 +38,16 @@ pub struct TlsFiles {
 }
 
 /// The identity, size and last change time of each file that exists.
-type Versions = [Option<(u64, u64, i64, i64)>; 3];
+type FileVersions = [Option<(u64, u64, i64, i64)>; 3];
 
 /// Changed files, and the result of loading them.
-type Reloaded = (Versions, Result<Arc<ServerConfig>>);
+type Reloaded = (FileVersions, Result<Arc<ServerConfig>>);
 
 /// How long a connection waits for the check for changed files.
 const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 impl TlsFiles {
-    fn versions(&self) -> Versions {
+    fn versions(&self) -> FileVersions {
         [&self.ca, &self.cert, &self.key].map(|path| {
             let file = fs::metadata(path).ok()?;
             Some((file.ino(), file.size(), file.ctime(), file.ctime_nsec()))
@@ -56,7 +56,7 @@ impl TlsFiles {
 
     fn load(&self) -> Result<Arc<ServerConfig>> {
         let mut authorities = RootCertStore::empty();
-        for certificate in certificates(&self.ca)? {
+        for certificate in read_certificates(&self.ca)? {
             let added = authorities.add(certificate);
             added.with_context(|| format!("{} is not a valid CA certificate", self.ca.display()))?;
         }
@@ -70,7 +70,7 @@ impl TlsFiles {
             .with_safe_default_protocol_versions()
             .context("TLS is not available")?
             .with_client_cert_verifier(clients)
-            .with_single_cert(certificates(&self.cert)?, key);
+            .with_single_cert(read_certificates(&self.cert)?, key);
         let config = config.with_context(|| {
             format!("certificate {} does not match key {}", self.cert.display(), self.key.display())
         });
@@ -83,7 +83,7 @@ fn read(path: &Path) -> Result<Vec<u8>> {
 }
 
 /// Reads the certificates in a file, which must contain at least one.
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let pem = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let found = found.map_err(|error| anyhow::anyhow!("{} is not valid PEM: {error}", path.display()))?;
@@ -95,7 +95,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
 pub struct TlsPort {
     addr: SocketAddr,
     files: TlsFiles,
-    versions: Versions,
+    versions: FileVersions,
     config: Arc<ServerConfig>,
     /// The check for changed files that is in progress.
     check: Option<tokio::task::JoinHandle<Option<Reloaded>>>,
@@ -128,8 +128,8 @@ impl TlsPort {
             let permit = connections.permit().await?;
             match listener.accept().await {
                 Ok((stream, addr)) => {
-                    let acceptor = TlsAcceptor::from(self.current().await);
-                    connections.answer(permit, handshake(acceptor, stream, addr));
+                    let acceptor = TlsAcceptor::from(self.current_config().await);
+                    connections.serve_connection(permit, handshake(acceptor, stream, addr));
                 }
                 Err(error) => pause(&error).await,
             }
@@ -152,7 +152,7 @@ impl TlsPort {
     }
 
     /// The TLS configuration for the next connection. If changed files fail to load, the previous one is kept.
-    async fn current(&mut self) -> Arc<ServerConfig> {
+    async fn current_config(&mut self) -> Arc<ServerConfig> {
         let (files, known) = (self.files.clone(), self.versions);
         // One check at a time, so that a hung file system blocks only one thread.
         let check = self.check.get_or_insert_with(|| {

@@ -11,10 +11,10 @@ const SERVICES_MAX: usize = 1024;
 
 /// The services without a previous spec that clients of this API have updated.
 #[derive(Default)]
-pub(crate) struct Unchanged(Mutex<VecDeque<ServiceId>>);
+pub(crate) struct NoOpUpdates(Mutex<VecDeque<ServiceId>>);
 
-impl Unchanged {
-    pub(crate) fn updated(&self, before: &Service) {
+impl NoOpUpdates {
+    pub(crate) fn record_update(&self, before: &Service) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !before.previous.is_empty() || known.contains(&before.id) {
             return;
@@ -26,7 +26,7 @@ impl Unchanged {
     }
 
     /// Fills in the previous spec that Docker would report.
-    pub(crate) fn complete(&self, service: &mut Service) {
+    pub(crate) fn fill_previous_spec(&self, service: &mut Service) {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if service.previous.is_empty() && known.contains(&service.id) {
             service.previous.push(Revision {

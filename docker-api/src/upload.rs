@@ -27,7 +27,7 @@ pub(crate) struct BufferedBody {
 
 /// Reads a request body of at most `max_bytes` bytes. A large body must acquire a permit, which limits concurrent large
 /// uploads.
-pub(crate) async fn whole(
+pub(crate) async fn read_body(
     mut body: Incoming,
     max_bytes: usize,
     time_limit: Duration,
@@ -51,7 +51,7 @@ pub(crate) async fn whole(
         }
         Ok(BufferedBody { bytes: all.freeze(), permit })
     };
-    timeout(time_limit, read).await.map_err(|_| late("the body did not arrive", time_limit))?
+    timeout(time_limit, read).await.map_err(|_| timeout_error("the body did not arrive", time_limit))?
 }
 
 /// A streamed archive upload.
@@ -69,7 +69,7 @@ impl Upload {
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         loop {
             let frame = timeout(self.idle_timeout, self.body.frame()).await;
-            let frame = frame.map_err(|_| late("no archive data arrived", self.idle_timeout))?;
+            let frame = frame.map_err(|_| timeout_error("no archive data arrived", self.idle_timeout))?;
             let Some(frame) = frame else { return Ok(None) };
             let frame =
                 frame.map_err(|error| Failure::invalid(format!("cannot read the archive: {error}")))?;
@@ -80,7 +80,7 @@ impl Upload {
     }
 }
 
-fn late(what: &str, time_limit: Duration) -> Failure {
+fn timeout_error(what: &str, time_limit: Duration) -> Failure {
     Failure::new(StatusCode::REQUEST_TIMEOUT, format!("{what} within {} s", time_limit.as_secs()))
 }
 
@@ -101,11 +101,12 @@ mod tests {
     async fn answer(request: http::Request<Incoming>) -> Result<http::Response<Body>, Infallible> {
         let is_whole = request.uri().path() == "/whole";
         let body = request.into_body();
-        let large = SocketLimits::of_machine().large_bodies;
-        let read = if is_whole { whole(body, 8, SOON, &large).await.map(|_| ()) } else { drain(body).await };
+        let large = SocketLimits::for_host().large_bodies;
+        let read =
+            if is_whole { read_body(body, 8, SOON, &large).await.map(|_| ()) } else { drain(body).await };
         let reply = match read {
             Ok(()) => Reply::empty(StatusCode::OK),
-            Err(failure) => Reply::failed(&failure),
+            Err(failure) => Reply::from_failure(&failure),
         };
         Ok(reply.0)
     }

@@ -5,10 +5,10 @@ use http::StatusCode;
 
 /// The object version on which the client based its update.
 pub(crate) fn read(call: &Call) -> Result<u64, Failure> {
-    parsed(call.query("version"))
+    parse_version(call.query("version"))
 }
 
-fn parsed(text: &str) -> Result<u64, Failure> {
+fn parse_version(text: &str) -> Result<u64, Failure> {
     match text.parse() {
         // The daemon would treat 0 as "any version", and no object has version 0.
         Ok(0) => Err(out_of_sequence("the object")),
@@ -25,11 +25,11 @@ pub(crate) fn out_of_sequence(what: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::parsed;
+    use super::parse_version;
 
     #[test]
     fn a_version_must_be_given() {
-        let parsed = |text| parsed(text).map_err(|failure| failure.status.as_u16());
+        let parsed = |text| parse_version(text).map_err(|failure| failure.status.as_u16());
         assert_eq!(
             [parsed("7"), parsed(""), parsed("0"), parsed("-1")],
             [Ok(7), Err(400), Err(500), Err(400)]

@@ -3,7 +3,7 @@
 use crate::{Api, Call, Client, Failure, Filters, Reply, pb};
 use http::StatusCode;
 use rswarm_control::model::{Upload, is_generated_volume_name};
-use rswarm_formats::docker::field;
+use rswarm_formats::docker::get_ignoring_case;
 use rswarm_formats::docker::value::{Struct, Value};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
@@ -11,8 +11,8 @@ use tonic::Code;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["dangling", "driver", "label", "name"])?;
-    let all = all(&mut api.client().await?).await?;
-    let (names, dangling) = (filters.names()?, filters.boolean("dangling")?);
+    let all = list_all(&mut api.client().await?).await?;
+    let (names, dangling) = (filters.names()?, filters.parse_bool("dangling")?);
     let passing = all.iter().filter(|volume| {
         dangling.is_none_or(|dangling| dangling == volume.users.is_empty())
             && filters.passes("driver", |driver| driver == "local")
@@ -27,22 +27,22 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let name = &call.path[1];
-    let all = all(&mut api.client().await?).await?;
-    let found = all.iter().find(|volume| volume.name == *name).ok_or_else(|| missing(name))?;
+    let all = list_all(&mut api.client().await?).await?;
+    let found = all.iter().find(|volume| volume.name == *name).ok_or_else(|| not_found_error(name))?;
     Ok(Reply::value(&render(found).into()))
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let request = request(&call.json().await?)?;
+    let request = request(&call.read_json().await?)?;
     let created = api.client().await?.local.create_volume(request).await?.into_inner();
     Ok(Reply::value(&render(&created).into()).status(StatusCode::CREATED))
 }
 
 pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (name, force) = (call.path[1].clone(), call.flag("force"));
+    let (name, force) = (call.path[1].clone(), call.query_flag("force"));
     let mut client = api.client().await?;
-    if !force && !all(&mut client).await?.iter().any(|volume| volume.name == name) {
-        return Err(missing(&name));
+    if !force && !list_all(&mut client).await?.iter().any(|volume| volume.name == name) {
+        return Err(not_found_error(&name));
     }
     match client.local.remove_volume(pb::RemoveVolumeRequest { name, force }).await {
         // The volume is in use by a container.
@@ -56,7 +56,7 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["all", "label", "label!"])?;
     // Before API 1.42, pruning included named volumes by default.
-    let with_named = filters.boolean("all")?.unwrap_or_default() || call.version < (1, 42);
+    let with_named = filters.parse_bool("all")?.unwrap_or_default() || call.version < (1, 42);
     let mut client = api.client().await?;
     let needed = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
         Ok(listed) => listed.into_inner().volumes,
@@ -72,7 +72,7 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
         Err(status) => return Err(status.into()),
     };
     let (mut removed, mut reclaimed_bytes) = (Vec::new(), 0);
-    for volume in all(&mut client).await? {
+    for volume in list_all(&mut client).await? {
         let is_needed = Upload::is_volume(&volume.name)
             || needed.iter().any(|listed| listed.name == volume.name && !listed.services.is_empty());
         let is_unwanted =
@@ -97,20 +97,21 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     Ok(Reply::json(&json!({ "VolumesDeleted": removed, "SpaceReclaimed": reclaimed_bytes })))
 }
 
-async fn all(client: &mut Client) -> Result<Vec<pb::Volume>, Failure> {
+async fn list_all(client: &mut Client) -> Result<Vec<pb::Volume>, Failure> {
     let request = pb::ListVolumesRequest::default();
     Ok(client.local.list_volumes(request).await?.into_inner().volumes)
 }
 
-fn missing(name: &str) -> Failure {
+fn not_found_error(name: &str) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, format!("get {name}: no such volume"))
 }
 
 /// The body of `volumes/create`.
 pub(crate) fn request(json: &Json) -> Result<pb::CreateVolumeRequest, Failure> {
-    let text = |key: &str| field(json, key).as_str().unwrap_or_default();
+    let text = |key: &str| get_ignoring_case(json, key).as_str().unwrap_or_default();
     let pairs = |key: &str| {
-        let pairs = serde_json::from_value::<Option<BTreeMap<String, String>>>(field(json, key).clone());
+        let pairs =
+            serde_json::from_value::<Option<BTreeMap<String, String>>>(get_ignoring_case(json, key).clone());
         let pairs = pairs.map_err(|error| Failure::invalid(format!("{key}: {error}")))?;
         Ok::<_, Failure>(pairs.unwrap_or_default())
     };
@@ -123,7 +124,7 @@ pub(crate) fn request(json: &Json) -> Result<pb::CreateVolumeRequest, Failure> {
             ));
         }
     }
-    if !field(json, "ClusterVolumeSpec").is_null() {
+    if !get_ignoring_case(json, "ClusterVolumeSpec").is_null() {
         return Err(Failure::unsupported("cluster volumes are not supported; each volume belongs to a node"));
     }
     let (labels, options) = (pairs("Labels")?, pairs("DriverOpts")?);

@@ -1,7 +1,7 @@
 //! Objects as parsed from input, which refer to each other by name.
 
 use rswarm_control::admission::{Joined, NetworkRef};
-use rswarm_control::model::{ContentKind, Labels, Opaque, ServiceSpec};
+use rswarm_control::model::{ContentKind, Labels, RedactedBytes, ServiceSpec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub struct ContentDraft {
     /// Whether the data is a template.
     pub template: bool,
     /// The data.
-    pub bytes: Opaque,
+    pub bytes: RedactedBytes,
 }
 
 impl ServiceDraft {
@@ -37,7 +37,7 @@ impl ServiceDraft {
     ///
     /// # Errors
     /// If `find` fails to resolve a name.
-    pub fn resolved<E>(self, find: impl Fn(&str) -> Result<NetworkRef, E>) -> Result<ServiceSpec, E> {
+    pub fn resolve_networks<E>(self, find: impl Fn(&str) -> Result<NetworkRef, E>) -> Result<ServiceSpec, E> {
         let Self { mut spec, networks, fields: _ } = self;
         for joined in &networks {
             find(&joined.network)?.attach(&mut spec, joined);

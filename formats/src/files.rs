@@ -15,9 +15,9 @@ pub struct Files {
     /// Files that could not be read, with the reasons.
     pub missing: BTreeMap<String, String>,
     /// What was found on disk at each mountable path that was looked up.
-    pub local: BTreeMap<String, Local>,
+    pub local_paths: BTreeMap<String, LocalPath>,
     /// The objects of the cluster that decide how such paths are mounted.
-    pub existing: Existing,
+    pub existing: ExistingObjects,
     /// The values of variables that the files may use.
     pub variables: BTreeMap<String, String>,
 }
@@ -25,7 +25,7 @@ pub struct Files {
 /// What exists at a path on the deploying machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
-pub enum Local {
+pub enum LocalPath {
     /// Nothing is there.
     Absent,
     /// A directory without files.
@@ -41,13 +41,13 @@ pub const MOUNTED_FILE_LABEL: &str = "rswarm.mounted-file";
 
 /// The objects of a cluster that earlier deployments have made for relative bind mounts.
 #[derive(Clone, Debug, Default)]
-pub struct Existing {
+pub struct ExistingObjects {
     /// Whether the cluster can store uploads.
     pub takes_uploads: bool,
     /// The volumes, and whether each was imported.
     pub volumes: BTreeMap<String, bool>,
     /// Those of the volumes that stay mounted although the project only reads them, because containers have written there.
-    pub written: BTreeSet<String>,
+    pub written_volumes: BTreeSet<String>,
     /// The configs and secrets, and whether each has the [`MOUNTED_FILE_LABEL`].
     pub contents: BTreeMap<String, bool>,
 }
@@ -66,14 +66,14 @@ pub struct MountedPath {
     /// The paths inside it that have their own volumes, and whether each is a file.
     pub mount_points: BTreeMap<String, bool>,
     /// The paths inside it that other mounts cover, and whether each is a file. They must exist in a read-only mount.
-    pub covered: BTreeMap<String, bool>,
+    pub shadowed_paths: BTreeMap<String, bool>,
     /// If it has a volume: the existing volumes of its ancestor directories, each with the path relative to it.
-    pub surrounding: Vec<(String, String)>,
+    pub ancestor_volumes: Vec<(String, String)>,
 }
 
 /// The result of reading files that may refer to others.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Reading {
+pub enum ReadResult {
     /// The objects.
     Done(Declared),
     /// These files are also needed, by the names that the files use. The caller adds them to [`Files::contents`] or
@@ -123,7 +123,7 @@ impl Declared {
         let mut used = BTreeSet::new();
         for ServiceDraft { spec, networks, .. } in self.services.values() {
             used.extend(networks.iter().map(|joined| ("network", joined.network.as_str())));
-            let files = spec.task.containers.iter().flat_map(|container| container.options.files());
+            let files = spec.task.containers.iter().flat_map(|container| container.options.content_files());
             used.extend(files.map(|(kind, file)| (kind.word(), file.name.as_str())));
             used.extend(spec.task.mounts().filter_map(|mount| match mount {
                 Mount::Volume { source, .. } => Some(("volume", source.as_str())),
@@ -144,7 +144,7 @@ pub struct Diagnostic {
     /// The line, from 1.
     pub line: usize,
     /// The field path within the file.
-    pub place: FieldPath,
+    pub field_path: FieldPath,
     /// The outcome.
     pub outcome: Outcome,
     /// The object, or the reason.
@@ -165,8 +165,8 @@ pub enum Outcome {
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}: ", self.file, self.line)?;
-        if !self.place.0.is_empty() {
-            write!(f, "{}: ", self.place)?;
+        if !self.field_path.0.is_empty() {
+            write!(f, "{}: ", self.field_path)?;
         }
         f.write_str(&self.text)
     }

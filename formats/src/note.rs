@@ -4,11 +4,11 @@ use std::fmt;
 
 /// The path to a value in nested objects and lists: `TaskTemplate.Networks[1].Target`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FieldPath(pub Vec<Step>);
+pub struct FieldPath(pub Vec<PathSegment>);
 
 /// One segment of a field path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Step {
+pub enum PathSegment {
     /// An object key.
     Key(String),
     /// A zero-based list index.
@@ -19,13 +19,13 @@ impl FieldPath {
     /// Returns this path with a key appended.
     #[must_use]
     pub fn key(&self, key: &str) -> Self {
-        Self([&self.0[..], &[Step::Key(key.to_owned())]].concat())
+        Self([&self.0[..], &[PathSegment::Key(key.to_owned())]].concat())
     }
 
     /// Returns this path with a list index appended.
     #[must_use]
     pub fn item(&self, index: usize) -> Self {
-        Self([&self.0[..], &[Step::Item(index)]].concat())
+        Self([&self.0[..], &[PathSegment::Item(index)]].concat())
     }
 }
 
@@ -33,9 +33,9 @@ impl fmt::Display for FieldPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, step) in self.0.iter().enumerate() {
             match step {
-                Step::Key(key) if index == 0 => f.write_str(key)?,
-                Step::Key(key) => write!(f, ".{key}")?,
-                Step::Item(index) => write!(f, "[{index}]")?,
+                PathSegment::Key(key) if index == 0 => f.write_str(key)?,
+                PathSegment::Key(key) => write!(f, ".{key}")?,
+                PathSegment::Item(index) => write!(f, "[{index}]")?,
             }
         }
         Ok(())
@@ -46,15 +46,15 @@ impl fmt::Display for FieldPath {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
     /// The field's path.
-    pub place: FieldPath,
+    pub field_path: FieldPath,
     /// The message for the user.
     pub text: String,
 }
 
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.place.0.is_empty() {
-            write!(f, "{}: ", self.place)?;
+        if !self.field_path.0.is_empty() {
+            write!(f, "{}: ", self.field_path)?;
         }
         f.write_str(&self.text)
     }

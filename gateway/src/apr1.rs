@@ -5,28 +5,28 @@ use md5::{Digest as _, Md5};
 /// The prefix of these hashes.
 pub(crate) const PREFIX: &str = "$apr1$";
 /// The base64 alphabet of the hash.
-const DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// The bytes of the digest that make up each group of digits.
-const GROUPS: [[usize; 3]; 5] = [[0, 6, 12], [1, 7, 13], [2, 8, 14], [3, 9, 15], [4, 10, 5]];
+const BYTE_ORDER: [[usize; 3]; 5] = [[0, 6, 12], [1, 7, 13], [2, 8, 14], [3, 9, 15], [4, 10, 5]];
 /// The number of rounds, which slows down brute-force attacks.
 const ROUNDS: usize = 1_000;
 
 /// Whether the password matches the hash.
 pub(crate) fn password_matches(password: &str, hash: &str) -> bool {
     let parts = hash.strip_prefix(PREFIX).and_then(|rest| rest.split_once('$'));
-    parts.is_some_and(|(salt, expected)| digits(password.as_bytes(), salt.as_bytes()) == expected)
+    parts.is_some_and(|(salt, expected)| compute_hash(password.as_bytes(), salt.as_bytes()) == expected)
 }
 
-fn digits(password: &[u8], salt: &[u8]) -> String {
+fn compute_hash(password: &[u8], salt: &[u8]) -> String {
     let digest = digest(password, salt);
     let mut digits = String::with_capacity(22);
     let mut add = |mut value: usize, count: usize| {
         for _ in 0..count {
-            digits.push(DIGITS[value % 64].into());
+            digits.push(ALPHABET[value % 64].into());
             value /= 64;
         }
     };
-    for group in GROUPS {
+    for group in BYTE_ORDER {
         add(group.iter().fold(0, |value, at| value << 8 | usize::from(digest[*at])), 4);
     }
     add(usize::from(digest[11]), 2);

@@ -16,7 +16,7 @@ pub(crate) type BodyError = Box<dyn Error + Send + Sync>;
 pub(crate) type Body = UnsyncBoxBody<Bytes, BodyError>;
 
 /// The content type of plain text.
-pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
+pub(crate) const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
 
 /// An empty body.
 pub(crate) fn empty() -> Body {
@@ -24,7 +24,7 @@ pub(crate) fn empty() -> Body {
 }
 
 /// A response that the gateway generates itself.
-pub(crate) fn reply(status: StatusCode, content_type: &'static str, text: String) -> Response<Body> {
+pub(crate) fn local_response(status: StatusCode, content_type: &'static str, text: String) -> Response<Body> {
     let mut response = Response::new(Full::new(text.into()).map_err(|never| match never {}).boxed_unsync());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -34,7 +34,7 @@ pub(crate) fn reply(status: StatusCode, content_type: &'static str, text: String
 /// An error page: the status with its standard reason phrase, and a detail unless that is empty.
 pub(crate) fn error(status: StatusCode, detail: &str) -> Response<Body> {
     let separator = if detail.is_empty() { "" } else { ": " };
-    reply(status, TEXT, format!("{status}{separator}{detail}\n"))
+    local_response(status, TEXT_PLAIN, format!("{status}{separator}{detail}\n"))
 }
 
 /// A body that keeps a guard, such as a permit, alive until the body is dropped.

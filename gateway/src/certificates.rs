@@ -31,7 +31,7 @@ pub(crate) struct Certificates {
     hosts: ArcSwap<CertificateIndex>,
     /// The same for the certificates that users have added.
     own_sources: Mutex<Vec<Certificate>>,
-    own: ArcSwap<CertificateIndex>,
+    user_supplied: ArcSwap<CertificateIndex>,
     challenges: ArcSwap<CertificateIndex>,
     default: ArcSwapOption<CertifiedKey>,
 }
@@ -47,7 +47,7 @@ impl Certificates {
 
     /// Replaces the certificates that users have added.
     pub(crate) fn replace_own(&self, certificates: &[Certificate]) {
-        CertificateIndex::update(&self.own, &self.own_sources, certificates);
+        CertificateIndex::update(&self.user_supplied, &self.own_sources, certificates);
     }
 
     /// Replaces the TLS-ALPN-01 challenge certificates.
@@ -69,7 +69,7 @@ impl Certificates {
 
     /// The certificate for a host.
     fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
-        let own = self.own.load().find(host);
+        let own = self.user_supplied.load().find(host);
         let found = own
             .clone()
             .filter(|(expires_at, _)| *expires_at > now())
@@ -161,7 +161,7 @@ fn read(pem: &str, load_key: KeyLoader) -> Result<(Subject, Arc<CertifiedKey>)> 
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
         .ok()
         .context("no unencrypted private key found in the PEM data")?;
-    let subject = subject(chain.first().context("no certificate found in the PEM data")?)?;
+    let subject = parse_subject(chain.first().context("no certificate found in the PEM data")?)?;
     Ok((subject, Arc::new(load_key(chain, key)?)))
 }
 
@@ -200,10 +200,10 @@ pub fn certificate_names(pem: &str) -> Result<Vec<String>> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
     let certificate =
         certificate.map_err(|error| anyhow::anyhow!("no certificate found in the PEM data: {error}"))?;
-    Ok(subject(&certificate)?.hosts)
+    Ok(parse_subject(&certificate)?.hosts)
 }
 
-fn subject(certificate: &CertificateDer<'_>) -> Result<Subject> {
+fn parse_subject(certificate: &CertificateDer<'_>) -> Result<Subject> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok().context("cannot parse the certificate")?;
     let names =
         parsed.subject_alternative_name().ok().context("cannot parse the subject alternative names")?;

@@ -73,19 +73,19 @@ pub(crate) fn compress(mut response: Response<Body>, Encoders(permits): &Encoder
     }
     response.map(|body| {
         let encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        Compressed { body, encoder: Some(encoder), last: None, _permit: permit }.boxed_unsync()
+        GzipBody { body, encoder: Some(encoder), trailers: None, _permit: permit }.boxed_unsync()
     })
 }
 
-struct Compressed {
+struct GzipBody {
     body: Body,
     encoder: Option<GzEncoder<Vec<u8>>>,
     /// The trailers, which follow the compressed data.
-    last: Option<Frame<Bytes>>,
+    trailers: Option<Frame<Bytes>>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl HttpBody for Compressed {
+impl HttpBody for GzipBody {
     type Data = Bytes;
     type Error = BodyError;
 
@@ -95,13 +95,13 @@ impl HttpBody for Compressed {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         loop {
             if self.encoder.is_none() {
-                return Poll::Ready(self.last.take().map(Ok));
+                return Poll::Ready(self.trailers.take().map(Ok));
             }
             let frame = ready!(Pin::new(&mut self.body).poll_frame(cx)).transpose()?;
             let data = match frame.map(Frame::into_data) {
                 Some(Ok(data)) => data,
                 other => {
-                    self.last = other.and_then(Result::err);
+                    self.trailers = other.and_then(Result::err);
                     let Some(encoder) = self.encoder.take() else { continue };
                     return Poll::Ready(Some(Ok(Frame::data(encoder.finish()?.into()))));
                 }

@@ -32,7 +32,7 @@ pub(crate) struct ConnectionPermit {
 }
 
 impl ConnectionLimiter {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
+    fn lock_counts(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -43,8 +43,8 @@ impl ConnectionLimiter {
         is_trusted: bool,
         permit: OwnedSemaphorePermit,
     ) -> Option<ConnectionPermit> {
-        let address = network(address);
-        let mut all = self.all();
+        let address = client_key(address);
+        let mut all = self.lock_counts();
         let count = all.entry(address).or_default();
         if *count >= CONNECTIONS_PER_CLIENT_MAX && !is_trusted {
             return None;
@@ -56,7 +56,7 @@ impl ConnectionLimiter {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut all = self.limiter.all();
+        let mut all = self.limiter.lock_counts();
         if let Some(count) = all.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
@@ -67,7 +67,7 @@ impl Drop for ConnectionPermit {
 }
 
 /// The address under which a client is counted. One IPv6 client usually has a whole /64 to choose addresses from.
-pub(crate) fn network(address: IpAddr) -> IpAddr {
+pub(crate) fn client_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
         address => address,
@@ -76,7 +76,7 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
 
 /// Sets the socket options of a client connection. TCP keepalive closes it if the client's machine disappears: a
 /// WebSocket may be idle for days, and would otherwise hold its permit forever.
-pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl};
     stream.set_nodelay(true)?;
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_MAX)?;
@@ -109,7 +109,7 @@ mod tests {
         taken.pop();
         assert!(try_acquire("192.0.2.1", false).is_some(), "a place is free again");
         taken.clear();
-        assert!(limiter.all().is_empty() && permits.available_permits() == CONNECTIONS_MAX);
+        assert!(limiter.lock_counts().is_empty() && permits.available_permits() == CONNECTIONS_MAX);
     }
 
     #[tokio::test]
@@ -119,7 +119,7 @@ mod tests {
         let address = listener.local_addr().expect("it has an address");
         let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
         let (_client, (accepted, _)) = (client.expect("it listens"), accepted.expect("a client"));
-        prepare(&accepted).expect("it is open");
+        set_socket_options(&accepted).expect("it is open");
         assert!(socket_keepalive(&accepted).expect("it is open"));
         assert_eq!(tcp_keepidle(&accepted).expect("it is open"), KEEPALIVE_IDLE);
     }

@@ -3,7 +3,7 @@
 //! another node, the daemon relays the traffic over the Unix stream instead. While the daemon is down, the gateway
 //! connects directly, with sockets from its [`SocketPool`].
 
-use crate::daemon_protocol::{Call, REACHED, UNREACHABLE, receive_response, send_request};
+use crate::daemon_protocol::{ConnectRequest, REACHED, UNREACHABLE, receive_response, send_request};
 use crate::departure::ActiveTasks;
 use crate::socket_pool::SocketPool;
 use crate::table::{Table, Task};
@@ -28,7 +28,7 @@ const OUTAGE_GAP: Duration = Duration::from_secs(1);
 
 /// A client of the daemon, with the sockets that the daemon has created in advance.
 #[derive(Clone, Debug)]
-pub struct Daemon {
+pub struct DaemonClient {
     socket: PathBuf,
     socket_pool: Arc<SocketPool>,
     outage: Arc<Outage>,
@@ -44,7 +44,7 @@ struct Outage(Mutex<Option<(Instant, Instant)>>);
 
 impl Outage {
     /// Records a failed attempt, and returns when the outage started.
-    fn note(&self) -> Instant {
+    fn record_failure(&self) -> Instant {
         let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let first = match *attempts {
@@ -60,7 +60,7 @@ impl Outage {
 #[derive(Clone, Debug)]
 pub enum Connector {
     /// Through the daemon.
-    Daemon(Daemon),
+    Daemon(DaemonClient),
     /// Directly, over this machine's network.
     Direct,
 }
@@ -87,7 +87,7 @@ pub(crate) struct UpstreamStream {
 }
 
 impl UpstreamStream {
-    fn of<S: Stream + 'static>(socket: TcpStream, wrap: impl FnOnce(TcpStream) -> S) -> io::Result<Self> {
+    fn wrap<S: Stream + 'static>(socket: TcpStream, wrap: impl FnOnce(TcpStream) -> S) -> io::Result<Self> {
         socket.set_nodelay(true)?;
         Ok(Self { stream: Box::new(wrap(socket)), is_relayed: false })
     }
@@ -109,25 +109,27 @@ impl Connector {
         match self {
             Self::Direct => {
                 let address = SocketAddrV4::new(task.address, port);
-                UpstreamStream::of(timeout(time_limit, TcpStream::connect(address)).await??, |socket| socket)
+                UpstreamStream::wrap(timeout(time_limit, TcpStream::connect(address)).await??, |socket| {
+                    socket
+                })
             }
-            Self::Daemon(daemon) => daemon.connect(Call { task, port }, time_limit).await,
+            Self::Daemon(daemon) => daemon.connect(ConnectRequest { task, port }, time_limit).await,
         }
     }
 
     /// Tracks the networks of a new table. Returns the networks whose existing connections are dead.
-    pub(crate) fn track(&self, table: &Table) -> BTreeSet<u32> {
+    pub(crate) fn update_networks(&self, table: &Table) -> BTreeSet<u32> {
         match self {
             Self::Daemon(daemon) => {
-                daemon.active_tasks.track(table);
-                daemon.socket_pool.track(table)
+                daemon.active_tasks.update(table);
+                daemon.socket_pool.update_networks(table)
             }
             Self::Direct => BTreeSet::new(),
         }
     }
 
     /// Requests sockets from the daemon whenever the pool is not full. Never returns.
-    pub(crate) async fn supply(&self) {
+    pub(crate) async fn refill_sockets(&self) {
         match self {
             Self::Daemon(daemon) => daemon.socket_pool.fill(&daemon.socket).await,
             Self::Direct => std::future::pending().await,
@@ -135,7 +137,7 @@ impl Connector {
     }
 }
 
-impl Daemon {
+impl DaemonClient {
     /// The daemon that listens at a socket.
     pub fn at(socket: impl Into<PathBuf>) -> Self {
         Self {
@@ -147,7 +149,7 @@ impl Daemon {
         }
     }
 
-    async fn connect(&self, call: Call, time_limit: Duration) -> io::Result<UpstreamStream> {
+    async fn connect(&self, call: ConnectRequest, time_limit: Duration) -> io::Result<UpstreamStream> {
         loop {
             let error = match timeout(time_limit, connect_via_daemon(&self.socket, call, &self.active_tasks))
                 .await?
@@ -159,9 +161,11 @@ impl Daemon {
             if let Ok(socket) = self.socket_pool.take(call.task.network) {
                 let address = SocketAddrV4::new(call.task.address, call.port).into();
                 let socket = timeout(time_limit, socket.connect(address)).await??;
-                return UpstreamStream::of(socket, |socket| self.active_tasks.stream(socket, call.task));
+                return UpstreamStream::wrap(socket, |socket| {
+                    self.active_tasks.wrap_stream(socket, call.task)
+                });
             }
-            let downtime = self.outage.note().elapsed();
+            let downtime = self.outage.record_failure().elapsed();
             if downtime >= self.restart_timeout {
                 return Err(error);
             }
@@ -183,7 +187,7 @@ pub(crate) fn is_unreachable(error: &io::Error) -> bool {
 /// If the daemon does not respond.
 async fn connect_via_daemon(
     socket: &Path,
-    call: Call,
+    call: ConnectRequest,
     active_tasks: &ActiveTasks,
 ) -> io::Result<Result<UpstreamStream, io::ErrorKind>> {
     let mut stream = UnixStream::connect(socket).await?;
@@ -199,7 +203,8 @@ async fn connect_via_daemon(
     };
     let socket = std::net::TcpStream::from(socket);
     socket.set_nonblocking(true)?;
-    UpstreamStream::of(TcpStream::from_std(socket)?, |socket| active_tasks.stream(socket, call.task)).map(Ok)
+    UpstreamStream::wrap(TcpStream::from_std(socket)?, |socket| active_tasks.wrap_stream(socket, call.task))
+        .map(Ok)
 }
 
 #[cfg(test)]
@@ -218,10 +223,12 @@ mod tests {
         let own_address = Some(Ipv4Addr::LOCALHOST);
         let service = Service { tasks: vec![task], own_address, ..Service::default() };
         let directory = tempfile::tempdir().expect("a directory");
-        let daemon =
-            Daemon { restart_timeout: Duration::ZERO, ..Daemon::at(directory.path().join("tasks.sock")) };
-        daemon.socket_pool.track(&Table { services: vec![service], ..Table::default() });
-        let call = Call { task, port };
+        let daemon = DaemonClient {
+            restart_timeout: Duration::ZERO,
+            ..DaemonClient::at(directory.path().join("tasks.sock"))
+        };
+        daemon.socket_pool.update_networks(&Table { services: vec![service], ..Table::default() });
+        let call = ConnectRequest { task, port };
         assert!(daemon.connect(call, DAEMON_RESTART_TIMEOUT).await.is_err(), "there is no socket yet");
         let made = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
         daemon.socket_pool.put(7, Ipv4Addr::LOCALHOST, vec![made]);
@@ -236,8 +243,8 @@ mod tests {
         let path = directory.path().join("tasks.sock");
         let task = Task { network: 7, address: Ipv4Addr::LOCALHOST };
         let waiting = tokio::spawn({
-            let daemon = Daemon::at(&path);
-            async move { daemon.connect(Call { task, port: 80 }, DAEMON_RESTART_TIMEOUT).await.is_ok() }
+            let daemon = DaemonClient::at(&path);
+            async move { daemon.connect(ConnectRequest { task, port: 80 }, DAEMON_RESTART_TIMEOUT).await.is_ok() }
         });
         tokio::task::yield_now().await;
         let next = tokio::net::UnixListener::bind(&path).expect("a socket");
@@ -249,13 +256,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_request_waits_for_the_daemon_once_however_often_it_is_tried() {
         let directory = tempfile::tempdir().expect("a directory");
-        let daemon = Daemon::at(directory.path().join("tasks.sock"));
+        let daemon = DaemonClient::at(directory.path().join("tasks.sock"));
         let task = Task { network: 7, address: Ipv4Addr::LOCALHOST };
         let waited = async || {
             let started = Instant::now();
             for _ in 0..3 {
                 assert!(
-                    daemon.connect(Call { task, port: 80 }, DAEMON_RESTART_TIMEOUT).await.is_err(),
+                    daemon.connect(ConnectRequest { task, port: 80 }, DAEMON_RESTART_TIMEOUT).await.is_err(),
                     "there is no daemon"
                 );
             }

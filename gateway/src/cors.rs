@@ -12,7 +12,7 @@ pub(crate) fn origin(request: &Request<Body>) -> &str {
 }
 
 /// The response to a preflight request; `None` for other requests.
-pub(crate) fn preflight(cors: &Cors, request: &Request<Body>) -> Option<Response<Body>> {
+pub(crate) fn preflight_response(cors: &Cors, request: &Request<Body>) -> Option<Response<Body>> {
     let origin = origin(request);
     let names_method = request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
     if request.method() != Method::OPTIONS || origin.is_empty() || !names_method {
@@ -20,7 +20,7 @@ pub(crate) fn preflight(cors: &Cors, request: &Request<Body>) -> Option<Response
     }
     let mut response = Response::new(empty());
     let header_map = response.headers_mut();
-    allow(cors, origin, header_map);
+    add_allow_headers(cors, origin, header_map);
     headers::set(header_map, "access-control-allow-headers", &cors.allow_headers);
     headers::set(header_map, "access-control-allow-methods", &cors.allow_methods);
     headers::set(header_map, "access-control-max-age", &cors.max_age.to_string());
@@ -29,7 +29,7 @@ pub(crate) fn preflight(cors: &Cors, request: &Request<Body>) -> Option<Response
 
 /// Adds the headers for an origin to a task's response.
 pub(crate) fn add(cors: &Cors, origin: &str, header_map: &mut HeaderMap) {
-    allow(cors, origin, header_map);
+    add_allow_headers(cors, origin, header_map);
     if !cors.expose_headers.is_empty() {
         headers::set(header_map, "access-control-expose-headers", &cors.expose_headers);
     }
@@ -38,8 +38,8 @@ pub(crate) fn add(cors: &Cors, origin: &str, header_map: &mut HeaderMap) {
     }
 }
 
-fn allow(cors: &Cors, origin: &str, header_map: &mut HeaderMap) {
-    if let Some(allowed) = cors.allowed(origin).filter(|allowed| !allowed.is_empty()) {
+fn add_allow_headers(cors: &Cors, origin: &str, header_map: &mut HeaderMap) {
+    if let Some(allowed) = cors.allowed_origin(origin).filter(|allowed| !allowed.is_empty()) {
         headers::set(header_map, "access-control-allow-origin", allowed);
     }
     if cors.allow_credentials {

@@ -15,7 +15,7 @@ const VERSIONS_MAX: usize = 8;
 
 /// The request metrics of one version of a service since the gateway started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Count {
+pub struct RequestCounts {
     /// The service's name.
     pub service: String,
     /// The spec version of the tasks that responded; 0 for requests that no task responded to.
@@ -36,7 +36,7 @@ pub struct Count {
 pub(crate) struct Counters {
     pub(crate) service: String,
     pub(crate) version: u64,
-    classes: [AtomicU64; 5],
+    status_classes: [AtomicU64; 5],
     latencies: [AtomicU64; LATENCIES_MS.len() + 1],
     latency_us: AtomicU64,
     aborted: AtomicU64,
@@ -50,7 +50,7 @@ impl Counters {
                 count.fetch_add(1, Ordering::Relaxed);
             }
         };
-        one(&self.classes, usize::from(status.as_u16() / 100).saturating_sub(1));
+        one(&self.status_classes, usize::from(status.as_u16() / 100).saturating_sub(1));
         one(
             &self.latencies,
             LATENCIES_MS.partition_point(|bound| Duration::from_millis((*bound).into()) < latency),
@@ -63,12 +63,12 @@ impl Counters {
         self.aborted.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn count(&self) -> Count {
+    fn count(&self) -> RequestCounts {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        Count {
+        RequestCounts {
             service: self.service.clone(),
             version: self.version,
-            classes: self.classes.each_ref().map(load),
+            classes: self.status_classes.each_ref().map(load),
             latencies: self.latencies.each_ref().map(load),
             latency_us: load(&self.latency_us),
             aborted: load(&self.aborted),
@@ -78,18 +78,18 @@ impl Counters {
 
 /// The counters of all services and versions.
 #[derive(Debug, Default)]
-pub(crate) struct Counts(Mutex<BTreeMap<(String, u64), Arc<Counters>>>);
+pub(crate) struct CounterRegistry(Mutex<BTreeMap<(String, u64), Arc<Counters>>>);
 
-impl Counts {
+impl CounterRegistry {
     /// The counters of a version, created on first use.
-    pub(crate) fn of(&self, service: &str, version: u64) -> Arc<Counters> {
+    pub(crate) fn for_version(&self, service: &str, version: u64) -> Arc<Counters> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || Arc::new(Counters { service: service.to_owned(), version, ..Counters::default() });
         all.entry((service.to_owned(), version)).or_insert_with(new).clone()
     }
 
     /// Drops the counters of all other services, and of the oldest versions.
-    pub(crate) fn keep(&self, services: &BTreeSet<&str>) {
+    pub(crate) fn retain_services(&self, services: &BTreeSet<&str>) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|(service, _), _| services.contains(service.as_str()));
         for service in services {
@@ -102,7 +102,7 @@ impl Counts {
     }
 
     /// The metrics of the versions that have received requests.
-    pub(crate) fn all(&self) -> Vec<Count> {
+    pub(crate) fn snapshot(&self) -> Vec<RequestCounts> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.values()
             .map(|counters| counters.count())
@@ -117,15 +117,15 @@ mod tests {
 
     #[test]
     fn answers_are_counted_by_version_class_and_latency() {
-        let counts = Counts::default();
+        let counts = CounterRegistry::default();
         let ms = Duration::from_millis;
         for (version, status, latency) in
             [(1, 200, ms(1)), (1, 204, ms(3)), (1, 503, ms(60_000)), (2, 101, ms(0)), (0, 404, ms(10))]
         {
-            counts.of("web", version).add(StatusCode::from_u16(status).expect("a status"), latency);
+            counts.for_version("web", version).add(StatusCode::from_u16(status).expect("a status"), latency);
         }
-        counts.of("idle", 1);
-        let all = counts.all();
+        counts.for_version("idle", 1);
+        let all = counts.snapshot();
         let rendered: Vec<_> = all.iter().map(|count| (count.version, count.classes)).collect();
         assert_eq!(rendered, [(0, [0, 0, 0, 1, 0]), (1, [0, 2, 0, 0, 1]), (2, [1, 0, 0, 0, 0])]);
         assert_eq!(all[1].latencies, [1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
@@ -134,13 +134,13 @@ mod tests {
 
     #[test]
     fn few_versions_are_remembered_and_only_those_of_present_services() {
-        let counts = Counts::default();
+        let counts = CounterRegistry::default();
         for version in 0..20 {
-            counts.of("web", version).add(StatusCode::OK, Duration::ZERO);
+            counts.for_version("web", version).add(StatusCode::OK, Duration::ZERO);
         }
-        counts.of("gone", 1).add(StatusCode::OK, Duration::ZERO);
-        counts.keep(&["web"].into());
-        let left: Vec<u64> = counts.all().iter().map(|count| count.version).collect();
+        counts.for_version("gone", 1).add(StatusCode::OK, Duration::ZERO);
+        counts.retain_services(&["web"].into());
+        let left: Vec<u64> = counts.snapshot().iter().map(|count| count.version).collect();
         assert_eq!(left, [0, 12, 13, 14, 15, 16, 17, 18, 19]);
     }
 }

@@ -20,7 +20,7 @@ pub const UNREACHABLE: u8 = 2;
 
 /// The request for a connection: one line of JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Call {
+pub struct ConnectRequest {
     /// The task.
     pub task: Task,
     /// The task's port.
@@ -29,7 +29,7 @@ pub struct Call {
 
 /// The request for unconnected sockets: also one line of JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Supply {
+pub struct SocketsRequest {
     /// The number of the network.
     pub network: u32,
     /// The number of sockets.
@@ -41,9 +41,9 @@ pub struct Supply {
 #[serde(untagged)]
 pub enum Request {
     /// For a connection.
-    Call(Call),
+    Call(ConnectRequest),
     /// For sockets.
-    Supply(Supply),
+    Supply(SocketsRequest),
 }
 
 /// Sends a request.

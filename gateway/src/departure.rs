@@ -23,11 +23,11 @@ pub(crate) struct ActiveTasks(watch::Sender<BTreeSet<Task>>);
 /// A connection that shortens its timeout when its task leaves the table.
 pub(crate) struct TaskStream {
     socket: TcpStream,
-    departure: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    task_removed: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
 impl ActiveTasks {
-    pub(crate) fn track(&self, table: &Table) {
+    pub(crate) fn update(&self, table: &Table) {
         let tasks: BTreeSet<Task> =
             table.services.iter().flat_map(|service| &service.tasks).copied().collect();
         self.0.send_if_modified(|current| {
@@ -37,18 +37,19 @@ impl ActiveTasks {
         });
     }
 
-    pub(crate) fn stream(&self, socket: TcpStream, task: Task) -> TaskStream {
+    pub(crate) fn wrap_stream(&self, socket: TcpStream, task: Task) -> TaskStream {
         let mut tasks = self.0.subscribe();
         let departure = async move { drop(tasks.wait_for(|tasks| !tasks.contains(&task)).await) };
-        TaskStream { socket, departure: Some(Box::pin(departure)) }
+        TaskStream { socket, task_removed: Some(Box::pin(departure)) }
     }
 }
 
 impl TaskStream {
     /// Checks the table whenever the socket would block.
     fn watch<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if polled.is_pending() && self.departure.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready()) {
-            self.departure = None;
+        if polled.is_pending() && self.task_removed.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready())
+        {
+            self.task_removed = None;
             set_tcp_user_timeout(&self.socket, USER_TIMEOUT_MS)?;
             set_tcp_keepintvl(&self.socket, PROBE_INTERVAL)?;
             set_socket_keepalive(&self.socket, true)?;
@@ -115,13 +116,13 @@ mod tests {
         let (active_tasks, task) =
             (ActiveTasks::default(), Task { network: 7, address: Ipv4Addr::LOCALHOST });
         let services = vec![Service { tasks: vec![task], ..Service::default() }];
-        active_tasks.track(&Table { services, ..Table::default() });
-        let mut stream = active_tasks.stream(socket, task);
+        active_tasks.update(&Table { services, ..Table::default() });
+        let mut stream = active_tasks.wrap_stream(socket, task);
         for timeout in [0, USER_TIMEOUT_MS] {
             let (read, written) = tokio::join!(biased; stream.read_u8(), server.write_u8(7));
             assert_eq!((read.ok(), written.ok()), (Some(7), Some(())));
             assert_eq!(tcp_user_timeout(&stream.socket), Ok(timeout));
-            active_tasks.track(&Table::default());
+            active_tasks.update(&Table::default());
         }
     }
 }

@@ -1,16 +1,16 @@
 //! Validates a request, finds its route, and counts the outcome.
 
-use crate::body::{Body, TEXT, empty, error, reply};
+use crate::body::{Body, TEXT_PLAIN, empty, error, local_response};
 use crate::connection_limiter::ConnectionPermit;
 use crate::counts::Counters;
 use crate::exchange::{Aborted, EarlyResponse, Exchange};
 use crate::gateway::Gateway;
 use crate::log::Line;
-use crate::origin::{self, Arrival, Origin};
-use crate::timeouts::Activity;
+use crate::origin::{self, ConnectionInfo, Origin};
+use crate::timeouts::ConnectionActivity;
 use crate::upgrade::{self, Upgrade};
 use crate::upload::{ClientBody, Upload};
-use crate::view::{Service, View};
+use crate::view::{RoutingView, Service};
 use crate::{headers, middleware};
 use http::header::{CONNECTION, EXPECT, HOST, HeaderValue, TRANSFER_ENCODING, UPGRADE};
 use http::uri::{Authority, PathAndQuery};
@@ -30,13 +30,13 @@ pub(crate) struct Client {
     pub(crate) is_tls: bool,
     /// The server name (SNI) for which the client received a certificate.
     pub(crate) server_name: Option<String>,
-    pub(crate) activity: Arc<Activity>,
+    pub(crate) activity: Arc<ConnectionActivity>,
     /// The connection's permit, which a tunnel keeps.
     pub(crate) permit: Arc<ConnectionPermit>,
 }
 
 /// Counts a request as aborted if it is dropped first, which happens when its client disconnects.
-struct Pending<'a>(Option<&'a Counters>);
+struct AbortGuard<'a>(Option<&'a Counters>);
 
 impl Gateway {
     /// Responds to a request, counts it, and logs it if that is enabled.
@@ -56,29 +56,29 @@ impl Gateway {
         }
         let Some(line) = line else { return response };
         let by = counters.as_ref().map(|counters| (counters.service.as_str(), counters.version));
-        line.track(response, by, started, self.log.clone()).map(|body| body.boxed_unsync())
+        line.log_on_completion(response, by, started, self.log.clone()).map(|body| body.boxed_unsync())
     }
 
     /// The response of a route carries the counters of the service version that produced it.
     async fn respond(
         &self,
-        view: &View,
+        view: &RoutingView,
         client: &Client,
         mut request: Request<Incoming>,
     ) -> Result<Response<Body>, EarlyResponse> {
         let (authority, host, path) = self.validate(client, &request)?;
-        if let Some(text) = view.answer(&host, &path) {
-            return Ok(reply(StatusCode::OK, TEXT, format!("{text}\n")));
+        if let Some(text) = view.challenge_response(&host, &path) {
+            return Ok(local_response(StatusCode::OK, TEXT_PLAIN, format!("{text}\n")));
         }
         let upgrade = Upgrade::take(&mut request);
         let (mut request, upload) = self.with_client_body(client, request);
         let target = request.uri().path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/"));
-        let arrival = Arrival { peer: client.address.ip(), port: client.port, is_tls: client.is_tls };
+        let arrival = ConnectionInfo { peer: client.address.ip(), port: client.port, is_tls: client.is_tls };
         let origin = Origin::new(arrival, &authority, request.headers(), &view.settings);
         let head = request.headers_mut();
         let hop_by_hop =
             [CONNECTION, UPGRADE].map(|name| head.get(&name).cloned().map(|value| (name, value)));
-        headers::strip(head);
+        headers::strip_hop_by_hop(head);
         headers::join_cookies(head);
         origin.set_forwarding_headers(head);
         let (service, route) = {
@@ -114,7 +114,7 @@ impl Gateway {
             cookies: Vec::new(),
             in_flight: Vec::new(),
         };
-        let mut pending = Pending(Some(&service.counters));
+        let mut pending = AbortGuard(Some(&service.counters));
         let mut response = exchange.run(route, upgrade).await;
         pending.0 = None;
         response.extensions_mut().get_or_insert_with(|| service.counters.clone());
@@ -139,7 +139,7 @@ impl Gateway {
                 return Err(Box::new(error(StatusCode::NOT_IMPLEMENTED, "unsupported transfer coding")));
             }
         }
-        let host = address::host(&authority).map_err(|why| invalid(&why.to_string()))?;
+        let host = address::parse_host(&authority).map_err(|why| invalid(&why.to_string()))?;
         let path = address::path(request.uri().path()).map_err(|why| invalid(&why.to_string()))?;
         // Browsers reuse a connection for all hosts in its certificate, although some may have their own certificate.
         let is_misdirected = match &client.server_name {
@@ -180,7 +180,7 @@ impl Gateway {
 
 /// Finds the route of a request. A plain HTTP request that matches only a TLS route is redirected to HTTPS.
 fn find_route<'v>(
-    view: &'v View,
+    view: &'v RoutingView,
     routed: &rswarm_routes::Request<'_>,
     origin: &Origin<'_>,
     request: &Request<Body>,
@@ -211,7 +211,7 @@ fn authority(request: &Request<Incoming>) -> Option<String> {
     request.uri().authority().map(Authority::as_str).or(host).map(str::to_owned)
 }
 
-impl Drop for Pending<'_> {
+impl Drop for AbortGuard<'_> {
     fn drop(&mut self) {
         self.0.inspect(|counters| counters.add_aborted());
     }

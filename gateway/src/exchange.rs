@@ -10,7 +10,7 @@ use crate::middleware::ResponseStep;
 use crate::origin::Origin;
 use crate::upgrade::Upgrade;
 use crate::upload::{Upload, UploadError};
-use crate::view::{Service, Task, View};
+use crate::view::{RoutingView, Service, Task};
 use crate::{headers, tunnel};
 use http::header::{CONTENT_LENGTH, EXPECT, HeaderValue, TRANSFER_ENCODING, UPGRADE};
 use http::uri::PathAndQuery;
@@ -30,7 +30,7 @@ pub(crate) struct Aborted;
 /// A request that is passing through its route's middlewares.
 pub(crate) struct Exchange<'a> {
     pub(crate) gateway: &'a Gateway,
-    pub(crate) view: &'a View,
+    pub(crate) view: &'a RoutingView,
     pub(crate) client: &'a Client,
     pub(crate) origin: Origin<'a>,
     pub(crate) service: &'a Service,
@@ -67,21 +67,24 @@ impl<'a> Exchange<'a> {
     ) -> Result<Response<Body>, EarlyResponse> {
         let mut request = self.upstream_request(route)?;
         if let Some(upgrade) = &upgrade {
-            upgrade
-                .add_request_headers(request.headers_mut(), [self.gateway.number(), self.gateway.number()]);
+            upgrade.add_request_headers(
+                request.headers_mut(),
+                [self.gateway.random_number(), self.gateway.random_number()],
+            );
         }
         let token = route.cookie.as_ref().and_then(|name| headers::cookie(request.headers(), name));
         let preferred = token.as_ref().and_then(|token| self.service.with_token(token));
         let sent = self.send(route, preferred, request).await;
-        let TaskResponse { mut response, task, load } = sent.map_err(|failure| self.failed(failure))?;
+        let TaskResponse { mut response, task, load } =
+            sent.map_err(|failure| self.error_response(failure))?;
         let guard = (load, std::mem::take(&mut self.in_flight));
         let mut response = if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let protocol = response.headers().get(UPGRADE).cloned();
             let (upgrade, protocol) =
-                upgrade.zip(protocol).ok_or_else(|| self.failed(Failure::InvalidResponse))?;
+                upgrade.zip(protocol).ok_or_else(|| self.error_response(Failure::InvalidResponse))?;
             let task_side = hyper::upgrade::on(&mut response);
             let mut response = response.map(|_| empty());
-            headers::strip(response.headers_mut());
+            headers::strip_hop_by_hop(response.headers_mut());
             upgrade.accept(&mut response, protocol);
             // An HTTP/2 connection is not idle while one of its streams is a tunnel.
             let busy = upgrade.is_stream.then(|| self.client.activity.begin());
@@ -90,9 +93,15 @@ impl<'a> Exchange<'a> {
         } else {
             forward_response(response, guard)
         };
-        if let Some(name) = route.cookie.as_ref().filter(|_| token.is_none_or(|token| token != task.token()))
+        if let Some(name) =
+            route.cookie.as_ref().filter(|_| token.is_none_or(|token| token != task.sticky_token()))
         {
-            headers::set_session_cookie(response.headers_mut(), name, &task.token(), self.origin.is_tls);
+            headers::set_session_cookie(
+                response.headers_mut(),
+                name,
+                &task.sticky_token(),
+                self.origin.is_tls,
+            );
         }
         response.extensions_mut().insert(task.counters);
         Ok(response)
@@ -112,7 +121,7 @@ impl<'a> Exchange<'a> {
         let Some(upload) = self.upload.clone() else { return Ok(request) };
         if route.target.protocol == Protocol::Http2 {
             request.headers_mut().remove(EXPECT);
-            upload.wanted.cancel();
+            upload.body_requested.cancel();
             return Ok(request);
         }
         // Without this header, hyper would send a GET request without its body.
@@ -121,7 +130,7 @@ impl<'a> Exchange<'a> {
         }
         if request.headers().contains_key(EXPECT) {
             hyper::ext::on_informational(&mut request, move |response| {
-                (response.status() == StatusCode::CONTINUE).then(|| upload.wanted.cancel());
+                (response.status() == StatusCode::CONTINUE).then(|| upload.body_requested.cancel());
             });
         }
         Ok(request)
@@ -138,7 +147,7 @@ impl<'a> Exchange<'a> {
         let upload = self.upload.clone();
         let expired = async move {
             if let Some(upload) = upload {
-                upload.sent.cancelled().await;
+                upload.body_finished.cancelled().await;
             }
             tokio::time::sleep(timeout).await;
         };
@@ -149,7 +158,7 @@ impl<'a> Exchange<'a> {
     }
 
     /// The error response when no task has responded. It is a client error if the request body failed.
-    fn failed(&self, failure: Failure) -> EarlyResponse {
+    fn error_response(&self, failure: Failure) -> EarlyResponse {
         Box::new(match (self.upload.as_ref().and_then(|upload| upload.error()), failure) {
             (Some(UploadError::TimedOut), _) => error(StatusCode::REQUEST_TIMEOUT, ""),
             (Some(UploadError::TooLarge), _) => error(StatusCode::PAYLOAD_TOO_LARGE, ""),
@@ -180,7 +189,7 @@ pub(crate) fn forward_response(
         // RFC 9112, section 6.3.
         response.headers_mut().remove(CONTENT_LENGTH);
     }
-    headers::strip(response.headers_mut());
+    headers::strip_hop_by_hop(response.headers_mut());
     *response.version_mut() = Version::HTTP_11;
     response.map(|body| {
         GuardedBody::new(body.map_err(|error| -> BodyError { error.into() }), guard).boxed_unsync()

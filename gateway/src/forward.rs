@@ -4,7 +4,7 @@
 use crate::body::{Body, empty};
 use crate::connector::{UpstreamTarget, is_unreachable};
 use crate::gateway::Gateway;
-use crate::view::{Load, Service, Task};
+use crate::view::{LoadGuard, Service, Task};
 use http::header::{HOST, HeaderValue};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Method, Request, Response, Uri, Version};
@@ -29,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) struct TaskResponse {
     pub(crate) response: Response<Incoming>,
     pub(crate) task: Task,
-    pub(crate) load: Load,
+    pub(crate) load: LoadGuard,
 }
 
 /// Why no task responded.
@@ -62,21 +62,25 @@ impl Gateway {
         while failures < ATTEMPTS_MAX {
             // Tasks may have been replaced while the request waited.
             let newest = (!tried.is_empty()).then(|| self.view());
-            let service = newest.as_ref().map_or(Some(service), |view| view.named(&service.name));
+            let service = newest.as_ref().map_or(Some(service), |view| view.service_named(&service.name));
             let service = service.filter(|_| target.port != 0).ok_or(Failure::NoTask)?;
-            let number = self.number();
-            let untried = preferred.take().or_else(|| service.choose(number, &tried));
+            let number = self.random_number();
+            let untried = preferred.take().or_else(|| service.choose_task(number, &tried));
             // With a single task, only another connection is left to try.
-            let task = untried.or_else(|| service.choose(number, &[])).ok_or(Failure::NoTask)?;
+            let task = untried.or_else(|| service.choose_task(number, &[])).ok_or(Failure::NoTask)?;
             if untried.is_some() {
                 tried.push(task.endpoint);
-                if task.is_avoided() && service.choose(number, &tried).is_some() {
+                if task.is_avoided() && service.choose_task(number, &tried).is_some() {
                     continue;
                 }
             }
             let upstream = UpstreamTarget::new(task.endpoint, target);
             let time_limit = if untried.is_some() { CONNECT_TIMEOUT[0] } else { connect_timeout };
-            let connection = match self.idle.connect(&self.ways, upstream, is_retryable, time_limit).await {
+            let connection = match self
+                .idle_connections
+                .connect(&self.connector, upstream, is_retryable, time_limit)
+                .await
+            {
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::debug!(service = service.name, address = %task.endpoint.address, %error, "cannot connect to task");

@@ -19,7 +19,7 @@ impl Exchange<'_> {
             || Box::new(error(StatusCode::BAD_GATEWAY, "the authentication service is not available"));
         let ((name, target), (authority, path)) =
             auth.upstream.as_ref().zip(auth.split()).ok_or_else(failed)?;
-        let service = self.view.named(name).ok_or_else(failed)?;
+        let service = self.view.service_named(name).ok_or_else(failed)?;
         let mut check = Request::new(empty());
         if auth.keeps_method {
             check.method_mut().clone_from(self.request.method());

@@ -4,14 +4,14 @@ use crate::certificates::Certificates;
 use crate::compress::Encoders;
 use crate::connection_limiter::{CONNECTIONS_MAX, ConnectionLimiter};
 use crate::connector::Connector;
-use crate::counts::Count;
+use crate::counts::RequestCounts;
 use crate::limits::Limiters;
 use crate::log::Log;
 use crate::passwords::Passwords;
 use crate::table::Table;
 use crate::tasks::ConnectionPool;
 use crate::timeouts::ClientTimeouts;
-use crate::view::View;
+use crate::view::RoutingView;
 use arc_swap::ArcSwap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write;
@@ -22,17 +22,17 @@ use tokio::sync::Semaphore;
 /// A reverse proxy that serves HTTP for the services in its table.
 pub struct Gateway {
     pub(crate) certificates: Arc<Certificates>,
-    pub(crate) idle: Arc<ConnectionPool>,
+    pub(crate) idle_connections: Arc<ConnectionPool>,
     pub(crate) limiters: Limiters,
     pub(crate) log: Log,
     pub(crate) passwords: Passwords,
     pub(crate) timeouts: ClientTimeouts,
-    pub(crate) ways: Connector,
+    pub(crate) connector: Connector,
     /// The permits for client connections.
     pub(crate) permits: Arc<Semaphore>,
     pub(crate) limiter: ConnectionLimiter,
     pub(crate) encoders: Encoders,
-    view: ArcSwap<View>,
+    view: ArcSwap<RoutingView>,
     random: RandomState,
     random_counter: AtomicU64,
     retry_budget: AtomicI64,
@@ -53,12 +53,12 @@ impl Gateway {
     pub fn with_log(connector: Connector, timeouts: ClientTimeouts, log: Box<dyn Write + Send>) -> Arc<Self> {
         Arc::new(Self {
             certificates: Arc::default(),
-            idle: Arc::default(),
+            idle_connections: Arc::default(),
             limiters: Limiters::default(),
             log: Log::new(log),
             passwords: Passwords::default(),
             timeouts,
-            ways: connector,
+            connector,
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             limiter: ConnectionLimiter::default(),
             encoders: Encoders::default(),
@@ -75,35 +75,36 @@ impl Gateway {
         self.certificates.replace_own(&table.own_certificates);
         self.certificates.replace_challenges(&table.checks);
         self.certificates.set_default(table.default_certificate.as_ref());
-        self.view.store(Arc::new(View::new(table, &self.view())));
+        self.view.store(Arc::new(RoutingView::new(table, &self.view())));
         let counts =
             |task: &crate::table::Task| table.services.iter().any(|service| service.tasks.contains(task));
-        let lost = self.ways.track(table);
-        self.idle.sweep(|upstream| counts(&upstream.task) && !lost.contains(&upstream.task.network));
+        let lost = self.connector.update_networks(table);
+        self.idle_connections
+            .sweep(|upstream| counts(&upstream.task) && !lost.contains(&upstream.task.network));
     }
 
     /// Refills the socket pool, with which the gateway reaches tasks while the daemon is down. Never returns.
-    pub async fn supply(&self) {
-        self.ways.supply().await;
+    pub async fn refill_sockets(&self) {
+        self.connector.refill_sockets().await;
     }
 
     /// The requests since the gateway started, by service and version.
-    pub fn counts(&self) -> Vec<Count> {
-        self.view().counts.all()
+    pub fn counts(&self) -> Vec<RequestCounts> {
+        self.view().counts.snapshot()
     }
 
     /// Waits until all connections and tunnels have closed.
-    pub async fn finished(&self) {
+    pub async fn wait_until_closed(&self) {
         // The semaphore is never closed.
         let _ = self.permits.acquire_many(CONNECTIONS_MAX as u32).await;
     }
 
-    pub(crate) fn view(&self) -> Arc<View> {
+    pub(crate) fn view(&self) -> Arc<RoutingView> {
         self.view.load_full()
     }
 
     /// A pseudorandom number, such as for selecting a task.
-    pub(crate) fn number(&self) -> u64 {
+    pub(crate) fn random_number(&self) -> u64 {
         self.random.hash_one(self.random_counter.fetch_add(1, Ordering::Relaxed))
     }
 

@@ -17,7 +17,7 @@ const HOP_BY_HOP: [&str; 7] = [
 ];
 
 /// Removes hop-by-hop headers. `TE: trailers` is preserved, because trailers are forwarded.
-pub(crate) fn strip(headers: &mut HeaderMap) {
+pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     if !headers.keys().any(|name| name == TE || HOP_BY_HOP.contains(&name.as_str())) {
         return;
     }
@@ -77,7 +77,7 @@ pub(crate) fn set_session_cookie(headers: &mut HeaderMap, name: &str, value: &st
 }
 
 /// Sets headers, or removes those with an empty value.
-pub(crate) fn change(headers: &mut HeaderMap, changes: &BTreeMap<String, String>) {
+pub(crate) fn apply_header_changes(headers: &mut HeaderMap, changes: &BTreeMap<String, String>) {
     for (name, value) in changes {
         set(headers, name, value);
     }
@@ -134,7 +134,7 @@ mod tests {
             ("keep-alive", "timeout=5"),
             ("accept", "*/*"),
         ]);
-        strip(&mut head);
+        strip_hop_by_hop(&mut head);
         assert_eq!(names(&head), ["accept", "host", "te"]);
         assert_eq!(head[TE], "trailers");
     }
@@ -156,7 +156,10 @@ mod tests {
         join_cookies(&mut head);
         assert_eq!(head.get_all(COOKIE).iter().collect::<Vec<_>>(), ["a=1; b=2"]);
         let changes = [("Server", ""), ("X-Frame-Options", "DENY"), ("not a name", "1"), ("x-bad", "a\nb")];
-        change(&mut head, &changes.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+        apply_header_changes(
+            &mut head,
+            &changes.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+        );
         assert_eq!(names(&head), ["cookie", "x-frame-options"]);
     }
 }

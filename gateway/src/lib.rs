@@ -41,8 +41,10 @@ mod upstream_tls;
 mod view;
 
 pub use certificates::{certificate_names, check_key_pair};
-pub use connector::{Connector, Daemon};
-pub use counts::{Count, LATENCIES_MS};
-pub use daemon_protocol::{Call, REACHED, REFUSED, Request, SOCKETS_MAX, Supply, UNREACHABLE};
+pub use connector::{Connector, DaemonClient};
+pub use counts::{LATENCIES_MS, RequestCounts};
+pub use daemon_protocol::{
+    ConnectRequest, REACHED, REFUSED, Request, SOCKETS_MAX, SocketsRequest, UNREACHABLE,
+};
 pub use gateway::Gateway;
 pub use timeouts::ClientTimeouts;

@@ -48,7 +48,7 @@ impl Limiters {
     }
 
     /// Counts a request, unless `max` are in flight.
-    pub(crate) fn enter(&self, key: impl Hash, max: u32) -> Option<InFlight> {
+    pub(crate) fn try_acquire(&self, key: impl Hash, max: u32) -> Option<InFlight> {
         let key = self.hasher.hash_one(key);
         let mut in_flight = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
         let count = in_flight.get(&key).copied().unwrap_or_default();
@@ -89,9 +89,13 @@ mod tests {
     #[test]
     fn a_finished_request_frees_its_slot() {
         let limiters = Limiters::default();
-        let first = limiters.enter("a", 1);
-        assert!(first.is_some() && limiters.enter("a", 1).is_none() && limiters.enter("b", 1).is_some());
+        let first = limiters.try_acquire("a", 1);
+        assert!(
+            first.is_some()
+                && limiters.try_acquire("a", 1).is_none()
+                && limiters.try_acquire("b", 1).is_some()
+        );
         drop(first);
-        assert!(limiters.enter("a", 1).is_some());
+        assert!(limiters.try_acquire("a", 1).is_some());
     }
 }

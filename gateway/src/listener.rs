@@ -6,7 +6,7 @@ use crate::connection_limiter::{self, ConnectionPermit};
 use crate::dispatch::Client;
 use crate::gateway::Gateway;
 use crate::proxy_protocol::PeekedStream;
-use crate::timeouts::{Activity, HEADER_BYTES_MAX, MonitoredStream};
+use crate::timeouts::{ConnectionActivity, HEADER_BYTES_MAX, MonitoredStream};
 use anyhow::{Context as _, Result};
 use http::header::UPGRADE;
 use http::{Method, Request};
@@ -44,7 +44,7 @@ const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(1);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// An accepted connection.
-struct Accepted {
+struct AcceptedConnection {
     address: SocketAddr,
     port: u16,
     is_tls: bool,
@@ -89,7 +89,7 @@ impl Gateway {
                 continue;
             };
             let (permit, closing) = (Arc::new(permit), closing.clone());
-            let accepted = Accepted { address, port, is_tls, server_name: None, permit, closing };
+            let accepted = AcceptedConnection { address, port, is_tls, server_name: None, permit, closing };
             connections.spawn(self.clone().handle_connection(stream, acceptor.clone(), accepted));
         }
         drop(listener);
@@ -102,9 +102,9 @@ impl Gateway {
         self: Arc<Self>,
         stream: TcpStream,
         acceptor: Option<TlsAcceptor>,
-        mut accepted: Accepted,
+        mut accepted: AcceptedConnection,
     ) {
-        if let Err(error) = connection_limiter::prepare(&stream) {
+        if let Err(error) = connection_limiter::set_socket_options(&stream) {
             tracing::debug!(client = %accepted.address, %error, "client has already disconnected");
             return;
         }
@@ -117,7 +117,7 @@ impl Gateway {
         // Proxies and browsers open connections before they need them.
         let opened = tokio::select! {
             biased;
-            opened = timeout(self.timeouts.idle, opening) => opened,
+            opened = timeout(self.timeouts.idle_timeout, opening) => opened,
             () = async {
                 accepted.closing.cancelled().await;
                 sleep(FIRST_REQUEST_TIMEOUT).await;
@@ -146,12 +146,12 @@ impl Gateway {
         }
     }
 
-    async fn serve_http<S>(self: Arc<Self>, stream: S, is_http2: bool, accepted: Accepted)
+    async fn serve_http<S>(self: Arc<Self>, stream: S, is_http2: bool, accepted: AcceptedConnection)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Accepted { address, port, is_tls, server_name, permit, closing } = accepted;
-        let activity = Activity::new(self.timeouts, is_http2);
+        let AcceptedConnection { address, port, is_tls, server_name, permit, closing } = accepted;
+        let activity = ConnectionActivity::new(self.timeouts, is_http2);
         let stream = TokioIo::new(MonitoredStream::new(stream, activity.clone()));
         let client =
             Arc::new(Client { address, port, is_tls, server_name, activity: activity.clone(), permit });
@@ -200,10 +200,10 @@ impl Gateway {
 async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
     connection: C,
     finish: fn(Pin<&mut C>),
-    activity: &Activity,
+    activity: &ConnectionActivity,
     closing: &CancellationToken,
 ) {
-    let (mut connection, mut silence) = (pin!(connection), pin!(activity.silence()));
+    let (mut connection, mut silence) = (pin!(connection), pin!(activity.wait_for_timeout()));
     let mut last = pin!(async {
         closing.cancelled().await;
         let _ = timeout(FIRST_REQUEST_TIMEOUT, activity.has_served()).await;

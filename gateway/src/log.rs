@@ -51,9 +51,9 @@ impl Log {
 
 /// Writes lines until the log is dropped.
 fn write(lines: &Receiver<Vec<u8>>, output: &mut dyn Write, skipped: &AtomicU64) {
-    let mut limit = Limit { since: Instant::now(), lines: 0 };
+    let mut limit = RateLimit { since: Instant::now(), lines: 0 };
     for line in lines {
-        if !limit.admits(Instant::now()) {
+        if !limit.try_admit(Instant::now()) {
             skipped.fetch_add(1, Ordering::Relaxed);
             continue;
         }
@@ -69,13 +69,13 @@ fn write(lines: &Receiver<Vec<u8>>, output: &mut dyn Write, skipped: &AtomicU64)
 }
 
 /// Counts the lines in the current second.
-struct Limit {
+struct RateLimit {
     since: Instant,
     lines: u32,
 }
 
-impl Limit {
-    fn admits(&mut self, now: Instant) -> bool {
+impl RateLimit {
+    fn try_admit(&mut self, now: Instant) -> bool {
         if now.duration_since(self.since) >= Duration::from_secs(1) {
             *self = Self { since: now, lines: 0 };
         }
@@ -129,7 +129,7 @@ impl Line {
 
     /// Wraps a response, so that the entry is written when it completes. `by` is the service that responded, with the
     /// spec version of its task.
-    pub(crate) fn track(
+    pub(crate) fn log_on_completion(
         mut self,
         response: Response<Body>,
         by: Option<(&str, u64)>,
@@ -193,10 +193,10 @@ mod tests {
     #[test]
     fn a_second_has_a_limited_number_of_lines() {
         let begin = Instant::now();
-        let mut limit = Limit { since: begin, lines: 0 };
-        let admitted = |limit: &mut Limit, after_ms: u64| {
+        let mut limit = RateLimit { since: begin, lines: 0 };
+        let admitted = |limit: &mut RateLimit, after_ms: u64| {
             let now = begin + Duration::from_millis(after_ms);
-            (0..5_000).filter(|_| limit.admits(now)).count()
+            (0..5_000).filter(|_| limit.try_admit(now)).count()
         };
         assert_eq!(
             [0, 999, 1_000, 1_500, 9_000].map(|after| admitted(&mut limit, after)),

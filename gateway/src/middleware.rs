@@ -1,6 +1,6 @@
 //! Runs a route's middlewares on the request, and their response steps in reverse order on the response.
 
-use crate::body::{Body, error, reply};
+use crate::body::{Body, error, local_response};
 use crate::exchange::{EarlyResponse, Exchange};
 use crate::{compress, cors, headers};
 use http::header::{
@@ -45,7 +45,7 @@ impl<'a> Exchange<'a> {
             }
             Middleware::RateLimit { limit, interval } => self.limit_rate(limit, *interval).await?,
             Middleware::InFlightLimit(limit) => {
-                match self.gateway.limiters.enter(self.key(limit), limit.amount) {
+                match self.gateway.limiters.try_acquire(self.key(limit), limit.amount) {
                     Some(in_flight) => self.in_flight.push(in_flight),
                     None => return reject(StatusCode::TOO_MANY_REQUESTS, ""),
                 }
@@ -53,7 +53,7 @@ impl<'a> Exchange<'a> {
             Middleware::BodyLimit(bytes) if self.request.body().size_hint().lower() > *bytes => {
                 return reject(StatusCode::PAYLOAD_TOO_LARGE, "");
             }
-            Middleware::BodyLimit(bytes) => self.upload.iter().for_each(|upload| upload.limit(*bytes)),
+            Middleware::BodyLimit(bytes) => self.upload.iter().for_each(|upload| upload.set_limit(*bytes)),
             Middleware::Redirect { to, is_permanent } => {
                 let host = without_port(self.origin.host);
                 if let Some(location) = to.location(self.origin.scheme(), host, self.target, &self.path) {
@@ -61,12 +61,12 @@ impl<'a> Exchange<'a> {
                 }
             }
             Middleware::Headers(changes) => {
-                headers::change(self.request.headers_mut(), &changes.request);
+                headers::apply_header_changes(self.request.headers_mut(), &changes.request);
                 self.host =
                     changes.request.get("host").filter(|it| !it.is_empty()).map_or(self.host, String::as_str);
                 self.response_steps.push(ResponseStep::Headers(changes));
             }
-            Middleware::Cors(policy) => match cors::preflight(policy, &self.request) {
+            Middleware::Cors(policy) => match cors::preflight_response(policy, &self.request) {
                 Some(response) => return Err(Box::new(response)),
                 None => {
                     self.response_steps.push(ResponseStep::Cors(policy, cors::origin(&self.request).into()))
@@ -86,7 +86,7 @@ impl<'a> Exchange<'a> {
                 self.response_steps.push(ResponseStep::Compress);
             }
             Middleware::Compress => {}
-            Middleware::Maintenance(page) => return Err(Box::new(maintenance(page))),
+            Middleware::Maintenance(page) => return Err(Box::new(maintenance_response(page))),
             Middleware::Respond(code) => return reject(status(*code), ""),
             Middleware::Blocked(_) => {
                 return reject(StatusCode::SERVICE_UNAVAILABLE, "the route is misconfigured");
@@ -102,7 +102,9 @@ impl<'a> Exchange<'a> {
         }
         for step in self.response_steps.iter().rev() {
             match step {
-                ResponseStep::Headers(changes) => headers::change(response.headers_mut(), &changes.response),
+                ResponseStep::Headers(changes) => {
+                    headers::apply_header_changes(response.headers_mut(), &changes.response)
+                }
                 ResponseStep::Cors(policy, origin) => cors::add(policy, origin, response.headers_mut()),
                 ResponseStep::Compress => response = compress::compress(response, &self.gateway.encoders),
             }
@@ -112,7 +114,7 @@ impl<'a> Exchange<'a> {
 
     async fn check_password(&mut self, auth: &BasicAuth) -> Result<(), EarlyResponse> {
         let header_map = self.request.headers_mut();
-        let Some(user) = self.gateway.passwords.user(header_map, auth).await else {
+        let Some(user) = self.gateway.passwords.authenticate(header_map, auth).await else {
             let mut response = error(StatusCode::UNAUTHORIZED, "");
             let challenge = format!("Basic realm=\"{}\"", auth.realm);
             headers::set(response.headers_mut(), WWW_AUTHENTICATE.as_str(), &challenge);
@@ -145,13 +147,13 @@ impl<'a> Exchange<'a> {
     fn key<'k>(&'k self, limit: &'k Limit) -> (&'k str, &'k str, Option<IpAddr>, Vec<u8>) {
         let (address, text) = match &limit.key {
             ClientKey::Ip(strategy) => {
-                (self.origin.select(strategy).map(crate::connection_limiter::network), Vec::new())
+                (self.origin.select(strategy).map(crate::connection_limiter::client_key), Vec::new())
             }
             ClientKey::Header(name) => {
                 (None, self.request.headers().get(name).map(|it| it.as_bytes().to_vec()).unwrap_or_default())
             }
             ClientKey::Host => {
-                (None, rswarm_routes::address::host(self.origin.host).unwrap_or_default().into())
+                (None, rswarm_routes::address::parse_host(self.origin.host).unwrap_or_default().into())
             }
         };
         (&self.service.name, &limit.scope, address, text)
@@ -178,9 +180,10 @@ pub(crate) fn without_port(authority: &str) -> &str {
     }
 }
 
-fn maintenance(page: &Maintenance) -> Response<Body> {
+fn maintenance_response(page: &Maintenance) -> Response<Body> {
     let html = if page.html.is_empty() { MAINTENANCE_PAGE } else { &page.html };
-    let mut response = reply(StatusCode::SERVICE_UNAVAILABLE, "text/html; charset=utf-8", html.to_owned());
+    let mut response =
+        local_response(StatusCode::SERVICE_UNAVAILABLE, "text/html; charset=utf-8", html.to_owned());
     response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(60));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response

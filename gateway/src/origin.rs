@@ -7,19 +7,19 @@ use rswarm_routes::{GatewaySettings, IpStrategy};
 use std::net::{IpAddr, SocketAddr};
 
 /// The addresses of the client and of each proxy, the client's first.
-const FOR: &str = "x-forwarded-for";
+const X_FORWARDED_FOR: &str = "x-forwarded-for";
 /// The client's address.
-const CLIENT: &str = "x-real-ip";
+const X_REAL_IP: &str = "x-real-ip";
 /// `http` or `https`.
-const SCHEME: &str = "x-forwarded-proto";
+const X_FORWARDED_PROTO: &str = "x-forwarded-proto";
 /// The host that the client requested.
-const HOST: &str = "x-forwarded-host";
+const X_FORWARDED_HOST: &str = "x-forwarded-host";
 /// The port that the client connected to.
-const PORT: &str = "x-forwarded-port";
+const X_FORWARDED_PORT: &str = "x-forwarded-port";
 
 /// How a request has arrived at the gateway.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct ConnectionInfo {
     /// The address of the TCP peer.
     pub(crate) peer: IpAddr,
     pub(crate) port: u16,
@@ -29,7 +29,7 @@ pub(crate) struct Arrival {
 /// The client, scheme and host of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin<'a> {
-    arrival: Arrival,
+    arrival: ConnectionInfo,
     /// Whether a trusted proxy forwarded the request.
     is_from_trusted_proxy: bool,
     /// The client itself.
@@ -44,19 +44,21 @@ pub(crate) struct Origin<'a> {
 impl<'a> Origin<'a> {
     /// The origin of a request for `host` with these headers.
     pub(crate) fn new(
-        arrival: Arrival,
+        arrival: ConnectionInfo,
         host: &'a str,
         header_map: &HeaderMap,
         settings: &GatewaySettings,
     ) -> Self {
         let is_from_trusted_proxy = settings.trusts(arrival.peer);
-        let scheme =
-            header_map.get(SCHEME).filter(|_| is_from_trusted_proxy).and_then(|scheme| scheme.to_str().ok());
+        let scheme = header_map
+            .get(X_FORWARDED_PROTO)
+            .filter(|_| is_from_trusted_proxy)
+            .and_then(|scheme| scheme.to_str().ok());
         // Each proxy may have appended a scheme; the first one is the client's.
         let scheme = scheme.map(|schemes| schemes.split(',').next().unwrap_or_default().trim());
         let is_tls = scheme.map_or(arrival.is_tls, |scheme| ["https", "wss"].contains(&scheme));
         let mut forwarded = Vec::new();
-        for list in header_map.get_all(FOR).iter().filter(|_| is_from_trusted_proxy) {
+        for list in header_map.get_all(X_FORWARDED_FOR).iter().filter(|_| is_from_trusted_proxy) {
             forwarded.extend(list.to_str().unwrap_or_default().split(',').map(|entry| address(entry.trim())));
         }
         Self {
@@ -84,7 +86,9 @@ impl<'a> Origin<'a> {
         let peer = self.arrival.peer.to_canonical();
         let mut forwarded_for = String::new();
         if self.is_from_trusted_proxy {
-            for previous in header_map.get_all(FOR).iter().filter_map(|previous| previous.to_str().ok()) {
+            for previous in
+                header_map.get_all(X_FORWARDED_FOR).iter().filter_map(|previous| previous.to_str().ok())
+            {
                 forwarded_for.push_str(previous);
                 forwarded_for.push_str(", ");
             }
@@ -94,13 +98,17 @@ impl<'a> Origin<'a> {
                     header_map.append(FORWARDED, peer);
                 }
             }
-            let absent: Vec<&str> =
-                [SCHEME, HOST, PORT].into_iter().filter(|name| !header_map.contains_key(*name)).collect();
-            headers::remove(header_map, |name| name == FOR || name == CLIENT || absent.contains(&name));
+            let absent: Vec<&str> = [X_FORWARDED_PROTO, X_FORWARDED_HOST, X_FORWARDED_PORT]
+                .into_iter()
+                .filter(|name| !header_map.contains_key(*name))
+                .collect();
+            headers::remove(header_map, |name| {
+                name == X_FORWARDED_FOR || name == X_REAL_IP || absent.contains(&name)
+            });
         } else {
             // Tasks may also trust forwarding headers that the gateway does not set, such as a prefix or a user.
             headers::remove(header_map, |name| {
-                name == CLIENT || name == FORWARDED.as_str() || name.starts_with("x-forwarded-")
+                name == X_REAL_IP || name == FORWARDED.as_str() || name.starts_with("x-forwarded-")
             });
         }
         forwarded_for.push_str(&peer.to_string());
@@ -110,11 +118,14 @@ impl<'a> Origin<'a> {
             false => 80,
         };
         let fields = [
-            (const { HeaderName::from_static(FOR) }, HeaderValue::try_from(forwarded_for)),
-            (const { HeaderName::from_static(CLIENT) }, HeaderValue::try_from(self.client.to_string())),
-            (const { HeaderName::from_static(SCHEME) }, Ok(HeaderValue::from_static(self.scheme()))),
-            (const { HeaderName::from_static(HOST) }, HeaderValue::from_str(self.host)),
-            (const { HeaderName::from_static(PORT) }, Ok(HeaderValue::from(port))),
+            (const { HeaderName::from_static(X_FORWARDED_FOR) }, HeaderValue::try_from(forwarded_for)),
+            (const { HeaderName::from_static(X_REAL_IP) }, HeaderValue::try_from(self.client.to_string())),
+            (
+                const { HeaderName::from_static(X_FORWARDED_PROTO) },
+                Ok(HeaderValue::from_static(self.scheme())),
+            ),
+            (const { HeaderName::from_static(X_FORWARDED_HOST) }, HeaderValue::from_str(self.host)),
+            (const { HeaderName::from_static(X_FORWARDED_PORT) }, Ok(HeaderValue::from(port))),
         ];
         for (name, value) in fields {
             if let Ok(value) = value {
@@ -127,7 +138,11 @@ impl<'a> Origin<'a> {
 /// The client of a request from `peer`: the last address in the forwarding chain that is not a trusted proxy.
 pub(crate) fn client(peer: IpAddr, header_map: &HeaderMap, settings: &GatewaySettings) -> IpAddr {
     let mut client = peer.to_canonical();
-    let fields = header_map.get_all(FOR).iter().rev().filter_map(|forwarded_for| forwarded_for.to_str().ok());
+    let fields = header_map
+        .get_all(X_FORWARDED_FOR)
+        .iter()
+        .rev()
+        .filter_map(|forwarded_for| forwarded_for.to_str().ok());
     for step in fields.flat_map(|forwarded_for| forwarded_for.split(',').rev()) {
         if !settings.trusts(client) {
             break;
@@ -156,7 +171,7 @@ mod tests {
         }
         let settings = GatewaySettings { trusted: vec!["10.0.0.0/8".parse().expect("a block")], log: false };
         let port = if is_tls { 443 } else { 80 };
-        let arrival = Arrival { peer: peer.parse().expect("an address"), port, is_tls };
+        let arrival = ConnectionInfo { peer: peer.parse().expect("an address"), port, is_tls };
         Origin::new(arrival, "a.test", &header_map, &settings).set_forwarding_headers(&mut header_map);
         header_map
     }
@@ -178,7 +193,8 @@ mod tests {
         ("x-real-ip", "9.9.9.9"),
         ("forwarded", "for=1.2.3.4"),
     ];
-    const NAMES: [&str; 6] = [FOR, "x-real-ip", SCHEME, HOST, PORT, "forwarded"];
+    const NAMES: [&str; 6] =
+        [X_FORWARDED_FOR, "x-real-ip", X_FORWARDED_PROTO, X_FORWARDED_HOST, X_FORWARDED_PORT, "forwarded"];
 
     #[test]
     fn a_client_cannot_pretend_to_be_another() {
@@ -196,7 +212,7 @@ mod tests {
         assert_eq!(all(&header_map, &NAMES), [forwarded_for, "5.6.7.8", "https", "b.test", "443", output]);
         let header_map = introduced("10.0.0.1", true, &[]);
         assert_eq!(all(&header_map, &NAMES), ["10.0.0.1", "10.0.0.1", "https", "a.test", "443", ""]);
-        let header_map = introduced("10.0.0.1", true, &[(FOR, "unknown, 10.0.0.3")]);
+        let header_map = introduced("10.0.0.1", true, &[(X_FORWARDED_FOR, "unknown, 10.0.0.3")]);
         assert_eq!(all(&header_map, &NAMES[..2]), ["unknown, 10.0.0.3, 10.0.0.1", "10.0.0.3"]);
     }
 }

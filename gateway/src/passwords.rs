@@ -56,7 +56,7 @@ impl Passwords {
     }
 
     /// Returns the user if the request has valid credentials.
-    pub(crate) async fn user(&self, headers: &HeaderMap, auth: &BasicAuth) -> Option<String> {
+    pub(crate) async fn authenticate(&self, headers: &HeaderMap, auth: &BasicAuth) -> Option<String> {
         let (user, password) = credentials(headers)?;
         let hash = auth.users.get(&user)?.clone();
         let cache_key = digest(&SHA256, format!("{hash}\0{password}").as_bytes());
@@ -123,12 +123,12 @@ mod tests {
         let users = [("ann".to_owned(), "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=".to_owned())].into();
         let (passwords, auth) = (Passwords::default(), BasicAuth { users, ..BasicAuth::default() });
         for _ in 0..2 {
-            assert_eq!(passwords.user(&head("ann", "secret"), &auth).await.as_deref(), Some("ann"));
+            assert_eq!(passwords.authenticate(&head("ann", "secret"), &auth).await.as_deref(), Some("ann"));
             for (user, password) in [("ann", "Secret"), ("ann", ""), ("bob", "secret")] {
-                assert_eq!(passwords.user(&head(user, password), &auth).await, None);
+                assert_eq!(passwords.authenticate(&head(user, password), &auth).await, None);
             }
         }
-        assert_eq!(passwords.user(&HeaderMap::new(), &auth).await, None);
+        assert_eq!(passwords.authenticate(&HeaderMap::new(), &auth).await, None);
     }
 
     #[tokio::test]
@@ -138,7 +138,7 @@ mod tests {
         let (passwords, auth) = (Passwords::default(), BasicAuth { users, ..BasicAuth::default() });
         let began = Instant::now();
         for _ in 0..1_000 {
-            assert_eq!(passwords.user(&head("ann", "secret"), &auth).await.as_deref(), Some("ann"));
+            assert_eq!(passwords.authenticate(&head("ann", "secret"), &auth).await.as_deref(), Some("ann"));
         }
         // Without the cache, this many checks would take a second, even at this hash's minimum cost.
         assert!(began.elapsed().as_millis() < 500, "{:?}", began.elapsed());
@@ -153,11 +153,12 @@ mod tests {
         let (passwords, mut guesses) = (Arc::new(Passwords::default()), JoinSet::new());
         for number in 0..20 {
             let (passwords, auth) = (passwords.clone(), auth.clone());
-            guesses.spawn(async move { passwords.user(&head("ann", &number.to_string()), &auth).await });
+            guesses
+                .spawn(async move { passwords.authenticate(&head("ann", &number.to_string()), &auth).await });
         }
         // Lets the spawned checks start first.
         tokio::task::yield_now().await;
-        assert_eq!(passwords.user(&head("bob", "secret"), &auth).await.as_deref(), Some("bob"));
+        assert_eq!(passwords.authenticate(&head("bob", "secret"), &auth).await.as_deref(), Some("bob"));
         let checked = std::iter::from_fn(|| guesses.try_join_next()).count();
         assert!(checked < 10, "{checked} guesses came first");
     }

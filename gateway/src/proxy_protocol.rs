@@ -40,15 +40,15 @@ impl ProxyHeader {
     fn read(bytes: &[u8]) -> Self {
         let begins = |mark: &[u8]| bytes.iter().zip(mark).all(|(byte, marked)| byte == marked);
         if begins(V2_SIGNATURE) {
-            if bytes.len() < V2_BYTES_MIN { Self::Incomplete } else { Self::binary(bytes) }
+            if bytes.len() < V2_BYTES_MIN { Self::Incomplete } else { Self::parse_v2(bytes) }
         } else if begins(V1_SIGNATURE) {
-            if bytes.len() < V1_SIGNATURE.len() { Self::Incomplete } else { Self::text(bytes) }
+            if bytes.len() < V1_SIGNATURE.len() { Self::Incomplete } else { Self::parse_v1(bytes) }
         } else {
             Self::Absent
         }
     }
 
-    fn text(bytes: &[u8]) -> Self {
+    fn parse_v1(bytes: &[u8]) -> Self {
         let Some(end) = bytes.windows(2).take(V1_BYTES_MAX - 1).position(|pair| pair == b"\r\n") else {
             return if bytes.len() < V1_BYTES_MAX { Self::Incomplete } else { Self::Malformed };
         };
@@ -67,7 +67,7 @@ impl ProxyHeader {
     }
 
     /// Parses a version 2 header. `bytes` must contain at least the fixed part.
-    fn binary(bytes: &[u8]) -> Self {
+    fn parse_v2(bytes: &[u8]) -> Self {
         let (command, family) = (bytes[12], bytes[13]);
         let length = V2_BYTES_MIN + usize::from(u16::from_be_bytes([bytes[14], bytes[15]]));
         if length > V2_BYTES_MAX || command >> 4 != 2 {

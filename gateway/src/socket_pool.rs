@@ -1,7 +1,7 @@
 //! A pool of unconnected sockets that the daemon has created in the tasks' networks. The gateway uses them to reach
 //! tasks while the daemon is down.
 
-use crate::daemon_protocol::{REACHED, SOCKETS_MAX, Supply, receive_response, send_request};
+use crate::daemon_protocol::{REACHED, SOCKETS_MAX, SocketsRequest, receive_response, send_request};
 use crate::table::Table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,7 +26,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(crate) struct SocketPool {
     networks: Mutex<BTreeMap<u32, NetworkSockets>>,
-    wanted: Notify,
+    refill_needed: Notify,
 }
 
 /// The sockets of one network.
@@ -44,7 +44,7 @@ impl SocketPool {
 
     /// Tracks the networks of the table. Returns those on which the gateway's address has changed or was removed:
     /// connections from the old address are dead.
-    pub(crate) fn track(&self, table: &Table) -> BTreeSet<u32> {
+    pub(crate) fn update_networks(&self, table: &Table) -> BTreeSet<u32> {
         let of_services = table.services.iter().filter_map(|service| {
             let network = service.tasks.first()?.network;
             Some((network, service.own_address?))
@@ -57,14 +57,14 @@ impl SocketPool {
         for (network, address) in wanted {
             networks.entry(network).or_insert_with(|| NetworkSockets { address, sockets: Vec::new() });
         }
-        self.wanted.notify_one();
+        self.refill_needed.notify_one();
         lost
     }
 
     /// Takes a socket for a network, if one is left.
     pub(crate) fn take(&self, network: u32) -> io::Result<TcpSocket> {
         let socket = self.networks().get_mut(&network).and_then(|pool| pool.sockets.pop());
-        self.wanted.notify_one();
+        self.refill_needed.notify_one();
         let socket = TcpStream::from(socket.ok_or(io::ErrorKind::NetworkUnreachable)?);
         socket.set_nonblocking(true)?;
         Ok(TcpSocket::from_std_stream(socket))
@@ -75,10 +75,12 @@ impl SocketPool {
         let mut pause = RETRY_DELAY;
         loop {
             let mut is_complete = true;
-            for (network, address, count) in self.missing() {
-                let response =
-                    timeout(RESPONSE_TIMEOUT, request_sockets(path, Supply { network, sockets: count }))
-                        .await;
+            for (network, address, count) in self.shortfalls() {
+                let response = timeout(
+                    RESPONSE_TIMEOUT,
+                    request_sockets(path, SocketsRequest { network, sockets: count }),
+                )
+                .await;
                 match response.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                     Ok(sockets) => self.put(network, address, sockets),
                     Err(error) => {
@@ -89,14 +91,14 @@ impl SocketPool {
             }
             pause = if is_complete { RETRY_DELAY } else { (pause * 2).min(RETRY_DELAY_MAX) };
             tokio::select! {
-                () = self.wanted.notified() => {}
+                () = self.refill_needed.notified() => {}
                 () = sleep(pause), if !is_complete => {}
             }
         }
     }
 
     /// The networks with too few sockets, each with the gateway's address and the number of missing sockets.
-    fn missing(&self) -> Vec<(u32, Ipv4Addr, usize)> {
+    fn shortfalls(&self) -> Vec<(u32, Ipv4Addr, usize)> {
         let networks = self.networks();
         let lacking = networks.iter().filter(|(_, pool)| pool.sockets.len() < SOCKETS_PER_NETWORK);
         lacking
@@ -112,7 +114,7 @@ impl SocketPool {
     }
 }
 
-async fn request_sockets(path: &Path, request: Supply) -> io::Result<Vec<OwnedFd>> {
+async fn request_sockets(path: &Path, request: SocketsRequest) -> io::Result<Vec<OwnedFd>> {
     let mut stream = UnixStream::connect(path).await?;
     send_request(&mut stream, &request).await?;
     match receive_response(&stream).await? {
@@ -140,17 +142,17 @@ mod tests {
     #[test]
     fn sockets_are_kept_as_long_as_the_gateway_has_their_address() {
         let socket_pool = SocketPool::default();
-        assert!(socket_pool.track(&table(None)).is_empty());
-        assert!(socket_pool.missing().is_empty(), "its connections pass through the daemon");
+        assert!(socket_pool.update_networks(&table(None)).is_empty());
+        assert!(socket_pool.shortfalls().is_empty(), "its connections pass through the daemon");
         let own = [10, 0, 0, 9];
-        assert!(socket_pool.track(&table(Some(own))).is_empty());
-        assert_eq!(socket_pool.missing(), [(7, own.into(), SOCKETS_PER_NETWORK)]);
+        assert!(socket_pool.update_networks(&table(Some(own))).is_empty());
+        assert_eq!(socket_pool.shortfalls(), [(7, own.into(), SOCKETS_PER_NETWORK)]);
         socket_pool.put(7, own.into(), vec![socket()]);
         socket_pool.put(7, [10, 0, 0, 8].into(), vec![socket()]);
-        assert!(socket_pool.track(&table(Some(own))).is_empty());
-        assert_eq!(socket_pool.missing(), [(7, own.into(), SOCKETS_PER_NETWORK - 1)], "one came too late");
-        assert_eq!(socket_pool.track(&table(Some([10, 0, 0, 8]))), [7].into());
-        assert_eq!(socket_pool.missing(), [(7, [10, 0, 0, 8].into(), SOCKETS_PER_NETWORK)]);
+        assert!(socket_pool.update_networks(&table(Some(own))).is_empty());
+        assert_eq!(socket_pool.shortfalls(), [(7, own.into(), SOCKETS_PER_NETWORK - 1)], "one came too late");
+        assert_eq!(socket_pool.update_networks(&table(Some([10, 0, 0, 8]))), [7].into());
+        assert_eq!(socket_pool.shortfalls(), [(7, [10, 0, 0, 8].into(), SOCKETS_PER_NETWORK)]);
         assert!(socket_pool.take(7).is_err() && socket_pool.take(8).is_err());
     }
 }

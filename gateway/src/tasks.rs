@@ -36,13 +36,13 @@ pub(crate) struct ConnectionPool(Mutex<BTreeMap<UpstreamTarget, Vec<(Instant, Po
 
 /// An open connection.
 struct PooledConnection {
-    sender: Sender,
+    sender: RequestSender,
     /// When it stops being reused, if ever.
-    until: Option<Instant>,
+    reusable_until: Option<Instant>,
 }
 
 /// The handle that sends requests on a connection.
-enum Sender {
+enum RequestSender {
     Http1(http1::SendRequest<Body>),
     /// With HTTP/2, one connection carries many requests at once.
     Http2(http2::SendRequest<Body>),
@@ -52,17 +52,17 @@ enum Sender {
 pub(crate) struct Connection {
     upstream: UpstreamTarget,
     open: PooledConnection,
-    idle: Arc<ConnectionPool>,
+    pool: Arc<ConnectionPool>,
 }
 
 impl PooledConnection {
     fn is_expired(&self) -> bool {
-        self.until.is_some_and(|until| until <= Instant::now())
+        self.reusable_until.is_some_and(|until| until <= Instant::now())
     }
 }
 
 impl ConnectionPool {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<UpstreamTarget, Vec<(Instant, PooledConnection)>>> {
+    fn lock_connections(&self) -> MutexGuard<'_, BTreeMap<UpstreamTarget, Vec<(Instant, PooledConnection)>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -79,14 +79,20 @@ impl ConnectionPool {
                 Some(open) => open,
                 None => open(connector, upstream, time_limit).await?,
             };
-        if let Sender::Http2(shared) = &open.sender {
-            self.put(upstream, PooledConnection { sender: Sender::Http2(shared.clone()), until: open.until });
+        if let RequestSender::Http2(shared) = &open.sender {
+            self.put(
+                upstream,
+                PooledConnection {
+                    sender: RequestSender::Http2(shared.clone()),
+                    reusable_until: open.reusable_until,
+                },
+            );
         }
-        Ok(Connection { upstream, open, idle: self.clone() })
+        Ok(Connection { upstream, open, pool: self.clone() })
     }
 
     fn take(&self, upstream: UpstreamTarget, age_max: Duration) -> Option<PooledConnection> {
-        let mut all = self.all();
+        let mut all = self.lock_connections();
         let idle = all.get_mut(&upstream)?;
         // The most recently used connection is last.
         while let Some((since, open)) = idle.pop() {
@@ -94,8 +100,8 @@ impl ConnectionPool {
                 continue;
             }
             let (is_usable, age_max) = match &open.sender {
-                Sender::Http1(sender) => (sender.is_ready(), age_max),
-                Sender::Http2(sender) => (sender.is_ready(), Duration::MAX),
+                RequestSender::Http1(sender) => (sender.is_ready(), age_max),
+                RequestSender::Http2(sender) => (sender.is_ready(), Duration::MAX),
             };
             if is_usable && since.elapsed() < age_max {
                 return Some(open);
@@ -110,7 +116,7 @@ impl ConnectionPool {
     }
 
     fn put(&self, upstream: UpstreamTarget, open: PooledConnection) {
-        let mut all = self.all();
+        let mut all = self.lock_connections();
         let idle = all.entry(upstream).or_default();
         idle.push((Instant::now(), open));
         if idle.len() > IDLE_MAX {
@@ -120,11 +126,11 @@ impl ConnectionPool {
 
     /// Closes expired connections, and those to targets for which `is_active` returns false.
     pub(crate) fn sweep(&self, is_active: impl Fn(&UpstreamTarget) -> bool) {
-        self.all().retain(|upstream, idle| {
+        self.lock_connections().retain(|upstream, idle| {
             idle.retain(|(since, open)| match &open.sender {
                 _ if open.is_expired() => false,
-                Sender::Http1(sender) => !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT,
-                Sender::Http2(sender) => !sender.is_closed(),
+                RequestSender::Http1(sender) => !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT,
+                RequestSender::Http2(sender) => !sender.is_closed(),
             });
             !idle.is_empty() && is_active(upstream)
         });
@@ -142,10 +148,10 @@ async fn open(
     }
     let until = is_relayed.then(|| Instant::now() + RELAYED_LIFETIME);
     let sender = start_http(TokioIo::new(stream), upstream).await?;
-    Ok(PooledConnection { sender, until })
+    Ok(PooledConnection { sender, reusable_until: until })
 }
 
-async fn start_http(stream: TokioIo<Box<dyn Stream>>, upstream: UpstreamTarget) -> io::Result<Sender> {
+async fn start_http(stream: TokioIo<Box<dyn Stream>>, upstream: UpstreamTarget) -> io::Result<RequestSender> {
     if upstream.protocol == Protocol::Http2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL);
@@ -155,7 +161,7 @@ async fn start_http(stream: TokioIo<Box<dyn Stream>>, upstream: UpstreamTarget) 
                 tracing::debug!(%error, "connection to task failed");
             }
         });
-        return Ok(Sender::Http2(sender));
+        return Ok(RequestSender::Http2(sender));
     }
     let mut builder = http1::Builder::new();
     builder
@@ -168,7 +174,7 @@ async fn start_http(stream: TokioIo<Box<dyn Stream>>, upstream: UpstreamTarget) 
             tracing::debug!(%error, "connection to task failed");
         }
     });
-    Ok(Sender::Http1(sender))
+    Ok(RequestSender::Http1(sender))
 }
 
 impl Connection {
@@ -177,18 +183,27 @@ impl Connection {
         self,
         request: Request<Body>,
     ) -> Result<Response<Incoming>, Box<TrySendError<Request<Body>>>> {
-        let Self { upstream, open: PooledConnection { sender, until }, idle } = self;
+        let Self { upstream, open: PooledConnection { sender, reusable_until: until }, pool: idle } = self;
         match sender {
-            Sender::Http2(mut sender) => sender.try_send_request(request).await.map_err(Box::new),
-            Sender::Http1(mut sender) => {
+            RequestSender::Http2(mut sender) => sender.try_send_request(request).await.map_err(Box::new),
+            RequestSender::Http1(mut sender) => {
                 let response = sender.try_send_request(request).await.map_err(Box::new)?;
                 // The connection can be reused once the response has been read, which a short one already has.
                 if sender.is_ready() {
-                    idle.put(upstream, PooledConnection { sender: Sender::Http1(sender), until });
+                    idle.put(
+                        upstream,
+                        PooledConnection { sender: RequestSender::Http1(sender), reusable_until: until },
+                    );
                 } else {
                     tokio::spawn(async move {
                         if sender.ready().await.is_ok() {
-                            idle.put(upstream, PooledConnection { sender: Sender::Http1(sender), until });
+                            idle.put(
+                                upstream,
+                                PooledConnection {
+                                    sender: RequestSender::Http1(sender),
+                                    reusable_until: until,
+                                },
+                            );
                         }
                     });
                 }

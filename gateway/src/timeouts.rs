@@ -18,9 +18,9 @@ pub(crate) const HEADER_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone, Copy, Debug)]
 pub struct ClientTimeouts {
     /// Between two requests.
-    pub idle: Duration,
+    pub idle_timeout: Duration,
     /// From the first byte of a request to the end of its headers.
-    pub header: Duration,
+    pub header_timeout: Duration,
     /// While the client sends a body.
     pub body: Duration,
     /// While the client does not read a response.
@@ -30,12 +30,17 @@ pub struct ClientTimeouts {
 impl Default for ClientTimeouts {
     fn default() -> Self {
         let seconds = Duration::from_secs;
-        Self { idle: seconds(180), header: seconds(10), body: seconds(60), send: seconds(600) }
+        Self {
+            idle_timeout: seconds(180),
+            header_timeout: seconds(10),
+            body: seconds(60),
+            send: seconds(600),
+        }
     }
 }
 
 /// The state of a client's connection.
-pub(crate) struct Activity {
+pub(crate) struct ConnectionActivity {
     timeouts: ClientTimeouts,
     state: Mutex<State>,
 }
@@ -51,7 +56,7 @@ struct State {
     /// When the connection became idle, or the headers started.
     since: Instant,
     /// When the client stopped reading a response.
-    blocked: Option<Instant>,
+    blocked_since: Option<Instant>,
     /// The bytes received since the headers started (HTTP/1 only).
     header: Vec<u8>,
     line: RequestLine,
@@ -65,9 +70,9 @@ struct State {
 const HEADER_BUFFER_RETAINED_MAX: usize = 4 << 10;
 
 /// A guard that marks a request as in flight.
-pub(crate) struct RequestGuard(Arc<Activity>);
+pub(crate) struct RequestGuard(Arc<ConnectionActivity>);
 
-impl Activity {
+impl ConnectionActivity {
     pub(crate) fn new(timeouts: ClientTimeouts, is_http2: bool) -> Arc<Self> {
         let state = State {
             requests: 0,
@@ -75,7 +80,7 @@ impl Activity {
             has_partial_headers: false,
             is_http2,
             since: Instant::now(),
-            blocked: None,
+            blocked_since: None,
             header: Vec::new(),
             line: RequestLine::Done,
             open_bodies: 0,
@@ -140,31 +145,32 @@ impl Activity {
         state.line.encode(bytes)
     }
 
-    fn wrote(&self, is_blocked: bool) {
+    fn record_write(&self, is_blocked: bool) {
         let mut state = self.state();
-        state.blocked = if is_blocked { state.blocked.or_else(|| Some(Instant::now())) } else { None };
+        state.blocked_since =
+            if is_blocked { state.blocked_since.or_else(|| Some(Instant::now())) } else { None };
     }
 
     /// The deadline of the timeout that currently applies, if any.
     fn deadline(&self) -> Option<Instant> {
         let state = self.state();
-        let (since, limit) = match state.blocked {
+        let (since, limit) = match state.blocked_since {
             Some(since) => (since, state.send_timeout.unwrap_or(self.timeouts.send)),
             None if state.requests > 0 => return None,
-            None if state.has_partial_headers => (state.since, self.timeouts.header),
-            None => (state.since, self.timeouts.idle),
+            None if state.has_partial_headers => (state.since, self.timeouts.header_timeout),
+            None => (state.since, self.timeouts.idle_timeout),
         };
         Some(since + limit)
     }
 
-    /// Waits until the connection has received a request. Must be polled in the same way as [`Self::silence`].
+    /// Waits until the connection has received a request. Must be polled in the same way as [`Self::wait_for_timeout`].
     pub(crate) async fn has_served(&self) {
         poll_fn(|_| if self.state().has_served { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
     /// Waits until the client times out. Must be polled after the connection, in the same task, since nothing else
     /// wakes it when the state changes.
-    pub(crate) async fn silence(&self) {
+    pub(crate) async fn wait_for_timeout(&self) {
         let mut sleep = pin!(sleep_until(Instant::now()));
         poll_fn(|cx| {
             loop {
@@ -193,27 +199,30 @@ impl Drop for RequestGuard {
 
 /// Whether the headers at the start of these bytes include `Content-Length`.
 fn has_content_length(bytes: &[u8]) -> bool {
-    const NAME: &[u8] = b"content-length:";
+    const CONTENT_LENGTH_PREFIX: &[u8] = b"content-length:";
     let lines = bytes.trim_ascii_start().split(|byte| *byte == b'\n');
     let mut header = lines.take_while(|line| !line.trim_ascii_end().is_empty());
-    header.any(|line| line.get(..NAME.len()).is_some_and(|name| name.eq_ignore_ascii_case(NAME)))
+    header.any(|line| {
+        line.get(..CONTENT_LENGTH_PREFIX.len())
+            .is_some_and(|name| name.eq_ignore_ascii_case(CONTENT_LENGTH_PREFIX))
+    })
 }
 
 /// A client connection that records its activity.
 pub(crate) struct MonitoredStream<S> {
     stream: S,
-    activity: Arc<Activity>,
+    activity: Arc<ConnectionActivity>,
     /// Encoded bytes that have not been read yet.
     encoded: Bytes,
 }
 
 impl<S> MonitoredStream<S> {
-    pub(crate) fn new(stream: S, activity: Arc<Activity>) -> Self {
+    pub(crate) fn new(stream: S, activity: Arc<ConnectionActivity>) -> Self {
         Self { stream, activity, encoded: Bytes::new() }
     }
 
-    fn note<T>(&self, wrote: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        self.activity.wrote(wrote.is_pending());
+    fn track_write<T>(&self, wrote: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        self.activity.record_write(wrote.is_pending());
         wrote
     }
 }
@@ -243,7 +252,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for MonitoredStream<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let wrote = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.note(wrote)
+        self.track_write(wrote)
     }
 
     fn poll_write_vectored(
@@ -252,7 +261,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let wrote = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
-        self.note(wrote)
+        self.track_write(wrote)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -261,12 +270,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let wrote = Pin::new(&mut self.stream).poll_flush(cx);
-        self.note(wrote)
+        self.track_write(wrote)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let wrote = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.note(wrote)
+        self.track_write(wrote)
     }
 }
 
@@ -288,7 +297,7 @@ mod tests {
 
     #[test]
     fn a_client_of_http_2_is_idle_though_it_answers_questions() {
-        let activity = Activity::new(ClientTimeouts::default(), true);
+        let activity = ConnectionActivity::new(ClientTimeouts::default(), true);
         drop(activity.begin());
         let deadline = activity.deadline();
         activity.record_read(b"the answer to a ping");
@@ -297,7 +306,7 @@ mod tests {
 
     #[test]
     fn the_head_of_a_request_that_came_with_another_is_not_known() {
-        let activity = Activity::new(ClientTimeouts::default(), false);
+        let activity = ConnectionActivity::new(ClientTimeouts::default(), false);
         let header = b"POST / HTTP/1.1\r\ncontent-length: 0\r\n\r\n";
         for _ in 0..2 {
             activity.record_read(header);

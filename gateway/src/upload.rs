@@ -2,7 +2,7 @@
 //! records whether the client caused a failure.
 
 use crate::body::BodyError;
-use crate::timeouts::Activity;
+use crate::timeouts::ConnectionActivity;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
@@ -36,9 +36,9 @@ pub(crate) struct Upload {
     /// The idle timeout of the route, if it has its own.
     pub(crate) idle_timeout: OnceLock<Duration>,
     /// Canceled when the task is ready for the body.
-    pub(crate) wanted: CancellationToken,
+    pub(crate) body_requested: CancellationToken,
     /// Canceled when no more of it will be sent.
-    pub(crate) sent: CancellationToken,
+    pub(crate) body_finished: CancellationToken,
 }
 
 /// A request body from a client.
@@ -46,7 +46,7 @@ pub(crate) struct ClientBody {
     body: Option<Incoming>,
     upload: Arc<Upload>,
     /// The HTTP/1 connection, until the body has ended.
-    connection: Option<Arc<Activity>>,
+    connection: Option<Arc<ConnectionActivity>>,
     /// Completes when the body may be requested from the client.
     gate: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     received: u64,
@@ -56,7 +56,7 @@ pub(crate) struct ClientBody {
 }
 
 impl Upload {
-    pub(crate) fn limit(&self, bytes: u64) {
+    pub(crate) fn set_limit(&self, bytes: u64) {
         self.limit.fetch_min(bytes, Ordering::Relaxed);
     }
 
@@ -68,7 +68,7 @@ impl Upload {
 impl ClientBody {
     pub(crate) fn new(
         body: Incoming,
-        connection: Option<Arc<Activity>>,
+        connection: Option<Arc<ConnectionActivity>>,
         idle_timeout: Duration,
         expects_continue: bool,
     ) -> (Self, Arc<Upload>) {
@@ -77,11 +77,11 @@ impl ClientBody {
             limit: u64::MAX.into(),
             error: OnceLock::new(),
             idle_timeout: OnceLock::new(),
-            wanted,
-            sent,
+            body_requested: wanted,
+            body_finished: sent,
         });
         let gate = expects_continue.then(|| {
-            let wanted = upload.wanted.clone();
+            let wanted = upload.body_requested.clone();
             Box::pin(async move { drop(timeout(CONTINUE_TIMEOUT, wanted.cancelled()).await) }) as _
         });
         let (body, shared) = (Some(body), upload.clone());
@@ -140,7 +140,7 @@ impl HttpBody for ClientBody {
         if frame.as_ref().is_none_or(Frame::is_trailers) || body.is_end_stream() {
             self.body = None;
             self.connection.take().inspect(|connection| connection.end_body());
-            self.upload.sent.cancel();
+            self.upload.body_finished.cancel();
         }
         self.is_waiting = false;
         self.received += frame.as_ref().and_then(Frame::data_ref).map_or(0, |data| data.len() as u64);
@@ -161,7 +161,7 @@ impl HttpBody for ClientBody {
 
 impl Drop for ClientBody {
     fn drop(&mut self) {
-        self.upload.sent.cancel();
+        self.upload.body_finished.cancel();
         let (Some(mut body), connection) = (self.body.take(), self.connection.take()) else { return };
         // An HTTP/1 client that has stalled, or waits for 100 Continue, sends nothing that could cause a reset.
         let is_sending =

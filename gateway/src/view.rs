@@ -1,6 +1,6 @@
 //! The table, indexed for serving requests: maps an address to a service, and tracks the load of each task.
 
-use crate::counts::{Counters, Counts};
+use crate::counts::{CounterRegistry, Counters};
 use crate::table::{self, Table};
 use rswarm_routes::{GatewaySettings, Request, Route, Router};
 use std::collections::BTreeMap;
@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 
 /// The services of one table.
 #[derive(Default)]
-pub(crate) struct View {
+pub(crate) struct RoutingView {
     services: Vec<Service>,
     /// Yields the index of a service, and of the route within it.
     router: Router<(usize, usize)>,
     challenge_responses: Vec<table::HttpChallenge>,
     pub(crate) settings: GatewaySettings,
     /// Shared by all views.
-    pub(crate) counts: Arc<Counts>,
+    pub(crate) counts: Arc<CounterRegistry>,
 }
 
 /// The path prefix of ACME HTTP-01 challenges (RFC 8555).
@@ -47,20 +47,20 @@ pub(crate) struct Task {
 const AVOID_PERIOD: Duration = Duration::from_secs(5);
 
 /// A guard that counts a request toward a task's load until it is dropped.
-pub(crate) struct Load(Arc<AtomicUsize>);
+pub(crate) struct LoadGuard(Arc<AtomicUsize>);
 
-impl View {
+impl RoutingView {
     /// Builds the view of a table. Tasks that are also in `before` keep their load.
     pub(crate) fn new(table: &Table, before: &Self) -> Self {
         let existing = before.services.iter().flat_map(|service| &service.tasks);
         let existing: BTreeMap<table::Task, &Task> = existing.map(|task| (task.endpoint, task)).collect();
         let counts = before.counts.clone();
-        counts.keep(&table.services.iter().map(|service| service.name.as_str()).collect());
+        counts.retain_services(&table.services.iter().map(|service| service.name.as_str()).collect());
         let service = |service: &table::Service| {
             let versions = service.versions.iter().copied().chain(std::iter::repeat(0));
             let task = |(endpoint, version): (&table::Task, u64)| Task {
                 endpoint: *endpoint,
-                counters: counts.of(&service.name, version),
+                counters: counts.for_version(&service.name, version),
                 load: existing.get(endpoint).map(|task| task.load.clone()).unwrap_or_default(),
                 unreachable_at: existing
                     .get(endpoint)
@@ -71,7 +71,7 @@ impl View {
                 name: service.name.clone(),
                 routes: service.routes.clone(),
                 tasks: service.tasks.iter().zip(versions).map(task).collect(),
-                counters: counts.of(&service.name, 0),
+                counters: counts.for_version(&service.name, 0),
             }
         };
         let services: Vec<Service> = table.services.iter().map(service).collect();
@@ -90,7 +90,7 @@ impl View {
     }
 
     /// The response to an ACME HTTP-01 challenge, if one is pending for this host and path.
-    pub(crate) fn answer(&self, host: &str, path: &str) -> Option<&str> {
+    pub(crate) fn challenge_response(&self, host: &str, path: &str) -> Option<&str> {
         let token = path.strip_prefix(CHALLENGE_PREFIX)?;
         let response = self
             .challenge_responses
@@ -111,7 +111,7 @@ impl View {
         self.router.is_ambiguous(request)
     }
 
-    pub(crate) fn named(&self, name: &str) -> Option<&Service> {
+    pub(crate) fn service_named(&self, name: &str) -> Option<&Service> {
         self.services.iter().find(|service| service.name == name)
     }
 }
@@ -119,12 +119,12 @@ impl View {
 impl Service {
     /// The task with this sticky session token.
     pub(crate) fn with_token(&self, token: &str) -> Option<&Task> {
-        self.tasks.iter().find(|task| task.token() == token)
+        self.tasks.iter().find(|task| task.sticky_token() == token)
     }
 
     /// Selects a task by the power of two choices: of two that `number` picks, the one with fewer requests. Tasks in
     /// `tried` are excluded.
-    pub(crate) fn choose(&self, number: u64, tried: &[table::Task]) -> Option<&Task> {
+    pub(crate) fn choose_task(&self, number: u64, tried: &[table::Task]) -> Option<&Task> {
         let free = self.tasks.iter().filter(|task| !tried.contains(&task.endpoint));
         let count = if tried.is_empty() { self.tasks.len() } else { free.clone().count() };
         let at = |number: u64| {
@@ -132,13 +132,13 @@ impl Service {
             if tried.is_empty() { self.tasks.get(at) } else { free.clone().nth(at) }
         };
         let (one, other) = (at(number)?, at((number >> 32) + 1)?);
-        Some(if other.requests() < one.requests() { other } else { one })
+        Some(if other.in_flight_requests() < one.in_flight_requests() { other } else { one })
     }
 }
 
 impl Task {
     /// The task's sticky session token. It is the same on all nodes, and tells clients nothing about the network.
-    pub(crate) fn token(&self) -> String {
+    pub(crate) fn sticky_token(&self) -> String {
         let table::Task { network, address } = self.endpoint;
         let endpoint = u64::from(network) << 32 | u64::from(u32::from(address));
         // The finalizer of SplitMix64.
@@ -158,18 +158,18 @@ impl Task {
             .is_some_and(|at| at.elapsed() < AVOID_PERIOD)
     }
 
-    fn requests(&self) -> usize {
+    fn in_flight_requests(&self) -> usize {
         self.load.load(Ordering::Relaxed)
     }
 
     /// Counts a request, until the result is dropped.
-    pub(crate) fn begin(&self) -> Load {
+    pub(crate) fn begin(&self) -> LoadGuard {
         self.load.fetch_add(1, Ordering::Relaxed);
-        Load(self.load.clone())
+        LoadGuard(self.load.clone())
     }
 }
 
-impl Drop for Load {
+impl Drop for LoadGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -190,49 +190,49 @@ mod tests {
         Table { services: vec![service], ..Table::default() }
     }
 
-    fn web(view: &View) -> &Service {
+    fn web(view: &RoutingView) -> &Service {
         view.find(&Request::get(true, "a.test", "/")).expect("a route").0
     }
 
     #[test]
     fn the_task_with_fewer_requests_is_chosen_and_keeps_its_load_in_the_next_table() {
-        let view = View::new(&table(&[1, 2]), &View::default());
+        let view = RoutingView::new(&table(&[1, 2]), &RoutingView::default());
         let busy = web(&view).tasks[0].clone();
         let load = busy.begin();
-        let next = View::new(&table(&[2, 1, 3]), &view);
+        let next = RoutingView::new(&table(&[2, 1, 3]), &view);
         // The busy task is the second of the two candidates in one case, and the first in the other.
         for number in [0, 1 << 32] {
-            let chosen = web(&next).choose(number, &[]).expect("a task");
+            let chosen = web(&next).choose_task(number, &[]).expect("a task");
             assert_ne!(chosen.endpoint, busy.endpoint);
         }
-        assert_eq!(web(&next).tasks[1].requests(), 1);
+        assert_eq!(web(&next).tasks[1].in_flight_requests(), 1);
         drop(load);
-        assert_eq!(web(&next).tasks[1].requests(), 0);
+        assert_eq!(web(&next).tasks[1].in_flight_requests(), 0);
     }
 
     #[test]
     fn a_task_is_found_by_its_name_in_cookies_as_long_as_it_is_there() {
-        let view = View::new(&table(&[1, 2]), &View::default());
-        let token = web(&view).tasks[1].token();
+        let view = RoutingView::new(&table(&[1, 2]), &RoutingView::default());
+        let token = web(&view).tasks[1].sticky_token();
         assert_eq!(
             web(&view).with_token(&token).map(|task| task.endpoint),
             Some(web(&view).tasks[1].endpoint)
         );
-        let next = View::new(&table(&[1]), &view);
+        let next = RoutingView::new(&table(&[1]), &view);
         assert!(web(&next).with_token(&token).is_none() && web(&next).with_token("").is_none());
     }
 
     #[test]
     fn a_task_that_was_tried_is_not_chosen_again() {
-        let view = View::new(&table(&[1, 2]), &View::default());
+        let view = RoutingView::new(&table(&[1, 2]), &RoutingView::default());
         let endpoints: Vec<table::Task> = web(&view).tasks.iter().map(|task| task.endpoint).collect();
         for number in 0..9 {
             assert_eq!(
-                web(&view).choose(number, &endpoints[..1]).map(|task| task.endpoint),
+                web(&view).choose_task(number, &endpoints[..1]).map(|task| task.endpoint),
                 Some(endpoints[1])
             );
         }
-        assert!(web(&view).choose(7, &endpoints).is_none());
+        assert!(web(&view).choose_task(7, &endpoints).is_none());
         assert!(view.find(&Request::get(true, "b.test", "/")).is_none());
     }
 }

@@ -1,6 +1,6 @@
 //! Cluster metrics. Only the leader exports those of services, so that sums over all nodes count nothing twice.
 
-use super::text::{Kind, Labels, Text};
+use super::text::{Kind, Labels, TextEncoder};
 use rswarm_control::legacy;
 use rswarm_control::model::PendingReason;
 use rswarm_control::problems::Kind as Problem;
@@ -19,34 +19,34 @@ pub(super) struct Cluster {
 
 /// A service's tasks whose desired state is running, counted by state.
 #[derive(Clone, Copy, Debug, Default)]
-struct Tasks {
+struct TaskCounts {
     ready: u32,
     starting: u32,
     pending: u32,
     /// Since when the oldest pending task has been waiting for a node, and why.
-    waiting: Option<(u64, Option<PendingReason>)>,
+    oldest_pending: Option<(u64, Option<PendingReason>)>,
 }
 
-pub(super) fn leads(status: &pb::StatusResponse) -> bool {
+pub(super) fn is_leader(status: &pb::StatusResponse) -> bool {
     status.role() == pb::Role::Manager && status.quorum && status.leader_id == status.node_id
 }
 
 /// Adds the metrics of this node as a member of the cluster.
-pub(super) fn add_member(text: &mut Text, status: &pb::StatusResponse, hostname: &str) {
+pub(super) fn add_member(text: &mut TextEncoder, status: &pb::StatusResponse, hostname: &str) {
     if status.node_id.is_empty() {
         return;
     }
     // Dashboards join this metric with others to show names instead of IDs.
-    let labels = Labels::one("node_id", &status.node_id)
+    let labels = Labels::single("node_id", &status.node_id)
         .with("container_label_com_docker_swarm_node_id", &status.node_id)
         .with("node_name", hostname);
     text.add(Kind::Gauge, "node_meta", "The node's id and name.", [(labels, 1.0)]);
-    let labels = Labels::one("node_id", &status.node_id).with("swarm_id", &status.cluster_id);
+    let labels = Labels::single("node_id", &status.node_id).with("swarm_id", &status.cluster_id);
     text.add(Kind::Gauge, "swarm_node_info", "The node's id and that of its cluster.", [(labels, 1.0)]);
     if status.role() != pb::Role::Manager {
         return;
     }
-    let leads = f64::from(u8::from(leads(status)));
+    let leads = f64::from(u8::from(is_leader(status)));
     for (name, help, value) in [
         ("swarm_manager_leader", "Whether this manager is the leader.", leads),
         ("rswarm_raft_leader", "Whether this manager is the leader.", leads),
@@ -59,13 +59,13 @@ pub(super) fn add_member(text: &mut Text, status: &pb::StatusResponse, hostname:
 
 impl Cluster {
     /// Adds the metrics of services, nodes and problems.
-    pub(super) fn add(&self, text: &mut Text, now_ms: u64) {
+    pub(super) fn add(&self, text: &mut TextEncoder, now_ms: u64) {
         self.add_services(text, now_ms);
         self.add_nodes(text);
         let counts = &self.status.problem_counts;
         let problems = Problem::ALL.iter().map(|kind| {
             let count = counts.get(kind.word()).copied().unwrap_or_default();
-            (Labels::one("kind", kind.word()), f64::from(count))
+            (Labels::single("kind", kind.word()), f64::from(count))
         });
         text.add(Kind::Gauge, "rswarm_problems", "Problems by kind, as rswarm status shows them.", problems);
     }
@@ -84,7 +84,7 @@ impl Cluster {
         let tasks = tasks(&self.tasks);
         let states = self.services().map(|(name, service, status)| {
             let of_service = tasks.get(service.id.as_str()).copied().unwrap_or_default();
-            let Tasks { ready, starting, pending, .. } = of_service;
+            let TaskCounts { ready, starting, pending, .. } = of_service;
             let states = [
                 ("desired", status.desired),
                 ("running", status.running),
@@ -97,16 +97,18 @@ impl Cluster {
         states.collect()
     }
 
-    fn add_services(&self, text: &mut Text, now_ms: u64) {
+    fn add_services(&self, text: &mut TextEncoder, now_ms: u64) {
         let tasks = tasks(&self.tasks);
         let states = self.service_tasks().into_iter().flat_map(|(name, states)| {
-            states.map(|(state, count)| (Labels::one("service", name).with("state", state), f64::from(count)))
+            states.map(|(state, count)| {
+                (Labels::single("service", name).with("state", state), f64::from(count))
+            })
         });
         text.add(Kind::Gauge, "rswarm_service_tasks", "Tasks of each service by state.", states);
         let waits = self.services().map(|(name, service, _)| {
-            let waiting = tasks.get(service.id.as_str()).and_then(|tasks| tasks.waiting);
+            let waiting = tasks.get(service.id.as_str()).and_then(|tasks| tasks.oldest_pending);
             let waits_ms = waiting.map_or(0, |(since_ms, _)| now_ms.saturating_sub(since_ms));
-            let mut labels = Labels::one("service", name);
+            let mut labels = Labels::single("service", name);
             // The scheduler may not have tried to place the task yet.
             if let Some((_, Some(reason))) = waiting {
                 labels = labels.with("reason", reason.word());
@@ -118,16 +120,17 @@ impl Cluster {
         let updates = self.services().map(|(name, service, _)| {
             let state =
                 service.update_status.as_ref().map_or(UpdateState::Unspecified, |update| update.state());
-            (Labels::one("service", name).with("state", update_name(state)), 1.0)
+            (Labels::single("service", name).with("state", update_name(state)), 1.0)
         });
         text.add(Kind::Gauge, "rswarm_service_update", "The state of each service's last update.", updates);
         let count = self.services.services.len() as f64;
         text.add_one(Kind::Untyped, "swarm_manager_services_total", "Services.", count);
         let mut states: BTreeMap<&str, u32> = BTreeMap::new();
         for task in &self.tasks {
-            *states.entry(observed_word(task.observed())).or_default() += 1;
+            *states.entry(state_name(task.observed())).or_default() += 1;
         }
-        let states = states.into_iter().map(|(state, count)| (Labels::one("state", state), f64::from(count)));
+        let states =
+            states.into_iter().map(|(state, count)| (Labels::single("state", state), f64::from(count)));
         text.add(
             Kind::Untyped,
             "swarm_manager_tasks_total",
@@ -136,11 +139,11 @@ impl Cluster {
         );
     }
 
-    fn add_nodes(&self, text: &mut Text) {
+    fn add_nodes(&self, text: &mut TextEncoder) {
         let nodes = &self.status.nodes;
         let up = nodes.iter().map(|node| {
             let is_up = node.status() == NodeStatus::Ready;
-            (Labels::one("node", &node.hostname).with("node_id", &node.id), f64::from(u8::from(is_up)))
+            (Labels::single("node", &node.hostname).with("node_id", &node.id), f64::from(u8::from(is_up)))
         });
         text.add(Kind::Gauge, "rswarm_node_up", "Whether each node is ready.", up);
         // Docker's state names.
@@ -152,7 +155,7 @@ impl Cluster {
         ];
         let counts = states.map(|(word, states)| {
             let count = nodes.iter().filter(|node| states.contains(&node.status())).count();
-            (Labels::one("state", word), count as f64)
+            (Labels::single("state", word), count as f64)
         });
         text.add(Kind::Gauge, "swarm_manager_nodes", "Nodes by state.", counts);
     }
@@ -161,12 +164,12 @@ impl Cluster {
 /// What a pending task lacks; `None` until the scheduler has tried to place it.
 fn pending_reason(task: &pb::Task) -> Option<PendingReason> {
     let stored = task.status.as_ref().and_then(|status| PendingReason::of(&status.pending_reason));
-    stored.or_else(|| (!task.note.is_empty()).then(|| legacy::pending_reason(&task.note)))
+    stored.or_else(|| (!task.note.is_empty()).then(|| legacy::parse_pending_reason(&task.note)))
 }
 
 /// The tasks whose desired state is running, by service ID.
-fn tasks(all: &[pb::Task]) -> BTreeMap<&str, Tasks> {
-    let mut services: BTreeMap<&str, Tasks> = BTreeMap::new();
+fn tasks(all: &[pb::Task]) -> BTreeMap<&str, TaskCounts> {
+    let mut services: BTreeMap<&str, TaskCounts> = BTreeMap::new();
     for task in all.iter().filter(|task| task.desired() == Desired::Running) {
         let tasks = services.entry(task.service.as_str()).or_default();
         match task.observed() {
@@ -174,7 +177,7 @@ fn tasks(all: &[pb::Task]) -> BTreeMap<&str, Tasks> {
                 tasks.pending += 1;
                 let created_ms = task.meta.as_ref().map_or(u64::MAX, |meta| meta.created_at_ms);
                 let this = (created_ms, pending_reason(task));
-                tasks.waiting = Some(tasks.waiting.map_or(this, |oldest| oldest.min(this)));
+                tasks.oldest_pending = Some(tasks.oldest_pending.map_or(this, |oldest| oldest.min(this)));
             }
             Observed::Assigned
             | Observed::Accepted
@@ -210,7 +213,7 @@ fn update_name(state: UpdateState) -> &'static str {
 }
 
 /// The name of a task's state.
-pub(super) fn observed_word(state: Observed) -> &'static str {
+pub(super) fn state_name(state: Observed) -> &'static str {
     match state {
         Observed::Unspecified | Observed::New => "new",
         Observed::Pending => "pending",

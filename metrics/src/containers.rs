@@ -1,8 +1,8 @@
 //! The metrics of containers, with the names and labels that cAdvisor gives them.
 
-use super::machine::{BYTES, Device, Filesystem, Machine};
+use super::machine::{BYTES_COLUMN, Device, Filesystem, Machine};
 use super::text::Kind::{self, Counter, Gauge};
-use super::text::{Labels, Text};
+use super::text::{Labels, TextEncoder};
 use crate::Containers;
 use rswarm_client::Container;
 use rswarm_control::model::STACK_LABEL;
@@ -10,7 +10,7 @@ use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::container::State;
 
 /// The container labels that are exported as metric labels. Exporting all of them would raise the cardinality.
-const LABELS: [&str; 6] = [
+const EXPORTED_LABELS: [&str; 6] = [
     STACK_LABEL,
     "com.docker.swarm.node.id",
     "com.docker.swarm.service.id",
@@ -27,16 +27,20 @@ type Metric = (Kind, &'static str, &'static str, fn(&pb::TaskUsage) -> f64);
 
 /// The metrics of each container, and of the whole machine, whose `id` is `/`.
 const METRICS: [Metric; 17] = [
-    (Counter, "container_cpu_usage_seconds_total", "CPU time consumed.", |of| seconds(of.cpu_ns)),
-    (Counter, "container_cpu_user_seconds_total", "User CPU time consumed.", |of| seconds(of.user_cpu_ns)),
+    (Counter, "container_cpu_usage_seconds_total", "CPU time consumed.", |of| nanos_to_seconds(of.cpu_ns)),
+    (Counter, "container_cpu_user_seconds_total", "User CPU time consumed.", |of| {
+        nanos_to_seconds(of.user_cpu_ns)
+    }),
     (Counter, "container_cpu_system_seconds_total", "System CPU time consumed.", |of| {
-        seconds(of.system_cpu_ns)
+        nanos_to_seconds(of.system_cpu_ns)
     }),
     (Counter, "container_cpu_cfs_periods_total", "Elapsed CFS periods.", |of| of.periods as f64),
     (Counter, "container_cpu_cfs_throttled_periods_total", "Throttled periods.", |of| {
         of.throttled_periods as f64
     }),
-    (Counter, "container_cpu_cfs_throttled_seconds_total", "Throttled time.", |of| seconds(of.throttled_ns)),
+    (Counter, "container_cpu_cfs_throttled_seconds_total", "Throttled time.", |of| {
+        nanos_to_seconds(of.throttled_ns)
+    }),
     (Gauge, "container_memory_usage_bytes", "Memory usage, including cache.", |of| of.charged_bytes as f64),
     (Gauge, "container_memory_working_set_bytes", "Memory that cannot be reclaimed at once.", |of| {
         of.memory_bytes as f64
@@ -53,42 +57,42 @@ const METRICS: [Metric; 17] = [
 ];
 
 /// A metric of networks: its name, its description, and its value for a device and for a container.
-type Traffic = (&'static str, &'static str, fn(&Device) -> u64, fn(&pb::TaskUsage) -> u64);
+type NetworkMetric = (&'static str, &'static str, fn(&Device) -> u64, fn(&pb::TaskUsage) -> u64);
 
-const TRAFFIC: [Traffic; 2] = [
+const NETWORK_METRICS: [NetworkMetric; 2] = [
     (
         "container_network_receive_bytes_total",
         "Bytes received.",
-        |device| device.received[BYTES],
+        |device| device.received[BYTES_COLUMN],
         |usage| usage.received_bytes,
     ),
     (
         "container_network_transmit_bytes_total",
         "Bytes sent.",
-        |device| device.sent[BYTES],
+        |device| device.sent[BYTES_COLUMN],
         |usage| usage.sent_bytes,
     ),
 ];
 
-fn seconds(ns: u64) -> f64 {
+fn nanos_to_seconds(ns: u64) -> f64 {
     ns as f64 / 1e9
 }
 
 /// Adds the metrics of the running containers, and of the engine that runs them.
-pub(super) fn add(text: &mut Text, containers: &Containers, machine: &Machine, now_ms: u64) {
-    let running = containers.all.iter().filter(|container| container.runs());
+pub(super) fn add(text: &mut TextEncoder, containers: &Containers, machine: &Machine, now_ms: u64) {
+    let running = containers.all.iter().filter(|container| container.is_running_or_paused());
     let running: Vec<(Labels, &Container, pb::TaskUsage)> = running
         .filter_map(|container| {
             Some((labels(container, &containers.node), container, container.state.usage?))
         })
         .collect();
-    let (root, whole) = (Labels::one("id", "/"), machine.usage());
+    let (root, whole) = (Labels::single("id", "/"), machine.usage());
     for (kind, name, help, value) in METRICS {
         let each = running.iter().map(|(labels, _, usage)| (labels, value(usage)));
         let whole = Some((&root, value(&whole))).filter(|(_, value)| *value > 0.0);
         text.add(kind, name, help, whole.into_iter().chain(each));
     }
-    for (name, help, of_device, value) in TRAFFIC {
+    for (name, help, of_device, value) in NETWORK_METRICS {
         let devices = machine.devices.iter().filter(|device| device.name != "lo");
         let devices =
             devices.map(|device| (root.clone().with("interface", &device.name), of_device(device) as f64));
@@ -105,7 +109,7 @@ pub(super) fn add(text: &mut Text, containers: &Containers, machine: &Machine, n
         Gauge,
         "container_start_time_seconds",
         "Start time since the Unix epoch.",
-        each(|container| seconds(container.state.started_at_ns)),
+        each(|container| nanos_to_seconds(container.state.started_at_ns)),
     );
     text.add(
         Gauge,
@@ -132,7 +136,7 @@ pub(super) fn add(text: &mut Text, containers: &Containers, machine: &Machine, n
 }
 
 /// Adds the machine's file systems. The share of each container would have to be measured file by file.
-fn add_filesystems(text: &mut Text, root: &Labels, machine: &Machine) {
+fn add_filesystems(text: &mut TextEncoder, root: &Labels, machine: &Machine) {
     type Amount = fn(&Filesystem) -> u64;
     let amounts: [(&str, &str, Amount); 2] = [
         ("container_fs_limit_bytes", "Size of each file system.", |system| system.size_bytes),
@@ -150,7 +154,7 @@ fn add_filesystems(text: &mut Text, root: &Labels, machine: &Machine) {
 }
 
 /// Adds the numbers of containers by their state, as Docker's engine does.
-fn add_states(text: &mut Text, containers: &Containers) {
+fn add_states(text: &mut TextEncoder, containers: &Containers) {
     let count = |states: &[State]| {
         let found = containers.all.iter().filter(|container| states.contains(&container.state.state()));
         found.count() as f64
@@ -160,7 +164,7 @@ fn add_states(text: &mut Text, containers: &Containers) {
         ("running", count(&[State::Running])),
         ("stopped", count(&[State::Created, State::Exited])),
     ];
-    let samples = states.map(|(state, count)| (Labels::one("state", state), count));
+    let samples = states.map(|(state, count)| (Labels::single("state", state), count));
     text.add(
         Gauge,
         "engine_daemon_container_states_containers",
@@ -171,11 +175,11 @@ fn add_states(text: &mut Text, containers: &Containers) {
 
 fn labels(container: &Container, node: &str) -> Labels {
     let image = container.spec().map_or("", |spec| spec.image.as_str());
-    let labels = Labels::one("id", &format!("/docker/{}", container.id))
+    let labels = Labels::single("id", &format!("/docker/{}", container.id))
         .with("name", &container.name())
         .with("image", image);
     let all = container.labels(node);
-    let named = LABELS.iter().filter_map(|name| Some((*name, all.get(*name)?)));
+    let named = EXPORTED_LABELS.iter().filter_map(|name| Some((*name, all.get(*name)?)));
     named.fold(labels, |labels, (name, value)| {
         labels.with(&format!("container_label_{}", name.replace('.', "_")), value)
     })

@@ -1,29 +1,29 @@
 //! Metrics of the HTTP requests that this node's gateway has served.
 
-use super::text::{Kind, Labels, Series, Text};
+use super::text::{Kind, Labels, Series, TextEncoder};
 use rswarm_proto::v1 as pb;
 
-const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 /// Adds the requests of each version of each service.
-pub(super) fn add(text: &mut Text, http: &pb::HttpCounts) {
+pub(super) fn add(text: &mut TextEncoder, http: &pb::HttpCounts) {
     let labels = |count: &pb::HttpCount| {
-        Labels::one("service", &count.service).with("version", &count.version.to_string())
+        Labels::single("service", &count.service).with("version", &count.version.to_string())
     };
     let requests = http.counts.iter().flat_map(|count| {
-        let classes = CLASSES.iter().zip(&count.classes).filter(|(_, requests)| **requests > 0);
+        let classes = STATUS_CLASSES.iter().zip(&count.classes).filter(|(_, requests)| **requests > 0);
         classes.map(move |(class, requests)| (labels(count).with("class", class), *requests as f64))
     });
     let help = "Requests by service, version and status class.";
     text.add(Kind::Counter, "rswarm_http_requests_total", help, requests);
     let aborted = http.counts.iter().filter(|count| count.aborted > 0);
-    let aborted = aborted.map(|count| (Labels::one("service", &count.service), count.aborted as f64));
+    let aborted = aborted.map(|count| (Labels::single("service", &count.service), count.aborted as f64));
     text.add(Kind::Counter, "rswarm_http_aborted_requests_total", "Requests aborted by the client.", aborted);
     let latencies = http.counts.iter().map(|count| {
         let bounds = http.latencies_ms.iter().map(|bound| f64::from(*bound) / 1e3);
         Series {
             labels: labels(count),
-            groups: bounds.zip(count.latencies.iter().copied()).collect(),
+            buckets: bounds.zip(count.latencies.iter().copied()).collect(),
             count: count.latencies.iter().sum(),
             sum: count.latency_us as f64 / 1e6,
         }
@@ -35,13 +35,13 @@ pub(super) fn add(text: &mut Text, http: &pb::HttpCounts) {
 #[cfg(test)]
 mod tests {
     use super::super::tests::requests;
-    use super::super::text::{Format, Part};
+    use super::super::text::{Format, MetricSubset};
     use super::*;
     use expect_test::expect;
 
     #[test]
     fn requests_are_shown_by_version() {
-        let mut text = Text::new(Format::Prometheus, Part::All);
+        let mut text = TextEncoder::new(Format::Prometheus, MetricSubset::All);
         add(&mut text, &requests());
         add(&mut text, &pb::HttpCounts::default());
         expect![[r##"

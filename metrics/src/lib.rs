@@ -11,10 +11,10 @@ mod gateway;
 mod listen;
 mod machine;
 mod otlp;
-mod recent;
 #[cfg(test)]
 mod tests;
 mod text;
+mod ttl_cache;
 mod versions;
 
 pub use listen::serve_metrics;
@@ -22,33 +22,33 @@ pub use otlp::{OtlpEndpoint, export_otlp};
 
 use cluster::Cluster;
 use machine::Machine;
-use recent::Recent;
 use rswarm_client::{Client, Container, Error};
 use rswarm_proto::v1 as pb;
 use rswarm_system::wall_clock::now_ms;
 use std::path::PathBuf;
 use std::time::Duration;
-use text::{Format, Part, Text};
+use text::{Format, MetricSubset, TextEncoder};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 use tonic::Code;
+use ttl_cache::TtlCache;
 
 /// The timeout for listing the cluster's objects. Without a quorum the leader may not respond, and the other metrics
 /// are still useful.
-const CLUSTER_WITHIN: Duration = Duration::from_secs(3);
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The metrics of one daemon, with a short-lived cache for the clients of one socket or port.
 #[derive(Default)]
 pub struct Metrics {
     socket: PathBuf,
     client: OnceCell<Client>,
-    facts: Recent<Facts>,
-    scraped: Recent<discovery::Scraped>,
-    nodes: Recent<discovery::Nodes>,
+    snapshot: TtlCache<MetricsSnapshot>,
+    scrape_targets: TtlCache<discovery::ScrapeTargets>,
+    nodes: TtlCache<discovery::Nodes>,
 }
 
 /// A snapshot of the data from the daemon and the kernel.
-struct Facts {
+struct MetricsSnapshot {
     now_ms: u64,
     status: pb::StatusResponse,
     containers: Containers,
@@ -80,8 +80,9 @@ impl Metrics {
     /// The content type and the chunks of the metrics, or of the named part of them, in a format that `accept` allows.
     pub async fn scrape(&self, accept: &str, part: &str) -> Result<(&'static str, Vec<String>), Error> {
         let invalid = || Error::new(Code::InvalidArgument, "invalid part: must be `containers` or `node`");
-        let (part, format) = (Part::named(part).ok_or_else(invalid)?, Format::accepted(accept));
-        let facts = self.facts.get(Facts::now(self)).await?;
+        let (part, format) =
+            (MetricSubset::from_name(part).ok_or_else(invalid)?, Format::from_accept_header(accept));
+        let facts = self.snapshot.get(MetricsSnapshot::collect(self)).await?;
         Ok((format.content_type(), facts.write(format, part)))
     }
 
@@ -109,21 +110,22 @@ impl Containers {
     }
 }
 
-impl Facts {
-    async fn now(metrics: &Metrics) -> Result<Self, Error> {
+impl MetricsSnapshot {
+    async fn collect(metrics: &Metrics) -> Result<Self, Error> {
         let mut client = metrics.client().await?;
         let status = client.brief_status().await?;
         let mut other = client.clone();
-        let cluster = async { if cluster::leads(&status) { of_cluster(&mut other).await } else { None } };
-        let machine = tokio::task::spawn_blocking(Machine::now);
+        let cluster =
+            async { if cluster::is_leader(&status) { fetch_cluster(&mut other).await } else { None } };
+        let machine = tokio::task::spawn_blocking(Machine::measure);
         let (containers, machine, cluster) = tokio::join!(Containers::measure(&mut client), machine, cluster);
         let machine = machine.map_err(|_| Error::new(Code::Internal, "cannot measure this machine"))?;
         Ok(Self { now_ms: now_ms(), status, containers: containers?, machine, cluster })
     }
 
     /// Renders the exposition text in chunks.
-    fn write(&self, format: Format, part: Part) -> Vec<String> {
-        let mut text = Text::new(format, part);
+    fn write(&self, format: Format, part: MetricSubset) -> Vec<String> {
+        let mut text = TextEncoder::new(format, part);
         let hostname = &self.containers.hostname;
         containers::add(&mut text, &self.containers, &self.machine, self.now_ms);
         self.machine.add(&mut text, hostname, self.now_ms);
@@ -137,7 +139,7 @@ impl Facts {
     }
 }
 
-async fn of_cluster(client: &mut Client) -> Option<Cluster> {
+async fn fetch_cluster(client: &mut Client) -> Option<Cluster> {
     let requested = async {
         let status = client.status_without_headroom().await?;
         let services = pb::ListServicesRequest { without_tasks: true, ..Default::default() };
@@ -146,7 +148,7 @@ async fn of_cluster(client: &mut Client) -> Option<Cluster> {
         let tasks = client.tasks(tasks).await?.tasks;
         Ok::<_, rswarm_client::Error>(Cluster { status, services, tasks })
     };
-    match timeout(CLUSTER_WITHIN, requested).await {
+    match timeout(CLUSTER_TIMEOUT, requested).await {
         Ok(Ok(cluster)) => Some(cluster),
         Ok(Err(error)) => {
             tracing::debug!(%error, "the metrics lack those of the cluster");

@@ -24,11 +24,11 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// The maximum number of concurrent connections.
-const CONNECTIONS: usize = 32;
+const CONNECTIONS_MAX: usize = 32;
 /// The timeout for a request and its response. Each request uses its own connection.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after a failure to listen or to accept a connection.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Serves metrics on `addr`, backed by the daemon at `daemon`, until the future is dropped.
 pub fn serve_metrics(addr: SocketAddr, daemon: PathBuf) -> LocalBoxFuture<'static, ()> {
@@ -39,7 +39,7 @@ pub fn serve_metrics(addr: SocketAddr, daemon: PathBuf) -> LocalBoxFuture<'stati
 async fn accept(addr: SocketAddr, daemon: PathBuf) {
     let listener = listen(addr).await;
     let metrics = Arc::new(Metrics::new(daemon));
-    let slots = Arc::new(Semaphore::new(CONNECTIONS));
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -54,7 +54,7 @@ async fn accept(addr: SocketAddr, daemon: PathBuf) {
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection for metrics");
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -72,7 +72,7 @@ async fn listen(addr: SocketAddr) -> TcpListener {
             }
             Err(_) => {}
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -90,12 +90,15 @@ async fn serve(metrics: Arc<Metrics>, stream: TcpStream, client: IpAddr, port: u
     }
 }
 
-type Shared = State<Arc<Metrics>>;
+type SharedMetrics = State<Arc<Metrics>>;
 
 fn router(client: IpAddr, port: u16) -> Router<Arc<Metrics>> {
-    let tasks = async move |State(metrics): Shared| targets(discovery::tasks(&metrics, Some(client)).await);
+    let tasks = async move |State(metrics): SharedMetrics| {
+        targets_response(discovery::tasks(&metrics, Some(client)).await)
+    };
     // The other nodes probably use the same port.
-    let nodes = async move |State(metrics): Shared| targets(discovery::nodes(&metrics, port).await);
+    let nodes =
+        async move |State(metrics): SharedMetrics| targets_response(discovery::nodes(&metrics, port).await);
     let not_found = async || {
         error(
             StatusCode::NOT_FOUND,
@@ -111,35 +114,35 @@ fn router(client: IpAddr, port: u16) -> Router<Arc<Metrics>> {
         .method_not_allowed_fallback(not_found)
 }
 
-async fn scrape(State(metrics): Shared, uri: Uri, headers: HeaderMap) -> Response {
+async fn scrape(State(metrics): SharedMetrics, uri: Uri, headers: HeaderMap) -> Response {
     let part = uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("part="));
     let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
     match metrics.scrape(accept.unwrap_or_default(), part.unwrap_or_default()).await {
         Ok((content_type, chunks)) => ([(CONTENT_TYPE, content_type)], chunks.concat()).into_response(),
-        Err(cause) => failure(&cause),
+        Err(cause) => error_response(&cause),
     }
 }
 
 /// Reports whether the node is an active member of a cluster.
-async fn health(State(metrics): Shared) -> Response {
+async fn health(State(metrics): SharedMetrics) -> Response {
     match async { metrics.client().await?.brief_status().await }.await {
         Ok(status) if status.state() == Membership::Active => "OK\n".into_response(),
         Ok(_) => error(StatusCode::SERVICE_UNAVAILABLE, "this node is not an active member of a cluster"),
-        Err(cause) => failure(&cause),
+        Err(cause) => error_response(&cause),
     }
 }
 
-fn targets(groups: Result<impl Iterator<Item = Value>, Error>) -> Response {
+fn targets_response(groups: Result<impl Iterator<Item = Value>, Error>) -> Response {
     let groups = match groups {
         Ok(groups) => groups.map(|group| group.to_json()).collect::<Vec<_>>(),
-        Err(cause) => return failure(&cause),
+        Err(cause) => return error_response(&cause),
     };
     ([(CONTENT_TYPE, "application/json")], format!("[{}]", groups.join(","))).into_response()
 }
 
-fn failure(cause: &Error) -> Response {
+fn error_response(cause: &Error) -> Response {
     let is_invalid = cause.code == tonic::Code::InvalidArgument;
-    error(if is_invalid { StatusCode::BAD_REQUEST } else { StatusCode::SERVICE_UNAVAILABLE }, &cause.what)
+    error(if is_invalid { StatusCode::BAD_REQUEST } else { StatusCode::SERVICE_UNAVAILABLE }, &cause.message)
 }
 
 fn error(status: StatusCode, message: &str) -> Response {

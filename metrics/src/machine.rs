@@ -1,19 +1,19 @@
 //! The host metrics that common dashboards use, with the names and labels of `node_exporter`. The parsers take the
 //! contents of the kernel's files, so they do not depend on the host.
 
-use super::text::{Kind, Labels, Text};
+use super::text::{Kind, Labels, TextEncoder};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::fs::read_to_string;
 
 /// The kernel counts CPU time in hundredths of a second.
-const TICKS: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 /// The sector size in the kernel's disk statistics, regardless of the disk's real sector size.
 const SECTOR_BYTES: u64 = 512;
 /// CPU modes, in the kernel's order. Guest time is included in the first two.
-const MODES: [&str; 8] = ["user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"];
+const CPU_MODES: [&str; 8] = ["user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"];
 /// The `/proc/meminfo` fields that are exported.
-const MEMORY: [&str; 9] = [
+const MEMINFO_FIELDS: [&str; 9] = [
     "MemTotal",
     "MemFree",
     "MemAvailable",
@@ -25,10 +25,10 @@ const MEMORY: [&str; 9] = [
     "SwapFree",
 ];
 /// A network device's counters, in the order that the kernel uses for both directions.
-const TRAFFIC: [(&str, &str); 4] =
+const NETDEV_COUNTERS: [(&str, &str); 4] =
     [("bytes", "Bytes"), ("packets", "Packets"), ("errs", "Errors"), ("drop", "Dropped packets")];
 /// The index of the byte counter in this list.
-pub(super) const BYTES: usize = 0;
+pub(super) const BYTES_COLUMN: usize = 0;
 
 /// A snapshot of the host's statistics.
 #[derive(Clone, Debug, Default)]
@@ -79,7 +79,7 @@ pub(super) struct Filesystem {
 
 /// The kernel's files.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Files<'a> {
+pub(super) struct ProcFiles<'a> {
     pub(super) stat: &'a str,
     pub(super) loadavg: &'a str,
     pub(super) meminfo: &'a str,
@@ -89,7 +89,7 @@ pub(super) struct Files<'a> {
 
 impl Machine {
     /// Measures this machine.
-    pub(super) fn now() -> Self {
+    pub(super) fn measure() -> Self {
         let [stat, loadavg, meminfo, net_dev, diskstats, mounts, kernel, kernel_version] = [
             "stat",
             "loadavg",
@@ -101,7 +101,7 @@ impl Machine {
             "sys/kernel/version",
         ]
         .map(|name| read_to_string(format!("/proc/{name}")).unwrap_or_default());
-        let files = Files {
+        let files = ProcFiles {
             stat: &stat,
             loadavg: &loadavg,
             meminfo: &meminfo,
@@ -109,7 +109,7 @@ impl Machine {
             diskstats: &diskstats,
         };
         Self {
-            filesystems: mounted(&mounts).into_iter().filter_map(measured).collect(),
+            filesystems: parse_mounts(&mounts).into_iter().filter_map(measure_filesystem).collect(),
             kernel: kernel.trim().to_owned(),
             kernel_version: kernel_version.trim().to_owned(),
             distribution: rswarm_system::os_release::distribution(),
@@ -117,7 +117,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn read(files: Files<'_>) -> Self {
+    pub(super) fn read(files: ProcFiles<'_>) -> Self {
         let mut machine = Self::default();
         for line in files.stat.lines() {
             let mut fields = line.split_whitespace();
@@ -131,7 +131,7 @@ impl Machine {
                 name => {
                     // The first line is the total for all CPUs.
                     let number = name.strip_prefix("cpu").filter(|number| !number.is_empty());
-                    machine.cpus.extend(number.map(|number| (number.to_owned(), numbers(fields))));
+                    machine.cpus.extend(number.map(|number| (number.to_owned(), parse_numbers(fields))));
                 }
             }
         }
@@ -145,16 +145,16 @@ impl Machine {
         machine.memory = memory.collect();
         let devices = files.net_dev.lines().filter_map(|line| {
             let (name, counts) = line.split_once(':')?;
-            let counts = numbers(counts.split_whitespace());
+            let counts = parse_numbers(counts.split_whitespace());
             let four = |from: usize| -> Option<[u64; 4]> { counts.get(from..from + 4)?.try_into().ok() };
             Some(Device { name: name.trim().to_owned(), received: four(0)?, sent: four(8)? })
         });
         machine.devices = devices.collect();
-        machine.disks = disks(files.diskstats);
+        machine.disks = parse_diskstats(files.diskstats);
         machine
     }
 
-    fn memory(&self, name: &str) -> u64 {
+    fn meminfo_value(&self, name: &str) -> u64 {
         self.memory.get(name).copied().unwrap_or_default()
     }
 
@@ -171,11 +171,11 @@ impl Machine {
             cpu_ns: time_ns(&[0, 1, 2, 5, 6]),
             user_cpu_ns: time_ns(&[0, 1]),
             system_cpu_ns: time_ns(&[2, 5, 6]),
-            memory_bytes: self.memory("MemTotal").saturating_sub(self.memory("MemAvailable")),
-            charged_bytes: self.memory("MemTotal").saturating_sub(self.memory("MemFree")),
-            anonymous_bytes: self.memory("AnonPages"),
-            cache_bytes: self.memory("Cached"),
-            swap_bytes: self.memory("SwapTotal").saturating_sub(self.memory("SwapFree")),
+            memory_bytes: self.meminfo_value("MemTotal").saturating_sub(self.meminfo_value("MemAvailable")),
+            charged_bytes: self.meminfo_value("MemTotal").saturating_sub(self.meminfo_value("MemFree")),
+            anonymous_bytes: self.meminfo_value("AnonPages"),
+            cache_bytes: self.meminfo_value("Cached"),
+            swap_bytes: self.meminfo_value("SwapTotal").saturating_sub(self.meminfo_value("SwapFree")),
             reads: of_disks(0),
             read_bytes: of_disks(2).saturating_mul(SECTOR_BYTES),
             writes: of_disks(4),
@@ -185,8 +185,8 @@ impl Machine {
     }
 
     /// Adds the metrics of the machine named `hostname`.
-    pub(super) fn add(&self, text: &mut Text, hostname: &str, now_ms: u64) {
-        let (cpus, memory) = (self.cpus.len() as f64, self.memory("MemTotal") as f64);
+    pub(super) fn add(&self, text: &mut TextEncoder, hostname: &str, now_ms: u64) {
+        let (cpus, memory) = (self.cpus.len() as f64, self.meminfo_value("MemTotal") as f64);
         for (name, help, value) in [
             ("machine_cpu_cores", "Number of logical CPUs.", cpus),
             ("engine_daemon_engine_cpus_cpus", "Number of logical CPUs.", cpus),
@@ -196,9 +196,11 @@ impl Machine {
             text.add_one(Kind::Gauge, name, help, value);
         }
         let times = self.cpus.iter().flat_map(|(number, ticks)| {
-            let labels = Labels::one("cpu", number);
-            let times = MODES.into_iter().zip(ticks);
-            times.map(move |(mode, ticks)| (labels.clone().with("mode", mode), *ticks as f64 / TICKS))
+            let labels = Labels::single("cpu", number);
+            let times = CPU_MODES.into_iter().zip(ticks);
+            times.map(move |(mode, ticks)| {
+                (labels.clone().with("mode", mode), *ticks as f64 / TICKS_PER_SECOND)
+            })
         });
         text.add(Kind::Counter, "node_cpu_seconds_total", "Seconds each CPU spent in each mode.", times);
         for (minutes, load) in [1, 5, 15].into_iter().zip(&self.load) {
@@ -212,7 +214,7 @@ impl Machine {
         let boot = self.boot_seconds as f64;
         text.add_one(Kind::Gauge, "node_boot_time_seconds", "Start time since the Unix epoch.", boot);
         text.add_one(Kind::Gauge, "node_time_seconds", "Time since the Unix epoch.", now_ms as f64 / 1e3);
-        for name in MEMORY {
+        for name in MEMINFO_FIELDS {
             let amount = self.memory.get(name).map(|bytes| (Labels::default(), *bytes as f64));
             let help = format!("{name} of /proc/meminfo.");
             text.add(Kind::Gauge, &format!("node_memory_{name}_bytes"), &help, amount);
@@ -220,7 +222,7 @@ impl Machine {
         self.add_filesystems(text);
         self.add_disks(text);
         self.add_devices(text);
-        let labels = Labels::one("sysname", "Linux")
+        let labels = Labels::single("sysname", "Linux")
             .with("nodename", hostname)
             .with("release", &self.kernel)
             .with("version", &self.kernel_version)
@@ -228,7 +230,7 @@ impl Machine {
         text.add(Kind::Gauge, "node_uname_info", "The kernel, as uname shows it.", [(labels, 1.0)]);
     }
 
-    fn add_filesystems(&self, text: &mut Text) {
+    fn add_filesystems(&self, text: &mut TextEncoder) {
         type Amount = fn(&Filesystem) -> u64;
         let amounts: [(&str, &str, Amount); 3] = [
             ("node_filesystem_size_bytes", "Size of each file system.", |system| system.size_bytes),
@@ -243,7 +245,7 @@ impl Machine {
                 let also = (system.path == "/").then_some("/rootfs");
                 let paths = [system.path.as_str()].into_iter().chain(also);
                 paths.map(move |path| {
-                    let labels = Labels::one("device", &system.device).with("fstype", &system.kind);
+                    let labels = Labels::single("device", &system.device).with("fstype", &system.kind);
                     (labels.with("mountpoint", path), amount(system) as f64)
                 })
             });
@@ -251,7 +253,7 @@ impl Machine {
         }
     }
 
-    fn add_disks(&self, text: &mut Text) {
+    fn add_disks(&self, text: &mut TextEncoder) {
         // Each entry has the column index and the unit conversion factor.
         for (name, help, column, factor) in [
             ("node_disk_reads_completed_total", "Reads.", 0, 1.0),
@@ -263,23 +265,23 @@ impl Machine {
             let samples = self
                 .disks
                 .iter()
-                .map(|disk| (Labels::one("device", &disk.name), disk.count(column) as f64 * factor));
+                .map(|disk| (Labels::single("device", &disk.name), disk.count(column) as f64 * factor));
             text.add(Kind::Counter, name, help, samples);
         }
     }
 
-    fn add_devices(&self, text: &mut Text) {
+    fn add_devices(&self, text: &mut TextEncoder) {
         type Counts = fn(&Device) -> &[u64; 4];
         let directions: [(&str, &str, Counts); 2] = [
             ("receive", "incoming", |device| &device.received),
             ("transmit", "outgoing", |device| &device.sent),
         ];
         for (direction, word, counts) in directions {
-            for (index, (count, what)) in TRAFFIC.into_iter().enumerate() {
+            for (index, (count, what)) in NETDEV_COUNTERS.into_iter().enumerate() {
                 let samples = self
                     .devices
                     .iter()
-                    .map(|device| (Labels::one("device", &device.name), counts(device)[index] as f64));
+                    .map(|device| (Labels::single("device", &device.name), counts(device)[index] as f64));
                 let name = format!("node_network_{direction}_{count}_total");
                 text.add(Kind::Counter, &name, &format!("{what}, {word}."), samples);
             }
@@ -293,17 +295,17 @@ impl Disk {
     }
 }
 
-fn numbers<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<u64> {
+fn parse_numbers<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<u64> {
     fields.map_while(|word| word.parse().ok()).collect()
 }
 
 /// The disks that have had I/O, excluding partitions, RAM disks and loop devices.
-fn disks(diskstats: &str) -> Vec<Disk> {
+fn parse_diskstats(diskstats: &str) -> Vec<Disk> {
     let mut disks: Vec<Disk> = Vec::new();
     for line in diskstats.lines() {
         let mut fields = line.split_whitespace().skip(2);
         let Some(name) = fields.next() else { continue };
-        let counts = numbers(fields);
+        let counts = parse_numbers(fields);
         let is_used = counts.iter().any(|count| *count > 0);
         let is_real = !["loop", "ram", "zram"].iter().any(|begin| name.starts_with(begin));
         // The kernel lists a disk before its partitions.
@@ -323,7 +325,7 @@ fn is_partition(name: &str, disk: &str) -> bool {
 }
 
 /// The root file system, and the others on disks, each at its first path: `(device, path, type)`.
-fn mounted(mounts: &str) -> Vec<[&str; 3]> {
+fn parse_mounts(mounts: &str) -> Vec<[&str; 3]> {
     let mut found: Vec<[&str; 3]> = Vec::new();
     for line in mounts.lines() {
         let mut fields = line.split(' ');
@@ -339,7 +341,7 @@ fn mounted(mounts: &str) -> Vec<[&str; 3]> {
     found
 }
 
-fn measured([device, path, kind]: [&str; 3]) -> Option<Filesystem> {
+fn measure_filesystem([device, path, kind]: [&str; 3]) -> Option<Filesystem> {
     let space = rustix::fs::statvfs(path).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
     Some(Filesystem {
@@ -360,7 +362,7 @@ mod tests {
     fn partitions_and_disks_in_memory_are_left_out() {
         let line = |name: &str| format!("   8       0 {name} 10 0 80 5 20 0 160 7 0 12 12\n");
         let names = ["loop0", "sda", "sda1", "nvme0n1", "nvme0n1p1", "dm-1", "dm-10"];
-        let found = disks(&(names.map(line).concat() + "   8      16 sdb 0 0 0 0 0 0 0 0 0 0 0\n"));
+        let found = parse_diskstats(&(names.map(line).concat() + "   8      16 sdb 0 0 0 0 0 0 0 0 0 0 0\n"));
         let names: Vec<&str> = found.iter().map(|disk| disk.name.as_str()).collect();
         assert_eq!(names, ["sda", "nvme0n1", "dm-1", "dm-10"]);
         assert_eq!((found[0].count(2), found[0].count(6), found[0].count(9)), (80, 160, 12));
@@ -370,12 +372,12 @@ mod tests {
     fn a_file_system_is_shown_once() {
         let mounts = "overlay / overlay rw 0 0\nproc /proc proc rw 0 0\n/dev/sda1 /data ext4 rw 0 0\n\
                       /dev/sda1 /etc/hosts ext4 rw 0 0\nnas:/x /mnt nfs rw 0 0\n";
-        assert_eq!(mounted(mounts), [["overlay", "/", "overlay"], ["/dev/sda1", "/data", "ext4"]]);
+        assert_eq!(parse_mounts(mounts), [["overlay", "/", "overlay"], ["/dev/sda1", "/data", "ext4"]]);
     }
 
     #[test]
     fn this_machine_has_processors_memory_and_a_root() {
-        let machine = Machine::now();
+        let machine = Machine::measure();
         assert!(!machine.cpus.is_empty() && machine.boot_seconds > 0 && machine.load.len() == 3);
         assert!(machine.usage().cpu_ns > 0 && machine.usage().memory_bytes > 0);
         assert_eq!(machine.filesystems.iter().filter(|system| system.path == "/").count(), 1);

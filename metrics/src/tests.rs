@@ -1,9 +1,9 @@
 //! The metrics of a small cluster, and the rules that `promtool check metrics` has for their names.
 
 use super::cluster::Cluster;
-use super::machine::{Files, Filesystem, Machine};
-use super::text::{Format, Part};
-use super::{Containers, Facts};
+use super::machine::{Filesystem, Machine, ProcFiles};
+use super::text::{Format, MetricSubset};
+use super::{Containers, MetricsSnapshot};
 use expect_test::expect_file;
 use rswarm_client::Container;
 use rswarm_control::assignment::AssignedTask;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 const NOW_MS: u64 = 1_795_216_027_500;
 
 fn machine() -> Machine {
-    let files = Files {
+    let files = ProcFiles {
         stat: "cpu  300 0 100 900 0 0 0 0 0 0\ncpu0 300 0 100 900 0 0 0 0 0 0\nintr 5 6\nbtime 1795000000\n\
                procs_running 2\nprocs_blocked 1\n",
         loadavg: "0.50 0.25 0.10 1/200 4242\n",
@@ -64,13 +64,13 @@ fn containers() -> Containers {
         service_name: "web".into(),
         slot: Slot::Replica(1),
         spec: Arc::new(spec),
-        desired: Desired::Running,
-        ended: false,
-        started: true,
-        unhealthy: false,
+        desired_state: Desired::Running,
+        is_terminal: false,
+        was_started: true,
+        is_unhealthy: false,
         addresses: Vec::new(),
-        claims: Default::default(),
-        credential: None,
+        resource_claims: Default::default(),
+        registry_credential: None,
         depends_on: Vec::new(),
         storage: Default::default(),
     };
@@ -169,12 +169,12 @@ fn status() -> pb::StatusResponse {
 }
 
 fn written(format: Format) -> String {
-    part(format, Part::All)
+    part(format, MetricSubset::All)
 }
 
 /// The data that the leader collects.
-pub(super) fn facts() -> Facts {
-    Facts {
+pub(super) fn facts() -> MetricsSnapshot {
+    MetricsSnapshot {
         now_ms: NOW_MS,
         status: status(),
         containers: containers(),
@@ -183,7 +183,7 @@ pub(super) fn facts() -> Facts {
     }
 }
 
-fn part(format: Format, part: Part) -> String {
+fn part(format: Format, part: MetricSubset) -> String {
     facts().write(format, part).concat().replace(std::env::consts::ARCH, "ARCH")
 }
 
@@ -242,31 +242,31 @@ fn each_metric_is_described_once_and_each_series_exists_once() {
 
 #[test]
 fn the_parts_have_no_metric_in_common() {
-    let of = |name: &str| part(Format::Prometheus, Part::named(name).expect("a part"));
+    let of = |name: &str| part(Format::Prometheus, MetricSubset::from_name(name).expect("a part"));
     let (all, containers, node) = (of(""), of("containers"), of("node"));
     let (all, containers, node) = (types(&all), types(&containers), types(&node));
     assert!(containers.contains_key("container_cpu_usage_seconds_total"));
     assert!(node.contains_key("node_load1") && node.contains_key("node_meta"));
     assert!(containers.keys().all(|name| !node.contains_key(name)));
     assert!(containers.keys().chain(node.keys()).all(|name| all.contains_key(name)));
-    assert_eq!(Part::named("cluster"), None);
+    assert_eq!(MetricSubset::from_name("cluster"), None);
 }
 
 #[test]
 fn only_the_leader_counts_the_tasks_of_services() {
-    let mut facts = Facts {
+    let mut facts = MetricsSnapshot {
         now_ms: NOW_MS,
         status: pb::StatusResponse { leader_id: "n2".into(), ..status() },
         containers: containers(),
         machine: Machine::default(),
         cluster: None,
     };
-    assert!(!super::cluster::leads(&facts.status) && super::cluster::leads(&status()));
-    let text = facts.write(Format::Prometheus, Part::All).concat();
+    assert!(!super::cluster::is_leader(&facts.status) && super::cluster::is_leader(&status()));
+    let text = facts.write(Format::Prometheus, MetricSubset::All).concat();
     assert!(text.contains("rswarm_raft_leader 0\n") && !text.contains("rswarm_service_tasks"), "{text}");
     // A machine without a cluster has metrics, too.
     facts.status = pb::StatusResponse::default();
-    assert!(!facts.write(Format::Prometheus, Part::All).concat().contains("node_meta"));
+    assert!(!facts.write(Format::Prometheus, MetricSubset::All).concat().contains("node_meta"));
 }
 
 #[test]

@@ -19,7 +19,7 @@ pub(crate) enum Format {
 
 impl Format {
     /// Selects the format for this `Accept` header.
-    pub(super) fn accepted(accept: &str) -> Self {
+    pub(super) fn from_accept_header(accept: &str) -> Self {
         let is_open = |kind: &str| {
             let mut parts = kind.split(';').map(str::trim);
             parts.next() == Some("application/openmetrics-text") && parts.any(|part| part == "version=1.0.0")
@@ -39,7 +39,7 @@ impl Format {
 /// The subset of metrics that a client requests. Prometheus configurations often scrape several exporters, and each
 /// job gets its own subset, so that nothing is counted twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum MetricSubset {
     All,
     /// Those of cAdvisor.
     Containers,
@@ -47,9 +47,9 @@ pub(super) enum Part {
     Node,
 }
 
-impl Part {
+impl MetricSubset {
     /// The part with this name; without a name, it is everything.
-    pub(super) fn named(name: &str) -> Option<Self> {
+    pub(super) fn from_name(name: &str) -> Option<Self> {
         match name {
             "" => Some(Self::All),
             "containers" => Some(Self::Containers),
@@ -58,7 +58,7 @@ impl Part {
         }
     }
 
-    fn has(self, metric: &str) -> bool {
+    fn includes(self, metric: &str) -> bool {
         match self {
             Self::All => true,
             Self::Containers => {
@@ -84,7 +84,7 @@ pub(super) enum Kind {
 pub(super) struct Labels(String);
 
 impl Labels {
-    pub(super) fn one(name: &str, value: &str) -> Self {
+    pub(super) fn single(name: &str, value: &str) -> Self {
         Self::default().with(name, value)
     }
 
@@ -112,7 +112,7 @@ impl Labels {
 pub(super) struct Series {
     pub(super) labels: Labels,
     /// The upper bound and the count of each bucket.
-    pub(super) groups: Vec<(f64, u64)>,
+    pub(super) buckets: Vec<(f64, u64)>,
     /// The total number of observations, including those above the last bucket.
     pub(super) count: u64,
     pub(super) sum: f64,
@@ -120,16 +120,21 @@ pub(super) struct Series {
 
 /// Exposition text, built one metric family at a time. Long output is split into chunks, so that neither growing nor
 /// sending it needs a copy.
-pub(super) struct Text {
+pub(super) struct TextEncoder {
     format: Format,
-    part: Part,
-    complete: Vec<String>,
+    subset: MetricSubset,
+    finished_chunks: Vec<String>,
     text: String,
 }
 
-impl Text {
-    pub(super) fn new(format: Format, part: Part) -> Self {
-        Self { format, part, complete: Vec::new(), text: String::with_capacity(CHUNK_CAPACITY) }
+impl TextEncoder {
+    pub(super) fn new(format: Format, part: MetricSubset) -> Self {
+        Self {
+            format,
+            subset: part,
+            finished_chunks: Vec::new(),
+            text: String::with_capacity(CHUNK_CAPACITY),
+        }
     }
 
     /// Adds all samples of a metric. The metric is skipped if it has no samples or was not requested.
@@ -141,7 +146,7 @@ impl Text {
         samples: impl IntoIterator<Item = (L, f64)>,
     ) {
         let mut samples = samples.into_iter().peekable();
-        if !self.part.has(name) || samples.peek().is_none() {
+        if !self.subset.includes(name) || samples.peek().is_none() {
             return;
         }
         let (family, word) = match (self.format, kind) {
@@ -156,7 +161,8 @@ impl Text {
         for (labels, value) in samples {
             let labels: &Labels = labels.borrow();
             if self.text.len() >= CHUNK_BYTES {
-                self.complete.push(mem::replace(&mut self.text, String::with_capacity(CHUNK_CAPACITY)));
+                self.finished_chunks
+                    .push(mem::replace(&mut self.text, String::with_capacity(CHUNK_CAPACITY)));
             }
             self.text.push_str(name);
             if !labels.0.is_empty() {
@@ -169,11 +175,11 @@ impl Text {
     /// Adds a histogram. It is skipped if it has no series or was not requested.
     pub(super) fn add_histogram(&mut self, name: &str, help: &str, all: impl IntoIterator<Item = Series>) {
         let mut all = all.into_iter().peekable();
-        if !self.part.has(name) || all.peek().is_none() {
+        if !self.subset.includes(name) || all.peek().is_none() {
             return;
         }
         let _ = write!(self.text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
-        for Series { labels, groups, count, sum } in all {
+        for Series { labels, buckets: groups, count, sum } in all {
             let mut below = 0;
             let sums = groups.into_iter().map(|(bound, values)| {
                 below += values;
@@ -198,8 +204,8 @@ impl Text {
         if self.format == Format::OpenMetrics {
             self.text.push_str("# EOF\n");
         }
-        self.complete.push(self.text);
-        self.complete
+        self.finished_chunks.push(self.text);
+        self.finished_chunks
     }
 }
 
@@ -218,14 +224,14 @@ mod tests {
             ("", Format::Prometheus),
             ("image/png", Format::Prometheus),
         ] {
-            assert_eq!(Format::accepted(accept), format, "{accept}");
+            assert_eq!(Format::from_accept_header(accept), format, "{accept}");
         }
     }
 
     #[test]
     fn a_long_text_is_made_in_pieces_of_whole_lines() {
-        let mut text = Text::new(Format::Prometheus, Part::All);
-        let labels = Labels::one("name", &"x".repeat(100));
+        let mut text = TextEncoder::new(Format::Prometheus, MetricSubset::All);
+        let labels = Labels::single("name", &"x".repeat(100));
         text.add(Kind::Gauge, "memory", "Memory.", (0..5000).map(|number| (&labels, f64::from(number))));
         let chunks = text.finish();
         assert!(chunks.len() > 2 && chunks.iter().all(|chunk| chunk.ends_with('\n')));
@@ -236,8 +242,8 @@ mod tests {
     #[test]
     fn values_of_labels_are_escaped() {
         let written = |format| {
-            let mut text = Text::new(format, Part::All);
-            let labels = Labels::one("a", "say \"x\"\n").with("b", r"c:\d");
+            let mut text = TextEncoder::new(format, MetricSubset::All);
+            let labels = Labels::single("a", "say \"x\"\n").with("b", r"c:\d");
             text.add(Kind::Counter, "reads_total", "Reads.", [(&labels, 1.5)]);
             text.add(Kind::Gauge, "absent", "Nothing.", Vec::<(Labels, f64)>::new());
             text.add_one(Kind::Untyped, "jobs_total", "Jobs.", 3.0);

@@ -27,7 +27,7 @@ use self::{
 };
 use crate::{
     handover::Handover,
-    peer::{Accept, Mesh, Stream},
+    peer::{IncomingStreams, Mesh, Stream},
     supervisor,
     table::{Binding, NetworkId, NodeId, Protocol, PublishedPort},
     view::View,
@@ -44,7 +44,7 @@ mod udp;
 pub(crate) use self::{measure::measure, stream_header::exit_notice};
 pub use self::{
     measure::{MeasureError, Throughput},
-    routed::{ReachError, Reached, RelayedStream},
+    routed::{ReachError, RelayedStream, TaskConnection},
 };
 
 /// If no task has accepted by then, the client's connection is reset.
@@ -119,16 +119,16 @@ pub(crate) struct Ingress {
     pub ports: Ports,
     pub tracker: TaskTracker,
     /// Tracks the tokio tasks that accept and serve connections.
-    pub serving: TaskTracker,
+    pub connection_tracker: TaskTracker,
     /// Canceled when no new connections are accepted.
     pub closing: CancellationToken,
     /// Canceled on shutdown.
     pub stop: CancellationToken,
     pub handover: Arc<Handover>,
-    pub turn: AtomicUsize,
-    pub limit: Limit,
+    pub rotation: AtomicUsize,
+    pub limit: IngressLimits,
     /// Receives the peers' reports that their tasks have exited.
-    pub ended: mpsc::Sender<(NodeId, NetworkId, Ipv4Addr)>,
+    pub exit_reports: mpsc::Sender<(NodeId, NetworkId, Ipv4Addr)>,
 }
 
 impl fmt::Debug for Ingress {
@@ -138,13 +138,13 @@ impl fmt::Debug for Ingress {
 }
 
 /// The limits that all published ports of a node share.
-pub(crate) struct Limit {
+pub(crate) struct IngressLimits {
     connections: Arc<Semaphore>,
     datagram_bytes: Arc<Semaphore>,
     measurements: Semaphore,
 }
 
-impl Default for Limit {
+impl Default for IngressLimits {
     fn default() -> Self {
         Self {
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
@@ -160,7 +160,7 @@ impl Ingress {
         self: Arc<Self>,
         ready: oneshot::Receiver<()>,
         events: mpsc::UnboundedSender<PortEvent>,
-        accept: Accept,
+        accept: IncomingStreams,
     ) {
         tokio::select! {
             () = self.closing.cancelled() => {}
@@ -189,7 +189,7 @@ impl Ingress {
             let retry = if listeners.len() < open { REBIND_DELAY } else { BIND_RETRY_INTERVAL };
             for published in &table.ports {
                 let state = states.entry((published.protocol, published.port)).or_insert(PortState::Open);
-                for ip in listen::addresses(published.host_ip.unwrap_or(self.listen)) {
+                for ip in listen::bind_addresses(published.host_ip.unwrap_or(self.listen)) {
                     let Entry::Vacant(vacant) =
                         listeners.entry((published.protocol, published.binding(), ip))
                     else {
@@ -201,14 +201,14 @@ impl Ingress {
                             vacant.insert(stop);
                         }
                         Err(error) if *state == PortState::Open => {
-                            *state = PortState::Failed(explain(published, ip, &error));
+                            *state = PortState::Failed(describe_bind_error(published, ip, &error));
                         }
                         Err(_) => {}
                     }
                 }
             }
             let failed = states.values().any(|state| *state != PortState::Open);
-            self.report(states, &events);
+            self.report_port_states(states, &events);
             tokio::select! {
                 () = self.closing.cancelled() => return,
                 () = tokio::time::sleep(retry), if failed => {}
@@ -229,14 +229,16 @@ impl Ingress {
         let Some(socket) = listen::open(address, published, self.handover.take(&left))? else {
             return Ok(());
         };
-        let serving = self.serving.clone();
+        let serving = self.connection_tracker.clone();
         match published.protocol {
             Protocol::Tcp => {
                 let listener = TcpListener::from_std(socket.into())?;
                 let port = published.binding();
                 serving.spawn(async move {
-                    supervisor::keep("published port", || self.accept_clients(&listener, port, stop.clone()))
-                        .await;
+                    supervisor::supervise("published port", || {
+                        self.accept_clients(&listener, port, stop.clone())
+                    })
+                    .await;
                     self.handover.leave(left, &listener);
                 });
             }
@@ -244,7 +246,7 @@ impl Ingress {
                 let socket = UdpSocket::from_std(socket.into())?;
                 let (udp_socket, port) = (Arc::new(PortSocket::new(socket)?), published.binding());
                 serving.spawn(async move {
-                    supervisor::keep("published port", || {
+                    supervisor::supervise("published port", || {
                         self.accept_datagrams(&udp_socket, port, stop.clone())
                     })
                     .await;
@@ -255,7 +257,7 @@ impl Ingress {
         Ok(())
     }
 
-    fn report(
+    fn report_port_states(
         &self,
         states: BTreeMap<(Protocol, u16), PortState>,
         events: &mpsc::UnboundedSender<PortEvent>,
@@ -272,7 +274,7 @@ impl Ingress {
     }
 
     /// Serves the streams other nodes open to tasks of this one.
-    async fn serve_peers(self: Arc<Self>, mut accept: Accept) {
+    async fn serve_peers(self: Arc<Self>, mut accept: IncomingStreams) {
         loop {
             let next = tokio::select! {
                 // A stream that arrives now is not rejected: when the connection closes, its node retries, here or at
@@ -282,7 +284,7 @@ impl Ingress {
             };
             let Some((peer, stream)) = next else { return };
             let ingress = self.clone();
-            self.serving.spawn(async move {
+            self.connection_tracker.spawn(async move {
                 tokio::select! {
                     () = ingress.stop.cancelled() => {}
                     () = ingress.serve_peer(&peer, stream) => {}
@@ -296,7 +298,7 @@ impl Ingress {
             Ok(Some(StreamHeader::Reach(request))) => request,
             Ok(Some(StreamHeader::Ended(network, address))) => {
                 // The receiver is gone only while the overlay stops.
-                let _ = self.ended.send((peer.clone(), network, address)).await;
+                let _ = self.exit_reports.send((peer.clone(), network, address)).await;
                 let _ = stream.sender.finish().await;
                 return;
             }
@@ -333,7 +335,7 @@ impl Ingress {
     /// A peer may reach the tasks of published and routed ports, and nothing else.
     fn is_published(&self, request: &Request) -> bool {
         let view = self.view.borrow();
-        routed::has(&view.table, request, &self.node)
+        routed::is_routed_task(&view.table, request, &self.node)
             || view.table.ports.iter().any(|port| {
                 port.protocol == request.protocol
                     && port.network == request.network
@@ -346,7 +348,7 @@ impl Ingress {
     }
 }
 
-fn explain(port: &PublishedPort, ip: IpAddr, error: &io::Error) -> String {
+fn describe_bind_error(port: &PublishedPort, ip: IpAddr, error: &io::Error) -> String {
     let name = format!("port {}/{} of service {}", port.port, port.protocol, port.service);
     let family = if ip.is_ipv6() { " for IPv6" } else { "" };
     match error.kind() {

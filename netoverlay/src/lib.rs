@@ -20,4 +20,6 @@ mod testing;
 mod view;
 
 pub use handover::Sockets;
-pub use overlay::{Attach, Config, Error, Event, Joined, Overlay, Problem, ProblemKind, Status};
+pub use overlay::{
+    AttachRequest, Config, Error, Event, Overlay, PendingAttachment, Problem, ProblemKind, Status,
+};

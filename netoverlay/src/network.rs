@@ -61,7 +61,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {
     /// Where the namespace is pinned; a path of its own for each network and node.
-    pub pin: PathBuf,
+    pub netns_path: PathBuf,
     /// The network's addresses.
     pub subnet: Ipv4Addr,
     /// The length of the subnet's prefix, in bits.
@@ -80,7 +80,7 @@ impl Spec {
     }
 
     /// Whether an address is within the subnet.
-    pub fn holds(&self, address: Ipv4Addr) -> bool {
+    pub fn contains(&self, address: Ipv4Addr) -> bool {
         let mask = self.mask();
         u32::from(address) & mask == u32::from(self.subnet) & mask
     }
@@ -92,7 +92,7 @@ impl Spec {
         if self.prefix_len > 32 || u32::from(self.gateway) & mask != first {
             let source = io::Error::new(io::ErrorKind::InvalidInput, "the gateway is not within the subnet");
             let action = format!("use gateway {} in {}/{}", self.gateway, self.subnet, self.prefix_len);
-            return Err(Error::new(action, format_args!("network {}", self.pin.display()), source));
+            return Err(Error::new(action, format_args!("network {}", self.netns_path.display()), source));
         }
         Ok(Ipv4Addr::from(first))
     }
@@ -141,9 +141,9 @@ pub struct Network {
     nft: Nft,
     conntrack: Conntrack,
     /// The services with which the tracked connections were last compared.
-    swept: Mutex<Option<Backends>>,
+    last_swept: Mutex<Option<Backends>>,
     /// Whether there is a TUN.
-    tun: bool,
+    has_tun: bool,
 }
 
 impl Network {
@@ -153,9 +153,9 @@ impl Network {
     /// Fails with `EBUSY` while another process holds the TUN, and with `InvalidInput` if the gateway is not
     /// within the subnet. In a user namespace without access to the TUN device, no descriptors are returned and the
     /// network is local to this node.
-    pub async fn ensure(spec: Spec) -> Result<(Self, Vec<OwnedFd>)> {
+    pub async fn open_or_create(spec: Spec) -> Result<(Self, Vec<OwnedFd>)> {
         spec.checked_subnet()?;
-        let netns = Netns::ensure(&spec.pin)?;
+        let netns = Netns::open_or_create(&spec.netns_path)?;
         let links = Links::open(&netns)?;
         let queues = match open_tun(&spec, &netns, &links).await {
             // Rootless mode on a host that restricts the device to root. Published ports still work.
@@ -167,16 +167,17 @@ impl Network {
         };
         let (nft, conntrack) = (Nft::open(&netns)?, Conntrack::open(&netns)?);
         let swept = Mutex::default();
-        let network = Self { spec, netns, links, nft, conntrack, swept, tun: !queues.is_empty() };
-        network.settle().await?;
+        let network =
+            Self { spec, netns, links, nft, conntrack, last_swept: swept, has_tun: !queues.is_empty() };
+        network.repair_settings().await?;
         Ok((network, queues))
     }
 
     /// Corrects the namespace's settings, addresses and routes where they differ. Fails if the TUN is gone;
     /// the network must then be recreated.
-    pub async fn settle(&self) -> Result<()> {
-        let Self { spec, netns, links, tun, .. } = self;
-        *self.swept.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    pub async fn repair_settings(&self) -> Result<()> {
+        let Self { spec, netns, links, has_tun: tun, .. } = self;
+        *self.last_swept.lock().unwrap_or_else(PoisonError::into_inner) = None;
         let subnet = spec.checked_subnet()?;
         netns.set_sysctls(&[
             ("net/ipv4/ip_forward", "1"),
@@ -262,7 +263,7 @@ impl Network {
     /// Attaches a container, or repairs its attachment. Attachments of other names are left alone. Packets
     /// that the container sends from another address are dropped.
     pub async fn attach(&self, sandbox: &Sandbox, attachment: &Attachment) -> Result<()> {
-        let (near, far) = (near_link(sandbox.id(), &attachment.link), attachment.link.as_str());
+        let (near, far) = (network_side_link(sandbox.id(), &attachment.link), attachment.link.as_str());
         let there = sandbox.links();
         let made = self.links.ensure_veth(&near, self.spec.mtu, far, there).await?;
         self.links.set_proxy_arp(&near)?;
@@ -295,11 +296,11 @@ impl Network {
     /// Removes the link `link` of container `sandbox` at both ends, if it exists. The container's namespace
     /// need not exist any more.
     pub async fn detach(&self, sandbox: &str, link: &str) -> Result<()> {
-        self.links.delete(&near_link(sandbox, link)).await
+        self.links.delete(&network_side_link(sandbox, link)).await
     }
 
     /// The addresses of the containers attached on this node, as the kernel has them.
-    pub async fn attached(&self) -> Result<BTreeSet<Ipv4Addr>> {
+    pub async fn attached_addresses(&self) -> Result<BTreeSet<Ipv4Addr>> {
         let routes = self.links.routes(false, Some(MAIN_TABLE)).await?;
         Ok(routes
             .into_iter()
@@ -314,15 +315,15 @@ impl Network {
     /// Atomically applies the virtual IPs and the policy. Then deletes these conntrack entries: those to backends that
     /// are gone; after a delay, those to draining backends that are UDP, which would never close, or unreplied; and
     /// those that are no longer allowed, whose next packet is rejected. Call it on every change. Connections are
-    /// scanned only if some may have to be closed, and after [`Network::settle`].
+    /// scanned only if some may have to be closed, and after [`Network::repair_settings`].
     pub fn render(&self, backends: &Backends) -> Result<Rendered> {
-        let changed = self.nft.ensure(&filter::table(&self.spec, backends))?;
-        let mut swept = self.swept.lock().unwrap_or_else(PoisonError::into_inner);
+        let changed = self.nft.ensure_table(&filter::build_table(&self.spec, backends))?;
+        let mut swept = self.last_swept.lock().unwrap_or_else(PoisonError::into_inner);
         // The kernel scans the connections of all namespaces, which takes long if there are many.
         let mut forgotten = 0;
-        if swept.as_ref().is_none_or(|before| filter::ends_connections(before, backends)) {
+        if swept.as_ref().is_none_or(|before| filter::revokes_connections(before, backends)) {
             *swept = None;
-            let rules = filter::ConntrackRules::of(&self.spec, backends);
+            let rules = filter::ConntrackRules::from_backends(&self.spec, backends);
             forgotten = self.conntrack.delete(|connection| rules.is_stale(connection))?;
         }
         *swept = Some(backends.clone());
@@ -354,7 +355,11 @@ impl Network {
     /// here, the gateway's is used.
     ///
     /// Replies are routed back only if the container's default route points to this network.
-    pub fn datagrams_from(&self, client: SocketAddrV4, to: SocketAddrV4) -> io::Result<std::net::UdpSocket> {
+    pub fn transparent_udp_socket(
+        &self,
+        client: SocketAddrV4,
+        to: SocketAddrV4,
+    ) -> io::Result<std::net::UdpSocket> {
         let open = |from: SocketAddrV4| {
             let socket = Socket::new(Domain::IPV4, Type::DGRAM.nonblocking().cloexec(), Some(Protocol::UDP))?;
             socket.set_ip_transparent_v4(true)?;
@@ -376,8 +381,8 @@ impl Network {
     /// Nonblocking sockets that connect to containers of this network from `own`, an address of this node's that no
     /// container has. Like those of a container, they also reach other nodes, and no longer depend on the daemon.
     /// Fails on a network that is local to this node.
-    pub fn sockets_from(&self, own: Ipv4Addr, count: usize) -> io::Result<Vec<std::net::TcpStream>> {
-        if !self.tun {
+    pub fn gateway_sockets(&self, own: Ipv4Addr, count: usize) -> io::Result<Vec<std::net::TcpStream>> {
+        if !self.has_tun {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
         let open = || {
@@ -437,18 +442,18 @@ async fn remove_with_links(pin: &Path, should_remove: fn(&Link) -> bool) -> Resu
 const NEAR_PREFIX: &str = "v";
 
 /// The name of the network's end of a container's link.
-fn near_link(sandbox: &str, link: &str) -> String {
+fn network_side_link(sandbox: &str, link: &str) -> String {
     short_name(NEAR_PREFIX, &format!("{sandbox}/{link}"))
 }
 
 /// A link name of at most 15 bytes: a prefix of one or two bytes, and 13 characters that encode the 64-bit FNV-1a hash
 /// of `id`. It is stable across restarts and builds.
 fn short_name(prefix: &str, id: &str) -> String {
-    const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+    const BASE32_ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
     let hash = id.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
-    let letters = (0..13).map(|place| char::from(LETTERS[(hash >> (place * 5)) as usize & 31]));
+    let letters = (0..13).map(|place| char::from(BASE32_ALPHABET[(hash >> (place * 5)) as usize & 31]));
     prefix.chars().chain(letters).collect()
 }
 
@@ -492,7 +497,7 @@ fn forget_connections_to(netns: &Netns, destination: Ipv4Addr) -> Result<usize> 
 }
 
 /// An error of `action` in `netns`.
-fn failed(action: impl Into<String>, netns: &Netns) -> impl FnOnce(io::Error) -> Error {
+fn error_context(action: impl Into<String>, netns: &Netns) -> impl FnOnce(io::Error) -> Error {
     let (action, location) = (action.into(), netns.to_string());
     move |source| Error::new(action, location, source)
 }
@@ -504,10 +509,10 @@ mod tests {
     #[test]
     fn link_names_fit_and_differ() {
         let names: BTreeSet<String> = (0..2000)
-            .flat_map(|n| ["eth0", "eth1"].map(|link| near_link(&format!("task-{n}"), link)))
+            .flat_map(|n| ["eth0", "eth1"].map(|link| network_side_link(&format!("task-{n}"), link)))
             .collect();
         assert_eq!(names.len(), 4000);
         assert!(names.iter().all(|name| name.len() <= crate::device::link::NAME_LEN_MAX));
-        assert_eq!(near_link("a", "eth0"), near_link("a", "eth0"));
+        assert_eq!(network_side_link("a", "eth0"), network_side_link("a", "eth0"));
     }
 }

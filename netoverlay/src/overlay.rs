@@ -28,16 +28,18 @@ use self::{
 };
 use crate::{
     decide::{
-        draining::DrainingTasks, exited_tasks::ExitedTasks, forward::Reason,
+        draining::DrainingTasks, exited_tasks::ExitedTasks, forward::DropReason,
         released_addresses::ReleasedAddresses,
     },
     device::{self, netns::Netns},
     handover::{CLAIM_TIMEOUT, Handover, Sockets},
     host::{HostState, HostWatch},
-    ingress::{self, Ingress, MeasureError, PortEvent, PortState, Ports, ReachError, Reached, Throughput},
+    ingress::{
+        self, Ingress, MeasureError, PortEvent, PortState, Ports, ReachError, TaskConnection, Throughput,
+    },
     peer::{self, Mesh, PeerStatus, StartError},
     resolver::Resolver,
-    table::{Endpoint, Invalid, NetworkId, NodeId, Protocol, Table},
+    table::{Endpoint, InvalidTable, NetworkId, NodeId, Protocol, Table},
     view::View,
 };
 
@@ -46,7 +48,7 @@ mod problems;
 mod reconciler;
 
 /// The maximum number of calls that are queued for the owning task.
-const CALLS: usize = 64;
+const CALL_QUEUE_CAPACITY: usize = 64;
 
 /// The grace period for connections to published ports when the overlay stops.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_millis(500);
@@ -71,7 +73,7 @@ pub struct Config {
 
 /// A request to attach a container to the overlay.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Attach {
+pub struct AttachRequest {
     /// The container's ID, which is never reused on this node.
     pub sandbox: String,
     /// Its networks, with its address in each. The first one that is not internal has its default route.
@@ -82,16 +84,16 @@ pub struct Attach {
 
 /// A container that has its namespace and addresses; its DNS server is still starting.
 #[derive(Debug)]
-pub struct Joined {
+pub struct PendingAttachment {
     /// Where its namespace is pinned.
     pub netns: PathBuf,
-    served: oneshot::Receiver<Result<(), Error>>,
+    dns_ready: oneshot::Receiver<Result<(), Error>>,
 }
 
-impl Joined {
+impl PendingAttachment {
     /// Waits until the container's DNS server is ready. The container must not run before that.
-    pub async fn served(self) -> Result<(), Error> {
-        self.served.await.unwrap_or(Err(Error::Stopped))
+    pub async fn wait_for_dns(self) -> Result<(), Error> {
+        self.dns_ready.await.unwrap_or(Err(Error::Stopped))
     }
 }
 
@@ -129,7 +131,7 @@ pub struct Status {
     /// Packets received from peers.
     pub packets_received: u64,
     /// Packets dropped, by reason; reasons that never occurred are left out.
-    pub packets_dropped: BTreeMap<Reason, u64>,
+    pub packets_dropped: BTreeMap<DropReason, u64>,
     /// How often the data thread has failed and restarted.
     pub restarts: u64,
 }
@@ -139,7 +141,7 @@ pub struct Status {
 pub enum Error {
     /// The table is not valid.
     #[error(transparent)]
-    Table(#[from] Invalid),
+    Table(#[from] InvalidTable),
     /// The container's network is not in the table.
     #[error("network {0} is not in this node's overlay table; apply the table first")]
     UnknownNetwork(NetworkId),
@@ -166,8 +168,8 @@ type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
 enum Call {
     Apply(Table, Reply<()>),
-    Join(Attach, Reply<Joined>),
-    Resume(Attach, Reply<Joined>),
+    Join(AttachRequest, Reply<PendingAttachment>),
+    Resume(AttachRequest, Reply<PendingAttachment>),
     Detach(String, Reply<()>),
     Ended(Vec<(NetworkId, Ipv4Addr)>, Reply<()>),
     Retire(String, Vec<(NetworkId, Ipv4Addr)>, Reply<()>),
@@ -187,7 +189,7 @@ pub struct Overlay {
     closing: CancellationToken,
     stop: CancellationToken,
     tracker: TaskTracker,
-    serving: TaskTracker,
+    connection_tracker: TaskTracker,
     handover: Arc<Handover>,
     ingress: Arc<Ingress>,
     host: watch::Receiver<HostState>,
@@ -227,8 +229,8 @@ impl Overlay {
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (port_events, port_event_receiver) = mpsc::unbounded_channel();
         let networks = Arc::new(Networks::default());
-        let (ended, ended_receiver) = mpsc::channel(CALLS);
-        let (arrived, arrived_receiver) = mpsc::channel(CALLS);
+        let (ended, ended_receiver) = mpsc::channel(CALL_QUEUE_CAPACITY);
+        let (arrived, arrived_receiver) = mpsc::channel(CALL_QUEUE_CAPACITY);
         let ports = Ports::new(Mutex::default());
         let ingress = Arc::new(Ingress {
             node: node.clone(),
@@ -238,13 +240,13 @@ impl Overlay {
             view: view_receiver.clone(),
             ports: ports.clone(),
             tracker: tracker.clone(),
-            serving: serving.clone(),
+            connection_tracker: serving.clone(),
             closing: closing.clone(),
             stop: stop.clone(),
             handover: handover.clone(),
-            turn: AtomicUsize::new(0),
-            limit: ingress::Limit::default(),
-            ended,
+            rotation: AtomicUsize::new(0),
+            limit: ingress::IngressLimits::default(),
+            exit_reports: ended,
         });
         let (ready, begins) = oneshot::channel();
         serving.spawn(ingress.clone().begin(begins, port_events, accept));
@@ -255,7 +257,7 @@ impl Overlay {
             tracker: tracker.clone(),
             handover: handover.clone(),
         };
-        let (calls, call_receiver) = mpsc::channel(CALLS);
+        let (calls, call_receiver) = mpsc::channel(CALL_QUEUE_CAPACITY);
         let listen = mesh.listen();
         let (mesh_handle, node_id) = (mesh.clone(), node.clone());
         let (host_state, host_receiver) = watch::channel(HostState::default());
@@ -277,7 +279,7 @@ impl Overlay {
             exited_tasks: ExitedTasks::default(),
             draining_tasks: DrainingTasks::default(),
             released_addresses: ReleasedAddresses::default(),
-            arrived,
+            flushed: arrived,
             events,
             tracker: tracker.clone(),
             stop: stop.clone(),
@@ -289,8 +291,8 @@ impl Overlay {
         let inbox = Inbox {
             peers: peer_events,
             ports: port_event_receiver,
-            ended: ended_receiver,
-            arrived: arrived_receiver,
+            exit_reports: ended_receiver,
+            flushed: arrived_receiver,
         };
         tracker.spawn(reconciler.run(call_receiver, inbox));
         let (unclaimed, closed) = (handover.clone(), closing.clone());
@@ -307,7 +309,7 @@ impl Overlay {
             closing,
             stop,
             tracker,
-            serving,
+            connection_tracker: serving,
             handover,
             ingress,
             host: host_receiver,
@@ -325,7 +327,7 @@ impl Overlay {
     }
 
     /// Waits until the nodes that this node suspects differ from `known`, and returns them.
-    pub async fn suspects_after(&self, known: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    pub async fn wait_for_suspects_change(&self, known: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let mut view = self.view.clone();
         let changed =
             view.wait_for(|view| *view.suspects != *known).await.map(|view| (*view.suspects).clone());
@@ -343,24 +345,24 @@ impl Overlay {
 
     /// Gives a container its namespace, addresses and DNS server, or repairs them; returns the path at which
     /// the namespace is pinned.
-    pub async fn attach(&self, attach: Attach) -> Result<PathBuf, Error> {
+    pub async fn attach(&self, attach: AttachRequest) -> Result<PathBuf, Error> {
         let joined = self.join(attach).await?;
         let netns = joined.netns.clone();
-        joined.served().await.map(|()| netns)
+        joined.wait_for_dns().await.map(|()| netns)
     }
 
     /// As [`Overlay::attach`], without waiting for the DNS server: the kernel needs a while to set it up, during which
     /// the container can be created.
-    pub async fn join(&self, attach: Attach) -> Result<Joined, Error> {
+    pub async fn join(&self, attach: AttachRequest) -> Result<PendingAttachment, Error> {
         self.call(|reply| Call::Join(attach, reply)).await?
     }
 
     /// Adopts a container that has outlived an earlier daemon, and serves its DNS queries again.
     /// Networks that are not in the table yet, or cannot be repaired now, are attached as soon as that is
     /// possible.
-    pub async fn resume(&self, attach: Attach) -> Result<(), Error> {
+    pub async fn resume(&self, attach: AttachRequest) -> Result<(), Error> {
         let joined = self.call(|reply| Call::Resume(attach, reply)).await??;
-        joined.served().await
+        joined.wait_for_dns().await
     }
 
     /// Removes a container's namespace and links, if they exist.
@@ -372,14 +374,18 @@ impl Overlay {
     /// Removes an exited container from all services and published ports, here and on all peers, without waiting for
     /// the managers, which have [`CONFIRMATION_TIMEOUT`](crate::decide::exited_tasks::CONFIRMATION_TIMEOUT) to confirm
     /// it. Returns when this node's part is done; the peers are notified in the background.
-    pub async fn ended(&self, endpoints: Vec<(NetworkId, Ipv4Addr)>) -> Result<(), Error> {
+    pub async fn report_exit(&self, endpoints: Vec<(NetworkId, Ipv4Addr)>) -> Result<(), Error> {
         self.call(|reply| Call::Ended(endpoints, reply)).await?
     }
 
     /// Removes the namespace of an exited container as soon as its addresses, `endpoints`, are released and its last
     /// packets have had time to arrive. A container may be retained long after it exits while its addresses are
     /// reassigned, and its namespace would keep responding for them.
-    pub async fn retire(&self, sandbox: &str, endpoints: Vec<(NetworkId, Ipv4Addr)>) -> Result<(), Error> {
+    pub async fn retire_sandbox(
+        &self,
+        sandbox: &str,
+        endpoints: Vec<(NetworkId, Ipv4Addr)>,
+    ) -> Result<(), Error> {
         let sandbox = sandbox.to_owned();
         self.call(|reply| Call::Retire(sandbox, endpoints, reply)).await?
     }
@@ -392,8 +398,8 @@ impl Overlay {
 
     /// The names of containers whose namespaces are pinned, whether attached by this daemon or by an earlier
     /// one.
-    pub fn pinned(&self) -> io::Result<Vec<String>> {
-        file_names(&self.run_dir.join(SANDBOXES))
+    pub fn pinned_sandboxes(&self) -> io::Result<Vec<String>> {
+        file_names(&self.run_dir.join(SANDBOXES_DIR))
     }
 
     /// The overlay's current state.
@@ -425,11 +431,11 @@ impl Overlay {
     /// overlay, if it is given the returned sockets.
     pub async fn shutdown(&self) -> Sockets {
         self.closing.cancel();
-        self.serving.close();
+        self.connection_tracker.close();
         // The connections that are left are cut off.
-        let _ = tokio::time::timeout(SHUTDOWN_GRACE_PERIOD, self.serving.wait()).await;
+        let _ = tokio::time::timeout(SHUTDOWN_GRACE_PERIOD, self.connection_tracker.wait()).await;
         self.stop.cancel();
-        self.serving.wait().await;
+        self.connection_tracker.wait().await;
         self.tracker.close();
         self.tracker.wait().await;
         self.handover.take_all()
@@ -454,8 +460,12 @@ impl Overlay {
     }
 
     /// Connects this node's gateway with a task of a [routed](crate::table::RoutedPort) service.
-    pub async fn reach(&self, network: NetworkId, task: SocketAddrV4) -> Result<Reached, ReachError> {
-        self.ingress.reach_routed(network, task).await
+    pub async fn connect_to_task(
+        &self,
+        network: NetworkId,
+        task: SocketAddrV4,
+    ) -> Result<TaskConnection, ReachError> {
+        self.ingress.connect_routed(network, task).await
     }
 
     /// Sockets with which this node's gateway can connect to tasks of a network by itself, also while no overlay runs.
@@ -466,7 +476,7 @@ impl Overlay {
 
     /// Waits, for at most `time_limit`, until all packets that other nodes' containers have already sent to this
     /// node's have arrived. Does not wait for unresponsive nodes.
-    pub async fn settle(&self, time_limit: Duration) {
+    pub async fn wait_for_in_flight(&self, time_limit: Duration) {
         let peers: BTreeSet<NodeId> = {
             let view = self.view.borrow();
             let endpoints = &view.table.endpoints;
@@ -483,7 +493,7 @@ impl Overlay {
             .into_iter()
             .map(|peer| {
                 let mesh = self.mesh.clone();
-                async move { mesh.settle(&peer).await }
+                async move { mesh.flush_barrier(&peer).await }
             })
             .collect();
         let all = async { while barriers.join_next().await.is_some() {} };
@@ -502,15 +512,15 @@ impl Overlay {
     }
 }
 
-const NETWORKS: &str = "networks";
-const SANDBOXES: &str = "sandboxes";
+const NETWORKS_DIR: &str = "networks";
+const SANDBOXES_DIR: &str = "sandboxes";
 
-fn network_pin(run_dir: &Path, id: NetworkId) -> PathBuf {
-    run_dir.join(NETWORKS).join(id.to_string())
+fn network_netns_path(run_dir: &Path, id: NetworkId) -> PathBuf {
+    run_dir.join(NETWORKS_DIR).join(id.to_string())
 }
 
-fn sandbox_pin(run_dir: &Path, name: &str) -> PathBuf {
-    run_dir.join(SANDBOXES).join(name)
+fn sandbox_netns_path(run_dir: &Path, name: &str) -> PathBuf {
+    run_dir.join(SANDBOXES_DIR).join(name)
 }
 
 fn file_names(directory: &Path) -> io::Result<Vec<String>> {

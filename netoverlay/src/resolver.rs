@@ -61,16 +61,16 @@ struct DnsServer {
     networks: Vec<(NetworkId, Ipv4Addr)>,
     /// The container's own upstream servers; if there are none, the host's are used.
     upstreams: Vec<SocketAddr>,
-    forwarded: Queue,
+    forward_queue: Queue,
     connections: Arc<Semaphore>,
-    turn: AtomicUsize,
+    rotation: AtomicUsize,
     stop: CancellationToken,
 }
 
 impl Resolver {
     /// The sockets on which the previous overlay has served a container.
-    pub fn left(&self, container: &str) -> Option<DnsSockets> {
-        let (udp, tcp) = left(container);
+    pub fn inherited_sockets(&self, container: &str) -> Option<DnsSockets> {
+        let (udp, tcp) = handover_names(container);
         Some(DnsSockets { udp: self.handover.take(&udp)?, tcp: self.handover.take(&tcp)? })
     }
 
@@ -85,14 +85,14 @@ impl Resolver {
     ) -> io::Result<()> {
         let udp = Arc::new(UdpSocket::from_std(sockets.udp)?);
         let tcp = TcpListener::from_std(sockets.tcp)?;
-        let left = left(container);
+        let left = handover_names(container);
         let serving = Arc::new(DnsServer {
             resolver: self.clone(),
             networks,
             upstreams,
-            forwarded: Queue::new(FORWARDED_MAX, QUEUED_MAX),
+            forward_queue: Queue::new(FORWARDED_MAX, QUEUED_MAX),
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            turn: AtomicUsize::new(0),
+            rotation: AtomicUsize::new(0),
             stop,
         });
         self.tracker.spawn(async move {
@@ -110,18 +110,18 @@ impl Resolver {
 }
 
 /// The names under which a container's sockets are handed over.
-fn left(container: &str) -> (String, String) {
+fn handover_names(container: &str) -> (String, String) {
     (format!("names/udp/{container}"), format!("names/tcp/{container}"))
 }
 
 impl DnsServer {
-    fn answer(&self, query: &[u8], transport: Transport) -> Resolution {
+    fn resolve(&self, query: &[u8], transport: Transport) -> Resolution {
         let names = self.resolver.view.borrow().names.clone();
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let turn = self.rotation.fetch_add(1, Ordering::Relaxed);
         catch_panic(|| {
             #[cfg(test)]
             assert!(!query.windows(5).any(|word| word == b"panic"));
-            names.answer(&self.networks, query, transport, turn)
+            names.resolve(&self.networks, query, transport, turn)
         })
     }
 
@@ -137,11 +137,11 @@ impl DnsServer {
                 }
             };
             let query = &buffer[..length];
-            let reply = match self.answer(query, Transport::Udp) {
+            let reply = match self.resolve(query, Transport::Udp) {
                 Resolution::Reply(reply) => Some(reply),
                 Resolution::Ignore => None,
-                Resolution::Forward => match self.forwarded.enter() {
-                    None => names::failure(query),
+                Resolution::Forward => match self.forward_queue.try_enqueue() {
+                    None => names::servfail_response(query),
                     Some(entry) => {
                         let (serving, socket, query) = (self.clone(), socket.clone(), query.to_vec());
                         self.resolver.tracker.spawn(async move {
@@ -189,7 +189,7 @@ impl DnsServer {
     async fn serve_connection(&self, mut connection: TcpStream) -> io::Result<()> {
         loop {
             let query = timeout(IDLE_TIMEOUT, read_message(&mut connection)).await??;
-            let reply = match self.answer(&query, Transport::Tcp) {
+            let reply = match self.resolve(&query, Transport::Tcp) {
                 Resolution::Reply(reply) => Some(reply),
                 Resolution::Ignore => None,
                 Resolution::Forward => self.forward(&query, Transport::Tcp).await,
@@ -200,9 +200,9 @@ impl DnsServer {
     }
 
     async fn forward_queued(&self, query: &[u8], entry: &QueueEntry) -> Option<Vec<u8>> {
-        match entry.turn().await {
+        match entry.acquire_permit().await {
             Some(_turn) => self.forward(query, Transport::Udp).await,
-            None => names::failure(query),
+            None => names::servfail_response(query),
         }
     }
 
@@ -212,7 +212,9 @@ impl DnsServer {
             true => self.resolver.upstreams.borrow().clone(),
             false => self.upstreams.clone(),
         };
-        upstream::ask(&servers, query, transport).await.or_else(|| names::failure(query))
+        upstream::query_upstreams(&servers, query, transport)
+            .await
+            .or_else(|| names::servfail_response(query))
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 /// The initial and the maximum delay before restarting a component that ran only briefly.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
+const RESTART_DELAYS: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
 /// A component that has run for this long is restarted immediately.
 const STABLE_PERIOD: Duration = Duration::from_secs(10);
 
@@ -20,12 +20,12 @@ pub(crate) struct RestartDelay {
 
 impl RestartDelay {
     /// The delay before the next restart, after the component has run for `ran`.
-    pub(crate) fn after(&mut self, ran: Duration) -> Duration {
+    pub(crate) fn next_delay(&mut self, ran: Duration) -> Duration {
         if ran >= STABLE_PERIOD {
             self.pause = Duration::ZERO;
         }
         let pause = self.pause;
-        self.pause = (pause * 2).clamp(PAUSE.0, PAUSE.1);
+        self.pause = (pause * 2).clamp(RESTART_DELAYS.0, RESTART_DELAYS.1);
         pause
     }
 }
@@ -42,12 +42,12 @@ impl Supervised {
     }
 
     /// Runs the component until it exits. Returns `true` if it panicked and should be restarted now.
-    pub(crate) async fn panics(&mut self, work: impl Future<Output = ()>) -> bool {
+    pub(crate) async fn run_catching_panic(&mut self, work: impl Future<Output = ()>) -> bool {
         let began = Instant::now();
         if AssertUnwindSafe(work).catch_unwind().await.is_ok() {
             return false;
         }
-        let pause = self.restart_delay.after(began.elapsed());
+        let pause = self.restart_delay.next_delay(began.elapsed());
         tracing::error!(part = self.name, ?pause, "an overlay component panicked; restarting it");
         tokio::time::sleep(pause).await;
         true
@@ -55,9 +55,9 @@ impl Supervised {
 }
 
 /// Keeps a stateless component running.
-pub(crate) async fn keep<W: Future<Output = ()>>(name: &'static str, begin: impl Fn() -> W) {
+pub(crate) async fn supervise<W: Future<Output = ()>>(name: &'static str, begin: impl Fn() -> W) {
     let mut part = Supervised::new(name);
-    while part.panics(begin()).await {}
+    while part.run_catching_panic(begin()).await {}
 }
 
 #[cfg(test)]
@@ -68,7 +68,7 @@ mod tests {
     #[tokio::test]
     async fn a_part_that_panics_restarts_until_it_ends() {
         let begun = AtomicU32::new(0);
-        keep("test", || async {
+        supervise("test", || async {
             tokio::task::yield_now().await;
             assert!(begun.fetch_add(1, Ordering::Relaxed) >= 3, "not yet");
         })
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn the_pause_grows_to_its_limit_and_is_reset_after_a_long_run() {
         let mut restart_delay = RestartDelay::default();
-        let mut after = |ran| restart_delay.after(Duration::from_millis(ran)).as_millis();
+        let mut after = |ran| restart_delay.next_delay(Duration::from_millis(ran)).as_millis();
         assert_eq!([5, 5, 5, 5, 5, 5, 5, 9_999].map(&mut after), [0, 25, 50, 100, 200, 400, 400, 400]);
         assert_eq!([10_000, 5].map(after), [0, 25]);
     }

@@ -115,7 +115,7 @@ impl Network {
 }
 
 /// The service of endpoints that are nodes' [gateways](RoutedPort) rather than tasks. No service has this name.
-pub const GATEWAYS: &str = "http.gateways";
+pub const GATEWAY_SERVICE: &str = "http.gateways";
 
 /// The address of one task in one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -187,12 +187,12 @@ pub enum Access {
     #[default]
     Open,
     /// Only these.
-    Only(Vec<Allow>),
+    Only(Vec<AllowRule>),
 }
 
 /// A permission to connect.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Allow {
+pub struct AllowRule {
     /// The service whose tasks may connect.
     pub service: Arc<str>,
     /// The only port they may connect to; `None` allows all ports and protocols.
@@ -277,7 +277,7 @@ pub struct RoutedPort {
 }
 
 /// The generation of the table that a node caches across a restart. Every table from the managers is newer.
-pub const REMEMBERED: u64 = 0;
+pub const CACHED_GENERATION: u64 = 0;
 
 /// The overlay's whole input.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -295,12 +295,12 @@ pub struct Table {
     /// All published ports.
     pub ports: Vec<PublishedPort>,
     /// The ports that only gateways reach.
-    pub routed: Vec<RoutedPort>,
+    pub routed_ports: Vec<RoutedPort>,
 }
 
 /// Why a table was rejected.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum Invalid {
+pub enum InvalidTable {
     /// Two entries are the same, or claim the same address.
     #[error("the overlay's table lists {what} twice; list it once")]
     Twice {
@@ -334,9 +334,9 @@ pub enum Invalid {
 impl Table {
     /// Checks that every entry points to a listed one, that no address has two owners, and that addresses lie
     /// in their network.
-    pub fn check(&self) -> Result<(), Invalid> {
+    pub fn check(&self) -> Result<(), InvalidTable> {
         let twice = |fresh: bool, what: &dyn Fn() -> String| {
-            if fresh { Ok(()) } else { Err(Invalid::Twice { what: what() }) }
+            if fresh { Ok(()) } else { Err(InvalidTable::Twice { what: what() }) }
         };
         let mut nodes = BTreeSet::new();
         for node in &self.nodes {
@@ -347,8 +347,8 @@ impl Table {
             twice(networks.insert(network.id, network).is_none(), &|| format!("network {}", network.id))?;
         }
         let check_address = |network: NetworkId, address: Ipv4Addr| match networks.get(&network) {
-            None => Err(Invalid::Missing { what: format!("network {network}") }),
-            Some(found) if !found.contains(address) => Err(Invalid::Outside { address, network }),
+            None => Err(InvalidTable::Missing { what: format!("network {network}") }),
+            Some(found) if !found.contains(address) => Err(InvalidTable::Outside { address, network }),
             Some(_) => Ok(()),
         };
         let mut addresses = BTreeSet::new();
@@ -359,7 +359,7 @@ impl Table {
         for endpoint in &self.endpoints {
             check_address(endpoint.network, endpoint.address)?;
             if !nodes.contains(&endpoint.node) {
-                return Err(Invalid::Missing { what: format!("node {}", endpoint.node) });
+                return Err(InvalidTable::Missing { what: format!("node {}", endpoint.node) });
             }
             twice(addresses.insert((endpoint.network, endpoint.address)), &|| {
                 format!("address {} of network {}", endpoint.address, endpoint.network)
@@ -387,7 +387,7 @@ impl Table {
         let is_its = |endpoint: &&Endpoint| {
             endpoint.network == network
                 && endpoint.node == *node
-                && endpoint.service.as_deref() == Some(GATEWAYS)
+                && endpoint.service.as_deref() == Some(GATEWAY_SERVICE)
         };
         self.endpoints.iter().find(is_its).map(|endpoint| endpoint.address)
     }
@@ -425,24 +425,24 @@ mod tests {
     fn an_address_has_one_owner() {
         let mut table = table();
         table.endpoints.push(table.endpoints[0].clone());
-        assert!(matches!(table.check(), Err(Invalid::Twice { .. })));
+        assert!(matches!(table.check(), Err(InvalidTable::Twice { .. })));
         table.endpoints.pop();
         table.endpoints[0].address = [10, 50, 0, 1].into();
-        assert!(matches!(table.check(), Err(Invalid::Twice { .. })), "the gateway's address is taken");
+        assert!(matches!(table.check(), Err(InvalidTable::Twice { .. })), "the gateway's address is taken");
     }
 
     #[test]
     fn an_address_outside_its_network_is_refused() {
         let mut table = table();
         table.endpoints[0].address = [10, 51, 0, 2].into();
-        assert!(matches!(table.check(), Err(Invalid::Outside { .. })));
+        assert!(matches!(table.check(), Err(InvalidTable::Outside { .. })));
     }
 
     #[test]
     fn an_endpoint_on_an_unknown_node_is_refused() {
         let mut table = table();
         table.endpoints[0].node = NodeId::new("b");
-        assert!(matches!(table.check(), Err(Invalid::Missing { .. })));
+        assert!(matches!(table.check(), Err(InvalidTable::Missing { .. })));
     }
 
     #[test]

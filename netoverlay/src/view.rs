@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    decide::names::Names,
+    decide::names::NameTable,
     table::{Binding, NodeId, Protocol, PublishedPort, Table},
 };
 
@@ -13,7 +13,7 @@ pub struct View {
     /// The current table.
     pub table: Arc<Table>,
     /// Its DNS names.
-    pub names: Arc<Names>,
+    pub names: Arc<NameTable>,
     /// Unresponsive nodes.
     pub suspects: Arc<BTreeSet<NodeId>>,
 }
@@ -21,7 +21,7 @@ pub struct View {
 impl View {
     /// A view of `table` without suspects.
     pub fn new(table: Table) -> Self {
-        Self { names: Arc::new(Names::new(&table)), table: Arc::new(table), suspects: Arc::default() }
+        Self { names: Arc::new(NameTable::new(&table)), table: Arc::new(table), suspects: Arc::default() }
     }
 
     /// The published port of that number.

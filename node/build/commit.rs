@@ -22,7 +22,7 @@ pub fn find(workspace: &Path) -> Option<String> {
 }
 
 /// The paths that change when the commit does. Cargo treats a missing path as always changed, so all of them exist.
-pub fn inputs(workspace: &Path) -> Vec<PathBuf> {
+pub fn watched_paths(workspace: &Path) -> Vec<PathBuf> {
     let git = ["HEAD", "refs/heads", "reftable"].map(|name| rev_parse(workspace, &["--git-path", name]));
     let paths = git.into_iter().flatten().chain([ARCHIVE_STAMP.into()]);
     paths.map(|path| workspace.join(path)).filter(|path| path.exists()).collect()

@@ -31,7 +31,7 @@ pub fn run(flags: Flags, socket: PathBuf) -> ExitCode {
         nix::sys::signal::SigSet::empty().thread_set_mask().context("cannot unblock signals")?;
         let config = Config::new(flags, Some(socket))?;
         let port = tls_port(&config)?;
-        let otlp = otlp(&config)?;
+        let otlp = otlp_endpoint(&config)?;
         idle_memory::release_with(memory::release);
         let runtime = idle_memory::watch(&mut Builder::new_multi_thread()).enable_all().build();
         let runtime = runtime.context("cannot start the async runtime")?;
@@ -42,7 +42,7 @@ pub fn run(flags: Flags, socket: PathBuf) -> ExitCode {
             let (sender, sockets) = mpsc::channel(SOCKET_QUEUE);
             let own = OwnState::default();
             let read = own.clone();
-            let state: ReadState = Arc::new(move || read.fresh());
+            let state: ReadState = Arc::new(move || read.read_linearizable());
             tokio::select! {
                 ended = rswarm::daemon::run(config, sender, own) => ended,
                 () = serve_docker_api(&docker, daemon.clone(), state.clone()) => unreachable!("never completes"),
@@ -117,7 +117,7 @@ async fn serve_metrics(addr: Option<SocketAddr>, daemon: PathBuf) {
 }
 
 /// The OpenTelemetry collector endpoint, if configured.
-fn otlp(config: &Config) -> Result<Option<OtlpEndpoint>> {
+fn otlp_endpoint(config: &Config) -> Result<Option<OtlpEndpoint>> {
     let Some(Otlp { endpoint, headers }) = &config.otlp else { return Ok(None) };
     OtlpEndpoint::new(endpoint, headers).context("cannot use otlp.endpoint").map(Some)
 }
@@ -134,5 +134,5 @@ async fn export(endpoint: Option<OtlpEndpoint>, daemon: PathBuf) {
 pub fn validate_config(path: &Path) -> Result<()> {
     let config = Config::new(Flags { config: path.into(), ..Flags::default() }, None)?;
     tls_port(&config)?;
-    otlp(&config).map(drop)
+    otlp_endpoint(&config).map(drop)
 }

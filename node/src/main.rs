@@ -22,7 +22,7 @@ use std::process::ExitCode;
 #[command(name = "rswarm", version, disable_help_subcommand = true, arg_required_else_help = true)]
 struct Cli {
     /// Daemon socket to connect to
-    #[arg(long, global = true, env = "RSWARM_SOCKET", value_name = "PATH", default_value = rswarm_client::SOCKET,
+    #[arg(long, global = true, env = "RSWARM_SOCKET", value_name = "PATH", default_value = rswarm_client::DEFAULT_SOCKET,
         help_heading = "Global options")]
     socket: PathBuf,
     /// Allow stale reads: the manager serves `ls`, `ps` and `inspect` from its local state, which works without a
@@ -68,7 +68,8 @@ fn main() -> ExitCode {
     }
     let parsed = rswarm_cli::parser::parse(std::env::args_os());
     let Cli { socket, stale, command } = parsed.unwrap_or_else(|error| error.exit());
-    let context = |socket| Context::of_process(socket, stale, Cli::command, rswarm::doctor::without_daemon);
+    let context =
+        |socket| Context::with_stdio(socket, stale, Cli::command, rswarm::doctor::check_without_daemon);
     match command {
         Command::WithDaemon(command) => run_with_daemon(command, context(socket)),
         Command::Ui(ui) => ui.run(context(socket)),

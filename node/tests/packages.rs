@@ -21,7 +21,7 @@ fn a_release_installs_into_an_empty_root_with_its_notices_and_sbom() {
     let scratch = tempfile::tempdir().unwrap();
     let (directory, binary) = (scratch.path().join("release"), Path::new(env!("CARGO_BIN_EXE_rswarm")));
     let toolchain = Toolchain::detect(Target::host().unwrap()).unwrap();
-    let release = rswarm_packages::make(binary, &toolchain, &directory).unwrap();
+    let release = rswarm_packages::build_release(binary, &toolchain, &directory).unwrap();
     let verified =
         run(Command::new("sha256sum").arg("--check").arg(&release.checksums).current_dir(&directory));
     assert_eq!(verified.lines().count(), 4, "{verified}");

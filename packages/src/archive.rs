@@ -60,7 +60,7 @@ pub(crate) fn tarball(files: &[Entry]) -> io::Result<Vec<u8>> {
 }
 
 /// A Debian package of these files; see deb(5).
-pub(crate) fn deb(files: &[Entry], target: Target) -> io::Result<Vec<u8>> {
+pub(crate) fn build_deb(files: &[Entry], target: Target) -> io::Result<Vec<u8>> {
     let kilobytes = files.iter().map(|file| file.bytes.len().div_ceil(1024)).sum::<usize>();
     let control = format!(
         "Package: rswarm\n\

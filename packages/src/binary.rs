@@ -1,6 +1,6 @@
 //! The binary to package: checks that it is the right one, and runs it to generate completions and man pages.
 
-use crate::toolchain::stdout;
+use crate::toolchain::command_output;
 use crate::{Target, VERSION, read};
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ impl Binary {
         let runner = runner.split_whitespace().map(Into::into).collect();
         let binary = Self { bytes, path: std::path::absolute(path)?, runner };
 
-        let mut version = stdout(binary.command().arg("--version"));
+        let mut version = command_output(binary.command().arg("--version"));
         if !is_native {
             let hint = format!("packaging runs the binary; set {variable}=qemu-{}", target.name());
             version = version.context(hint);
@@ -46,17 +46,19 @@ impl Binary {
         let empty = tempfile::tempdir()?;
         let mut command = self.command();
         command.arg("--socket").arg(empty.path().join("none.sock"));
-        Ok(stdout(command.args(["version", "--format", "{{.Client.GitCommit}}"]))?.trim().into())
+        Ok(command_output(command.args(["version", "--format", "{{.Client.GitCommit}}"]))?.trim().into())
     }
 
     pub fn completion(&self, shell: &str) -> Result<String> {
-        stdout(self.command().args(["completion", shell]))
+        command_output(self.command().args(["completion", shell]))
     }
 
     /// The man pages by file name, such as `rswarm.1`.
     pub fn man_pages(&self) -> Result<BTreeMap<String, Vec<u8>>> {
         let directory = tempfile::tempdir()?;
-        stdout(self.command().args(["reference", "--format", "man", "--output"]).arg(directory.path()))?;
+        command_output(
+            self.command().args(["reference", "--format", "man", "--output"]).arg(directory.path()),
+        )?;
         let mut pages = BTreeMap::new();
         for entry in fs::read_dir(directory.path())? {
             let entry = entry?;

@@ -4,7 +4,7 @@
 //! workspace members pull in. `cargo metadata` supplies the details.
 
 use crate::Target;
-use crate::toolchain::{cargo, stdout};
+use crate::toolchain::{cargo, command_output};
 use anyhow::{Context, Result};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ impl Crate {
 }
 
 /// The crate `rswarm` and all that it links for this target, sorted by name.
-pub(crate) fn linked(target: Target) -> Result<Vec<Crate>> {
+pub(crate) fn linked_crates(target: Target) -> Result<Vec<Crate>> {
     #[derive(Deserialize)]
     struct Metadata {
         packages: Vec<Crate>,
@@ -48,9 +48,9 @@ pub(crate) fn linked(target: Target) -> Result<Vec<Crate>> {
     let triple = target.triple();
     let mut tree = cargo();
     tree.args(["tree", "--locked", "--package", "rswarm", "--target", &triple, "--color", "never"]);
-    let tree = stdout(tree.args(["--edges", "normal,no-proc-macro", "--prefix", "depth"]))?;
+    let tree = command_output(tree.args(["--edges", "normal,no-proc-macro", "--prefix", "depth"]))?;
     let metadata = ["metadata", "--locked", "--format-version", "1", "--filter-platform", &triple];
-    let metadata: Metadata = serde_json::from_str(&stdout(cargo().args(metadata))?)?;
+    let metadata: Metadata = serde_json::from_str(&command_output(cargo().args(metadata))?)?;
     let mut known: BTreeMap<CrateId, Crate> =
         metadata.packages.into_iter().map(|one| ((one.name.clone(), one.version.clone()), one)).collect();
     let describe = |(id, depends_on): (CrateId, _)| {

@@ -46,10 +46,10 @@ pub struct Release {
 /// # Errors
 /// If the binary is not a static rswarm of this version for the toolchain's target, a license text is missing, or a
 /// file cannot be written.
-pub fn make(binary: &Path, toolchain: &Toolchain, directory: &Path) -> Result<Release> {
+pub fn build_release(binary: &Path, toolchain: &Toolchain, directory: &Path) -> Result<Release> {
     let target = toolchain.target;
     let binary = Binary::open(binary, target)?;
-    let crates = crates::linked(target)?;
+    let crates = crates::linked_crates(target)?;
     let sbom = sbom::render(&binary.commit()?, &sha256(&binary.bytes), &crates, toolchain)?;
     let mut files = vec![
         Entry::file("share/bash-completion/completions/rswarm", binary.completion("bash")?),
@@ -57,7 +57,10 @@ pub fn make(binary: &Path, toolchain: &Toolchain, directory: &Path) -> Result<Re
         Entry::file("share/zsh/site-functions/_rswarm", binary.completion("zsh")?),
         Entry::file("share/doc/rswarm/copyright", LICENSE),
         Entry::file("share/doc/rswarm/THIRD-PARTY-NOTICES", notices::render(&crates, toolchain)?),
-        Entry::file("share/doc/rswarm/rust-standard-library.html", notices::standard_library(toolchain)?),
+        Entry::file(
+            "share/doc/rswarm/rust-standard-library.html",
+            notices::standard_library_notices(toolchain)?,
+        ),
         Entry::file("share/doc/rswarm/sbom.cdx.json", sbom.as_str()),
     ];
     for (name, page) in binary.man_pages()? {
@@ -68,8 +71,8 @@ pub fn make(binary: &Path, toolchain: &Toolchain, directory: &Path) -> Result<Re
 
     fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let release = Release::new(target, directory);
-    write(&release.tarball, &archive::tarball(&under("usr/local", &files))?)?;
-    write(&release.deb, &archive::deb(&under("usr", &files), target)?)?;
+    write(&release.tarball, &archive::tarball(&install_under("usr/local", &files))?)?;
+    write(&release.deb, &archive::build_deb(&install_under("usr", &files), target)?)?;
     write(&release.sbom, sbom.as_bytes())?;
     write(&release.installer, include_bytes!("../install.sh"))?;
     write(&release.checksums, checksums(directory)?.as_bytes())?;
@@ -89,7 +92,7 @@ impl Release {
 }
 
 /// Moves the files under `prefix`, and adds a systemd unit for the binary there.
-fn under(prefix: &str, files: &[Entry]) -> Vec<Entry> {
+fn install_under(prefix: &str, files: &[Entry]) -> Vec<Entry> {
     let unit = UNIT.replace(UNIT_BINARY, &format!("/{prefix}/bin/rswarm"));
     let unit = Entry::file("lib/systemd/system/rswarm.service", unit);
     let files = files.iter().cloned().chain([unit]);

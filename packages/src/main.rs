@@ -28,7 +28,7 @@ fn main() -> Result<()> {
     let binary = args.binary.map_or_else(|| toolchain.build(&target_directory), Ok)?;
     let output = args.output.unwrap_or_else(|| target_directory.join("packages"));
     let Release { deb, tarball, sbom, installer, checksums } =
-        rswarm_packages::make(&binary, &toolchain, &output)?;
+        rswarm_packages::build_release(&binary, &toolchain, &output)?;
     for path in [deb, tarball, sbom, installer, checksums] {
         println!("{}", path.display());
     }

@@ -28,26 +28,31 @@ pub(crate) fn render(crates: &[Crate], toolchain: &Toolchain) -> Result<String> 
          Its binary is statically linked with the following third-party software.\n",
     );
 
-    heading(&mut out, &format!("GNU C Library (glibc) {glibc}"));
+    write_heading(&mut out, &format!("GNU C Library (glibc) {glibc}"));
     out += include_str!("glibc-notice.txt");
     let lgpl = LGPL_PATHS.iter().map(Path::new).find(|path| path.exists());
     let lgpl = lgpl.with_context(|| format!("cannot find the LGPL; install it as one of {LGPL_PATHS:?}"))?;
     let copyright = GLIBC_COPYRIGHT_PATHS.iter().map(Path::new).find(|path| path.exists());
     for path in [lgpl].into_iter().chain(copyright) {
-        write!(out, "\n--- {} ---\n\n{}\n", path.file_name().unwrap_or_default().display(), text(path)?)?;
+        write!(
+            out,
+            "\n--- {} ---\n\n{}\n",
+            path.file_name().unwrap_or_default().display(),
+            read_text(path)?
+        )?;
     }
 
-    heading(&mut out, "GCC runtime libraries (libgcc)");
+    write_heading(&mut out, "GCC runtime libraries (libgcc)");
     out += "License: GPL-3.0-or-later WITH GCC-exception-3.1\n";
 
-    heading(&mut out, &format!("Rust standard library {rust}"));
+    write_heading(&mut out, &format!("Rust standard library {rust}"));
     out += "License: MIT OR Apache-2.0\nSee `rust-standard-library.html` for its notices and those of its parts.\n";
 
     // Most crates share a few long texts, so each text is printed once.
     let mut printed = HashMap::<String, String>::new();
     for one in crates.iter().filter(|one| one.is_third_party()) {
         let title = format!("{} {}", one.name, one.version);
-        heading(&mut out, &title);
+        write_heading(&mut out, &title);
         writeln!(out, "License: {}", one.license()?)?;
         if !one.authors.is_empty() {
             writeln!(out, "Authors: {}", one.authors.join(", "))?;
@@ -55,7 +60,7 @@ pub(crate) fn render(crates: &[Crate], toolchain: &Toolchain) -> Result<String> 
         let repository = one.repository.as_ref().map(|url| format!(", {url}")).unwrap_or_default();
         writeln!(out, "Source code: the crate {title} on crates.io{repository}")?;
         for (name, path) in license_files(one, toolchain)? {
-            let text = text(&path)?;
+            let text = read_text(&path)?;
             if let Some(first) = printed.get(&text) {
                 write!(out, "\n--- {name}: the same as {first} above ---\n")?;
             } else {
@@ -68,17 +73,17 @@ pub(crate) fn render(crates: &[Crate], toolchain: &Toolchain) -> Result<String> 
 }
 
 /// The notices that the Rust project publishes for its standard library, as HTML.
-pub(crate) fn standard_library(toolchain: &Toolchain) -> Result<Vec<u8>> {
+pub(crate) fn standard_library_notices(toolchain: &Toolchain) -> Result<Vec<u8>> {
     read(&toolchain.rust_docs.join("COPYRIGHT-library.html"))
         .context("the toolchain lacks the standard library's license notices; use one from rustup")
 }
 
-fn heading(out: &mut String, title: &str) {
+fn write_heading(out: &mut String, title: &str) {
     let rule = "=".repeat(80);
     *out += &format!("\n{rule}\n{title}\n{rule}\n\n");
 }
 
-fn text(path: &Path) -> Result<String> {
+fn read_text(path: &Path) -> Result<String> {
     Ok(String::from_utf8_lossy(&read(path)?).trim_end().to_owned())
 }
 

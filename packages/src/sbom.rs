@@ -24,13 +24,13 @@ pub(crate) fn render(commit: &str, sha256: &str, crates: &[Crate], toolchain: &T
     let (mut components, mut dependencies) = (runtime.to_vec(), Vec::new());
     for one in crates {
         let mut depends_on: Vec<Value> =
-            one.depends_on.iter().map(|(name, version)| reference(name, version).into()).collect();
+            one.depends_on.iter().map(|(name, version)| bom_ref(name, version).into()).collect();
         if one.name == top.name {
             depends_on.extend(runtime.iter().map(|library| library["bom-ref"].clone()));
         } else {
             components.push(crate_component(one)?);
         }
-        dependencies.push(json!({ "ref": reference(&one.name, &one.version), "dependsOn": depends_on }));
+        dependencies.push(json!({ "ref": bom_ref(&one.name, &one.version), "dependsOn": depends_on }));
     }
     let bom = json!({
         "bomFormat": "CycloneDX",
@@ -58,13 +58,13 @@ fn crate_component(one: &Crate) -> Result<Value> {
 fn component(name: &str, version: &str, license: &str) -> Value {
     json!({
         "type": "library",
-        "bom-ref": reference(name, version),
+        "bom-ref": bom_ref(name, version),
         "name": name,
         "version": version,
         "licenses": [{ "expression": license }],
     })
 }
 
-fn reference(name: &str, version: &str) -> String {
+fn bom_ref(name: &str, version: &str) -> String {
     format!("{name}@{version}")
 }

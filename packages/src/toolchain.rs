@@ -29,7 +29,7 @@ impl Toolchain {
     pub fn detect(target: Target) -> Result<Self> {
         let rustc = |args: &[&str]| {
             let rustc = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
-            stdout(Command::new(rustc).current_dir(workspace()).args(args))
+            command_output(Command::new(rustc).current_dir(workspace()).args(args))
         };
         let rust_version = rustc(&["--version"])?;
         let rust_version = rust_version.split_whitespace().nth(1).context("rustc prints no version")?.into();
@@ -40,7 +40,7 @@ impl Toolchain {
             let is_native = target.name() == env::consts::ARCH;
             if is_native { "cc".into() } else { format!("{}-linux-gnu-gcc", target.name()).into() }
         });
-        let macros = stdout(Command::new(&linker).args(["-E", "-dM", "-include", "features.h", "-"]));
+        let macros = command_output(Command::new(&linker).args(["-E", "-dM", "-include", "features.h", "-"]));
         let macros = macros.with_context(|| {
             format!("no C compiler for {}; install {}, or set {variable}", target.name(), linker.display())
         })?;
@@ -87,7 +87,7 @@ pub fn target_directory() -> Result<PathBuf> {
     struct Metadata {
         target_directory: PathBuf,
     }
-    let metadata = stdout(cargo().args(["metadata", "--no-deps", "--format-version", "1"]))?;
+    let metadata = command_output(cargo().args(["metadata", "--no-deps", "--format-version", "1"]))?;
     Ok(serde_json::from_str::<Metadata>(&metadata)?.target_directory)
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn cargo() -> Command {
 }
 
 /// Runs a command that must succeed.
-pub(crate) fn stdout(command: &mut Command) -> Result<String> {
+pub(crate) fn command_output(command: &mut Command) -> Result<String> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("cannot run {command:?}"))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?} failed ({}): {}", output.status, stderr.trim());

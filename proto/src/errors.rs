@@ -4,7 +4,7 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 /// The trailer with the reason code of a gRPC error.
-const REASON: &str = "rswarm-reason";
+const REASON_TRAILER: &str = "rswarm-reason";
 
 /// Why a request failed, where a client must know more than the gRPC code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,17 +20,17 @@ impl Reason {
     pub fn status(self, details: &str) -> Status {
         let (code, prefix) = self.wire_form();
         let mut status = Status::failed_precondition(format!("{prefix}{details}"));
-        status.metadata_mut().insert(REASON, MetadataValue::from_static(code));
+        status.metadata_mut().insert(REASON_TRAILER, MetadataValue::from_static(code));
         status
     }
 
     /// The reason of an error, if it has one that this version knows.
-    pub fn of(status: &Status) -> Option<Self> {
+    pub fn from_status(status: &Status) -> Option<Self> {
         [Self::NoCluster, Self::NotManager].into_iter().find(|reason| {
             let (code, prefix) = reason.wire_form();
             status
                 .metadata()
-                .get(REASON)
+                .get(REASON_TRAILER)
                 .map_or_else(|| status.message().starts_with(prefix), |sent| sent == code)
         })
     }
@@ -63,9 +63,9 @@ mod tests {
     fn the_code_decides_and_the_message_counts_only_for_earlier_versions() {
         let metadata = Reason::NotManager.status("").metadata().clone();
         let reworded = Status::with_metadata(tonic::Code::FailedPrecondition, "not a manager", metadata);
-        assert_eq!(Reason::of(&reworded), Some(Reason::NotManager));
+        assert_eq!(Reason::from_status(&reworded), Some(Reason::NotManager));
         let earlier = Status::failed_precondition("this node is not part of a cluster: make one");
-        assert_eq!(Reason::of(&earlier), Some(Reason::NoCluster));
-        assert_eq!(Reason::of(&Status::failed_precondition("the volume is in use")), None);
+        assert_eq!(Reason::from_status(&earlier), Some(Reason::NoCluster));
+        assert_eq!(Reason::from_status(&Status::failed_precondition("the volume is in use")), None);
     }
 }

@@ -20,13 +20,13 @@ pub const STALE: &str = "rswarm-stale";
 /// [workers may make it](is_open_to_workers).
 pub const MASKED: &str = "rswarm-masked";
 /// Response header: the index of the last entry in the state.
-const INDEX: &str = "rswarm-stale-index";
+const INDEX_HEADER: &str = "rswarm-stale-index";
 /// Response header: for how many milliseconds the state has not been confirmed as current. Absent if
 /// it never was.
 const STALENESS_MS: &str = "rswarm-stale-unheard-ms";
 
 /// Calls that only read the state. Any manager serves them.
-const READS: [&str; 9] = [
+const READ_METHODS: [&str; 9] = [
     "/rswarm.v1.Control/ListRoutes",
     "/rswarm.v1.Control/GetCluster",
     "/rswarm.v1.Control/ListNodes",
@@ -40,7 +40,7 @@ const READS: [&str; 9] = [
 
 /// Whether the call with this path only reads the state.
 pub fn is_read(path: &str) -> bool {
-    READS.contains(&path)
+    READ_METHODS.contains(&path)
 }
 
 /// Streaming calls that a worker may make, besides the reads, for the clients on its own machine.
@@ -63,14 +63,17 @@ pub struct Age {
 
 impl Age {
     /// Parses the age from a response's headers, if present.
-    pub fn told(headers: &http::HeaderMap) -> Option<Self> {
+    pub fn from_headers(headers: &http::HeaderMap) -> Option<Self> {
         let number = |name: &str| headers.get(name)?.to_str().ok()?.parse().ok();
-        Some(Self { index: number(INDEX)?, staleness: number(STALENESS_MS).map(Duration::from_millis) })
+        Some(Self {
+            index: number(INDEX_HEADER)?,
+            staleness: number(STALENESS_MS).map(Duration::from_millis),
+        })
     }
 
     /// Adds the age to a response's headers.
-    pub fn tell(self, metadata: &mut MetadataMap) {
-        metadata.insert(INDEX, self.index.into());
+    pub fn add_to_metadata(self, metadata: &mut MetadataMap) {
+        metadata.insert(INDEX_HEADER, self.index.into());
         if let Some(staleness) = self.staleness {
             let millis = u64::try_from(staleness.as_millis()).unwrap_or(u64::MAX);
             metadata.insert(STALENESS_MS, millis.into());

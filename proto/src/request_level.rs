@@ -8,25 +8,25 @@ use rswarm_control::level;
 use rswarm_control::model::ServiceSpec;
 
 /// The length of the gRPC message prefix: the compression flag and the message length.
-const PREFIX: usize = 5;
+const GRPC_PREFIX_LEN: usize = 5;
 
 /// Calls that dry-run another request, or apply its plan.
-const PLANS: [&str; 2] = ["/rswarm.v1.Insight/Rehearse", "/rswarm.v1.Insight/ApplyPlan"];
+const PLAN_METHODS: [&str; 2] = ["/rswarm.v1.Insight/Rehearse", "/rswarm.v1.Insight/ApplyPlan"];
 
 /// Whether the call with this path contains another request.
 pub fn is_plan(path: &str) -> bool {
-    PLANS.contains(&path)
+    PLAN_METHODS.contains(&path)
 }
 
 /// The feature level that the call with this path and body needs. An invalid request needs none, because the leader
 /// explains what is wrong with it.
-pub fn of_call(path: &str, body: &[u8]) -> u32 {
+pub fn required_level(path: &str, body: &[u8]) -> u32 {
     let is_plain = body.first() == Some(&0);
-    let message = body.get(PREFIX..).filter(|_| is_plain).unwrap_or_default();
-    of_message(path, message).unwrap_or(level::OLDEST)
+    let message = body.get(GRPC_PREFIX_LEN..).filter(|_| is_plain).unwrap_or_default();
+    message_level(path, message).unwrap_or(level::OLDEST)
 }
 
-fn of_message(path: &str, message: &[u8]) -> Option<u32> {
+fn message_level(path: &str, message: &[u8]) -> Option<u32> {
     let what = match path {
         "/rswarm.v1.Control/CreateService" => {
             What::CreateService(pb::CreateServiceRequest::decode(message).ok()?)
@@ -36,7 +36,7 @@ fn of_message(path: &str, message: &[u8]) -> Option<u32> {
         }
         "/rswarm.v1.Control/RemoveService" => {
             let request = pb::RemoveServiceRequest::decode(message).ok()?;
-            return request.stop_grace_ns.map(|_| level::SHORTER_STOP);
+            return request.stop_grace_ns.map(|_| level::STOP_GRACE_REDUCTION);
         }
         "/rswarm.v1.Control/RemoveNode" => {
             return pb::RemoveNodeRequest::decode(message)
@@ -80,14 +80,16 @@ fn of_message(path: &str, message: &[u8]) -> Option<u32> {
                 || set.ignores_dependencies
                 || set.prune && !set.keep.is_empty()
                 || set.networks.iter().any(|network| !network.ip_range.is_empty());
-            let needed = specs.map(|spec| level::of_spec(&spec)).chain(has_options.then_some(level::COMPOSE));
-            return needed.max().filter(|needed| *needed > level::DECLARATIONS);
+            let needed = specs
+                .map(|spec| level::required_by_service(&spec))
+                .chain(has_options.then_some(level::COMPOSE));
+            return needed.max().filter(|needed| *needed > level::STACK_RELEASES);
         }
         // Daemons reject the other requests if they do not support them.
         _ => return None,
     };
     // `spelling` has no effect on tasks, so an older leader may drop it.
-    Some(level::of_spec(&ServiceSpec::try_from(pb::ServiceSpec { spelling: None, ..spec }).ok()?))
+    Some(level::required_by_service(&ServiceSpec::try_from(pb::ServiceSpec { spelling: None, ..spec }).ok()?))
 }
 
 #[cfg(test)]
@@ -102,11 +104,11 @@ mod tests {
             ..ServiceSpec::new("web", 1, ContainerSpec::new("nginx"))
         };
         let request = pb::CreateServiceRequest { spec: Some((&spec).into()), ..Default::default() };
-        assert_eq!(of_call("/rswarm.v1.Control/CreateService", &body(&request)), level::OLDEST);
+        assert_eq!(required_level("/rswarm.v1.Control/CreateService", &body(&request)), level::OLDEST);
     }
 
     fn body(message: &impl prost::Message) -> Vec<u8> {
-        [vec![0; PREFIX], message.encode_to_vec()].concat()
+        [vec![0; GRPC_PREFIX_LEN], message.encode_to_vec()].concat()
     }
 
     /// The feature levels of all calls that contain this spec.
@@ -117,10 +119,10 @@ mod tests {
         let plan = pb::Plan { request: Some(planned.clone()), ..Default::default() };
         let apply = pb::ApplyPlanRequest { plan: plan.encode_to_vec().into() };
         [
-            of_call("/rswarm.v1.Control/CreateService", &body(&create)),
-            of_call("/rswarm.v1.Control/UpdateService", &body(&update)),
-            of_call("/rswarm.v1.Insight/Rehearse", &body(&planned)),
-            of_call("/rswarm.v1.Insight/ApplyPlan", &body(&apply)),
+            required_level("/rswarm.v1.Control/CreateService", &body(&create)),
+            required_level("/rswarm.v1.Control/UpdateService", &body(&update)),
+            required_level("/rswarm.v1.Insight/Rehearse", &body(&planned)),
+            required_level("/rswarm.v1.Insight/ApplyPlan", &body(&apply)),
         ]
     }
 
@@ -132,16 +134,16 @@ mod tests {
         assert_eq!(levels(&web), [level::HTTP_ROUTES; 4]);
         let removal = |stop_grace_ns| {
             let request = pb::RemoveServiceRequest { service: "web".into(), stop_grace_ns };
-            of_call("/rswarm.v1.Control/RemoveService", &body(&request))
+            required_level("/rswarm.v1.Control/RemoveService", &body(&request))
         };
-        assert_eq!([removal(None), removal(Some(1))], [level::OLDEST, level::SHORTER_STOP]);
+        assert_eq!([removal(None), removal(Some(1))], [level::OLDEST, level::STOP_GRACE_REDUCTION]);
     }
 
     #[test]
     fn other_calls_and_invalid_ones_need_no_level() {
         let create = pb::CreateServiceRequest::default();
-        assert_eq!(of_call("/rswarm.v1.Control/CreateService", &body(&create)), level::OLDEST);
-        assert_eq!(of_call("/rswarm.v1.Control/CreateService", &[]), level::OLDEST);
-        assert_eq!(of_call("/rswarm.v1.Control/ListNodes", &[0; PREFIX]), level::OLDEST);
+        assert_eq!(required_level("/rswarm.v1.Control/CreateService", &body(&create)), level::OLDEST);
+        assert_eq!(required_level("/rswarm.v1.Control/CreateService", &[]), level::OLDEST);
+        assert_eq!(required_level("/rswarm.v1.Control/ListNodes", &[0; GRPC_PREFIX_LEN]), level::OLDEST);
     }
 }

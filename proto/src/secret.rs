@@ -1,7 +1,7 @@
 //! Random secrets, and their text encoding.
 
 /// `N` random bytes from the kernel.
-pub fn random<const N: usize>() -> [u8; N] {
+pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)
         .expect("the kernel provides random numbers");
@@ -9,7 +9,7 @@ pub fn random<const N: usize>() -> [u8; N] {
 }
 
 /// A big-endian number in base 36, padded with zeros to `width`.
-pub fn base36(bytes: &[u8], width: usize) -> String {
+pub fn encode_base36(bytes: &[u8], width: usize) -> String {
     let mut number = bytes.to_vec();
     let mut digits = vec![b'0'; width];
     for digit in digits.iter_mut().rev() {

@@ -8,8 +8,8 @@ mod strategies;
 use proptest::prelude::*;
 use prost::Message;
 use rswarm_control::admission::DeclaredSet;
-use rswarm_control::assignment::{Assignment, Difference};
-use rswarm_control::endpoints::{Directory, PartDelta, Table};
+use rswarm_control::assignment::{Assignment, AssignmentDelta};
+use rswarm_control::endpoints::{EndpointDirectory, EndpointTable, PartDelta};
 use rswarm_control::model::{
     EndpointSpec, HealthSpec, Network, Node, RuntimeOptions, Service, ServiceSpec, Task,
 };
@@ -108,20 +108,20 @@ proptest! {
     #[test]
     fn assignments_and_differences_come_back(
         assignment in Assignment::sample(),
-        difference in Difference::sample(),
+        difference in AssignmentDelta::sample(),
     ) {
         check::<Assignment, pb::Assignment>(&assignment)?;
-        check::<Difference, pb::AssignmentDifference>(&difference)?;
+        check::<AssignmentDelta, pb::AssignmentDifference>(&difference)?;
     }
 
     #[test]
-    fn tables_come_back(table in Table::sample()) {
-        check::<Table, pb::Table>(&table)?;
+    fn tables_come_back(table in EndpointTable::sample()) {
+        check::<EndpointTable, pb::Table>(&table)?;
     }
 
     #[test]
     fn news_of_tables_come_back(chunk in PartDelta::sample()) {
-        let back = convert::chunk(convert::part(&chunk));
+        let back = convert::decode_part(convert::encode_part(&chunk));
         prop_assert_eq!(back.expect("what the model holds is valid"), chunk);
     }
 
@@ -131,11 +131,11 @@ proptest! {
         place: prop::sample::Index,
         bit in 0u8..8,
     ) {
-        let mut bytes = convert::part(&chunk).to_vec();
+        let mut bytes = convert::encode_part(&chunk).to_vec();
         let place = place.index(bytes.len());
         bytes[place] ^= 1 << bit;
-        if let Ok(chunk) = convert::chunk(bytes.into()) {
-            let _ = Directory::default().follow(chunk);
+        if let Ok(chunk) = convert::decode_part(bytes.into()) {
+            let _ = EndpointDirectory::default().apply_delta(chunk);
         }
     }
 
@@ -143,7 +143,7 @@ proptest! {
     fn reports_come_back(report in Report::sample()) {
         let bytes = pb::TaskReport::from(&report).encode_to_vec();
         let wire = pb::TaskReport::decode(bytes.as_slice()).expect("what was encoded decodes");
-        let back: Report = rswarm_proto::convert::report(report.node, wire).expect("it is valid");
+        let back: Report = rswarm_proto::convert::decode_report(report.node, wire).expect("it is valid");
         prop_assert_eq!(back, report);
     }
 

@@ -23,7 +23,7 @@ const LARGE_LOG_RETAINED_MAX: u64 = 1000;
 /// Compacts the log early while its entries, which are all in memory, are too large. Runs as a task.
 pub(crate) async fn limit_memory(core: Arc<Core>) {
     let mut status = core.status.clone();
-    while let Some(max_bytes) = exceeded(&core, &mut status).await {
+    while let Some(max_bytes) = wait_until_over_limit(&core, &mut status).await {
         let now = status.borrow_and_update().clone();
         let keep = core.config.keep_entries.min(LARGE_LOG_RETAINED_MAX);
         let surplus = core.store.last_before_newest(max_bytes / 2).max(now.applied.saturating_sub(keep));
@@ -43,7 +43,7 @@ pub(crate) async fn limit_memory(core: Arc<Core>) {
 }
 
 /// Waits until the log exceeds its size limit, and returns that limit; `None` once the log is closed.
-async fn exceeded(core: &Core, status: &mut watch::Receiver<Status>) -> Option<u64> {
+async fn wait_until_over_limit(core: &Core, status: &mut watch::Receiver<Status>) -> Option<u64> {
     let max_bytes = core.config.log_bytes_max;
     let quiet_max_bytes = core.config.quiet_bytes_max.min(max_bytes);
     loop {
@@ -52,7 +52,7 @@ async fn exceeded(core: &Core, status: &mut watch::Receiver<Status>) -> Option<u
             return Some(max_bytes);
         }
         let has_grown = |now: &Status| now.last_log != last;
-        let growth = timeout(core.config.quiet, status.wait_for(has_grown)).await;
+        let growth = timeout(core.config.quiet_after, status.wait_for(has_grown)).await;
         let growth = growth.map(|grown| grown.map(drop));
         match growth {
             Ok(grown) => grown.ok()?,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 
-use crate::disk::Gauge;
+use crate::disk::DiskGauge;
 use crate::storage::medium::Media;
 use crate::{ClusterEpoch, ClusterTag, OpenError, RaftId};
 
@@ -23,7 +23,7 @@ pub struct Config {
     /// is accepted. Default [`ClusterEpoch::FIRST`].
     pub epoch: ClusterEpoch,
     /// Interval of a leader's heartbeats. Default 100 ms.
-    pub heartbeat: Duration,
+    pub heartbeat_interval: Duration,
     /// Minimum time that a follower waits after its leader's lease has ended before it stands for election.
     /// Default 200 ms.
     pub election_min: Duration,
@@ -41,7 +41,7 @@ pub struct Config {
     /// last snapshot is larger than this, that is the limit instead. Default 32 MiB.
     pub log_bytes_max: u64,
     /// Time without a new entry after which the log is quiet. Default 30 s.
-    pub quiet: Duration,
+    pub quiet_after: Duration,
     /// As `log_bytes_max`, for a quiet log. Default 4 MiB.
     pub quiet_bytes_max: u64,
     /// Size of a segment of the log, 64 KiB to 1 GiB; one is prepared in advance. Default 16 MiB.
@@ -56,7 +56,7 @@ pub struct Config {
     pub snapshot_timeout: Duration,
     /// Time for which the applied index may stay behind the committed one without moving, before
     /// [`crate::Status::stalled`] is set. Default 5 s.
-    pub stall: Duration,
+    pub stall_timeout: Duration,
     /// The simulated parts.
     #[cfg(feature = "sim")]
     pub sim: crate::sim::Sim,
@@ -70,20 +70,20 @@ impl Config {
             id,
             cluster,
             epoch: ClusterEpoch::FIRST,
-            heartbeat: Duration::from_millis(100),
+            heartbeat_interval: Duration::from_millis(100),
             election_min: Duration::from_millis(200),
             election_max: Duration::from_millis(400),
             snapshot_after_entries: 50_000,
             keep_entries: 10_000,
             log_bytes_max: 32 << 20,
-            quiet: Duration::from_secs(30),
+            quiet_after: Duration::from_secs(30),
             quiet_bytes_max: 4 << 20,
             segment_bytes: 16 << 20,
             request_timeout: Duration::from_secs(5),
             proposals_max: 8192,
             append_timeout: Duration::from_secs(2),
             snapshot_timeout: Duration::from_secs(30),
-            stall: Duration::from_secs(5),
+            stall_timeout: Duration::from_secs(5),
             #[cfg(feature = "sim")]
             sim: crate::sim::Sim::default(),
         }
@@ -91,7 +91,7 @@ impl Config {
 
     /// Timings for geographically distributed or slow managers: heartbeat 500 ms, election timeout 1.5 to 3 s.
     pub fn wide_area(mut self) -> Self {
-        self.heartbeat = Duration::from_millis(500);
+        self.heartbeat_interval = Duration::from_millis(500);
         self.election_min = Duration::from_millis(1500);
         self.election_max = Duration::from_millis(3000);
         self.append_timeout = Duration::from_secs(10);
@@ -105,7 +105,7 @@ impl Config {
     }
 
     /// The storage backend for the log's files.
-    pub(crate) fn media(&self, gauge: Gauge) -> Media {
+    pub(crate) fn storage_backend(&self, gauge: DiskGauge) -> Media {
         Media {
             gauge,
             #[cfg(feature = "sim")]
@@ -115,10 +115,12 @@ impl Config {
 
     pub(crate) fn to_openraft(&self) -> Result<openraft::Config, OpenError> {
         let wrong = |what: String| Err(OpenError::Config(what));
-        if self.heartbeat < Duration::from_millis(10) || self.heartbeat * 2 > self.election_min {
+        if self.heartbeat_interval < Duration::from_millis(10)
+            || self.heartbeat_interval * 2 > self.election_min
+        {
             return wrong(format!(
                 "heartbeat is {:?}; it must be at least 10 ms and at most half of election_min, {:?}",
-                self.heartbeat, self.election_min
+                self.heartbeat_interval, self.election_min
             ));
         }
         if self.election_min >= self.election_max {
@@ -136,7 +138,7 @@ impl Config {
         let election_max = millis(self.election_max);
         let config = openraft::Config {
             cluster_name: self.cluster.to_string(),
-            heartbeat_interval: millis(self.heartbeat),
+            heartbeat_interval: millis(self.heartbeat_interval),
             election_timeout_min: millis(self.election_min),
             election_timeout_max: election_max,
             install_snapshot_timeout: millis(self.snapshot_timeout),
@@ -157,8 +159,10 @@ impl Config {
             ..openraft::Config::default()
         };
         #[cfg(feature = "sim")]
-        let config =
-            openraft::Config { enable_leader_restore: Some(self.sim.flaws.restore_leader), ..config };
+        let config = openraft::Config {
+            enable_leader_restore: Some(self.sim.injected_faults.restore_leader),
+            ..config
+        };
         config.validate().map_err(|error| OpenError::Config(error.to_string()))
     }
 }

@@ -11,22 +11,22 @@ use crate::RaftId;
 
 /// The state of a manager's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Disk {
+pub struct DiskStatus {
     /// Whether there is no space for the next segment of the log.
     pub full: bool,
     /// Duration of the current sync so far.
-    pub waiting: Duration,
+    pub current_sync: Duration,
     /// Median duration of the last syncs.
-    pub median: Duration,
+    pub median_sync: Duration,
 }
 
 /// A directory without enough space.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Full {
+pub struct DiskFull {
     /// The directory of the log.
     pub dir: PathBuf,
     /// The number of bytes needed.
-    pub wanted: u64,
+    pub needed_bytes: u64,
 }
 
 /// A leader transfers leadership if a sync takes longer than this.
@@ -41,12 +41,16 @@ const TENURE_MIN: Duration = Duration::from_secs(10);
 /// The manager to which a leader should transfer leadership, after leading for `led`. `others` are the responsive
 /// voters. The successor has no reason to transfer it back: its disk has space, is not stalled, and is much faster
 /// if slowness is the reason.
-pub(crate) fn successor(mine: Disk, others: &BTreeMap<RaftId, Disk>, led: Duration) -> Option<RaftId> {
-    let able = others.iter().filter(|(_, disk)| !disk.full && disk.waiting < STALL_THRESHOLD / 2);
-    let (best, disk) = able.min_by_key(|(_, disk)| disk.median)?;
-    let much_faster = disk.median * SPEEDUP_MIN <= mine.median;
-    let slow = mine.median >= SLOW_SYNC_THRESHOLD && much_faster && led >= TENURE_MIN;
-    (mine.full || mine.waiting >= STALL_THRESHOLD || slow).then_some(*best)
+pub(crate) fn choose_successor(
+    mine: DiskStatus,
+    others: &BTreeMap<RaftId, DiskStatus>,
+    led: Duration,
+) -> Option<RaftId> {
+    let able = others.iter().filter(|(_, disk)| !disk.full && disk.current_sync < STALL_THRESHOLD / 2);
+    let (best, disk) = able.min_by_key(|(_, disk)| disk.median_sync)?;
+    let much_faster = disk.median_sync * SPEEDUP_MIN <= mine.median_sync;
+    let slow = mine.median_sync >= SLOW_SYNC_THRESHOLD && much_faster && led >= TENURE_MIN;
+    (mine.full || mine.current_sync >= STALL_THRESHOLD || slow).then_some(*best)
 }
 
 /// Number of syncs from which the median is computed.
@@ -54,64 +58,64 @@ const SYNC_SAMPLES: usize = 15;
 
 /// The disk metrics of the log's writer; clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Gauge(Arc<Mutex<Reading>>);
+pub(crate) struct DiskGauge(Arc<Mutex<Reading>>);
 
 #[derive(Debug, Default)]
 struct Reading {
-    syncing: Option<Instant>,
-    last: VecDeque<Duration>,
-    full: Option<Full>,
+    sync_started: Option<Instant>,
+    recent_syncs: VecDeque<Duration>,
+    full: Option<DiskFull>,
 }
 
-impl Gauge {
+impl DiskGauge {
     /// Records the start of a sync, unless one is in progress.
     pub(crate) fn begin(&self) {
-        self.reading().syncing.get_or_insert_with(Instant::now);
+        self.lock_reading().sync_started.get_or_insert_with(Instant::now);
     }
 
     /// Records the end of a sync.
-    pub(crate) fn end(&self) {
-        let mut reading = self.reading();
-        let Some(since) = reading.syncing.take() else { return };
-        if reading.last.len() == SYNC_SAMPLES {
-            reading.last.pop_front();
+    pub(crate) fn end_sync(&self) {
+        let mut reading = self.lock_reading();
+        let Some(since) = reading.sync_started.take() else { return };
+        if reading.recent_syncs.len() == SYNC_SAMPLES {
+            reading.recent_syncs.pop_front();
         }
-        reading.last.push_back(since.elapsed());
+        reading.recent_syncs.push_back(since.elapsed());
     }
 
     /// Records that there is no space for `wanted` bytes, and logs it once.
-    pub(crate) fn fill(&self, dir: &Path, wanted: u64) {
-        let mut reading = self.reading();
+    pub(crate) fn record_full(&self, dir: &Path, wanted: u64) {
+        let mut reading = self.lock_reading();
         if reading.full.is_none() {
             tracing::error!(dir = %dir.display(), wanted, "no space left for the log; rejecting proposals until space is freed");
-            reading.full = Some(Full { dir: dir.to_owned(), wanted });
+            reading.full = Some(DiskFull { dir: dir.to_owned(), needed_bytes: wanted });
         }
     }
 
     pub(crate) fn clear(&self) {
-        if let Some(full) = self.reading().full.take() {
+        if let Some(full) = self.lock_reading().full.take() {
             tracing::info!(dir = %full.dir.display(), "there is space for the log again");
         }
     }
 
     /// The directory that lacks space, if it does.
-    pub(crate) fn full(&self) -> Option<Full> {
-        self.reading().full.clone()
+    pub(crate) fn full(&self) -> Option<DiskFull> {
+        self.lock_reading().full.clone()
     }
 
     /// The current state of the disk.
-    pub(crate) fn disk(&self) -> Disk {
-        let reading = self.reading();
-        let mut last: Vec<Duration> = reading.last.iter().copied().collect();
+    pub(crate) fn disk_status(&self) -> DiskStatus {
+        let reading = self.lock_reading();
+        let mut last: Vec<Duration> = reading.recent_syncs.iter().copied().collect();
         last.sort_unstable();
-        Disk {
+        DiskStatus {
             full: reading.full.is_some(),
-            waiting: reading.syncing.map_or(Duration::ZERO, |since| since.elapsed()),
-            median: last.get(last.len() / 2).copied().unwrap_or_default(),
+            current_sync: reading.sync_started.map_or(Duration::ZERO, |since| since.elapsed()),
+            median_sync: last.get(last.len() / 2).copied().unwrap_or_default(),
         }
     }
 
-    fn reading(&self) -> MutexGuard<'_, Reading> {
+    fn lock_reading(&self) -> MutexGuard<'_, Reading> {
         self.0.lock().expect("nothing panics while it holds this lock")
     }
 }
@@ -121,13 +125,13 @@ mod tests {
     use super::*;
 
     /// Parses "full", "stuck 1500" (the current sync) and "5" (the median), in milliseconds.
-    fn disk(message: &str) -> Disk {
+    fn disk(message: &str) -> DiskStatus {
         let millis = |text: &str| Duration::from_millis(text.parse().unwrap());
         match message.split_once(' ') {
-            Some(("stuck", time)) => Disk { waiting: millis(time), ..Disk::default() },
+            Some(("stuck", time)) => DiskStatus { current_sync: millis(time), ..DiskStatus::default() },
             Some(_) => panic!("{message}"),
-            None if message == "full" => Disk { full: true, ..Disk::default() },
-            None => Disk { median: millis(message), ..Disk::default() },
+            None if message == "full" => DiskStatus { full: true, ..DiskStatus::default() },
+            None => DiskStatus { median_sync: millis(message), ..DiskStatus::default() },
         }
     }
 
@@ -154,26 +158,29 @@ mod tests {
         ];
         for (mine, others, led, expected) in cases {
             let others = (2..).map(RaftId).zip(others.iter().map(|message| disk(message))).collect();
-            let chosen = successor(disk(mine), &others, Duration::from_secs(led));
+            let chosen = choose_successor(disk(mine), &others, Duration::from_secs(led));
             assert_eq!(chosen, expected.map(RaftId), "{mine} among {others:?} after {led} s");
         }
     }
 
     #[test]
     fn a_gauge_tells_the_usual_from_the_present() {
-        let gauge = Gauge::default();
-        assert_eq!(gauge.disk(), Disk::default());
+        let gauge = DiskGauge::default();
+        assert_eq!(gauge.disk_status(), DiskStatus::default());
         for _ in 0..SYNC_SAMPLES {
             gauge.begin();
-            gauge.end();
+            gauge.end_sync();
         }
         gauge.begin();
         std::thread::sleep(Duration::from_millis(20));
-        let disk = gauge.disk();
-        assert!(disk.waiting >= Duration::from_millis(20) && disk.median < disk.waiting, "{disk:?}");
-        gauge.fill(Path::new("/somewhere"), 7);
-        assert_eq!(gauge.full(), Some(Full { dir: "/somewhere".into(), wanted: 7 }));
+        let disk = gauge.disk_status();
+        assert!(
+            disk.current_sync >= Duration::from_millis(20) && disk.median_sync < disk.current_sync,
+            "{disk:?}"
+        );
+        gauge.record_full(Path::new("/somewhere"), 7);
+        assert_eq!(gauge.full(), Some(DiskFull { dir: "/somewhere".into(), needed_bytes: 7 }));
         gauge.clear();
-        assert!(!gauge.disk().full);
+        assert!(!gauge.disk_status().full);
     }
 }

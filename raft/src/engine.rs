@@ -11,12 +11,12 @@ use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftErr
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::disk::{Disk, Full};
+use crate::disk::{DiskFull, DiskStatus};
 use crate::network::PeerContext;
 use crate::status::{Metrics, WatchReceiverOf};
 use crate::storage::log::LogStore;
 use crate::storage::machine::Machine;
-use crate::storage::off_thread;
+use crate::storage::run_blocking;
 use crate::storage::snapshot::Snapshots;
 use crate::types::{Command, Types};
 use crate::wire::COMMAND_BYTES_MAX;
@@ -26,11 +26,11 @@ pub(crate) type Raft = openraft::Raft<Types, Machine>;
 
 /// The result of a proposal that was committed and applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proposed {
+pub struct ProposalResult {
     /// The entry's index.
     pub index: u64,
     /// The response of the state machine.
-    pub answer: Bytes,
+    pub response: Bytes,
 }
 
 /// The data shared by the log's parts and tasks.
@@ -39,9 +39,9 @@ pub(crate) struct Core {
     pub(crate) raft: Raft,
     pub(crate) context: Arc<PeerContext>,
     pub(crate) status: watch::Receiver<Status>,
-    pub(crate) publisher: Arc<watch::Sender<Status>>,
+    pub(crate) status_sender: Arc<watch::Sender<Status>>,
     /// Locked during a change of membership.
-    pub(crate) changing: tokio::sync::Mutex<()>,
+    pub(crate) membership_lock: tokio::sync::Mutex<()>,
     /// The index of the last entry applied here; ahead of the status.
     pub(crate) applied: watch::Receiver<u64>,
     pub(crate) proposals: Semaphore,
@@ -57,7 +57,7 @@ impl Core {
                 status.quorum_seen_at = Some(std::time::Instant::now())
             }
             Role::Leader => {}
-            _ => status.quorum_seen_at = self.context.heard.at(),
+            _ => status.quorum_seen_at = self.context.leader_contact.last_contact(),
         }
         status
     }
@@ -72,7 +72,7 @@ impl Core {
         Some(found.clone())
     }
 
-    pub(crate) async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
+    pub(crate) async fn propose(&self, command: Bytes) -> Result<ProposalResult, ProposeError> {
         if command.len() > COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: command.len() });
         }
@@ -104,7 +104,7 @@ impl Core {
             }
         };
         match written {
-            Ok(written) => Ok(Proposed { index: written.log_id.index, answer: written.data }),
+            Ok(written) => Ok(ProposalResult { index: written.log_id.index, response: written.data }),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
                 Err(match self.redirect_target(&forward) {
                     Some(leader) => ProposeError::NotLeader { leader },
@@ -112,14 +112,14 @@ impl Core {
                 })
             }
             Err(RaftError::APIError(error)) => Err(ProposeError::Unknown(error.to_string())),
-            Err(RaftError::Fatal(error)) => Err(self.stopped(error)),
+            Err(RaftError::Fatal(error)) => Err(self.stopped_error(error)),
         }
     }
 
     /// Without space for the log, waits for another manager to take over leadership. If none can, proposals
     /// are rejected.
     async fn ensure_disk_space(&self) -> Result<(), ProposeError> {
-        let full = || self.full().filter(|_| self.status.borrow().is_leader());
+        let full = || self.disk_full().filter(|_| self.status.borrow().is_leader());
         if full().is_none() {
             return Ok(());
         }
@@ -128,20 +128,20 @@ impl Core {
         full().map_or(Ok(()), |full| Err(ProposeError::Full(full)))
     }
 
-    pub(crate) fn full(&self) -> Option<Full> {
+    pub(crate) fn disk_full(&self) -> Option<DiskFull> {
         #[cfg(feature = "sim")]
         if self.config.sim.disk.as_ref().is_some_and(crate::sim::Disk::is_full) {
-            return Some(Full { dir: self.config.dir.clone(), wanted: self.config.segment_bytes });
+            return Some(DiskFull { dir: self.config.dir.clone(), needed_bytes: self.config.segment_bytes });
         }
         self.store.gauge().full()
     }
 
-    pub(crate) fn disk(&self) -> Disk {
-        Disk { full: self.full().is_some(), ..self.store.gauge().disk() }
+    pub(crate) fn disk_status(&self) -> DiskStatus {
+        DiskStatus { full: self.disk_full().is_some(), ..self.store.gauge().disk_status() }
     }
 
     /// The disks of the other voters that this leader hears from.
-    pub(crate) fn disks_of_voters(&self) -> BTreeMap<RaftId, Disk> {
+    pub(crate) fn disks_of_voters(&self) -> BTreeMap<RaftId, DiskStatus> {
         let metrics = self.raft.metrics().current();
         let heard = self.acked_within(&metrics, self.config.election_max);
         let disks = self.context.disks.lock().expect("nothing panics while it holds this lock");
@@ -160,7 +160,7 @@ impl Core {
 
     /// The error of a proposal after the log has stopped. If that was before the proposal, nothing was
     /// proposed; otherwise the outcome is unknown.
-    fn stopped(&self, error: impl Display) -> ProposeError {
+    fn stopped_error(&self, error: impl Display) -> ProposeError {
         match self.status.borrow().role {
             Role::Stopped => ProposeError::Stopped(error.to_string()),
             _ => ProposeError::Unknown(error.to_string()),
@@ -177,7 +177,7 @@ impl Core {
         }
     }
 
-    pub(crate) async fn transfer(&self, to: Option<RaftId>) -> Result<Member, TransferError> {
+    pub(crate) async fn transfer_leadership(&self, to: Option<RaftId>) -> Result<Member, TransferError> {
         let status = self.status();
         if !status.is_leader() {
             return Err(TransferError::NotLeader { leader: status.leader });
@@ -189,9 +189,9 @@ impl Core {
             }
             Some(to) => to,
             None => {
-                self.wait_for_acks(|metrics| self.successor(metrics).is_some()).await;
+                self.wait_for_acks(|metrics| self.best_successor(metrics).is_some()).await;
                 let metrics = self.raft.metrics().current();
-                self.successor(&metrics).ok_or(TransferError::NoCandidate)?
+                self.best_successor(&metrics).ok_or(TransferError::NoCandidate)?
             }
         };
         let triggered = self.raft.trigger().transfer_leader(to.0).await;
@@ -204,7 +204,7 @@ impl Core {
     }
 
     /// The voter that can take over fastest.
-    fn successor(&self, metrics: &Metrics) -> Option<RaftId> {
+    fn best_successor(&self, metrics: &Metrics) -> Option<RaftId> {
         let replication = metrics.replication.as_ref()?;
         let reachable = self.acked_within(metrics, self.config.election_max);
         metrics
@@ -218,7 +218,7 @@ impl Core {
     /// Waits for members to respond, since openraft forgets their last responses at each change of
     /// membership.
     pub(crate) async fn wait_for_acks(&self, enough: impl Fn(&Metrics) -> bool) -> bool {
-        let deadline = Instant::now() + self.config.election_max + self.config.heartbeat;
+        let deadline = Instant::now() + self.config.election_max + self.config.heartbeat_interval;
         let mut metrics = self.raft.metrics();
         loop {
             if enough(&metrics.current()) {
@@ -245,11 +245,11 @@ impl Core {
             tracing::error!(%error, "the Raft task failed while stopping");
         }
         let store = self.store.clone();
-        if let Err(error) = off_thread(move || store.close()).await {
+        if let Err(error) = run_blocking(move || store.close()).await {
             tracing::error!(%error, "the log could not be closed");
         }
         self.snapshots.close();
-        self.publisher.send_modify(|status| {
+        self.status_sender.send_modify(|status| {
             status.role = Role::Stopped;
             status.leader = None;
         });

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::{ClusterEpoch, ClusterTag, Full, Member, RaftId};
+use crate::{ClusterEpoch, ClusterTag, DiskFull, Member, RaftId};
 
 /// Why a log could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -69,8 +69,8 @@ pub enum ProposeError {
     Unknown(String),
     /// This manager leads, there is no space for its log, and no other manager can lead. The command is not in
     /// the log.
-    #[error("no space left in {} for the manager's log, which needs {} MiB more", .0.dir.display(), .0.wanted >> 20)]
-    Full(Full),
+    #[error("no space left in {} for the manager's log, which needs {} MiB more", .0.dir.display(), .0.needed_bytes >> 20)]
+    Full(DiskFull),
     #[error("the command is too large: {bytes} bytes (maximum {})", crate::COMMAND_BYTES_MAX)]
     TooLarge { bytes: usize },
     #[error("the log is not running: {0}")]

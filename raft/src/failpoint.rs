@@ -5,9 +5,9 @@ use std::io;
 /// Marks a point in the code. Fails only if a simulation has just cut the power here; does nothing in a
 /// release.
 #[inline]
-pub(crate) fn reach(point: &'static str) -> io::Result<()> {
+pub(crate) fn check_failpoint(point: &'static str) -> io::Result<()> {
     #[cfg(feature = "sim")]
-    return crate::sim::reach(point);
+    return crate::sim::check_failpoint(point);
     #[cfg(not(feature = "sim"))]
     {
         let _ = point;

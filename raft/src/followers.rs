@@ -16,7 +16,7 @@ pub struct Follower {
     /// The last index up to which its log equals the leader's.
     pub matched: u64,
     /// Time since its last acknowledgment; `None` if there was none in this term.
-    pub silent: Option<Duration>,
+    pub since_last_ack: Option<Duration>,
 }
 
 impl Log {
@@ -31,7 +31,7 @@ impl Log {
             .map(|(id, matched)| Follower {
                 id: RaftId(*id),
                 matched: matched.map_or(0, |matched| matched.index),
-                silent: heard(*id).map(|at| at.elapsed()),
+                since_last_ack: heard(*id).map(|at| at.elapsed()),
             })
             .collect()
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use crate::failpoint::reach;
+use crate::failpoint::check_failpoint;
 use crate::log::open_wal;
 use crate::storage::snapshot::Snapshots;
-use crate::storage::wal::{Done, Op};
+use crate::storage::wal::{Completion, Op};
 use crate::storage::{Dir, Identity};
 use crate::types::{Entry, LogId, Membership, Payload, Vote};
 use crate::{ClusterEpoch, Config, Member, OpenError};
@@ -31,7 +31,7 @@ pub fn force_new_cluster(config: &Config, me: &Member, tail: u32) -> Result<Clus
     // The snapshots must be readable here, as they must when the log is opened.
     let snapshots = Snapshots::open(dir.clone())?;
     let (wal, recovered) = open_wal(&dir, config)?;
-    snapshots.reach(recovered.purged)?;
+    snapshots.check_covers(recovered.purged)?;
     let Some(last) = recovered.last else {
         return Err(OpenError::Empty { dir: config.dir.clone() });
     };
@@ -44,11 +44,11 @@ pub fn force_new_cluster(config: &Config, me: &Member, tail: u32) -> Result<Clus
     let log_id = LogId { leader_id: vote.leader_id, index: last.index + 1 };
     let entry = Entry { log_id, payload: Payload::Membership(membership) };
 
-    let reached = |point| reach(point).map_err(|error| OpenError::io(&config.dir, error));
+    let reached = |point| check_failpoint(point).map_err(|error| OpenError::io(&config.dir, error));
     reached("force.begin")?;
     let epoch = recovered.epoch.next(tail);
     let (done, completion) = oneshot::channel();
-    wal.push(Op::Force { epoch, vote, entry, done: Done::Notify(done) });
+    wal.push(Op::Force { epoch, vote, entry, done: Completion::Notify(done) });
     wal.close();
     match completion.blocking_recv() {
         Ok(Ok(())) => reached("force.written").map(|()| epoch),

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use crate::failpoint::reach;
+use crate::failpoint::check_failpoint;
 use crate::log::open_wal;
 use crate::storage::snapshot::Snapshots;
-use crate::storage::wal::{Done, Op, Wal};
+use crate::storage::wal::{Completion, Op, Wal};
 use crate::storage::{Dir, Identity, exists};
 use crate::types::{LeaderId, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
 use crate::{Config, Frozen, Member, OpenError};
@@ -38,29 +38,29 @@ pub fn begin_with(config: &Config, me: &Member, index: u64, state: Box<dyn Froze
         .map_err(|error| start(error.to_string()))?;
     let last_membership = StoredMembership::new(Some(last), membership);
 
-    reach("begin.snapshot").map_err(io)?;
+    check_failpoint("begin.snapshot").map_err(io)?;
     let snapshots = Snapshots::open(dir.clone())?;
     let write = || {
         let mut file = snapshots.create(SnapshotMeta { last_log_id: Some(last), last_membership })?;
         state.write(&mut file)?;
-        snapshots.adopt(file.finish()?)?;
-        reach("begin.vote")
+        snapshots.install(file.finish()?)?;
+        check_failpoint("begin.vote")
     };
     write().map_err(io)?;
 
     let (wal, _) = open_wal(&dir, config)?;
     let written = write_through(&wal, |done| Op::Vote { vote: Vote::new(TERM, me.id.0), done })
-        .and_then(|()| reach("begin.purge"))
+        .and_then(|()| check_failpoint("begin.purge"))
         .and_then(|()| write_through(&wal, |done| Op::Purge { upto: last, done }))
-        .and_then(|()| reach("begun"));
+        .and_then(|()| check_failpoint("begun"));
     wal.close();
     written.map_err(io)
 }
 
 /// Writes a record, and waits until it is durable.
-fn write_through(wal: &Wal, op: impl FnOnce(Done) -> Op) -> std::io::Result<()> {
+fn write_through(wal: &Wal, op: impl FnOnce(Completion) -> Op) -> std::io::Result<()> {
     let (done, completion) = oneshot::channel();
-    wal.push(op(Done::Notify(done)));
+    wal.push(op(Completion::Notify(done)));
     let ended = || std::io::Error::other("the WAL writer stopped unexpectedly");
     completion.blocking_recv().unwrap_or_else(|_| Err(ended()))
 }

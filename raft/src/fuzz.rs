@@ -25,7 +25,7 @@ pub fn frame(bytes: &[u8]) {
     };
     let me = RaftId(envelope.to);
     let Ok((from, body)) = wire::open(identity, me, frame) else { return };
-    let again = wire::open(identity, me, wire::seal(identity, from, me, body.clone()));
+    let again = wire::open(identity, me, wire::encode_envelope(identity, from, me, body.clone()));
     assert_eq!(again, Ok((from, body.clone())), "the frame does not round-trip");
     wire::understand(body);
 }

@@ -39,8 +39,8 @@ use std::io::{self, Read, Write};
 use bytes::Bytes;
 
 pub use config::Config;
-pub use disk::{Disk, Full};
-pub use engine::Proposed;
+pub use disk::{DiskFull, DiskStatus};
+pub use engine::ProposalResult;
 pub use error::{ChangeError, OpenError, ProposeError, ReadError, TransferError};
 pub use followers::Follower;
 pub use force::force_new_cluster;

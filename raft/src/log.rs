@@ -12,15 +12,15 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use crate::disk::{self, Disk, Full};
-use crate::engine::{Core, Proposed, Raft};
+use crate::disk::{self, DiskFull, DiskStatus};
+use crate::engine::{Core, ProposalResult, Raft};
 use crate::network::{LeaderContact, Network, PeerContext};
-use crate::reads::Reads;
+use crate::reads::ReadQueue;
 use crate::storage::log::LogStore;
 use crate::storage::machine::Machine;
 use crate::storage::snapshot::Snapshots;
 use crate::storage::wal::{Recovered, Wal};
-use crate::storage::{Dir, Identity, off_thread};
+use crate::storage::{Dir, Identity, run_blocking};
 use crate::wire::ClusterIdentity;
 use crate::{
     ChangeError, ClusterEpoch, Config, Member, MemberRole, OpenError, ProposeError, RaftId, Role,
@@ -37,7 +37,7 @@ pub struct Log(Arc<Handle>);
 
 struct Handle {
     core: Arc<Core>,
-    reads: Reads,
+    reads: ReadQueue,
     /// The last clone may be dropped outside of the runtime.
     runtime: tokio::runtime::Handle,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -91,15 +91,15 @@ impl Log {
         let settings = Arc::new(config.to_openraft()?);
         let (store, snapshots, epoch) = {
             let config = config.clone();
-            off_thread(move || open_storage(&config))
+            run_blocking(move || open_storage(&config))
                 .await
                 .map_err(|error| OpenError::Start { dir: Default::default(), reason: error.to_string() })??
         };
         let context = Arc::new(PeerContext {
-            me: config.id,
+            local_id: config.id,
             identity: ClusterIdentity { cluster: config.cluster, epoch },
             #[cfg(feature = "sim")]
-            flaws: config.sim.flaws,
+            flaws: config.sim.injected_faults,
             transport,
             append_timeout: config.append_timeout,
             snapshot_timeout: config.snapshot_timeout,
@@ -107,12 +107,12 @@ impl Log {
             log: store.clone(),
             snapshots_sent: AtomicU64::new(0),
             removed_by: AtomicU64::new(0),
-            heard: LeaderContact::default(),
+            leader_contact: LeaderContact::default(),
             members: Mutex::default(),
-            seen: Mutex::default(),
-            superseded: AtomicU64::new(0),
+            last_seen: Mutex::default(),
+            superseded_by: AtomicU64::new(0),
             disks: Mutex::default(),
-            full: Mutex::default(),
+            disk_full_members: Mutex::default(),
         });
         let machine = Machine::new(machine, snapshots.clone());
         let applied = machine.applied();
@@ -121,7 +121,7 @@ impl Log {
         let raft = match started {
             Ok(raft) => raft,
             Err(error) => {
-                drop(off_thread(move || store.close()).await);
+                drop(run_blocking(move || store.close()).await);
                 snapshots.close();
                 return Err(OpenError::Start { dir: config.dir, reason: error.to_string() });
             }
@@ -134,8 +134,14 @@ impl Log {
             tracing::debug!("starting an election immediately as the only voter");
         }
 
-        let heartbeat = config.heartbeat;
-        let first = Status { id: config.id, role: Role::Learner, epoch, heartbeat, ..Status::default() };
+        let heartbeat = config.heartbeat_interval;
+        let first = Status {
+            id: config.id,
+            role: Role::Learner,
+            epoch,
+            heartbeat_interval: heartbeat,
+            ..Status::default()
+        };
         let (publisher, status) = watch::channel(first);
         let publisher = Arc::new(publisher);
         let (metrics, server_metrics) = (raft.metrics(), raft.server_metrics());
@@ -144,19 +150,19 @@ impl Log {
             server_metrics,
             publisher.clone(),
             context.clone(),
-            (heartbeat, config.stall),
+            (heartbeat, config.stall_timeout),
         );
         let mut tasks = vec![tokio::spawn(publishing)];
-        let (reads, read_requests) = Reads::new();
+        let (reads, read_requests) = ReadQueue::new();
         let core = Arc::new(Core {
             proposals: Semaphore::new(config.proposals_max),
-            changing: tokio::sync::Mutex::new(()),
+            membership_lock: tokio::sync::Mutex::new(()),
             config,
             raft,
             context,
             status,
             applied,
-            publisher,
+            status_sender: publisher,
             store,
             snapshots,
         });
@@ -197,7 +203,7 @@ impl Log {
     ///
     /// # Errors
     /// See [`ProposeError`], which tells whether the command may still be committed.
-    pub async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
+    pub async fn propose(&self, command: Bytes) -> Result<ProposalResult, ProposeError> {
         self.0.core.propose(command).await
     }
 
@@ -222,25 +228,25 @@ impl Log {
 
     /// When this member last heard from a leader other than itself; `None` if it has not since it started.
     pub fn leader_seen_at(&self) -> Option<std::time::Instant> {
-        self.0.core.context.heard.at()
+        self.0.core.context.leader_contact.last_contact()
     }
 
     /// When another member last sent a message to this one. Followers only hear from each other while there
     /// is no leader.
-    pub fn heard_from(&self, id: RaftId) -> Option<std::time::Instant> {
-        let seen = self.0.core.context.seen.lock().expect("nothing panics while it holds this lock");
+    pub fn last_contact(&self, id: RaftId) -> Option<std::time::Instant> {
+        let seen = self.0.core.context.last_seen.lock().expect("nothing panics while it holds this lock");
         seen.get(&id).copied()
     }
 
     /// The state of the disk that holds this log.
-    pub fn disk(&self) -> Disk {
-        self.0.core.disk()
+    pub fn disk_status(&self) -> DiskStatus {
+        self.0.core.disk_status()
     }
 
     /// The directory that lacks space for this log, and the amount needed, if it does. Proposals are rejected
     /// until there is space.
-    pub fn full(&self) -> Option<Full> {
-        self.0.core.full()
+    pub fn disk_full(&self) -> Option<DiskFull> {
+        self.0.core.disk_full()
     }
 
     /// The other members without space for their log, as far as this one knows.
@@ -287,8 +293,8 @@ impl Log {
 
     /// Transfers leadership to `to`, or to the voter with the most complete log, and returns the new leader.
     /// Proposals in the meantime fail with [`ProposeError::NotLeader`].
-    pub async fn transfer(&self, to: Option<RaftId>) -> Result<Member, TransferError> {
-        self.0.core.transfer(to).await
+    pub async fn transfer_leadership(&self, to: Option<RaftId>) -> Result<Member, TransferError> {
+        self.0.core.transfer_leadership(to).await
     }
 
     /// Transfers leadership if this manager has it and another can take it, stops the log, and unlocks the
@@ -296,7 +302,7 @@ impl Log {
     pub async fn shutdown(&self) {
         let core = &self.0.core;
         if self.status().is_leader()
-            && let Err(error) = core.transfer(None).await
+            && let Err(error) = core.transfer_leadership(None).await
         {
             tracing::info!(reason = %error, "shutting down without handing over leadership");
         }
@@ -322,7 +328,7 @@ impl Log {
 }
 
 pub(crate) fn open_wal(dir: &Dir, config: &Config) -> Result<(Wal, Recovered), OpenError> {
-    let media = config.media(dir.gauge.clone());
+    let media = config.storage_backend(dir.gauge.clone());
     Wal::open(&dir.path, dir.identity, dir.key.clone(), config.segment_bytes, config.epoch, &media)
 }
 
@@ -336,7 +342,7 @@ fn open_storage(config: &Config) -> Result<(LogStore, Snapshots, ClusterEpoch), 
         let known = config.epoch;
         return Err(OpenError::Outdated { dir: config.dir.clone(), found: epoch, known });
     }
-    snapshots.reach(recovered.purged)?;
+    snapshots.check_covers(recovered.purged)?;
     Ok((LogStore::new(wal, recovered, dir.gauge.clone()), snapshots, epoch))
 }
 
@@ -348,12 +354,12 @@ async fn step_down_on_bad_disk(core: Arc<Core>) {
         let Ok(term) = status.wait_for(Status::is_leader).await.map(|status| status.term) else { return };
         let since = Instant::now();
         let left = |status: &Status| !status.is_leader() || status.term != term;
-        let pause = 2 * core.config.heartbeat;
+        let pause = 2 * core.config.heartbeat_interval;
         while timeout(pause, status.wait_for(left)).await.map(drop).is_err() {
-            let (mine, others) = (core.disk(), core.disks_of_voters());
-            let Some(to) = disk::successor(mine, &others, since.elapsed()) else { continue };
+            let (mine, others) = (core.disk_status(), core.disks_of_voters());
+            let Some(to) = disk::choose_successor(mine, &others, since.elapsed()) else { continue };
             tracing::warn!(%to, ?mine, "transferring leadership because the disk is full or slow");
-            if let Err(error) = core.transfer(Some(to)).await {
+            if let Err(error) = core.transfer_leadership(Some(to)).await {
                 tracing::warn!(%error, "cannot transfer leadership");
             }
         }

@@ -22,7 +22,7 @@ pub(crate) struct MatchIndexProbe {
     /// Number of snapshots sent to any follower when the search began.
     snapshots: u64,
     /// The follower has all entries up to this one.
-    pub(crate) known: Option<LogId>,
+    pub(crate) known_match: Option<LogId>,
     /// The entry that the follower is being asked about.
     probed: Option<LogId>,
     /// Whether the probe was sent; once is enough.
@@ -32,7 +32,7 @@ pub(crate) struct MatchIndexProbe {
 impl MatchIndexProbe {
     /// A search that begins after this number of snapshots has been sent.
     pub(crate) fn new(snapshots: u64) -> Self {
-        Self { matched: AtomicU64::new(0), snapshots, known: None, probed: None, is_done: false }
+        Self { matched: AtomicU64::new(0), snapshots, known_match: None, probed: None, is_done: false }
     }
 
     /// The probe to send before a stream that begins with `first`, if that is a step of a search.
@@ -72,7 +72,7 @@ impl MatchIndexProbe {
             AppendEntriesResponse::Conflict => None,
             AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
                 let known = self.probed?;
-                self.known = Some(known);
+                self.known_match = Some(known);
                 let index = self.matched.load(Ordering::Relaxed) + 1;
                 Some(StreamAppendError::Conflict(LogId { index, ..known }))
             }
@@ -81,7 +81,7 @@ impl MatchIndexProbe {
 }
 
 /// Removes the entries that the follower already has.
-pub(crate) fn without_known(mut request: AppendRequest, known: Option<LogId>) -> AppendRequest {
+pub(crate) fn trim_matched_entries(mut request: AppendRequest, known: Option<LogId>) -> AppendRequest {
     let count = request.entries.partition_point(|entry| Some(entry.log_id) <= known);
     if let Some(last) = request.entries.drain(..count).next_back() {
         request.prev_log_id = Some(last.log_id);

@@ -46,7 +46,7 @@ pub(crate) async fn finish_changes(core: Arc<Core>) {
         }
         {
             // The holder of this lock is changing the membership in this very term, and completes its change.
-            let _guard = core.changing.lock().await;
+            let _guard = core.membership_lock.lock().await;
             if unfinished(&core.status.borrow()) {
                 tracing::info!("finishing a change of voters that an earlier leader began");
                 let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
@@ -59,8 +59,8 @@ pub(crate) async fn finish_changes(core: Arc<Core>) {
     }
 }
 
-fn reached(point: &'static str) -> Result<(), ChangeError> {
-    crate::failpoint::reach(point).map_err(|error| ChangeError::Unknown(error.to_string()))
+fn check_failpoint(point: &'static str) -> Result<(), ChangeError> {
+    crate::failpoint::check_failpoint(point).map_err(|error| ChangeError::Unknown(error.to_string()))
 }
 
 impl Core {
@@ -79,11 +79,11 @@ impl Core {
             MemberRole::Voter => MAKE_VOTER,
             MemberRole::Learner => MAKE_LEARNER,
         };
-        self.change(ChangePb {
+        self.change_membership(ChangePb {
             id: member.id.0,
             addr: member.addr,
             node: member.node,
-            what,
+            action: what,
             within_ms: millis(within),
         })
         .await
@@ -92,19 +92,20 @@ impl Core {
     /// Implements [`Log::remove`](crate::Log::remove).
     pub(crate) async fn remove(&self, id: RaftId) -> Result<(), ChangeError> {
         let within_ms = millis(2 * self.config.request_timeout);
-        let change = ChangePb { id: id.0, addr: String::new(), node: String::new(), what: REMOVE, within_ms };
-        self.change(change).await
+        let change =
+            ChangePb { id: id.0, addr: String::new(), node: String::new(), action: REMOVE, within_ms };
+        self.change_membership(change).await
     }
 
     /// Makes the change here if this manager leads, or forwards it to the leader.
-    async fn change(&self, change: ChangePb) -> Result<(), ChangeError> {
+    async fn change_membership(&self, change: ChangePb) -> Result<(), ChangeError> {
         let deadline = Instant::now() + Duration::from_millis(change.within_ms.min(1 << 32));
         let mut error = ChangeError::NotLeader { leader: None };
         for _ in 0..4 {
-            let known = |status: &Status| status.leader.is_some() || status.failed.is_some();
+            let known = |status: &Status| status.leader.is_some() || status.fatal_error.is_some();
             let status = self.wait(4 * self.config.election_max, known).await;
             let status = status.ok_or(ChangeError::NotLeader { leader: None })?;
-            if let Some(reason) = status.failed {
+            if let Some(reason) = status.fatal_error {
                 return Err(ChangeError::Stopped(reason));
             }
             let Some(leader) = status.leader else { continue };
@@ -117,7 +118,7 @@ impl Core {
                 result => return result,
             }
             let moved = |now: &Status| now.leader.as_ref() != Some(&leader);
-            self.wait(self.config.heartbeat, moved).await;
+            self.wait(self.config.heartbeat_interval, moved).await;
         }
         Err(error)
     }
@@ -145,60 +146,60 @@ impl Core {
     pub(crate) async fn handle_change(&self, change: ChangePb) -> Body {
         let within = Duration::from_millis(change.within_ms.min(1 << 32));
         match self.apply_change(&change, Instant::now() + within).await {
-            Err(ChangeError::NotLeader { .. }) => self.not_leader(),
+            Err(ChangeError::NotLeader { .. }) => self.not_leader_response(),
             result => Body::ChangeDone(encode(result)),
         }
     }
 
     async fn apply_change(&self, change: &ChangePb, deadline: Instant) -> Result<(), ChangeError> {
         let late = |_| ChangeError::Unknown("another change is in progress".into());
-        let _guard = timeout_at(deadline, self.changing.lock()).await.map_err(late)?;
+        let _guard = timeout_at(deadline, self.membership_lock.lock()).await.map_err(late)?;
         let status = self.status();
         if !status.is_leader() {
             return Err(ChangeError::NotLeader { leader: status.leader });
         }
         let contact = Contact { addr: change.addr.clone(), node: change.node.clone() };
-        match change.what {
+        match change.action {
             MAKE_VOTER => {
-                reached("member.learn")?;
+                check_failpoint("member.learn")?;
                 let before = self.add_learner(&status, change.id, contact, deadline).await?;
-                reached("member.learned")?;
+                check_failpoint("member.learned")?;
                 if status.voters.iter().any(|voter| voter.id.0 == change.id) {
                     return Ok(());
                 }
-                if !self.caught_up(change.id, deadline).await {
+                if !self.wait_for_catch_up(change.id, deadline).await {
                     if !before {
                         let out = ChangeMembers::RemoveNodes(BTreeSet::from([change.id]));
                         self.write(out, false, Instant::now() + self.config.request_timeout).await?;
                     }
                     return Err(ChangeError::NotCaughtUp);
                 }
-                reached("member.caught-up")?;
+                check_failpoint("member.caught-up")?;
                 let voter = ChangeMembers::AddVoterIds(BTreeSet::from([change.id]));
                 self.write(voter, true, Instant::now() + self.config.request_timeout).await?;
-                reached("member.voter")
+                check_failpoint("member.voter")
             }
             MAKE_LEARNER => {
                 self.add_learner(&status, change.id, contact, deadline).await?;
                 if status.voters.iter().all(|voter| voter.id.0 != change.id) {
                     return Ok(());
                 }
-                reached("member.demote")?;
+                check_failpoint("member.demote")?;
                 self.remove_voter(change.id, true, deadline).await?;
-                reached("member.demoted")
+                check_failpoint("member.demoted")
             }
             REMOVE => {
-                reached("member.remove")?;
+                check_failpoint("member.remove")?;
                 if status.learners.iter().any(|learner| learner.id.0 == change.id) {
                     let out = ChangeMembers::RemoveNodes(BTreeSet::from([change.id]));
                     self.write(out, false, deadline).await?;
-                    return reached("member.removed");
+                    return check_failpoint("member.removed");
                 }
                 if status.voters.iter().all(|voter| voter.id.0 != change.id) {
                     return Ok(());
                 }
                 self.remove_voter(change.id, false, deadline).await?;
-                reached("member.removed")
+                check_failpoint("member.removed")
             }
             _ => Err(ChangeError::Unknown("this manager does not support this kind of change".into())),
         }
@@ -227,7 +228,7 @@ impl Core {
     }
 
     /// Waits until the member has all entries that were in the log at the time of the call.
-    async fn caught_up(&self, id: u64, deadline: Instant) -> bool {
+    async fn wait_for_catch_up(&self, id: u64, deadline: Instant) -> bool {
         let mut metrics = self.raft.metrics();
         let target_index = metrics.current().last_log_index;
         let has_caught_up = |metrics: &Metrics| {
@@ -265,13 +266,13 @@ impl Core {
             return Err(ChangeError::WouldLoseQuorum);
         }
         if id == self.config.id.0 {
-            reached("member.hand-over")?;
-            let leader = self.transfer(None).await.map_err(|error| match error {
+            check_failpoint("member.hand-over")?;
+            let leader = self.transfer_leadership(None).await.map_err(|error| match error {
                 TransferError::NotLeader { leader } => ChangeError::NotLeader { leader },
                 TransferError::Stopped(reason) => ChangeError::Stopped(reason),
                 error => ChangeError::Unknown(error.to_string()),
             })?;
-            reached("member.handed-over")?;
+            check_failpoint("member.handed-over")?;
             // The new leader makes the change.
             return Err(ChangeError::NotLeader { leader: Some(leader) });
         }
@@ -300,7 +301,7 @@ impl Core {
             if !self.is_retryable(&error) || Instant::now() >= deadline {
                 return Err(self.change_error(error));
             }
-            sleep(self.config.heartbeat / 4).await;
+            sleep(self.config.heartbeat_interval / 4).await;
         }
     }
 
@@ -355,7 +356,7 @@ fn decode(done: ChangeDonePb, id: RaftId) -> Result<(), ChangeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::{Network, Nothing};
+    use crate::memory::{Network, NullStateMachine};
     use crate::types::{Membership, Payload};
     use crate::{ClusterTag, Config, Log};
 
@@ -367,7 +368,7 @@ mod tests {
         let mut logs = Vec::new();
         for id in 1..=2 {
             let config = Config::new(root.path().join(id.to_string()), RaftId(id), ClusterTag(1));
-            let log = Log::open(config, Nothing, network.transport(RaftId(id))).await.unwrap();
+            let log = Log::open(config, NullStateMachine, network.transport(RaftId(id))).await.unwrap();
             network.plug(RaftId(id), log.clone());
             logs.push(log);
         }
@@ -385,7 +386,7 @@ mod tests {
             log.wait(max_wait, finished).await.expect("the change is finished");
         }
         for log in logs {
-            network.unplug(log.status().id);
+            network.disconnect(log.status().id);
             log.shutdown().await;
         }
     }

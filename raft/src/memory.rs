@@ -1,5 +1,5 @@
 //! An in-memory transport for tests and simulations: all managers run in one process, and connections between them
-//! can be cut. [`Nothing`] is a no-op state machine for tests that examine only the log.
+//! can be cut. [`NullStateMachine`] is a no-op state machine for tests that examine only the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
@@ -30,9 +30,9 @@ struct Shared {
 struct State {
     logs: BTreeMap<RaftId, Log>,
     /// Directed cuts: messages from the first manager to the second are lost.
-    cut: BTreeSet<(RaftId, RaftId)>,
+    cut_links: BTreeSet<(RaftId, RaftId)>,
     /// Calls across a cut hang instead of failing.
-    silent: bool,
+    drops_silently: bool,
     calls: BTreeMap<(RaftId, RaftId), u64>,
 }
 
@@ -53,14 +53,14 @@ impl Network {
     }
 
     /// Disconnects a log, as if its process had ended.
-    pub fn unplug(&self, id: RaftId) {
+    pub fn disconnect(&self, id: RaftId) {
         self.change(|state| drop(state.logs.remove(&id)));
     }
 
     /// Drops all messages from `from` to `to`.
     pub fn cut(&self, from: RaftId, to: RaftId) {
         self.change(|state| {
-            state.cut.insert((from, to));
+            state.cut_links.insert((from, to));
         });
     }
 
@@ -71,7 +71,7 @@ impl Network {
                 state.logs.keys().partition(|id| apart.contains(id));
             for &one in &inside {
                 for &other in &outside {
-                    state.cut.extend([(one, other), (other, one)]);
+                    state.cut_links.extend([(one, other), (other, one)]);
                 }
             }
         });
@@ -79,21 +79,21 @@ impl Network {
 
     /// Like [`Network::partition`], but calls across the cut hang instead of failing, as when a machine has
     /// lost its power.
-    pub fn silence(&self, apart: &[RaftId]) {
-        self.change(|state| state.silent = true);
+    pub fn blackhole(&self, apart: &[RaftId]) {
+        self.change(|state| state.drops_silently = true);
         self.partition(apart);
     }
 
     /// Number of calls from the first manager to the second, not counting streams.
-    pub fn calls(&self, from: RaftId, to: RaftId) -> u64 {
+    pub fn call_count(&self, from: RaftId, to: RaftId) -> u64 {
         self.state().calls.get(&(from, to)).copied().unwrap_or(0)
     }
 
     /// Removes all cuts.
     pub fn heal(&self) {
         self.change(|state| {
-            state.cut.clear();
-            state.silent = false;
+            state.cut_links.clear();
+            state.drops_silently = false;
         });
     }
 
@@ -107,26 +107,26 @@ impl Network {
     }
 
     /// The peer, if it is connected and neither direction is cut.
-    fn reach(&self, from: RaftId, to: RaftId) -> Option<Log> {
+    fn reachable_peer(&self, from: RaftId, to: RaftId) -> Option<Log> {
         let state = self.state();
-        let cut = state.cut.contains(&(from, to)) || state.cut.contains(&(to, from));
+        let cut = state.cut_links.contains(&(from, to)) || state.cut_links.contains(&(to, from));
         state.logs.get(&to).filter(|_| !cut).cloned()
     }
 
     fn connect(&self, from: RaftId, to: &Member) -> Result<Log, Unreachable> {
-        self.reach(from, to.id).ok_or_else(|| Unreachable::new(format!("no route to {to}")))
+        self.reachable_peer(from, to.id).ok_or_else(|| Unreachable::new(format!("no route to {to}")))
     }
 
     /// The frames until the connection is cut.
-    fn guarded(&self, frames: Frames, from: RaftId, to: RaftId) -> Frames {
+    fn until_cut(&self, frames: Frames, from: RaftId, to: RaftId) -> Frames {
         let network = self.clone();
-        Box::pin(frames.take_while(move |_| std::future::ready(network.reach(from, to).is_some())))
+        Box::pin(frames.take_while(move |_| std::future::ready(network.reachable_peer(from, to).is_some())))
     }
 
     /// Returns once the peer is unreachable.
-    async fn broken(&self, from: RaftId, to: RaftId) {
+    async fn wait_until_cut(&self, from: RaftId, to: RaftId) {
         let mut changes = self.0.changes.subscribe();
-        while self.reach(from, to).is_some() && changes.changed().await.is_ok() {}
+        while self.reachable_peer(from, to).is_some() && changes.changed().await.is_ok() {}
     }
 }
 
@@ -144,13 +144,13 @@ impl Transport for Port {
                     *self.network.state().calls.entry((self.me, to.id)).or_default() += 1;
                     tokio::select! {
                         response = peer.handle_call(frame) => Ok(response),
-                        () = self.network.broken(self.me, to.id) => {
+                        () = self.network.wait_until_cut(self.me, to.id) => {
                             Err(Unreachable::new("connection lost"))
                         }
                     }
                 }
             };
-            let silent = self.network.state().silent;
+            let silent = self.network.state().drops_silently;
             if response.is_err() && silent {
                 tokio::time::sleep(max_wait).await;
             }
@@ -161,14 +161,14 @@ impl Transport for Port {
     fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, ResponseStream> {
         Box::pin(async move {
             let peer = self.network.connect(self.me, to)?;
-            let mut responses = peer.handle_append(self.network.guarded(frames, self.me, to.id));
+            let mut responses = peer.handle_append(self.network.until_cut(frames, self.me, to.id));
             let (network, me, to) = (self.network.clone(), self.me, to.id);
             let (out, result) = mpsc::channel(64);
             tokio::spawn(async move {
                 loop {
                     let response = tokio::select! {
                         response = responses.next() => response.map(Ok),
-                        () = network.broken(me, to) => Some(Err(Unreachable::new("connection lost"))),
+                        () = network.wait_until_cut(me, to) => Some(Err(Unreachable::new("connection lost"))),
                         () = out.closed() => return,
                     };
                     let Some(response) = response else { return };
@@ -189,23 +189,23 @@ impl Transport for Port {
         Box::pin(async move {
             let peer = self.network.connect(self.me, to)?;
             tokio::select! {
-                response = peer.handle_snapshot(self.network.guarded(frames, self.me, to.id)) => Ok(response),
-                () = self.network.broken(self.me, to.id) => Err(Unreachable::new("connection lost")),
+                response = peer.handle_snapshot(self.network.until_cut(frames, self.me, to.id)) => Ok(response),
+                () = self.network.wait_until_cut(self.me, to.id) => Err(Unreachable::new("connection lost")),
             }
         })
     }
 }
 
 /// A state machine that discards all entries.
-pub struct Nothing;
+pub struct NullStateMachine;
 
-impl StateMachine for Nothing {
+impl StateMachine for NullStateMachine {
     fn apply(&mut self, entries: Vec<Entry>) -> Vec<Bytes> {
         vec![Bytes::new(); entries.len()]
     }
 
     fn freeze(&self) -> Box<dyn Frozen> {
-        Box::new(Nothing)
+        Box::new(NullStateMachine)
     }
 
     fn restore(&mut self, _: u64, from: &mut dyn Read) -> io::Result<()> {
@@ -213,7 +213,7 @@ impl StateMachine for Nothing {
     }
 }
 
-impl Frozen for Nothing {
+impl Frozen for NullStateMachine {
     fn write(self: Box<Self>, _: &mut dyn Write) -> io::Result<()> {
         Ok(())
     }

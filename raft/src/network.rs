@@ -27,11 +27,11 @@ use openraft::raft::{
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::disk::Disk;
+use crate::disk::DiskStatus;
 use crate::format::LogIdPb;
 use crate::match_index_probe::{self, MatchIndexProbe};
+use crate::storage::is_simulated;
 use crate::storage::log::LogStore;
-use crate::storage::simulated;
 use crate::storage::snapshot::{CHUNK_BYTES, SnapshotFile, Snapshots};
 use crate::types::{Contact, LogId, Types, Vote};
 use crate::wire::{self, Body, ClusterIdentity, SnapshotBeginPb, SnapshotEndPb, TransferPb};
@@ -42,11 +42,11 @@ use crate::{ClusterEpoch, Member, RaftId};
 pub(crate) struct LeaderContact(Mutex<Option<std::time::Instant>>);
 
 impl LeaderContact {
-    pub(crate) fn now(&self) {
+    pub(crate) fn record_now(&self) {
         *self.0.lock().expect("nothing panics while it holds this lock") = Some(std::time::Instant::now());
     }
 
-    pub(crate) fn at(&self) -> Option<std::time::Instant> {
+    pub(crate) fn last_contact(&self) -> Option<std::time::Instant> {
         *self.0.lock().expect("nothing panics while it holds this lock")
     }
 }
@@ -95,7 +95,7 @@ pub trait Transport: Send + Sync + 'static {
 
 /// The data that every exchange with a peer needs.
 pub(crate) struct PeerContext {
-    pub(crate) me: RaftId,
+    pub(crate) local_id: RaftId,
     pub(crate) identity: ClusterIdentity,
     #[cfg(feature = "sim")]
     pub(crate) flaws: crate::sim::InjectedFaults,
@@ -110,18 +110,18 @@ pub(crate) struct PeerContext {
     pub(crate) snapshots_sent: AtomicU64,
     /// The index of a committed membership without this manager, as reported by a peer.
     pub(crate) removed_by: AtomicU64,
-    pub(crate) heard: LeaderContact,
+    pub(crate) leader_contact: LeaderContact,
     /// The members according to the last membership: a peer's address may change during an exchange.
     pub(crate) members: Mutex<BTreeMap<RaftId, Member>>,
     /// When each peer last sent a valid message to this manager.
-    pub(crate) seen: Mutex<BTreeMap<RaftId, std::time::Instant>>,
+    pub(crate) last_seen: Mutex<BTreeMap<RaftId, std::time::Instant>>,
     /// The later cluster epoch that a peer belongs to; 0 if none is known. Once it is set, this
     /// manager neither sends nor accepts messages.
-    pub(crate) superseded: AtomicU64,
+    pub(crate) superseded_by: AtomicU64,
     /// The state of the followers' disks, as they last reported it.
-    pub(crate) disks: Mutex<BTreeMap<RaftId, Disk>>,
+    pub(crate) disks: Mutex<BTreeMap<RaftId, DiskStatus>>,
     /// The members without space for their log, as the leader last reported them.
-    pub(crate) full: Mutex<BTreeSet<RaftId>>,
+    pub(crate) disk_full_members: Mutex<BTreeSet<RaftId>>,
 }
 
 impl PeerContext {
@@ -132,7 +132,7 @@ impl PeerContext {
         body: Body,
         deadline: Duration,
     ) -> Result<Body, Unreachable> {
-        self.exchange(to, wire::seal(self.identity, self.me, to.id, body), deadline).await
+        self.exchange(to, wire::encode_envelope(self.identity, self.local_id, to.id, body), deadline).await
     }
 
     async fn exchange(&self, to: &Member, frame: Bytes, deadline: Duration) -> Result<Body, Unreachable> {
@@ -162,20 +162,20 @@ impl PeerContext {
 
     /// Decodes a message's envelope. If the sender belongs to a later cluster epoch, that epoch is recorded.
     pub(crate) fn open(&self, frame: Bytes) -> Result<(RaftId, Body), String> {
-        if let Some(now) = self.superseded() {
+        if let Some(now) = self.superseded_by() {
             return Err(format!(
                 "this manager belongs to cluster epoch {}, but the current epoch is {now}",
                 self.identity.epoch
             ));
         }
-        let opened = wire::open(self.identity, self.me, frame).map_err(|rejected| {
-            if let Some(newer) = rejected.newer {
-                self.superseded.fetch_max(newer.0, Ordering::Relaxed);
+        let opened = wire::open(self.identity, self.local_id, frame).map_err(|rejected| {
+            if let Some(newer) = rejected.newer_epoch {
+                self.superseded_by.fetch_max(newer.0, Ordering::Relaxed);
             }
             rejected.message
         });
         if let Ok((from, _)) = &opened {
-            let mut seen = self.seen.lock().expect("nothing panics while it holds this lock");
+            let mut seen = self.last_seen.lock().expect("nothing panics while it holds this lock");
             seen.insert(*from, std::time::Instant::now());
         }
         opened
@@ -184,7 +184,7 @@ impl PeerContext {
     /// An append request, with the information that a leader adds to it.
     fn append(&self, to: RaftId, request: &AppendEntriesRequest<Types>) -> Bytes {
         let full = self.full_members(true).into_iter().map(|id| id.0).collect();
-        wire::seal_append(self.identity, self.me, to, request, full)
+        wire::seal_append(self.identity, self.local_id, to, request, full)
     }
 
     /// The members whose log disk is full. A leader uses the followers' reports; other members use the leader's.
@@ -193,16 +193,16 @@ impl PeerContext {
             let disks = self.disks.lock().expect("nothing panics while it holds this lock");
             return disks.iter().filter(|(_, disk)| disk.full).map(|(id, _)| *id).collect();
         }
-        self.full.lock().expect("nothing panics while it holds this lock").clone()
+        self.disk_full_members.lock().expect("nothing panics while it holds this lock").clone()
     }
 
     /// The later cluster epoch, if one is known.
-    pub(crate) fn superseded(&self) -> Option<ClusterEpoch> {
-        Some(self.superseded.load(Ordering::Relaxed)).filter(|by| *by != 0).map(ClusterEpoch)
+    pub(crate) fn superseded_by(&self) -> Option<ClusterEpoch> {
+        Some(self.superseded_by.load(Ordering::Relaxed)).filter(|by| *by != 0).map(ClusterEpoch)
     }
 }
 
-fn unexpected(from: &Member) -> Unreachable {
+fn unexpected_response(from: &Member) -> Unreachable {
     Unreachable(format!("unexpected response from {from}"))
 }
 
@@ -233,13 +233,13 @@ pub(crate) struct Client {
     context: Arc<PeerContext>,
     to: Member,
     streams: bool,
-    search: MatchIndexProbe,
+    match_probe: MatchIndexProbe,
 }
 
 impl Client {
     fn new(context: Arc<PeerContext>, to: Member, streams: bool) -> Self {
         let search = MatchIndexProbe::new(context.snapshots_sent.load(Ordering::Relaxed));
-        Self { context, to, streams, search }
+        Self { context, to, streams, match_probe: search }
     }
 
     /// Updates the peer's address: openraft keeps a client for as long as the peer is a member.
@@ -271,7 +271,7 @@ impl NetAppend<Types> for Client {
                 Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
                 Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
             }),
-            _ => Err(rpc_error(unexpected(&self.to))),
+            _ => Err(rpc_error(unexpected_response(&self.to))),
         }
     }
 }
@@ -299,9 +299,11 @@ impl NetStreamAppend<Types> for Client {
             let mut input = input.peekable();
             let first = Pin::new(&mut input).peek().await;
             let sent = self.context.snapshots_sent.load(Ordering::Relaxed);
-            if let Some(probe) = first.and_then(|first| self.search.probe(first, &self.context.log, sent)) {
+            if let Some(probe) =
+                first.and_then(|first| self.match_probe.probe(first, &self.context.log, sent))
+            {
                 let response = self.append_entries(probe, option).await?;
-                if let Some(found) = self.search.handle_response(response) {
+                if let Some(found) = self.match_probe.handle_response(response) {
                     return Ok(
                         Box::pin(futures_util::stream::once(async { Ok(Err(found)) })) as BoxStream<'s, _>
                     );
@@ -310,10 +312,10 @@ impl NetStreamAppend<Types> for Client {
             let outstanding = Arc::new(AtomicU64::new(0));
             let frames = {
                 let (context, to, outstanding) = (self.context.clone(), self.to.id, outstanding.clone());
-                let known = self.search.known;
+                let known = self.match_probe.known_match;
                 input.map(move |request| {
                     outstanding.fetch_add(1, Ordering::Relaxed);
-                    context.append(to, &match_index_probe::without_known(request, known))
+                    context.append(to, &match_index_probe::trim_matched_entries(request, known))
                 })
             };
             let max_wait = self.context.append_timeout;
@@ -324,13 +326,13 @@ impl NetStreamAppend<Types> for Client {
                 })?
                 .map_err(rpc_error)?;
             let state = Some((responses, outstanding));
-            let (context, from, matched) = (&*self.context, &self.to, &self.search.matched);
+            let (context, from, matched) = (&*self.context, &self.to, &self.match_probe.matched);
             let results = futures_util::stream::unfold(state, move |state| async move {
                 let (mut responses, outstanding) = state?;
                 let response = next_response(&mut responses, &outstanding, max_wait, from).await?;
                 let result = response.and_then(|frame| match context.read(from, frame)? {
                     Body::AppendDone(done) => Ok(StreamAppendResult::<Types>::from(done)),
-                    _ => Err(unexpected(from)),
+                    _ => Err(unexpected_response(from)),
                 });
                 outstanding.fetch_sub(1, Ordering::Relaxed);
                 if let Ok(Ok(upto)) = &result {
@@ -372,7 +374,7 @@ impl Client {
                 }
                 Ok(done.into())
             }
-            _ => Err(rpc_error(unexpected(&self.to))),
+            _ => Err(rpc_error(unexpected_response(&self.to))),
         }
     }
 }
@@ -381,8 +383,8 @@ impl Client {
 impl Client {
     /// The injected fault of a candidate that counts its own vote twice: the second time it replaces the vote
     /// of the first other manager.
-    fn own_vote(&self, request: &VoteRequest<Types>) -> Option<VoteResponse<Types>> {
-        let first = RaftId(if self.context.me == RaftId(1) { 2 } else { 1 });
+    fn inject_double_vote(&self, request: &VoteRequest<Types>) -> Option<VoteResponse<Types>> {
+        let first = RaftId(if self.context.local_id == RaftId(1) { 2 } else { 1 });
         let twice = self.context.flaws.vote_twice && self.to.id == first;
         twice.then_some(VoteResponse {
             vote: request.vote,
@@ -395,7 +397,7 @@ impl Client {
 impl NetVote<Types> for Client {
     async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Rpc<VoteResponse<Types>> {
         #[cfg(feature = "sim")]
-        if let Some(granted) = self.own_vote(&request) {
+        if let Some(granted) = self.inject_double_vote(&request) {
             return Ok(granted);
         }
         self.request_vote(Body::Vote(request.into()), &option).await
@@ -403,7 +405,7 @@ impl NetVote<Types> for Client {
 
     async fn pre_vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Rpc<VoteResponse<Types>> {
         #[cfg(feature = "sim")]
-        if let Some(granted) = self.own_vote(&request) {
+        if let Some(granted) = self.inject_double_vote(&request) {
             return Ok(granted);
         }
         self.request_vote(Body::PreVote(request.into()), &option).await
@@ -434,7 +436,7 @@ impl NetTransferLeader<Types> for Client {
                 }),
                 (None, None) => Ok(()),
             }),
-            _ => Err(rpc_error(unexpected(&self.to))),
+            _ => Err(rpc_error(unexpected_response(&self.to))),
         }
     }
 }
@@ -457,11 +459,11 @@ impl NetSnapshot<Types> for Client {
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            sent = while_progress(sending, &taken, self.context.snapshot_timeout) => sent,
+            sent = with_progress_timeout(sending, &taken, self.context.snapshot_timeout) => sent,
         };
         let result = sent.and_then(|frame| match self.context.read(&self.to, frame)? {
             Body::SnapshotDone(done) => Ok(SnapshotResponse::new(done.vote.into())),
-            _ => Err(unexpected(&self.to)),
+            _ => Err(unexpected_response(&self.to)),
         });
         result.map_err(|error| {
             if reader.load(Ordering::Relaxed) {
@@ -484,13 +486,13 @@ impl Client {
         let (frames, out) = mpsc::channel(2);
         let (context, to, unread) = (self.context.clone(), self.to.id, failed.clone());
         let read = move |send: &dyn Fn(Bytes) -> bool| {
-            let send = |body| send(wire::seal(context.identity, context.me, to, body));
+            let send = |body| send(wire::encode_envelope(context.identity, context.local_id, to, body));
             if let Err(error) = read_snapshot(&context.snapshots, &file, vote, send) {
                 tracing::error!(file = %file.path.display(), %error, "cannot read a snapshot");
                 unread.store(true, Ordering::Relaxed);
             }
         };
-        if simulated() {
+        if is_simulated() {
             // Simulated snapshots are small.
             let all = RefCell::new(Vec::new());
             read(&|frame| {
@@ -555,7 +557,7 @@ fn read_snapshot(
 }
 
 /// Awaits a result, and times out if no frames are consumed from the stream for too long.
-async fn while_progress<T>(
+async fn with_progress_timeout<T>(
     sending: impl Future<Output = Result<T, Unreachable>>,
     taken: &AtomicU64,
     max_wait: Duration,

@@ -18,9 +18,9 @@ const WAITING_MAX: usize = 4096;
 type Responder = oneshot::Sender<Result<u64, ReadError>>;
 
 /// The queue of read requests.
-pub(crate) struct Reads(mpsc::Sender<Responder>);
+pub(crate) struct ReadQueue(mpsc::Sender<Responder>);
 
-impl Reads {
+impl ReadQueue {
     pub(crate) fn new() -> (Self, mpsc::Receiver<Responder>) {
         let (reads, pending) = mpsc::channel(WAITING_MAX);
         (Self(reads), pending)
@@ -63,13 +63,13 @@ impl Core {
         if *applied.borrow() >= index {
             return Ok(index);
         }
-        let failed = self.wait(deadline - Instant::now(), |status| status.failed.is_some());
+        let failed = self.wait(deadline - Instant::now(), |status| status.fatal_error.is_some());
         let status = tokio::select! {
             biased;
             Ok(_) = applied.wait_for(|applied| *applied >= index) => return Ok(index),
             status = failed => status,
         };
-        Err(match status.and_then(|status| status.failed) {
+        Err(match status.and_then(|status| status.fatal_error) {
             Some(reason) => ReadError::Stopped(reason),
             None => ReadError::Unavailable("this manager has not caught up".into()),
         })
@@ -80,9 +80,9 @@ impl Core {
     async fn confirmed_index(&self) -> Result<u64, ReadError> {
         let mut error = ReadError::NoLeader;
         for _ in 0..3 {
-            let known = |status: &Status| status.leader.is_some() || status.failed.is_some();
+            let known = |status: &Status| status.leader.is_some() || status.fatal_error.is_some();
             let status = self.wait(2 * self.config.election_max, known).await.ok_or(ReadError::NoLeader)?;
-            if let Some(reason) = status.failed {
+            if let Some(reason) = status.fatal_error {
                 return Err(ReadError::Stopped(reason));
             }
             let Some(leader) = status.leader else { continue };
@@ -102,7 +102,7 @@ impl Core {
                     // The leader has stepped down; wait until this manager knows.
                     error = ReadError::NoLeader;
                     let moved = |now: &Status| now.leader.as_ref() != Some(&leader);
-                    self.wait(self.config.heartbeat, moved).await;
+                    self.wait(self.config.heartbeat_interval, moved).await;
                 }
                 Err(other) => return Err(other),
             }
@@ -113,7 +113,7 @@ impl Core {
     /// The leader's part of a read: confirms with a quorum that this manager still leads.
     pub(crate) async fn leader_index(&self) -> Result<u64, ReadError> {
         #[cfg(feature = "sim")]
-        if self.config.sim.flaws.read_local_state && self.status.borrow().is_leader() {
+        if self.config.sim.injected_faults.read_local_state && self.status.borrow().is_leader() {
             return Ok(self.status.borrow().applied);
         }
         let confirmed = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);

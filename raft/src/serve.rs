@@ -10,7 +10,7 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderError, TransferLeaderRe
 use openraft::storage::Snapshot;
 
 use crate::engine::Core;
-use crate::failpoint::reach;
+use crate::failpoint::check_failpoint;
 use crate::format::{LogIdPb, Malformed};
 use crate::log::Log;
 use crate::status::WatchReceiverOf;
@@ -31,10 +31,10 @@ impl Log {
     pub async fn handle_call(&self, frame: Bytes) -> Bytes {
         let core = self.core();
         let (from, response) = match core.open(frame) {
-            Ok((from, body)) => (from, core.answer(from, body).await),
+            Ok((from, body)) => (from, core.handle_message(from, body).await),
             Err(reason) => (RaftId(0), Body::rejected(reason)),
         };
-        core.seal(from, response)
+        core.encode_response(from, response)
     }
 
     /// Handles the frames that [`crate::Transport::append`] delivers, one at a time and in order. The response stream
@@ -70,18 +70,18 @@ impl Log {
                 let body = match result {
                     Ok(result) => {
                         if result.is_ok() {
-                            core.context.heard.now();
+                            core.context.leader_contact.record_now();
                         }
-                        Body::AppendDone(AppendDonePb::new(result, core.disk()))
+                        Body::AppendDone(AppendDonePb::new(result, core.disk_status()))
                     }
                     Err(error) => Body::rejected(error),
                 };
-                core.seal(RaftId(from.load(Ordering::Relaxed)), body)
+                core.encode_response(RaftId(from.load(Ordering::Relaxed)), body)
             })
         };
         let rejected = stream::once(async move {
             let reason = refusal.lock().expect("nothing panics while it holds this lock").take()?;
-            Some(core.seal(RaftId(from.load(Ordering::Relaxed)), Body::rejected(reason)))
+            Some(core.encode_response(RaftId(from.load(Ordering::Relaxed)), Body::rejected(reason)))
         });
         Box::pin(responses.chain(rejected.filter_map(std::future::ready)))
     }
@@ -94,7 +94,7 @@ impl Log {
             Ok(done) => Body::SnapshotDone(done),
             Err(reason) => Body::rejected(reason),
         };
-        core.seal(from, response)
+        core.encode_response(from, response)
     }
 }
 
@@ -103,11 +103,11 @@ impl Core {
         self.context.open(frame)
     }
 
-    fn seal(&self, to: RaftId, body: Body) -> Bytes {
-        wire::seal(self.context.identity, self.config.id, to, body)
+    fn encode_response(&self, to: RaftId, body: Body) -> Bytes {
+        wire::encode_envelope(self.context.identity, self.config.id, to, body)
     }
 
-    async fn answer(&self, from: RaftId, body: Body) -> Body {
+    async fn handle_message(&self, from: RaftId, body: Body) -> Body {
         match body {
             Body::Append(append) => {
                 self.record_full_members(&append);
@@ -127,7 +127,7 @@ impl Core {
             Body::Transfer(transfer) => self.serve_transfer(transfer).await,
             Body::ReadIndex(_) => match self.leader_index().await {
                 Ok(index) => Body::ReadIndexDone(ReadIndexDonePb { index }),
-                Err(ReadError::NoLeader) => self.not_leader(),
+                Err(ReadError::NoLeader) => self.not_leader_response(),
                 Err(error) => Body::rejected(error),
             },
             Body::Change(change) => self.handle_change(change).await,
@@ -137,7 +137,8 @@ impl Core {
 
     /// Records the members with a full disk that the leader reports in its append request.
     fn record_full_members(&self, append: &AppendPb) {
-        let mut full = self.context.full.lock().expect("nothing panics while it holds this lock");
+        let mut full =
+            self.context.disk_full_members.lock().expect("nothing panics while it holds this lock");
         if !(full.is_empty() && append.full.is_empty()) {
             *full = append.full.iter().map(|id| RaftId(*id)).collect();
         }
@@ -150,9 +151,9 @@ impl Core {
             Ok(response) => {
                 let result = response.into_stream_result(prev, last);
                 if result.is_ok() {
-                    self.context.heard.now();
+                    self.context.leader_contact.record_now();
                 }
-                Body::AppendDone(AppendDonePb::new(result, self.disk()))
+                Body::AppendDone(AppendDonePb::new(result, self.disk_status()))
             }
             Err(error) => Body::rejected(error),
         }
@@ -185,7 +186,7 @@ impl Core {
         committed.log_id().filter(|_| out).map(|id| id.index)
     }
 
-    pub(crate) fn not_leader(&self) -> Body {
+    pub(crate) fn not_leader_response(&self) -> Body {
         let leader = self.status().leader.filter(|leader| leader.id != self.config.id);
         Body::NotLeader(match leader {
             Some(leader) => NotLeaderPb { id: Some(leader.id.0), addr: leader.addr, node: leader.node },
@@ -227,10 +228,10 @@ impl Core {
                 Body::SnapshotEnd(_) => return Err("snapshot checksum mismatch".into()),
                 _ => return Err("unexpected message in a snapshot stream".into()),
             }
-            self.context.heard.now();
+            self.context.leader_contact.record_now();
         }
         let file = blocking(move || writer.finish()).await.map_err(local)?;
-        reach("snapshot.received").map_err(local)?;
+        check_failpoint("snapshot.received").map_err(local)?;
         let path = file.path.clone();
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: file }).await;
         // openraft may have ignored the snapshot, or may have stopped; then the file still exists under this

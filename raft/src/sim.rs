@@ -22,7 +22,7 @@ pub struct Sim {
     /// The simulated disk under the log. Needs a current-thread runtime.
     pub disk: Option<Disk>,
     /// The injected faults.
-    pub flaws: InjectedFaults,
+    pub injected_faults: InjectedFaults,
 }
 
 /// Faults that each break a guarantee, to prove that tests would detect them.
@@ -38,8 +38,8 @@ pub struct InjectedFaults {
     pub vote_twice: bool,
 }
 
-/// A simulated disk; clones share it. It lasts for one run of one manager: after [`Disk::cut`] or
-/// [`Disk::fence`] nothing is written through it any more, and the next run gets a new one on the same
+/// A simulated disk; clones share it. It lasts for one run of one manager: after [`Disk::cut_power`] or
+/// [`Disk::stop_writes`] nothing is written through it any more, and the next run gets a new one on the same
 /// directory.
 #[derive(Clone, Debug)]
 pub struct Disk {
@@ -52,7 +52,7 @@ struct State {
     sync: Duration,
     full: bool,
     /// Whether the next sync fails.
-    fails: bool,
+    fails_next_sync: bool,
     unsynced: Vec<Unsynced>,
 }
 
@@ -71,18 +71,18 @@ impl Disk {
     }
 
     /// Changes the sync time.
-    pub fn slow(&self, sync: Duration) {
+    pub fn set_sync_time(&self, sync: Duration) {
         self.state().sync = sync;
     }
 
     /// Sets whether the disk is full, except for the segment in use.
-    pub fn fill(&self, full: bool) {
+    pub fn set_full(&self, full: bool) {
         self.state().full = full;
     }
 
     /// Lets the next sync fail, and loses the data that it should have made durable.
-    pub fn fail(&self) {
-        self.state().fails = true;
+    pub fn fail_next_sync(&self) {
+        self.state().fails_next_sync = true;
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -90,13 +90,13 @@ impl Disk {
     }
 
     /// Stops all writes, as the end of a process does: data already written stays.
-    pub fn fence(&self) {
+    pub fn stop_writes(&self) {
         self.state().dead = true;
     }
 
     /// Cuts the power. For each sector that was written and not synced, `survives` decides whether the new
     /// content stays (2), the old one (0), or half of each, the first half being new (1).
-    pub fn cut(&self, mut survives: impl FnMut() -> u8) -> io::Result<()> {
+    pub fn cut_power(&self, mut survives: impl FnMut() -> u8) -> io::Result<()> {
         let mut state = self.state();
         state.dead = true;
         for write in std::mem::take(&mut state.unsynced).into_iter().rev() {
@@ -128,7 +128,7 @@ impl Disk {
     }
 
     pub(crate) fn write(&self, file: &Arc<File>, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         let mut before = vec![0; bytes.len()];
         let mut len = 0;
         // Treat the space after the end of the file as zeros.
@@ -144,15 +144,15 @@ impl Disk {
     }
 
     pub(crate) fn sync(&self, file: &Arc<File>) -> io::Result<()> {
-        let mut state = self.alive()?;
-        if std::mem::take(&mut state.fails) {
+        let mut state = self.lock_if_alive()?;
+        if std::mem::take(&mut state.fails_next_sync) {
             return Err(io::Error::from_raw_os_error(5));
         }
         state.unsynced.retain(|write| !Arc::ptr_eq(&write.file, file));
         Ok(())
     }
 
-    fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn lock_if_alive(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state();
         if state.dead {
             return Err(io::Error::other("the disk has no power"));
@@ -166,7 +166,7 @@ impl Disk {
 }
 
 /// The points at which the power can be cut, in the log, its snapshots, the state machine and the membership.
-pub const POINTS: [&str; 47] = [
+pub const FAILPOINTS: [&str; 47] = [
     "log.append",
     "log.appended",
     "log.vote",
@@ -218,16 +218,16 @@ pub const POINTS: [&str; 47] = [
 
 /// The points at which a crash can interrupt operations on a closed log: the start of a new cluster epoch, or
 /// of a log from a backup.
-pub const POINTS_ALONE: [&str; 6] =
+pub const OFFLINE_FAILPOINTS: [&str; 6] =
     ["force.begin", "force.written", "begin.snapshot", "begin.vote", "begin.purge", "begun"];
 
-type Strike = Box<dyn FnOnce()>;
+type FailpointAction = Box<dyn FnOnce()>;
 
 thread_local! {
-    static ARMED: RefCell<Option<(String, Strike)>> = const { RefCell::new(None) };
+    static ARMED: RefCell<Option<(String, FailpointAction)>> = const { RefCell::new(None) };
 }
 
-/// Calls `strike` once, when this thread next reaches the given one of [`POINTS`] or [`POINTS_ALONE`]. The
+/// Calls `strike` once, when this thread next reaches the given one of [`FAILPOINTS`] or [`OFFLINE_FAILPOINTS`]. The
 /// operation that reached it then fails.
 pub fn arm(point: &str, strike: impl FnOnce() + 'static) {
     assert!(is_point(point), "unknown failpoint {point}");
@@ -235,10 +235,10 @@ pub fn arm(point: &str, strike: impl FnOnce() + 'static) {
 }
 
 fn is_point(point: &str) -> bool {
-    POINTS.contains(&point) || POINTS_ALONE.contains(&point)
+    FAILPOINTS.contains(&point) || OFFLINE_FAILPOINTS.contains(&point)
 }
 
-pub(crate) fn reach(point: &'static str) -> io::Result<()> {
+pub(crate) fn check_failpoint(point: &'static str) -> io::Result<()> {
     debug_assert!(is_point(point), "failpoint {point} is not registered");
     let armed = ARMED.with_borrow_mut(|armed| armed.take_if(|(at, _)| at == point));
     let Some((_, strike)) = armed else { return Ok(()) };
@@ -352,7 +352,7 @@ mod tests {
         // In the last write, the rest of the second sector survives, the third is torn, and the fourth is
         // lost.
         let mut fates = [2, 1, 0].into_iter();
-        disk.cut(|| fates.next().unwrap()).unwrap();
+        disk.cut_power(|| fates.next().unwrap()).unwrap();
         let bytes = content(&file);
         assert!(bytes[..700].iter().all(|byte| *byte == 1));
         assert!(bytes[700..1280].iter().all(|byte| *byte == 2));
@@ -364,7 +364,7 @@ mod tests {
     fn the_end_of_a_process_loses_nothing_that_was_written() {
         let (disk, file) = disk_with(&[0; 10]);
         disk.write(&file, &[1; 20], 0).unwrap();
-        disk.fence();
+        disk.stop_writes();
         assert_eq!(content(&file), [1; 20]);
         assert!(disk.write(&file, &[2], 0).is_err());
     }

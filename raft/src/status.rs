@@ -60,7 +60,7 @@ pub struct Status {
     /// Updated without notifying watchers.
     pub quorum_seen_at: Option<Instant>,
     /// Interval of a leader's heartbeats.
-    pub heartbeat: Duration,
+    pub heartbeat_interval: Duration,
     /// Whether the others have committed a membership without this manager. It receives no more entries, and
     /// should wipe its directory.
     pub removed: bool,
@@ -70,7 +70,7 @@ pub struct Status {
     /// or follows, and must be shut down.
     pub superseded: Option<ClusterEpoch>,
     /// The reason why the log stopped; it must be opened again.
-    pub failed: Option<String>,
+    pub fatal_error: Option<String>,
     /// Whether there are committed entries, but the applied index has not moved for [`crate::Config::stall`].
     pub stalled: bool,
 }
@@ -134,7 +134,7 @@ pub(crate) async fn publish(
         let behind = next.committed > next.applied;
         next.stalled = behind && progress.1.elapsed() >= stall;
         if next.role != Role::Leader {
-            next.quorum_seen_at = context.heard.at();
+            next.quorum_seen_at = context.leader_contact.last_contact();
         }
         if next.membership_index != membership {
             membership = next.membership_index;
@@ -144,8 +144,8 @@ pub(crate) async fn publish(
         let left_out_by = context.removed_by.load(Ordering::Relaxed);
         next.removed = left_out_by > next.membership_index;
         next.epoch = context.identity.epoch;
-        next.heartbeat = heartbeat;
-        next.superseded = context.superseded();
+        next.heartbeat_interval = heartbeat;
+        next.superseded = context.superseded_by();
         let is_changed = status.send_if_modified(|status| status.replace_with(next));
         // Under load the metrics change several times for each entry or read, and each poll costs time. In an idle
         // cluster they change twice for each heartbeat, and a timer for each of these changes would cost more than the
@@ -166,7 +166,7 @@ pub(crate) async fn publish(
                 status.role = Role::Stopped;
                 status.leader = None;
                 if let Err(reason) = &now.running_state {
-                    status.failed.get_or_insert_with(|| reason.to_string());
+                    status.fatal_error.get_or_insert_with(|| reason.to_string());
                 }
             });
             return;
@@ -195,7 +195,7 @@ impl WatchReceiverOf for openraft::alias::WatchReceiverOf<Types, Metrics> {
 /// The members, converted only when they change.
 #[derive(Default)]
 struct Members {
-    of: Option<Arc<StoredMembership>>,
+    source: Option<Arc<StoredMembership>>,
     voters: Arc<[Member]>,
     learners: Arc<[Member]>,
 }
@@ -228,11 +228,11 @@ impl Members {
             membership_index: index(metrics.membership_config.log_id()),
             joint: metrics.membership_config.get_joint_config().len() > 1,
             quorum_seen_at: metrics.last_quorum_acked.and_then(|at| Instant::now().checked_sub(at.elapsed())),
-            heartbeat: Duration::default(),
+            heartbeat_interval: Duration::default(),
             removed: false,
             epoch: ClusterEpoch::FIRST,
             superseded: None,
-            failed,
+            fatal_error: failed,
             stalled: false,
         };
         status.leader = metrics.current_leader.and_then(|id| status.member(RaftId(id)).cloned());
@@ -240,13 +240,13 @@ impl Members {
     }
 
     fn update(&mut self, membership: &Arc<StoredMembership>) {
-        if self.of.as_ref().is_some_and(|of| Arc::ptr_eq(of, membership)) {
+        if self.source.as_ref().is_some_and(|of| Arc::ptr_eq(of, membership)) {
             return;
         }
         let voters: std::collections::BTreeSet<u64> = membership.voter_ids().collect();
         let all = || membership.nodes().map(|(id, contact)| (voters.contains(id), Member::new(*id, contact)));
         self.voters = all().filter(|(voter, _)| *voter).map(|(_, member)| member).collect();
         self.learners = all().filter(|(voter, _)| !*voter).map(|(_, member)| member).collect();
-        self.of = Some(membership.clone());
+        self.source = Some(membership.clone());
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{self, WireType};
 
-use crate::disk::Disk;
+use crate::disk::DiskStatus;
 use crate::format::{EntryField, EntryPb, LogIdPb, Malformed, SnapshotMetaPb, VotePb};
 use crate::types::{Entry, LogId, Types};
 use crate::{ClusterEpoch, ClusterTag, RaftId};
@@ -138,21 +138,21 @@ pub(crate) struct AppendDonePb {
 }
 
 impl AppendDonePb {
-    pub(crate) fn new(result: AppendResult, disk: Disk) -> Self {
+    pub(crate) fn new(result: AppendResult, disk: DiskStatus) -> Self {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         Self {
             full: disk.full,
-            waiting_us: micros(disk.waiting),
-            median_us: micros(disk.median),
+            waiting_us: micros(disk.current_sync),
+            median_us: micros(disk.median_sync),
             ..result.into()
         }
     }
 
-    pub(crate) fn disk(&self) -> Disk {
-        Disk {
+    pub(crate) fn disk(&self) -> DiskStatus {
+        DiskStatus {
             full: self.full,
-            waiting: Duration::from_micros(self.waiting_us),
-            median: Duration::from_micros(self.median_us),
+            current_sync: Duration::from_micros(self.waiting_us),
+            median_sync: Duration::from_micros(self.median_us),
         }
     }
 }
@@ -306,7 +306,7 @@ pub(crate) struct ChangePb {
     #[prost(string, tag = "3")]
     pub(crate) node: String,
     #[prost(uint32, tag = "4")]
-    pub(crate) what: u32,
+    pub(crate) action: u32,
     #[prost(uint64, tag = "5")]
     pub(crate) within_ms: u64,
 }
@@ -353,12 +353,12 @@ pub(crate) struct ClusterIdentity {
 pub(crate) struct RejectedMessage {
     pub(crate) message: String,
     /// The sender's cluster epoch, if it is later than ours.
-    pub(crate) newer: Option<ClusterEpoch>,
+    pub(crate) newer_epoch: Option<ClusterEpoch>,
 }
 
 impl From<String> for RejectedMessage {
     fn from(message: String) -> Self {
-        Self { message, newer: None }
+        Self { message, newer_epoch: None }
     }
 }
 
@@ -368,7 +368,7 @@ impl From<&str> for RejectedMessage {
     }
 }
 
-pub(crate) fn seal(identity: ClusterIdentity, from: RaftId, to: RaftId, body: Body) -> Bytes {
+pub(crate) fn encode_envelope(identity: ClusterIdentity, from: RaftId, to: RaftId, body: Body) -> Bytes {
     let envelope = Envelope {
         version: VERSION,
         cluster: identity.cluster.0,
@@ -383,7 +383,7 @@ pub(crate) fn seal(identity: ClusterIdentity, from: RaftId, to: RaftId, body: Bo
 const APPEND_TAG: u32 = 5;
 const ENTRIES_TAG: u32 = 4;
 
-/// Like [`seal`], for an append request, whose entries are encoded without a copy.
+/// Like [`encode_envelope`], for an append request, whose entries are encoded without a copy.
 pub(crate) fn seal_append(
     identity: ClusterIdentity,
     from: RaftId,
@@ -489,7 +489,7 @@ fn epoch_mismatch(ours: ClusterEpoch, theirs: ClusterEpoch) -> RejectedMessage {
             "two clusters were force-created from the same cluster, both with epoch {ours}; abandon one of them"
         ),
     };
-    RejectedMessage { message, newer }
+    RejectedMessage { message, newer_epoch: newer }
 }
 
 #[cfg(test)]
@@ -506,11 +506,11 @@ mod tests {
     fn a_message_for_another_is_refused() {
         let body = || Body::ReadIndex(Empty {});
         let identity = |cluster| ClusterIdentity { cluster: ClusterTag(cluster), epoch: ClusterEpoch::FIRST };
-        let frame = seal(identity(1), RaftId(2), RaftId(3), body());
+        let frame = encode_envelope(identity(1), RaftId(2), RaftId(3), body());
         assert_eq!(open(identity(1), RaftId(3), frame.clone()), Ok((RaftId(2), body())));
         assert!(open(identity(9), RaftId(3), frame.clone()).unwrap_err().message.contains("cluster"));
         assert!(open(identity(1), RaftId(4), frame).unwrap_err().message.contains("meant for"));
-        let mirror = seal(identity(1), RaftId(3), RaftId(3), body());
+        let mirror = encode_envelope(identity(1), RaftId(3), RaftId(3), body());
         assert!(open(identity(1), RaftId(3), mirror).unwrap_err().message.contains("itself"));
     }
 
@@ -518,8 +518,8 @@ mod tests {
     fn a_message_of_another_incarnation_is_refused_and_a_later_one_ends_ours() {
         let identity = |epoch| ClusterIdentity { cluster: ClusterTag(1), epoch };
         let (first, second) = (ClusterEpoch::FIRST, ClusterEpoch::FIRST.next(7));
-        let sealed = |of| seal(identity(of), RaftId(2), RaftId(3), Body::ReadIndex(Empty {}));
-        let heard = |of, by| open(identity(by), RaftId(3), sealed(of)).map_err(|unfit| unfit.newer);
+        let sealed = |of| encode_envelope(identity(of), RaftId(2), RaftId(3), Body::ReadIndex(Empty {}));
+        let heard = |of, by| open(identity(by), RaftId(3), sealed(of)).map_err(|unfit| unfit.newer_epoch);
         assert!(heard(second, second).is_ok());
         assert_eq!(heard(second, first), Err(Some(second)));
         assert_eq!(heard(first, second), Err(None));

@@ -33,7 +33,7 @@ impl std::error::Error for Malformed {}
 ///
 /// # Errors
 /// If it is neither a hostname nor an IP address.
-pub fn host(authority: &str) -> Result<String, Malformed> {
+pub fn parse_host(authority: &str) -> Result<String, Malformed> {
     let name = match authority.strip_prefix('[') {
         // The colons of an IPv6 address are inside of brackets.
         Some(rest) => rest.split_once(']').filter(|(_, port)| is_port(port)).map(|(name, _)| name),
@@ -180,12 +180,12 @@ mod tests {
             ("[::1]", "::1"),
             ("10.0.0.1:", "10.0.0.1"),
         ] {
-            assert_eq!(host(authority).as_deref(), Ok(name), "{authority}");
+            assert_eq!(parse_host(authority).as_deref(), Ok(name), "{authority}");
         }
         for authority in
             ["", ":80", ".", "a b", "a.test:80:80", "a.test:x", "a/b", "[::1", "[::1]x", "user@a"]
         {
-            assert_eq!(host(authority), Err(Malformed::Host), "{authority}");
+            assert_eq!(parse_host(authority), Err(Malformed::Host), "{authority}");
         }
     }
 
@@ -225,7 +225,7 @@ mod tests {
 
         #[test]
         fn no_text_makes_the_readers_panic(text in any::<String>()) {
-            let _ = (host(&text), path(&text), path(&format!("/{text}")));
+            let _ = (parse_host(&text), path(&text), path(&format!("/{text}")));
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// The prefixes of the hashes that gateways can verify.
-const HASHES: [&str; 5] = ["{SHA}", "$apr1$", "$2a$", "$2b$", "$2y$"];
+const HASH_PREFIXES: [&str; 5] = ["{SHA}", "$apr1$", "$2a$", "$2b$", "$2y$"];
 /// The maximum bcrypt cost, at which a check takes about a second. One gateway checks passwords for all services.
 const COST_MAX: &str = "14";
 
@@ -12,11 +12,13 @@ const COST_MAX: &str = "14";
 /// # Errors
 /// If it has no users, or an entry that gateways cannot verify.
 pub fn parse(file: &str) -> Result<BTreeMap<String, String>, String> {
-    users(file.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')))
+    parse_users(file.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')))
 }
 
 /// The hashes by user. Errors never quote a hash, because it may be a plaintext password.
-pub(crate) fn users<'a>(entries: impl Iterator<Item = &'a str>) -> Result<BTreeMap<String, String>, String> {
+pub(crate) fn parse_users<'a>(
+    entries: impl Iterator<Item = &'a str>,
+) -> Result<BTreeMap<String, String>, String> {
     let mut users = BTreeMap::new();
     for entry in entries {
         let (user, hash) =
@@ -24,7 +26,7 @@ pub(crate) fn users<'a>(entries: impl Iterator<Item = &'a str>) -> Result<BTreeM
         if hash.starts_with("$$") {
             return Err(format!("the hash of {user} begins with `$$`, which only Compose files need"));
         }
-        if !HASHES.iter().any(|prefix| hash.starts_with(prefix)) {
+        if !HASH_PREFIXES.iter().any(|prefix| hash.starts_with(prefix)) {
             return Err(format!("the password of {user} has an unknown hash; use `htpasswd -nB {user}`"));
         }
         if hash.starts_with("$2") && hash.get(4..6).is_none_or(|cost| cost > COST_MAX) {

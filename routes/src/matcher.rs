@@ -51,7 +51,7 @@ impl<'a> Request<'a> {
     }
 
     /// The values of a query parameter. Traefik also separates parameters by `;`.
-    fn parameter(&self, name: &str) -> impl Iterator<Item = String> {
+    fn query_values(&self, name: &str) -> impl Iterator<Item = String> {
         let decode = |text: &str| address::decode(&text.replace('+', " "), b"").into_owned();
         let pairs = self.query.split(['&', ';']).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         pairs.filter(move |(key, _)| decode(key) == name).map(move |(_, value)| decode(value))
@@ -74,8 +74,8 @@ impl Matcher {
             Self::HeaderRegexp(name, pattern) => {
                 (request.headers)(name).iter().any(|it| pattern.is_match(it))
             }
-            Self::Query(name, value) => request.parameter(name).any(|it| it == *value),
-            Self::QueryRegexp(name, pattern) => request.parameter(name).any(|it| pattern.is_match(&it)),
+            Self::Query(name, value) => request.query_values(name).any(|it| it == *value),
+            Self::QueryRegexp(name, pattern) => request.query_values(name).any(|it| pattern.is_match(&it)),
             Self::ClientIp(block) => block.contains(request.peer),
         }
     }

@@ -198,7 +198,7 @@ impl ForwardAuth {
     pub fn split(&self) -> Option<(&str, &str)> {
         let rest = self.address.strip_prefix("http://").or_else(|| self.address.strip_prefix("https://"))?;
         let (authority, target) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        crate::address::host(authority).ok()?;
+        crate::address::parse_host(authority).ok()?;
         Some((authority, if target.is_empty() { "/" } else { target }))
     }
 }
@@ -220,7 +220,7 @@ impl IpStrategy {
 
 impl Cors {
     /// The value of `Access-Control-Allow-Origin` for an origin, if it is allowed.
-    pub fn allowed<'a>(&'a self, origin: &'a str) -> Option<&'a str> {
+    pub fn allowed_origin<'a>(&'a self, origin: &'a str) -> Option<&'a str> {
         let listed = self
             .origins
             .iter()

@@ -8,7 +8,7 @@ use crate::{
 use std::collections::BTreeMap;
 
 /// The names of all options.
-pub const NAMES: [&str; 17] = [
+pub const OPTION_NAMES: [&str; 17] = [
     "allow",
     "basic-auth",
     "burst",
@@ -45,27 +45,28 @@ pub fn apply(options: &[String], route: &mut Route) -> Result<(), String> {
     let changes =
         HeaderChanges { request: options.headers("request-header")?, response: options.headers("header")? };
     middlewares.extend((changes != HeaderChanges::default()).then_some(Middleware::Headers(changes)));
-    let ranges = options.all("allow", |range| range.parse().map_err(|error| format!("{error}")))?;
+    let ranges = options.parse_all("allow", |range| range.parse().map_err(|error| format!("{error}")))?;
     let list = IpAllowList { ranges, strategy: IpStrategy::Client, reject_status: 403 };
     middlewares.extend((!list.ranges.is_empty()).then_some(Middleware::IpAllowList(list)));
-    middlewares.extend(options.one("maintenance", maintenance)?.flatten());
+    middlewares.extend(options.parse_one("maintenance", parse_maintenance)?.flatten());
     middlewares.extend(options.rate_limit(route)?);
-    middlewares.extend(options.one("basic-auth", basic_auth)?);
+    middlewares.extend(options.parse_one("basic-auth", parse_basic_auth)?);
     middlewares.extend(options.forward_auth()?);
-    middlewares.extend(options.one("max-body", units::bytes)?.map(Middleware::BodyLimit));
+    middlewares.extend(options.parse_one("max-body", units::parse_bytes)?.map(Middleware::BodyLimit));
     middlewares.extend(options.redirect(route)?);
-    if options.one("strip-prefix", flag)? == Some(true) {
+    if options.parse_one("strip-prefix", parse_flag)? == Some(true) {
         let prefix = route.rule.path.path.trim_end_matches('/');
         if prefix.is_empty() {
             return Err("strip-prefix: the route has no path".into());
         }
         middlewares.push(Middleware::Rewrite(PathRewrite::StripPrefix(vec![prefix.to_owned()])));
     }
-    middlewares.extend((options.one("compress", flag)? == Some(true)).then_some(Middleware::Compress));
+    middlewares
+        .extend((options.parse_one("compress", parse_flag)? == Some(true)).then_some(Middleware::Compress));
     route.middlewares.extend(middlewares);
-    route.timeouts.response = options.one("timeout", units::duration)?;
-    route.timeouts.idle = options.one("idle-timeout", units::duration)?;
-    route.target.protocol = options.one("protocol", protocol)?.unwrap_or(route.target.protocol);
+    route.timeouts.response = options.parse_one("timeout", units::parse_duration)?;
+    route.timeouts.idle = options.parse_one("idle-timeout", units::parse_duration)?;
+    route.target.protocol = options.parse_one("protocol", parse_protocol)?.unwrap_or(route.target.protocol);
     Ok(())
 }
 
@@ -75,8 +76,8 @@ impl<'a> Options<'a> {
     fn new(options: &'a [String]) -> Result<Self, String> {
         let mut all: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, value) in options.iter().map(|option| split(option)) {
-            if !NAMES.contains(&name) {
-                return Err(format!("unknown option `{name}`; the options are {}", NAMES.join(", ")));
+            if !OPTION_NAMES.contains(&name) {
+                return Err(format!("unknown option `{name}`; the options are {}", OPTION_NAMES.join(", ")));
             }
             if all.contains_key(name) && !REPEATABLE.contains(&name) {
                 return Err(format!("{name} is given twice"));
@@ -86,17 +87,21 @@ impl<'a> Options<'a> {
         Ok(Self(all))
     }
 
-    fn all<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+    fn parse_all<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
         let values = self.0.get(name).into_iter().flatten();
         values.map(|value| parse(value).map_err(|error| format!("{name}: {error}"))).collect()
     }
 
-    fn one<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Option<T>, String> {
-        Ok(self.all(name, parse)?.pop())
+    fn parse_one<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, String> {
+        Ok(self.parse_all(name, parse)?.pop())
     }
 
     fn headers(&self, name: &str) -> Result<BTreeMap<String, String>, String> {
-        let headers = self.all(name, |text| {
+        let headers = self.parse_all(name, |text| {
             let (name, value) = text.split_once(':').ok_or(format!("`{text}` is not NAME:VALUE"))?;
             if value.contains(char::is_control) {
                 return Err(format!("the value of {name} has a control character"));
@@ -111,13 +116,14 @@ impl<'a> Options<'a> {
 
     fn rate_limit(&self, route: &Route) -> Result<Option<Middleware>, String> {
         let count = |text: &str| text.parse::<u32>().ok().filter(|count| *count > 0);
-        let rate = self.one("rate-limit", |text| {
+        let rate = self.parse_one("rate-limit", |text| {
             let (number, period) = text.split_once('/').unwrap_or((text, "s"));
-            let period = units::duration(period).or_else(|_| units::duration(&format!("1{period}")));
+            let period =
+                units::parse_duration(period).or_else(|_| units::parse_duration(&format!("1{period}")));
             count(number).zip(period.ok()).ok_or(format!("`{text}` is not a rate, such as 10/s or 100/m"))
         })?;
         let burst =
-            self.one("burst", |text| count(text).ok_or(format!("`{text}` is not a positive number")))?;
+            self.parse_one("burst", |text| count(text).ok_or(format!("`{text}` is not a positive number")))?;
         let Some((count, period)) = rate else {
             return if burst.is_some() { Err("burst needs rate-limit".into()) } else { Ok(None) };
         };
@@ -127,8 +133,8 @@ impl<'a> Options<'a> {
     }
 
     fn forward_auth(&self) -> Result<Option<Middleware>, String> {
-        let response_headers = self.all("forward-auth-header", header_name)?;
-        let auth = self.one("forward-auth", |url| {
+        let response_headers = self.parse_all("forward-auth-header", header_name)?;
+        let auth = self.parse_one("forward-auth", |url| {
             let auth = ForwardAuth { address: url.to_owned(), ..ForwardAuth::default() };
             let is_valid = auth.split().is_some() && !url.contains(char::is_whitespace);
             is_valid.then_some(auth).ok_or(format!("`{url}` is not a URL, such as http://auth:9091/verify"))
@@ -146,7 +152,7 @@ impl<'a> Options<'a> {
             let to = Redirect::Url { prefix: route.rule.path.path.clone(), url: url.to_owned() };
             is_valid.then_some(to).ok_or(format!("`{url}` is not a URL, such as https://example.com"))
         };
-        match (self.one("redirect", target)?, self.one("redirect-temporary", target)?) {
+        match (self.parse_one("redirect", target)?, self.parse_one("redirect-temporary", target)?) {
             (Some(_), Some(_)) => Err("redirect and redirect-temporary exclude each other".into()),
             (Some(to), None) => Ok(Some(Middleware::Redirect { to, is_permanent: true })),
             (None, to) => Ok(to.map(|to| Middleware::Redirect { to, is_permanent: false })),
@@ -166,7 +172,7 @@ fn header_name(name: &str) -> Result<String, String> {
     Ok(name)
 }
 
-fn flag(value: &str) -> Result<bool, String> {
+fn parse_flag(value: &str) -> Result<bool, String> {
     match value {
         "" | "true" => Ok(true),
         "false" => Ok(false),
@@ -174,13 +180,13 @@ fn flag(value: &str) -> Result<bool, String> {
     }
 }
 
-fn maintenance(value: &str) -> Result<Option<Middleware>, String> {
-    let config = flag(value).is_err().then(|| value.to_owned());
+fn parse_maintenance(value: &str) -> Result<Option<Middleware>, String> {
+    let config = parse_flag(value).is_err().then(|| value.to_owned());
     let page = Maintenance { config, html: String::new() };
     Ok((value != "false").then_some(Middleware::Maintenance(page)))
 }
 
-fn basic_auth(secret: &str) -> Result<Middleware, String> {
+fn parse_basic_auth(secret: &str) -> Result<Middleware, String> {
     if secret.is_empty() || secret.contains(':') {
         return Err("expected the name of a secret that holds an htpasswd file".into());
     }
@@ -188,7 +194,7 @@ fn basic_auth(secret: &str) -> Result<Middleware, String> {
     Ok(Middleware::BasicAuth(BasicAuth { secret, realm, ..BasicAuth::default() }))
 }
 
-fn protocol(name: &str) -> Result<Protocol, String> {
+fn parse_protocol(name: &str) -> Result<Protocol, String> {
     match name {
         "http" => Ok(Protocol::Http1),
         "h2c" => Ok(Protocol::Http2),
@@ -243,7 +249,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_value_makes_the_parser_panic(name in proptest::sample::select(&NAMES[..]), value in "[0-9a-z./:ü]{0,24}") {
+        fn no_value_makes_the_parser_panic(name in proptest::sample::select(&OPTION_NAMES[..]), value in "[0-9a-z./:ü]{0,24}") {
             let _ = steps(&format!("{name}={value}"));
         }
     }

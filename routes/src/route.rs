@@ -107,7 +107,7 @@ impl Route {
     }
 
     /// Whether both routes match the same requests, and neither takes precedence.
-    pub fn collides(&self, other: &Self) -> bool {
+    pub fn conflicts_with(&self, other: &Self) -> bool {
         let key = |route: &Self| {
             (route.rule.path.kind == PathMatch::Exact, route.router.as_ref().map_or(0, |it| it.priority))
         };
@@ -124,7 +124,7 @@ impl Route {
     }
 
     /// The reason why the route serves no request.
-    pub fn blocked(&self) -> Option<&str> {
+    pub fn blocked_reason(&self) -> Option<&str> {
         self.middlewares.iter().find_map(|middleware| match middleware {
             Middleware::Blocked(reason) => Some(reason.as_str()),
             _ => None,

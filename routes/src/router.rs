@@ -25,7 +25,7 @@ struct HostIndex {
     names: BTreeMap<String, Vec<Entry>>,
     wildcards: BTreeMap<String, Vec<Entry>>,
     patterns: BTreeMap<String, (Pattern, Vec<Entry>)>,
-    any: Vec<Entry>,
+    any_host: Vec<Entry>,
 }
 
 #[derive(Clone, Debug)]
@@ -76,14 +76,14 @@ impl<T> Router<T> {
                 entry,
             ));
         }
-        router.native.fill(native, &routes);
-        router.labeled.fill(labeled, &routes);
+        router.native.add_sorted(native, &routes);
+        router.labeled.add_sorted(labeled, &routes);
         router
     }
 
     /// The value associated with the route that matches a request.
     pub fn find(&self, request: &Request<'_>) -> Option<&T> {
-        Some(&self.owners[self.entry(request)?.owner])
+        Some(&self.owners[self.find_entry(request)?.owner])
     }
 
     /// Whether a task could read the request's path as one that another route protects, such as `/admin%2Fusers` or
@@ -91,14 +91,14 @@ impl<T> Router<T> {
     pub fn is_ambiguous(&self, request: &Request<'_>) -> bool {
         let Some(path) = address::lenient_path(request.path) else { return false };
         let (Some(strict), Some(lenient)) =
-            (self.entry(request), self.entry(&Request { path: &path, ..*request }))
+            (self.find_entry(request), self.find_entry(&Request { path: &path, ..*request }))
         else {
             return false;
         };
         lenient.restricts_access && lenient.owner != strict.owner
     }
 
-    fn entry(&self, request: &Request<'_>) -> Option<&Entry> {
+    fn find_entry(&self, request: &Request<'_>) -> Option<&Entry> {
         let path = address::for_matching(request.path);
         let request = Request { path: &path, ..*request };
         match (self.native.find(&request), self.labeled.find(&request)) {
@@ -166,7 +166,7 @@ impl Entry {
 
 impl HostIndex {
     /// Adds entries in the order of their keys.
-    fn fill<K: Ord + Copy>(&mut self, mut entries: Vec<(K, Entry)>, routes: &[&Route]) {
+    fn add_sorted<K: Ord + Copy>(&mut self, mut entries: Vec<(K, Entry)>, routes: &[&Route]) {
         entries.sort_by_key(|(key, _)| *key);
         for (rank, (_, entry)) in entries.into_iter().enumerate() {
             self.entries(&routes[entry.owner].rule.host).push(Entry { rank, ..entry });
@@ -180,7 +180,7 @@ impl HostIndex {
             HostRule::Pattern(text) => {
                 &mut self.patterns.entry(text.clone()).or_insert_with(|| (text.as_str().into(), Vec::new())).1
             }
-            HostRule::Any => &mut self.any,
+            HostRule::Any => &mut self.any_host,
         }
     }
 
@@ -190,7 +190,10 @@ impl HostIndex {
         let patterns = self.patterns.values().filter(|(pattern, _)| pattern.is_match(host));
         let lists = self.names.get(host).into_iter().chain(wildcard).chain(patterns.map(|(_, list)| list));
         let matches = |entry: &&Entry| entry.matches(request);
-        lists.chain([&self.any]).filter_map(|list| list.iter().find(matches)).min_by_key(|entry| entry.rank)
+        lists
+            .chain([&self.any_host])
+            .filter_map(|list| list.iter().find(matches))
+            .min_by_key(|entry| entry.rank)
     }
 }
 
@@ -245,7 +248,7 @@ mod tests {
             [true, false]
         );
         let plain = Route { entry_points: EntryPoints::Http, ..only_tls.clone() };
-        assert!(!plain.collides(&only_tls) && plain.collides(&route("a.test")));
+        assert!(!plain.conflicts_with(&only_tls) && plain.conflicts_with(&route("a.test")));
     }
 
     #[test]

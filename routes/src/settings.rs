@@ -63,12 +63,12 @@ impl std::error::Error for ParseAddressBlockError {}
 impl AddressBlock {
     /// Whether the block contains an address. IPv4-mapped IPv6 addresses are treated as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
-        masked(address.to_canonical(), self.prefix) == Some(self.base)
+        network_address(address.to_canonical(), self.prefix) == Some(self.base)
     }
 }
 
 /// The network address of `address` for this prefix length; `None` if the prefix is too long.
-fn masked(address: IpAddr, prefix: u8) -> Option<IpAddr> {
+fn network_address(address: IpAddr, prefix: u8) -> Option<IpAddr> {
     // A shift by the full width yields an empty mask.
     Some(match address {
         IpAddr::V4(address) => {
@@ -95,7 +95,7 @@ impl FromStr for AddressBlock {
                 "" => 128,
                 given => given.parse().ok()?,
             };
-            Some(Self { base: masked(address, prefix)?, prefix })
+            Some(Self { base: network_address(address, prefix)?, prefix })
         };
         read().ok_or_else(|| ParseAddressBlockError(text.to_owned()))
     }

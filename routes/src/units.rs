@@ -6,7 +6,7 @@ use std::time::Duration;
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Parses `500ms`, `30s` or `1h30m`. A plain number is seconds, as in Traefik.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let parse = || {
         let (mut rest, mut total) = (text, Duration::ZERO);
         while !rest.is_empty() {
@@ -28,7 +28,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses `512k`, `10M` or `1GiB`. All units are powers of 1,024, as in Docker.
-pub(crate) fn bytes(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
     let parse = || {
         let (number, unit) = split_number(text)?;
         let unit = unit.to_ascii_lowercase();
@@ -50,12 +50,13 @@ mod tests {
 
     #[test]
     fn durations_and_sizes_are_parsed() {
-        let millis = ["500ms", "2", "1.5s", "1h30m"].map(|text| duration(text).map(|it| it.as_millis()));
+        let millis =
+            ["500ms", "2", "1.5s", "1h30m"].map(|text| parse_duration(text).map(|it| it.as_millis()));
         assert_eq!(millis, [Ok(500), Ok(2_000), Ok(1_500), Ok(5_400_000)]);
-        assert_eq!(["7", "2k", "1MB", "1GiB"].map(bytes), [Ok(7), Ok(2_048), Ok(1 << 20), Ok(1 << 30)]);
+        assert_eq!(["7", "2k", "1MB", "1GiB"].map(parse_bytes), [Ok(7), Ok(2_048), Ok(1 << 20), Ok(1 << 30)]);
         for text in ["", "0", "-1", "x", "1x", "1.2.3"] {
-            assert!(duration(text).is_err() && bytes(text).is_err(), "{text}");
+            assert!(parse_duration(text).is_err() && parse_bytes(text).is_err(), "{text}");
         }
-        assert!(duration("99999999999999999999h").is_err());
+        assert!(parse_duration("99999999999999999999h").is_err());
     }
 }

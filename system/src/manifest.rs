@@ -133,7 +133,7 @@ impl Manifest {
 
     /// The tree to apply to a volume that has `base`. At the root, at untracked paths and in directories with a
     /// placeholder, an entry that is missing or empty in this manifest does not delete or truncate an existing file.
-    pub fn over(&self, base: &Self) -> Self {
+    pub fn merge_over(&self, base: &Self) -> Self {
         let mut merged = self.clone();
         let placeholders = self.entries.keys().filter(|path| is_placeholder(path)).map(|path| split(path).0);
         let roots: BTreeSet<&str> =
@@ -159,7 +159,7 @@ impl Manifest {
 
     /// Inherits the metadata that git does not track from another checkout's upload: the owners and modes of entries
     /// that have this checkout's `default_owner` or a default mode. A new entry gets the owner of its directory.
-    pub fn inherit(&mut self, former: &Self, default_owner: (u32, u32)) {
+    pub fn inherit_metadata(&mut self, former: &Self, default_owner: (u32, u32)) {
         self.checkout.clone_from(&former.checkout);
         for (path, entry) in &mut self.entries {
             let ancestors = path.rmatch_indices('/').map(|(end, _)| &path[..end]).chain([""]);

@@ -8,12 +8,12 @@ const PATHS_MAX: usize = 10;
 /// The first few paths of a list, and the total count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
-pub struct Paths {
+pub struct PathSample {
     pub paths: Vec<String>,
     pub count: u64,
 }
 
-impl Paths {
+impl PathSample {
     /// Counts a path.
     pub fn add(&mut self, path: &str) {
         self.paths.extend((self.paths.len() < PATHS_MAX).then(|| path.to_owned()));
@@ -21,7 +21,7 @@ impl Paths {
     }
 }
 
-impl fmt::Display for Paths {
+impl fmt::Display for PathSample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let paths: Vec<String> = self.paths.iter().map(|path| path.escape_debug().to_string()).collect();
         f.write_str(&paths.join(", "))?;

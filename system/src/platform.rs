@@ -26,12 +26,12 @@ pub struct NotAPlatform(String);
 
 impl Platform {
     /// The platform of this machine.
-    pub fn ours() -> Self {
+    pub fn host() -> Self {
         Self { os: "linux".into(), architecture: architecture().into(), variant: String::new() }
     }
 
     /// Ranks an image for `offered` on this platform: lower is better, and `None` means that it cannot run.
-    pub fn fit(&self, offered: &Self) -> Option<u32> {
+    pub fn match_rank(&self, offered: &Self) -> Option<u32> {
         if self.os != offered.os || self.architecture != offered.architecture {
             return None;
         }
@@ -42,12 +42,14 @@ impl Platform {
             (ours, theirs) if ours == theirs || is_default(ours) && is_default(theirs) => Some(0),
             (_, "") => Some(1),
             // Every amd64 CPU supports the baseline variant, but may be too old for a later one.
-            ("", theirs) if self.architecture == "amd64" => Some(level(theirs).saturating_sub(1)),
+            ("", theirs) if self.architecture == "amd64" => Some(variant_level(theirs).saturating_sub(1)),
             // The newest variant that most machines support is preferred.
-            ("", theirs) => Some(10 - level(theirs).min(7) + if level(theirs) > 7 { 100 } else { 0 }),
+            ("", theirs) => {
+                Some(10 - variant_level(theirs).min(7) + if variant_level(theirs) > 7 { 100 } else { 0 })
+            }
             // Machines also run images for older variants.
-            (ours, theirs) if self.architecture == "arm" && level(theirs) < level(ours) => {
-                Some(10 - level(theirs))
+            (ours, theirs) if self.architecture == "arm" && variant_level(theirs) < variant_level(ours) => {
+                Some(10 - variant_level(theirs))
             }
             _ => None,
         }
@@ -66,7 +68,7 @@ pub fn architecture() -> &'static str {
     }
 }
 
-fn level(variant: &str) -> u32 {
+fn variant_level(variant: &str) -> u32 {
     variant.strip_prefix('v').and_then(|level| level.parse().ok()).unwrap_or(0).min(9)
 }
 
@@ -135,7 +137,7 @@ mod tests {
         ] {
             let wanted: Platform = wanted.parse().unwrap();
             let offers: Vec<Platform> = offers.iter().map(|text| text.parse().unwrap()).collect();
-            let best = offers.iter().filter_map(|offer| Some((wanted.fit(offer)?, offer))).min_by_key(|(fit, _)| *fit);
+            let best = offers.iter().filter_map(|offer| Some((wanted.match_rank(offer)?, offer))).min_by_key(|(fit, _)| *fit);
             assert_eq!(best.map(|(_, offer)| offer.to_string()).as_deref(), chosen, "{wanted}");
         }
     }

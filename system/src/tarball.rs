@@ -10,12 +10,12 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
-const BLOCK: usize = 512;
+const BLOCK_SIZE: usize = 512;
 /// The largest long name or set of PAX records.
 const EXTENSION_MAX: u64 = 1 << 20;
 /// The kernel's limit for paths and link targets.
 const PATH_MAX: usize = 4096;
-const XATTR: &[u8] = b"SCHILY.xattr.";
+const XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 
 /// The type of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,23 +61,23 @@ impl Entry {
 pub struct Reader<R> {
     inner: R,
     /// Bytes of the current entry that have yet to be read.
-    left: u64,
+    remaining: u64,
     /// Zeros between that data and the next header.
     padding: u64,
-    globals: Records,
+    globals: PaxRecords,
     done: bool,
 }
 
-type Records = BTreeMap<Vec<u8>, Vec<u8>>;
+type PaxRecords = BTreeMap<Vec<u8>, Vec<u8>>;
 
-fn bad(why: impl Into<String>) -> io::Error {
+fn invalid_data(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }
 
 impl<R: Read> Reader<R> {
     /// Reads the archive in this stream.
     pub fn new(inner: R) -> Self {
-        Self { inner, left: 0, padding: 0, globals: Records::new(), done: false }
+        Self { inner, remaining: 0, padding: 0, globals: PaxRecords::new(), done: false }
     }
 
     /// The underlying reader, positioned somewhere after the last entry.
@@ -94,44 +94,48 @@ impl<R: Read> Reader<R> {
     pub fn next(&mut self) -> io::Result<Option<Entry>> {
         let (mut long_name, mut long_link, mut records) = (None, None, None);
         loop {
-            let Some(header) = self.header()? else {
+            let Some(header) = self.read_header()? else {
                 if long_name.is_some() || long_link.is_some() || records.is_some() {
-                    return Err(bad("the archive ends after an extended header"));
+                    return Err(invalid_data("the archive ends after an extended header"));
                 }
                 return Ok(None);
             };
             match header[156] {
-                b'L' => set_once(&mut long_name, self.extension(&header)?)?,
-                b'K' => set_once(&mut long_link, self.extension(&header)?)?,
-                b'x' => set_once(&mut records, parse_records(&self.extension(&header)?)?)?,
+                b'L' => set_once(&mut long_name, self.read_extension(&header)?)?,
+                b'K' => set_once(&mut long_link, self.read_extension(&header)?)?,
+                b'x' => set_once(&mut records, parse_records(&self.read_extension(&header)?)?)?,
                 b'g' => {
-                    let globals = parse_records(&self.extension(&header)?)?;
+                    let globals = parse_records(&self.read_extension(&header)?)?;
                     self.globals.extend(globals);
                     if self.globals.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
                         > EXTENSION_MAX as usize
                     {
-                        return Err(bad("the archive's global headers are too large"));
+                        return Err(invalid_data("the archive's global headers are too large"));
                     }
                 }
-                _ => return self.entry(&header, long_name, long_link, records.unwrap_or_default()).map(Some),
+                _ => {
+                    return self
+                        .build_entry(&header, long_name, long_link, records.unwrap_or_default())
+                        .map(Some);
+                }
             }
         }
     }
 
     /// The next header with a valid checksum, or `None` at the end.
-    fn header(&mut self) -> io::Result<Option<[u8; BLOCK]>> {
+    fn read_header(&mut self) -> io::Result<Option<[u8; BLOCK_SIZE]>> {
         if self.done {
             return Ok(None);
         }
-        let skip = self.left + self.padding;
+        let skip = self.remaining + self.padding;
         if io::copy(&mut self.inner.by_ref().take(skip), &mut io::sink())? != skip {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        (self.left, self.padding) = (0, 0);
+        (self.remaining, self.padding) = (0, 0);
 
-        let mut block = [0; BLOCK];
+        let mut block = [0; BLOCK_SIZE];
         let mut filled = 0;
-        while filled < BLOCK {
+        while filled < BLOCK_SIZE {
             match self.inner.read(&mut block[filled..]) {
                 Ok(0) if filled == 0 => {
                     self.done = true;
@@ -151,19 +155,23 @@ impl<R: Read> Reader<R> {
             let weigh = |byte: u8| if signed { i64::from(byte as i8) } else { i64::from(byte) };
             block.iter().enumerate().map(|(i, b)| if (148..156).contains(&i) { 32 } else { weigh(*b) }).sum()
         };
-        let stated = number(&block[148..156])?;
+        let stated = parse_number(&block[148..156])?;
         if stated != sum(false) && stated != sum(true) {
-            return Err(bad("this is not a tar archive, or it is damaged (a header's checksum is wrong)"));
+            return Err(invalid_data(
+                "this is not a tar archive, or it is damaged (a header's checksum is wrong)",
+            ));
         }
         Ok(Some(block))
     }
 
     /// Reads the data of an extension header (PAX or GNU long name), which applies to the next entry.
-    fn extension(&mut self, header: &[u8; BLOCK]) -> io::Result<Vec<u8>> {
-        let size =
-            u64::try_from(number(&header[124..136])?).map_err(|_| bad("a header has a negative size"))?;
+    fn read_extension(&mut self, header: &[u8; BLOCK_SIZE]) -> io::Result<Vec<u8>> {
+        let size = u64::try_from(parse_number(&header[124..136])?)
+            .map_err(|_| invalid_data("a header has a negative size"))?;
         if size > EXTENSION_MAX {
-            return Err(bad(format!("an extended header claims {size} bytes, more than {EXTENSION_MAX}")));
+            return Err(invalid_data(format!(
+                "an extended header claims {size} bytes, more than {EXTENSION_MAX}"
+            )));
         }
         self.expect_data(size);
         let mut data = Vec::new();
@@ -172,16 +180,16 @@ impl<R: Read> Reader<R> {
     }
 
     fn expect_data(&mut self, size: u64) {
-        self.left = size;
-        self.padding = (BLOCK as u64 - size % BLOCK as u64) % BLOCK as u64;
+        self.remaining = size;
+        self.padding = (BLOCK_SIZE as u64 - size % BLOCK_SIZE as u64) % BLOCK_SIZE as u64;
     }
 
-    fn entry(
+    fn build_entry(
         &mut self,
-        header: &[u8; BLOCK],
+        header: &[u8; BLOCK_SIZE],
         long_name: Option<Vec<u8>>,
         long_link: Option<Vec<u8>>,
-        records: Records,
+        records: PaxRecords,
     ) -> io::Result<Entry> {
         let record = |key: &[u8]| {
             records.get(key).or_else(|| self.globals.get(key)).filter(|value| !value.is_empty()).cloned()
@@ -190,12 +198,12 @@ impl<R: Read> Reader<R> {
             Some(text) => {
                 let text = String::from_utf8_lossy(&text).into_owned();
                 let whole = text.split('.').next().unwrap_or_default();
-                whole.parse::<i64>().map_err(|_| bad(format!("`{text}` is not a number")))
+                whole.parse::<i64>().map_err(|_| invalid_data(format!("`{text}` is not a number")))
             }
-            None => number(field),
+            None => parse_number(field),
         };
         if records.keys().any(|key| key.starts_with(b"GNU.sparse.")) {
-            return Err(bad("sparse files are not supported"));
+            return Err(invalid_data("sparse files are not supported"));
         }
 
         let path = record(b"path").or(long_name.map(until_nul)).unwrap_or_else(|| name(header));
@@ -204,7 +212,7 @@ impl<R: Read> Reader<R> {
             .unwrap_or_else(|| until_nul(header[157..257].into()));
         for text in [&path, &link] {
             if text.len() > PATH_MAX || text.contains(&0) {
-                return Err(bad("a path is longer than 4096 bytes or contains a zero byte"));
+                return Err(invalid_data("a path is longer than 4096 bytes or contains a zero byte"));
             }
         }
         let kind = match header[156] {
@@ -215,31 +223,34 @@ impl<R: Read> Reader<R> {
             b'3' | b'4' => Kind::Device,
             b'5' => Kind::Directory,
             b'6' => Kind::Fifo,
-            b'S' => return Err(bad("sparse files are not supported")),
+            b'S' => return Err(invalid_data("sparse files are not supported")),
             other => {
-                return Err(bad(format!("entries of type `{}` are not supported", other.escape_ascii())));
+                return Err(invalid_data(format!(
+                    "entries of type `{}` are not supported",
+                    other.escape_ascii()
+                )));
             }
         };
         let id = |key: &[u8], field: &[u8]| match decimal(key, field)?.try_into() {
-            Ok(u32::MAX) | Err(_) => Err(bad("UID or GID out of range")),
+            Ok(u32::MAX) | Err(_) => Err(invalid_data("UID or GID out of range")),
             Ok(id) => Ok(id),
         };
         let size = match kind {
             Kind::File => u64::try_from(decimal(b"size", &header[124..136])?)
-                .map_err(|_| bad("a file has a negative size"))?,
+                .map_err(|_| invalid_data("a file has a negative size"))?,
             _ => 0,
         };
-        let device_number = |field: &[u8]| u32::try_from(number(field).ok()?).ok();
+        let device_number = |field: &[u8]| u32::try_from(parse_number(field).ok()?).ok();
         let entry = Entry {
             character_device: (header[156] == b'3')
                 .then(|| Some((device_number(&header[329..337])?, device_number(&header[337..345])?)))
                 .flatten(),
-            mode: number(&header[100..108])? as u32 & 0o7777,
+            mode: parse_number(&header[100..108])? as u32 & 0o7777,
             uid: id(b"uid", &header[108..116])?,
             gid: id(b"gid", &header[116..124])?,
             mtime: decimal(b"mtime", &header[136..148])?,
             xattrs: (records.into_iter())
-                .filter_map(|(key, value)| Some((key.strip_prefix(XATTR)?.to_vec(), value)))
+                .filter_map(|(key, value)| Some((key.strip_prefix(XATTR_PREFIX)?.to_vec(), value)))
                 .collect(),
             path,
             link,
@@ -254,7 +265,7 @@ impl<R: Read> Reader<R> {
 /// Reads the current entry's data. A truncated archive is an error rather than EOF.
 impl<R: Read> Read for Reader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let max_bytes = usize::try_from(self.left).unwrap_or(usize::MAX).min(buffer.len());
+        let max_bytes = usize::try_from(self.remaining).unwrap_or(usize::MAX).min(buffer.len());
         if max_bytes == 0 {
             return Ok(0);
         }
@@ -262,7 +273,7 @@ impl<R: Read> Read for Reader<R> {
         if n == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.left -= n as u64;
+        self.remaining -= n as u64;
         Ok(n)
     }
 }
@@ -270,7 +281,7 @@ impl<R: Read> Read for Reader<R> {
 fn set_once<T>(slot: &mut Option<T>, value: T) -> io::Result<()> {
     match slot.replace(value) {
         None => Ok(()),
-        Some(_) => Err(bad("duplicate extended header for one entry")),
+        Some(_) => Err(invalid_data("duplicate extended header for one entry")),
     }
 }
 
@@ -282,7 +293,7 @@ fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
 }
 
 /// The name in the header itself, including the ustar prefix.
-fn name(header: &[u8; BLOCK]) -> Vec<u8> {
+fn name(header: &[u8; BLOCK_SIZE]) -> Vec<u8> {
     let name = until_nul(header[..100].into());
     let prefix = until_nul(header[345..500].into());
     if &header[257..263] == b"ustar\0" && !prefix.is_empty() {
@@ -293,7 +304,7 @@ fn name(header: &[u8; BLOCK]) -> Vec<u8> {
 }
 
 /// Parses a number in octal or, with the high bit set, in base 256. An empty field is zero.
-fn number(field: &[u8]) -> io::Result<i64> {
+fn parse_number(field: &[u8]) -> io::Result<i64> {
     if field[0] & 0x80 != 0 {
         let negative = field[0] & 0x40 != 0;
         let first = if negative { i64::from(field[0] | 0x80) - 256 } else { i64::from(field[0] & 0x3f) };
@@ -302,21 +313,22 @@ fn number(field: &[u8]) -> io::Result<i64> {
             .try_fold(first, |value, byte| {
                 value.checked_mul(256).and_then(|value| value.checked_add(i64::from(*byte)))
             })
-            .ok_or_else(|| bad("a number in a header is out of range"));
+            .ok_or_else(|| invalid_data("a number in a header is out of range"));
     }
     let text = field.split(|byte| *byte == 0).next().unwrap_or_default().trim_ascii();
     if text.is_empty() {
         return Ok(0);
     }
     let text = std::str::from_utf8(text).ok().filter(|text| !text.starts_with(['+', '-']));
-    text.and_then(|text| i64::from_str_radix(text, 8).ok())
-        .ok_or_else(|| bad("this is not a tar archive, or it is damaged (invalid numeric field in a header)"))
+    text.and_then(|text| i64::from_str_radix(text, 8).ok()).ok_or_else(|| {
+        invalid_data("this is not a tar archive, or it is damaged (invalid numeric field in a header)")
+    })
 }
 
 /// Parses PAX records: `length key=value `, where only the length marks the end of the value.
-fn parse_records(mut data: &[u8]) -> io::Result<Records> {
-    let malformed = || bad("a PAX header is malformed");
-    let mut records = Records::new();
+fn parse_records(mut data: &[u8]) -> io::Result<PaxRecords> {
+    let malformed = || invalid_data("a PAX header is malformed");
+    let mut records = PaxRecords::new();
     while data.first().is_some_and(|byte| *byte != 0) {
         let space = data.iter().take(20).position(|byte| *byte == b' ').ok_or_else(malformed)?;
         let length: usize = std::str::from_utf8(&data[..space])
@@ -376,13 +388,13 @@ mod tests {
 
     #[test]
     fn numbers_in_octal_and_base_256() {
-        assert_eq!(number(b"0000755\0").unwrap(), 0o755);
-        assert_eq!(number(b"   17 \0\0").unwrap(), 0o17);
-        assert_eq!(number(&[0; 12]).unwrap(), 0);
-        assert_eq!(number(&[0x80, 0, 0, 0, 0, 0, 1, 0]).unwrap(), 256);
-        assert_eq!(number(&[0xff; 12]).unwrap(), -1);
-        assert!(number(&[0x80, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255]).is_err());
-        assert!(number(b"99999999").is_err());
+        assert_eq!(parse_number(b"0000755\0").unwrap(), 0o755);
+        assert_eq!(parse_number(b"   17 \0\0").unwrap(), 0o17);
+        assert_eq!(parse_number(&[0; 12]).unwrap(), 0);
+        assert_eq!(parse_number(&[0x80, 0, 0, 0, 0, 0, 1, 0]).unwrap(), 256);
+        assert_eq!(parse_number(&[0xff; 12]).unwrap(), -1);
+        assert!(parse_number(&[0x80, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255]).is_err());
+        assert!(parse_number(b"99999999").is_err());
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub struct Usage {
 }
 
 /// Measures a tree. Files that disappear meanwhile are left out.
-pub fn usage(root: &Path) -> io::Result<Usage> {
+pub fn measure_tree(root: &Path) -> io::Result<Usage> {
     let (mut usage, mut linked) = (Usage::default(), HashSet::new());
     walk(root, 0, &mut |_, metadata| {
         if metadata.is_dir() || metadata.nlink() == 1 || linked.insert(metadata.ino()) {

@@ -14,13 +14,13 @@ use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
 /// The environment variable that names the file.
-const VARIABLE: &str = "RSWARM_LAB_CLOCK";
+const CLOCK_VARIABLE: &str = "RSWARM_LAB_CLOCK";
 
 /// The time of this node's clock.
 pub fn now() -> SystemTime {
     static FILE: OnceLock<Option<File>> = OnceLock::new();
-    let file = FILE.get_or_init(|| File::open(std::env::var_os(VARIABLE)?).ok());
-    shifted(SystemTime::now(), file.as_ref().and_then(offset_ms).unwrap_or(0))
+    let file = FILE.get_or_init(|| File::open(std::env::var_os(CLOCK_VARIABLE)?).ok());
+    add_millis(SystemTime::now(), file.as_ref().and_then(offset_ms).unwrap_or(0))
 }
 
 /// [`now`] in milliseconds since the Unix epoch.
@@ -30,7 +30,7 @@ pub fn now_ms() -> u64 {
 
 /// Whether the kernel reports the clock as synchronized with a time server. For lab nodes, this is unknown.
 pub fn is_synchronized() -> bool {
-    if std::env::var_os(VARIABLE).is_some() {
+    if std::env::var_os(CLOCK_VARIABLE).is_some() {
         return false;
     }
     // SAFETY: the structure consists of numbers.
@@ -47,7 +47,7 @@ fn offset_ms(file: &File) -> Option<i64> {
     str::from_utf8(&bytes[..length]).ok()?.trim().parse().ok()
 }
 
-fn shifted(time: SystemTime, ms: i64) -> SystemTime {
+fn add_millis(time: SystemTime, ms: i64) -> SystemTime {
     let by = Duration::from_millis(ms.unsigned_abs());
     let result = if ms < 0 { time.checked_sub(by) } else { time.checked_add(by) };
     result.filter(|result| *result >= UNIX_EPOCH).unwrap_or(time)
@@ -55,9 +55,9 @@ fn shifted(time: SystemTime, ms: i64) -> SystemTime {
 
 /// The same clock, as the time source for certificate validation.
 #[derive(Debug)]
-pub struct Wall;
+pub struct WallClock;
 
-impl TimeProvider for Wall {
+impl TimeProvider for WallClock {
     fn current_time(&self) -> Option<UnixTime> {
         now().duration_since(UNIX_EPOCH).ok().map(UnixTime::since_unix_epoch)
     }
@@ -80,7 +80,7 @@ mod tests {
             assert_eq!(says(nonsense), None, "{nonsense}");
         }
         let time = UNIX_EPOCH + Duration::from_secs(100);
-        assert_eq!(shifted(time, -1_000), UNIX_EPOCH + Duration::from_secs(99));
-        assert_eq!(shifted(time, i64::MIN), time, "there is no time before the epoch");
+        assert_eq!(add_millis(time, -1_000), UNIX_EPOCH + Duration::from_secs(99));
+        assert_eq!(add_millis(time, i64::MIN), time, "there is no time before the epoch");
     }
 }

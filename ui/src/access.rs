@@ -3,7 +3,7 @@
 use super::error::HttpError;
 use http::header::{COOKIE, HOST, ORIGIN};
 use http::{HeaderMap, HeaderName, Method, StatusCode};
-use rswarm_proto::secret::{base36, random};
+use rswarm_proto::secret::{encode_base36, random_bytes};
 use std::sync::{Mutex, PoisonError};
 
 /// The number of base-36 digits in a 16-byte secret.
@@ -23,7 +23,7 @@ pub(super) struct Access {
 impl Access {
     /// Creates the secrets for the web UI on this port, and returns the one-time token for its URL.
     pub(super) fn new(port: u16) -> (Self, String) {
-        let secret = || base36(&random::<16>(), DIGITS);
+        let secret = || encode_base36(&random_bytes::<16>(), DIGITS);
         let token = secret();
         let access = Self {
             cookie: format!("rswarm-ui-{port}"),

@@ -9,11 +9,11 @@ use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use rswarm_cli::for_ui::{
-    Mode, ResolveImage, checked_project_name, plan_diff, plan_file, request, result_line,
+    DeployMode, ResolveImage, checked_project_name, plan_diff, plan_file, request, result_line,
 };
 use rswarm_client::Client;
 use rswarm_formats::compose::{self, Options};
-use rswarm_formats::files::{Declared, Files, Outcome, Reading};
+use rswarm_formats::files::{Declared, Files, Outcome, ReadResult};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
 use serde::{Deserialize, Serialize};
@@ -54,11 +54,17 @@ pub(super) async fn plan(State(mut client): State<Client>, body: Bytes) -> Resul
         return Ok(reply::json(to_json(&json!({ "remarks": warnings }))));
     }
     let origin = "rswarm ui".to_owned();
-    let apply_set =
-        request(&mut client, name, origin, declared, Mode { prune, ..Mode::default() }, ResolveImage::Always)
-            .await?;
+    let apply_set = request(
+        &mut client,
+        name,
+        origin,
+        declared,
+        DeployMode { prune, ..DeployMode::default() },
+        ResolveImage::Always,
+    )
+    .await?;
     let request = pb::PlannedRequest { what: Some(What::ApplySet(apply_set)) };
-    let response = client.insight.rehearse(request).await?.into_inner();
+    let response = client.diagnostics.rehearse(request).await?.into_inner();
     let reply = json!({
         "remarks": warnings,
         "warnings": response.warnings,
@@ -73,7 +79,7 @@ pub(super) async fn plan(State(mut client): State<Client>, body: Bytes) -> Resul
 pub(super) async fn apply(State(mut client): State<Client>, body: Bytes) -> Result<Response, HttpError> {
     let Chosen { plan } = serde_json::from_slice(&body).map_err(HttpError::invalid)?;
     let plan = BASE64.decode(plan).map_err(HttpError::invalid)?;
-    let done = client.insight.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await?.into_inner();
+    let done = client.diagnostics.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await?.into_inner();
     let set = done.set.unwrap_or_default();
     let lines: Vec<String> = set.objects.iter().map(result_line).collect();
     Ok(reply::json(to_json(&json!({ "objects": lines, "warnings": set.warnings }))))
@@ -87,8 +93,8 @@ fn declared(name: &str, text: String) -> Result<Declared, HttpError> {
     files.variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_owned());
     loop {
         let needed = match compose::read(&files, &options) {
-            Reading::Done(declared) => return Ok(declared),
-            Reading::Needs(needed) => needed,
+            ReadResult::Done(declared) => return Ok(declared),
+            ReadResult::Needs(needed) => needed,
         };
         let missing_before = files.missing.len();
         let why = "the web UI cannot read other files; use `rswarm stack deploy`";
@@ -103,7 +109,7 @@ fn declared(name: &str, text: String) -> Result<Declared, HttpError> {
 fn warnings(declared: &Declared) -> Vec<Diagnostic> {
     let response = declared.diagnostics.iter().filter(|warning| warning.outcome != Outcome::Applied);
     let rendered = response.map(|warning| {
-        let path = warning.place.to_string();
+        let path = warning.field_path.to_string();
         let text = if path.is_empty() { warning.text.clone() } else { format!("{path}: {}", warning.text) };
         Diagnostic { line: warning.line, text, is_refused: warning.outcome == Outcome::Rejected }
     });

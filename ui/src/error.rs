@@ -30,13 +30,13 @@ impl IntoResponse for HttpError {
 
 impl From<anyhow::Error> for HttpError {
     fn from(error: anyhow::Error) -> Self {
-        let message = rswarm_cli::failure::report(&error);
+        let message = rswarm_cli::failure::format_error(&error);
         Self::new(StatusCode::CONFLICT, message.trim_start_matches("Error: ").trim_end())
     }
 }
 
 impl From<tonic::Status> for HttpError {
     fn from(status: tonic::Status) -> Self {
-        anyhow::Error::from(rswarm_cli::failure::rejected(&status)).into()
+        anyhow::Error::from(rswarm_cli::failure::failure_from_status(&status)).into()
     }
 }

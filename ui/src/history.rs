@@ -5,7 +5,7 @@ use super::routes::values;
 use super::{reply, to_json};
 use axum::extract::{Query, State};
 use axum::response::Response;
-use rswarm_cli::view_model::history;
+use rswarm_cli::view_model::fetch_usage_history;
 use rswarm_client::Client;
 use serde::Deserialize;
 
@@ -31,5 +31,5 @@ pub(super) async fn usage(
     }
     let tasks = values(&query, "task").collect();
     let day = params.day != 0;
-    Ok(reply::json(to_json(&history(&mut client, nodes, &tasks, day).await)))
+    Ok(reply::json(to_json(&fetch_usage_history(&mut client, nodes, &tasks, day).await)))
 }

@@ -22,8 +22,8 @@ mod updates;
 use access::Access;
 use anyhow::{Context as _, Result};
 use rswarm_cli::context::Context;
-use rswarm_cli::view_model::Responses;
-use rswarm_client::Ages;
+use rswarm_cli::view_model::SnapshotResponses;
+use rswarm_client::SharedResponseAge;
 use serde::Serialize;
 use std::env;
 use std::io::Write as _;
@@ -55,7 +55,7 @@ impl Ui {
 
     async fn serve(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        Responses::check(&mut client).await?;
+        SnapshotResponses::check(&mut client).await?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
         let what = || format!("cannot listen on {address}");
         let listener = TcpListener::bind(address).await.with_context(what)?;
@@ -71,7 +71,7 @@ impl Ui {
         if !self.no_open && has_display() {
             open(&address);
         }
-        let ages = Ages::default();
+        let ages = SharedResponseAge::default();
         let reader = rswarm_client::connect(&cx.socket, Some(ages.clone())).await?;
         let serving = server::serve(listener, access, client, reader, ages);
         if tokio::time::timeout(SESSION_LIFETIME, serving).await.is_err() {

@@ -4,9 +4,9 @@
 
 use super::board::{Board, Cursor, Objects};
 use super::to_json;
-use rswarm_cli::view_model::{EventPosition, Events, Snapshot, TaskCache};
-use rswarm_client::{Ages, Client};
-use rswarm_proto::secret::random;
+use rswarm_cli::view_model::{EventFeed, EventPosition, Snapshot, TaskCache};
+use rswarm_client::{Client, SharedResponseAge};
+use rswarm_proto::secret::random_bytes;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::sync::{Notify, watch};
@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 #[derive(Debug)]
 pub(super) struct Live {
     board: Mutex<Board>,
-    events: Events,
+    events: EventFeed,
     /// Sent after each change of the board. Its receivers are the open pages.
     changed: watch::Sender<()>,
     /// Notified when a page is opened.
@@ -25,8 +25,8 @@ pub(super) struct Live {
 impl Live {
     pub(super) fn new() -> Self {
         Self {
-            board: Mutex::new(Board::new(u64::from(u32::from_be_bytes(random())))),
-            events: Events::default(),
+            board: Mutex::new(Board::new(u64::from(u32::from_be_bytes(random_bytes())))),
+            events: EventFeed::default(),
             changed: watch::Sender::new(()),
             opened: Notify::new(),
         }
@@ -48,7 +48,7 @@ impl Live {
     }
 
     /// Polls the cluster while a page is open.
-    pub(super) async fn follow(&self, mut client: Client, ages: Ages) {
+    pub(super) async fn follow(&self, mut client: Client, ages: SharedResponseAge) {
         let (mut snapshot, mut cache) = (Snapshot::default(), TaskCache::default());
         loop {
             while self.changed.receiver_count() == 0 {
@@ -63,7 +63,7 @@ impl Live {
 
     /// Reads the cluster's events as they happen.
     pub(super) async fn follow_events(&self, client: Client) {
-        self.events.follow(client).await;
+        self.events.watch_cluster(client).await;
     }
 
     fn show(&self, snapshot: &Snapshot) {
@@ -100,12 +100,12 @@ mod tests {
         let live = Live::new();
         let mut changes = live.changes();
         let (seen, _) = live.message(None).expect("a new page gets the whole");
-        live.show(&Snapshot::unknown("the daemon is gone"));
+        live.show(&Snapshot::unavailable("the daemon is gone"));
         assert!(changes.has_changed().expect("the board is there"));
         changes.mark_unchanged();
         let (seen, message) = live.message(Some(seen)).expect("there is news");
         assert!(message.contains(r#""trouble":"the daemon is gone""#), "{message}");
-        live.show(&Snapshot::unknown("the daemon is gone"));
+        live.show(&Snapshot::unavailable("the daemon is gone"));
         assert!(!changes.has_changed().expect("the board is there"));
         assert_eq!(live.message(Some(seen)), None);
     }

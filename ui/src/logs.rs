@@ -6,8 +6,8 @@ use super::{reply, to_json};
 use axum::extract::{Query, State};
 use axum::response::Response;
 use futures_util::stream::{StreamExt as _, select_all};
-use rswarm_cli::failure::rejected;
-use rswarm_cli::output::units::rfc3339;
+use rswarm_cli::failure::failure_from_status;
+use rswarm_cli::output::units::format_rfc3339;
 use rswarm_client::Client;
 use rswarm_proto::v1 as pb;
 use serde::Deserialize;
@@ -65,10 +65,10 @@ fn line_of_file(line: Result<pb::LogLine, Status>) -> String {
     match line {
         Ok(line) if line.note.is_empty() => {
             let text = String::from_utf8_lossy(&line.line);
-            format!("{} {} {text}\n", rfc3339(line.at_ns), line.task_name)
+            format!("{} {} {text}\n", format_rfc3339(line.at_ns), line.task_name)
         }
         Ok(line) => format!("Note: {}\n", line.note),
-        Err(status) => format!("Note: {}\n", rejected(&status)),
+        Err(status) => format!("Note: {}\n", failure_from_status(&status)),
     }
 }
 
@@ -77,7 +77,7 @@ fn line(line: Result<pb::LogLine, Status>) -> String {
     let line = match line {
         Ok(line) if line.note.is_empty() => line,
         Ok(line) => return note(&line.note),
-        Err(status) => return note(&rejected(&status).to_string()),
+        Err(status) => return note(&failure_from_status(&status).to_string()),
     };
     // Fractional milliseconds, because JavaScript numbers are not precise enough for nanoseconds.
     let at_ms = (line.at_ns / 1_000) as f64 / 1e3;

@@ -82,6 +82,6 @@ struct Object {
 /// The explanation of an object's state, as `rswarm why --format json` prints it.
 async fn why(State(mut client): State<Client>, Query(object): Query<Object>) -> Result<Response, HttpError> {
     let request = pb::WhyRequest { of: object.of, r#type: object.r#type };
-    let response = client.insight.why(request).await?.into_inner();
+    let response = client.diagnostics.why(request).await?.into_inner();
     Ok(reply::json(why_view(&response).to_json()))
 }

@@ -8,7 +8,7 @@ use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use rswarm_client::{Ages, Client};
+use rswarm_client::{Client, SharedResponseAge};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -23,7 +23,13 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves browsers until the future is dropped. `client` makes the changes that users request. `reader` allows stale
 /// reads, so that the web UI works while there is no leader, and reports their age to `ages`.
-pub(super) async fn serve(listener: TcpListener, access: Access, client: Client, reader: Client, ages: Ages) {
+pub(super) async fn serve(
+    listener: TcpListener,
+    access: Access,
+    client: Client,
+    reader: Client,
+    ages: SharedResponseAge,
+) {
     let live = Arc::new(Live::new());
     let router = router(access, client, live.clone());
     let mut background = JoinSet::new();
@@ -70,9 +76,9 @@ mod tests {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let port = listener.local_addr().expect("it listens").port();
         let (access, token) = Access::new(port);
-        let client = rswarm_client::over(|| Err(io::ErrorKind::NotFound.into()));
+        let client = rswarm_client::with_connector(|| Err(io::ErrorKind::NotFound.into()));
         let mut running = JoinSet::new();
-        running.spawn(serve(listener, access, client.clone(), client, Ages::default()));
+        running.spawn(serve(listener, access, client.clone(), client, SharedResponseAge::default()));
         (port, token, running)
     }
 

@@ -41,7 +41,7 @@ pub(super) async fn press(State(mut client): State<Client>, body: Bytes) -> Resu
             let request = pb::RollbackServiceRequest {
                 service,
                 to: 0,
-                author: rswarm_cli::author(),
+                author: rswarm_cli::change_author(),
                 abandon_data: false,
             };
             client.control.rollback_service(request).await?;

@@ -5,16 +5,16 @@ use anyhow::{Context, Result};
 use futures_util::{StreamExt, TryStreamExt};
 use rswarm::agent::MemberStatus;
 use rswarm::agent::SessionMessage;
-use rswarm::agent::session::{Managers, Outbox, Session};
+use rswarm::agent::session::{KnownManagers, Outbox, Session};
 use rswarm::api::local::request_join;
 use rswarm::identity::tls::Credentials;
 use rswarm::identity::token::JoinToken;
 use rswarm::identity::{ManagerAddr, ca};
 use rswarm::rpc::dial::Dialer;
-use rswarm_control::assignment::{Assignment, Difference};
+use rswarm_control::assignment::{Assignment, AssignmentDelta};
 use rswarm_control::ids::{NodeId, TaskId};
 use rswarm_control::model::{Description, Resources};
-use rswarm_control::worker::{Action, Effect, Observation, Worker};
+use rswarm_control::worker::{Action, Observation, SequencedAction, Worker};
 use rswarm_proto::convert;
 use rswarm_proto::v1 as pb;
 use rswarm_raft::ClusterEpoch;
@@ -126,27 +126,28 @@ impl Fleet {
             addr: manager.addr.clone(),
             raft_id: manager.raft_id,
         });
-        let managers = Managers { known: known.collect(), ..Managers::default() };
+        let managers = KnownManagers { addresses: known.collect(), ..KnownManagers::default() };
         let (heard, hears) = mpsc::channel(QUEUE_CAPACITY);
         let outbox = Outbox::default();
         let epoch = ClusterEpoch(issued.epoch);
-        let (member_status, stands) = watch::channel(MemberStatus { epoch, member_id: 0, lost: false });
+        let (member_status, stands) =
+            watch::channel(MemberStatus { epoch, member_id: 0, is_log_lost: false });
         let session = Session {
             dialer: Arc::new(Dialer::new(credentials, issued.cluster_id.clone())?),
             outbox: outbox.clone(),
-            incoming: heard,
+            message_tx: heard,
             managers: Arc::new(Mutex::new(managers)),
-            hello: Box::new(move || {
+            build_hello: Box::new(move || {
                 Box::pin(std::future::ready(pb::Hello {
                     hostname: hostname.clone(),
                     description: Some((&description).into()),
                     ..Default::default()
                 }))
             }),
-            contact: watch::channel(None).0,
+            last_leader_contact: watch::channel(None).0,
             member_status: stands,
-            roots: watch::channel(None).0,
-            reconnect: Arc::default(),
+            trusted_roots: watch::channel(None).0,
+            reconnect_signal: Arc::default(),
         };
         let node: NodeId = issued.node_id.parse().context("a node's id cannot be read")?;
         let (first, begun) = oneshot::channel();
@@ -161,7 +162,7 @@ impl Fleet {
             _standing: member_status,
         };
         let stop = self.stop.clone();
-        self.tracker.spawn_on(async move { session.keep(stop).await }, threads);
+        self.tracker.spawn_on(async move { session.maintain(stop).await }, threads);
         self.tracker.spawn_on(agent.run(hears), threads);
         begun.await.context("the session broke off")
     }
@@ -202,21 +203,21 @@ impl Agent {
                     self.first.take().map(|first| first.send(()));
                 }
                 SessionMessage::Difference(message) => {
-                    let Ok(difference) = Difference::try_from(message) else { return };
+                    let Ok(difference) = AssignmentDelta::try_from(message) else { return };
                     let mut assignment = std::mem::take(&mut self.assignment);
-                    assignment.follow(difference);
+                    assignment.apply_delta(difference);
                     self.assign(assignment);
                 }
-                SessionMessage::Table(table) => self.outbox.taken(table.generation),
+                SessionMessage::Table(table) => self.outbox.ack_table(table.generation),
                 SessionMessage::Update(update) if update.follows != 0 && update.follows != self.table => {
-                    self.outbox.missed(self.table);
+                    self.outbox.request_resync(self.table);
                 }
                 SessionMessage::Update(update) => {
-                    if self.reads && convert::chunks(&update).is_err() {
+                    if self.reads && convert::decode_parts(&update).is_err() {
                         return;
                     }
                     self.table = update.generation;
-                    self.outbox.taken(update.generation);
+                    self.outbox.ack_table(update.generation);
                 }
                 // Only fenced tasks need these messages, and this node has none.
                 SessionMessage::Managers(_) | SessionMessage::Confirmed(_) => {}
@@ -229,14 +230,14 @@ impl Agent {
 
     fn assign(&mut self, assignment: Assignment) {
         self.expected.meet(&assignment);
-        let effects = self.worker.assign(&assignment);
-        self.outbox.keep(|task| assignment.tasks.contains_key(task));
+        let effects = self.worker.set_assignment(&assignment);
+        self.outbox.retain_reports(|task| assignment.tasks.contains_key(task));
         self.assignment = assignment;
         self.carry_out(effects);
     }
 
     /// Simulates the effects. Their results are observed only after all of them have run.
-    fn carry_out(&mut self, effects: Vec<Effect>) {
+    fn carry_out(&mut self, effects: Vec<SequencedAction>) {
         let mut effects = VecDeque::from(effects);
         let mut seen = VecDeque::new();
         loop {
@@ -256,7 +257,7 @@ impl Agent {
                 }
             }
             let Some((task, what)) = seen.pop_front() else { return };
-            effects.extend(self.worker.observe(task, what));
+            effects.extend(self.worker.handle_observation(task, what));
         }
     }
 }

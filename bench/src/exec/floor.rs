@@ -42,7 +42,7 @@ fn serve(root: &Path) -> Result<()> {
     let program = CString::new(program::PATH).context("the path of the program")?;
     for line in std::io::stdin().lines() {
         line.context("cannot read an order")?;
-        let started_at = stamp::now_ns();
+        let started_at = stamp::boot_time_ns();
         start(&root, &program)?;
         println!("{started_at}");
     }

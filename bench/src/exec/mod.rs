@@ -253,7 +253,7 @@ impl Site {
         let (id, stamp) = self.stamp()?;
         let (call, started_at) = match by {
             By::Us => {
-                let call = stamp::now_ns();
+                let call = stamp::boot_time_ns();
                 let starting =
                     self.runtime.spawn(start(self.executor.clone(), self.request(&id, &stamp, false)));
                 let started_at = stamp.read()?;
@@ -270,7 +270,7 @@ impl Site {
             }
             By::Peer(at) => {
                 let container = self.peers[at].bundle(&id, &stamp)?;
-                let call = stamp::now_ns();
+                let call = stamp::boot_time_ns();
                 let running = container.run()?;
                 let started_at = stamp.read()?;
                 running.finish()?;
@@ -363,7 +363,7 @@ impl Site {
             all.into_iter().try_for_each(|worker| worker.join().expect("it does not panic"))
         })?;
         if let By::Us = by {
-            self.runtime.block_on(self.executor.settled());
+            self.runtime.block_on(self.executor.wait_for_deletions());
         }
         Ok(HUNDRED as f64 / begun.elapsed().as_secs_f64())
     }

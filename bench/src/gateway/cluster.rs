@@ -9,7 +9,7 @@ use crate::{demo_service, note};
 use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
 use rswarm_control::certificates::ORDERS_MAX;
-use rswarm_control::http::PORTS;
+use rswarm_control::http::GATEWAY_PORTS;
 use rswarm_control::model::{HttpRoute, ServiceSpec};
 use rswarm_proto::v1 as pb;
 use rustls::pki_types::pem::PemObject as _;
@@ -131,7 +131,7 @@ fn trusting(acme_server: &AcmeServer) -> Result<Arc<ClientConfig>> {
 
 /// Waits until a task responds for `host` through every node's gateway, over TLS if `tls` is set.
 async fn answered(site: &Site, host: &str, tls: Option<&Arc<ClientConfig>>) -> Result<()> {
-    let port = PORTS[usize::from(tls.is_some())];
+    let port = GATEWAY_PORTS[usize::from(tls.is_some())];
     let requested = site.names().iter().map(|node| async move {
         let gateway = SocketAddr::from((site.address(node)?, port));
         let answered = async {

@@ -51,7 +51,7 @@ async fn per_peer() -> Result<f64> {
         .map(|(number, (mesh, ..))| table::Node { id: place::id(number), underlay: mesh.listen() });
     let table = Table { generation: 1, nodes: nodes.collect(), ..Table::default() };
     for (number, (mesh, ..)) in meshes.iter().enumerate() {
-        mesh.route(Routes::new(&table, &place::id(number)));
+        mesh.set_routes(Routes::new(&table, &place::id(number)));
     }
     let deadline = Instant::now() + WAIT_TIMEOUT;
     for (mesh, ..) in &meshes {
@@ -81,7 +81,7 @@ fn per_1000_endpoints() -> Result<f64> {
         ..Table::default()
     };
     let routes = Routes::new(&table, &place::id(0));
-    let names = rswarm_netoverlay::decide::names::Names::new(&table);
+    let names = rswarm_netoverlay::decide::names::NameTable::new(&table);
     let after = private_kb()?;
     drop((table, routes, names));
     Ok((after - before) / f64::from(ENDPOINTS) * 1000.0)

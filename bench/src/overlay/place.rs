@@ -9,8 +9,8 @@ use rswarm::identity::{ca, tls};
 use rswarm_netoverlay::device::{link::Links, link::Route, netns::Netns};
 use rswarm_netoverlay::peer::{self, Underlay};
 use rswarm_netoverlay::table::{self, NodeId, Table};
-use rswarm_netoverlay::{Attach, Config, Event, Overlay, Sockets};
-use rswarm_proto::secret::random;
+use rswarm_netoverlay::{AttachRequest, Config, Event, Overlay, Sockets};
+use rswarm_proto::secret::random_bytes;
 use rustls::pki_types::CertificateDer;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -104,12 +104,12 @@ pub fn default_route(machine: &Machine, netns: &Netns, gateway: Ipv4Addr) -> Res
 }
 
 /// The CA that signs the nodes' certificates.
-pub struct TestCa(ca::Root);
+pub struct TestCa(ca::RootCa);
 
 impl TestCa {
     /// Generates a new CA.
     pub fn new() -> Result<Self> {
-        ca::Root::generate(CLUSTER, SystemTime::now()).map(Self)
+        ca::RootCa::generate(CLUSTER, SystemTime::now()).map(Self)
     }
 
     /// The configuration of `node`'s mesh.
@@ -118,15 +118,15 @@ impl TestCa {
         let certificate =
             self.0.sign(&csr, node.as_str(), CLUSTER, SystemTime::now(), CERTIFICATE_LIFETIME)?;
         let credentials = tls::Credentials::new(&certificate, &self.0.cert_pem, &key)?;
-        let whose = |chain: &[CertificateDer<'_>]| Some(NodeId::new(ca::subject(chain.first()?)?.1));
+        let whose = |chain: &[CertificateDer<'_>]| Some(NodeId::new(ca::parse_subject(chain.first()?)?.1));
         Ok(peer::Config {
             node: node.clone(),
             listen,
-            server: tls::server(credentials.clone(), ALPN)?,
+            server: tls::mutual_tls_server(credentials.clone(), ALPN)?,
             client: tls::client(credentials, ALPN)?,
-            server_name: ca::any_node(CLUSTER),
+            server_name: ca::any_node_name(CLUSTER),
             identity: Arc::new(whose),
-            reset_key: Some(random()),
+            reset_key: Some(random_bytes()),
             underlay: ethernet(),
         })
     }
@@ -191,7 +191,7 @@ impl Node {
     /// Applies the table and attaches a container; returns its namespace.
     pub fn join(&self, table: &Table, container: &str, address: Ipv4Addr) -> Result<Netns> {
         let networks = table.networks.iter().map(|network| (network.id, address)).collect();
-        let attach = Attach { sandbox: container.to_owned(), networks, upstreams: Vec::new() };
+        let attach = AttachRequest { sandbox: container.to_owned(), networks, upstreams: Vec::new() };
         let pin = self.machine.block_on(async {
             self.overlay.apply(table.clone()).await?;
             self.overlay.attach(attach).await
@@ -241,7 +241,7 @@ pub fn table(underlays: &[Ipv4Addr]) -> Result<Table> {
         generation: 1,
         nodes: nodes.clone().map(|(n, ip)| table::Node { id: id(n), underlay: (*ip, PORT).into() }).collect(),
         networks: vec![table::Network {
-            mtu: ethernet().packet(),
+            mtu: ethernet().packet_max(),
             ..table::Network::new(network, [10, 50, 0, 0], 24)
         }],
         endpoints: nodes.map(|(n, _)| table::Endpoint::new(network, container(n), id(n))).collect(),

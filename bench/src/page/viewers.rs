@@ -9,7 +9,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use rswarm_client::SOCKET;
+use rswarm_client::DEFAULT_SOCKET;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -31,7 +31,7 @@ impl Server {
     /// Starts the command on this machine, connected to a node's daemon.
     pub(super) async fn start(site: &Site, node: &str) -> Result<Self> {
         let program = std::env::current_exe().context("cannot find the current executable")?;
-        let socket = format!("/proc/{}/root{SOCKET}", site.daemon(node)?);
+        let socket = format!("/proc/{}/root{DEFAULT_SOCKET}", site.daemon(node)?);
         let mut command = Command::new(program);
         command.args(["ui", "--no-open", "--socket", &socket]).kill_on_drop(true);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());

@@ -8,7 +8,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     SanType,
 };
-use rswarm::identity::ca::{self, Root};
+use rswarm::identity::ca::{self, RootCa};
 use rswarm::identity::tls;
 use rswarm::rpc::dial::{self, ALPN};
 use rswarm_proto::etcd::StatusRequest;
@@ -50,7 +50,7 @@ pub enum Implementation {
 pub struct Cluster {
     make: Implementation,
     /// Signs the certificates of rswarm's members and clients.
-    root: Option<Root>,
+    root: Option<RootCa>,
     members: Vec<Process>,
     client: Option<Arc<ClientConfig>>,
 }
@@ -166,7 +166,7 @@ impl Cluster {
                 .context("not a name for a certificate")?,
             _ => ServerName::from(addr.ip()),
         };
-        Ok(dial::lazy(addr.to_string(), name, config.clone()))
+        Ok(dial::lazy_channel(addr.to_string(), name, config.clone()))
     }
 }
 
@@ -181,14 +181,14 @@ fn spawn(command: &mut Command, dir: &Path, number: usize) -> Result<Child> {
         .with_context(|| format!("cannot start {}", Path::new(&program).display()))
 }
 
-fn certify(root: &Root, node: &str, dir: &Path) -> Result<()> {
+fn certify(root: &RootCa, node: &str, dir: &Path) -> Result<()> {
     let (key, request) = ca::request()?;
     let cert = root.sign(&request, node, CLUSTER, SystemTime::now(), CERTIFICATE_LIFETIME)?;
     write_certificates(dir, &cert, &key, &root.cert_pem)
 }
 
 /// Starts the rswarm member with this number.
-fn member(program: &Path, dir: &Path, root: &Root, number: usize, addrs: &[SocketAddr]) -> Result<Process> {
+fn member(program: &Path, dir: &Path, root: &RootCa, number: usize, addrs: &[SocketAddr]) -> Result<Process> {
     let addr = *addrs.get(number - 1).context("a member without an address")?;
     let home = dir.join(number.to_string());
     certify(root, &member::node(number), &home)?;
@@ -203,7 +203,7 @@ fn member(program: &Path, dir: &Path, root: &Root, number: usize, addrs: &[Socke
 }
 
 fn rswarm(program: &Path, dir: &Path) -> Result<Cluster> {
-    let root = Root::generate(CLUSTER, SystemTime::now())?;
+    let root = RootCa::generate(CLUSTER, SystemTime::now())?;
     let addrs = free_ports(MEMBERS)?;
     let members =
         (1..=MEMBERS).map(|number| member(program, dir, &root, number, &addrs)).collect::<Result<_>>()?;

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
 use prost::Message;
 use rswarm::identity::tls::{self, Credentials};
-use rswarm::manager::transport::{Grpc, Receiver};
+use rswarm::manager::transport::{GrpcTransport, RaftService};
 use rswarm::rpc::dial::{ALPN, Dialer};
 use rswarm::rpc::listen;
 use rswarm_proto::etcd::kv_server::{Kv, KvServer};
@@ -109,14 +109,19 @@ impl MemberArgs {
         let (store, view) = Store::new();
         let id = RaftId(self.number as u64);
         let config = Config::new(self.dir.join("raft"), id, ClusterTag(1));
-        let log = Arc::new(Log::open(config, store, Arc::new(Grpc::new(Arc::new(dialer)))).await?);
+        let log = Arc::new(Log::open(config, store, Arc::new(GrpcTransport::new(Arc::new(dialer)))).await?);
 
         let addr = self.peers[self.number - 1];
         let listener = TcpListener::bind(addr).await.with_context(|| format!("cannot listen on {addr}"))?;
         let stop = CancellationToken::new();
-        let arrivals = listen::tls(listener, tls::server(credentials, ALPN)?, CLUSTER.into(), stop.clone());
+        let arrivals = listen::accept_tls(
+            listener,
+            tls::mutual_tls_server(credentials, ALPN)?,
+            CLUSTER.into(),
+            stop.clone(),
+        );
         let most = FRAME_BYTES_MAX + 1024;
-        let raft = RaftServer::new(Receiver::of(log.clone()))
+        let raft = RaftServer::new(RaftService::for_log(log.clone()))
             .max_decoding_message_size(most)
             .max_encoding_message_size(most);
         let front = Front { log: log.clone(), view: view.clone() };

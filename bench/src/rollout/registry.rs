@@ -96,23 +96,23 @@ impl Storage {
             let mut layer = tar::Builder::new(Vec::new());
             layer.append_data(&mut header, format!("part-{number}"), &part[..])?;
             let layer = layer.into_inner()?;
-            diff_ids.push(Digest::of(&layer));
+            diff_ids.push(Digest::compute(&layer));
             let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
             gzip.write_all(&layer)?;
             let blob = gzip.finish()?;
-            let (digest, size) = (Digest::of(&blob), blob.len());
+            let (digest, size) = (Digest::compute(&blob), blob.len());
             described.push(json!({"mediaType": "application/vnd.oci.image.layer.v1.tar+gzip", "digest": digest, "size": size}));
             self.blobs.insert(digest.to_string(), Bytes::from(blob));
         }
         let config =
             json!({"os": "linux", "architecture": "", "rootfs": {"type": "layers", "diff_ids": diff_ids}});
         let config = Bytes::from(config.to_string());
-        let digest = Digest::of(&config);
+        let digest = Digest::compute(&config);
         let manifest = json!({"schemaVersion": 2, "mediaType": MANIFEST, "layers": described,
             "config": {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": digest, "size": config.len()}});
         self.blobs.insert(digest.to_string(), config);
         let manifest = Bytes::from(manifest.to_string());
-        let digest = Digest::of(&manifest);
+        let digest = Digest::compute(&manifest);
         self.manifests.insert(digest.to_string(), manifest);
         Ok(digest)
     }

@@ -371,7 +371,7 @@ mod tests {
     use super::*;
     use crate::command::arguments;
     use rswarm_formats::compose;
-    use rswarm_formats::files::{Files, Reading};
+    use rswarm_formats::files::{Files, ReadResult};
 
     fn parse(line: &str) -> Result<Verb, clap::Error> {
         arguments(std::iter::once("drill").chain(line.split(' '))).map(|command: Command| command.verb)
@@ -412,7 +412,9 @@ mod tests {
         let files = Files { contents: [(file.clone(), text)].into(), ..Files::default() };
         let stack = Some("drill-shop".to_owned());
         let options = compose::Options { files: vec![file], name: stack, ..Default::default() };
-        let Reading::Done(declared) = compose::read(&files, &options) else { panic!("it needs other files") };
+        let ReadResult::Done(declared) = compose::read(&files, &options) else {
+            panic!("it needs other files")
+        };
         assert!(declared.is_whole(), "{:?}", declared.diagnostics);
         let services: Vec<_> = declared.services.keys().collect();
         assert_eq!(services, ["drill-shop_setup", "drill-shop_web"]);

@@ -7,7 +7,7 @@ use rswarm_control::{Change, State, level};
 /// Whether a node serves HTTP, and so needs the certificates and their keys. No other node may have them.
 pub(crate) fn has_gateway(node: &Node) -> bool {
     node.status != NodeStatus::Left
-        && level::of(&node.description) >= level::HTTP_ROUTES
+        && level::reported_by_node(&node.description) >= level::HTTP_ROUTES
         && node.labels.get(HTTP_LABEL).is_none_or(|answers| answers != "false")
 }
 
@@ -36,7 +36,7 @@ pub(super) fn stay(step: &Step<'_>) -> Finding {
     };
     for known in step.before.certificates() {
         let stays = step.after.certificate(&known.host).is_some_and(|known| is_there(step.after, known));
-        let is_valid = is_there(step.before, known) && known.expires_at > step.proposal.at;
+        let is_valid = is_there(step.before, known) && known.expires_at > step.proposal.proposed_at;
         if !stays && is_valid && is_routed(step.drawn_from, &known.host) {
             return fail(format!("{} has lost its certificate", known.host));
         }

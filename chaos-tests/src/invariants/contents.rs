@@ -28,7 +28,7 @@ pub(super) fn exist(state: &State) -> Finding {
     }
     for release in state.releases() {
         // A secret or config that the apply set itself declares is listed among its contents.
-        let mut named = release.payloads().filter(|payload| *payload != PayloadId::default());
+        let mut named = release.payload_ids().filter(|payload| *payload != PayloadId::default());
         if let Some(gone) = named.find(|payload| !known.contains(payload)) {
             let (number, owner) = (release.number, &release.set.owner);
             return fail(format!("release {number} of {owner} names {gone}, which is gone"));
@@ -50,16 +50,16 @@ pub(super) fn delivered(state: &State) -> Finding {
     let certificates: Vec<PayloadId> = state
         .contents()
         .filter(|content| content.is_certificate())
-        .map(|content| content.current().1.payload)
+        .map(|content| content.current_version().1.payload)
         .collect();
     for node in state.nodes() {
         let live = state.tasks_on(node.id).filter(|task| task.is_live());
         let mut needed: BTreeSet<PayloadId> = live.flat_map(|task| files(&task.spec)).collect();
-        let report = assignment::of(state, node.id);
-        needed.extend(report.tasks.values().filter_map(|task| task.credential));
+        let report = assignment::for_node(state, node.id);
+        needed.extend(report.tasks.values().filter_map(|task| task.registry_credential));
         needed.extend(certificates.iter().filter(|_| has_gateway(node)));
-        if report.payloads != needed {
-            return fail(format!("{} needs {needed:?} and is told {:?}", node.hostname, report.payloads));
+        if report.payload_ids != needed {
+            return fail(format!("{} needs {needed:?} and is told {:?}", node.hostname, report.payload_ids));
         }
     }
     Ok(())

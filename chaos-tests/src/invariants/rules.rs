@@ -42,10 +42,10 @@ pub(super) fn neighbours(step: &Step<'_>) -> Finding {
             return fail(format!("{} is number {} on {}, of {max}", task.name(), same + 1, node.hostname));
         }
         let hard = |rule: &&rswarm_control::model::Affinity| {
-            rule.rule == AffinityRule::Apart && rule.weight.is_none() && rule.over.is_none()
+            rule.rule == AffinityRule::Apart && rule.weight.is_none() && rule.topology_key.is_none()
         };
         for rule in placement.affinities.iter().filter(hard) {
-            let Some(target) = state.service_named(&rule.service) else { continue };
+            let Some(target) = state.service_by_name(&rule.service) else { continue };
             if others(state, node.id, target.id, task) > 0 {
                 let (name, host) = (&rule.service, &node.hostname);
                 return fail(format!("{} is on {host}, beside {name}", task.name()));
@@ -88,7 +88,7 @@ pub(super) fn allow(state: &State, node: &Node, task: &Task) -> bool {
     let placement = &task.spec.placement;
     let max = placement.max_per_node as usize;
     // An older daemon would leave out options that it does not know, such as a secret.
-    level::of(&node.description) >= level::of_task(&task.spec)
+    level::reported_by_node(&node.description) >= level::required_by_task(&task.spec)
         && !is_tainted(node, placement, &[Effect::NoExecute, Effect::NoSchedule])
         && (max == 0 || others(state, node.id, task.service, task) < max)
         && task.spec.resources.generic.iter().all(|(kind, count)| {

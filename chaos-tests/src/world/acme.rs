@@ -208,6 +208,6 @@ impl Certificate {
 
     /// The certificate in a secret.
     pub(super) fn of(state: &State, secret: &Content) -> Option<Self> {
-        Self::read(&state.payload(secret.current().1.payload)?.bytes.0)
+        Self::read(&state.payload(secret.current_version().1.payload)?.bytes.0)
     }
 }

@@ -15,7 +15,7 @@ const REST: Duration = Duration::from_secs(300);
 impl World {
     /// How long the cluster will back off from ordering for some host after failed orders, in milliseconds.
     pub(super) fn pause_of_orders(&self) -> u64 {
-        let now = Timestamp(self.now).max(self.log.truth.clock());
+        let now = Timestamp(self.now).max(self.log.truth.cluster_time());
         let failures = self.log.truth.certificates().filter_map(|known| known.failure.as_ref());
         failures.map(|failure| failure.next_at().0.saturating_sub(now.0)).max().unwrap_or_default()
     }
@@ -23,16 +23,16 @@ impl World {
     /// Describes any pending certificate work, or a host or node that lacks a certificate.
     pub(super) fn uncertified(&self) -> Option<String> {
         let state = &self.log.truth;
-        if self.http.is_none() || state.level() < level::CERTIFICATES {
+        if self.http.is_none() || state.feature_level() < level::ACME_CERTIFICATES {
             return None;
         }
         if state.cluster()?.settings.acme.is_none() {
             return Some("the cluster knows no authority".into());
         }
-        let (now, own) = (Timestamp(self.now).max(state.clock()), brought(state));
-        let due = certificates::due(state, &own, now, Duration::ZERO);
+        let (now, own) = (Timestamp(self.now).max(state.cluster_time()), brought(state));
+        let due = certificates::due_work(state, &own, now, Duration::ZERO);
         let is_soon = due.next.is_some_and(|next| next.since(now) < REST);
-        if is_soon || !due.hosts.is_empty() || !due.gone.is_empty() {
+        if is_soon || !due.hosts_to_order.is_empty() || !due.hosts_to_delete.is_empty() {
             return Some(format!("there is work on certificates: {due:?}"));
         }
         for route in state.services().flat_map(|service| &service.spec.endpoint.http) {
@@ -45,7 +45,8 @@ impl World {
                 })
             };
             let domain = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
-            let is_provable = !host.starts_with("*.") || certificates::dns::writer(state, host).is_some();
+            let is_provable =
+                !host.starts_with("*.") || certificates::dns::find_solver(state, host).is_some();
             let is_covered = own.contains(host) || domain.is_some_and(|domain| is_certified(&domain));
             if is_provable && !is_covered && !is_certified(host) {
                 return Some(format!("{host} has no certificate: {:?}", state.certificate(host)));
@@ -58,7 +59,7 @@ impl World {
     fn misplaced_key(&self) -> Option<String> {
         let state = &self.log.truth;
         let keys = state.contents().filter(|content| content.is_certificate());
-        let keys: Vec<PayloadId> = keys.map(|content| content.current().1.payload).collect();
+        let keys: Vec<PayloadId> = keys.map(|content| content.current_version().1.payload).collect();
         self.machines.iter().enumerate().find_map(|(m, machine)| {
             let node = state.node(machine.node?).filter(|node| node.status == NodeStatus::Ready)?;
             let is_wrong = |key: &&PayloadId| machine.payloads.contains(*key) != has_gateway(node);

@@ -35,7 +35,7 @@ impl Reading {
     /// The time of the next proposal.
     pub(super) fn after(self, state: &State) -> Timestamp {
         match self {
-            Self::Wall(wall) => Timestamp(wall).max(state.clock()),
+            Self::Wall(wall) => Timestamp(wall).max(state.cluster_time()),
             Self::Steady(time) => time,
         }
     }
@@ -63,12 +63,12 @@ impl World {
         let Some(replica) = machine.replica.as_ref().filter(|_| is_steady) else {
             return Reading::Wall(wall);
         };
-        let (seen, clock) = (replica.state.clock(), &mut machine.clock);
-        let can_go_back = clock.is_right && replica.state.level() >= level::CLOCK;
+        let (seen, clock) = (replica.state.cluster_time(), &mut machine.clock);
+        let can_go_back = clock.is_right && replica.state.feature_level() >= level::CLOCK_CORRECTION;
         let is_right: &dyn Fn() -> bool = &|| can_go_back;
         let just_started = (now - clock.up_since < JUST_STARTED).then_some(is_right);
         let last = clock.told.map(|(then, report)| (Duration::from_millis(now - then), report));
-        let time = monotonic::time_us(last, Timestamp(wall), seen, just_started);
+        let time = monotonic::cluster_time_us(last, Timestamp(wall), seen, just_started);
         clock.told = Some((now, time));
         Reading::Steady(Timestamp(time / 1_000))
     }

@@ -10,7 +10,7 @@ use crate::invariants;
 use rswarm_control::admission::{ContentSpec, Request};
 use rswarm_control::images::DOCKER_HUB;
 use rswarm_control::model::{
-    ContentFile, ContentKind, Labels, NodeStatus, OnChange, Opaque, ServiceSpec, TaskSpec,
+    ContentFile, ContentKind, Labels, NodeStatus, OnChange, RedactedBytes, ServiceSpec, TaskSpec,
 };
 use rswarm_control::{PayloadId, ServiceId, TaskId, assignment};
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ impl World {
         match rng.below(100) {
             0..=9 => {
                 let bytes = format!("bytes {}", rng.below(8));
-                self.request(Request::AddPayload(Opaque(bytes.as_bytes().into())), None);
+                self.request(Request::AddPayload(RedactedBytes(bytes.as_bytes().into())), None);
             }
             10..=11 => {
                 let known = self.log.truth.contents().filter(|content| !content.is_certificate());
@@ -80,7 +80,7 @@ impl World {
             ContentKind::Credential => DOCKER_HUB.to_owned(),
             ContentKind::Config | ContentKind::Secret => format!("content.{}", rng.below(3)),
         };
-        let request = match self.log.truth.content_named(kind, &name) {
+        let request = match self.log.truth.content_by_name(kind, &name) {
             None => Request::CreateContent(described(kind, name, payload)),
             Some(content) => Request::UpdateContent {
                 kind,
@@ -155,13 +155,13 @@ impl World {
             let Some(node) = node.filter(|node| is_heard && node.status == NodeStatus::Ready) else {
                 continue;
             };
-            let needed = assignment::of(state, node.id).payloads;
+            let needed = assignment::for_node(state, node.id).payload_ids;
             if hopeless.is_empty() && machine.payloads != needed {
                 return Some(format!("m{m} has {:?}, and its tasks need {needed:?}", machine.payloads));
             }
             for (id, container) in machine.containers.iter().filter(|(_, container)| container.runs()) {
                 let task = state.task(*id).filter(|task| !hopeless.contains(&task.service));
-                let differs = |spec: &TaskSpec| !spec.payloads().eq(container.files.iter().copied());
+                let differs = |spec: &TaskSpec| !spec.payload_ids().eq(container.files.iter().copied());
                 if let Some(task) = task.filter(|task| differs(&task.spec)) {
                     return Some(format!("{} has {:?} on m{m}", task.name(), container.files));
                 }
@@ -177,5 +177,10 @@ fn described(kind: ContentKind, name: String, payload: PayloadId) -> ContentSpec
 
 /// A secret or config mounted as a file, referenced by name.
 pub(super) fn file(name: &str, on_change: OnChange) -> ContentFile {
-    ContentFile { name: name.to_owned(), mode: ContentFile::MODE, on_change, ..ContentFile::default() }
+    ContentFile {
+        name: name.to_owned(),
+        mode: ContentFile::DEFAULT_MODE,
+        on_change,
+        ..ContentFile::default()
+    }
 }

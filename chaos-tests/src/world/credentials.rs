@@ -6,7 +6,7 @@
 use super::machine::{Power, Up};
 use super::{Event, M, Planted, World};
 use rswarm_control::level;
-use rswarm_control::model::{Cluster, JoinTokens, Secret};
+use rswarm_control::model::{Cluster, JoinTokens, SecretString};
 use rswarm_control::root_ca::{self, NextRoot};
 use rswarm_control::{NodeId, Timestamp};
 use std::ops::Range;
@@ -70,10 +70,10 @@ fn digest(root: &str) -> String {
 
 impl Roots {
     pub(super) fn of(cluster: &Cluster) -> Self {
-        if cluster.level < level::ROTATION {
+        if cluster.level < level::CA_ROTATION {
             return Self::default();
         }
-        let trusted = std::iter::once(cluster.ca_cert_pem.as_str()).chain(cluster.also_trusted());
+        let trusted = std::iter::once(cluster.ca_cert_pem.as_str()).chain(cluster.extra_trusted_roots());
         let wanted = cluster.rotation.as_deref().filter(|rotation| rotation.signs);
         Self {
             trusted: trusted.map(str::to_owned).collect(),
@@ -85,8 +85,8 @@ impl Roots {
 impl Credentials {
     /// A certificate that a manager of this cluster issues at `now`.
     pub(super) fn issue(serial: u64, cluster: &Cluster, now: u64) -> Self {
-        let (signer, now) = (cluster.signer(), now / 1000);
-        let trusted = std::iter::once(cluster.ca_cert_pem.as_str()).chain(cluster.also_trusted());
+        let (signer, now) = (cluster.signing_ca(), now / 1000);
+        let trusted = std::iter::once(cluster.ca_cert_pem.as_str()).chain(cluster.extra_trusted_roots());
         Self {
             serial,
             issuer: signer.cert_pem.to_owned(),
@@ -114,14 +114,15 @@ impl World {
     pub(super) fn next_root(&mut self) -> Option<NextRoot> {
         let replaces = self.log.truth.cluster()?.ca_cert_pem.clone();
         let number = self.fresh();
-        let (cert_pem, secret) = (format!("root {number}"), |letter| Secret(format!("{letter}{number}")));
+        let (cert_pem, secret) =
+            (format!("root {number}"), |letter| SecretString(format!("{letter}{number}")));
         Some(NextRoot {
             digest: digest(&cert_pem),
             key_pem: secret("k"),
             cross_pem: replaces.clone(),
-            tokens: JoinTokens { worker: secret("w"), manager: secret("m") },
+            join_tokens: JoinTokens { worker: secret("w"), manager: secret("m") },
             cert_pem,
-            replaces,
+            replaced_root: replaces,
         })
     }
 
@@ -254,7 +255,7 @@ impl World {
     pub(super) fn renew_in_time(&mut self, m: M, soonest: u64) {
         let machine = &self.machines[m];
         let Some(own) = machine.credentials.as_ref() else { return };
-        let due = root_ca::renewal_due(&own.valid, own.serial % 1000, Timestamp(self.wall(m)));
+        let due = root_ca::time_until_renewal(&own.valid, own.serial % 1000, Timestamp(self.wall(m)));
         // A later renewal needs no event: by then the run has ended, or the whole cluster was powered off and its
         // daemons restart.
         if due < Duration::from_secs(3600) {

@@ -11,7 +11,7 @@ use rswarm_control::admission::{ContentSpec, NodeUpdate, Request};
 use rswarm_control::certificates::dns::WRITER_LABEL;
 use rswarm_control::model::{
     ACME_LABEL, Acme, AddressBlock, ContainerSpec, ContentKind, HTTP_LABEL, HttpRoute, Labels, NodeStatus,
-    Opaque, ServiceSpec, Settings,
+    RedactedBytes, ServiceSpec, Settings,
 };
 use rswarm_control::{PayloadId, level};
 
@@ -77,7 +77,7 @@ impl World {
     /// Configures the ACME server if the cluster supports one and has none. `false` if there is nothing to do.
     fn name_authority(&mut self) -> bool {
         let has_one = self.log.truth.cluster().is_none_or(|cluster| cluster.settings.acme.is_some());
-        if has_one || self.log.truth.level() < level::CERTIFICATES {
+        if has_one || self.log.truth.feature_level() < level::ACME_CERTIFICATES {
             return false;
         }
         let acme = Acme {
@@ -92,7 +92,7 @@ impl World {
     /// Makes the service with routes if there is none. `false` if there is nothing to do.
     fn make_front(&mut self) -> bool {
         let state = &self.log.truth;
-        if state.level() < level::HTTP_ROUTES || state.service_named(FRONT).is_some() {
+        if state.feature_level() < level::HTTP_ROUTES || state.service_by_name(FRONT).is_some() {
             return false;
         }
         let mut spec = ServiceSpec::new(FRONT, 2, ContainerSpec::new("steady:0"));
@@ -109,10 +109,10 @@ impl World {
     fn bring_token(&mut self) -> bool {
         let (state, (bytes, name)) = (&self.log.truth, TOKEN);
         let is_wanted = self.http.as_ref().is_some_and(|http| http.has_records)
-            && state.level() >= level::CERTIFICATES
-            && state.content_named(ContentKind::Secret, name).is_none();
+            && state.feature_level() >= level::ACME_CERTIFICATES
+            && state.content_by_name(ContentKind::Secret, name).is_none();
         if is_wanted {
-            self.request(Request::AddPayload(Opaque(bytes.as_bytes().into())), None);
+            self.request(Request::AddPayload(RedactedBytes(bytes.as_bytes().into())), None);
         }
         is_wanted
     }
@@ -124,7 +124,7 @@ impl World {
         let from = (self.now / 1_000).saturating_sub(age * 86_400);
         let Some(http) = self.http.as_mut() else { return };
         let certificate = http.acme_server.certify(host, from, life).to_string();
-        self.request(Request::AddPayload(Opaque(certificate.as_bytes().into())), None);
+        self.request(Request::AddPayload(RedactedBytes(certificate.as_bytes().into())), None);
     }
 
     /// The follow-up request after uploading an imported certificate or the token; `None` for other payloads.
@@ -180,7 +180,7 @@ impl World {
 }
 
 fn route(address: &str) -> HttpRoute {
-    HttpRoute { address: address.to_owned(), port: HttpRoute::PORT, options: Vec::new() }
+    HttpRoute { address: address.to_owned(), port: HttpRoute::DEFAULT_PORT, options: Vec::new() }
 }
 
 fn change_gateways(rng: &mut Rng, settings: &mut Settings) {

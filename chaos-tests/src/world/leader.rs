@@ -7,9 +7,9 @@ use super::machine::{Down, Up};
 use super::orders::Step;
 use super::{Event, M, Planted, World};
 use crate::invariants;
-use rswarm_control::admission::{self, Rejection, Request, RequestResult, Session};
+use rswarm_control::admission::{self, Rejection, Request, RequestResult, SessionRequest};
 use rswarm_control::assignment::Assignment;
-use rswarm_control::endpoints::{self, Table};
+use rswarm_control::endpoints::{self, EndpointTable};
 use rswarm_control::model::{Description, Desired, Health, NodeStatus, Observed, Role};
 use rswarm_control::{Change, Heartbeats, NewTask, NodeId, Proposal, Report, State, TaskId, Timestamp};
 use rswarm_control::{ControlLoop, root_ca, tick};
@@ -76,7 +76,7 @@ pub(super) struct Served {
     pub stream: u64,
     epoch: u64,
     held: Option<Assignment>,
-    known: Option<Table>,
+    known: Option<EndpointTable>,
     listed: Option<(Vec<M>, Option<M>, Roots)>,
     /// The node's last report on its certificate: the digests of the roots it trusts, and of its issuer.
     papers: Option<(Vec<String>, String)>,
@@ -98,7 +98,7 @@ impl Leadership {
             self.heard.set_back(at);
         }
         if at.since(expected) > Duration::from_millis(ABSENT) {
-            self.heard.resumed(at);
+            self.heard.record_leader_resume(at);
         }
     }
 }
@@ -179,21 +179,21 @@ impl World {
         }
         let at = clock.after(&replica.state);
         if let Reading::Steady(_) = clock {
-            leadership.follow_clock(now, at, replica.state.clock());
+            leadership.follow_clock(now, at, replica.state.cluster_time());
         }
         if now > leadership.due.saturating_add(ABSENT) || leadership.offset.abs_diff(offset) > ABSENT {
-            leadership.heard.resumed(at);
+            leadership.heard.record_leader_resume(at);
         }
         leadership.offset = offset;
         if is_followed && std::mem::take(&mut leadership.sent_away) {
-            leadership.heard.resumed(at.after(Duration::from_millis(RECONNECT_GRACE)));
+            leadership.heard.record_leader_resume(at.after(Duration::from_millis(RECONNECT_GRACE)));
         }
         let state = replica.state.clone();
         let believed = match self.options.planted {
             Some(Planted::OneFailureMore) => one_failure_more(&state),
             _ => state.clone(),
         };
-        let plan = leadership.control_loop.turn(&believed, &leadership.heard, at);
+        let plan = leadership.control_loop.reconcile(&believed, &leadership.heard, at);
         let heard = leadership.heard.clone();
         let afresh = tick(&believed, &heard, at);
         if plan != afresh {
@@ -209,9 +209,9 @@ impl World {
             let turn = leadership.turn;
             return self.after(nap, Event::Think { m, term, turn });
         }
-        let proposal = Proposal { changes: plan.changes, at };
+        let proposal = Proposal { changes: plan.changes, proposed_at: at };
         let mut next = state.clone();
-        if let Err(stale) = next.apply(state.index() + 1, &proposal) {
+        if let Err(stale) = next.apply(state.applied_index() + 1, &proposal) {
             self.fail(invariants::PLAN_IS_FIXPOINT, format!("{stale}: {:?}", proposal.changes));
         }
         let again = match self.options.planted {
@@ -334,11 +334,15 @@ impl World {
         let description: Description = self.machines[peer].description.clone();
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
         let at = clock.after(&replica.state);
-        let request = Request::OpenSession(Session { node, hostname, addr, description });
+        let request = Request::OpenSession(SessionRequest { node, hostname, addr, description });
         match admission::admit(&replica.state, &request, at) {
             _ if tries > 16 => self.hang_up(stream),
             Ok((changes, RequestResult::Session { epoch })) => {
-                self.propose(m, Proposal { changes, at }, Ticket::Open { stream, node, tries, epoch });
+                self.propose(
+                    m,
+                    Proposal { changes, proposed_at: at },
+                    Ticket::Open { stream, node, tries, epoch },
+                );
             }
             // A leader that was replaced without noticing may not know a node that has joined since: only a
             // node that was removed is told so.
@@ -379,7 +383,7 @@ impl World {
         else {
             return;
         };
-        leadership.heard.beat(node, clock.after(&replica.state));
+        leadership.heard.record_heartbeat(node, clock.after(&replica.state));
         if replica.state.node(node).is_some_and(|node| node.status != NodeStatus::Ready) {
             self.look_again(m);
         }
@@ -441,9 +445,9 @@ impl World {
         };
         let output = leadership.sessions.get(&node).and_then(|served| served.papers.as_ref());
         let Some((trusts, issuer)) = output else { return };
-        if let Some(note) = root_ca::note(&replica.state, node, trusts, issuer) {
+        if let Some(note) = root_ca::record_certificate_report(&replica.state, node, trusts, issuer) {
             let at = clock.after(&replica.state);
-            self.propose(m, Proposal { changes: vec![note], at }, Ticket::Papers { node });
+            self.propose(m, Proposal { changes: vec![note], proposed_at: at }, Ticket::Papers { node });
         }
     }
 
@@ -453,7 +457,7 @@ impl World {
         let reports = std::mem::take(&mut leadership.reports);
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
         let (state, at) = (&replica.state, clock.after(&replica.state));
-        let update = reports.values().map(|report| report.clone().at_level(state.level()));
+        let update = reports.values().map(|report| report.clone().downgrade_to_level(state.feature_level()));
         let mut update: Vec<Report> = update.filter(|report| is_change(state, report) || twice).collect();
         if self.options.planted == Some(Planted::RunsTooSoon) {
             for report in update.iter_mut().filter(|report| report.observed == Observed::Starting) {
@@ -471,7 +475,7 @@ impl World {
         if twice && let Some(leadership) = self.leadership(m, term) {
             leadership.reports = reports;
         }
-        self.propose(m, Proposal { changes, at }, Ticket::Pump);
+        self.propose(m, Proposal { changes, proposed_at: at }, Ticket::Pump);
     }
 
     /// Sends every node its changes.
@@ -507,7 +511,7 @@ impl World {
                 self.send_down(served.stream, Down::Managers(list.0.clone(), list.1, list.2.clone()));
                 served.listed = Some(list);
             }
-            let table = endpoints::of(&state, *node);
+            let table = endpoints::table_for_node(&state, *node);
             if served.known.as_ref() != Some(&table) {
                 self.send_down(served.stream, Down::Table(Box::new(table.clone())));
                 served.known = Some(table);
@@ -537,7 +541,7 @@ impl World {
         let wanted = |old: &Assignment| {
             old.tasks
                 .iter()
-                .any(|(id, task)| task.is_wanted() && !task.started && !hold.tasks.contains_key(id))
+                .any(|(id, task)| task.is_wanted() && !task.was_started && !hold.tasks.contains_key(id))
         };
         match &served.old {
             Some(old) if wanted(old) => {
@@ -549,7 +553,8 @@ impl World {
             }
             Some(_) => {}
             None => {
-                served.old = hold.tasks.values().any(|t| t.is_wanted() && !t.started).then(|| hold.clone())
+                served.old =
+                    hold.tasks.values().any(|t| t.is_wanted() && !t.was_started).then(|| hold.clone())
             }
         }
     }

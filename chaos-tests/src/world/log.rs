@@ -7,7 +7,7 @@ use crate::invariants::{self, Check, Step};
 use rswarm_control::model::Rebalance;
 use rswarm_control::state::{EventKind, Object};
 use rswarm_control::{
-    Change, NodeId, Proposal, RaftId, Stale, State, affected_nodes, assignment, endpoints, membership,
+    Change, NodeId, Proposal, RaftId, StaleProposal, State, affected_nodes, assignment, endpoints, membership,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(super) struct Log {
 #[derive(Clone)]
 pub(super) struct Entry {
     pub proposal: Arc<Proposal>,
-    stale: Option<Stale>,
+    stale: Option<StaleProposal>,
 }
 
 impl Entry {
@@ -202,12 +202,13 @@ impl World {
     /// Proposes an entry. The ticket's holder learns the outcome if this manager is still the leader by then.
     pub(super) fn propose(&mut self, m: M, proposal: Proposal, ticket: Ticket) {
         let replica = self.machines[m].replica.as_ref();
-        if let Some(level) = replica.and_then(|replica| replica.state.beyond(&proposal.changes)) {
+        if let Some(level) = replica.and_then(|replica| replica.state.unmet_feature_level(&proposal.changes))
+        {
             self.fail(invariants::ALL_UNDERSTAND, format!("level {level}: {:?}", proposal.changes));
         }
         let number = self.fresh();
         let current = self.log.term;
-        let drawn_at = self.machines[m].replica.as_ref().map_or(0, |replica| replica.state.index());
+        let drawn_at = self.machines[m].replica.as_ref().map_or(0, |replica| replica.state.applied_index());
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return };
         let term = leadership.term;
         leadership.tickets.insert(number, ticket);
@@ -283,7 +284,7 @@ impl World {
 
     fn commit(&mut self, proposal: Arc<Proposal>, drawn_at: u64) {
         let before = self.log.truth.clone();
-        let index = before.index() + 1;
+        let index = before.applied_index() + 1;
         let applied = self.log.truth.apply(index, &proposal);
         match &applied {
             Ok(applied) => {
@@ -306,14 +307,14 @@ impl World {
         before: &State,
         proposal: &Proposal,
         drawn_at: u64,
-        applied: &rswarm_control::Applied,
+        applied: &rswarm_control::ApplyResult,
     ) {
-        let touched = affected_nodes::between(before, &self.log.truth);
-        let is_change = !endpoints::between(before, &self.log.truth).is_empty();
+        let touched = affected_nodes::affected_between(before, &self.log.truth);
+        let is_change = !endpoints::deltas_between(before, &self.log.truth).is_empty();
         for node in before.nodes().map(|node| node.id) {
-            let held = |state| assignment::of(state, node);
-            let known = |state| endpoints::of(state, node);
-            if !touched.has(node) && held(before) != held(&self.log.truth)
+            let held = |state| assignment::for_node(state, node);
+            let known = |state| endpoints::table_for_node(state, node);
+            if !touched.contains(node) && held(before) != held(&self.log.truth)
                 || !is_change && known(before) != known(&self.log.truth)
             {
                 let detail = format!("node {node} does not hear of {:?}", proposal.changes);
@@ -353,7 +354,7 @@ impl World {
                 }
             }
         }
-        let first = self.log.recent.front().map_or(0, State::index);
+        let first = self.log.recent.front().map_or(0, State::applied_index);
         let drawn_from = drawn_at.checked_sub(first).and_then(|place| self.log.recent.get(place as usize));
         let drawn_from = drawn_from.unwrap_or(before);
         let step = Step { drawn_from, before, proposal, after: &self.log.truth };
@@ -384,9 +385,9 @@ impl World {
                 self.once = true;
                 continue;
             }
-            let before = replica.state.clock();
+            let before = replica.state.cluster_time();
             let stale = replica.state.apply(index, &entry.proposal).err();
-            if before.is_ahead_of(replica.state.clock()) {
+            if before.is_ahead_of(replica.state.cluster_time()) {
                 machine.clock.told = None;
             }
             if stale != entry.stale {
@@ -397,8 +398,8 @@ impl World {
             }
             moved = true;
         }
-        let index = replica.state.index();
-        let first = self.log.recent.front().map_or(0, State::index);
+        let index = replica.state.applied_index();
+        let first = self.log.recent.front().map_or(0, State::applied_index);
         if moved && index.is_multiple_of(8) && index >= first {
             let expected = self.log.recent.get((index - first) as usize);
             if expected.is_some_and(|expected| *expected != replica.state) {
@@ -426,10 +427,12 @@ impl World {
             (*member_id, membership::RaftMember { node, addr })
         };
         let voters = self.log.voters.iter().map(member_id).collect();
-        for step in membership::steps(state, &voters) {
+        for step in membership::membership_changes(state, &voters) {
             let done = match step {
-                membership::Step::Add(member_id, place) => self.give_seat(leader, member_id, place.node),
-                membership::Step::Remove(member_id) => self.take_seat(leader, member_id),
+                membership::MembershipChange::Add(member_id, place) => {
+                    self.give_seat(leader, member_id, place.node)
+                }
+                membership::MembershipChange::Remove(member_id) => self.take_seat(leader, member_id),
             };
             if done {
                 return;

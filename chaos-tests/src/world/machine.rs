@@ -7,12 +7,12 @@ use super::leader::Leadership;
 use super::log::Replica;
 use super::{Event, M, Planted, World};
 use crate::invariants;
-use rswarm_control::assignment::{AssignedTask, Assignment, Difference};
-use rswarm_control::endpoints::Table;
+use rswarm_control::assignment::{AssignedTask, Assignment, AssignmentDelta};
+use rswarm_control::endpoints::EndpointTable;
 use rswarm_control::level;
 use rswarm_control::liveness::LEASE_GRACE;
 use rswarm_control::model::{Description, GenericResource, GenericResources, Resources};
-use rswarm_control::worker::{Action, Effect, Observation, Worker};
+use rswarm_control::worker::{Action, Observation, SequencedAction, Worker};
 use rswarm_control::{NodeId, PayloadId, Report, TaskId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -183,7 +183,7 @@ pub(super) enum Done {
 pub(super) struct Agent {
     pub worker: Worker,
     pub assignment: Assignment,
-    pub table: Option<Table>,
+    pub table: Option<EndpointTable>,
     latest: BTreeMap<TaskId, Report>,
     unsent: BTreeSet<TaskId>,
     link: Link,
@@ -232,9 +232,9 @@ pub(super) enum Down {
     NotLeader(Option<M>),
     Removed,
     Managers(Vec<M>, Option<M>, Roots),
-    Table(Box<Table>),
+    Table(Box<EndpointTable>),
     Full(Box<Assignment>),
-    Difference(Box<Difference>),
+    Difference(Box<AssignmentDelta>),
     /// The heartbeat's time, if the leader is certain to lead.
     Reply(Option<u64>),
 }
@@ -454,7 +454,7 @@ impl World {
         }
         if self.options.planted != Some(Planted::IgnoresLease) {
             let now = Timestamp(self.uptime(m));
-            let effects = self.machines[m].agent.worker.fence(now);
+            let effects = self.machines[m].agent.worker.enforce_lease(now);
             self.execute(m, effects);
         }
         self.after(HEARTBEAT, Event::Beat { m, boot });
@@ -469,8 +469,8 @@ impl World {
     fn confirmed(&mut self, m: M, output: u64) {
         let now = Timestamp(self.uptime(m));
         let effects = self.machines[m].agent.worker.renew(Timestamp(output), now);
-        let leased: Vec<TaskId> = self.machines[m].agent.worker.leased().collect();
-        let Some(until) = self.machines[m].agent.worker.leased_until() else { return };
+        let leased: Vec<TaskId> = self.machines[m].agent.worker.leased_tasks().collect();
+        let Some(until) = self.machines[m].agent.worker.lease_expiry() else { return };
         for task in leased {
             self.lease(m, task, until.after(LEASE_GRACE).0);
         }
@@ -588,7 +588,7 @@ impl World {
         match message {
             Down::Welcome => {
                 agent.link = Link::Open { stream, heard: now };
-                for report in agent.worker.reports() {
+                for report in agent.worker.all_reports() {
                     agent.latest.insert(report.task, report);
                 }
                 agent.unsent = agent.latest.keys().copied().collect();
@@ -611,13 +611,13 @@ impl World {
             }
             Down::Table(table) => agent.table = Some(*table),
             Down::Full(assignment) => {
-                self.take_payloads(m, &assignment.payloads);
+                self.take_payloads(m, &assignment.payload_ids);
                 self.assign(m, *assignment);
             }
             Down::Difference(difference) => {
                 let mut assignment = std::mem::take(&mut agent.assignment);
                 self.take_payloads(m, &difference.payloads);
-                assignment.follow(*difference);
+                assignment.apply_delta(*difference);
                 self.assign(m, assignment);
             }
             Down::Reply(None) => {}
@@ -627,8 +627,8 @@ impl World {
 
     fn assign(&mut self, m: M, assignment: Assignment) {
         let Machine { agent, payloads, .. } = &mut self.machines[m];
-        let effects = agent.worker.assign(&assignment);
-        payloads.retain(|payload| assignment.payloads.contains(payload));
+        let effects = agent.worker.set_assignment(&assignment);
+        payloads.retain(|payload| assignment.payload_ids.contains(payload));
         agent.latest.retain(|task, _| assignment.tasks.contains_key(task));
         agent.unsent.retain(|task| assignment.tasks.contains_key(task));
         agent.assignment = assignment;
@@ -636,11 +636,11 @@ impl World {
     }
 
     fn observe(&mut self, m: M, task: TaskId, seen: Observation) {
-        let effects = self.machines[m].agent.worker.observe(task, seen);
+        let effects = self.machines[m].agent.worker.handle_observation(task, seen);
         self.execute(m, effects);
     }
 
-    pub(super) fn execute(&mut self, m: M, effects: Vec<Effect>) {
+    pub(super) fn execute(&mut self, m: M, effects: Vec<SequencedAction>) {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         for effect in effects {
             let generation = effect.generation;
@@ -655,10 +655,10 @@ impl World {
                 }
                 // Of what can change in a running container, this world simulates only the files.
                 Action::UpdateInPlace { task, delay } => {
-                    (task.id, ms(delay) + 1, Done::UpdateInPlace(task.spec.payloads().collect()))
+                    (task.id, ms(delay) + 1, Done::UpdateInPlace(task.spec.payload_ids().collect()))
                 }
                 Action::Prepare(task) => {
-                    let files: Vec<PayloadId> = task.spec.payloads().collect();
+                    let files: Vec<PayloadId> = task.spec.payload_ids().collect();
                     self.needs_bytes(m, task.id, &files);
                     let slow = Image::of(&task.spec.containers[0].image) == Image::Slow;
                     let delay = if slow || self.slow_pulls && self.rng.percent(50) {
@@ -669,8 +669,8 @@ impl World {
                     (task.id, delay, Done::Prepare(task))
                 }
                 Action::Start(task) => {
-                    let assigned = self.machines[m].agent.worker.assigned(task);
-                    let files = assigned.map(|assigned| assigned.spec.payloads().collect());
+                    let assigned = self.machines[m].agent.worker.assigned_task(task);
+                    let files = assigned.map(|assigned| assigned.spec.payload_ids().collect());
                     (task, self.rng.between(2, 30), Done::Start(files.unwrap_or_default()))
                 }
                 Action::Stop { task, grace, delay } => {
@@ -725,7 +725,7 @@ impl World {
                     let lease = task.spec.is_fenced().then_some(0);
                     let turns_at = u64::MAX;
                     let was_well = !image.is_probed();
-                    let (state, files) = (Life::Created, task.spec.payloads().collect());
+                    let (state, files) = (Life::Created, task.spec.payload_ids().collect());
                     let new =
                         Container { image, state, pid, lease, turns_at, was_well, files, evicted: false };
                     machine.containers.entry(task.id).or_insert(new);

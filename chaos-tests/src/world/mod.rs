@@ -619,7 +619,7 @@ impl World {
         if let Some(message) = self.uncertified() {
             return Some((invariants::HOSTS_ARE_CERTIFIED, message));
         }
-        if let Some(progress) = root_ca::progress(&self.log.truth) {
+        if let Some(progress) = root_ca::rotation_progress(&self.log.truth) {
             return Some((invariants::COMES_TO_REST, format!("the root is being rotated: {progress:?}")));
         }
         // A task that waits for a node may have a restart delay as well.

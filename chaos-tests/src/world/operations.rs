@@ -229,7 +229,7 @@ impl World {
             return false;
         }
         match begun.step {
-            Step::Rotate => root_ca::progress(state).is_none(),
+            Step::Rotate => root_ca::rotation_progress(state).is_none(),
             Step::Upgrade(m) | Step::Reboot(m) => self.is_back(m, begun.entries),
             Step::Role(..) => {
                 let seats = membership::raft_membership(state);

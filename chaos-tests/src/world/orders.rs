@@ -10,7 +10,7 @@ use crate::invariants::{self, has_gateway};
 use rswarm_control::admission::{self, ContentSpec, Request, RequestResult};
 use rswarm_control::certificates::{self, ChallengeMethod, OrderError};
 use rswarm_control::model::{
-    ACME_LABEL, CERTIFICATE_LABEL, ChallengeResponse, Content, ContentKind, HostCertificate, Opaque,
+    ACME_LABEL, CERTIFICATE_LABEL, ChallengeResponse, Content, ContentKind, HostCertificate, RedactedBytes,
 };
 use rswarm_control::{Change, ContentId, PayloadId, Proposal, State, Timestamp};
 use std::sync::Arc;
@@ -78,14 +78,14 @@ impl World {
         let (term, state) = (leadership.term, replica.state.clone());
         let now = clock.after(&state);
         let hurries = self.options.planted == Some(Planted::IgnoresPauses);
-        let due = certificates::due(
+        let due = certificates::due_work(
             &state,
             &brought(&state),
             if hurries { now.after(DAY) } else { now },
             Duration::ZERO,
         );
-        let gone = due.gone.into_iter().map(|host| (host, Step::Forget));
-        let begun = due.hosts.into_iter().map(|host| (host, Step::Begin));
+        let gone = due.hosts_to_delete.into_iter().map(|host| (host, Step::Forget));
+        let begun = due.hosts_to_order.into_iter().map(|host| (host, Step::Begin));
         for (host, step) in imported(&state).into_iter().chain(gone).chain(begun) {
             let Some(leadership) = self.leadership(m, term) else { return };
             if leadership.orders.len() < CONCURRENCY_MAX && !leadership.orders.contains_key(&host) {
@@ -111,7 +111,7 @@ impl World {
             Ok(Taken::Requested(next)) => self.follow(m, term, host, Some(next)),
             Ok(Taken::Wrote(changes, next)) if changes.is_empty() => self.follow(m, term, host, next),
             Ok(Taken::Wrote(changes, next)) => {
-                self.propose(m, Proposal { changes, at }, Ticket::Order { host, next });
+                self.propose(m, Proposal { changes, proposed_at: at }, Ticket::Order { host, next });
             }
             Err(failure) => {
                 self.note(|| format!("the order for {host} fails: {}", failure.message));
@@ -183,10 +183,10 @@ impl World {
                     }
                 }
             }
-            Step::Record(key) => Taken::Wrote(vec![known.begin(key, at).change()], Some(Step::Place)),
+            Step::Record(key) => Taken::Wrote(vec![known.begin(key, at).into_change()], Some(Step::Place)),
             Step::Place => {
                 let url = acme_server.place(host, now, calm)?;
-                let accepted = known.accept(&url, Vec::new()).change();
+                let accepted = known.accept(&url, Vec::new()).into_change();
                 Taken::Wrote(vec![accepted], Some(Step::Prove { url }))
             }
             Step::Prove { url } => {
@@ -205,7 +205,7 @@ impl World {
                     }
                 };
                 let response = acme::answer(host, &url, by_tls);
-                let accepted = known.accept(&url, vec![response.clone()]).change();
+                let accepted = known.accept(&url, vec![response.clone()]).into_change();
                 Taken::Wrote(vec![accepted], Some(Step::Check { url, answer: response, since: now }))
             }
             Step::Check { url, answer: response, since } => {
@@ -229,13 +229,16 @@ impl World {
                 Taken::Wrote(changes, Some(Step::Keep { secret, certificate }))
             }
             Step::Keep { secret, certificate } => {
-                let renew_at = certificates::renewal(host, &certificate.valid, None);
+                let renew_at = certificates::renewal_time(host, &certificate.valid, None);
                 let expires_at = Timestamp(certificate.valid.end * 1_000);
-                Taken::Wrote(vec![known.issue(secret, expires_at, renew_at, at).change()], None)
+                Taken::Wrote(vec![known.issue(secret, expires_at, renew_at, at).into_change()], None)
             }
-            Step::Fail(failure) => {
-                Taken::Wrote(vec![known.fail(&failure, at).at_level(state.level()).change()], None)
-            }
+            Step::Fail(failure) => Taken::Wrote(
+                vec![
+                    known.with_failure(&failure, at).downgrade_to_level(state.feature_level()).into_change(),
+                ],
+                None,
+            ),
             Step::Forget => match known.secret.filter(|secret| state.content(*secret).is_some()) {
                 Some(secret) => {
                     let (kind, content) = (ContentKind::Secret, secret.to_string());
@@ -289,7 +292,7 @@ fn admit(
 }
 
 fn add(state: &State, text: &str, at: Timestamp) -> Result<(Vec<Change>, PayloadId), OrderError> {
-    match admit(state, &Request::AddPayload(Opaque(text.as_bytes().into())), at)? {
+    match admit(state, &Request::AddPayload(RedactedBytes(text.as_bytes().into())), at)? {
         (changes, RequestResult::Payload(payload)) => Ok((changes, payload)),
         _ => Err(OrderError { message: "no bytes were added".into(), ..OrderError::default() }),
     }

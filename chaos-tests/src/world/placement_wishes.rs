@@ -5,7 +5,7 @@ use super::rng::Rng;
 use rswarm_control::Timestamp;
 use rswarm_control::admission::{NodeUpdate, Request};
 use rswarm_control::model::{
-    Affinity, AffinityRule, PlacementStrategy, Preference, Taint, TaskSpec, Toleration,
+    Affinity, AffinityRule, PlacementPreference, PlacementStrategy, Taint, TaskSpec, Toleration,
 };
 
 impl World {
@@ -24,7 +24,9 @@ impl World {
         if rng.percent(30) {
             let texts =
                 ["spread=node.labels.disk", "spread=node.role", "prefer=node.labels.disk==ssd,weight=5"];
-            placement.preferences.extend(rng.pick(&texts).and_then(|text| text.parse::<Preference>().ok()));
+            placement
+                .preferences
+                .extend(rng.pick(&texts).and_then(|text| text.parse::<PlacementPreference>().ok()));
         }
         if rng.percent(25) {
             placement.max_per_node = rng.between(1, 3) as u32;

@@ -16,7 +16,8 @@ impl World {
         let services = (0..self.rng.below(4)).map(|number| {
             let mut spec = ServiceSpec { name: format!("{owner}-{number}"), ..self.spec() };
             // Each waits for the one before it.
-            let before = number.checked_sub(1).filter(|_| self.log.truth.level() >= level::DEPENDENCIES);
+            let before =
+                number.checked_sub(1).filter(|_| self.log.truth.feature_level() >= level::DEPENDENCIES);
             let before = before.map(|before| (format!("{owner}-{before}"), Condition::Started));
             spec.depends_on = before.into_iter().collect();
             Arc::make_mut(&mut spec.task).containers[0].options.configs.clone_from(&configs);

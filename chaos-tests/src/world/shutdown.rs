@@ -18,7 +18,7 @@ impl World {
         machine.description.shutting_down = true;
         let agent = &mut machine.agent;
         let drain_timeout = if agent.has_session() { DRAIN_TIMEOUT } else { Duration::ZERO };
-        let effects = agent.worker.shut_down(StopPlan::of(&agent.assignment), drain_timeout);
+        let effects = agent.worker.shut_down(StopPlan::from_assignment(&agent.assignment), drain_timeout);
         let boot = machine.boot;
         self.note(|| format!("m{m} shuts down"));
         self.session_over(m, false);

@@ -5,12 +5,12 @@ use super::machine::{Image, Machine, Power};
 use super::{Event, M, Planted, World};
 use crate::invariants;
 use rswarm_control::admission::{
-    self, Init, Join, NetworkSpec, NodeUpdate, Rejection, Request, RequestResult,
+    self, ClusterInit, JoinRequest, NetworkSpec, NodeUpdate, Rejection, Request, RequestResult,
 };
 use rswarm_control::model::{
     Availability, Condition, Constraint, ContainerSpec, Dependencies, EndpointSpec, FailureAction,
     HTTP_LABEL, HttpRoute, JoinTokens, Labels, Mode, OnNodeLoss, PortMode, PortSpec, Probe, Protocol,
-    Readiness, Resources, RestartCondition, RestartPolicy, Role, Secret, ServiceSpec, Settings,
+    Readiness, Resources, RestartCondition, RestartPolicy, Role, SecretString, ServiceSpec, Settings,
     TaskResources, TaskSpec, UpdateConfig, UpdateOrder,
 };
 use rswarm_control::{Proposal, State, Timestamp, level};
@@ -44,8 +44,8 @@ impl World {
 
     pub(super) fn found_with(&mut self, managers: u64, workers: u64) {
         let bootstrap_node = self.buy();
-        let secret = |letter: &str| Secret(letter.repeat(16));
-        let init = Init {
+        let secret = |letter: &str| SecretString(letter.repeat(16));
+        let init = ClusterInit {
             name: "simulated".into(),
             id_seed: self.seed.wrapping_mul(0x9e37_79b9),
             ca_cert_pem: "certificate".into(),
@@ -60,7 +60,7 @@ impl World {
         let at = Timestamp(self.now);
         match admission::init(&self.log.truth, &init, at) {
             Ok((changes, RequestResult::Node(node))) => {
-                self.found_log(bootstrap_node, Proposal { changes, at });
+                self.found_log(bootstrap_node, Proposal { changes, proposed_at: at });
                 self.enter(bootstrap_node, node, bootstrap_node);
                 if self.options.planted == Some(Planted::FrozenDialer) {
                     self.machines[bootstrap_node].frozen_dialer =
@@ -97,8 +97,8 @@ impl World {
         let tokens = self.log.truth.cluster().map(|cluster| cluster.tokens.clone());
         let secret = tokens.map(|tokens| if role == Role::Manager { tokens.manager } else { tokens.worker });
         let machine = &self.machines[m];
-        let join = Join {
-            secret: secret.unwrap_or_else(|| Secret(String::new())),
+        let join = JoinRequest {
+            secret: secret.unwrap_or_else(|| SecretString(String::new())),
             hostname: machine.name.clone(),
             addr: machine.addr.clone(),
             availability: Availability::Active,
@@ -149,12 +149,16 @@ impl World {
         let at = clock.after(&replica.state);
         match admission::admit(&replica.state, &request, at) {
             Ok((changes, response)) if changes.is_empty() => self.answered(number, response),
-            Ok((changes, _)) if replica.state.beyond(&changes).is_some() => {
+            Ok((changes, _)) if replica.state.unmet_feature_level(&changes).is_some() => {
                 self.note(|| "refused: some managers do not know that yet".into());
                 self.requests.remove(&number);
             }
             Ok((changes, response)) => {
-                self.propose(m, Proposal { changes, at }, Ticket::User { request: number, answer: response });
+                self.propose(
+                    m,
+                    Proposal { changes, proposed_at: at },
+                    Ticket::User { request: number, answer: response },
+                );
             }
             Err(rejected) => {
                 self.note(|| format!("refused: {rejected}"));
@@ -321,7 +325,7 @@ impl World {
                 ]);
             }
             65..=79 => {
-                let more = node.role == Role::Worker && state.managers() < 5;
+                let more = node.role == Role::Worker && state.manager_count() < 5;
                 update.role = Some(if more { Role::Manager } else { Role::Worker });
             }
             80..=86 => {
@@ -477,9 +481,13 @@ impl World {
 
 /// The routes of a new service; most have none. As for dependencies, the choice draws no random numbers.
 fn routes(state: &State, number: u64) -> Vec<HttpRoute> {
-    let is_routed = number % 4 == 1 && state.level() >= level::HTTP_ROUTES;
+    let is_routed = number % 4 == 1 && state.feature_level() >= level::HTTP_ROUTES;
     is_routed
-        .then(|| HttpRoute { address: format!("s{number}.test"), port: HttpRoute::PORT, options: Vec::new() })
+        .then(|| HttpRoute {
+            address: format!("s{number}.test"),
+            port: HttpRoute::DEFAULT_PORT,
+            options: Vec::new(),
+        })
         .into_iter()
         .collect()
 }
@@ -487,7 +495,7 @@ fn routes(state: &State, number: u64) -> Vec<HttpRoute> {
 /// The service for which a new one waits; most wait for none. The choice draws no random numbers, so that the other
 /// services of a seed stay as they are.
 fn dependencies(state: &State, number: u64) -> Dependencies {
-    if !number.is_multiple_of(3) || state.level() < level::DEPENDENCIES {
+    if !number.is_multiple_of(3) || state.feature_level() < level::DEPENDENCIES {
         return Dependencies::new();
     }
     let others = state.services().count().max(1);

@@ -21,7 +21,7 @@ fn scenario<F: Future<Output = ()>>(tell: impl FnOnce(Scenario) -> F + Send + 's
             world.found().await;
             let scenario = Scenario { world, written: 0 };
             for id in 1..=3 {
-                scenario.disk(id).slow(Duration::from_millis(1));
+                scenario.disk(id).set_sync_time(Duration::from_millis(1));
             }
             tell(scenario).await;
         });
@@ -97,12 +97,12 @@ fn a_leader_whose_disk_is_stuck_hands_over_for_good() {
     scenario(async |mut scenario| {
         scenario.write(Duration::from_secs(1)).await;
         let stuck = scenario.leader().await;
-        scenario.disk(stuck).slow(Duration::from_secs(8));
+        scenario.disk(stuck).set_sync_time(Duration::from_secs(8));
         scenario.write(Duration::from_secs(3)).await;
         assert_ne!(scenario.leader().await, stuck, "it still leads");
         let term = scenario.term();
         scenario.write(Duration::from_secs(20)).await;
-        scenario.disk(stuck).slow(Duration::from_millis(1));
+        scenario.disk(stuck).set_sync_time(Duration::from_millis(1));
         scenario.write(Duration::from_secs(40)).await;
         assert_eq!(scenario.term(), term, "leadership went to and fro");
         scenario.all_have_it().await;
@@ -114,7 +114,7 @@ fn a_leader_whose_disk_is_stuck_hands_over_for_good() {
 fn a_leader_whose_disk_is_slow_beside_the_others_hands_over_once() {
     scenario(async |mut scenario| {
         let slow = scenario.leader().await;
-        scenario.disk(slow).slow(Duration::from_millis(200));
+        scenario.disk(slow).set_sync_time(Duration::from_millis(200));
         scenario.write(Duration::from_secs(15)).await;
         assert_ne!(scenario.leader().await, slow, "it still leads");
         let term = scenario.term();
@@ -128,7 +128,7 @@ fn a_leader_whose_disk_is_slow_beside_the_others_hands_over_once() {
 fn slow_disks_everywhere_move_nothing() {
     scenario(async |mut scenario| {
         for id in 1..=3 {
-            scenario.disk(id).slow(Duration::from_millis(150));
+            scenario.disk(id).set_sync_time(Duration::from_millis(150));
         }
         let term = scenario.term();
         scenario.write(Duration::from_secs(30)).await;
@@ -141,7 +141,7 @@ fn slow_disks_everywhere_move_nothing() {
 fn a_leader_without_room_hands_over_and_follows_again_when_there_is() {
     scenario(async |mut scenario| {
         let full = scenario.leader().await;
-        scenario.disk(full).fill(true);
+        scenario.disk(full).set_full(true);
         scenario.write(Duration::from_secs(2)).await;
         let next = scenario.leader().await;
         assert_ne!(next, full, "it still leads");
@@ -152,7 +152,7 @@ fn a_leader_without_room_hands_over_and_follows_again_when_there_is() {
         // More than the full disk has room for.
         scenario.write(Duration::from_secs(60)).await;
         let term = scenario.term();
-        scenario.disk(full).fill(false);
+        scenario.disk(full).set_full(false);
         scenario.write(Duration::from_secs(5)).await;
         scenario.all_have_it().await;
         assert_eq!(scenario.term(), term, "it disturbed the others");
@@ -166,17 +166,17 @@ fn with_all_disks_full_writes_are_refused_and_reads_answered() {
     scenario(async |mut scenario| {
         scenario.write(Duration::from_secs(1)).await;
         for id in 1..=3 {
-            scenario.disk(id).fill(true);
+            scenario.disk(id).set_full(true);
         }
         let leader = scenario.log(scenario.leader().await);
         let rejected = leader.propose(encode(0, Act::Write(0))).await;
-        assert!(matches!(&rejected, Err(ProposeError::Full(full)) if full.wanted > 0), "{rejected:?}");
+        assert!(matches!(&rejected, Err(ProposeError::Full(full)) if full.needed_bytes > 0), "{rejected:?}");
         for (log, _) in scenario.world.logs().into_values() {
             log.read_index().await.expect("reads are answered");
         }
         let term = scenario.term();
         for id in 1..=3 {
-            scenario.disk(id).fill(false);
+            scenario.disk(id).set_full(false);
         }
         scenario.write(Duration::from_secs(1)).await;
         assert_eq!(scenario.term(), term, "nobody had to be elected");
@@ -190,10 +190,10 @@ fn after_a_failed_sync_a_manager_is_out_until_its_log_is_reopened() {
         scenario.write(Duration::from_secs(1)).await;
         let leader = scenario.leader().await;
         for broken in [leader % 3 + 1, leader] {
-            scenario.disk(broken).fail();
+            scenario.disk(broken).fail_next_sync();
             scenario.write(Duration::from_secs(4)).await;
             let status = scenario.log(broken).status();
-            assert!(status.failed.is_some_and(|why| why.contains("cannot write")), "it says so");
+            assert!(status.fatal_error.is_some_and(|why| why.contains("cannot write")), "it says so");
             assert_ne!(scenario.leader().await, broken, "it still leads");
             scenario.world.crash(broken, true).await;
             scenario.write(Duration::from_secs(1)).await;

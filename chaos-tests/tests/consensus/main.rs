@@ -183,7 +183,7 @@ fn forgetting_completed_requests_is_noticed() {
 fn the_power_may_fail_at_any_point() {
     let survives = |point: &&str| points::survives(point);
     let failures: Vec<String> =
-        rswarm_raft::sim::POINTS.iter().filter_map(|point| survives(point).err()).collect();
+        rswarm_raft::sim::FAILPOINTS.iter().filter_map(|point| survives(point).err()).collect();
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
@@ -191,7 +191,7 @@ fn the_power_may_fail_at_any_point() {
 fn a_crash_at_any_point_leaves_the_old_incarnation_of_a_cluster_or_the_new() {
     let survives = |point: &&str| life::survives(point);
     let failures: Vec<String> =
-        rswarm_raft::sim::POINTS_ALONE.iter().filter_map(|point| survives(point).err()).collect();
+        rswarm_raft::sim::OFFLINE_FAILPOINTS.iter().filter_map(|point| survives(point).err()).collect();
     assert!(failures.is_empty(), "{failures:#?}");
 }
 

@@ -52,7 +52,7 @@ impl Scenario {
         arm(point, move || {
             struck.set(true);
             for disk in disks.lock().unwrap().values() {
-                disk.cut(|| rng.below(3) as u8).expect("its files are there");
+                disk.cut_power(|| rng.below(3) as u8).expect("its files are there");
             }
         });
         for step in 0..9 {

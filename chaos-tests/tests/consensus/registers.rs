@@ -4,7 +4,7 @@
 use super::record::Record;
 use bytes::Bytes;
 use rswarm_chaos::history::Act;
-use rswarm_control::{RequestId, Requests, Timestamp};
+use rswarm_control::{RequestCache, RequestId, Timestamp};
 use rswarm_raft::{Entry, Frozen, StateMachine};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -38,7 +38,7 @@ impl View {
 pub struct Registers {
     view: View,
     record: Record,
-    requests: Requests<bool>,
+    requests: RequestCache<bool>,
     /// A planted fault: requests that were carried out are not remembered.
     forgetful: bool,
 }
@@ -46,7 +46,7 @@ pub struct Registers {
 impl Registers {
     pub fn new(record: Record, forgetful: bool) -> (Self, View) {
         let view = View::default();
-        (Self { view: view.clone(), record, requests: Requests::default(), forgetful }, view)
+        (Self { view: view.clone(), record, requests: RequestCache::default(), forgetful }, view)
     }
 }
 
@@ -62,7 +62,7 @@ impl StateMachine for Registers {
             let words = message(&entry.bytes);
             let &[kind, register, expected, new] = &words[..] else { return Bytes::from_static(&[2]) };
             let request = RequestId(u128::from(register) << 64 | u128::from(new));
-            if let Some(fits) = self.requests.answer(request) {
+            if let Some(fits) = self.requests.stored_response(request) {
                 return Bytes::copy_from_slice(&[(*fits).into()]);
             }
             let fits = kind == 0 || registers.get(&register).copied().unwrap_or(0) == expected;
@@ -71,7 +71,7 @@ impl StateMachine for Registers {
                 self.record.took_effect(entry.index, request);
             }
             if !self.forgetful {
-                self.requests.note(request, Timestamp(entry.index), fits);
+                self.requests.record(request, Timestamp(entry.index), fits);
             }
             Bytes::copy_from_slice(&[fits.into()])
         };

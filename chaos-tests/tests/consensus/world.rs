@@ -145,7 +145,7 @@ impl World {
         self.known.insert(id);
         self.disks.lock().unwrap().insert(id, disk.clone());
         config.sim.disk = Some(disk.clone());
-        config.sim.flaws = self.plan.flaws;
+        config.sim.injected_faults = self.plan.flaws;
         let (registers, view) = Registers::new(self.record.clone(), self.plan.forgetful);
         let (transport, run) = self.network.port(id);
         let log = match Log::open(config, registers, transport).await {
@@ -173,8 +173,8 @@ impl World {
         self.record.note(format_args!("crash {id} {power}"));
         self.network.unplug(id);
         match power {
-            true => manager.disk.cut(|| self.rng.below(3) as u8).expect("its files are there"),
-            false => manager.disk.fence(),
+            true => manager.disk.cut_power(|| self.rng.below(3) as u8).expect("its files are there"),
+            false => manager.disk.stop_writes(),
         }
         manager.log.kill().await;
     }
@@ -262,7 +262,7 @@ impl World {
         for id in self.ids() {
             let failed = {
                 let managers = self.managers.lock().unwrap();
-                managers.get(&id).is_none_or(|manager| manager.log.status().failed.is_some())
+                managers.get(&id).is_none_or(|manager| manager.log.status().fatal_error.is_some())
             };
             if failed {
                 self.crash(id, false).await;
@@ -423,7 +423,7 @@ impl Client {
             match output {
                 Ok(proposed) => {
                     let answered = Some(self.record.tick());
-                    let fits = proposed.answer.first() == Some(&1);
+                    let fits = proposed.response.first() == Some(&1);
                     let act = match act {
                         Act::Swap { expected, new, .. } => Act::Swap { expected, new, done: Some(fits) },
                         other => other,

@@ -1,7 +1,7 @@
 //! Completion candidates for object names, such as services and nodes. The scripts from `rswarm completion` call this
 //! command.
 
-use crate::parser::translated;
+use crate::parser::expand_alias;
 use crate::{Context, pb};
 use anyhow::Result;
 use clap::{Arg, Command};
@@ -26,11 +26,13 @@ const DAEMON_TIMEOUT: Duration = Duration::from_secs(3);
 impl Candidates {
     /// Runs the command. Prints no names without a daemon or a leader.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let mut root = (cx.program)();
+        let mut root = (cx.build_command)();
         root.build();
-        let mut args = translated(&root, self.words);
+        let mut args = expand_alias(&root, self.words);
         let option = split_option(&mut args);
-        let (Some(kinds), Some(last)) = (expected(&root, &args), args.last()) else { return Ok(()) };
+        let (Some(kinds), Some(last)) = (expected_value_name(&root, &args), args.last()) else {
+            return Ok(());
+        };
         let mut names = BTreeSet::new();
         // If the daemon is slow or returns an error, the names received so far are still useful.
         let _ = tokio::time::timeout(DAEMON_TIMEOUT, find(cx, &kinds, &mut names)).await;
@@ -59,7 +61,7 @@ fn split_option(args: &mut Vec<OsString>) -> String {
 }
 
 /// The value name of the argument being completed: `SERVICE`, `TASK|SERVICE|NODE`.
-fn expected(root: &Command, args: &[OsString]) -> Option<String> {
+fn expected_value_name(root: &Command, args: &[OsString]) -> Option<String> {
     let (last, before) = args.get(1..)?.split_last()?;
     let (mut command, mut position, mut option) = (root, 0, None);
     // Bash treats `=`, `:` and whatever follows them as separate words.
@@ -129,7 +131,7 @@ async fn find(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) -> Result
     }
     if kinds.contains("TASK") {
         let tasks = client.tasks(pb::ListTasksRequest::default()).await?.tasks;
-        let tasks: Vec<rswarm_control::model::Task> = rswarm_client::checked(tasks)?;
+        let tasks: Vec<rswarm_control::model::Task> = rswarm_client::decode_all(tasks)?;
         names.extend(tasks.iter().filter(|task| task.is_live()).map(rswarm_control::model::Task::name));
     }
     if kinds.contains("NODE") {
@@ -173,7 +175,7 @@ mod tests {
         root.build();
         let expected = |line: &str| {
             let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            expected(&root, &args).unwrap_or_default()
+            expected_value_name(&root, &args).unwrap_or_default()
         };
         for (line, kinds) in [
             ("rswarm service rm ", "SERVICE"),

@@ -17,7 +17,7 @@ pub struct Create {
     #[arg(value_name = "FILE|-")]
     file: PathBuf,
     /// Set a label
-    #[arg(short, long = "label", value_name = "KEY[=VALUE]", value_parser = short::label)]
+    #[arg(short, long = "label", value_name = "KEY[=VALUE]", value_parser = short::parse_label)]
     labels: Vec<(String, String)>,
     /// Template driver that expands placeholders such as {{.Node.Hostname}} for each task (only golang)
     #[arg(long, value_name = "DRIVER", value_parser = ["golang"])]

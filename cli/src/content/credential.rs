@@ -10,7 +10,7 @@ use serde_json::json;
 const KIND: ContentKind = ContentKind::Credential;
 
 /// The registries for which the cluster has credentials.
-pub async fn registries(client: &mut Client) -> Result<Vec<String>> {
+pub async fn list_registries(client: &mut Client) -> Result<Vec<String>> {
     let mut names: Vec<String> =
         list(client, KIND, &[], false).await?.into_iter().map(|(credential, _)| credential.name).collect();
     names.sort();
@@ -21,12 +21,12 @@ pub async fn registries(client: &mut Client) -> Result<Vec<String>> {
 pub async fn store(client: &mut Client, registry: &str, username: &str, password: &str) -> Result<()> {
     let credentials = json!({ "username": username, "password": password }).to_string();
     let payload = client.add_payload(credentials.into()).await?;
-    Ok(client.store_credentials(registry, &payload, &crate::author()).await?)
+    Ok(client.store_credentials(registry, &payload, &crate::change_author()).await?)
 }
 
 /// Removes the credentials for a registry from the cluster. Returns whether there were any.
 pub async fn remove(client: &mut Client, registry: &str) -> Result<bool> {
-    let known = registries(client).await?.iter().any(|known| known == registry);
+    let known = list_registries(client).await?.iter().any(|known| known == registry);
     if known {
         let (kind, content) = (pb::ContentKind::from(KIND).into(), registry.to_owned());
         let request = pb::RemoveContentRequest { kind, content };

@@ -1,6 +1,6 @@
 //! Reads the data of a secret or config from a file, standard input or a prompt.
 
-use crate::prompt::ask;
+use crate::prompt::prompt_user;
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::ContentKind;
@@ -12,32 +12,32 @@ use std::path::Path;
 pub fn read(cx: &mut Context, kind: ContentKind, name: &str, file: &Path) -> Result<Vec<u8>> {
     let is_stdin = file.as_os_str() == "-";
     if is_stdin && kind == ContentKind::Secret && stdin().is_terminal() {
-        let typed = ask(cx, &format!("Value of {name} (not shown): "), true, "specify a file")?;
-        return Ok(checked(kind, "the entered value", typed.into_bytes())?);
+        let typed = prompt_user(cx, &format!("Value of {name} (not shown): "), true, "specify a file")?;
+        return Ok(validate_size(kind, "the entered value", typed.into_bytes())?);
     }
     let source = if is_stdin { "standard input".to_owned() } else { file.display().to_string() };
     // Reading one extra byte distinguishes an oversized file from one that just fits.
-    let limit = kind.bytes_max() as u64 + 1;
+    let limit = kind.max_bytes() as u64 + 1;
     let mut bytes = Vec::new();
     let read = match is_stdin {
         true => stdin().take(limit).read_to_end(&mut bytes),
         false => File::open(file).and_then(|file| file.take(limit).read_to_end(&mut bytes)),
     };
     read.with_context(|| format!("cannot read {source}"))?;
-    Ok(checked(kind, &source, bytes)?)
+    Ok(validate_size(kind, &source, bytes)?)
 }
 
 /// Checks that the data is neither empty nor too large.
-fn checked(kind: ContentKind, source: &str, bytes: Vec<u8>) -> Result<Vec<u8>, Failure> {
-    let max_bytes = kind.bytes_max();
+fn validate_size(kind: ContentKind, source: &str, bytes: Vec<u8>) -> Result<Vec<u8>, Failure> {
+    let max_bytes = kind.max_bytes();
     if bytes.is_empty() {
-        return Err(Failure::failed(format!("{source} is empty: a {kind} must contain at least one byte")));
+        return Err(Failure::general(format!("{source} is empty: a {kind} must contain at least one byte")));
     }
     if bytes.len() > max_bytes {
-        let failure = Failure::failed(format!(
+        let failure = Failure::general(format!(
             "{source} is too large: the maximum size of a {kind} is {max_bytes} bytes"
         ));
-        return Err(failure.help("put larger files in an image or a volume"));
+        return Err(failure.with_help("put larger files in an image or a volume"));
     }
     Ok(bytes)
 }
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn a_value_has_at_least_one_byte_and_a_limit() {
         let checked = |kind, length: usize| {
-            let checked = checked(kind, "x", vec![0; length]);
+            let checked = validate_size(kind, "x", vec![0; length]);
             checked.map(|bytes| bytes.len()).map_err(|failure| failure.to_string())
         };
         assert_eq!(checked(ContentKind::Secret, 511_999), Ok(511_999));

@@ -1,7 +1,7 @@
 //! `rswarm config inspect --pretty nginx.conf`
 
 use crate::output::inspect;
-use crate::output::units::long_time;
+use crate::output::units::format_go_time;
 use crate::{Context, view};
 use anyhow::Result;
 use rswarm_control::Timestamp;
@@ -29,11 +29,12 @@ impl Inspect {
         let found = found.iter().map(|(content, bytes)| (content, bytes.as_deref()));
         let text = if self.pretty {
             let texts: Result<Vec<String>, _> =
-                found.map(|(content, bytes)| pretty(content, bytes)).collect();
+                found.map(|(content, bytes)| format_pretty(content, bytes)).collect();
             texts?.join("\n")
         } else {
-            let rendered = found.map(|(content, bytes)| view::content::content(content, bytes));
-            let views: Vec<_> = rendered.map(|content| inspect::dated(content, cx.age())).collect();
+            let rendered = found.map(|(content, bytes)| view::content::render_content(content, bytes));
+            let views: Vec<_> =
+                rendered.map(|content| inspect::with_response_age(content, cx.response_age())).collect();
             inspect::print(&views, self.format.as_deref())?
         };
         cx.print(&text)
@@ -41,8 +42,8 @@ impl Inspect {
 }
 
 /// Formats an object for `--pretty`, as Docker does. Only configs have `bytes`.
-fn pretty(content: &Content, bytes: Option<&[u8]>) -> Result<String, std::fmt::Error> {
-    let time = |at: Timestamp| long_time(at.0.saturating_mul(1_000_000));
+fn format_pretty(content: &Content, bytes: Option<&[u8]>) -> Result<String, std::fmt::Error> {
+    let time = |at: Timestamp| format_go_time(at.0.saturating_mul(1_000_000));
     let mut text = String::new();
     let out = &mut text;
     writeln!(out, "ID:\t\t\t{}\nName:\t\t\t{}", content.id, content.name)?;
@@ -52,7 +53,7 @@ fn pretty(content: &Content, bytes: Option<&[u8]>) -> Result<String, std::fmt::E
     for (key, value) in &content.labels {
         writeln!(out, " - {key}={value}")?;
     }
-    let (number, version) = content.current();
+    let (number, version) = content.current_version();
     writeln!(out, "Version:\t\t{number} ({} bytes)", version.size)?;
     if content.template {
         writeln!(out, "Template:\t\tgolang")?;
@@ -73,7 +74,7 @@ mod tests {
 
     #[test]
     fn people_see_the_text_of_a_config() {
-        let config = samples::content(ContentKind::Config, "app_conf");
+        let config = samples::sample_content(ContentKind::Config, "app_conf");
         expect![[r"
             ID:			0000000000005
             Name:			app_conf
@@ -86,6 +87,6 @@ mod tests {
             listen 80
 
         "]]
-        .assert_eq(&pretty(&config, Some(b"listen 80\n")).expect("a string takes everything"));
+        .assert_eq(&format_pretty(&config, Some(b"listen 80\n")).expect("a string takes everything"));
     }
 }

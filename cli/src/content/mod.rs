@@ -41,16 +41,16 @@ impl ContentCommand {
 }
 
 /// Sets the value name of a secret command's arguments, for help and completion.
-pub fn of_secrets(command: Command) -> Command {
-    command.mut_args(|arg| named(arg, "SECRET"))
+pub fn with_secret_value_names(command: Command) -> Command {
+    command.mut_args(|arg| with_value_name(arg, "SECRET"))
 }
 
-/// As [`of_secrets`], for configs.
-pub fn of_configs(command: Command) -> Command {
-    command.mut_args(|arg| named(arg, "CONFIG"))
+/// As [`with_secret_value_names`], for configs.
+pub fn with_config_value_names(command: Command) -> Command {
+    command.mut_args(|arg| with_value_name(arg, "CONFIG"))
 }
 
-fn named(arg: Arg, kind: &'static str) -> Arg {
+fn with_value_name(arg: Arg, kind: &'static str) -> Arg {
     match arg.get_id().as_str() {
         "content" | "contents" => arg.value_name(kind),
         _ => arg,
@@ -64,5 +64,5 @@ pub async fn list(
     names: &[String],
     with_bytes: bool,
 ) -> Result<Vec<(Content, Option<Bytes>)>> {
-    Ok(client.contents(kind.into(), names, with_bytes).await?)
+    Ok(client.fetch_contents(kind.into(), names, with_bytes).await?)
 }

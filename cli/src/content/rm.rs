@@ -16,7 +16,7 @@ pub struct Rm {
 impl Rm {
     pub async fn run(self, kind: ContentKind, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        cx.each(&self.contents, async |cx, name| {
+        cx.run_for_each(&self.contents, async |cx, name| {
             let kind_of = pb::ContentKind::from(kind).into();
             let request = pb::RemoveContentRequest { kind: kind_of, content: name.to_owned() };
             let removed = client.control.remove_content(request).await.into_message();

@@ -2,7 +2,7 @@
 
 use super::{input, list};
 use crate::service::dry_run::DryRun;
-use crate::service::results::follow;
+use crate::service::results::wait_for_updates;
 use crate::service::wait;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -21,7 +21,7 @@ pub struct Update {
     #[arg(value_name = "FILE|-")]
     file: Option<PathBuf>,
     /// Add or replace a label
-    #[arg(long, value_name = "KEY[=VALUE]", value_parser = short::label)]
+    #[arg(long, value_name = "KEY[=VALUE]", value_parser = short::parse_label)]
     label_add: Vec<(String, String)>,
     /// Remove a label
     #[arg(long, value_name = "KEY")]
@@ -29,7 +29,7 @@ pub struct Update {
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
 }
 
 impl Update {
@@ -42,9 +42,9 @@ impl Update {
             Some(file) => Some(input::read(cx, kind, &name, file).with_context(what)?),
             None if replace_labels => None,
             None => {
-                let failure = Failure::usage(format!("nothing to update in {kind} `{name}`"));
+                let failure = Failure::usage_error(format!("nothing to update in {kind} `{name}`"));
                 return Err(failure
-                    .help("specify a file with the new version, or - for standard input")
+                    .with_help("specify a file with the new version, or - for standard input")
                     .into());
             }
         };
@@ -52,11 +52,11 @@ impl Update {
         let mut found =
             list(&mut client, kind, std::slice::from_ref(&name), false).await.with_context(what)?;
         let Some((before, _)) = found.pop() else {
-            return Err(Failure::failed(format!("no such {kind}: `{name}`")).into());
+            return Err(Failure::general(format!("no such {kind}: `{name}`")).into());
         };
         let absent = label_rm.iter().filter(|key| !before.labels.contains_key(*key));
         let absent = absent.map(|key| format!("--label-rm {key} has no effect: no such label"));
-        cx.warn(&absent.collect::<Vec<_>>())?;
+        cx.print_warnings(&absent.collect::<Vec<_>>())?;
         let mut labels = before.labels;
         labels.retain(|key, _| !label_rm.contains(key));
         labels.extend(label_add);
@@ -72,14 +72,14 @@ impl Update {
             labels,
             replace_labels,
             payload,
-            author: crate::author(),
+            author: crate::change_author(),
         };
         if dry.is_enabled() {
-            return dry.rehearse(cx, &mut client, What::UpdateContent(request)).await.with_context(what);
+            return dry.print_plan(cx, &mut client, What::UpdateContent(request)).await.with_context(what);
         }
         let updated = client.control.update_content(request).await.into_message().with_context(what)?;
         if let Some(declaration) = before.declaration.filter(|_| file.is_some() && updated.changed) {
-            cx.warn(&[format!(
+            cx.print_warnings(&[format!(
                 "{kind} {name} belongs to stack {}; this value lasts only until the stack's file for it \
                  changes, so update that file too",
                 declaration.owner
@@ -90,6 +90,6 @@ impl Update {
         if !updated.changed {
             return wait.print_notes(cx, &[format!("{kind} {name} is unchanged")]);
         }
-        follow(cx, &mut client, &updated.services, &wait).await
+        wait_for_updates(cx, &mut client, &updated.services, &wait).await
     }
 }

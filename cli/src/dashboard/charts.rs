@@ -1,6 +1,6 @@
 //! CPU and memory usage over the last hour, as sparklines.
 
-use crate::output::units::memory;
+use crate::output::units::format_memory;
 use crate::view_model::UsageSeries;
 
 /// The number of samples per character, so that an hour fits on a narrow screen.
@@ -15,7 +15,7 @@ pub(super) fn charts<'a>(all: &[UsageSeries], name: impl Fn(&str) -> &'a str) ->
         let cpus = |milli: u32| format!("{:.2} CPUs", f64::from(milli) / 1e3);
         let charts = [
             chart(name(&used.id), &used.milli_cpus, cpus),
-            chart(name(&used.id), &used.memory_kib, |kib| memory(u64::from(kib) << 10)),
+            chart(name(&used.id), &used.memory_kib, |kib| format_memory(u64::from(kib) << 10)),
         ];
         lines.extend(charts.into_iter().flatten().flatten());
     }

@@ -2,9 +2,9 @@
 
 use super::rows::{List, Row};
 use super::state::{State, Typing};
-use crate::output::table::align;
+use crate::output::table::align_columns;
 use crate::output::terminal::escape;
-use crate::output::units::rough;
+use crate::output::units::humanize_duration;
 use crate::view_model::{DisplayStatus, Snapshot};
 use ratatui::Frame;
 use ratatui::style::Style;
@@ -47,7 +47,7 @@ pub(super) fn draw(
         let is_unsafe = |next: char| next.is_control() && next != '\t';
         let row = |row: &Row| format!("\n{} {}", sign(row.display_status), row.text.replace(is_unsafe, " "));
         let table: String = visible.iter().map(row).collect();
-        let table = align(&format!("  {}{table}", state.list.columns()));
+        let table = align_columns(&format!("  {}{table}", state.list.columns()));
         let styles = (first..).zip(visible).map(|(index, row)| {
             if index == selected { Style::new().reversed() } else { color(row.display_status) }
         });
@@ -72,7 +72,7 @@ fn header(snapshot: &Snapshot, now_ms: u64) -> (String, DisplayStatus) {
     } else if cluster.leaderless_since_ms != 0 {
         let since = Duration::from_millis(now_ms.saturating_sub(cluster.leaderless_since_ms));
         (
-            format!("No leader for {}: the cluster is read-only", rough(since).to_lowercase()),
+            format!("No leader for {}: the cluster is read-only", humanize_duration(since).to_lowercase()),
             DisplayStatus::Bad,
         )
     } else if cluster.behind_s != 0 {

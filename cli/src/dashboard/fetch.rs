@@ -2,10 +2,10 @@
 
 use super::charts::charts;
 use crate::output::units::now_ms;
-use crate::view_model::{Events, Snapshot, Task, TaskCache, history};
-use crate::{pb, rejected, why};
+use crate::view_model::{EventFeed, Snapshot, Task, TaskCache, fetch_usage_history};
+use crate::{failure_from_status, pb, why};
 use futures_util::StreamExt as _;
-use rswarm_client::{Ages, Client};
+use rswarm_client::{Client, SharedResponseAge};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
@@ -20,10 +20,14 @@ const LINES_MAX: usize = 256;
 const TASKS_MAX: usize = 30;
 
 /// Sends a snapshot after each change in the cluster.
-pub(super) async fn watch_snapshots(mut client: Client, ages: Ages, sender: watch::Sender<Snapshot>) {
-    let events = Arc::new(Events::default());
+pub(super) async fn watch_snapshots(
+    mut client: Client,
+    ages: SharedResponseAge,
+    sender: watch::Sender<Snapshot>,
+) {
+    let events = Arc::new(EventFeed::default());
     let (followed, reader) = (events.clone(), client.clone());
-    tokio::spawn(async move { followed.follow(reader).await });
+    tokio::spawn(async move { followed.watch_cluster(reader).await });
     let (mut snapshot, mut cache) = (Snapshot::default(), TaskCache::default());
     loop {
         let began = Instant::now();
@@ -65,9 +69,9 @@ impl Fetch {
     pub(super) fn explain(&mut self, kind: &str, id: String) {
         let (mut client, request) = (self.client.clone(), pb::WhyRequest { of: id, r#type: kind.to_owned() });
         self.start(|lines| async move {
-            let text = match client.insight.why(request).await {
+            let text = match client.diagnostics.why(request).await {
                 Ok(response) => why::render(response.get_ref(), now_ms(), true).unwrap_or_default(),
-                Err(status) => rejected(&status).to_string(),
+                Err(status) => failure_from_status(&status).to_string(),
             };
             let _ = lines.send(text.lines().map(str::to_owned).collect()).await;
         });
@@ -82,7 +86,7 @@ impl Fetch {
             let output = match client.control.logs(request).await {
                 Ok(response) => response.into_inner(),
                 Err(status) => {
-                    let _ = lines.send(vec![rejected(&status).to_string()]).await;
+                    let _ = lines.send(vec![failure_from_status(&status).to_string()]).await;
                     return;
                 }
             };
@@ -117,7 +121,7 @@ impl Fetch {
         self.start(|lines| async move {
             let used = match nodes.is_empty() {
                 true => Vec::new(),
-                false => history(&mut client, nodes.into_iter().collect(), &ids, false).await,
+                false => fetch_usage_history(&mut client, nodes.into_iter().collect(), &ids, false).await,
             };
             let _ = lines.send(charts(&used, |id| names.get(id).map_or("", String::as_str))).await;
         });
@@ -143,6 +147,6 @@ fn line(line: Result<pb::LogLine, tonic::Status>) -> String {
     match line {
         Ok(line) if !line.note.is_empty() => format!("Note: {}", line.note),
         Ok(line) => format!("{} {}", line.task_name, String::from_utf8_lossy(&line.line)),
-        Err(status) => format!("Note: {}", rejected(&status)),
+        Err(status) => format!("Note: {}", failure_from_status(&status)),
     }
 }

@@ -16,13 +16,13 @@ mod tests;
 mod text;
 
 use crate::output::units::now_ms;
-use crate::view_model::{Responses, Snapshot};
+use crate::view_model::{Snapshot, SnapshotResponses};
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
 use draw::{FRAME, draw};
 use fetch::Fetch;
 use ratatui::crossterm::event::Event;
-use rswarm_client::Ages;
+use rswarm_client::SharedResponseAge;
 use screen::Screen;
 use state::{Action, State};
 use std::io::{self, IsTerminal as _};
@@ -40,12 +40,12 @@ impl Dashboard {
     /// Runs the dashboard until the user quits.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
-            let failure = Failure::usage("the dashboard requires a terminal");
-            return Err(failure.help("use `rswarm status` to list problems").into());
+            let failure = Failure::usage_error("the dashboard requires a terminal");
+            return Err(failure.with_help("use `rswarm status` to list problems").into());
         }
-        let ages = Ages::default();
+        let ages = SharedResponseAge::default();
         let mut client = rswarm_client::connect(&cx.socket, Some(ages.clone())).await?;
-        Responses::check(&mut client).await?;
+        SnapshotResponses::check(&mut client).await?;
         let (sender, mut snapshots) = watch::channel(Snapshot::default());
         tokio::spawn(fetch::watch_snapshots(client.clone(), ages, sender));
         let mut fetch = Fetch::new(client);
@@ -56,7 +56,8 @@ impl Dashboard {
             let (rows, area) = {
                 let snapshot = snapshots.borrow_and_update();
                 let rows = state.rows(&snapshot, now_ms());
-                let area = screen.draw(|frame| draw(frame, &state, &rows, &snapshot, now_ms(), cx.colors))?;
+                let area =
+                    screen.draw(|frame| draw(frame, &state, &rows, &snapshot, now_ms(), cx.use_colors))?;
                 (rows, area)
             };
             tokio::select! {

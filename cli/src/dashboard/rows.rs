@@ -1,7 +1,7 @@
 //! The lists of the dashboard: problems, services, tasks, nodes and events.
 
-use crate::output::natural;
-use crate::output::units::{cpus, memory, rough};
+use crate::output::natural_cmp;
+use crate::output::units::{format_cpus, format_memory, humanize_duration};
 use crate::view_model::{DisplayStatus, Event, Problem, Snapshot};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -75,7 +75,7 @@ pub(super) fn rows(list: List, within: Option<&str>, snapshot: &Snapshot, now_ms
 fn order(a: &Row, b: &Row) -> Ordering {
     a.display_status
         .cmp(&b.display_status)
-        .then_with(|| natural(&a.name, &b.name))
+        .then_with(|| natural_cmp(&a.name, &b.name))
         .then_with(|| a.id.cmp(&b.id))
 }
 
@@ -83,7 +83,7 @@ fn order(a: &Row, b: &Row) -> Ordering {
 fn lasting(since_ms: u64, now_ms: u64) -> String {
     match since_ms {
         0 => String::new(),
-        since => rough(Duration::from_millis(now_ms.saturating_sub(since))).to_lowercase(),
+        since => humanize_duration(Duration::from_millis(now_ms.saturating_sub(since))).to_lowercase(),
     }
 }
 
@@ -205,10 +205,10 @@ fn nodes(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
                 "{}\t{}\t{tasks}\t{} of {}\t{} of {}",
                 node.name,
                 status.trim_end(),
-                cpus(node.reserved_nano_cpus),
-                cpus(node.nano_cpus),
-                memory(node.reserved_memory_bytes),
-                memory(node.memory_bytes)
+                format_cpus(node.reserved_nano_cpus),
+                format_cpus(node.nano_cpus),
+                format_memory(node.reserved_memory_bytes),
+                format_memory(node.memory_bytes)
             ),
             ..Row::default()
         }

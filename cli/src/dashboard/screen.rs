@@ -1,6 +1,6 @@
 //! The terminal. Ratatui writes only the cells that have changed, which suits a slow connection.
 
-use crate::task::exec::{Raw, window};
+use crate::task::exec::{RawModeGuard, window_size};
 use ratatui::backend::CrosstermBackend;
 use ratatui::crossterm::terminal::{EnterAlternateScreen, LeaveAlternateScreen};
 use ratatui::crossterm::{cursor, execute};
@@ -13,7 +13,7 @@ use std::mem::ManuallyDrop;
 pub(super) struct Screen {
     /// Its destructor panics if the terminal has hung up.
     terminal: ManuallyDrop<DefaultTerminal>,
-    _raw: Raw,
+    _raw: RawModeGuard,
 }
 
 impl Screen {
@@ -22,14 +22,14 @@ impl Screen {
         // A fixed viewport, because a serial console reports a size of zero and `window` has a default for that.
         let options = TerminalOptions { viewport: Viewport::Fixed(Rect::ZERO) };
         let terminal = Terminal::with_options(CrosstermBackend::new(io::stdout()), options).ok()?;
-        let screen = Self { terminal: ManuallyDrop::new(terminal), _raw: Raw::enter()? };
+        let screen = Self { terminal: ManuallyDrop::new(terminal), _raw: RawModeGuard::enable()? };
         execute!(io::stdout(), EnterAlternateScreen).ok()?;
         Some(screen)
     }
 
     /// Draws a frame at the terminal's current size, and returns its area.
     pub(super) fn draw(&mut self, render: impl FnOnce(&mut Frame)) -> io::Result<Rect> {
-        let size = window();
+        let size = window_size();
         let area = Rect::new(0, 0, size.columns as u16, size.rows as u16);
         if area != self.terminal.get_frame().area() {
             self.terminal.resize(area)?;

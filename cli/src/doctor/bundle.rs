@@ -20,7 +20,7 @@ const ENTRY_BYTES_MAX: usize = 4 << 20;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The rswarm commands to run, by archive entry name. Stale reads work without a leader.
-const RSWARM: [(&str, &[&str]); 8] = [
+const RSWARM_COMMANDS: [(&str, &[&str]); 8] = [
     ("version.txt", &["version"]),
     ("status.txt", &["status"]),
     ("status.json", &["status", "--format", "json"]),
@@ -31,14 +31,14 @@ const RSWARM: [(&str, &[&str]); 8] = [
     ("network-doctor.txt", &["network", "doctor"]),
 ];
 /// External commands. If one is not installed, its entry says so.
-const PROGRAMS: [(&str, &str, &[&str]); 5] = [
+const EXTERNAL_COMMANDS: [(&str, &str, &[&str]); 5] = [
     ("journal.txt", "journalctl", &["--unit", "rswarm*", "--lines", "5000", "--no-pager"]),
     ("addresses.txt", "ip", &["address"]),
     ("routes.txt", "ip", &["route", "show", "table", "all"]),
     ("nftables.txt", "nft", &["list", "ruleset"]),
     ("iptables.txt", "iptables-save", &[]),
 ];
-const FILES: [&str; 6] = [
+const INCLUDED_FILES: [&str; 6] = [
     "/etc/os-release",
     "/etc/resolv.conf",
     "/proc/version",
@@ -57,20 +57,21 @@ pub(super) async fn write(
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     let mut entries =
         vec![("doctor.txt", checks.to_owned()), ("configuration.txt", report.configuration.clone())];
-    for (name, arguments) in RSWARM {
+    for (name, arguments) in RSWARM_COMMANDS {
         entries.push((
             name,
-            output(Command::new("/proc/self/exe").arg("--socket").arg(socket).args(arguments)).await,
+            capture_output(Command::new("/proc/self/exe").arg("--socket").arg(socket).args(arguments)).await,
         ));
     }
-    for (name, program, arguments) in PROGRAMS {
-        entries.push((name, output(Command::new(program).args(arguments)).await));
+    for (name, program, arguments) in EXTERNAL_COMMANDS {
+        entries.push((name, capture_output(Command::new(program).args(arguments)).await));
     }
-    entries.extend(FILES.map(|path| (path.trim_start_matches('/'), tail(Path::new(path)))));
-    entries.push(("daemon.log", tail(&Path::new(&report.state_dir).join("daemon.log"))));
+    entries
+        .extend(INCLUDED_FILES.map(|path| (path.trim_start_matches('/'), read_file_tail(Path::new(path)))));
+    entries.push(("daemon.log", read_file_tail(&Path::new(&report.state_dir).join("daemon.log"))));
 
     let (mut archive, masks) =
-        (tar::Builder::new(GzEncoder::new(file, Compression::default())), Masks::new()?);
+        (tar::Builder::new(GzEncoder::new(file, Compression::default())), SecretRedactor::new()?);
     for (name, text) in entries {
         let text = masks.apply(text);
         let mut header = tar::Header::new_gnu();
@@ -82,7 +83,7 @@ pub(super) async fn write(
     Ok(archive.into_inner()?.finish()?.flush()?)
 }
 
-async fn output(command: &mut Command) -> String {
+async fn capture_output(command: &mut Command) -> String {
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
     match tokio::time::timeout(COMMAND_TIMEOUT, output).await {
         Ok(Ok(output)) => {
@@ -94,7 +95,7 @@ async fn output(command: &mut Command) -> String {
     }
 }
 
-fn tail(path: &Path) -> String {
+fn read_file_tail(path: &Path) -> String {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|mut file| {
         file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(ENTRY_BYTES_MAX as u64)))?;
@@ -107,13 +108,13 @@ fn tail(path: &Path) -> String {
 }
 
 /// Patterns of secrets, with their replacements.
-struct Masks(Vec<(Regex, &'static str)>);
+struct SecretRedactor(Vec<(Regex, &'static str)>);
 
-impl Masks {
+impl SecretRedactor {
     fn new() -> Result<Self> {
         // The archive holds rendered output and logs of any version, so probe output can only be found by its prefix.
-        let probes =
-            TaskReason::PROBE_FAILURES.map(|reason| regex::escape(reason.prefix().trim_end_matches(": ")));
+        let probes = TaskReason::PROBE_FAILURES
+            .map(|reason| regex::escape(reason.message_prefix().trim_end_matches(": ")));
         let probes = probes.join("|");
         // It extends to the end of the string in JSON, and to the end of the line elsewhere.
         let probe_in_json = format!(r#"(": ?"(?:[^"\\\n]|\\.)*?(?:{probes})): (?:[^"\\]|\\.)*"#);
@@ -146,7 +147,7 @@ mod tests {
 
     #[test]
     fn secrets_in_messages_are_masked() {
-        let masks = Masks::new().expect("the patterns are valid");
+        let masks = SecretRedactor::new().expect("the patterns are valid");
         for text in [
             "join --token RSWTKN-1-abc-hunter2 192.0.2.1",
             "cannot reach https://ann:hunter2@proxy.test:3128",

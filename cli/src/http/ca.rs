@@ -14,9 +14,9 @@ impl Ca {
         let mut client = cx.client().await?;
         let root = client.control.get_internal_ca(pb::GetInternalCaRequest {}).await.into_message()?;
         cx.print(&root.cert_pem)?;
-        let http = super::cluster(&mut client).await?.http.unwrap_or_default();
+        let http = super::fetch_cluster(&mut client).await?.http.unwrap_or_default();
         if http.internal_ca() == pb::InternalCa::Unspecified {
-            cx.warn(&[
+            cx.print_warnings(&[
                 "this CA issues no certificates until you run `rswarm http enable --no-labels --internal-ca`"
                     .to_owned(),
             ])?;

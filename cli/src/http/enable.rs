@@ -53,7 +53,7 @@ struct LabelOptions {
     #[arg(long, value_name = "EXPRESSION")]
     constraints: Option<String>,
     /// Serve a Traefik entry point on port 80 or 443, or not at all
-    #[arg(long, value_name = "NAME=80|443|off", value_delimiter = ',', value_parser = entry_point)]
+    #[arg(long, value_name = "NAME=80|443|off", value_delimiter = ',', value_parser = parse_entry_point)]
     entrypoint: Vec<(String, Option<u16>)>,
     /// Run these middlewares before those of each router; empty for none
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
@@ -70,14 +70,14 @@ pub struct Disable {}
 impl Enable {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let cluster = super::cluster(&mut client).await?;
+        let cluster = super::fetch_cluster(&mut client).await?;
         let request = self.request(&cluster)?;
         let preview = pb::ListRoutesRequest { preview: Some(request.clone()), probe: None };
-        let preview = ls::routes(&mut client, preview).await?;
+        let preview = ls::fetch_routes(&mut client, preview).await?;
         if self.dry_run {
             cx.print(&ls::render_preview(&preview.routes)?)?;
         } else {
-            settings::change(&mut client, request).await?;
+            settings::update_settings(&mut client, request).await?;
             if !self.no_labels {
                 let new = preview.routes.iter().filter(|route| route.is_new).count();
                 writeln!(
@@ -95,7 +95,7 @@ impl Enable {
             warnings
                 .push("some nodes run an older version; run this command again after upgrading them".into());
         }
-        cx.warn(&warnings)?;
+        cx.print_warnings(&warnings)?;
         Ok(())
     }
 
@@ -165,13 +165,13 @@ impl LabelOptions {
     }
 }
 
-fn entry_point(text: &str) -> Result<(String, Option<u16>), Failure> {
+fn parse_entry_point(text: &str) -> Result<(String, Option<u16>), Failure> {
     match text.split_once('=').map(|(name, port)| (name.to_owned(), port.trim_start_matches(':'))) {
         Some((name, "80")) => Ok((name, Some(80))),
         Some((name, "443")) => Ok((name, Some(443))),
         Some((name, "off")) => Ok((name, None)),
         _ => {
-            Err(Failure::failed("expected NAME=80, NAME=443 or NAME=off: gateways listen on no other ports"))
+            Err(Failure::general("expected NAME=80, NAME=443 or NAME=off: gateways listen on no other ports"))
         }
     }
 }
@@ -179,15 +179,19 @@ fn entry_point(text: &str) -> Result<(String, Option<u16>), Failure> {
 impl Disable {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let http =
-            super::cluster(&mut client).await?.http.map(|http| pb::HttpSettings { internal_ca: 0, ..http });
+        let http = super::fetch_cluster(&mut client)
+            .await?
+            .http
+            .map(|http| pb::HttpSettings { internal_ca: 0, ..http });
         let (http_labels, acme) = (Some(false), Some(pb::Acme::default()));
         let request = pb::UpdateClusterRequest { http_labels, acme, http, ..Default::default() };
-        let preview =
-            ls::routes(&mut client, pb::ListRoutesRequest { preview: Some(request.clone()), probe: None })
-                .await?;
-        settings::change(&mut client, request).await?;
-        cx.warn(&preview.warnings.into_iter().map(|warning| warning.text).collect::<Vec<_>>())?;
+        let preview = ls::fetch_routes(
+            &mut client,
+            pb::ListRoutesRequest { preview: Some(request.clone()), probe: None },
+        )
+        .await?;
+        settings::update_settings(&mut client, request).await?;
+        cx.print_warnings(&preview.warnings.into_iter().map(|warning| warning.text).collect::<Vec<_>>())?;
         writeln!(cx.out, "Traefik labels are disabled, and certificates are no longer obtained or renewed.")?;
         Ok(())
     }

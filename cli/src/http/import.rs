@@ -23,14 +23,14 @@ pub struct Import {
 
 /// The part of the file for one of Traefik's resolvers.
 #[derive(Deserialize)]
-struct Resolver {
+struct TraefikResolver {
     #[serde(rename = "Certificates")]
-    certificates: Option<Vec<Stored>>,
+    certificates: Option<Vec<StoredCertificate>>,
 }
 
 /// A certificate and its key, both Base64-encoded PEM.
 #[derive(Deserialize)]
-struct Stored {
+struct StoredCertificate {
     domain: Domain,
     #[serde(default)]
     certificate: String,
@@ -48,7 +48,7 @@ impl Import {
         let text =
             std::fs::read(&self.file).with_context(|| format!("cannot read {}", self.file.display()))?;
         let found = read(&text).map_err(|why| {
-            Failure::failed(format!("{} is not a Traefik certificate file: {why}", self.file.display()))
+            Failure::general(format!("{} is not a Traefik certificate file: {why}", self.file.display()))
         })?;
         let mut client = cx.client().await?;
         let mut rejected = Vec::new();
@@ -78,7 +78,7 @@ impl Import {
                     rejected.push(host);
                 }
                 Err(status) => {
-                    return Err(crate::rejected(&status))
+                    return Err(crate::failure_from_status(&status))
                         .context(format!("cannot store the certificate for {host}"));
                 }
             }
@@ -86,7 +86,7 @@ impl Import {
         if rejected.is_empty() {
             return Ok(());
         }
-        Err(Failure::failed(format!("these certificates were not imported: {}", rejected.join(", "))).into())
+        Err(Failure::general(format!("these certificates were not imported: {}", rejected.join(", "))).into())
     }
 }
 
@@ -99,7 +99,7 @@ fn labels(host: &str) -> BTreeMap<String, String> {
 
 /// The certificates with their keys in PEM, by host; `None` for a damaged entry.
 fn read(text: &[u8]) -> Result<BTreeMap<String, Option<String>>, serde_json::Error> {
-    let resolvers: BTreeMap<String, Resolver> = serde_json::from_slice(text)?;
+    let resolvers: BTreeMap<String, TraefikResolver> = serde_json::from_slice(text)?;
     let stored = resolvers.into_values().filter_map(|resolver| resolver.certificates).flatten();
     let decode = |text: &str| String::from_utf8(STANDARD.decode(text).ok()?).ok();
     let entries = stored.map(|stored| {

@@ -13,8 +13,8 @@ pub mod why;
 
 use crate::{IntoMessage, pb};
 use anyhow::Result;
-use rswarm_client::{Client, checked};
-use rswarm_control::http::PORTS;
+use rswarm_client::{Client, decode_all};
+use rswarm_control::http::GATEWAY_PORTS;
 use rswarm_control::model::{Protocol, Service};
 
 group! {
@@ -34,21 +34,21 @@ group! {
 }
 
 /// The cluster with its settings.
-async fn cluster(client: &mut Client) -> Result<pb::GetClusterResponse> {
+async fn fetch_cluster(client: &mut Client) -> Result<pb::GetClusterResponse> {
     let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await;
     Ok(cluster.into_message()?)
 }
 
 async fn services(client: &mut Client) -> Result<Vec<Service>> {
-    Ok(checked(client.services(&[]).await?.services)?)
+    Ok(decode_all(client.services(&[]).await?.services)?)
 }
 
 /// Warnings about services that publish an HTTP port themselves.
-fn taken(services: &[Service]) -> Vec<String> {
+fn port_conflict_warnings(services: &[Service]) -> Vec<String> {
     let mut warnings = Vec::new();
     for service in services {
         let ports = service.endpoint.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
-        for port in ports.filter(|port| PORTS.contains(&port.published)) {
+        for port in ports.filter(|port| GATEWAY_PORTS.contains(&port.published)) {
             let (name, port) = (&service.spec.name, port.published);
             warnings
                 .push(format!("service {name} publishes port {port}, so no routes are served on that port"));

@@ -1,13 +1,13 @@
 //! The nodes that serve HTTP: all of them, unless an administrator excludes some.
 
 use anyhow::Result;
-use rswarm_client::{Client, checked};
+use rswarm_client::{Client, decode_all};
 use rswarm_control::http::has_gateway;
 use rswarm_control::model::{Node, NodeStatus};
 
 /// A warning that lists the nodes that serve HTTP, if some do not.
-pub(super) async fn warning(client: &mut Client) -> Result<Option<String>> {
-    let nodes: Vec<Node> = checked(client.nodes().await?.nodes)?;
+pub(super) async fn partial_coverage_warning(client: &mut Client) -> Result<Option<String>> {
+    let nodes: Vec<Node> = decode_all(client.nodes().await?.nodes)?;
     Ok(render_warning(&nodes))
 }
 
@@ -33,7 +33,7 @@ mod tests {
 
     #[test]
     fn nodes_that_are_left_out_are_named() {
-        let mut nodes = ["n3", "n2", "n1"].map(|name| samples::node(name, 1));
+        let mut nodes = ["n3", "n2", "n1"].map(|name| samples::sample_node(name, 1));
         nodes.iter_mut().for_each(|node| node.description.level = level::LATEST);
         assert_eq!(render_warning(&nodes), None);
         nodes[1].labels.insert(HTTP_LABEL.into(), "false".into());

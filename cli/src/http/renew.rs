@@ -1,8 +1,8 @@
 //! `rswarm http renew [HOST]`
 
-use crate::{Context, Exit, Failure, IntoMessage, pb};
+use crate::{Context, ExitStatus, Failure, IntoMessage, pb};
 use anyhow::Result;
-use rswarm_formats::short::{parse_duration, rfc3339};
+use rswarm_formats::short::{format_rfc3339, parse_duration};
 use std::io::Write as _;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -45,14 +45,14 @@ impl Renew {
         while !self.detach && !waiting.is_empty() {
             if began.elapsed() > self.timeout {
                 let failure =
-                    Failure::new(Exit::TimedOut, format!("still waiting for {}", waiting.join(", ")));
+                    Failure::new(ExitStatus::TimedOut, format!("still waiting for {}", waiting.join(", ")));
                 return Err(failure
-                    .help("issuance continues in the background; check it with `rswarm http ls`")
+                    .with_help("issuance continues in the background; check it with `rswarm http ls`")
                     .into());
             }
             sleep(POLL_INTERVAL).await;
             // The leader may be changing.
-            let Ok(cluster) = super::cluster(&mut client).await else { continue };
+            let Ok(cluster) = super::fetch_cluster(&mut client).await else { continue };
             for certificate in
                 cluster.certificates.iter().filter(|it| !it.is_requested || !it.problem.is_empty())
             {
@@ -61,7 +61,7 @@ impl Renew {
                 if certificate.is_requested {
                     failures.push(format!("{host}: {}", certificate.problem));
                 } else {
-                    let until = rfc3339(certificate.expires_at_ms.saturating_mul(1_000_000));
+                    let until = format_rfc3339(certificate.expires_at_ms.saturating_mul(1_000_000));
                     writeln!(cx.out, "{host}: issued, valid until {}", until.get(..10).unwrap_or_default())?;
                 }
             }
@@ -69,8 +69,8 @@ impl Renew {
         if failures.is_empty() {
             return Ok(());
         }
-        Err(Failure::failed(failures.join("\n"))
-            .help("the cluster will retry; `rswarm http ls` shows when")
+        Err(Failure::general(failures.join("\n"))
+            .with_help("the cluster will retry; `rswarm http ls` shows when")
             .into())
     }
 }

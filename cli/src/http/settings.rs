@@ -4,28 +4,28 @@ use crate::{Client, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 
 /// Sends an update and verifies that it took effect: an older leader ignores these settings but still reports success.
-pub(super) async fn change(client: &mut Client, wanted: pb::UpdateClusterRequest) -> Result<()> {
+pub(super) async fn update_settings(client: &mut Client, wanted: pb::UpdateClusterRequest) -> Result<()> {
     client
         .control
         .update_cluster(wanted.clone())
         .await
         .into_message()
         .context("cannot update the cluster")?;
-    if !has(&super::cluster(client).await?, &wanted) {
-        let failure = Failure::failed("the leader runs an older version that does not support this setting");
-        return Err(failure.help("upgrade all managers first").into());
+    if !has_settings(&super::fetch_cluster(client).await?, &wanted) {
+        let failure = Failure::general("the leader runs an older version that does not support this setting");
+        return Err(failure.with_help("upgrade all managers first").into());
     }
     Ok(())
 }
 
 /// The failure for a setting that some nodes would ignore.
 pub(super) fn needs_upgrade() -> Failure {
-    Failure::failed("some nodes run an older version that does not support these options")
-        .help("upgrade all nodes first")
+    Failure::general("some nodes run an older version that does not support these options")
+        .with_help("upgrade all nodes first")
 }
 
 /// Whether a cluster has these settings.
-fn has(cluster: &pb::GetClusterResponse, wanted: &pb::UpdateClusterRequest) -> bool {
+fn has_settings(cluster: &pb::GetClusterResponse, wanted: &pb::UpdateClusterRequest) -> bool {
     let acme = wanted.acme.as_ref().filter(|acme| !acme.email.is_empty());
     wanted.http_labels.is_none_or(|count| count == cluster.http_labels)
         && (acme.is_none() || cluster.acme.is_some())
@@ -51,10 +51,13 @@ mod tests {
             pb::UpdateClusterRequest { acme: acme("ann@a.test"), ..Default::default() },
             pb::UpdateClusterRequest { gateways, ..Default::default() },
         ] {
-            assert!(has(&now, &wanted) && !has(&pb::GetClusterResponse::default(), &wanted), "{wanted:?}");
+            assert!(
+                has_settings(&now, &wanted) && !has_settings(&pb::GetClusterResponse::default(), &wanted),
+                "{wanted:?}"
+            );
         }
         let none =
             pb::UpdateClusterRequest { http_labels: Some(false), acme: acme(""), ..Default::default() };
-        assert!(has(&pb::GetClusterResponse::default(), &none));
+        assert!(has_settings(&pb::GetClusterResponse::default(), &none));
     }
 }

@@ -1,6 +1,6 @@
 //! `rswarm http stats`: requests, errors and latencies, as counted by the gateways of all nodes.
 
-use crate::output::{Listing, Options, Struct, filter};
+use crate::output::{ListFormat, ListOptions, Struct, filter};
 use crate::{Client, Context, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_control::model::Service;
@@ -17,10 +17,10 @@ pub struct Stats {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     during: Option<Duration>,
     #[command(flatten)]
-    options: Options,
+    options: ListOptions,
 }
 
-const LISTING: Listing = Listing {
+const LISTING: ListFormat = ListFormat {
     columns: &[
         ("Service", "SERVICE"),
         ("Revision", "REVISION"),
@@ -33,47 +33,47 @@ const LISTING: Listing = Listing {
         ("P99", "99 %"),
     ],
     table: "{{.Service}}\t{{.Revision}}\t{{.Requests}}\t{{.Errors}}\t{{.ErrorRate}}\t{{.Median}}\t{{.P95}}\t{{.P99}}\t{{.Aborted}}",
-    raw: "service: {{.Service}}\nrevision: {{.Revision}}\nrequests: {{.Requests}}\nerrors: {{.Errors}}\n",
+    raw_template: "service: {{.Service}}\nrevision: {{.Revision}}\nrequests: {{.Requests}}\nerrors: {{.Errors}}\n",
 };
 
 /// The requests of one revision on all nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Totals {
+struct RequestTotals {
     requests: u64,
     /// 5xx responses.
-    errors: u64,
+    server_errors: u64,
     /// Requests aborted by the client. They are not included in the other counts.
-    aborted: u64,
+    aborted_requests: u64,
     /// Response counts by latency upper bound in milliseconds; `u32::MAX` is the overflow bucket.
-    latencies: BTreeMap<u32, u64>,
+    latency_buckets: BTreeMap<u32, u64>,
 }
 
 /// Totals by service and task spec version.
-type TotalsByRevision = BTreeMap<(String, u64), Totals>;
+type TotalsByRevision = BTreeMap<(String, u64), RequestTotals>;
 
 impl Stats {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        filter::known(&self.options.filters, &["service"])?;
+        filter::validate_keys(&self.options.filters, &["service"])?;
         let mut client = cx.client().await?;
-        let (mut sums, mut warnings) = ask(&mut client).await?;
+        let (mut sums, mut warnings) = fetch_totals(&mut client).await?;
         if let Some(during) = self.during {
             tokio::time::sleep(during).await;
             let before = std::mem::take(&mut sums);
-            (sums, warnings) = ask(&mut client).await?;
-            subtract(&mut sums, &before);
+            (sums, warnings) = fetch_totals(&mut client).await?;
+            subtract_baseline(&mut sums, &before);
         }
         let services = super::services(&mut client).await?;
         cx.print(&render(&sums, &services, &self.options)?)?;
-        cx.warn(&warnings)?;
+        cx.print_warnings(&warnings)?;
         Ok(())
     }
 }
 
 /// Totals across all nodes, and warnings about unresponsive nodes.
-async fn ask(client: &mut Client) -> Result<(TotalsByRevision, Vec<String>)> {
+async fn fetch_totals(client: &mut Client) -> Result<(TotalsByRevision, Vec<String>)> {
     let request = Some(pb::UseRequest { http: true, ..Default::default() });
     let nodes = client
-        .insight
+        .diagnostics
         .usage(pb::UsageRequest { nodes: Vec::new(), ask: request })
         .await
         .into_message()?
@@ -95,39 +95,40 @@ fn add(sums: &mut TotalsByRevision, http: pb::HttpCounts) {
     for count in http.counts {
         let sum = sums.entry((count.service, count.version)).or_default();
         sum.requests += count.classes.iter().sum::<u64>();
-        sum.errors += count.classes.get(4).copied().unwrap_or_default();
-        sum.aborted += count.aborted;
+        sum.server_errors += count.classes.get(4).copied().unwrap_or_default();
+        sum.aborted_requests += count.aborted;
         let bounds = http.latencies_ms.iter().copied().chain([u32::MAX]);
         for (bound, responses) in bounds.zip(count.latencies) {
-            *sum.latencies.entry(bound).or_default() += responses;
+            *sum.latency_buckets.entry(bound).or_default() += responses;
         }
     }
 }
 
 /// Keeps only the counts since `before`. A gateway that started in the meantime is treated as new.
-fn subtract(sums: &mut TotalsByRevision, before: &TotalsByRevision) {
+fn subtract_baseline(sums: &mut TotalsByRevision, before: &TotalsByRevision) {
     for (key, sum) in sums.iter_mut() {
         let Some(before) = before.get(key).filter(|before| before.requests <= sum.requests) else { continue };
         sum.requests -= before.requests;
-        sum.errors = sum.errors.saturating_sub(before.errors);
-        sum.aborted = sum.aborted.saturating_sub(before.aborted);
-        for (bound, responses) in &mut sum.latencies {
-            *responses = responses.saturating_sub(before.latencies.get(bound).copied().unwrap_or_default());
+        sum.server_errors = sum.server_errors.saturating_sub(before.server_errors);
+        sum.aborted_requests = sum.aborted_requests.saturating_sub(before.aborted_requests);
+        for (bound, responses) in &mut sum.latency_buckets {
+            *responses =
+                responses.saturating_sub(before.latency_buckets.get(bound).copied().unwrap_or_default());
         }
     }
-    sums.retain(|_, sum| sum.requests + sum.aborted > 0);
+    sums.retain(|_, sum| sum.requests + sum.aborted_requests > 0);
 }
 
-impl Totals {
+impl RequestTotals {
     /// The upper bound of the bucket that contains this percentile.
-    fn percentile(&self, percent: u64) -> String {
-        let all: u64 = self.latencies.values().sum();
+    fn format_percentile(&self, percent: u64) -> String {
+        let all: u64 = self.latency_buckets.values().sum();
         let mut below = 0;
-        let bound = self.latencies.iter().find(|(_, responses)| {
+        let bound = self.latency_buckets.iter().find(|(_, responses)| {
             below += **responses;
             below * 100 >= all * percent
         });
-        let slowest = self.latencies.keys().rev().find(|bound| **bound != u32::MAX);
+        let slowest = self.latency_buckets.keys().rev().find(|bound| **bound != u32::MAX);
         match (bound, slowest) {
             (Some((&u32::MAX, _)), Some(slowest)) => format!("> {slowest} ms"),
             (Some((bound, _)), _) if all > 0 => format!("≤ {bound} ms"),
@@ -136,27 +137,27 @@ impl Totals {
     }
 }
 
-fn render(sums: &TotalsByRevision, services: &[Service], options: &Options) -> Result<String> {
+fn render(sums: &TotalsByRevision, services: &[Service], options: &ListOptions) -> Result<String> {
     let matching = sums
         .iter()
-        .filter(|((service, _), _)| filter::any(&options.filters, "service", |name| name == service));
-    let row = |((name, version), sum): (&(String, u64), &Totals)| {
+        .filter(|((service, _), _)| filter::matches_any(&options.filters, "service", |name| name == service));
+    let row = |((name, version), sum): (&(String, u64), &RequestTotals)| {
         let service = services.iter().find(|service| service.spec.name == *name);
         let revision = match version {
             // Requests that no task served, such as redirects.
             0 => "--".to_owned(),
             version => service
-                .and_then(|service| service.revision_of(*version))
+                .and_then(|service| service.revision_for_version(*version))
                 .map_or("earlier".to_owned(), |revision| revision.to_string()),
         };
-        let rate = sum.errors as f64 * 100.0 / sum.requests.max(1) as f64;
+        let rate = sum.server_errors as f64 * 100.0 / sum.requests.max(1) as f64;
         Struct::new("count")
-            .with("Aborted", sum.aborted)
+            .with("Aborted", sum.aborted_requests)
             .with("ErrorRate", format!("{rate:.2} %"))
-            .with("Errors", sum.errors)
-            .with("Median", sum.percentile(50))
-            .with("P95", sum.percentile(95))
-            .with("P99", sum.percentile(99))
+            .with("Errors", sum.server_errors)
+            .with("Median", sum.format_percentile(50))
+            .with("P95", sum.format_percentile(95))
+            .with("P99", sum.format_percentile(99))
             .with("Requests", sum.requests)
             .with("Revision", revision)
             .with("Service", name.as_str())
@@ -184,8 +185,8 @@ mod tests {
 
     fn shown(sums: &TotalsByRevision) -> String {
         let format = "{{.Service}} {{.Revision}} {{.Requests}} {{.ErrorRate}} {{.Median}} {{.P99}}";
-        let options = Options { format: Some(format.into()), ..Options::default() };
-        let mut service = samples::service("web");
+        let options = ListOptions { format: Some(format.into()), ..ListOptions::default() };
+        let mut service = samples::sample_service("web");
         (service.revision, service.spec_version) = (12, 7);
         render(sums, &[service], &options).expect("it renders")
     }
@@ -206,7 +207,7 @@ mod tests {
         add(&mut before, counts(2, [0, 10, 0, 0, 5], [15, 0, 0]));
         add(&mut sums, counts(1, [0, 10, 0, 0, 0], [10, 0, 0]));
         add(&mut sums, counts(2, [0, 12, 0, 0, 5], [15, 2, 0]));
-        subtract(&mut sums, &before);
+        subtract_baseline(&mut sums, &before);
         assert_eq!(shown(&sums), "web earlier 2 0.00 % ≤ 100 ms ≤ 100 ms\n");
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{Context, Failure, pb};
 use anyhow::Result;
-use rswarm_formats::short::{duration, parse_duration};
+use rswarm_formats::short::{format_duration, parse_duration};
 use rswarm_routes::AddressBlock;
 use std::io::Write as _;
 use std::time::Duration;
@@ -34,13 +34,15 @@ pub struct Update {
 impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self == Self::default() {
-            let failure = Failure::failed("nothing to change");
-            return Err(failure.help("see `rswarm http update --help` for the available options").into());
+            let failure = Failure::general("nothing to change");
+            return Err(failure
+                .with_help("see `rswarm http update --help` for the available options")
+                .into());
         }
         let mut client = cx.client().await?;
-        let cluster = super::cluster(&mut client).await?;
+        let cluster = super::fetch_cluster(&mut client).await?;
         let (gateways, http) =
-            (self.change(cluster.gateways.unwrap_or_default())?, self.change_routes(cluster.http)?);
+            (self.apply_to(cluster.gateways.unwrap_or_default())?, self.change_routes(cluster.http)?);
         let trusted = match &gateways.trusted[..] {
             [] => "none".to_owned(),
             trusted => trusted.join(", "),
@@ -48,11 +50,12 @@ impl Update {
         let log = if gateways.log { "on" } else { "off" };
         let request =
             pb::UpdateClusterRequest { gateways: Some(gateways), http: http.clone(), ..Default::default() };
-        super::settings::change(&mut client, request).await?;
+        super::settings::update_settings(&mut client, request).await?;
         writeln!(cx.out, "Trusted proxies: {trusted}\nAccess log: {log}")?;
         if let Some(http) = http {
-            let timeout =
-                |ns: Option<u64>| ns.map_or("default".to_owned(), |ns| duration(Duration::from_nanos(ns)));
+            let timeout = |ns: Option<u64>| {
+                ns.map_or("default".to_owned(), |ns| format_duration(Duration::from_nanos(ns)))
+            };
             let (response, idle) = (timeout(http.response_timeout_ns), timeout(http.idle_timeout_ns));
             let redirect = if http.redirect_https { "on" } else { "off" };
             writeln!(
@@ -78,11 +81,13 @@ impl Update {
         Ok(Some(http))
     }
 
-    fn change(&self, mut gateways: pb::GatewaySettings) -> Result<pb::GatewaySettings> {
+    fn apply_to(&self, mut gateways: pb::GatewaySettings) -> Result<pb::GatewaySettings> {
         for block in self.trusted_rm.iter().map(ToString::to_string) {
             let Some(at) = gateways.trusted.iter().position(|trusted| *trusted == block) else {
-                let failure = Failure::failed(format!("{block} is not trusted"));
-                return Err(failure.help(format!("trusted proxies: {}", gateways.trusted.join(", "))).into());
+                let failure = Failure::general(format!("{block} is not trusted"));
+                return Err(failure
+                    .with_help(format!("trusted proxies: {}", gateways.trusted.join(", ")))
+                    .into());
             };
             gateways.trusted.remove(at);
         }
@@ -107,7 +112,7 @@ mod tests {
             let update =
                 Update { trusted_add: blocks(add), trusted_rm: blocks(rm), access_log, ..Update::default() };
             let before = pb::GatewaySettings { trusted: vec!["10.0.0.0/8".into()], log: true };
-            update.change(before).map(|after| (after.trusted, after.log)).map_err(|error| error.to_string())
+            update.apply_to(before).map(|after| (after.trusted, after.log)).map_err(|error| error.to_string())
         };
         let all = vec!["10.0.0.0/8".to_owned(), "192.0.2.1".to_owned()];
         assert_eq!(change(&["10.1.0.0/8", "192.0.2.1/32"], &[], None), Ok((all, true)));

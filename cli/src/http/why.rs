@@ -52,7 +52,7 @@ impl FromStr for Url {
         let rest = rest.split('#').next().unwrap_or_default();
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        let host = address::host(host).map_err(|error| error.to_string())?;
+        let host = address::parse_host(host).map_err(|error| error.to_string())?;
         let path =
             address::path(if path.is_empty() { "/" } else { path }).map_err(|error| error.to_string())?;
         Ok(Self { is_tls, host, path, query: query.to_owned() })
@@ -75,22 +75,22 @@ impl Why {
         };
         let request = |probe| pb::ListRoutesRequest { preview: None, probe: Some(probe) };
         let mut client = cx.client().await?;
-        let mut found = ls::routes(&mut client, request(probe.clone())).await?;
+        let mut found = ls::fetch_routes(&mut client, request(probe.clone())).await?;
         // Without a scheme, browsers fall back to HTTP.
-        if is_tls.is_none() && !works(&found) {
-            let plain = ls::routes(&mut client, request(Probe { is_tls: false, ..probe })).await?;
-            found = if works(&plain) || found.routes.is_empty() { plain } else { found };
+        if is_tls.is_none() && !has_working_route(&found) {
+            let plain = ls::fetch_routes(&mut client, request(Probe { is_tls: false, ..probe })).await?;
+            found = if has_working_route(&plain) || found.routes.is_empty() { plain } else { found };
         }
         let Some(route) = found.routes.first() else {
-            let failure = Failure::failed(format!("no route matches the request for {host}"));
-            return Err(failure.help("`rswarm http ls` shows all routes").into());
+            let failure = Failure::general(format!("no route matches the request for {host}"));
+            return Err(failure.with_help("`rswarm http ls` shows all routes").into());
         };
         cx.print(&render(route, found.is_redirected))?;
-        if route.problem.is_empty() { Ok(()) } else { Err(Failure::failed(route.problem.clone()).into()) }
+        if route.problem.is_empty() { Ok(()) } else { Err(Failure::general(route.problem.clone()).into()) }
     }
 }
 
-fn works(found: &pb::ListRoutesResponse) -> bool {
+fn has_working_route(found: &pb::ListRoutesResponse) -> bool {
     found.routes.first().is_some_and(|route| route.problem.is_empty())
 }
 
@@ -99,7 +99,7 @@ fn render(route: &pb::RouteStatus, is_redirected: bool) -> String {
     let port = if route.port == 0 { String::new() } else { format!(", port {}", route.port) };
     let redirect = is_redirected.then(|| "redirects to https".to_owned());
     let served = route.certificate.as_ref().filter(|certificate| certificate.expires_at_ms != 0);
-    let certificate = served.map(|served| format!("has a certificate {}", ls::certificate(served)));
+    let certificate = served.map(|served| format!("has a certificate {}", ls::format_certificate(served)));
     let steps = redirect.iter().chain(&certificate).chain(&route.steps).map(|step| format!("  {step}\n"));
     format!("{rule} routes to service {}{port}.\n{}", route.service, steps.collect::<String>())
 }

@@ -1,6 +1,6 @@
 //! `rswarm image history nginx:1.27`
 
-use crate::output::{Listing, Options, Struct, Value, units};
+use crate::output::{ListFormat, ListOptions, Struct, Value, units};
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_formats::short::parse_moment;
@@ -23,7 +23,7 @@ pub struct History {
     no_trunc: bool,
 }
 
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("ID", "IMAGE"),
         ("CreatedSince", "CREATED"),
@@ -33,22 +33,22 @@ pub const LISTING: Listing = Listing {
         ("Comment", "COMMENT"),
     ],
     table: "{{.ID}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t{{.Size}}\t{{.Comment}}",
-    raw: "id: {{.ID}}\ncreated_at: {{.CreatedAt}}\ncreated_by: {{.CreatedBy}}\nsize: {{.Size}}\n",
+    raw_template: "id: {{.ID}}\ncreated_at: {{.CreatedAt}}\ncreated_by: {{.CreatedBy}}\nsize: {{.Size}}\n",
 };
 
 /// The longest step that a table shows in full, in characters.
 const STEP_MAX: usize = 45;
 
 #[derive(Deserialize)]
-struct Config {
+struct ImageConfig {
     #[serde(default)]
-    history: Vec<Step>,
+    history: Vec<HistoryEntry>,
 }
 
 #[derive(Deserialize)]
 #[serde(default)]
 #[derive(Default)]
-struct Step {
+struct HistoryEntry {
     created: Option<String>,
     created_by: String,
     comment: String,
@@ -59,26 +59,26 @@ impl History {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let request = pb::InspectImagesRequest { names: vec![self.image] };
         let details = cx.client().await?.local.inspect_images(request).await.into_message()?.images;
-        let options = Options { quiet: self.quiet, format: self.format, ..Options::default() };
+        let options = ListOptions { quiet: self.quiet, format: self.format, ..ListOptions::default() };
         for image in &details {
-            let rows = rows(image, self.no_trunc, units::now_ms())?;
+            let rows = table_rows(image, self.no_trunc, units::now_ms())?;
             cx.print(&LISTING.print(&rows, "ID", &options)?)?;
         }
         Ok(())
     }
 }
 
-fn rows(details: &pb::ImageDetails, no_trunc: bool, now_ms: u64) -> Result<Vec<Struct>> {
-    let config: Config =
+fn table_rows(details: &pb::ImageDetails, no_trunc: bool, now_ms: u64) -> Result<Vec<Struct>> {
+    let config: ImageConfig =
         serde_json::from_slice(&details.config).context("the image configuration is corrupt")?;
     let id = details.image.as_ref().map(|image| super::super::view::image::id(image, no_trunc));
     let mut sizes = details.layers.iter().map(|layer| layer.size_bytes);
     // An image without a history still has layers.
     let steps = match config.history.is_empty() {
-        true => details.layers.iter().map(|_| Step::default()).collect(),
+        true => details.layers.iter().map(|_| HistoryEntry::default()).collect(),
         false => config.history,
     };
-    let row = |step: Step| {
+    let row = |step: HistoryEntry| {
         let size = if step.empty_layer { 0 } else { sizes.next().unwrap_or(0) };
         let at_ms = step.created.as_deref().and_then(|text| parse_moment(text, 0).ok()).unwrap_or(0);
         let by = step.created_by.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -90,7 +90,10 @@ fn rows(details: &pb::ImageDetails, no_trunc: bool, now_ms: u64) -> Result<Vec<S
             .with("Comment", step.comment)
             .with("CreatedAt", Value::time_ms(at_ms))
             .with("CreatedBy", by)
-            .with("CreatedSince", if at_ms == 0 { "N/A".into() } else { units::ago(at_ms, now_ms) })
+            .with(
+                "CreatedSince",
+                if at_ms == 0 { "N/A".into() } else { units::format_time_ago(at_ms, now_ms) },
+            )
             .with("ID", "<missing>")
             .with("Size", units::size(size))
     };

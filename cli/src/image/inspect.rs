@@ -19,7 +19,7 @@ impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let request = pb::InspectImagesRequest { names: self.images };
         let details = cx.client().await?.local.inspect_images(request).await.into_message()?.images;
-        let views: Vec<_> = details.iter().map(view::image::details).collect::<Result<_>>()?;
+        let views: Vec<_> = details.iter().map(view::image::image_view).collect::<Result<_>>()?;
         cx.print(&inspect::print(&views, self.format.as_deref())?)
     }
 }

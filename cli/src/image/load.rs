@@ -1,6 +1,6 @@
 //! `rswarm image load < image.tar`
 
-use crate::{Context, Failure, pb, rejected};
+use crate::{Context, Failure, failure_from_status, pb};
 use anyhow::{Context as _, Result};
 use std::io::IsTerminal;
 use std::io::Write as _;
@@ -29,16 +29,16 @@ impl Load {
                 Box::new(file.with_context(|| format!("cannot read {}", path.display()))?)
             }
             _ if std::io::stdin().is_terminal() => {
-                let failure = Failure::usage("standard input is a terminal");
+                let failure = Failure::usage_error("standard input is a terminal");
                 return Err(failure
-                    .help("specify a file with --input, or pipe an archive to standard input")
+                    .with_help("specify a file with --input, or pipe an archive to standard input")
                     .into());
             }
             _ => Box::new(tokio::io::stdin()),
         };
         let mut client = cx.client().await?;
         let (sender, chunks) = tokio::sync::mpsc::channel(4);
-        let feeder = tokio::spawn(feed(input, sender));
+        let feeder = tokio::spawn(send_archive(input, sender));
         let loaded = client.local.load_image(ReceiverStream::new(chunks)).await;
         // A read error takes precedence, because the daemon only saw a truncated archive.
         match loaded {
@@ -53,14 +53,14 @@ impl Load {
                 if let Ok(Err(error)) = feeder.await {
                     return Err(error).context("cannot read the archive");
                 }
-                Err(rejected(&status)).context("cannot load the archive")
+                Err(failure_from_status(&status)).context("cannot load the archive")
             }
         }
     }
 }
 
 /// Sends the archive in chunks until the daemon stops accepting them.
-async fn feed(
+async fn send_archive(
     mut input: Box<dyn AsyncRead + Send + Unpin>,
     chunks: tokio::sync::mpsc::Sender<pb::LoadImageChunk>,
 ) -> std::io::Result<()> {
@@ -82,7 +82,7 @@ mod tests {
     async fn an_archive_is_sent_whole_and_in_order() {
         let archive: Vec<u8> = (0..CHUNK_BYTES * 2 + 17).map(|n| (n % 251) as u8).collect();
         let (sender, mut chunks) = tokio::sync::mpsc::channel(1);
-        let feeder = tokio::spawn(feed(Box::new(std::io::Cursor::new(archive.clone())), sender));
+        let feeder = tokio::spawn(send_archive(Box::new(std::io::Cursor::new(archive.clone())), sender));
         let mut received = Vec::new();
         while let Some(chunk) = chunks.recv().await {
             assert!(chunk.data.len() <= CHUNK_BYTES);

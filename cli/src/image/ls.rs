@@ -1,6 +1,6 @@
 //! `rswarm image ls`
 
-use crate::output::{Filter, Listing, Options, Struct, Value, filter, glob, units};
+use crate::output::{Filter, ListFormat, ListOptions, Struct, Value, filter, glob, units};
 use crate::view::image::{id, repository_and_tag};
 use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
@@ -9,7 +9,7 @@ use anyhow::Result;
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
-    options: Options,
+    options: ListOptions,
     /// Do not truncate IDs
     #[arg(long)]
     no_trunc: bool,
@@ -20,16 +20,16 @@ pub struct Ls {
     #[arg(short, long, hide = true)]
     all: bool,
     /// Image name pattern, as in the `reference` filter
-    #[arg(hide = true, value_parser = reference)]
+    #[arg(hide = true, value_parser = parse_reference_filter)]
     name: Option<Filter>,
 }
 
 /// A pattern for the names of images.
-fn reference(pattern: &str) -> Result<Filter, String> {
+fn parse_reference_filter(pattern: &str) -> Result<Filter, String> {
     format!("reference={pattern}").parse()
 }
 
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("Repository", "REPOSITORY"),
         ("Tag", "TAG"),
@@ -40,28 +40,29 @@ pub const LISTING: Listing = Listing {
         ("Size", "SIZE"),
     ],
     table: "{{.Repository}}\t{{.Tag}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}",
-    raw: "repository: {{.Repository}}\ntag: {{.Tag}}\nimage_id: {{.ID}}\ncreated_at: {{.CreatedAt}}\n\
+    raw_template: "repository: {{.Repository}}\ntag: {{.Tag}}\nimage_id: {{.ID}}\ncreated_at: {{.CreatedAt}}\n\
           virtual_size: {{.Size}}\n",
 };
 
 /// The table that `--digests` prints.
-const DIGESTS: &str = "table {{.Repository}}\t{{.Tag}}\t{{.Digest}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}";
+const DIGESTS_TEMPLATE: &str =
+    "table {{.Repository}}\t{{.Tag}}\t{{.Digest}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}";
 
 impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         self.options.filters.extend(self.name);
         if self.digests && !self.options.quiet {
-            self.options.format.get_or_insert_with(|| DIGESTS.into());
+            self.options.format.get_or_insert_with(|| DIGESTS_TEMPLATE.into());
         }
-        filter::known(&self.options.filters, &["reference", "dangling"])?;
-        filter::truth(&self.options.filters, "dangling")?;
+        filter::validate_keys(&self.options.filters, &["reference", "dangling"])?;
+        filter::validate_bool(&self.options.filters, "dangling")?;
         let images =
             cx.client().await?.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
         cx.print(&render(&images, self.no_trunc, units::now_ms(), &self.options)?)
     }
 }
 
-fn render(images: &[pb::Image], no_trunc: bool, now_ms: u64, options: &Options) -> Result<String> {
+fn render(images: &[pb::Image], no_trunc: bool, now_ms: u64, options: &ListOptions) -> Result<String> {
     let mut rows = Vec::new();
     for image in images {
         let nameless = [String::from("<none>")];
@@ -71,25 +72,25 @@ fn render(images: &[pb::Image], no_trunc: bool, now_ms: u64, options: &Options) 
             let named =
                 |pattern: &str| glob::matches(pattern, reference) || glob::matches(pattern, repository);
             let dangling = |wanted: &str| filter::is_true(wanted) == image.references.is_empty();
-            if filter::any(&options.filters, "reference", named)
-                && filter::any(&options.filters, "dangling", dangling)
+            if filter::matches_any(&options.filters, "reference", named)
+                && filter::matches_any(&options.filters, "dangling", dangling)
             {
                 rows.push((repository.to_owned(), tag.to_owned(), image));
             }
         }
     }
     rows.sort_by(|a, b| (&a.0, &a.1).cmp(&(&b.0, &b.1)));
-    let mut rows: Vec<Struct> = rows.iter().map(|row| self::row(row, no_trunc, now_ms)).collect();
+    let mut rows: Vec<Struct> = rows.iter().map(|row| self::table_row(row, no_trunc, now_ms)).collect();
     if options.quiet {
         rows.dedup_by(|a, b| a.get("ID") == b.get("ID"));
     }
     LISTING.print(&rows, "ID", options)
 }
 
-fn row((repository, tag, image): &(String, String, &pb::Image), no_trunc: bool, now_ms: u64) -> Struct {
+fn table_row((repository, tag, image): &(String, String, &pb::Image), no_trunc: bool, now_ms: u64) -> Struct {
     let since = match image.created_at_ms {
         0 => "N/A".into(),
-        at => units::ago(at, now_ms),
+        at => units::format_time_ago(at, now_ms),
     };
     Struct::new("image")
         .with("CreatedAt", Value::time_ms(image.created_at_ms))
@@ -104,7 +105,7 @@ fn row((repository, tag, image): &(String, String, &pb::Image), no_trunc: bool, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::samples::NOW;
+    use crate::view::samples::NOW_MS;
     use expect_test::expect;
 
     #[test]
@@ -112,7 +113,7 @@ mod tests {
         let image = |id: &str, references: &[&str]| pb::Image {
             id: format!("sha256:{id:0<64}"),
             references: references.iter().map(ToString::to_string).collect(),
-            created_at_ms: NOW - 86_400_000 * 3,
+            created_at_ms: NOW_MS - 86_400_000 * 3,
             size_bytes: 6_500_000,
             digest: String::new(),
         };
@@ -123,9 +124,12 @@ mod tests {
             localhost:5000/demo   2         abcd00000000   3 days ago   6.5MB
             rswarm/demo           latest    abcd00000000   3 days ago   6.5MB
         "]]
-        .assert_eq(&render(&images, false, NOW, &Options::default()).expect("it renders"));
-        let quiet = Options { quiet: true, ..Options::default() };
-        assert_eq!(render(&images, false, NOW, &quiet).expect("it renders"), "ef0000000000\nabcd00000000\n");
+        .assert_eq(&render(&images, false, NOW_MS, &ListOptions::default()).expect("it renders"));
+        let quiet = ListOptions { quiet: true, ..ListOptions::default() };
+        assert_eq!(
+            render(&images, false, NOW_MS, &quiet).expect("it renders"),
+            "ef0000000000\nabcd00000000\n"
+        );
         for (filter, count) in [
             ("reference=rswarm/*:latest", 1),
             ("reference=*/demo", 2),
@@ -133,8 +137,8 @@ mod tests {
             ("dangling=1", 1),
         ] {
             let filters = vec![filter.parse().expect("a filter")];
-            let options = Options { format: Some("{{.ID}}".into()), filters, ..Options::default() };
-            let text = render(&images, false, NOW, &options).expect("it renders");
+            let options = ListOptions { format: Some("{{.ID}}".into()), filters, ..ListOptions::default() };
+            let text = render(&images, false, NOW_MS, &options).expect("it renders");
             assert_eq!(text.lines().count(), count, "{filter}");
         }
     }

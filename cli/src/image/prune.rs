@@ -21,11 +21,11 @@ pub struct Prune {
 
 impl Prune {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        filter::known(&self.filters, &["until", "label"])?;
+        filter::validate_keys(&self.filters, &["until", "label"])?;
         let now = units::now_ms();
         let mut before_ms = 0;
         for text in filter::values(&self.filters, "until") {
-            before_ms = units::parse_moment(text, now).map_err(Failure::usage)?;
+            before_ms = units::parse_moment(text, now).map_err(Failure::usage_error)?;
         }
         let labels = filter::values(&self.filters, "label").map(str::to_owned).collect();
         let unused = match self.all {
@@ -52,8 +52,8 @@ impl Prune {
             writeln!(cx.err, "Kept {image}")?;
         }
         if pruned.deferred {
-            cx.warn(&[
-                "an image is being pulled or loaded; space will be reclaimed when that finishes".into()
+            cx.print_warnings(&[
+                "an image is being pulled or loaded; space will be reclaimed when that finishes".into(),
             ])?;
         }
         writeln!(cx.out, "Total reclaimed space: {}", units::size(pruned.reclaimed_bytes))?;

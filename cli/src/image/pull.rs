@@ -1,6 +1,6 @@
 //! `rswarm image pull nginx:1.27`
 
-use crate::output::progress::Progress;
+use crate::output::progress::ProgressDisplay;
 use crate::output::units;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -31,7 +31,7 @@ impl Pull {
         };
         let mut stream =
             cx.client().await?.local.pull_image(request).await.into_message().with_context(what)?;
-        let mut progress = cx.progress();
+        let mut progress = cx.new_progress();
         let mut layers: Vec<pb::ImageProgress> = Vec::new();
         let mut last = None;
         // Registry errors already name the image.
@@ -44,7 +44,7 @@ impl Pull {
             }
         }
         let last =
-            last.ok_or_else(|| Failure::failed("the pull ended without a result")).with_context(what)?;
+            last.ok_or_else(|| Failure::general("the pull ended without a result")).with_context(what)?;
         if !self.quiet {
             writeln!(cx.out, "Digest: {}", last.digest)?;
         }
@@ -57,7 +57,7 @@ impl Pull {
 /// Updates the progress of one layer, and shows that of all layers.
 pub fn show_layer(
     cx: &mut Context,
-    progress: &mut Progress,
+    progress: &mut ProgressDisplay,
     layers: &mut Vec<pb::ImageProgress>,
     message: pb::ImageProgress,
 ) -> std::io::Result<()> {
@@ -66,24 +66,27 @@ pub fn show_layer(
         None => layers.push(message),
     }
     // Byte counts change all the time, so they are shown on a terminal only.
-    let lines = layers.iter().map(|layer| line(layer, cx.live)).filter(|line| !line.is_empty());
-    progress.show(&mut cx.err, lines.collect())
+    let lines = layers
+        .iter()
+        .map(|layer| format_layer_progress(layer, cx.is_terminal))
+        .filter(|line| !line.is_empty());
+    progress.redraw(&mut cx.err, lines.collect())
 }
 
 /// The length of a progress bar, in characters.
-const BAR: usize = 30;
+const BAR_WIDTH: usize = 30;
 
 /// A bar such as `[=====>    ]`, filled in proportion to `done` of `total`.
-fn bar(done: u64, total: u64) -> String {
-    let full = usize::try_from(done.min(total) * BAR as u64 / total.max(1)).unwrap_or(0);
-    format!("[{}>{}]", "=".repeat(full), " ".repeat(BAR - full))
+fn progress_bar(done: u64, total: u64) -> String {
+    let full = usize::try_from(done.min(total) * BAR_WIDTH as u64 / total.max(1)).unwrap_or(0);
+    format!("[{}>{}]", "=".repeat(full), " ".repeat(BAR_WIDTH - full))
 }
 
-fn line(layer: &pb::ImageProgress, bytes: bool) -> String {
+fn format_layer_progress(layer: &pb::ImageProgress, bytes: bool) -> String {
     let mut line =
         if layer.id.is_empty() { layer.status.clone() } else { format!("{}: {}", layer.id, layer.status) };
     if bytes && layer.total > 0 && layer.current < layer.total {
-        let bar = bar(layer.current, layer.total);
+        let bar = progress_bar(layer.current, layer.total);
         line += &format!(" {bar} {}/{}", units::size(layer.current), units::size(layer.total));
     }
     line
@@ -102,7 +105,10 @@ mod tests {
             total: 5_000_000,
             ..Default::default()
         };
-        assert_eq!(line(&layer, true), "abc: Downloading [======>                        ] 1MB/5MB");
-        assert_eq!(line(&layer, false), "abc: Downloading");
+        assert_eq!(
+            format_layer_progress(&layer, true),
+            "abc: Downloading [======>                        ] 1MB/5MB"
+        );
+        assert_eq!(format_layer_progress(&layer, false), "abc: Downloading");
     }
 }

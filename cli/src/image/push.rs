@@ -27,9 +27,9 @@ impl Push {
             false => vec![self.reference.clone()],
             true => {
                 if self.reference != repository {
-                    return Err(Failure::usage("a tag cannot be used with --all-tags").into());
+                    return Err(Failure::usage_error("a tag cannot be used with --all-tags").into());
                 }
-                tags(cx, repository).await?
+                list_tags(cx, repository).await?
             }
         };
         if !self.quiet {
@@ -43,12 +43,12 @@ impl Push {
 }
 
 /// All names in a repository on this node.
-async fn tags(cx: &Context, repository: &str) -> Result<Vec<String>> {
+async fn list_tags(cx: &Context, repository: &str) -> Result<Vec<String>> {
     let images = cx.client().await?.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
     let names = images.into_iter().flat_map(|image| image.references);
     let names: Vec<String> = names.filter(|name| repository_and_tag(name).0 == repository).collect();
     match names.is_empty() {
-        true => Err(Failure::failed(format!("no image `{repository}` on this machine")).into()),
+        true => Err(Failure::general(format!("no image `{repository}` on this machine")).into()),
         false => Ok(names),
     }
 }
@@ -56,7 +56,7 @@ async fn tags(cx: &Context, repository: &str) -> Result<Vec<String>> {
 async fn push(cx: &mut Context, name: &str, quiet: bool) -> Result<()> {
     let request = pb::PushImageRequest { reference: name.to_owned(), ..Default::default() };
     let mut stream = cx.client().await?.local.push_image(request).await.into_message()?;
-    let (mut progress, mut layers) = (cx.progress(), Vec::new());
+    let (mut progress, mut layers) = (cx.new_progress(), Vec::new());
     while let Some(message) = stream.message().await.into_message()? {
         if message.digest.is_empty() {
             if !quiet {
@@ -71,5 +71,5 @@ async fn push(cx: &mut Context, name: &str, quiet: bool) -> Result<()> {
         }
         return Ok(());
     }
-    Err(Failure::failed("the push ended without a result").into())
+    Err(Failure::general("the push ended without a result").into())
 }

@@ -18,7 +18,7 @@ pub struct Rm {
 impl Rm {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        cx.each(&self.images, async |cx, reference| {
+        cx.run_for_each(&self.images, async |cx, reference| {
             let request = pb::RemoveImageRequest { reference: reference.to_owned(), force: self.force };
             let removed = client.local.remove_image(request).await.into_message();
             let removed = removed.with_context(|| format!("cannot remove `{reference}`"))?;

@@ -20,13 +20,15 @@ impl Save {
     /// A failure leaves no partial archive.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.output.is_none() && std::io::stdout().is_terminal() {
-            let failure = Failure::usage("standard output is a terminal");
-            return Err(failure.help("specify a file with --output, or redirect standard output").into());
+            let failure = Failure::usage_error("standard output is a terminal");
+            return Err(failure
+                .with_help("specify a file with --output, or redirect standard output")
+                .into());
         }
         let request = pb::SaveImagesRequest { names: self.images };
         let stream = cx.client().await?.local.save_images(request).await;
         let mut stream = stream.into_message().context("cannot save")?;
-        let Some(path) = &self.output else { return copy(&mut stream, cx.out.raw()).await };
+        let Some(path) = &self.output else { return copy(&mut stream, cx.out.raw_writer()).await };
         // An existing archive of this name is kept until the new one is complete.
         let part = temp_path(path);
         let what = || format!("cannot write {}", path.display());

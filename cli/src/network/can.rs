@@ -1,11 +1,11 @@
 //! `rswarm network can web db:5432`
 
-use crate::{Context, Ended};
+use crate::{Context, SilentExit};
 use anyhow::{Context as _, Result};
-use rswarm_client::{checked, one};
+use rswarm_client::{decode_all, decode_one};
 use rswarm_control::NetworkId;
 use rswarm_control::model::{Network, PortMode, Protocol, Service};
-use rswarm_control::policy::{self, Reachability, Verdict};
+use rswarm_control::policy::{self, PolicyDecision, Reachability};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -21,18 +21,18 @@ pub struct Can {
     from: String,
     /// Destination service and port
     #[arg(value_name = "SERVICE:PORT[/PROTOCOL]")]
-    to: Target,
+    to: ServicePort,
 }
 
 /// A service and a port of its containers: `db:5432`, `dns:53/udp`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Target {
+struct ServicePort {
     service: String,
     port: u16,
     protocol: Protocol,
 }
 
-impl FromStr for Target {
+impl FromStr for ServicePort {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -49,18 +49,18 @@ impl Can {
         let mut client = cx.client().await?;
         let mut find = async |name: &str| -> Result<Service> {
             let mut services = client.services(&[name.to_owned()]).await?.services;
-            Ok(one(services.pop().context("no service was found")?)?)
+            Ok(decode_one(services.pop().context("no service was found")?)?)
         };
         let (from, to) = (find(&self.from).await?, find(&self.to.service).await?);
-        let networks: Vec<Network> = checked(client.networks(&[]).await?)?;
+        let networks: Vec<Network> = decode_all(client.networks(&[]).await?)?;
         let networks: BTreeMap<NetworkId, Network> =
             networks.into_iter().map(|network| (network.id, network)).collect();
         let (port, protocol) = (self.to.port, self.to.protocol);
-        let ways = policy::ways(&from, &to, port, protocol, |id| networks.get(&id));
+        let ways = policy::compute_reachability(&from, &to, port, protocol, |id| networks.get(&id));
         let text = render(&from, &to, port, protocol, &ways, &networks)?;
         cx.print(&text)?;
         cx.out.flush()?;
-        if ways.is_allowed() { Ok(()) } else { Err(Ended(1).into()) }
+        if ways.is_allowed() { Ok(()) } else { Err(SilentExit(1).into()) }
     }
 }
 
@@ -96,11 +96,11 @@ fn render(
         let network = name(id);
         let word = if verdict.is_allowed() { "yes" } else { "no" };
         let why = match verdict {
-            Verdict::Open => {
+            PolicyDecision::Open => {
                 format!("network {network} is not isolated, and {target} accepts all connections on it")
             }
-            Verdict::Allowed(entry) => format!("on network {network}, {target} allows {entry}"),
-            Verdict::Missing { isolated } => {
+            PolicyDecision::Allowed(entry) => format!("on network {network}, {target} allows {entry}"),
+            PolicyDecision::Missing { isolated } => {
                 let listed: Vec<String> = to.spec.endpoint.allow.iter().map(ToString::to_string).collect();
                 let listed = if listed.is_empty() { "nobody".to_owned() } else { listed.join(", ") };
                 let network = match isolated {
@@ -118,7 +118,7 @@ fn render(
             writeln!(text, "    rswarm service update --allow-from-add {source}:{port}/{protocol} {target}")?;
         }
     }
-    for (published, mode) in &ways.published {
+    for (published, mode) in &ways.published_ports {
         let nodes = match mode {
             PortMode::Ingress => "every node",
             PortMode::Host => "the nodes that run its tasks",
@@ -138,11 +138,12 @@ mod tests {
     fn the_answer_names_the_rule_or_the_missing_rule() {
         let mut networks = BTreeMap::new();
         for (id, name, isolated) in [(1, "open", false), (2, "shut", true)] {
-            let network = Network { id: NetworkId(id), name: name.into(), isolated, ..samples::network() };
+            let network =
+                Network { id: NetworkId(id), name: name.into(), isolated, ..samples::sample_network() };
             networks.insert(network.id, network);
         }
         let service = |name: &str, joined: &[u64], allow: &[&str]| {
-            let mut service = samples::service(name);
+            let mut service = samples::sample_service(name);
             std::sync::Arc::make_mut(&mut service.spec.task).networks =
                 joined.iter().map(|id| NetworkId(*id)).collect();
             service.spec.endpoint.allow = allow.iter().map(|text| text.parse().expect("an entry")).collect();
@@ -151,7 +152,7 @@ mod tests {
         let (web, far) = (service("web", &[2, 1], &[]), service("far", &[7], &[]));
         let db = service("db", &[1, 2], &["web:5432", "cache"]);
         let explain = |from: &Service, to: &Service, port, protocol| {
-            let ways = policy::ways(from, to, port, protocol, |id| networks.get(&id));
+            let ways = policy::compute_reachability(from, to, port, protocol, |id| networks.get(&id));
             render(from, to, port, protocol, &ways, &networks).expect("it renders")
         };
         let mut text = explain(&web, &db, 5432, Protocol::Tcp);
@@ -185,9 +186,9 @@ mod tests {
 
     #[test]
     fn a_target_has_a_port() {
-        let target = |port, protocol| Ok(Target { service: "db".into(), port, protocol });
+        let target = |port, protocol| Ok(ServicePort { service: "db".into(), port, protocol });
         assert_eq!("db:80".parse(), target(80, Protocol::Tcp));
         assert_eq!("db:53/udp".parse(), target(53, Protocol::Udp));
-        assert!("db".parse::<Target>().is_err() && "db:x".parse::<Target>().is_err());
+        assert!("db".parse::<ServicePort>().is_err() && "db:x".parse::<ServicePort>().is_err());
     }
 }

@@ -34,15 +34,15 @@ pub struct Create {
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(576..=65535))]
     mtu: Option<u32>,
     /// Set a label
-    #[arg(long = "label", value_name = "KEY[=VALUE]", value_parser = short::label)]
+    #[arg(long = "label", value_name = "KEY[=VALUE]", value_parser = short::parse_label)]
     labels: Vec<(String, String)>,
 }
 
 impl Create {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.driver != "overlay" {
-            let failure = Failure::usage(format!("unsupported network driver `{}`", self.driver));
-            return Err(failure.help("only the default driver, overlay, is supported").into());
+            let failure = Failure::usage_error(format!("unsupported network driver `{}`", self.driver));
+            return Err(failure.with_help("only the default driver, overlay, is supported").into());
         }
         let request = pb::CreateNetworkRequest {
             name: self.name.clone(),

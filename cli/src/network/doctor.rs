@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 /// Says what was checked, because a firewall outside the nodes is invisible here.
-const NO_PROBLEMS: &str = "\nNo problems found in the paths between nodes or in the nodes' nftables rules.\nRun `rswarm doctor` on a node \
+const NO_PROBLEMS_MESSAGE: &str = "\nNo problems found in the paths between nodes or in the nodes' nftables rules.\nRun `rswarm doctor` on a node \
  to test its egress with a real packet.\n";
 
 /// Test overlay connectivity between nodes and report problems
@@ -24,12 +24,12 @@ pub struct Doctor {
 impl Doctor {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let report = client.insight.doctor(pb::DoctorRequest { throughput: self.throughput }).await;
+        let report = client.diagnostics.doctor(pb::DoctorRequest { throughput: self.throughput }).await;
         let mut report = report.into_message()?;
         report.nodes.sort_by(|a, b| a.hostname.cmp(&b.hostname).then_with(|| a.node.cmp(&b.node)));
         let text = match self.format {
             Some(format) => {
-                let nodes: Vec<Value> = report.nodes.iter().map(|node| view(node).into()).collect();
+                let nodes: Vec<Value> = report.nodes.iter().map(|node| report_view(node).into()).collect();
                 inspect::print(&nodes, Some(&format))?
             }
             None => render(&report)?,
@@ -59,17 +59,17 @@ fn render(report: &pb::DoctorReport) -> Result<String> {
             }
         }
     }
-    let mut text = matrix(report, cell)?;
+    let mut text = format_matrix(report, format_pair_cell)?;
     if measured {
         text += "\n";
-        text += &matrix(report, |pair| {
+        text += &format_matrix(report, |pair| {
             pair.throughput
                 .as_ref()
                 .filter(|throughput| throughput.error.is_empty())
-                .map_or_else(|| "-".to_owned(), |throughput| rate(throughput.bits_per_second))
+                .map_or_else(|| "-".to_owned(), |throughput| format_bit_rate(throughput.bits_per_second))
         })?;
     }
-    text += if problems.is_empty() { NO_PROBLEMS } else { &problems };
+    text += if problems.is_empty() { NO_PROBLEMS_MESSAGE } else { &problems };
     text += "\nRound-trip times; `-` means that the two nodes do not need to communicate, and `!` marks a problem.\n";
     if measured {
         text += "Throughput is for a single stream, with no other measurement running on either node.\n";
@@ -78,7 +78,7 @@ fn render(report: &pb::DoctorReport) -> Result<String> {
 }
 
 /// A matrix with a cell for each pair of nodes.
-fn matrix(report: &pb::DoctorReport, cell: impl Fn(&pb::PairReport) -> String) -> Result<String> {
+fn format_matrix(report: &pb::DoctorReport, cell: impl Fn(&pb::PairReport) -> String) -> Result<String> {
     let mut matrix = "FROM \\ TO".to_owned();
     for node in &report.nodes {
         write!(matrix, "\t{}", node.hostname)?;
@@ -98,10 +98,10 @@ fn matrix(report: &pb::DoctorReport, cell: impl Fn(&pb::PairReport) -> String) -
         }
         matrix.push('\n');
     }
-    Ok(table::align(&matrix))
+    Ok(table::align_columns(&matrix))
 }
 
-fn rate(bits_per_second: u64) -> String {
+fn format_bit_rate(bits_per_second: u64) -> String {
     let (unit, name) = match bits_per_second {
         1_000_000_000.. => (1_000_000_000, "Gbit/s"),
         1_000_000.. => (1_000_000, "Mbit/s"),
@@ -110,7 +110,7 @@ fn rate(bits_per_second: u64) -> String {
     format!("{}.{:02} {name}", bits_per_second / unit, bits_per_second % unit * 100 / unit)
 }
 
-fn cell(pair: &pb::PairReport) -> String {
+fn format_pair_cell(pair: &pb::PairReport) -> String {
     let Some(peer) = &pair.peer else { return "-".to_owned() };
     let mark = if pair.problem.is_empty() { "" } else { "!" };
     if !peer.connected || peer.suspect || (peer.asked > 0 && peer.answered == 0) {
@@ -120,7 +120,7 @@ fn cell(pair: &pb::PairReport) -> String {
     format!("{mark}{}.{:02} ms", micros / 1000, micros % 1000 / 10)
 }
 
-fn view(node: &pb::NodeReport) -> Struct {
+fn report_view(node: &pb::NodeReport) -> Struct {
     let peers = node.peers.iter().filter_map(|pair| {
         let peer = pair.peer.as_ref()?;
         Some(
@@ -234,6 +234,6 @@ mod tests {
             Throughput is for a single stream, with no other measurement running on either node.
         "#]]
         .assert_eq(&render(&report).expect("it renders"));
-        assert_eq!([950, 12_345_678].map(rate), ["0.95 kbit/s", "12.34 Mbit/s"]);
+        assert_eq!([950, 12_345_678].map(format_bit_rate), ["0.95 kbit/s", "12.34 Mbit/s"]);
     }
 }

@@ -3,7 +3,7 @@
 use crate::output::inspect;
 use crate::{Context, view};
 use anyhow::Result;
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::model::Network;
 
 /// Display detailed information on networks
@@ -19,8 +19,10 @@ pub struct Inspect {
 
 impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let networks: Vec<Network> = checked(cx.client().await?.networks(&self.networks).await?)?;
-        let view = |network: &Network| inspect::dated(view::network::network(network), cx.age());
+        let networks: Vec<Network> = decode_all(cx.client().await?.networks(&self.networks).await?)?;
+        let view = |network: &Network| {
+            inspect::with_response_age(view::network::render_network(network), cx.response_age())
+        };
         let views: Vec<_> = networks.iter().map(view).collect();
         cx.print(&inspect::print(&views, self.format.as_deref())?)
     }

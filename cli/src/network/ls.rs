@@ -1,22 +1,22 @@
 //! `rswarm network ls`
 
 use crate::Context;
-use crate::output::{Filter, Listing, Options, Struct, Value, filter};
+use crate::output::{Filter, ListFormat, ListOptions, Struct, Value, filter};
 use anyhow::Result;
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::model::Network;
 
 /// List networks
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
-    options: Options,
+    options: ListOptions,
     /// Accepted for compatibility; IDs are always printed in full
     #[arg(long, hide = true)]
     no_trunc: bool,
 }
 
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("ID", "NETWORK ID"),
         ("Name", "NAME"),
@@ -29,7 +29,7 @@ pub const LISTING: Listing = Listing {
         ("CreatedAt", "CREATED AT"),
     ],
     table: "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}",
-    raw: "network_id: {{.ID}}\nname: {{.Name}}\ndriver: {{.Driver}}\nscope: {{.Scope}}\n",
+    raw_template: "network_id: {{.ID}}\nname: {{.Name}}\ndriver: {{.Driver}}\nscope: {{.Scope}}\n",
 };
 
 /// Docker's drivers. Only `overlay` networks exist here.
@@ -38,33 +38,33 @@ const DRIVERS: [&str; 7] = ["overlay", "bridge", "host", "ipvlan", "macvlan", "n
 impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         check(&self.options.filters)?;
-        let networks = checked(cx.client().await?.networks(&[]).await?)?;
-        self.options.age = cx.age();
+        let networks = decode_all(cx.client().await?.networks(&[]).await?)?;
+        self.options.age = cx.response_age();
         cx.print(&render(networks, &self.options)?)
     }
 }
 
 fn check(filters: &[Filter]) -> Result<()> {
-    filter::known(filters, &["id", "name", "label", "driver", "scope"])?;
-    filter::one_of(filters, "scope", &["swarm", "global", "local"])?;
-    filter::one_of(filters, "driver", &DRIVERS)
+    filter::validate_keys(filters, &["id", "name", "label", "driver", "scope"])?;
+    filter::validate_values(filters, "scope", &["swarm", "global", "local"])?;
+    filter::validate_values(filters, "driver", &DRIVERS)
 }
 
-fn render(mut networks: Vec<Network>, options: &Options) -> Result<String> {
+fn render(mut networks: Vec<Network>, options: &ListOptions) -> Result<String> {
     let filters = &options.filters;
     networks.retain(|network| {
-        filter::any(filters, "id", |id| network.id.to_string().starts_with(id))
-            && filter::any(filters, "name", |name| network.name.contains(name))
-            && filter::any(filters, "driver", |driver| driver == "overlay")
-            && filter::any(filters, "scope", |scope| scope == "swarm")
+        filter::matches_any(filters, "id", |id| network.id.to_string().starts_with(id))
+            && filter::matches_any(filters, "name", |name| network.name.contains(name))
+            && filter::matches_any(filters, "driver", |driver| driver == "overlay")
+            && filter::matches_any(filters, "scope", |scope| scope == "swarm")
             && filter::labels(filters, "label", &network.labels)
     });
     networks.sort_by(|a, b| a.name.cmp(&b.name));
-    let rows: Vec<Struct> = networks.iter().map(row).collect();
+    let rows: Vec<Struct> = networks.iter().map(table_row).collect();
     LISTING.print(&rows, "ID", options)
 }
 
-fn row(network: &Network) -> Struct {
+fn table_row(network: &Network) -> Struct {
     let labels: Vec<String> = network.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     Struct::new("network")
         .with("CreatedAt", Value::time_ms(network.meta.created_at.0))
@@ -96,13 +96,14 @@ mod tests {
 
     #[test]
     fn networks_are_listed_by_name() {
-        let network = |id, name: &str| Network { id: NetworkId(id), name: name.into(), ..samples::network() };
+        let network =
+            |id, name: &str| Network { id: NetworkId(id), name: name.into(), ..samples::sample_network() };
         let networks = vec![network(2, "default"), network(1, "backend")];
         expect![[r"
             NETWORK ID      NAME      DRIVER    SCOPE
             0000000000001   backend   overlay   swarm
             0000000000002   default   overlay   swarm
         "]]
-        .assert_eq(&render(networks, &Options::default()).expect("it renders"));
+        .assert_eq(&render(networks, &ListOptions::default()).expect("it renders"));
     }
 }

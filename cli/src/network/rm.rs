@@ -19,7 +19,7 @@ pub struct Rm {
 impl Rm {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        cx.each(&self.networks, async |cx, network| {
+        cx.run_for_each(&self.networks, async |cx, network| {
             let request = pb::RemoveNetworkRequest { network: network.to_owned() };
             let removed = client.control.remove_network(request).await;
             if self.force && removed.as_ref().is_err_and(|status| status.code() == Code::NotFound) {

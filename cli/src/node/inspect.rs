@@ -1,8 +1,8 @@
 //! `rswarm node inspect self`
 
-use super::{all, find};
+use super::{find, list_nodes};
 use crate::output::{Value, inspect, units};
-use crate::usage::{self, Usages};
+use crate::usage::{self, NodeUsages};
 use crate::view::node::Manager;
 use crate::{Client, Context, pb, view};
 use anyhow::Result;
@@ -27,7 +27,7 @@ pub struct Inspect {
 impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let (nodes, response) = all(&mut client).await?;
+        let (nodes, response) = list_nodes(&mut client).await?;
         let named = self.nodes.iter().map(|name| find(&nodes, &response.self_id, name));
         let named: Vec<&Node> = named.collect::<Result<_, _>>()?;
         let ids: Vec<String> = named.iter().map(|node| node.id.to_string()).collect();
@@ -35,23 +35,41 @@ impl Inspect {
             client.tasks(pb::ListTasksRequest { nodes: ids.clone(), ..Default::default() }).await?.tasks;
         let whole = self.pretty || matches!(self.format.as_deref(), None | Some("json"));
         // The leader collects the nodes' usage, and with `--stale` there may be no leader.
-        let measured = match cx.stale.is_none() && (whole || usage::names(self.format.as_deref(), ["Usage"]))
+        let measured = match cx.stale_read_age.is_none()
+            && (whole || usage::uses_any_field(self.format.as_deref(), ["Usage"]))
         {
             true => {
-                usage::measure(&mut client, ids, pb::UseRequest { files: true, ..Default::default() }).await
+                usage::fetch_node_usage(
+                    &mut client,
+                    ids,
+                    pb::UseRequest { files: true, ..Default::default() },
+                )
+                .await
             }
             false => BTreeMap::new(),
         };
-        let usages = Usages::new(&tasks, measured);
+        let usages = NodeUsages::new(&tasks, measured);
         let text = if self.pretty {
-            let pretty =
-                |node: &&Node| pretty(node, manager(node, &response), &remaining(node, &response), &usages);
+            let pretty = |node: &&Node| {
+                format_pretty(
+                    node,
+                    manager_status(node, &response),
+                    &remaining_tasks(node, &response),
+                    &usages,
+                )
+            };
             named.iter().map(pretty).collect::<Result<Vec<_>, _>>()?.join("\n")
         } else {
             let view = |node: &Node| {
-                view::node::node(node, manager(node, &response), &remaining(node, &response), Some(&usages))
+                view::node::node_view(
+                    node,
+                    manager_status(node, &response),
+                    &remaining_tasks(node, &response),
+                    Some(&usages),
+                )
             };
-            let views: Vec<_> = named.iter().map(|node| inspect::dated(view(node), cx.age())).collect();
+            let views: Vec<_> =
+                named.iter().map(|node| inspect::with_response_age(view(node), cx.response_age())).collect();
             inspect::print(&views, self.format.as_deref())?
         };
         cx.print(&text)
@@ -60,13 +78,14 @@ impl Inspect {
 
 /// The view of the matching node, without usage, and whether `name` is its full hostname or ID.
 pub async fn find_view(client: &mut Client, name: &str) -> Result<Option<(Value, bool)>> {
-    let (nodes, response) = all(client).await?;
+    let (nodes, response) = list_nodes(client).await?;
     let Ok(node) = find(&nodes, &response.self_id, name) else { return Ok(None) };
-    let view = view::node::node(node, manager(node, &response), &remaining(node, &response), None);
+    let view =
+        view::node::node_view(node, manager_status(node, &response), &remaining_tasks(node, &response), None);
     Ok(Some((view, name == "self" || node.hostname == name || node.id.to_string() == name)))
 }
 
-fn manager(node: &Node, response: &pb::ListNodesResponse) -> Option<Manager> {
+fn manager_status(node: &Node, response: &pb::ListNodesResponse) -> Option<Manager> {
     let id = node.id.to_string();
     let leader = id == response.leader_id;
     (node.role == Role::Manager)
@@ -74,18 +93,18 @@ fn manager(node: &Node, response: &pb::ListNodesResponse) -> Option<Manager> {
 }
 
 /// The tasks that are still on a drained node, with the reasons.
-fn remaining<'a>(node: &Node, response: &'a pb::ListNodesResponse) -> Vec<&'a pb::Remaining> {
+fn remaining_tasks<'a>(node: &Node, response: &'a pb::ListNodesResponse) -> Vec<&'a pb::Remaining> {
     let id = node.id.to_string();
     response.remaining.iter().filter(|left| left.node_id == id).collect()
 }
 
-fn pretty(
+fn format_pretty(
     node: &Node,
     manager: Option<Manager>,
     remaining: &[&pb::Remaining],
-    usages: &Usages,
+    usages: &NodeUsages,
 ) -> Result<String, std::fmt::Error> {
-    let reserved = usages.reserved(node);
+    let reserved = usages.reserved_on(node);
     let mut text = String::new();
     writeln!(text, "ID:\t\t\t{}", node.id)?;
     if !node.labels.is_empty() {
@@ -101,7 +120,11 @@ fn pretty(
         }
     }
     writeln!(text, "Hostname:\t\t{}", node.hostname)?;
-    writeln!(text, "Joined at:\t\t{}", units::long_time(node.meta.created_at.0.saturating_mul(1_000_000)))?;
+    writeln!(
+        text,
+        "Joined at:\t\t{}",
+        units::format_go_time(node.meta.created_at.0.saturating_mul(1_000_000))
+    )?;
     writeln!(text, "Status:")?;
     writeln!(text, " State:\t\t\t{}", super::status_name(node.status))?;
     if !node.message.is_empty() {
@@ -126,10 +149,10 @@ fn pretty(
     writeln!(text, " Architecture:\t\t{}", description.arch)?;
     writeln!(text, " Kernel:\t\t{}", description.kernel)?;
     writeln!(text, "Resources:")?;
-    writeln!(text, " CPUs:\t\t\t{}", units::cpus(description.capacity.nano_cpus))?;
-    writeln!(text, " Memory:\t\t{}", units::memory(description.capacity.memory_bytes))?;
-    writeln!(text, " Reserved CPUs:\t\t{}", units::cpus(reserved.nano_cpus))?;
-    writeln!(text, " Reserved Memory:\t{}", units::memory(reserved.memory_bytes))?;
+    writeln!(text, " CPUs:\t\t\t{}", units::format_cpus(description.capacity.nano_cpus))?;
+    writeln!(text, " Memory:\t\t{}", units::format_memory(description.capacity.memory_bytes))?;
+    writeln!(text, " Reserved CPUs:\t\t{}", units::format_cpus(reserved.nano_cpus))?;
+    writeln!(text, " Reserved Memory:\t{}", units::format_memory(reserved.memory_bytes))?;
     for stock in format_generic_resources(&description.generic) {
         writeln!(text, " Generic:\t\t{stock}")?;
     }
@@ -164,9 +187,14 @@ mod tests {
 
     #[test]
     fn a_node_is_printed_for_people() {
-        let mut node = samples::node("n1", 1);
+        let mut node = samples::sample_node("n1", 1);
         node.description.warnings = vec!["cannot enforce memory limits".into()];
-        let text = pretty(&node, Some(Manager { leader: true, reachable: true }), &[], &Usages::default());
+        let text = format_pretty(
+            &node,
+            Some(Manager { leader: true, reachable: true }),
+            &[],
+            &NodeUsages::default(),
+        );
         let text = text.expect("it renders");
         expect![[r"
             ID:			0000000000001
@@ -197,7 +225,7 @@ mod tests {
     #[test]
     fn usage_is_shown_or_the_reason_why_it_is_unknown() {
         let usages = usage::tests::sample();
-        let text = pretty(&samples::node("n1", 1), None, &[], &usages).expect("it renders");
+        let text = format_pretty(&samples::sample_node("n1", 1), None, &[], &usages).expect("it renders");
         let usage_lines = text.split_once("In Use:\n").expect("it is told").1;
         expect![[r"
              CPUs:			1.23 of 2 (0.25 by tasks)
@@ -209,12 +237,12 @@ mod tests {
             Engine Version:		0.1.0
         "]]
         .assert_eq(usage_lines);
-        let node = samples::node("n2", 2);
-        let text = pretty(&node, None, &[], &usages).expect("it renders");
+        let node = samples::sample_node("n2", 2);
+        let text = format_pretty(&node, None, &[], &usages).expect("it renders");
         assert!(text.contains("In Use:\n Error:\t\t\tit is down\n"), "{text}");
-        let json = view::node::node(&node, None, &[], Some(&usages)).to_json();
+        let json = view::node::node_view(&node, None, &[], Some(&usages)).to_json();
         assert!(json.contains(r#""Usage":{"Trouble":"it is down"}"#), "{json}");
-        let json = view::node::node(&samples::node("n1", 1), None, &[], Some(&usages)).to_json();
+        let json = view::node::node_view(&samples::sample_node("n1", 1), None, &[], Some(&usages)).to_json();
         let part =
             r#""Usage":{"Machine":{"NanoCPUs":1234567890,"MemoryBytes":3221225472,"Pids":345},"Total""#;
         assert!(json.contains(part), "{json}");
@@ -226,19 +254,19 @@ mod tests {
 
     #[test]
     fn a_drained_node_lists_its_remaining_tasks() {
-        let node = samples::node("n1", 1);
+        let node = samples::sample_node("n1", 1);
         let left = |node_id: &Node, name: &str| pb::Remaining {
             node_id: node_id.id.to_string(),
             task_id: "0000000000009".into(),
             name: name.into(),
             why: "it is being stopped".into(),
         };
-        let remaining_all = vec![left(&node, "web.1"), left(&samples::node("n2", 2), "web.2")];
+        let remaining_all = vec![left(&node, "web.1"), left(&samples::sample_node("n2", 2), "web.2")];
         let response = pb::ListNodesResponse { remaining: remaining_all, ..Default::default() };
-        let left = remaining(&node, &response);
-        let text = pretty(&node, None, &left, &Usages::default()).expect("it renders");
+        let left = remaining_tasks(&node, &response);
+        let text = format_pretty(&node, None, &left, &NodeUsages::default()).expect("it renders");
         assert!(text.contains("Tasks left to drain:\n - web.1: it is being stopped\nPlatform"), "{text}");
-        let json = view::node::node(&node, None, &left, None).to_json();
+        let json = view::node::node_view(&node, None, &left, None).to_json();
         let part = r#""Remaining":[{"Task":"web.1","TaskID":"0000000000009","Why":"it is being stopped"}]"#;
         assert!(json.contains(part), "{json}");
     }

@@ -1,8 +1,8 @@
 //! `rswarm node ls`
 
-use super::{all, availability_name, status_name};
-use crate::output::{Listing, Options, Struct, filter, natural};
-use crate::usage::{self, Usages};
+use super::{availability_name, list_nodes, status_name};
+use crate::output::{ListFormat, ListOptions, Struct, filter, natural_cmp};
+use crate::usage::{self, NodeUsages};
 use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_control::model::{Node, Role};
@@ -11,14 +11,14 @@ use rswarm_control::model::{Node, Role};
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
-    options: Options,
+    options: ListOptions,
     /// Show each node's capacity, reservations and current usage
     #[arg(long)]
     usage: bool,
 }
 
 /// The columns of the list of nodes.
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("ID", "ID"),
         ("Self", ""),
@@ -47,45 +47,45 @@ pub const LISTING: Listing = Listing {
     ],
     table: "{{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t\
             {{.ManagerStatus}}\t{{.EngineVersion}}",
-    raw: "node_id: {{.ID}}\nhostname: {{.Hostname}}\nstatus: {{.Status}}\navailability: {{.Availability}}\n\
+    raw_template: "node_id: {{.ID}}\nhostname: {{.Hostname}}\nstatus: {{.Status}}\navailability: {{.Availability}}\n\
           manager_status: {{.ManagerStatus}}\n",
 };
 
 /// The number of columns that need no measurement, which come first. The others are filled only on request.
-const BASE_COLUMNS: usize = 8;
+const BASE_COLUMN_COUNT: usize = 8;
 
 /// The table that `--usage` prints.
-const USAGE: Listing = Listing {
+const USAGE_LISTING: ListFormat = ListFormat {
     columns: LISTING.columns,
     table: "{{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\t{{.Status}}\t{{.CPUs}}\t{{.ReservedCPUs}}\t\
             {{.UsedCPUs}}\t{{.Memory}}\t{{.ReservedMemory}}\t{{.UsedMemory}}\t{{.PIDs}}\t{{.Disk}}\t{{.FreeDisk}}",
-    raw: LISTING.raw,
+    raw_template: LISTING.raw_template,
 };
 
-const FILTERS: [&str; 8] =
+const FILTER_KEYS: [&str; 8] =
     ["id", "label", "node.label", "name", "role", "status", "availability", "membership"];
 
 impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         let filters = &self.options.filters;
-        filter::known(filters, &FILTERS)?;
-        filter::one_of(filters, "role", &["manager", "worker"])?;
-        filter::one_of(filters, "status", &["ready", "suspect", "down", "left", "unknown"])?;
-        filter::one_of(filters, "availability", &["active", "pause", "drain"])?;
-        filter::one_of(filters, "membership", &["accepted", "pending"])?;
+        filter::validate_keys(filters, &FILTER_KEYS)?;
+        filter::validate_values(filters, "role", &["manager", "worker"])?;
+        filter::validate_values(filters, "status", &["ready", "suspect", "down", "left", "unknown"])?;
+        filter::validate_values(filters, "availability", &["active", "pause", "drain"])?;
+        filter::validate_values(filters, "membership", &["accepted", "pending"])?;
         let mut client = cx.client().await?;
-        let (nodes, response) = all(&mut client).await?;
+        let (nodes, response) = list_nodes(&mut client).await?;
         let format = self.options.format.as_deref();
-        let of_usage = LISTING.columns[BASE_COLUMNS..].iter().map(|(name, _)| *name);
-        let usages = match self.usage || usage::names(format, of_usage) {
+        let of_usage = LISTING.columns[BASE_COLUMN_COUNT..].iter().map(|(name, _)| *name);
+        let usages = match self.usage || usage::uses_any_field(format, of_usage) {
             true => {
                 let tasks = client.tasks(pb::ListTasksRequest::default()).await?.tasks;
-                let request = pb::UseRequest { files: usage::of_files(format), ..Default::default() };
-                Some(Usages::new(&tasks, usage::measure(&mut client, Vec::new(), request).await))
+                let request = pb::UseRequest { files: usage::needs_disk_usage(format), ..Default::default() };
+                Some(NodeUsages::new(&tasks, usage::fetch_node_usage(&mut client, Vec::new(), request).await))
             }
             false => None,
         };
-        self.options.age = cx.age();
+        self.options.age = cx.response_age();
         cx.print(&render(nodes, &response, usages.as_ref(), &self.options)?)
     }
 }
@@ -93,33 +93,33 @@ impl Ls {
 fn render(
     mut nodes: Vec<Node>,
     response: &pb::ListNodesResponse,
-    usages: Option<&Usages>,
-    options: &Options,
+    usages: Option<&NodeUsages>,
+    options: &ListOptions,
 ) -> Result<String> {
     let filters = &options.filters;
     nodes.retain(|node| {
-        filter::any(filters, "id", |id| node.id.to_string().starts_with(id))
-            && filter::any(filters, "name", |name| node.hostname.contains(name))
-            && filter::any(filters, "role", |role| node.role.to_string().eq_ignore_ascii_case(role))
-            && filter::any(filters, "status", |status| status_name(node.status).eq_ignore_ascii_case(status))
-            && filter::any(filters, "availability", |is| {
+        filter::matches_any(filters, "id", |id| node.id.to_string().starts_with(id))
+            && filter::matches_any(filters, "name", |name| node.hostname.contains(name))
+            && filter::matches_any(filters, "role", |role| node.role.to_string().eq_ignore_ascii_case(role))
+            && filter::matches_any(filters, "status", |status| status_name(node.status).eq_ignore_ascii_case(status))
+            && filter::matches_any(filters, "availability", |is| {
                 availability_name(node.availability).eq_ignore_ascii_case(is)
             })
             // A join succeeds or fails immediately, so no membership is ever pending.
-            && filter::any(filters, "membership", |is| is.eq_ignore_ascii_case("accepted"))
+            && filter::matches_any(filters, "membership", |is| is.eq_ignore_ascii_case("accepted"))
             && filter::labels(filters, "label", &node.labels)
             && filter::labels(filters, "node.label", &node.labels)
     });
-    nodes.sort_by(|a, b| natural(&a.hostname, &b.hostname).then(a.id.cmp(&b.id)));
+    nodes.sort_by(|a, b| natural_cmp(&a.hostname, &b.hostname).then(a.id.cmp(&b.id)));
     let row = |node: &Node| match usages {
-        Some(usages) => usages.row(row(node, response), node),
-        None => row(node, response),
+        Some(usages) => usages.extend_row(table_row(node, response), node),
+        None => table_row(node, response),
     };
     let rows: Vec<Struct> = nodes.iter().map(row).collect();
-    if usages.is_some() { &USAGE } else { &LISTING }.print(&rows, "ID", options)
+    if usages.is_some() { &USAGE_LISTING } else { &LISTING }.print(&rows, "ID", options)
 }
 
-fn row(node: &Node, response: &pb::ListNodesResponse) -> Struct {
+fn table_row(node: &Node, response: &pb::ListNodesResponse) -> Struct {
     let id = node.id.to_string();
     Struct::new("node")
         .with("Availability", availability_name(node.availability))
@@ -149,12 +149,16 @@ mod tests {
     use crate::view::samples;
     use expect_test::expect;
 
-    fn printed(options: &Options) -> String {
+    fn printed(options: &ListOptions) -> String {
         printed_with(None, options)
     }
 
-    fn printed_with(usages: Option<&Usages>, options: &Options) -> String {
-        let nodes = vec![samples::node("n10", 10), samples::node("n2", 2), samples::node("n1", 1)];
+    fn printed_with(usages: Option<&NodeUsages>, options: &ListOptions) -> String {
+        let nodes = vec![
+            samples::sample_node("n10", 10),
+            samples::sample_node("n2", 2),
+            samples::sample_node("n1", 1),
+        ];
         let response = pb::ListNodesResponse {
             self_id: nodes[2].id.to_string(),
             leader_id: nodes[1].id.to_string(),
@@ -172,7 +176,7 @@ mod tests {
             0000000000002     n2         Ready     Active         Leader           0.1.0
             000000000000a     n10        Ready     Active                          0.1.0
         "]]
-        .assert_eq(&printed(&Options::default()));
+        .assert_eq(&printed(&ListOptions::default()));
     }
 
     #[test]
@@ -184,9 +188,9 @@ mod tests {
             0000000000002     n2         Ready     2         0          --        4GiB      0B         --        --        --        --
             000000000000a     n10        Ready     2         0          --        4GiB      0B         --        --        --        --
         "]]
-        .assert_eq(&printed_with(Some(&usages), &Options::default()));
+        .assert_eq(&printed_with(Some(&usages), &ListOptions::default()));
         let format = Some("{{.Hostname}} {{.TasksCPUs}} {{.TasksPIDs}}/{{.MaxPIDs}} {{.ImagesDisk}}".into());
-        let options = Options { format, ..Options::default() };
+        let options = ListOptions { format, ..ListOptions::default() };
         assert!(printed_with(Some(&usages), &options).starts_with("n1 0.25 7/32768 187MB\nn2 -- --/-- --\n"));
     }
 

@@ -8,11 +8,11 @@ pub mod ps;
 pub mod rm;
 pub mod update;
 
-use super::output::table::titled;
+use super::output::table::capitalize;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
-use rswarm_client::{Client, checked};
+use rswarm_client::{Client, decode_all};
 use rswarm_control::model::{Availability, Node, NodeStatus};
 use rswarm_formats::named::Named as _;
 use std::fmt;
@@ -84,18 +84,18 @@ impl fmt::Display for RoleArg {
 
 /// The status as tables show it.
 pub fn status_name(status: NodeStatus) -> String {
-    titled(status.name())
+    capitalize(status.name())
 }
 
 /// The availability as tables show it.
 pub fn availability_name(availability: Availability) -> String {
-    titled(availability.name())
+    capitalize(availability.name())
 }
 
 /// Finds a node by ID, ID prefix, hostname or `self`.
 pub fn find<'a>(nodes: &'a [Node], self_id: &str, name: &str) -> Result<&'a Node, Failure> {
     if name.is_empty() {
-        return Err(Failure::failed("the node name is empty").help("`rswarm node ls` shows the nodes"));
+        return Err(Failure::general("the node name is empty").with_help("`rswarm node ls` shows the nodes"));
     }
     let name = if name == "self" { self_id } else { name };
     let by_id: Vec<&Node> = nodes.iter().filter(|node| node.id.to_string().starts_with(name)).collect();
@@ -105,16 +105,20 @@ pub fn find<'a>(nodes: &'a [Node], self_id: &str, name: &str) -> Result<&'a Node
         (Some(node), _, _) => Ok(node),
         (None, [node], _) | (None, [], [node]) => Ok(*node),
         (None, [], []) => {
-            Err(Failure::failed(format!("no such node: `{name}`")).help("`rswarm node ls` shows the nodes"))
+            Err(Failure::general(format!("no such node: `{name}`"))
+                .with_help("`rswarm node ls` shows the nodes"))
         }
-        _ => Err(Failure::failed(format!("`{name}` matches multiple nodes")).help("specify the node by ID")),
+        _ => {
+            Err(Failure::general(format!("`{name}` matches multiple nodes"))
+                .with_help("specify the node by ID"))
+        }
     }
 }
 
 /// All nodes, converted and validated, with the rest of the manager's response.
-async fn all(client: &mut Client) -> Result<(Vec<Node>, pb::ListNodesResponse)> {
+async fn list_nodes(client: &mut Client) -> Result<(Vec<Node>, pb::ListNodesResponse)> {
     let mut response = client.nodes().await?;
-    let nodes = checked(std::mem::take(&mut response.nodes))?;
+    let nodes = decode_all(std::mem::take(&mut response.nodes))?;
     Ok((nodes, response))
 }
 
@@ -125,8 +129,8 @@ async fn set_role(cx: &mut Context, nodes: &[String], role: pb::Role) -> Result<
         _ => ("demoted to a worker", "is already a worker"),
     };
     let mut client = cx.client().await?;
-    cx.each(nodes, async |cx, node| {
-        let named = client.node(node).await?;
+    cx.run_for_each(nodes, async |cx, node| {
+        let named = client.resolve_node_name(node).await?;
         let request = pb::UpdateNodeRequest { node: named, role: Some(role.into()), ..Default::default() };
         let response = client.control.update_node(request).await.into_message();
         let response = response.with_context(|| format!("cannot change the role of `{node}`"))?;
@@ -154,7 +158,8 @@ mod tests {
 
     #[test]
     fn nodes_are_found_by_id_prefix_name_and_self() {
-        let nodes = [samples::node("n1", 1), samples::node("n2", 36), samples::node("n2", 37)];
+        let nodes =
+            [samples::sample_node("n1", 1), samples::sample_node("n2", 36), samples::sample_node("n2", 37)];
         let found =
             |name| find(&nodes, "0000000000011", name).map(|node| node.id.0).map_err(|e| e.to_string());
         assert_eq!(found("n1"), Ok(1));

@@ -1,6 +1,6 @@
 //! `rswarm node ps`
 
-use super::{all, find};
+use super::{find, list_nodes};
 use crate::service::ps::{self, PsOptions};
 use crate::{Context, pb};
 use anyhow::Result;
@@ -19,7 +19,7 @@ impl Ps {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         self.options.check()?;
         let mut client = cx.client().await?;
-        let (known, response) = all(&mut client).await?;
+        let (known, response) = list_nodes(&mut client).await?;
         let ids = self
             .nodes
             .iter()

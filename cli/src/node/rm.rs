@@ -22,19 +22,22 @@ pub struct Rm {
 impl Rm {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        cx.each(&self.nodes, async |cx, node| {
+        cx.run_for_each(&self.nodes, async |cx, node| {
             if self.force && !self.keep_volumes && std::io::stdin().is_terminal() {
-                let (nodes, listed) = super::all(&mut client).await?;
+                let (nodes, listed) = super::list_nodes(&mut client).await?;
                 let id = super::find(&nodes, &listed.self_id, node)?.id.to_string();
                 anyhow::ensure!(
-                    crate::volume::cluster::confirm_abandoning(cx, &id).await?,
+                    crate::volume::cluster::confirm_data_loss(cx, &id).await?,
                     "`{node}` was not removed"
                 );
             }
             let (force, keep_volumes) = (self.force, self.keep_volumes);
-            let request = pb::RemoveNodeRequest { node: client.node(node).await?, force, keep_volumes };
+            let request =
+                pb::RemoveNodeRequest { node: client.resolve_node_name(node).await?, force, keep_volumes };
             let removed = client.control.remove_node(request).await;
-            cx.warn(&removed.into_message().with_context(|| format!("cannot remove `{node}`"))?.warnings)?;
+            cx.print_warnings(
+                &removed.into_message().with_context(|| format!("cannot remove `{node}`"))?.warnings,
+            )?;
             Ok(writeln!(cx.out, "{node}")?)
         })
         .await

@@ -29,7 +29,7 @@ pub struct Update {
     #[arg(long, value_enum)]
     role: Option<RoleArg>,
     /// Add or replace a label
-    #[arg(long, value_name = "KEY[=VALUE]", value_parser = short::label)]
+    #[arg(long, value_name = "KEY[=VALUE]", value_parser = short::parse_label)]
     label_add: Vec<(String, String)>,
     /// Remove a label
     #[arg(long, value_name = "KEY")]
@@ -52,8 +52,8 @@ impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         if !self.label_rm.is_empty() {
-            let (nodes, response) = super::all(&mut client).await?;
-            cx.warn(&self.absent(super::find(&nodes, &response.self_id, &self.node)?))?;
+            let (nodes, response) = super::list_nodes(&mut client).await?;
+            cx.print_warnings(&self.removal_warnings(super::find(&nodes, &response.self_id, &self.node)?))?;
         }
         let (mut labels_add, mut labels_rm) = (self.label_add, self.label_rm);
         match self.http {
@@ -62,7 +62,7 @@ impl Update {
             None => {}
         }
         let request = pb::UpdateNodeRequest {
-            node: client.node(&self.node).await?,
+            node: client.resolve_node_name(&self.node).await?,
             version: 0,
             availability: self.availability.map(|availability| pb::Availability::from(availability).into()),
             role: self.role.map(|role| pb::Role::from(role).into()),
@@ -73,13 +73,13 @@ impl Update {
         };
         if self.dry.is_enabled() {
             let what = || format!("cannot update `{}`", self.node);
-            return self.dry.rehearse(cx, &mut client, What::UpdateNode(request)).await.with_context(what);
+            return self.dry.print_plan(cx, &mut client, What::UpdateNode(request)).await.with_context(what);
         }
         let drains = self.availability == Some(AvailabilityArg::Drain);
         let mut emptied = None;
         if self.move_volumes {
-            anyhow::ensure!(drains, Failure::usage("--move-volumes needs `--availability drain`"));
-            let (nodes, listed) = super::all(&mut client).await?;
+            anyhow::ensure!(drains, Failure::usage_error("--move-volumes needs `--availability drain`"));
+            let (nodes, listed) = super::list_nodes(&mut client).await?;
             let id = emptied.insert(super::find(&nodes, &listed.self_id, &self.node)?.id.to_string());
             // Before the drain, so that tasks keep running while their data is copied.
             empty_node(cx, &mut client, id)
@@ -101,7 +101,7 @@ impl Update {
 
     /// Warnings about labels to remove that the node does not have. These are not errors, because scripts remove labels
     /// without checking and rely on exit code 0.
-    fn absent(&self, node: &Node) -> Vec<String> {
+    fn removal_warnings(&self, node: &Node) -> Vec<String> {
         let absent = self.label_rm.iter().filter(|key| !node.labels.contains_key(*key));
         let warning = |key: &String| {
             format!("--label-rm {key} has no effect: node {} has no such label", node.hostname)
@@ -114,8 +114,8 @@ impl Update {
 /// does not depend on it.
 async fn drain_preview(client: &mut Client, request: &pb::UpdateNodeRequest) -> String {
     let request = pb::PlannedRequest { what: Some(What::UpdateNode(request.clone())) };
-    match tokio::time::timeout(DRY_RUN_TIMEOUT, client.insight.rehearse(request)).await {
-        Ok(Ok(plan)) => dry_run::moves(plan.get_ref()).unwrap_or_default(),
+    match tokio::time::timeout(DRY_RUN_TIMEOUT, client.diagnostics.rehearse(request)).await {
+        Ok(Ok(plan)) => dry_run::format_task_changes(plan.get_ref()).unwrap_or_default(),
         Ok(Err(_)) | Err(_) => String::new(),
     }
 }
@@ -128,10 +128,13 @@ mod tests {
 
     #[test]
     fn a_label_that_the_node_does_not_have_is_no_error() {
-        let mut node = samples::node("n1", 1);
+        let mut node = samples::sample_node("n1", 1);
         node.labels.insert("disk".into(), "ssd".into());
         let update: Update =
             arguments(["update", "--label-rm", "disk", "--label-rm", "disc", "n1"]).expect("it parses");
-        assert_eq!(update.absent(&node), ["--label-rm disc has no effect: node n1 has no such label"]);
+        assert_eq!(
+            update.removal_warnings(&node),
+            ["--label-rm disc has no effect: node n1 has no such label"]
+        );
     }
 }

@@ -26,34 +26,34 @@ impl FromStr for Filter {
 }
 
 /// Checks that only these keys are used.
-pub fn known(filters: &[Filter], keys: &[&str]) -> Result<()> {
+pub fn validate_keys(filters: &[Filter], keys: &[&str]) -> Result<()> {
     match filters.iter().find(|filter| !keys.contains(&filter.key.as_str())) {
         None => Ok(()),
         Some(filter) => {
             let why = format!("invalid filter `{}`", filter.key);
-            Err(Failure::usage(why).help(format!("valid filters: {}", keys.join(", "))).into())
+            Err(Failure::usage_error(why).with_help(format!("valid filters: {}", keys.join(", "))).into())
         }
     }
 }
 
 /// Checks that the filters on `key` have valid values.
-pub fn one_of(filters: &[Filter], key: &str, known: &[&str]) -> Result<()> {
+pub fn validate_values(filters: &[Filter], key: &str, known: &[&str]) -> Result<()> {
     let is_known = |value: &str| known.iter().any(|known| known.eq_ignore_ascii_case(value));
     match values(filters, key).find(|value| !is_known(value)) {
         None => Ok(()),
         Some(value) => {
-            let failure = Failure::usage(format!("invalid value for filter {key}: `{value}`"));
-            Err(failure.help(format!("valid values for {key}: {}", known.join(", "))).into())
+            let failure = Failure::usage_error(format!("invalid value for filter {key}: `{value}`"));
+            Err(failure.with_help(format!("valid values for {key}: {}", known.join(", "))).into())
         }
     }
 }
 
 /// Checks that the conditions on `key` are true or false.
-pub fn truth(filters: &[Filter], key: &str) -> Result<()> {
-    one_of(filters, key, &["true", "false", "1", "0"])
+pub fn validate_bool(filters: &[Filter], key: &str) -> Result<()> {
+    validate_values(filters, key, &["true", "false", "1", "0"])
 }
 
-/// Whether the value of a condition checked by [`truth`] is true.
+/// Whether the value of a condition checked by [`validate_bool`] is true.
 pub fn is_true(value: &str) -> bool {
     value == "1" || value.eq_ignore_ascii_case("true")
 }
@@ -64,7 +64,7 @@ pub fn values<'a>(filters: &'a [Filter], key: &'a str) -> impl Iterator<Item = &
 }
 
 /// Whether one of the conditions on `key` holds, or there is none.
-pub fn any(filters: &[Filter], key: &str, holds: impl Fn(&str) -> bool) -> bool {
+pub fn matches_any(filters: &[Filter], key: &str, holds: impl Fn(&str) -> bool) -> bool {
     let mut conditions = filters.iter().filter(|filter| filter.key == key).peekable();
     conditions.peek().is_none() || conditions.any(|filter| holds(&filter.value))
 }
@@ -88,9 +88,9 @@ mod tests {
     #[test]
     fn conditions_on_one_key_are_alternatives_and_on_labels_all_hold() {
         let both = filters(&["name=web", "name=db", "label=a", "label=b=1"]);
-        assert!(any(&both, "name", |value| value == "db"));
-        assert!(!any(&both, "name", |value| value == "cache"));
-        assert!(any(&both, "mode", |_| false));
+        assert!(matches_any(&both, "name", |value| value == "db"));
+        assert!(!matches_any(&both, "name", |value| value == "cache"));
+        assert!(matches_any(&both, "mode", |_| false));
         let with = |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
         assert!(labels(&both, "label", &with(&[("a", ""), ("b", "1")])));
         assert!(!labels(&both, "label", &with(&[("a", ""), ("b", "2")])));
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn an_unknown_key_is_refused_with_a_list_of_the_known_ones() {
-        let error = known(&filters(&["nmae=web"]), &["id", "name"]).expect_err("it is misspelt");
+        let error = validate_keys(&filters(&["nmae=web"]), &["id", "name"]).expect_err("it is misspelt");
         assert_eq!(error.to_string(), "invalid filter `nmae`");
         assert!("name".parse::<Filter>().is_err());
     }
@@ -106,12 +106,13 @@ mod tests {
     #[test]
     fn an_impossible_value_is_refused_with_a_list_of_the_possible_ones() {
         let given = filters(&["role=Manager", "role=boss", "name=boss"]);
-        let error = one_of(&given, "role", &["manager", "worker"]).expect_err("there is no such role");
+        let error =
+            validate_values(&given, "role", &["manager", "worker"]).expect_err("there is no such role");
         assert_eq!(
-            crate::failure::report(&error),
+            crate::failure::format_error(&error),
             "Error: invalid value for filter role: `boss`\n  help: valid values for role: manager, worker\n"
         );
-        one_of(&given, "name", &["boss"]).expect("it exists");
-        assert!(truth(&filters(&["dangling=maybe"]), "dangling").is_err());
+        validate_values(&given, "name", &["boss"]).expect("it exists");
+        assert!(validate_bool(&filters(&["dangling=maybe"]), "dangling").is_err());
     }
 }

@@ -1,12 +1,12 @@
 //! The output of `inspect`: a list in JSON, or each object in the template of `--format`.
 
-use super::template::{Template, unescaped};
+use super::template::{Template, expand_escapes};
 use super::value::{Struct, Value};
 use anyhow::Result;
 use rswarm_proto::headers::Age;
 
 /// Adds a field with the age of the response, if stale reads are allowed.
-pub fn dated(object: Value, age: Option<Age>) -> Value {
+pub fn with_response_age(object: Value, age: Option<Age>) -> Value {
     let (Value::Struct(object), Some(Age { index, staleness })) = (object.clone(), age) else {
         return object;
     };
@@ -25,8 +25,9 @@ pub fn print(objects: &[Value], format: Option<&str>) -> Result<String> {
         None | Some("") => Ok(Value::List(objects.to_vec()).to_json_pretty() + "\n"),
         Some("json") => Ok(objects.iter().map(|object| object.to_json() + "\n").collect()),
         Some(format) => {
-            let template = Template::parse(&unescaped(format))?;
-            let filled: Result<Vec<String>, _> = objects.iter().map(|object| template.fill(object)).collect();
+            let template = Template::parse(&expand_escapes(format))?;
+            let filled: Result<Vec<String>, _> =
+                objects.iter().map(|object| template.render(object)).collect();
             Ok(filled?.into_iter().map(|line| line + "\n").collect())
         }
     }

@@ -11,7 +11,7 @@ pub mod terminal;
 pub mod units;
 
 pub use filter::Filter;
-pub use listing::{Listing, Options};
-pub use order::natural;
+pub use listing::{ListFormat, ListOptions};
+pub use order::natural_cmp;
 pub use rswarm_formats::docker::value::{self, Struct, Value};
 pub use rswarm_formats::short::glob;

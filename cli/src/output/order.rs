@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 /// Natural sort order, which compares numbers by value: n2 comes before n10.
-pub fn natural(one: &str, other: &str) -> Ordering {
+pub fn natural_cmp(one: &str, other: &str) -> Ordering {
     let split = |text: &str| {
         let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
         text.split_at(digits).0.len()
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn numbers_in_names_sort_by_value() {
         let mut names = ["n10", "n2", "n1", "m", "n2b", "n02"];
-        names.sort_by(|a, b| natural(a, b));
+        names.sort_by(|a, b| natural_cmp(a, b));
         assert_eq!(names, ["m", "n1", "n02", "n2", "n2b", "n10"]);
     }
 }

@@ -6,45 +6,45 @@ use std::io::{self, Write};
 
 /// Draws lines over the previous ones.
 #[derive(Debug)]
-pub struct Progress {
-    live: bool,
+pub struct ProgressDisplay {
+    is_terminal: bool,
     width: usize,
-    drawn: Vec<String>,
+    drawn_lines: Vec<String>,
 }
 
-impl Progress {
+impl ProgressDisplay {
     /// With `live`, lines are redrawn, and cut at `width` characters.
     pub fn new(live: bool, width: usize) -> Self {
-        Self { live, width: width.max(20), drawn: Vec::new() }
+        Self { is_terminal: live, width: width.max(20), drawn_lines: Vec::new() }
     }
 
     /// Shows these lines in place of the previous ones. Without a terminal, only new lines are printed.
-    pub fn show(&mut self, out: &mut Output<impl Write>, lines: Vec<String>) -> io::Result<()> {
-        if lines == self.drawn {
+    pub fn redraw(&mut self, out: &mut Output<impl Write>, lines: Vec<String>) -> io::Result<()> {
+        if lines == self.drawn_lines {
             return Ok(());
         }
-        if self.live {
+        if self.is_terminal {
             self.clear(out)?;
             for line in &lines {
                 let cut: String = line.chars().take(self.width - 1).collect();
                 writeln!(out, "{cut}")?;
             }
         } else {
-            for line in lines.iter().filter(|line| !self.drawn.contains(line)) {
+            for line in lines.iter().filter(|line| !self.drawn_lines.contains(line)) {
                 writeln!(out, "{line}")?;
             }
         }
-        self.drawn = lines;
+        self.drawn_lines = lines;
         out.flush()
     }
 
     /// Removes the lines from the terminal.
     pub fn clear(&mut self, out: &mut Output<impl Write>) -> io::Result<()> {
-        if self.live && !self.drawn.is_empty() {
+        if self.is_terminal && !self.drawn_lines.is_empty() {
             // Moves up to the first line, and erases everything from there on.
-            write!(out.raw(), "\x1b[{}A\r\x1b[J", self.drawn.len())?;
+            write!(out.raw_writer(), "\x1b[{}A\r\x1b[J", self.drawn_lines.len())?;
         }
-        self.drawn.clear();
+        self.drawn_lines.clear();
         Ok(())
     }
 }
@@ -55,12 +55,12 @@ mod tests {
 
     fn drawn(live: bool, frames: &[&[&str]]) -> String {
         let mut out = Output::new(Vec::new(), false);
-        let mut progress = Progress::new(live, 40);
+        let mut progress = ProgressDisplay::new(live, 40);
         for frame in frames {
             let lines = frame.iter().map(ToString::to_string).collect();
-            progress.show(&mut out, lines).expect("a vector takes everything");
+            progress.redraw(&mut out, lines).expect("a vector takes everything");
         }
-        String::from_utf8(out.raw().clone()).expect("it is text")
+        String::from_utf8(out.raw_writer().clone()).expect("it is text")
     }
 
     #[test]

@@ -4,11 +4,11 @@
 use unicode_width::UnicodeWidthStr as _;
 
 const WIDTH_MIN: usize = 10;
-const PADDING: usize = 3;
+const COLUMN_PADDING: usize = 3;
 
 /// Replaces tabs with the spaces that align the columns. Every line of the result ends with a line feed,
 /// without spaces before it.
-pub fn align(text: &str) -> String {
+pub fn align_columns(text: &str) -> String {
     let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split('\t').collect()).collect();
     let mut widths: Vec<Vec<usize>> = lines.iter().map(|cells| vec![0; cells.len() - 1]).collect();
     let columns = widths.iter().map(Vec::len).max().unwrap_or(0);
@@ -16,7 +16,7 @@ pub fn align(text: &str) -> String {
         let mut line = 0;
         while line < lines.len() {
             let end = (line..lines.len()).find(|at| widths[*at].len() <= column).unwrap_or(lines.len());
-            let cells = lines[line..end].iter().map(|cells| cells[column].width() + PADDING);
+            let cells = lines[line..end].iter().map(|cells| cells[column].width() + COLUMN_PADDING);
             let width = cells.max().unwrap_or(0).max(WIDTH_MIN);
             for widths in &mut widths[line..end] {
                 widths[column] = width;
@@ -39,14 +39,14 @@ pub fn align(text: &str) -> String {
 }
 
 /// Capitalizes the first letter.
-pub fn titled(word: &str) -> String {
+pub fn capitalize(word: &str) -> String {
     let mut chars = word.chars();
     chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::align;
+    use super::align_columns;
     use expect_test::expect;
 
     #[test]
@@ -56,12 +56,12 @@ mod tests {
             1         long-enough-to-push   y
             222       é                     z
         "]]
-        .assert_eq(&align("ID\tNAME\tX\n1\tlong-enough-to-push\ty\n222\té\tz\n"));
+        .assert_eq(&align_columns("ID\tNAME\tX\n1\tlong-enough-to-push\ty\n222\té\tz\n"));
     }
 
     #[test]
     fn a_wide_character_takes_two_columns() {
-        assert_eq!(align("日本\ta\nabcd\tb\n"), "日本      a\nabcd      b\n");
+        assert_eq!(align_columns("日本\ta\nabcd\tb\n"), "日本      a\nabcd      b\n");
     }
 
     #[test]
@@ -71,6 +71,6 @@ mod tests {
             plain
             much longer cell   2
         "]]
-        .assert_eq(&align("a\t1\nplain\nmuch longer cell\t2"));
+        .assert_eq(&align_columns("a\t1\nplain\nmuch longer cell\t2"));
     }
 }

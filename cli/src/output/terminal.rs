@@ -13,13 +13,13 @@ pub enum Color {
 }
 
 /// Unicode noncharacters that mark the colors and the color reset, with the escape sequences that replace them.
-const MARKS: [(char, &str); 4] =
+const COLOR_MARKERS: [(char, &str); 4] =
     [('\u{fdd0}', "\x1b[31m"), ('\u{fdd1}', "\x1b[32m"), ('\u{fdd2}', "\x1b[33m"), ('\u{fdd3}', "\x1b[0m")];
 
 impl Color {
     /// The text in this color, for an [`Output`] with colors.
     pub fn paint(self, text: &str) -> String {
-        format!("{}{text}{}", MARKS[self as usize].0, MARKS[3].0)
+        format!("{}{text}{}", COLOR_MARKERS[self as usize].0, COLOR_MARKERS[3].0)
     }
 }
 
@@ -27,23 +27,23 @@ impl Color {
 #[derive(Debug)]
 pub struct Output<W = Box<dyn Write>> {
     inner: W,
-    colors: bool,
-    verbatim: bool,
+    use_colors: bool,
+    is_verbatim: bool,
 }
 
 impl<W: Write> Output<W> {
     /// A writer that makes all text safe. With `colors`, it shows text that was [painted](Color::paint).
     pub fn new(inner: W, colors: bool) -> Self {
-        Self { inner, colors, verbatim: false }
+        Self { inner, use_colors: colors, is_verbatim: false }
     }
 
     /// A writer that changes nothing, for values that a script reads.
-    pub fn verbatim(inner: W) -> Self {
-        Self { inner, colors: false, verbatim: true }
+    pub fn new_verbatim(inner: W) -> Self {
+        Self { inner, use_colors: false, is_verbatim: true }
     }
 
     /// The underlying writer, for archives, the streams of containers, and our own escape sequences.
-    pub fn raw(&mut self) -> &mut W {
+    pub fn raw_writer(&mut self) -> &mut W {
         &mut self.inner
     }
 }
@@ -57,7 +57,7 @@ fn escape_with(text: &str, colors: bool) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
         let is_bidi = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        match MARKS.iter().find(|(mark, _)| *mark == c).filter(|_| colors) {
+        match COLOR_MARKERS.iter().find(|(mark, _)| *mark == c).filter(|_| colors) {
             Some((_, sequence)) => safe.push_str(sequence),
             None if is_bidi || c.is_control() && !matches!(c, '\n' | '\t') => {
                 safe.push_str(&format!("\\u{:04x}", u32::from(c)));
@@ -70,10 +70,10 @@ fn escape_with(text: &str, colors: bool) -> String {
 
 impl<W: Write> Write for Output<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.verbatim {
+        if self.is_verbatim {
             return self.inner.write(bytes);
         }
-        let safe = escape_with(&String::from_utf8_lossy(bytes), self.colors);
+        let safe = escape_with(&String::from_utf8_lossy(bytes), self.use_colors);
         self.inner.write_all(safe.as_bytes()).map(|()| bytes.len())
     }
 
@@ -91,6 +91,6 @@ mod tests {
         let mut out = Output::new(Vec::new(), true);
         let text = "a\x1b[2J\r\u{9b}\u{202e}\té\n";
         write!(out, "{}", Color::Red.paint(text)).expect("a vector takes everything");
-        assert_eq!(out.raw(), "\x1b[31ma\\u001b[2J\\u000d\\u009b\\u202e\té\n\x1b[0m".as_bytes());
+        assert_eq!(out.raw_writer(), "\x1b[31ma\\u001b[2J\\u000d\\u009b\\u202e\té\n\x1b[0m".as_bytes());
     }
 }

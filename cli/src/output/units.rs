@@ -1,6 +1,8 @@
 //! Human-readable sizes and ages.
 
-pub use rswarm_formats::short::{cpus, duration, long_time, memory, rfc3339, rough, size};
+pub use rswarm_formats::short::{
+    format_cpus, format_duration, format_go_time, format_memory, format_rfc3339, humanize_duration, size,
+};
 pub use rswarm_formats::short::{parse_bytes, parse_cpus, parse_duration};
 pub use rswarm_system::wall_clock::now_ms;
 
@@ -14,12 +16,12 @@ use std::time::Duration;
 /// If the text is neither.
 pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
     rswarm_formats::short::parse_moment_in(text, now_ms, |wall_ms| {
-        offset_seconds(&TimeZone::system(), wall_ms)
+        utc_offset_seconds(&TimeZone::system(), wall_ms)
     })
 }
 
 /// The zone's offset from UTC at a local time, which is given as if it were in UTC.
-fn offset_seconds(zone: &TimeZone, wall_ms: u64) -> i32 {
+fn utc_offset_seconds(zone: &TimeZone, wall_ms: u64) -> i32 {
     let wall = Timestamp::from_nanosecond(i128::from(wall_ms) * 1_000_000).unwrap_or(Timestamp::MAX);
     match zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(wall)).offset() {
         AmbiguousOffset::Unambiguous { offset } | AmbiguousOffset::Fold { before: offset, .. } => offset,
@@ -30,8 +32,8 @@ fn offset_seconds(zone: &TimeZone, wall_ms: u64) -> i32 {
 }
 
 /// A rough age, such as `3 minutes ago`, from two times in milliseconds since the Unix epoch.
-pub fn ago(at_ms: u64, now_ms: u64) -> String {
-    format!("{} ago", rough(Duration::from_millis(now_ms.saturating_sub(at_ms))))
+pub fn format_time_ago(at_ms: u64, now_ms: u64) -> String {
+    format!("{} ago", humanize_duration(Duration::from_millis(now_ms.saturating_sub(at_ms))))
 }
 
 #[cfg(test)]
@@ -45,7 +47,7 @@ mod tests {
             [("2026-01-01", 1), ("2026-07-01", 2), ("2026-03-29T02:30", 2), ("2026-10-25T02:30", 2)]
         {
             let wall_ms = rswarm_formats::short::parse_moment(text, 0).expect("a time");
-            assert_eq!(offset_seconds(&berlin, wall_ms), hours * 3600, "{text}");
+            assert_eq!(utc_offset_seconds(&berlin, wall_ms), hours * 3600, "{text}");
         }
     }
 
@@ -57,7 +59,7 @@ mod tests {
             assert_eq!(size(bytes), text);
         }
         for (bytes, text) in [(64 << 20, "64MiB"), (1536 << 20, "1.5GiB"), (25_276_502_016, "23.54GiB")] {
-            assert_eq!(memory(bytes), text);
+            assert_eq!(format_memory(bytes), text);
         }
     }
 
@@ -75,7 +77,7 @@ mod tests {
             (100 * 86_400, "3 months"),
             (800 * 86_400, "2 years"),
         ] {
-            assert_eq!(rough(Duration::from_secs(seconds)), text);
+            assert_eq!(humanize_duration(Duration::from_secs(seconds)), text);
         }
     }
 }

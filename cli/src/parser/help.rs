@@ -3,7 +3,7 @@
 use clap::Command;
 
 /// All commands in groups.
-pub const GROUPS: &[(&str, &[&str])] = &[
+pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Cluster", &["init", "join", "join-token", "leave", "rejoin", "update", "ca", "backup", "restore"]),
     ("Monitoring", &["status", "doctor", "why", "inspect", "events", "version", "ui", "dashboard"]),
     ("Objects", &["service", "node", "network", "image", "volume", "secret", "config", "http"]),
@@ -145,15 +145,15 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
 /// The column at which the names of a group begin.
 const INDENT: usize = 13;
 /// The width of the narrowest terminal.
-const WIDTH: usize = 80;
+const TERMINAL_WIDTH: usize = 80;
 
 /// Adds examples to each command, and groups the top-level commands.
-pub fn described(root: Command) -> Command {
+pub fn with_help_text(root: Command) -> Command {
     let root = with_examples(root, "");
     if !root.has_subcommands() {
         return root;
     }
-    let screen = screen(&root);
+    let screen = top_level_help(&root);
     root.override_help(screen)
 }
 
@@ -162,13 +162,13 @@ fn with_examples(command: Command, path: &str) -> Command {
         let path = format!("{path} {}", command.get_name());
         with_examples(command, path.trim_start())
     });
-    match examples(&command, path) {
+    match format_examples(&command, path) {
         Some(text) => command.after_help(text),
         None => command,
     }
 }
 
-fn examples(command: &Command, path: &str) -> Option<String> {
+fn format_examples(command: &Command, path: &str) -> Option<String> {
     let (_, lines) = EXAMPLES.iter().find(|(named, _)| *named == path)?;
     let header = command.get_styles().get_header();
     let lines: String = lines.iter().map(|line| format!("\n  {line}")).collect();
@@ -176,17 +176,17 @@ fn examples(command: &Command, path: &str) -> Option<String> {
 }
 
 /// The top-level help.
-fn screen(root: &Command) -> String {
+fn top_level_help(root: &Command) -> String {
     let header = root.get_styles().get_header();
     let about = root.get_about().map(ToString::to_string).unwrap_or_default();
-    let groups: String = GROUPS
+    let groups: String = COMMAND_GROUPS
         .iter()
         .map(|(group, names)| {
             let space = " ".repeat(INDENT - group.len() - 1);
-            format!("{header}{group}:{header:#}{space}{}\n", wrapped(names))
+            format!("{header}{group}:{header:#}{space}{}\n", wrap_names(names))
         })
         .collect();
-    let examples = examples(root, "").unwrap_or_default();
+    let examples = format_examples(root, "").unwrap_or_default();
     format!(
         "{about}\n\n\
          {header}Usage:{header:#} rswarm [OPTIONS] COMMAND\n\n\
@@ -200,11 +200,11 @@ fn screen(root: &Command) -> String {
 }
 
 /// Comma-separated names, wrapped onto as many lines as needed.
-fn wrapped(names: &[&str]) -> String {
+fn wrap_names(names: &[&str]) -> String {
     let (mut text, mut column) = (String::new(), INDENT);
     for (at, name) in names.iter().enumerate() {
         let name = if at + 1 == names.len() { (*name).to_owned() } else { format!("{name},") };
-        if column + 1 + name.len() > WIDTH {
+        if column + 1 + name.len() > TERMINAL_WIDTH {
             text += &format!("\n{}", " ".repeat(INDENT));
             column = INDENT;
         } else if at > 0 {

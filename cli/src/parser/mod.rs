@@ -7,7 +7,7 @@ pub mod help;
 mod names;
 mod tips;
 
-pub use names::{NAMES, translated};
+pub use names::{ALIASES, expand_alias};
 
 use clap::error::Error;
 use clap::{Command, Parser};
@@ -23,8 +23,8 @@ pub fn parse<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, E
         let help = P::command().try_get_matches_from([&*args[0], "--help".as_ref()]);
         return Err(help.expect_err("--help always returns an error"));
     }
-    let plain = help::described(P::command());
-    let args = translated(&plain, args);
+    let plain = help::with_help_text(P::command());
+    let args = expand_alias(&plain, args);
     let mut root = flags::with_values(plain.clone());
     let found = root.try_get_matches_from_mut(&args);
     let parsed = found

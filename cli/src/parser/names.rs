@@ -4,7 +4,7 @@ use clap::{Arg, Command};
 use std::ffi::OsString;
 
 /// Each alias, and the words that replace it. Docker's containers are this node's tasks.
-pub const NAMES: &[(&str, &str)] = &[
+pub const ALIASES: &[(&str, &str)] = &[
     ("compose config", "stack config"),
     ("compose down", "down"),
     ("compose ls", "stack ls"),
@@ -80,7 +80,7 @@ fn move_compose_options(args: &mut [OsString], compose: usize) {
         command += 1 + usize::from(COMPOSE_OPTIONS.iter().any(|known| option == known));
     }
     let is_renamed = |word: &OsString| {
-        NAMES.iter().any(|(name, _)| name.strip_prefix("compose ").is_some_and(|name| word == name))
+        ALIASES.iter().any(|(name, _)| name.strip_prefix("compose ").is_some_and(|name| word == name))
     };
     if args.get(command).is_some_and(is_renamed) {
         args[compose + 1..=command].rotate_right(1);
@@ -88,7 +88,7 @@ fn move_compose_options(args: &mut [OsString], compose: usize) {
 }
 
 /// Expands an alias. `help` becomes `--help`, which every command has.
-pub fn translated(root: &Command, mut args: Vec<OsString>) -> Vec<OsString> {
+pub fn expand_alias(root: &Command, mut args: Vec<OsString>) -> Vec<OsString> {
     if args.len() == 2 && args[1] == "-v" {
         args[1] = "--version".into();
     }
@@ -96,12 +96,12 @@ pub fn translated(root: &Command, mut args: Vec<OsString>) -> Vec<OsString> {
     if args[at] == "help" {
         args.remove(at);
         args.push("--help".into());
-        return translated(root, args);
+        return expand_alias(root, args);
     }
     if args[at] == "compose" {
         move_compose_options(&mut args, at);
     }
-    for (dockers, ours) in NAMES {
+    for (dockers, ours) in ALIASES {
         let count = dockers.split(' ').count();
         let typed = args.iter().skip(at).take(count);
         if typed.eq(dockers.split(' ')) {
@@ -148,7 +148,7 @@ mod tests {
             let mut names = path.split(' ').take_while(|word| !word.starts_with('-'));
             names.try_fold(&root, |command, name| command.find_subcommand(name)).is_some()
         };
-        for (dockers, ours) in NAMES {
+        for (dockers, ours) in ALIASES {
             assert!(known(ours), "{ours}");
             assert!(!known(dockers), "{dockers} has become a command of its own");
         }
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn only_the_command_is_translated() {
         let translated = |line: &str| {
-            let args = translated(&Program::command(), line.split(' ').map(OsString::from).collect());
+            let args = expand_alias(&Program::command(), line.split(' ').map(OsString::from).collect());
             args.join(std::ffi::OsStr::new(" ")).into_string().expect("text")
         };
         for (typed, meant) in [

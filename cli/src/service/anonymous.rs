@@ -3,7 +3,7 @@
 
 use crate::{Client, Context, pb};
 use anyhow::Result;
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::model::image_volume_paths;
 use rswarm_control::model::{ContainerSpec, Mount, Service};
 use serde_json::Value;
@@ -12,14 +12,14 @@ use serde_json::Value;
 pub async fn warn_of_discarded(cx: &mut Context, client: &mut Client, names: &[String]) -> Result<()> {
     for service in services(client, names).await.iter().filter(|service| !keeps_volumes(service)) {
         for container in &service.spec.task.containers {
-            let (name, paths) = (&service.spec.name, of_image(client, container).await);
+            let (name, paths) = (&service.spec.name, uncovered_image_volumes(client, container).await);
             let warning = |path: &String| {
                 format!(
                     "{name} loses the data in {path}, a VOLUME of its image, whenever a task is replaced; mount \
                      a named volume there"
                 )
             };
-            cx.warn(&paths.iter().map(warning).collect::<Vec<_>>())?;
+            cx.print_warnings(&paths.iter().map(warning).collect::<Vec<_>>())?;
         }
     }
     Ok(())
@@ -30,7 +30,7 @@ pub async fn warn_of_takeover(cx: &mut Context, client: &mut Client, names: &[St
     for service in services(client, names).await.iter().filter(|service| !keeps_volumes(service)) {
         for container in &service.spec.task.containers {
             let is_anonymous = |mount: &&Mount| matches!(mount, Mount::Volume { source, read_only: false, spec, .. } if source.is_empty() && spec.options.is_empty());
-            let mut paths = of_image(client, container).await;
+            let mut paths = uncovered_image_volumes(client, container).await;
             paths.extend(container.mounts.iter().filter(is_anonymous).map(|mount| mount.target().to_owned()));
             let name = &service.spec.name;
             let warning = |path: &String| {
@@ -39,7 +39,7 @@ pub async fn warn_of_takeover(cx: &mut Context, client: &mut Client, names: &[St
                      replacements get an empty {path}; save the files with `rswarm cp TASK:{path} DIRECTORY`"
                 )
             };
-            cx.warn(&paths.iter().map(warning).collect::<Vec<_>>())?;
+            cx.print_warnings(&paths.iter().map(warning).collect::<Vec<_>>())?;
         }
     }
     Ok(())
@@ -56,14 +56,14 @@ async fn services(client: &mut Client, names: &[String]) -> Vec<Service> {
         let listed = client
             .services(std::slice::from_ref(name))
             .await
-            .and_then(|it| checked::<_, Service>(it.services));
+            .and_then(|it| decode_all::<_, Service>(it.services));
         found.extend(listed.into_iter().flatten().filter(|service| service.spec.name == *name));
     }
     found
 }
 
 /// The image's volumes that no mount covers, if this machine has the image.
-async fn of_image(client: &mut Client, container: &ContainerSpec) -> Vec<String> {
+async fn uncovered_image_volumes(client: &mut Client, container: &ContainerSpec) -> Vec<String> {
     let request = pb::InspectImagesRequest { names: vec![container.pinned_image()] };
     let Ok(response) = client.local.inspect_images(request).await else { return Vec::new() };
     let config = response

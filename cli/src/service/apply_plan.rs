@@ -1,7 +1,7 @@
 //! `rswarm service apply-plan FILE`
 
 use super::dry_run;
-use super::results::{finish, follow};
+use super::results::{finish, wait_for_updates};
 use super::wait;
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -15,7 +15,7 @@ pub struct ApplyPlan {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
 }
 
 impl ApplyPlan {
@@ -23,16 +23,16 @@ impl ApplyPlan {
         let plan = dry_run::read(&self.file)?;
         let mut client = cx.client().await?;
         let response =
-            client.insight.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await.into_message();
+            client.diagnostics.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await.into_message();
         let response = response.with_context(|| format!("cannot apply {}", self.file.display()))?;
         writeln!(cx.out, "{}", response.name)?;
         cx.out.flush()?;
         if let Some(service) = response.service {
-            wait::revised(cx, &mut client, &response.name, &service, &self.wait).await
+            wait::wait_for_update(cx, &mut client, &response.name, &service, &self.wait).await
         } else if let Some(set) = response.set {
             finish(cx, &mut client, set, &self.wait).await
         } else if let Some(content) = response.content {
-            follow(cx, &mut client, &content.services, &self.wait).await
+            wait_for_updates(cx, &mut client, &content.services, &self.wait).await
         } else {
             Ok(())
         }

@@ -1,9 +1,9 @@
 //! `--secret`, `--config`, `--secret-add`, …: the secrets and configs that a container gets as files.
 
-use super::removals::absent;
+use super::removals::removal_warnings;
 use rswarm_control::PayloadId;
 use rswarm_control::model::{ContainerSpec, ContentFile, ContentKind, OnChange, RuntimeOptions};
-use rswarm_formats::short::content_file;
+use rswarm_formats::short::parse_content_file;
 use std::fmt::Write as _;
 
 /// The options of `create` and `run`.
@@ -11,10 +11,10 @@ use std::fmt::Write as _;
 pub struct ContentOptions {
     /// Mount a secret as a file in /run/secrets, or at target=PATH. A new version replaces the task, or only the file
     /// with on-change=none or on-change=signal=HUP
-    #[arg(long = "secret", value_name = "SECRET|source=SECRET,target=…", value_parser = content_file)]
+    #[arg(long = "secret", value_name = "SECRET|source=SECRET,target=…", value_parser = parse_content_file)]
     secrets: Vec<ContentFile>,
     /// Mount a config as a file in /, or at target=PATH. Also accepts uid, gid, mode and on-change, like --secret
-    #[arg(long = "config", value_name = "CONFIG|source=CONFIG,target=…", value_parser = content_file)]
+    #[arg(long = "config", value_name = "CONFIG|source=CONFIG,target=…", value_parser = parse_content_file)]
     configs: Vec<ContentFile>,
 }
 
@@ -29,13 +29,13 @@ impl ContentOptions {
 #[derive(Debug, Default, clap::Args)]
 pub struct ContentChanges {
     /// Add a secret, or update one to its current version
-    #[arg(long, value_name = "SECRET|source=SECRET,target=…", value_parser = content_file)]
+    #[arg(long, value_name = "SECRET|source=SECRET,target=…", value_parser = parse_content_file)]
     secret_add: Vec<ContentFile>,
     /// Remove a secret
     #[arg(long, value_name = "SECRET")]
     secret_rm: Vec<String>,
     /// Add a config, or update one to its current version
-    #[arg(long, value_name = "CONFIG|source=CONFIG,target=…", value_parser = content_file)]
+    #[arg(long, value_name = "CONFIG|source=CONFIG,target=…", value_parser = parse_content_file)]
     config_add: Vec<ContentFile>,
     /// Remove a config
     #[arg(long, value_name = "CONFIG")]
@@ -44,27 +44,32 @@ pub struct ContentChanges {
 
 impl ContentChanges {
     /// Warnings about options that remove what the container does not have.
-    pub fn absent(&self, profile: &RuntimeOptions) -> Vec<String> {
-        let is_in = |files: &[ContentFile], name: &str| files.iter().any(|file| is_of(file, name));
+    pub fn removal_warnings(&self, profile: &RuntimeOptions) -> Vec<String> {
+        let is_in = |files: &[ContentFile], name: &str| files.iter().any(|file| is_from_source(file, name));
         [
-            absent("--secret-rm", &self.secret_rm, |name| is_in(&profile.secrets, name)),
-            absent("--config-rm", &self.config_rm, |name| is_in(&profile.configs, name)),
+            removal_warnings("--secret-rm", &self.secret_rm, |name| is_in(&profile.secrets, name)),
+            removal_warnings("--config-rm", &self.config_rm, |name| is_in(&profile.configs, name)),
         ]
         .concat()
     }
 
     /// Applies the options to a container. Files that no option names keep their versions.
     pub fn apply(self, profile: &mut RuntimeOptions) {
-        change(ContentKind::Secret, &mut profile.secrets, &self.secret_rm, self.secret_add);
-        change(ContentKind::Config, &mut profile.configs, &self.config_rm, self.config_add);
+        update_files(ContentKind::Secret, &mut profile.secrets, &self.secret_rm, self.secret_add);
+        update_files(ContentKind::Config, &mut profile.configs, &self.config_rm, self.config_add);
     }
 }
 
-fn change(kind: ContentKind, files: &mut Vec<ContentFile>, removed: &[String], added: Vec<ContentFile>) {
-    files.retain(|file| !removed.iter().any(|name| is_of(file, name)));
+fn update_files(
+    kind: ContentKind,
+    files: &mut Vec<ContentFile>,
+    removed: &[String],
+    added: Vec<ContentFile>,
+) {
+    files.retain(|file| !removed.iter().any(|name| is_from_source(file, name)));
     for new in added {
         // A container never sees two versions of the same secret.
-        for file in files.iter_mut().filter(|file| is_of(file, &new.name)) {
+        for file in files.iter_mut().filter(|file| is_from_source(file, &new.name)) {
             (file.version, file.payload) = (0, PayloadId::default());
         }
         match files.iter_mut().find(|file| file.path(kind) == new.path(kind)) {
@@ -75,12 +80,12 @@ fn change(kind: ContentKind, files: &mut Vec<ContentFile>, removed: &[String], a
 }
 
 /// Whether a file comes from the secret or config with this name or ID.
-fn is_of(file: &ContentFile, name: &str) -> bool {
+fn is_from_source(file: &ContentFile, name: &str) -> bool {
     file.name == name || file.content.to_string() == name
 }
 
 /// Writes a container's secrets and configs for `--pretty`, as Docker does.
-pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
+pub fn write_pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
     let profile = &container.options;
     for (heading, kind, files) in [
         ("Configs", ContentKind::Config, &profile.configs),
@@ -111,7 +116,7 @@ mod tests {
 
     /// A file with the fields that the managers fill in.
     fn file(text: &str, id: u64, version: u64) -> ContentFile {
-        let file = content_file(text).expect(text);
+        let file = parse_content_file(text).expect(text);
         ContentFile { content: ContentId(id), version, payload: PayloadId(id), ..file }
     }
 
@@ -157,7 +162,7 @@ mod tests {
         container.options.secrets = vec![file("source=key,on-change=signal=HUP", 1, 3)];
         container.options.configs = vec![file("source=conf,target=/etc/conf", 2, 5)];
         let mut text = String::new();
-        pretty(&mut text, &container).expect("a string takes everything");
+        write_pretty(&mut text, &container).expect("a string takes everything");
         expect![[r"
             Configs:
              Target:	/etc/conf

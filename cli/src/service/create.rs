@@ -2,11 +2,11 @@
 
 use super::content_flags::ContentOptions;
 use super::dry_run::DryRun;
-use super::endpoint_flags::{Join, Published};
+use super::endpoint_flags::{NetworkArg, PublishedPorts};
 use super::env_file;
-use super::flags::{Common, Env, ModeArg, main, set_env};
+use super::flags::{CommonOptions, EnvVarArg, ModeArg, main, set_env};
 use super::health::HealthOptions;
-use super::placement::Rules;
+use super::placement::PlacementOptions;
 use super::registry_flags::RegistryOptions;
 use super::wait;
 use crate::{Client, Context, IntoMessage, pb};
@@ -31,7 +31,7 @@ pub struct Create {
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
     #[command(flatten)]
     registry: RegistryOptions,
 }
@@ -52,28 +52,28 @@ pub struct SpecOptions {
     mode: ModeArg,
     /// Set an environment variable; without a value, it is taken from this shell
     #[arg(short, long = "env", value_name = "NAME[=VALUE]")]
-    env: Vec<Env>,
+    env: Vec<EnvVarArg>,
     /// Read environment variables from a file, one per line
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
     /// Set a service label
-    #[arg(short, long = "label", value_name = "KEY[=VALUE]", value_parser = short::label)]
+    #[arg(short, long = "label", value_name = "KEY[=VALUE]", value_parser = short::parse_label)]
     labels: Vec<(String, String)>,
     /// Set a container label, which is passed to the OCI runtime as an annotation
-    #[arg(long = "container-label", value_name = "KEY[=VALUE]", value_parser = short::label)]
+    #[arg(long = "container-label", value_name = "KEY[=VALUE]", value_parser = short::parse_label)]
     container_labels: Vec<(String, String)>,
     /// Run only on nodes that match, for example node.labels.disk==ssd
     #[arg(long = "constraint", value_name = "KEY==VALUE")]
     constraints: Vec<Constraint>,
     #[command(flatten)]
-    rules: Rules,
+    rules: PlacementOptions,
     #[command(flatten)]
-    lists: super::profile::Lists,
+    lists: super::profile::ListOptions,
     #[command(flatten)]
     contents: ContentOptions,
     /// Publish a port on every node
     #[arg(short, long = "publish", value_name = "[PUBLISHED:]TARGET[/PROTOCOL]")]
-    publish: Vec<Published>,
+    publish: Vec<PublishedPorts>,
     /// Allow connections only from these services, to one port or to all
     #[arg(long, value_name = "SERVICE[:PORT[/PROTOCOL]]")]
     allow_from: Vec<Allow>,
@@ -84,9 +84,9 @@ pub struct SpecOptions {
     mounts: Vec<Mount>,
     /// Attach to a network, optionally with aliases; `host` is the node's network
     #[arg(long = "network", value_name = "NETWORK|name=NETWORK,alias=…")]
-    networks: Vec<Join>,
+    networks: Vec<NetworkArg>,
     #[command(flatten)]
-    common: Common,
+    common: CommonOptions,
     #[command(flatten)]
     health_options: HealthOptions,
 }
@@ -95,23 +95,23 @@ impl Create {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let Self { what, dependencies, dry, wait, registry } = self;
         let networks = what.networks().to_vec();
-        let mut spec = what.spec()?;
+        let mut spec = what.into_spec()?;
         dependencies.apply(&mut spec);
         let name = spec.name.clone();
         let has_ports = !spec.endpoint.ports.is_empty() || !spec.endpoint.http.is_empty();
         let mut client = cx.client().await?;
         if !dry.is_enabled() {
-            registry.share(cx, &mut client, &spec).await?;
+            registry.store_credentials(cx, &mut client, &spec).await?;
         }
         let request = build_request(&mut client, spec, networks).await?;
         if dry.is_enabled() {
-            return dry.rehearse(cx, &mut client, Planned::CreateService(request)).await;
+            return dry.print_plan(cx, &mut client, Planned::CreateService(request)).await;
         }
-        let created = created(cx, &mut client, &name, request).await?;
+        let created = create_service(cx, &mut client, &name, request).await?;
         wait.print_notes(cx, &created.images)?;
         writeln!(cx.out, "{}", created.id)?;
         cx.out.flush()?;
-        wait::settled(cx, &mut client, &name, created.version, &wait).await?;
+        wait::wait_for_convergence(cx, &mut client, &name, created.version, &wait).await?;
         super::anonymous::warn_of_discarded(cx, &mut client, &[name]).await?;
         if has_ports {
             crate::status::warn_about_ports(cx, &mut client).await?;
@@ -124,19 +124,19 @@ impl Create {
 pub async fn build_request(
     client: &mut Client,
     mut spec: ServiceSpec,
-    networks: Vec<Join>,
+    networks: Vec<NetworkArg>,
 ) -> Result<pb::CreateServiceRequest> {
-    let names = Join::names(&networks);
+    let names = NetworkArg::network_names(&networks);
     if names.is_none() {
-        let joined = Join::change(client, &networks, &[], &mut spec).await;
+        let joined = NetworkArg::update_networks(client, &networks, &[], &mut spec).await;
         joined.with_context(|| format!("cannot create `{}`", spec.name))?;
     }
     let networks = names.unwrap_or_default();
-    Ok(pb::CreateServiceRequest { spec: Some((&spec).into()), networks, author: crate::author() })
+    Ok(pb::CreateServiceRequest { spec: Some((&spec).into()), networks, author: crate::change_author() })
 }
 
 /// Creates a service, and prints the manager's warnings.
-pub async fn created(
+pub async fn create_service(
     cx: &mut Context,
     client: &mut Client,
     name: &str,
@@ -144,28 +144,28 @@ pub async fn created(
 ) -> Result<pb::CreateServiceResponse> {
     let created = client.control.create_service(request).await.into_message();
     let created = created.with_context(|| format!("cannot create `{name}`"))?;
-    cx.warn(&created.warnings)?;
+    cx.print_warnings(&created.warnings)?;
     Ok(created)
 }
 
 impl SpecOptions {
-    pub fn networks(&self) -> &[Join] {
+    pub fn networks(&self) -> &[NetworkArg] {
         &self.networks
     }
 
     /// The spec of the service, without its networks.
-    pub fn spec(self) -> Result<ServiceSpec> {
-        let mode = self.mode.mode();
+    pub fn into_spec(self) -> Result<ServiceSpec> {
+        let mode = self.mode.into_mode();
         let mut task = TaskSpec::default();
         let container = main(&mut task);
         *container = ContainerSpec::new(self.image);
         container.args = self.args;
         container.labels = self.container_labels.into_iter().collect();
         for path in &self.env_file {
-            let variables = env_file::read(path)?.into_iter().filter_map(Env::resolve);
+            let variables = env_file::read(path)?.into_iter().filter_map(EnvVarArg::resolve);
             variables.for_each(|variable| set_env(&mut container.env, variable));
         }
-        for variable in self.env.into_iter().filter_map(Env::resolve) {
+        for variable in self.env.into_iter().filter_map(EnvVarArg::resolve) {
             set_env(&mut container.env, variable);
         }
         self.health_options.apply(container)?;
@@ -182,7 +182,7 @@ impl SpecOptions {
             update: UpdateConfig::default(),
             rollback: UpdateConfig::default(),
             endpoint: EndpointSpec {
-                ports: self.publish.into_iter().flat_map(|Published(ports)| ports).collect(),
+                ports: self.publish.into_iter().flat_map(|PublishedPorts(ports)| ports).collect(),
                 allow: self.allow_from,
                 ..EndpointSpec::default()
             },
@@ -210,7 +210,7 @@ mod tests {
     }
 
     fn spec(line: &str) -> ServiceSpec {
-        parse(line).expect("it parses").spec().expect("it makes sense")
+        parse(line).expect("it parses").into_spec().expect("it makes sense")
     }
 
     #[test]
@@ -268,7 +268,7 @@ mod tests {
     fn a_global_service_has_no_number_of_tasks() {
         assert_eq!(spec("--mode global rswarm/demo").mode, Mode::Global);
         let parsed = parse("--mode global --replicas 2 rswarm/demo").expect("it parses");
-        let error = parsed.spec().expect_err("a number");
+        let error = parsed.into_spec().expect_err("a number");
         assert_eq!(
             error.to_string(),
             "--replicas only applies to replicated services and jobs; this service is global"
@@ -287,7 +287,7 @@ mod tests {
         let job = spec("--mode=global-job --restart-condition=any i");
         assert_eq!(job.task.restart.condition, RestartCondition::Any, "admission rejects it");
         for line in ["--max-concurrent=2 i", "--job-deadline=2s i", "--mode=global-job --replicas=2 i"] {
-            parse(line).expect("it parses").spec().expect_err("it has no meaning there");
+            parse(line).expect("it parses").into_spec().expect_err("it has no meaning there");
         }
     }
 

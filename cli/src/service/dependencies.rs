@@ -1,13 +1,13 @@
 //! The dependency options of `service create` and `service update`.
 
-use super::removals::absent;
+use super::removals::removal_warnings;
 use rswarm_control::model::{Condition, ServiceSpec};
 
 /// The option of a new service.
 #[derive(Debug, clap::Args)]
 pub struct DependsOn {
     /// Wait to start until another service has started, is `healthy` or has `completed`
-    #[arg(long, value_name = "SERVICE[=CONDITION]", value_parser = dependency)]
+    #[arg(long, value_name = "SERVICE[=CONDITION]", value_parser = parse_dependency)]
     depends_on: Vec<(String, Condition)>,
 }
 
@@ -15,7 +15,7 @@ pub struct DependsOn {
 #[derive(Debug, clap::Args)]
 pub struct DependsOnChanges {
     /// Add a dependency; applies only if the service has not started yet
-    #[arg(long, value_name = "SERVICE[=CONDITION]", value_parser = dependency)]
+    #[arg(long, value_name = "SERVICE[=CONDITION]", value_parser = parse_dependency)]
     depends_on_add: Vec<(String, Condition)>,
     /// Remove a dependency
     #[arg(long, value_name = "SERVICE")]
@@ -30,8 +30,8 @@ impl DependsOn {
 
 impl DependsOnChanges {
     /// Warnings about removed dependencies that the service does not have.
-    pub fn absent(&self, spec: &ServiceSpec) -> Vec<String> {
-        absent("--depends-on-rm", &self.depends_on_rm, |name| spec.depends_on.contains_key(name))
+    pub fn removal_warnings(&self, spec: &ServiceSpec) -> Vec<String> {
+        removal_warnings("--depends-on-rm", &self.depends_on_rm, |name| spec.depends_on.contains_key(name))
     }
 
     pub fn apply(self, spec: &mut ServiceSpec) {
@@ -42,7 +42,7 @@ impl DependsOnChanges {
 }
 
 /// Parses a dependency such as `db` or `db=healthy`. Also accepts Compose's condition names.
-fn dependency(text: &str) -> Result<(String, Condition), String> {
+fn parse_dependency(text: &str) -> Result<(String, Condition), String> {
     let (name, word) = text.split_once('=').unwrap_or((text, "started"));
     let conditions = [
         ("started", Condition::Started),
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn a_service_depends_on_others_with_a_condition_for_each() {
-        let mut spec = samples::service("web").spec;
+        let mut spec = samples::sample_service("web").spec;
         let message = "create --depends-on db=healthy --depends-on cache \
                      --depends-on migrate=service_completed_successfully";
         Created::try_parse_from(message.split_whitespace()).expect("it parses").options.apply(&mut spec);
@@ -88,7 +88,7 @@ mod tests {
         let message = "update --depends-on-rm cache --depends-on-rm mail --depends-on-add db";
         let options = Updated::try_parse_from(message.split_whitespace()).expect("it parses").options;
         let warned = "--depends-on-rm mail has no effect: not set on the service";
-        assert_eq!(options.absent(&spec), [warned]);
+        assert_eq!(options.removal_warnings(&spec), [warned]);
         options.apply(&mut spec);
         assert_eq!(spec.depends_on.get("cache"), None);
         assert_eq!(spec.depends_on["db"], Condition::Started);
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn an_unknown_condition_is_refused() {
-        let error = dependency("db=ready").expect_err("there is none of that name");
+        let error = parse_dependency("db=ready").expect_err("there is none of that name");
         assert!(error.contains("invalid condition `ready`"), "{error}");
     }
 }

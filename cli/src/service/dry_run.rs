@@ -2,7 +2,7 @@
 
 use crate::context::Color;
 use crate::output::table;
-use crate::output::units::{cpus, duration, memory, size};
+use crate::output::units::{format_cpus, format_duration, format_memory, size};
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use base64::Engine;
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The format version of plan files.
-const FORMAT: u64 = 1;
+const PLAN_FORMAT_VERSION: u64 = 1;
 /// The largest size of a plan file, in bytes.
 const FILE_MAX: u64 = 64 << 20;
 
@@ -38,25 +38,25 @@ impl DryRun {
     }
 
     /// Whether the plan is written to a file, which holds only one plan.
-    pub fn writes(&self) -> bool {
+    pub fn writes_plan_file(&self) -> bool {
         self.plan_out.is_some()
     }
 
     /// Prints the effects that a request would have.
-    pub async fn rehearse(&self, cx: &mut Context, client: &mut Client, what: What) -> Result<()> {
+    pub async fn print_plan(&self, cx: &mut Context, client: &mut Client, what: What) -> Result<()> {
         let request = pb::PlannedRequest { what: Some(what) };
-        let plan = client.insight.rehearse(request).await.into_message()?;
-        cx.warn(&plan.warnings)?;
+        let plan = client.diagnostics.rehearse(request).await.into_message()?;
+        cx.print_warnings(&plan.warnings)?;
         for (action, line) in diff(&plan) {
             let color = match action {
                 Action::Add => Color::Green,
                 Action::Remove => Color::Red,
                 Action::Change | Action::Unspecified => Color::Yellow,
             };
-            let line = cx.paint(color, &line, &line);
+            let line = cx.colorize(color, &line, &line);
             writeln!(cx.out, "{line}")?;
         }
-        write!(cx.out, "{}", render(&plan, &moving_volumes(client, &plan).await)?)?;
+        write!(cx.out, "{}", render(&plan, &volume_move_lines(client, &plan).await)?)?;
         if let Some(path) = &self.plan_out {
             let text = serde_json::to_string_pretty(&file(&plan))? + "\n";
             std::fs::write(path, text)
@@ -72,7 +72,7 @@ impl DryRun {
 }
 
 /// A line for each volume that follows its task to another node. A cluster that cannot list volumes moves none.
-async fn moving_volumes(client: &mut Client, plan: &pb::Rehearsal) -> Vec<String> {
+async fn volume_move_lines(client: &mut Client, plan: &pb::Rehearsal) -> Vec<String> {
     let moved = |placement: &&Place| {
         placement.fate() == Fate::Replaced
             && placement.before != placement.after
@@ -124,7 +124,11 @@ async fn moving_volumes(client: &mut Client, plan: &pb::Rehearsal) -> Vec<String
 pub fn diff(plan: &pb::Rehearsal) -> Vec<(Action, String)> {
     // An older leader sends only the fields of the model.
     if plan.changes.is_empty() {
-        return plan.differences.iter().map(|difference| (Action::Change, changed(difference))).collect();
+        return plan
+            .differences
+            .iter()
+            .map(|difference| (Action::Change, format_difference(difference)))
+            .collect();
     }
     let sign = |action| match action {
         Action::Add => '+',
@@ -157,7 +161,7 @@ fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
     }
     let stay = plan.places.iter().filter(|placement| placement.fate() == Fate::Stays).count();
     if plan.places.len() > stay {
-        writeln!(text, "\n{}", moves(plan)?.trim_end())?;
+        writeln!(text, "\n{}", format_task_changes(plan)?.trim_end())?;
     }
     if !volumes.is_empty() {
         writeln!(text, "\n{}", volumes.join("\n"))?;
@@ -170,13 +174,14 @@ fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
             "\nRESERVED ON\tCPUS NOW\tAT MOST\tTHEN\tOF\tMEMORY NOW\tAT MOST\tTHEN\tOF\n".to_owned();
         for Peak { node, before, most, after, capacity } in &plan.peaks {
             let all = [before, most, after, capacity].map(|resources| resources.unwrap_or_default());
-            let of_cpus: Vec<String> = all.iter().map(|resources| cpus(resources.nano_cpus)).collect();
-            let of_memory: Vec<String> = all.iter().map(|resources| memory(resources.memory_bytes)).collect();
+            let of_cpus: Vec<String> = all.iter().map(|resources| format_cpus(resources.nano_cpus)).collect();
+            let of_memory: Vec<String> =
+                all.iter().map(|resources| format_memory(resources.memory_bytes)).collect();
             writeln!(rows, "{node}\t{}\t{}", of_cpus.join("\t"), of_memory.join("\t"))?;
         }
-        text += &table::align(&rows);
+        text += &table::align_columns(&rows);
     }
-    let took = duration(Duration::from_millis(plan.took_ms));
+    let took = format_duration(Duration::from_millis(plan.took_ms));
     match plan.settled {
         true => writeln!(
             text,
@@ -188,21 +193,27 @@ fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
 }
 
 /// A line for each task that changes; empty if none does.
-pub fn moves(plan: &pb::Rehearsal) -> Result<String> {
+pub fn format_task_changes(plan: &pb::Rehearsal) -> Result<String> {
     let mut rows = String::new();
     for placement in plan.places.iter().filter(|placement| placement.fate() != Fate::Stays) {
         let Place { name, before, after, note, .. } = placement;
         let or_none = |node: &str| if node.is_empty() { "-".to_owned() } else { node.to_owned() };
         let why = if note.is_empty() { String::new() } else { format!(", pending: {note}") };
-        writeln!(rows, "{name}\t{}\t{}\t{}{why}", or_none(before), or_none(after), fate(placement))?;
+        writeln!(
+            rows,
+            "{name}\t{}\t{}\t{}{why}",
+            or_none(before),
+            or_none(after),
+            placement_outcome(placement)
+        )?;
     }
     if rows.is_empty() {
         return Ok(rows);
     }
-    Ok(table::align(&format!("TASK\tNOW\tTHEN\tWHAT\n{rows}")))
+    Ok(table::align_columns(&format!("TASK\tNOW\tTHEN\tWHAT\n{rows}")))
 }
 
-fn changed(difference: &pb::rehearsal::Difference) -> String {
+fn format_difference(difference: &pb::rehearsal::Difference) -> String {
     let pb::rehearsal::Difference { of, path, before, after } = difference;
     match (before.as_str(), after.as_str()) {
         ("", after) => format!("+ {of}: {path} {after}"),
@@ -211,7 +222,7 @@ fn changed(difference: &pb::rehearsal::Difference) -> String {
     }
 }
 
-fn fate(placement: &Place) -> &'static str {
+fn placement_outcome(placement: &Place) -> &'static str {
     match placement.fate() {
         Fate::Stays => "stays",
         Fate::Starts => "starts",
@@ -225,12 +236,12 @@ fn fate(placement: &Place) -> &'static str {
 /// The contents of a plan file: human-readable and machine-readable descriptions, and the plan itself.
 pub fn file(plan: &pb::Rehearsal) -> Value {
     let places = plan.places.iter().map(
-        |placement| json!({ "name": placement.name, "now": placement.before, "then": placement.after, "what": fate(placement) }),
+        |placement| json!({ "name": placement.name, "now": placement.before, "then": placement.after, "what": placement_outcome(placement) }),
     );
     json!({
-        "rswarm_plan": FORMAT,
+        "rswarm_plan": PLAN_FORMAT_VERSION,
         "index": plan.index,
-        "changes": plan.differences.iter().map(changed).collect::<Vec<_>>(),
+        "changes": plan.differences.iter().map(format_difference).collect::<Vec<_>>(),
         "tasks": places.collect::<Vec<_>>(),
         "plan": BASE64.encode(&plan.plan),
     })
@@ -241,7 +252,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
     let what = || format!("cannot read the plan in {}", path.display());
     let size = std::fs::metadata(path).with_context(what)?.len();
     if size > FILE_MAX {
-        return Err(Failure::failed(format!(
+        return Err(Failure::general(format!(
             "{} is not a plan file: too large ({size} bytes)",
             path.display()
         ))
@@ -249,14 +260,17 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
     }
     let text = std::fs::read_to_string(path).with_context(what)?;
     let no_plan = |why: String| {
-        Failure::failed(format!("{} is not a plan file: {why}", path.display()))
-            .help("create one with --plan-out FILE, as in `rswarm service update --plan-out FILE …`")
+        Failure::general(format!("{} is not a plan file: {why}", path.display()))
+            .with_help("create one with --plan-out FILE, as in `rswarm service update --plan-out FILE …`")
     };
     let file: Value = serde_json::from_str(&text).map_err(|error| no_plan(error.to_string()))?;
     match file["rswarm_plan"].as_u64() {
-        Some(FORMAT) => {}
+        Some(PLAN_FORMAT_VERSION) => {}
         Some(other) => {
-            return Err(no_plan(format!("unsupported format version {other} (expected {FORMAT})")).into());
+            return Err(no_plan(format!(
+                "unsupported format version {other} (expected {PLAN_FORMAT_VERSION})"
+            ))
+            .into());
         }
         None => return Err(no_plan("`rswarm_plan` is missing".into()).into()),
     }

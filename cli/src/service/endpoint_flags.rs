@@ -1,7 +1,7 @@
 //! Options for connections to a service.
 
 use super::flags::put;
-use super::removals::absent;
+use super::removals::removal_warnings;
 use crate::Failure;
 use clap::ValueEnum;
 use rswarm_client::{Client, lists};
@@ -48,9 +48,9 @@ impl EndpointOptions {
 /// A network to join, and the service's aliases on it: `backend`, or
 /// `name=backend,alias=db,alias=store`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Join(Joined);
+pub struct NetworkArg(Joined);
 
-impl FromStr for Join {
+impl FromStr for NetworkArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -72,10 +72,10 @@ impl FromStr for Join {
     }
 }
 
-impl Join {
+impl NetworkArg {
     /// The names for the leader to resolve, without repetitions. `None` if there are aliases, which a request can only
     /// specify by network ID.
-    pub fn names(joined: &[Self]) -> Option<Vec<String>> {
+    pub fn network_names(joined: &[Self]) -> Option<Vec<String>> {
         let mut names = Vec::new();
         joined.iter().for_each(|Self(joined)| put(&mut names, joined.network.clone()));
         joined.iter().all(|Self(joined)| joined.aliases.is_empty()).then_some(names)
@@ -83,7 +83,7 @@ impl Join {
 
     /// Makes a service leave and join networks. For a network that it has already joined, only the aliases are
     /// replaced. Returns warnings about networks to leave that the service had not joined.
-    pub async fn change(
+    pub async fn update_networks(
         client: &mut Client,
         joined: &[Self],
         left: &[String],
@@ -102,16 +102,16 @@ impl Join {
         spec: &mut ServiceSpec,
         find: impl Fn(&str) -> Result<NetworkRef, Rejection>,
     ) -> Result<Vec<String>, Failure> {
-        let find = |name: &str| find(name).map_err(|rejection| Failure::failed(rejection.to_string()));
+        let find = |name: &str| find(name).map_err(|rejection| Failure::general(rejection.to_string()));
         let mut warnings = Vec::new();
         for name in left {
             let network = find(name)?;
-            warnings.extend(absent("--network-rm", &[name], |_| network.is_attached(spec)));
+            warnings.extend(removal_warnings("--network-rm", &[name], |_| network.is_attached(spec)));
             network.detach(spec);
         }
         for Self(joined) in joined {
             let network = find(&joined.network)?;
-            network.check_aliases(joined).map_err(|rejection| Failure::usage(rejection.to_string()))?;
+            network.check_aliases(joined).map_err(|rejection| Failure::usage_error(rejection.to_string()))?;
             if let Some(id) = network.id() {
                 spec.endpoint.aliases.remove(&id);
             }
@@ -123,16 +123,16 @@ impl Join {
 
 /// Whether an added port replaces this port of the spec. Ports without an explicit published port are compared by
 /// their target ports.
-pub fn replaces(added: &PortSpec, spec: &PortSpec) -> bool {
+pub fn replaces_port(added: &PortSpec, spec: &PortSpec) -> bool {
     (added.published, added.protocol) == (spec.published, spec.protocol)
         && (added.published.is_some() || added.target == spec.target)
 }
 
 /// The ports that one option publishes: `8080:80`, or a range such as `8000-8009:80-89`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Published(pub Vec<PortSpec>);
+pub struct PublishedPorts(pub Vec<PortSpec>);
 
-impl FromStr for Published {
+impl FromStr for PublishedPorts {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -154,7 +154,7 @@ impl FromStr for TargetPort {
 
 impl TargetPort {
     /// Whether the option refers to this port.
-    pub fn names(&self, spec: &PortSpec) -> bool {
+    pub fn matches_port(&self, spec: &PortSpec) -> bool {
         let Self(named) = self;
         named.target == spec.target
             && named.protocol == spec.protocol
@@ -210,8 +210,8 @@ mod tests {
             let left: Vec<String> = left.iter().map(ToString::to_string).collect();
             let find =
                 |name: &str| Ok(if name == "host" { NetworkRef::Host } else { NetworkRef::Overlay(BACK) });
-            let warnings =
-                Join::apply(&joins(joined), &left, &mut spec, find).map_err(|failure| failure.exit)?;
+            let warnings = NetworkArg::apply(&joins(joined), &left, &mut spec, find)
+                .map_err(|failure| failure.exit_status)?;
             let aliases: Vec<&str> = spec.endpoint.aliases.values().flatten().map(String::as_str).collect();
             Ok((spec.task.is_on_host(), spec.task.networks.len(), aliases.join(","), warnings.len()))
         };
@@ -220,19 +220,19 @@ mod tests {
         assert_eq!(change(&["host"], &["back"]), Ok((true, 0, String::new(), 0)));
         assert_eq!(change(&["back"], &["host"]), Ok((false, 1, String::new(), 0)));
         assert_eq!(change(&[], &["host"]), Ok((false, 1, String::new(), 1)), "it had not joined");
-        assert_eq!(change(&["name=host,alias=db"], &[]), Err(crate::failure::Exit::Usage));
+        assert_eq!(change(&["name=host,alias=db"], &[]), Err(crate::failure::ExitStatus::Usage));
     }
 
     #[test]
     fn the_leader_resolves_networks_without_aliases() {
         assert_eq!(
-            Join::names(&joins(&["back", "host", "name=back"])),
+            NetworkArg::network_names(&joins(&["back", "host", "name=back"])),
             Some(vec!["back".into(), "host".into()])
         );
-        assert_eq!(Join::names(&joins(&["front", "name=back,alias=db"])), None);
+        assert_eq!(NetworkArg::network_names(&joins(&["front", "name=back,alias=db"])), None);
     }
 
-    fn joins(options: &[&str]) -> Vec<Join> {
+    fn joins(options: &[&str]) -> Vec<NetworkArg> {
         options.iter().map(|option| option.parse().expect("a valid option")).collect()
     }
 
@@ -240,7 +240,7 @@ mod tests {
     fn a_network_is_joined_under_other_names_too() {
         let join = |network: &str, aliases: &[&str]| {
             let aliases = aliases.iter().map(ToString::to_string).collect();
-            Join(Joined { network: network.into(), aliases, address: None })
+            NetworkArg(Joined { network: network.into(), aliases, address: None })
         };
         assert_eq!("back".parse(), Ok(join("back", &[])));
         assert_eq!("name=back".parse(), Ok(join("back", &[])));
@@ -248,7 +248,7 @@ mod tests {
         for (text, why) in
             [("alias=db", "name= is required"), ("name=back,ip=10.0.0.9", "invalid option `ip=10.0.0.9`")]
         {
-            let error = text.parse::<Join>().expect_err(text);
+            let error = text.parse::<NetworkArg>().expect_err(text);
             assert!(error.contains(why), "{text}: {error}");
         }
     }

@@ -1,7 +1,7 @@
 //! Files of environment variables for `--env-file`, as Docker reads them: one variable on each line, whose
 //! value is everything after the `=`, quotes and trailing spaces included.
 
-use super::flags::Env;
+use super::flags::EnvVarArg;
 use anyhow::{Context, Result, bail, ensure};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read as _};
@@ -12,13 +12,13 @@ const LINE_MAX: u64 = 64 << 10;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The variables of a file, in order.
-pub fn read(path: &Path) -> Result<Vec<Env>> {
+pub fn read(path: &Path) -> Result<Vec<EnvVarArg>> {
     let variables =
         File::open(path).map_err(anyhow::Error::from).and_then(|file| parse(BufReader::new(file)));
     variables.with_context(|| format!("cannot read the variables in {}", path.display()))
 }
 
-fn parse(mut file: impl BufRead) -> Result<Vec<Env>> {
+fn parse(mut file: impl BufRead) -> Result<Vec<EnvVarArg>> {
     let (mut variables, mut line) = (Vec::new(), Vec::new());
     for number in 1.. {
         line.clear();
@@ -31,13 +31,13 @@ fn parse(mut file: impl BufRead) -> Result<Vec<Env>> {
             1 => line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&line),
             _ => line.as_slice(),
         };
-        variables.extend(variable(text).with_context(|| format!("line {number}"))?);
+        variables.extend(parse_env_line(text).with_context(|| format!("line {number}"))?);
     }
     Ok(variables)
 }
 
 /// Parses the variable on a line; `None` if the line is empty or a comment.
-fn variable(line: &[u8]) -> Result<Option<Env>> {
+fn parse_env_line(line: &[u8]) -> Result<Option<EnvVarArg>> {
     let line = std::str::from_utf8(line).context("invalid UTF-8")?;
     let line = line.strip_suffix('\n').unwrap_or(line);
     let line = line.strip_suffix('\r').unwrap_or(line).trim_start();
@@ -48,7 +48,7 @@ fn variable(line: &[u8]) -> Result<Option<Env>> {
     if name.contains([' ', '\t']) {
         bail!("variable name `{name}` contains whitespace; expected NAME=VALUE");
     }
-    let variable: Env = line.parse().map_err(anyhow::Error::msg)?;
+    let variable: EnvVarArg = line.parse().map_err(anyhow::Error::msg)?;
     Ok(Some(variable))
 }
 
@@ -58,7 +58,7 @@ mod tests {
 
     fn read(text: &[u8]) -> Result<Vec<String>, String> {
         let variables = parse(text).map_err(|error| format!("{error:#}"))?;
-        let variables = variables.into_iter().filter_map(Env::resolve);
+        let variables = variables.into_iter().filter_map(EnvVarArg::resolve);
         Ok(variables.map(|variable| format!("{}={}", variable.name, variable.value)).collect())
     }
 

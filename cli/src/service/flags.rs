@@ -12,12 +12,12 @@ use std::time::Duration;
 
 /// An environment variable: `NAME=VALUE`, or `NAME` for the value that this process has.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Env {
+pub struct EnvVarArg {
     name: String,
     value: Option<String>,
 }
 
-impl FromStr for Env {
+impl FromStr for EnvVarArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -32,7 +32,7 @@ impl FromStr for Env {
     }
 }
 
-impl Env {
+impl EnvVarArg {
     /// Resolves the variable. Without a value, it is taken from this process's environment; `None` if it is not set
     /// there.
     pub fn resolve(self) -> Option<EnvVar> {
@@ -57,7 +57,7 @@ pub fn put<T: PartialEq>(list: &mut Vec<T>, value: T) {
 }
 
 /// Removes values from a list, and adds those that it does not have yet.
-pub fn edit<T: PartialEq>(list: &mut Vec<T>, removed: &[T], new: Vec<T>) {
+pub fn update_list<T: PartialEq>(list: &mut Vec<T>, removed: &[T], new: Vec<T>) {
     list.retain(|value| !removed.contains(value));
     new.into_iter().for_each(|value| put(list, value));
 }
@@ -99,7 +99,7 @@ pub enum ModeArg {
 
 impl ModeArg {
     /// The service mode, with one replica if the mode has a replica count.
-    pub fn mode(self) -> Mode {
+    pub fn into_mode(self) -> Mode {
         match self {
             Self::Replicated => Mode::Replicated { replicas: 1 },
             Self::Global => Mode::Global,
@@ -113,7 +113,7 @@ impl ModeArg {
 
 /// Options of both `create` and `update`. An absent option changes nothing.
 #[derive(Debug, Default, clap::Args)]
-pub struct Common {
+pub struct CommonOptions {
     /// Number of tasks; in a replicated job, the number that must complete [default: 1]
     #[arg(long, value_name = "N")]
     replicas: Option<u32>,
@@ -167,7 +167,7 @@ pub struct Common {
     #[arg(long)]
     hostname: Option<String>,
     /// Override the image's entrypoint
-    #[arg(long, value_name = "COMMAND", value_parser = words)]
+    #[arg(long, value_name = "COMMAND", value_parser = parse_shell_words)]
     entrypoint: Option<ShellWords>,
     /// Mount the container's root filesystem as read-only
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
@@ -189,11 +189,11 @@ pub struct Common {
 pub struct ShellWords(pub Vec<String>);
 
 /// Splits an option's value into words.
-pub fn words(text: &str) -> Result<ShellWords, String> {
+pub fn parse_shell_words(text: &str) -> Result<ShellWords, String> {
     short::split(text).map(ShellWords)
 }
 
-impl Common {
+impl CommonOptions {
     pub fn apply(self, spec: &mut ServiceSpec) -> Result<(), Failure> {
         self.replacement.apply(spec);
         self.endpoint_options.apply(&mut spec.endpoint);
@@ -202,7 +202,7 @@ impl Common {
             && !spec.mode.resize(replicas)
         {
             let mode = spec.mode.name();
-            return Err(Failure::usage(format!(
+            return Err(Failure::usage_error(format!(
                 "--replicas only applies to replicated services and jobs; this service is {mode}"
             )));
         }
@@ -211,7 +211,7 @@ impl Common {
             (Mode::ReplicatedJob { max_concurrent, .. }, Some(max)) => *max_concurrent = max,
             (mode, Some(_)) => {
                 let mode = mode.name();
-                return Err(Failure::usage(format!(
+                return Err(Failure::usage_error(format!(
                     "--max-concurrent only applies to replicated jobs; this service is {mode}"
                 )));
             }
@@ -223,7 +223,7 @@ impl Common {
             }
             (mode, Some(_)) => {
                 let mode = mode.name();
-                return Err(Failure::usage(format!(
+                return Err(Failure::usage_error(format!(
                     "--job-deadline only applies to jobs; this service is {mode}"
                 )));
             }
@@ -289,10 +289,10 @@ mod tests {
 
     #[test]
     fn variables_are_read() {
-        let variable = "A=1=2".parse::<Env>().expect("a variable").resolve().expect("it has a value");
+        let variable = "A=1=2".parse::<EnvVarArg>().expect("a variable").resolve().expect("it has a value");
         assert_eq!((variable.name.as_str(), variable.value.as_str()), ("A", "1=2"));
-        let unset = "RSWARM_TEST_SURELY_UNSET".parse::<Env>().expect("a variable");
+        let unset = "RSWARM_TEST_SURELY_UNSET".parse::<EnvVarArg>().expect("a variable");
         assert_eq!(unset.resolve(), None);
-        assert!("=1".parse::<Env>().is_err());
+        assert!("=1".parse::<EnvVarArg>().is_err());
     }
 }

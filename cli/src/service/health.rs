@@ -1,7 +1,7 @@
 //! The health and readiness options of `service create` and `service update`, and their `--pretty` output.
 
 use crate::Failure;
-use crate::output::units::{duration, parse_duration};
+use crate::output::units::{format_duration, parse_duration};
 use rswarm_control::model::{ContainerSpec, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
 use std::fmt::Write;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 pub struct HealthOptions {
     /// Command to run to check health, as a shell command or JSON array; empty to use the image's
     #[arg(long, value_name = "COMMAND", value_parser = command, group = "health_probe", allow_hyphen_values = true)]
-    health_cmd: Option<Command>,
+    health_cmd: Option<HealthCommand>,
     /// Check health with an HTTP GET to this path and port; the port follows the last colon
     #[arg(long, value_name = "PATH:PORT", group = "health_probe")]
     health_http: Option<HttpProbe>,
@@ -42,7 +42,7 @@ pub struct HealthOptions {
     no_healthcheck: bool,
     /// Command to run to check readiness for connections
     #[arg(long, value_name = "COMMAND", value_parser = command, group = "ready_probe", allow_hyphen_values = true)]
-    ready_cmd: Option<Command>,
+    ready_cmd: Option<HealthCommand>,
     /// Check readiness with an HTTP GET to this path and port
     #[arg(long, value_name = "PATH:PORT", group = "ready_probe")]
     ready_http: Option<HttpProbe>,
@@ -65,16 +65,16 @@ pub struct HealthOptions {
 
 /// A shell command, or an exec-form command if the text is a JSON array; `None` if it is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Command(Option<Probe>);
+struct HealthCommand(Option<Probe>);
 
-fn command(text: &str) -> Result<Command, String> {
+fn command(text: &str) -> Result<HealthCommand, String> {
     if text.trim().is_empty() {
-        return Ok(Command(None));
+        return Ok(HealthCommand(None));
     }
     match serde_json::from_str::<Vec<String>>(text) {
         Ok(args) if args.is_empty() => Err("the command array must not be empty".into()),
-        Ok(args) => Ok(Command(Some(Probe::Command(args)))),
-        Err(_) => Ok(Command(Some(Probe::Shell(text.into())))),
+        Ok(args) => Ok(HealthCommand(Some(Probe::Command(args)))),
+        Err(_) => Ok(HealthCommand(Some(Probe::Shell(text.into())))),
     }
 }
 
@@ -89,7 +89,7 @@ impl HealthOptions {
         if self.no_healthcheck {
             *health = HealthSpec { test: HealthTest::None, ..HealthSpec::default() };
         }
-        let of_image = self.health_cmd == Some(Command(None));
+        let of_image = self.health_cmd == Some(HealthCommand(None));
         let own = probe(self.health_cmd, self.health_http, self.health_tcp);
         let times = [
             (&mut health.interval, self.health_interval),
@@ -114,7 +114,7 @@ impl HealthOptions {
             None => {}
         }
         let readiness = &mut container.readiness;
-        let never = self.ready_cmd == Some(Command(None));
+        let never = self.ready_cmd == Some(HealthCommand(None));
         if self.no_readiness || never {
             *readiness = None;
         }
@@ -132,8 +132,8 @@ impl HealthOptions {
                 readiness.retries = self.ready_retries.unwrap_or(readiness.retries);
             }
             None if times.iter().any(Option::is_some) || self.ready_retries.is_some() => {
-                let failure = Failure::failed("readiness options require a readiness probe");
-                return Err(failure.help("define one with --ready-http, --ready-tcp or --ready-cmd"));
+                let failure = Failure::general("readiness options require a readiness probe");
+                return Err(failure.with_help("define one with --ready-http, --ready-tcp or --ready-cmd"));
             }
             None => {}
         }
@@ -141,12 +141,12 @@ impl HealthOptions {
     }
 }
 
-fn probe(cmd: Option<Command>, http: Option<HttpProbe>, tcp: Option<u16>) -> Option<Probe> {
-    cmd.and_then(|Command(probe)| probe).or(http.map(Probe::Http)).or(tcp.map(Probe::Tcp))
+fn probe(cmd: Option<HealthCommand>, http: Option<HttpProbe>, tcp: Option<u16>) -> Option<Probe> {
+    cmd.and_then(|HealthCommand(probe)| probe).or(http.map(Probe::Http)).or(tcp.map(Probe::Tcp))
 }
 
 /// Writes the lines of `service inspect --pretty`.
-pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
+pub fn write_pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
     let HealthSpec { test, interval, timeout, retries, start_period, start_interval } = &container.health;
     if container.health != HealthSpec::default() {
         writeln!(out, " Healthcheck:")?;
@@ -163,15 +163,15 @@ pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
         ("Start Interval", start_interval),
     ] {
         if let Some(time) = time {
-            writeln!(out, "  {what} = {}", duration(*time))?;
+            writeln!(out, "  {what} = {}", format_duration(*time))?;
         }
     }
     if let Some(retries) = retries {
         writeln!(out, "  Retries = {retries}")?;
     }
     if let Some(Readiness { probe, interval, timeout, retries }) = &container.readiness {
-        writeln!(out, " Readiness:\n  Test = {probe}\n  Interval = {}", duration(*interval))?;
-        writeln!(out, "  Timeout = {}\n  Retries = {retries}", duration(*timeout))?;
+        writeln!(out, " Readiness:\n  Test = {probe}\n  Interval = {}", format_duration(*interval))?;
+        writeln!(out, "  Timeout = {}\n  Retries = {retries}", format_duration(*timeout))?;
     }
     Ok(())
 }
@@ -261,7 +261,7 @@ mod tests {
     fn probes_are_shown_as_they_were_written() {
         let container = applied(&["--health-http=/healthz:80", "--health-retries=2", "--ready-tcp=80"]);
         let mut out = "ContainerSpec:\n".to_owned();
-        pretty(&mut out, &container).expect("a string takes everything");
+        write_pretty(&mut out, &container).expect("a string takes everything");
         expect_test::expect![[r"
             ContainerSpec:
              Healthcheck:

@@ -6,7 +6,7 @@ use rswarm_routes::labels::has_any;
 use std::collections::BTreeSet;
 
 /// The routes from Traefik labels. They depend on the cluster's settings, so only a manager can derive them.
-pub async fn label_routes(client: &mut Client, services: &[pb::Service]) -> Vec<pb::RouteStatus> {
+pub async fn fetch_label_routes(client: &mut Client, services: &[pb::Service]) -> Vec<pb::RouteStatus> {
     let has_labels = |spec: &pb::ServiceSpec| {
         let mut containers = spec.task.iter().flat_map(|task| &task.containers);
         has_any(&spec.labels) || containers.any(|container| has_any(&container.labels))
@@ -22,8 +22,8 @@ pub async fn label_routes(client: &mut Client, services: &[pb::Service]) -> Vec<
 }
 
 /// The hosts of a service's native routes and of its routes among `label_routes`: `*.a.test,b.test`.
-pub fn hostnames(service: &Service, label_routes: &[pb::RouteStatus]) -> String {
-    let native = service.spec.endpoint.http.iter().map(|route| route.place());
+pub fn format_hostnames(service: &Service, label_routes: &[pb::RouteStatus]) -> String {
+    let native = service.spec.endpoint.http.iter().map(|route| route.host_and_path());
     let labeled = label_routes.iter().filter(|route| route.service == service.spec.name);
     let addresses = native.chain(labeled.map(|route| route.address.as_str()));
     let hosts: BTreeSet<&str> = addresses.filter_map(|address| address.split('/').next()).collect();

@@ -1,6 +1,6 @@
 //! The HTTP route options of `service create` and `service update`.
 
-use super::removals::absent;
+use super::removals::removal_warnings;
 use crate::Failure;
 use rswarm_control::model::{HttpRoute, ServiceSpec};
 use rswarm_routes::options::{REPEATABLE, split};
@@ -42,12 +42,12 @@ impl HttpOptions {
 
 impl HttpChanges {
     /// Warnings about routes and options that the service does not have, and about routes that an option cannot affect.
-    pub fn absent(&self, spec: &ServiceSpec) -> Vec<String> {
+    pub fn removal_warnings(&self, spec: &ServiceSpec) -> Vec<String> {
         let routes = &spec.endpoint.http;
-        let mut warnings = absent("--http-rm", &self.http_rm, |removed| {
-            routes.iter().any(|it| it.place() == removed.place())
+        let mut warnings = removal_warnings("--http-rm", &self.http_rm, |removed| {
+            routes.iter().any(|it| it.host_and_path() == removed.host_and_path())
         });
-        warnings.extend(absent("--http-option-rm", &self.http_option_rm, |removed| {
+        warnings.extend(removal_warnings("--http-option-rm", &self.http_option_rm, |removed| {
             routes.iter().flat_map(|route| &route.options).any(|option| is_meant(removed, option))
         }));
         let mut labels = spec.task.containers.iter().map(|container| &container.labels).chain([&spec.labels]);
@@ -66,15 +66,18 @@ impl HttpChanges {
             return Ok(());
         }
         let failure =
-            Failure::failed(format!("--http-option-add: service {} has no native route", spec.name));
-        Err(failure.help("add one with --http-add; for routes from Traefik labels, use middlewares instead"))
+            Failure::general(format!("--http-option-add: service {} has no native route", spec.name));
+        Err(failure
+            .with_help("add one with --http-add; for routes from Traefik labels, use middlewares instead"))
     }
 
     pub fn apply(self, spec: &mut ServiceSpec) {
         let routes = &mut spec.endpoint.http;
-        routes.retain(|route| self.http_rm.iter().all(|removed| removed.place() != route.place()));
+        routes.retain(|route| {
+            self.http_rm.iter().all(|removed| removed.host_and_path() != route.host_and_path())
+        });
         for added in self.http_add {
-            match routes.iter_mut().find(|route| route.place() == added.place()) {
+            match routes.iter_mut().find(|route| route.host_and_path() == added.host_and_path()) {
                 Some(route) => *route = added,
                 None => routes.push(added),
             }
@@ -82,7 +85,7 @@ impl HttpChanges {
         for options in routes.iter_mut().map(|route| &mut route.options) {
             options.retain(|option| !self.http_option_rm.iter().any(|removed| is_meant(removed, option)));
             for added in &self.http_option_add {
-                options.retain(|option| !replaces(added, option));
+                options.retain(|option| !replaces_option(added, option));
                 options.push(added.clone());
             }
         }
@@ -95,7 +98,7 @@ fn is_meant(given: &str, option: &str) -> bool {
 }
 
 /// Whether a new option replaces an old one. Repeatable options accumulate, and a header replaces the same header.
-fn replaces(new: &str, old: &str) -> bool {
+fn replaces_option(new: &str, old: &str) -> bool {
     let header = |option: &str| option.split(':').next().unwrap_or_default().to_ascii_lowercase();
     match split(new).0 {
         "header" | "request-header" => header(new) == header(old),
@@ -122,7 +125,7 @@ mod tests {
         let mut change = |words: &[&str]| {
             let words = ["x"].iter().chain(words);
             let changes = Args::try_parse_from(words).expect("it parses").changes;
-            let absent = changes.absent(&spec).len();
+            let absent = changes.removal_warnings(&spec).len();
             changes.apply(&mut spec);
             let routes: Vec<String> = spec.endpoint.http.iter().map(ToString::to_string).collect();
             (routes.join(" "), absent)

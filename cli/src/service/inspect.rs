@@ -3,7 +3,7 @@
 use crate::output::{inspect, units};
 use crate::{Context, view};
 use anyhow::Result;
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::ids::NetworkId;
 use rswarm_control::model::{AffinityRule, HOST_NETWORK, Mode, Mount, Placement, Propagation, Resources};
 use rswarm_control::model::{Service, TaskSpec, UpdateConfig};
@@ -28,14 +28,20 @@ pub struct Inspect {
 impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let services: Vec<Service> = checked(client.services(&self.services).await?.services)?;
+        let services: Vec<Service> = decode_all(client.services(&self.services).await?.services)?;
         let text = if self.pretty {
             let networks = client.networks(&[]).await?;
             let names = networks.into_iter().map(|network| (network.id, network.name));
             let names: BTreeMap<String, String> = names.collect();
-            services.iter().map(|service| pretty(service, &names)).collect::<Result<Vec<_>, _>>()?.join("\n")
+            services
+                .iter()
+                .map(|service| format_pretty(service, &names))
+                .collect::<Result<Vec<_>, _>>()?
+                .join("\n")
         } else {
-            let view = |service: &Service| inspect::dated(view::service::service(service), cx.age());
+            let view = |service: &Service| {
+                inspect::with_response_age(view::service::render_service(service), cx.response_age())
+            };
             let views: Vec<_> = services.iter().map(view).collect();
             inspect::print(&views, self.format.as_deref())?
         };
@@ -44,7 +50,7 @@ impl Inspect {
 }
 
 /// Formats a service for `--pretty`. `names` maps network IDs to names.
-fn pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String, std::fmt::Error> {
+fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String, std::fmt::Error> {
     let named = |network: &NetworkId| {
         let id = network.to_string();
         names.get(&id).cloned().unwrap_or(id)
@@ -54,20 +60,20 @@ fn pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String,
     let (spec, task) = (&service.spec, &service.spec.task);
     writeln!(out, "\nID:\t\t{}", service.id)?;
     writeln!(out, "Name:\t\t{}", spec.name)?;
-    pairs(out, "Labels", &spec.labels)?;
+    write_key_values(out, "Labels", &spec.labels)?;
     match spec.mode {
         Mode::Replicated { replicas } => writeln!(out, "Service Mode:\tReplicated\n Replicas:\t{replicas}")?,
         Mode::Global => writeln!(out, "Service Mode:\tGlobal")?,
         Mode::ReplicatedJob { completions, .. } => {
             writeln!(out, "Service Mode:\tReplicatedJob\n Completions:\t{completions}")?;
-            writeln!(out, " Max concurrent:\t{}", spec.mode.concurrency())?;
+            writeln!(out, " Max concurrent:\t{}", spec.mode.max_concurrency())?;
         }
         Mode::GlobalJob { .. } => writeln!(out, "Service Mode:\tGlobalJob")?,
     }
     if spec.mode.is_job() {
         writeln!(out, " Iteration:\t{}", service.spec_version)?;
         if !spec.mode.deadline().is_zero() {
-            writeln!(out, " Deadline:\t{}", units::duration(spec.mode.deadline()))?;
+            writeln!(out, " Deadline:\t{}", units::format_duration(spec.mode.deadline()))?;
         }
     }
     if let Some(status) = &service.update_status {
@@ -81,9 +87,9 @@ fn pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String,
     }
     update_config(out, "Update", &spec.update)?;
     update_config(out, "Rollback", &spec.rollback)?;
-    placement(out, task)?;
-    restart(out, service)?;
-    writeln!(out, "On Node Loss:\t{}", task.node_loss().name())?;
+    write_placement(out, task)?;
+    write_restart_policy(out, service)?;
+    writeln!(out, "On Node Loss:\t{}", task.node_loss_policy().name())?;
     for container in &task.containers {
         writeln!(out, "ContainerSpec:\n Image:\t\t{}", container.pinned_image())?;
         list(out, "Command", &container.command)?;
@@ -91,24 +97,24 @@ fn pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String,
         let env: Vec<String> =
             container.env.iter().map(|env| format!("{}={}", env.name, env.value)).collect();
         list(out, "Env", &env)?;
-        one(out, "Dir", container.workdir.as_deref())?;
-        one(out, "User", container.user.as_deref())?;
-        one(out, "Hostname", container.hostname.as_deref())?;
-        one(out, "StopSignal", container.stop_signal.as_deref())?;
-        writeln!(out, " StopGrace:\t{}", units::duration(container.stop_grace))?;
+        write_optional_field(out, "Dir", container.workdir.as_deref())?;
+        write_optional_field(out, "User", container.user.as_deref())?;
+        write_optional_field(out, "Hostname", container.hostname.as_deref())?;
+        write_optional_field(out, "StopSignal", container.stop_signal.as_deref())?;
+        writeln!(out, " StopGrace:\t{}", units::format_duration(container.stop_grace))?;
         for mount in &container.mounts {
             writeln!(out, " Mount:\t\t{}", self::mount(mount))?;
         }
-        super::profile::pretty(out, container)?;
-        super::health::pretty(out, container)?;
-        super::content_flags::pretty(out, container)?;
+        super::profile::write_pretty(out, container)?;
+        super::health::write_pretty(out, container)?;
+        super::content_flags::write_pretty(out, container)?;
     }
-    amounts(out, "Reservations", &task.resources.reservations)?;
+    write_resources(out, "Reservations", &task.resources.reservations)?;
     for (kind, count) in &task.resources.generic {
         writeln!(out, "Generic Resource:\t{kind}={count}")?;
     }
-    amounts(out, "Limits", &task.resources.limits)?;
-    super::profile::pretty_bounds(out, &task.resources.bounds)?;
+    write_resources(out, "Limits", &task.resources.limits)?;
+    super::profile::write_pretty_limits(out, &task.resources.bounds)?;
     let host = task.is_on_host().then(|| HOST_NETWORK.to_owned());
     let networks: Vec<String> = task.networks.iter().map(named).chain(host).collect();
     writeln!(out, "Networks:\t{}", networks.join(" "))?;
@@ -137,7 +143,7 @@ fn pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String,
     Ok(text)
 }
 
-fn placement(out: &mut String, task: &TaskSpec) -> std::fmt::Result {
+fn write_placement(out: &mut String, task: &TaskSpec) -> std::fmt::Result {
     let placement = &task.placement;
     if *placement != Placement::default() {
         writeln!(out, "Placement:")?;
@@ -173,25 +179,29 @@ fn update_config(out: &mut String, which: &str, config: &UpdateConfig) -> std::f
     let UpdateConfig { parallelism, delay, monitor, max_failure_permille, .. } = config;
     writeln!(out, "{which}Config:\n Parallelism:\t{parallelism}")?;
     if !delay.is_zero() {
-        writeln!(out, " Delay:\t\t{}", units::duration(*delay))?;
+        writeln!(out, " Delay:\t\t{}", units::format_duration(*delay))?;
     }
     writeln!(out, " On failure:\t{}", config.failure_action.name())?;
-    writeln!(out, " Monitoring Period: {}", units::duration(*monitor))?;
+    writeln!(out, " Monitoring Period: {}", units::format_duration(*monitor))?;
     writeln!(out, " Max failure ratio: {}", f64::from(*max_failure_permille) / 1000.0)?;
     writeln!(out, " {which} order:\t{}", config.order.name())?;
     if !config.healthy_time.is_zero() {
-        writeln!(out, " Healthy time:\t{}", units::duration(config.healthy_time))?;
+        writeln!(out, " Healthy time:\t{}", units::format_duration(config.healthy_time))?;
     }
     match config.progress_deadline.is_zero() {
         true => Ok(()),
-        false => writeln!(out, " Progress deadline: {}", units::duration(config.progress_deadline)),
+        false => writeln!(out, " Progress deadline: {}", units::format_duration(config.progress_deadline)),
     }
 }
 
-fn restart(out: &mut String, service: &Service) -> std::fmt::Result {
+fn write_restart_policy(out: &mut String, service: &Service) -> std::fmt::Result {
     let policy = &service.spec.task.restart;
     let condition = policy.condition.name();
-    writeln!(out, "RestartPolicy:\n Condition:\t{condition}\n Delay:\t\t{}", units::duration(policy.delay))?;
+    writeln!(
+        out,
+        "RestartPolicy:\n Condition:\t{condition}\n Delay:\t\t{}",
+        units::format_duration(policy.delay)
+    )?;
     match policy.max_attempts {
         Some(max) => writeln!(out, " Max attempts:\t{max}"),
         None => writeln!(out, " Max attempts:\tunlimited"),
@@ -218,13 +228,14 @@ fn mount(mount: &Mount) -> String {
             format!("volume {name}{device} at {target}{}", if *read_only { " (read-only)" } else { "" })
         }
         Mount::Tmpfs { target, size_bytes, exec, .. } => {
-            let size = size_bytes.map(|size| format!(" of {}", units::memory(size))).unwrap_or_default();
+            let size =
+                size_bytes.map(|size| format!(" of {}", units::format_memory(size))).unwrap_or_default();
             format!("tmpfs{size} at {target}{}", if *exec { " (executable)" } else { "" })
         }
     }
 }
 
-fn pairs(out: &mut String, name: &str, pairs: &rswarm_control::model::Labels) -> std::fmt::Result {
+fn write_key_values(out: &mut String, name: &str, pairs: &rswarm_control::model::Labels) -> std::fmt::Result {
     if pairs.is_empty() {
         return Ok(());
     }
@@ -236,20 +247,20 @@ fn list(out: &mut String, name: &str, words: &[String]) -> std::fmt::Result {
     if words.is_empty() { Ok(()) } else { writeln!(out, " {name}:\t\t{}", words.join(" ")) }
 }
 
-fn one(out: &mut String, name: &str, value: Option<&str>) -> std::fmt::Result {
+fn write_optional_field(out: &mut String, name: &str, value: Option<&str>) -> std::fmt::Result {
     value.map_or(Ok(()), |value| writeln!(out, " {name}:\t{value}"))
 }
 
-fn amounts(out: &mut String, name: &str, amount: &Resources) -> std::fmt::Result {
+fn write_resources(out: &mut String, name: &str, amount: &Resources) -> std::fmt::Result {
     if *amount == Resources::default() {
         return Ok(());
     }
     writeln!(out, "{name}:")?;
     if amount.nano_cpus > 0 {
-        writeln!(out, " CPU:\t\t{}", units::cpus(amount.nano_cpus))?;
+        writeln!(out, " CPU:\t\t{}", units::format_cpus(amount.nano_cpus))?;
     }
     if amount.memory_bytes > 0 {
-        writeln!(out, " Memory:\t{}", units::memory(amount.memory_bytes))?;
+        writeln!(out, " Memory:\t{}", units::format_memory(amount.memory_bytes))?;
     }
     Ok(())
 }
@@ -312,7 +323,7 @@ mod tests {
         "#]]
         .assert_eq(&{
             let names = BTreeMap::from([("000000000000n".into(), "backend".into())]);
-            pretty(&samples::service("web"), &names).expect("it renders")
+            format_pretty(&samples::sample_service("web"), &names).expect("it renders")
         });
     }
 
@@ -444,6 +455,6 @@ mod tests {
                 "Revision": 1,
                 "Author": "ann@n1"
             }"#]]
-        .assert_eq(&view::service::service(&samples::service("web")).to_json_pretty());
+        .assert_eq(&view::service::render_service(&samples::sample_service("web")).to_json_pretty());
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::context::{Color, Context};
 use crate::local_tasks;
-use crate::output::units::{now_ms, parse_moment, rfc3339};
-use crate::{pb, rejected};
+use crate::output::units::{format_rfc3339, now_ms, parse_moment};
+use crate::{failure_from_status, pb};
 use anyhow::{Context as _, Result};
 use futures_util::stream::{StreamExt as _, select_all};
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ pub struct LogOptions {
     #[arg(short, long)]
     follow: bool,
     /// Number of lines to show from the end of the logs, or `all`
-    #[arg(short = 'n', long, value_name = "LINES", default_value = "all", value_parser = tail)]
+    #[arg(short = 'n', long, value_name = "LINES", default_value = "all", value_parser = parse_tail)]
     tail: i64,
     /// Show logs since a relative time (10m) or timestamp (2026-11-20T23:07:07, local time if no zone is given)
     #[arg(long, value_name = "MOMENT")]
@@ -54,7 +54,7 @@ pub struct LogOptions {
     no_color: bool,
 }
 
-fn tail(text: &str) -> Result<i64, String> {
+fn parse_tail(text: &str) -> Result<i64, String> {
     match text {
         "all" => Ok(-1),
         text => text.parse::<u32>().map(i64::from).map_err(|_| "expected a number of lines, or `all`".into()),
@@ -72,7 +72,7 @@ impl LogOptions {
     pub async fn print_all(&self, cx: &mut Context, of: &[String]) -> Result<()> {
         let moment = |text: &Option<String>| {
             let moment = text.as_deref().map(|text| parse_moment(text, now_ms())).transpose();
-            moment.map_err(crate::failure::Failure::usage)
+            moment.map_err(crate::failure::Failure::usage_error)
         };
         let request = pb::LogsRequest {
             of: String::new(),
@@ -91,19 +91,19 @@ impl LogOptions {
                 Ok(stream) => stream.into_inner().boxed(),
                 Err(status) if local_tasks::is_without_leader(&status) => {
                     let lines = local_tasks::logs(&mut client, &request).await.with_context(what)?;
-                    lines.ok_or_else(|| rejected(&status)).with_context(what)?
+                    lines.ok_or_else(|| failure_from_status(&status)).with_context(what)?
                 }
-                Err(status) => return Err(rejected(&status)).with_context(what),
+                Err(status) => return Err(failure_from_status(&status)).with_context(what),
             };
             let checked = move |line: Result<pb::LogLine, tonic::Status>| {
-                line.map_err(|status| rejected(&status)).with_context(what)
+                line.map_err(|status| failure_from_status(&status)).with_context(what)
             };
             streams.push(stream.map(checked));
         }
-        let (mut streams, mut width, mut parts) = (select_all(streams), 0, Parts::default());
+        let (mut streams, mut width, mut parts) = (select_all(streams), 0, LineAssembler::default());
         while let Some(line) = streams.next().await.transpose()? {
             if !line.note.is_empty() {
-                let note = cx.paint(Color::Yellow, "Note:", &format!("Note: {}", line.note));
+                let note = cx.colorize(Color::Yellow, "Note:", &format!("Note: {}", line.note));
                 writeln!(cx.err, "{note}")?;
                 continue;
             }
@@ -111,7 +111,7 @@ impl LogOptions {
                 self.print(cx, &line, &mut width)?;
             }
         }
-        for line in parts.unfinished() {
+        for line in parts.into_partial_lines() {
             self.print(cx, &line, &mut width)?;
         }
         Ok(())
@@ -122,9 +122,9 @@ impl LogOptions {
         if line.stderr {
             // Flushed, so that lines stay in order if both streams go to the same place.
             cx.out.flush()?;
-            cx.err.raw().write_all(&text)?;
+            cx.err.raw_writer().write_all(&text)?;
         } else {
-            cx.out.raw().write_all(&text)?;
+            cx.out.raw_writer().write_all(&text)?;
             if self.follow {
                 cx.out.flush()?;
             }
@@ -136,7 +136,7 @@ impl LogOptions {
     fn render(&self, line: &pb::LogLine, width: &mut usize) -> Vec<u8> {
         let mut text = Vec::new();
         if self.timestamps {
-            text.extend(rfc3339(line.at_ns).into_bytes());
+            text.extend(format_rfc3339(line.at_ns).into_bytes());
             text.push(b' ');
         }
         if !self.raw {
@@ -157,37 +157,37 @@ impl LogOptions {
 
 /// Reassembles long lines that arrive in parts. Parts from different tasks and streams may be interleaved.
 #[derive(Default)]
-struct Parts {
+struct LineAssembler {
     /// The first part of each unfinished line, and the text so far.
-    begun: BTreeMap<(String, bool), (pb::LogLine, Vec<u8>)>,
+    partial_lines: BTreeMap<(String, bool), (pb::LogLine, Vec<u8>)>,
 }
 
-impl Parts {
+impl LineAssembler {
     /// The longest line that is printed as one, in bytes.
     const LINE_MAX: usize = 64 << 20;
 
     /// Adds a line or a part of one. Returns the whole line once it is complete.
     fn join(&mut self, next: pb::LogLine) -> Option<pb::LogLine> {
         let of = (next.task_id.clone(), next.stderr);
-        if !next.partial && !self.begun.contains_key(&of) {
+        if !next.partial && !self.partial_lines.contains_key(&of) {
             return Some(next);
         }
         let (partial, text) = (next.partial, next.line.clone());
-        let (_, whole) = self.begun.entry(of.clone()).or_insert_with(|| (next, Vec::new()));
+        let (_, whole) = self.partial_lines.entry(of.clone()).or_insert_with(|| (next, Vec::new()));
         whole.extend_from_slice(&text);
         if partial && whole.len() < Self::LINE_MAX {
             return None;
         }
-        self.begun.remove(&of).map(finished)
+        self.partial_lines.remove(&of).map(assemble_line)
     }
 
     /// Lines whose end has not arrived.
-    fn unfinished(self) -> impl Iterator<Item = pb::LogLine> {
-        self.begun.into_values().map(finished)
+    fn into_partial_lines(self) -> impl Iterator<Item = pb::LogLine> {
+        self.partial_lines.into_values().map(assemble_line)
     }
 }
 
-fn finished((line, text): (pb::LogLine, Vec<u8>)) -> pb::LogLine {
+fn assemble_line((line, text): (pb::LogLine, Vec<u8>)) -> pb::LogLine {
     pb::LogLine { line: text.into(), partial: false, ..line }
 }
 
@@ -205,7 +205,7 @@ mod tests {
             partial,
             ..Default::default()
         };
-        let mut parts = Parts::default();
+        let mut parts = LineAssembler::default();
         let all = [
             part("1", "one ", true),
             part("2", "other", false),
@@ -217,7 +217,7 @@ mod tests {
         let texts =
             |lines: Vec<pb::LogLine>| lines.into_iter().map(|line| line.line.to_vec()).collect::<Vec<_>>();
         assert_eq!(texts(whole), [&b"other"[..], b"one and two"]);
-        assert_eq!(texts(parts.unfinished().collect()), [b"cut"]);
+        assert_eq!(texts(parts.into_partial_lines().collect()), [b"cut"]);
     }
 
     fn printed(words: &[&str]) -> String {
@@ -255,8 +255,8 @@ mod tests {
 
     #[test]
     fn tails_are_read() {
-        assert_eq!(tail("all"), Ok(-1));
-        assert_eq!(tail("0"), Ok(0));
-        assert!(tail("-3").is_err());
+        assert_eq!(parse_tail("all"), Ok(-1));
+        assert_eq!(parse_tail("0"), Ok(0));
+        assert!(parse_tail("-3").is_err());
     }
 }

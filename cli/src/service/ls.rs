@@ -1,21 +1,21 @@
 //! `rswarm service ls`
 
-use super::hostnames::{hostnames, label_routes};
-use crate::output::{Listing, Options, Struct, filter};
+use super::hostnames::{fetch_label_routes, format_hostnames};
+use crate::output::{ListFormat, ListOptions, Struct, filter};
 use crate::{Client, Context, pb};
 use anyhow::Result;
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::model::{PortMode, Service};
 
 /// List services
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
-    options: Options,
+    options: ListOptions,
 }
 
 /// The columns of the list of services.
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("ID", "ID"),
         ("Name", "NAME"),
@@ -26,12 +26,12 @@ pub const LISTING: Listing = Listing {
         ("Hostnames", "HOSTNAMES"),
     ],
     table: "{{.ID}}\t{{.Name}}\t{{.Mode}}\t{{.Replicas}}\t{{.Image}}\t{{.Ports}}",
-    raw: "id: {{.ID}}\nname: {{.Name}}\nmode: {{.Mode}}\nreplicas: {{.Replicas}}\nimage: {{.Image}}\n\
+    raw_template: "id: {{.ID}}\nname: {{.Name}}\nmode: {{.Mode}}\nreplicas: {{.Replicas}}\nimage: {{.Image}}\n\
           ports: {{.Ports}}\n",
 };
 
 /// The table if a service has hostnames. They come last, so that the other columns keep their positions.
-const WITH_HOSTNAMES: Listing = Listing {
+const HOSTNAMES_LISTING: ListFormat = ListFormat {
     table: "{{.ID}}\t{{.Name}}\t{{.Mode}}\t{{.Replicas}}\t{{.Image}}\t{{.Ports}}\t{{.Hostnames}}",
     ..LISTING
 };
@@ -45,10 +45,14 @@ impl Ls {
     }
 }
 
-pub fn check(options: &Options) -> Result<()> {
-    filter::known(&options.filters, &["id", "label", "mode", "name", "runtime"])?;
-    filter::one_of(&options.filters, "mode", &["replicated", "global", "replicated-job", "global-job"])?;
-    filter::one_of(&options.filters, "runtime", &["container", "plugin"])
+pub fn check(options: &ListOptions) -> Result<()> {
+    filter::validate_keys(&options.filters, &["id", "label", "mode", "name", "runtime"])?;
+    filter::validate_values(
+        &options.filters,
+        "mode",
+        &["replicated", "global", "replicated-job", "global-job"],
+    )?;
+    filter::validate_values(&options.filters, "runtime", &["container", "plugin"])
 }
 
 /// Prints a list of services.
@@ -56,11 +60,11 @@ pub async fn print(
     cx: &mut Context,
     client: &mut Client,
     response: pb::ListServicesResponse,
-    mut options: Options,
+    mut options: ListOptions,
 ) -> Result<()> {
-    let routes = label_routes(client, &response.services).await;
-    let services = checked(response.services)?;
-    options.age = cx.age();
+    let routes = fetch_label_routes(client, &response.services).await;
+    let services = decode_all(response.services)?;
+    options.age = cx.response_age();
     cx.print(&render(&services, &response.statuses, &routes, &options)?)
 }
 
@@ -68,41 +72,43 @@ fn render(
     services: &[Service],
     statuses: &[pb::ServiceStatus],
     routes: &[pb::RouteStatus],
-    options: &Options,
+    options: &ListOptions,
 ) -> Result<String> {
     let filters = &options.filters;
     let statuses = statuses.iter().copied().map(Some).chain(std::iter::repeat(None));
     let mut matching: Vec<(&Service, Option<pb::ServiceStatus>)> = services.iter().zip(statuses).collect();
     matching.retain(|(service, _)| {
-        filter::any(filters, "id", |id| service.id.to_string().starts_with(id))
-            && filter::any(filters, "name", |name| service.spec.name.starts_with(name))
-            && filter::any(filters, "mode", |mode| service.spec.mode.name().eq_ignore_ascii_case(mode))
-            && filter::any(filters, "runtime", |runtime| runtime == "container")
+        filter::matches_any(filters, "id", |id| service.id.to_string().starts_with(id))
+            && filter::matches_any(filters, "name", |name| service.spec.name.starts_with(name))
+            && filter::matches_any(filters, "mode", |mode| {
+                service.spec.mode.name().eq_ignore_ascii_case(mode)
+            })
+            && filter::matches_any(filters, "runtime", |runtime| runtime == "container")
             && filter::labels(filters, "label", &service.spec.labels)
     });
-    matching.sort_by(|(a, _), (b, _)| crate::output::order::natural(&a.spec.name, &b.spec.name));
+    matching.sort_by(|(a, _), (b, _)| crate::output::order::natural_cmp(&a.spec.name, &b.spec.name));
     let rows: Vec<Struct> =
-        matching.iter().map(|(service, status)| row(service, status.as_ref(), routes)).collect();
-    let has_hostnames = matching.iter().any(|(service, _)| !hostnames(service, routes).is_empty());
-    let listing = if has_hostnames { WITH_HOSTNAMES } else { LISTING };
+        matching.iter().map(|(service, status)| table_row(service, status.as_ref(), routes)).collect();
+    let has_hostnames = matching.iter().any(|(service, _)| !format_hostnames(service, routes).is_empty());
+    let listing = if has_hostnames { HOSTNAMES_LISTING } else { LISTING };
     listing.print(&rows, "ID", options)
 }
 
-fn row(service: &Service, status: Option<&pb::ServiceStatus>, routes: &[pb::RouteStatus]) -> Struct {
+fn table_row(service: &Service, status: Option<&pb::ServiceStatus>, routes: &[pb::RouteStatus]) -> Struct {
     let image = service.spec.task.containers.first().map(|container| container.image.as_str());
-    let replicas = replicas(service, status);
+    let replicas = format_replicas(service, status);
     Struct::new("service")
-        .with("Hostnames", hostnames(service, routes))
+        .with("Hostnames", format_hostnames(service, routes))
         .with("ID", service.id.to_string())
         .with("Image", without_digest(image.unwrap_or_default()))
         .with("Mode", service.spec.mode.name())
         .with("Name", &service.spec.name)
-        .with("Ports", ports(service, PortMode::Ingress))
+        .with("Ports", format_ports(service, PortMode::Ingress))
         .with("Replicas", replicas)
 }
 
 /// Running and desired tasks: `3/3`, `3/3 (max 1 per node)`, or for a job `2/2 (1/5 completed)`.
-fn replicas(service: &Service, status: Option<&pb::ServiceStatus>) -> String {
+fn format_replicas(service: &Service, status: Option<&pb::ServiceStatus>) -> String {
     let unknown =
         pb::ServiceStatus { desired: service.spec.mode.replicas().unwrap_or(0), ..Default::default() };
     let pb::ServiceStatus { running, desired, completed, total } = *status.unwrap_or(&unknown);
@@ -119,7 +125,7 @@ pub fn without_digest(image: &str) -> &str {
 }
 
 /// The ports that are published on every node, or on the nodes of the tasks: `*:8080->80/tcp, *:53->53/udp`.
-pub fn ports(service: &Service, mode: PortMode) -> String {
+pub fn format_ports(service: &Service, mode: PortMode) -> String {
     let published = service.endpoint.ports.iter().filter(|port| port.mode == mode);
     let port = |port: &rswarm_control::model::PublishedPort| {
         let bound =
@@ -142,8 +148,8 @@ mod tests {
     use rswarm_control::model::Mode;
     use std::time::Duration;
 
-    fn printed(options: &Options) -> String {
-        let services = [samples::service("web"), samples::service("api")];
+    fn printed(options: &ListOptions) -> String {
+        let services = [samples::sample_service("web"), samples::sample_service("api")];
         let status = |running| pb::ServiceStatus { running, desired: 3, ..Default::default() };
         render(&services, &[status(3), status(1)], &[], options).expect("it renders")
     }
@@ -155,12 +161,12 @@ mod tests {
             000000000000c   api       replicated   1/3        rswarm/demo:1   *:8080->80/tcp
             000000000000c   web       replicated   3/3        rswarm/demo:1   *:8080->80/tcp
         "]]
-        .assert_eq(&printed(&Options::default()));
+        .assert_eq(&printed(&ListOptions::default()));
     }
 
     #[test]
     fn each_hostname_is_listed_once_in_a_last_column() {
-        let mut services = ["api", "db", "web"].map(samples::service);
+        let mut services = ["api", "db", "web"].map(samples::sample_service);
         let native = ["https://b.test", "b.test/api=8080", "*.a.test"];
         services[2].spec.endpoint.http = native.map(|route| route.parse().expect(route)).into();
         let labeled =
@@ -171,15 +177,15 @@ mod tests {
             000000000000c   db        replicated   0/3        rswarm/demo:1   *:8080->80/tcp
             000000000000c   web       replicated   0/3        rswarm/demo:1   *:8080->80/tcp   *.a.test,b.test
         "]]
-        .assert_eq(&render(&services, &[], &[labeled], &Options::default()).expect("it renders"));
+        .assert_eq(&render(&services, &[], &[labeled], &ListOptions::default()).expect("it renders"));
     }
 
     #[test]
     fn rows_are_json_too() {
-        let options = Options {
+        let options = ListOptions {
             format: Some("json".into()),
             filters: vec!["name=web".parse().expect("a filter")],
-            ..Options::default()
+            ..ListOptions::default()
         };
         assert_eq!(
             printed(&options),
@@ -190,20 +196,20 @@ mod tests {
 
     #[test]
     fn jobs_show_their_completed_tasks() {
-        let mut job = samples::service("pack");
+        let mut job = samples::sample_service("pack");
         job.spec.mode = Mode::ReplicatedJob { completions: 10, max_concurrent: 2, deadline: Duration::ZERO };
-        let mut agent = samples::service("agent");
+        let mut agent = samples::sample_service("agent");
         agent.spec.mode = Mode::Global;
         let statuses = [
             pb::ServiceStatus { running: 2, desired: 2, completed: 3, total: 10 },
             pb::ServiceStatus { running: 3, desired: 3, ..Default::default() },
         ];
-        let format = |filter: Option<&str>| Options {
+        let format = |filter: Option<&str>| ListOptions {
             format: Some("{{.Name}} {{.Mode}} {{.Replicas}}".into()),
             filters: filter.into_iter().map(|text| text.parse().expect("a filter")).collect(),
-            ..Options::default()
+            ..ListOptions::default()
         };
-        let printed = |options: &Options| {
+        let printed = |options: &ListOptions| {
             render(&[job.clone(), agent.clone()], &statuses, &[], options).expect("it renders")
         };
         assert_eq!(printed(&format(None)), "agent global 3/3\npack replicated-job 2/2 (3/10 completed)\n");
@@ -212,9 +218,10 @@ mod tests {
 
     #[test]
     fn an_unknown_column_is_refused_with_a_list_of_the_known_ones() {
-        let options = Options { format: Some("{{.Nmae}}".into()), ..Options::default() };
-        let error =
-            render(&[samples::service("web")], &[], &[], &options).expect_err("it is misspelt").to_string();
+        let options = ListOptions { format: Some("{{.Nmae}}".into()), ..ListOptions::default() };
+        let error = render(&[samples::sample_service("web")], &[], &[], &options)
+            .expect_err("it is misspelt")
+            .to_string();
         expect![[r#"
             template parsing error: template: :1:2: executing "" at <.Nmae>: can't evaluate field Nmae in type service
               available columns: ID, Name, Mode, Replicas, Image, Ports, Hostnames"#]]

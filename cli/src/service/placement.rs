@@ -1,10 +1,11 @@
 //! The options of `service create` and `service update` for the placement of tasks.
 
-use super::flags::edit;
-use super::removals::absent;
+use super::flags::update_list;
+use super::removals::removal_warnings;
 use clap::ValueEnum;
 use rswarm_control::model::{
-    Affinity, AffinityRule, GenericResourceRequest, PlacementStrategy, Preference, TaskSpec, Toleration,
+    Affinity, AffinityRule, GenericResourceRequest, PlacementPreference, PlacementStrategy, TaskSpec,
+    Toleration,
 };
 
 /// The placement strategy, as an option's value.
@@ -20,7 +21,7 @@ pub enum StrategyArg {
 
 impl StrategyArg {
     /// The placement strategy; `None` for the cluster's setting.
-    pub fn strategy(self) -> Option<PlacementStrategy> {
+    pub fn into_strategy(self) -> Option<PlacementStrategy> {
         match self {
             Self::Default => None,
             Self::Spread => Some(PlacementStrategy::Spread),
@@ -29,26 +30,26 @@ impl StrategyArg {
     }
 }
 
-fn near(text: &str) -> Result<Affinity, String> {
+fn parse_affinity(text: &str) -> Result<Affinity, String> {
     Affinity::parse(AffinityRule::Together, text).map_err(|error| error.to_string())
 }
 
-fn far(text: &str) -> Result<Affinity, String> {
+fn parse_anti_affinity(text: &str) -> Result<Affinity, String> {
     Affinity::parse(AffinityRule::Apart, text).map_err(|error| error.to_string())
 }
 
 /// The placement options of `service create`.
 #[derive(Debug, Default, clap::Args)]
-pub struct Rules {
+pub struct PlacementOptions {
     /// Placement preference: spread evenly (spread=node.labels.zone) or prefer matching nodes
     /// (prefer=node.labels.disk==ssd,weight=10)
     #[arg(long = "placement-pref", value_name = "spread=KEY|prefer=KEY==VALUE,weight=N")]
-    preferences: Vec<Preference>,
+    preferences: Vec<PlacementPreference>,
     /// Co-locate with a service's tasks: on the same node, or on nodes with the same label value
-    #[arg(long = "affinity", value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = near)]
+    #[arg(long = "affinity", value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = parse_affinity)]
     near: Vec<Affinity>,
     /// Avoid nodes that run a service's tasks, and keep its tasks away from this one's
-    #[arg(long = "anti-affinity", value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = far)]
+    #[arg(long = "anti-affinity", value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = parse_anti_affinity)]
     far: Vec<Affinity>,
     /// Tolerate a node taint; * tolerates all
     #[arg(long = "toleration", value_name = "KEY[=VALUE][:EFFECT]")]
@@ -77,12 +78,12 @@ impl SharedOptions {
             task.placement.max_per_node = max;
         }
         if let Some(strategy) = self.placement {
-            task.placement.strategy = strategy.strategy();
+            task.placement.strategy = strategy.into_strategy();
         }
     }
 }
 
-impl Rules {
+impl PlacementOptions {
     pub fn apply(self, task: &mut TaskSpec) {
         let Self { preferences, near, far, tolerations, generic, both } = self;
         task.placement.preferences = preferences;
@@ -95,21 +96,21 @@ impl Rules {
 
 /// The placement options of `service update`.
 #[derive(Debug, Default, clap::Args)]
-pub struct Changes {
+pub struct PlacementChanges {
     /// Add a preference after the existing ones
     #[arg(long, value_name = "spread=KEY|prefer=KEY==VALUE,weight=N")]
-    placement_pref_add: Vec<Preference>,
+    placement_pref_add: Vec<PlacementPreference>,
     /// Remove a preference
     #[arg(long, value_name = "spread=KEY|prefer=KEY==VALUE,weight=N")]
-    placement_pref_rm: Vec<Preference>,
+    placement_pref_rm: Vec<PlacementPreference>,
     /// Add an affinity to a service
-    #[arg(long, value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = near)]
+    #[arg(long, value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = parse_affinity)]
     affinity_add: Vec<Affinity>,
     /// Remove an affinity to a service
     #[arg(long, value_name = "SERVICE")]
     affinity_rm: Vec<String>,
     /// Add an anti-affinity to a service
-    #[arg(long, value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = far)]
+    #[arg(long, value_name = "SERVICE[,over=KEY][,weight=N]", value_parser = parse_anti_affinity)]
     anti_affinity_add: Vec<Affinity>,
     /// Remove an anti-affinity to a service
     #[arg(long, value_name = "SERVICE")]
@@ -130,30 +131,38 @@ pub struct Changes {
     both: SharedOptions,
 }
 
-impl Changes {
+impl PlacementChanges {
     /// Warnings about options that remove what the task does not have.
-    pub fn absent(&self, task: &TaskSpec) -> Vec<String> {
+    pub fn removal_warnings(&self, task: &TaskSpec) -> Vec<String> {
         let placement = &task.placement;
         let has = |rule: AffinityRule, service: &String| {
             placement.affinities.iter().any(|own| own.rule == rule && own.service == *service)
         };
         let kinds = &task.resources.generic;
         [
-            absent("--placement-pref-rm", &self.placement_pref_rm, |rule| {
+            removal_warnings("--placement-pref-rm", &self.placement_pref_rm, |rule| {
                 placement.preferences.contains(rule)
             }),
-            absent("--affinity-rm", &self.affinity_rm, |service| has(AffinityRule::Together, service)),
-            absent("--anti-affinity-rm", &self.anti_affinity_rm, |service| has(AffinityRule::Apart, service)),
-            absent("--toleration-rm", &self.toleration_rm, |taint| placement.tolerations.contains(taint)),
-            absent("--generic-resource-rm", &self.generic_resource_rm, |kind| kinds.contains_key(kind)),
+            removal_warnings("--affinity-rm", &self.affinity_rm, |service| {
+                has(AffinityRule::Together, service)
+            }),
+            removal_warnings("--anti-affinity-rm", &self.anti_affinity_rm, |service| {
+                has(AffinityRule::Apart, service)
+            }),
+            removal_warnings("--toleration-rm", &self.toleration_rm, |taint| {
+                placement.tolerations.contains(taint)
+            }),
+            removal_warnings("--generic-resource-rm", &self.generic_resource_rm, |kind| {
+                kinds.contains_key(kind)
+            }),
         ]
         .concat()
     }
 
     pub fn apply(self, task: &mut TaskSpec) {
         let placement = &mut task.placement;
-        edit(&mut placement.preferences, &self.placement_pref_rm, self.placement_pref_add);
-        edit(&mut placement.tolerations, &self.toleration_rm, self.toleration_add);
+        update_list(&mut placement.preferences, &self.placement_pref_rm, self.placement_pref_add);
+        update_list(&mut placement.tolerations, &self.toleration_rm, self.toleration_add);
         placement.affinities.retain(|rule| match rule.rule {
             AffinityRule::Together => !self.affinity_rm.contains(&rule.service),
             AffinityRule::Apart => !self.anti_affinity_rm.contains(&rule.service),
@@ -161,7 +170,7 @@ impl Changes {
         let added: Vec<Affinity> = self.affinity_add.into_iter().chain(self.anti_affinity_add).collect();
         placement.affinities.retain(|rule| {
             let same = |new: &&Affinity| {
-                (new.rule, &new.service, &new.over) == (rule.rule, &rule.service, &rule.over)
+                (new.rule, &new.service, &new.topology_key) == (rule.rule, &rule.service, &rule.topology_key)
             };
             !added.iter().any(|new| same(&new))
         });
@@ -194,14 +203,14 @@ mod tests {
         let message = "create --placement-pref spread=node.labels.zone --affinity db \
                      --anti-affinity web,over=node.labels.rack --toleration gpu --generic-resource gpu=2 \
                      --replicas-max-per-node 2 --placement binpack";
-        arguments::<Rules>(message.split(' ')).expect("it parses").apply(&mut task);
+        arguments::<PlacementOptions>(message.split(' ')).expect("it parses").apply(&mut task);
         expect_test::expect!["spread=node.labels.zone; Together db; Apart web,over=node.labels.rack; gpu; gpu=2; 2 Some(BinPack)"]
             .assert_eq(&shown(&task));
         let message = "update --placement-pref-rm spread=node.labels.zone \
                      --placement-pref-add prefer=node.role==worker,weight=3 --affinity-rm db \
                      --anti-affinity-add web,over=node.labels.rack,weight=9 --toleration-rm gpu \
                      --generic-resource-rm gpu --generic-resource-add nic=1 --placement default";
-        arguments::<Changes>(message.split(' ')).expect("it parses").apply(&mut task);
+        arguments::<PlacementChanges>(message.split(' ')).expect("it parses").apply(&mut task);
         expect_test::expect![
             "prefer=node.role==worker,weight=3; Apart web,over=node.labels.rack,weight=9; nic=1; 2 None"
         ]
@@ -217,7 +226,7 @@ mod tests {
             ["create", "--toleration", ":x"],
             ["create", "--placement", "tight"],
         ] {
-            assert!(arguments::<Rules>(message).is_err(), "{message:?}");
+            assert!(arguments::<PlacementOptions>(message).is_err(), "{message:?}");
         }
     }
 }

@@ -1,15 +1,17 @@
 //! `--init`, `--cap-add`, `--ulimit`, `--limit-pids`, …: per-container options, with Docker's names.
 
-use super::flags::{edit, put};
-use super::removals::absent;
+use super::flags::{put, update_list};
+use super::removals::removal_warnings;
 use super::security::SecurityOption;
 use crate::Failure;
-use crate::output::units::memory;
+use crate::output::units::format_memory;
 use rswarm_control::huge_pages;
 use rswarm_control::model::{
     Bounds, ContainerSpec, Device, IoBound, RuntimeOptions, Seccomp, Swap, TaskSpec, Ulimit, Userns,
 };
-use rswarm_formats::short::{self, capability, parse_bytes, storage, swap, userns};
+use rswarm_formats::short::{
+    self, normalize_capability, parse_bytes, parse_storage_size, parse_swap, parse_userns,
+};
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
@@ -35,7 +37,7 @@ pub struct ContainerOptions {
     #[arg(long, value_name = "DOMAIN")]
     domainname: Option<String>,
     /// User namespace: host shares the node's user IDs, and auto allocates a private range [default: host]
-    #[arg(long, value_name = "MODE", value_parser = userns)]
+    #[arg(long, value_name = "MODE", value_parser = parse_userns)]
     userns: Option<Userns>,
     /// Add a capability
     #[arg(long, value_name = "CAPABILITY")]
@@ -51,32 +53,32 @@ pub struct ContainerOptions {
     #[arg(long, value_name = "DRIVER")]
     log_driver: Option<String>,
     /// Set a logging driver option, for example max-size=10m
-    #[arg(long = "log-opt", value_name = "NAME=VALUE", value_parser = short::label)]
+    #[arg(long = "log-opt", value_name = "NAME=VALUE", value_parser = short::parse_label)]
     log_opts: Vec<(String, String)>,
     /// Maximum processes and threads per task; 0 for no limit [default: 32768, or half of the node's maximum if that is
     /// less]
     #[arg(long, value_name = "N")]
     limit_pids: Option<u64>,
     /// Swap a task may use in addition to --limit-memory; -1 for no limit [default: 0]
-    #[arg(long, value_name = "BYTES", value_parser = swap, allow_hyphen_values = true)]
+    #[arg(long, value_name = "BYTES", value_parser = parse_swap, allow_hyphen_values = true)]
     memory_swap: Option<Swap>,
     /// Relative block I/O weight, from 10 to 1000; 0 to disable [default: 0]
     #[arg(long, value_name = "WEIGHT")]
     blkio_weight: Option<u16>,
     /// Size limit of the container's writable layer, for example size=10g; size=0 for no limit
-    #[arg(long, value_name = "size=BYTES", value_parser = storage)]
+    #[arg(long, value_name = "size=BYTES", value_parser = parse_storage_size)]
     storage_opt: Option<u64>,
     /// Limit the read rate from a device, in bytes per second; 0 for no limit
-    #[arg(long, value_name = "DEVICE:RATE", value_parser = short::rate)]
+    #[arg(long, value_name = "DEVICE:RATE", value_parser = short::parse_device_rate)]
     device_read_bps: Vec<(String, u64)>,
     /// Limit the write rate to a device, in bytes per second; 0 for no limit
-    #[arg(long, value_name = "DEVICE:RATE", value_parser = short::rate)]
+    #[arg(long, value_name = "DEVICE:RATE", value_parser = short::parse_device_rate)]
     device_write_bps: Vec<(String, u64)>,
     /// Huge page limit per task and page size, for example 2MB=64m; -1 for no limit [default: no limit]
-    #[arg(long, value_name = "PAGESIZE=BYTES", value_parser = short::huge_pages)]
+    #[arg(long, value_name = "PAGESIZE=BYTES", value_parser = short::parse_huge_pages)]
     limit_hugepages: Vec<(u64, Option<u64>)>,
     /// Huge page reservation per task and page size, for example 2MB=64m; 0 for none
-    #[arg(long, value_name = "PAGESIZE=BYTES", value_parser = short::huge_pages)]
+    #[arg(long, value_name = "PAGESIZE=BYTES", value_parser = short::parse_huge_pages)]
     reserve_hugepages: Vec<(u64, Option<u64>)>,
 }
 
@@ -94,11 +96,11 @@ impl ContainerOptions {
         }
         profile.userns = self.userns.unwrap_or(profile.userns);
         // Adding a capability removes it from the drop list, and vice versa. If both are requested, it is dropped.
-        for name in self.cap_add.iter().map(|name| capability(name)) {
+        for name in self.cap_add.iter().map(|name| normalize_capability(name)) {
             profile.cap_drop.retain(|other| *other != name);
             put(&mut profile.cap_add, name);
         }
-        for name in self.cap_drop.iter().map(|name| capability(name)) {
+        for name in self.cap_drop.iter().map(|name| normalize_capability(name)) {
             profile.cap_add.retain(|other| *other != name);
             put(&mut profile.cap_drop, name);
         }
@@ -119,10 +121,10 @@ impl ContainerOptions {
         bounds.io_weight = self.blkio_weight.unwrap_or(bounds.io_weight);
         bounds.layer_bytes = self.storage_opt.or(bounds.layer_bytes).filter(|bytes| *bytes > 0);
         for (device, rate) in self.device_read_bps {
-            io(&mut bounds.io, device).read_bps = rate;
+            io_limit_entry(&mut bounds.io, device).read_bps = rate;
         }
         for (device, rate) in self.device_write_bps {
-            io(&mut bounds.io, device).write_bps = rate;
+            io_limit_entry(&mut bounds.io, device).write_bps = rate;
         }
         for (size, max) in self.limit_hugepages {
             match max {
@@ -142,7 +144,7 @@ impl ContainerOptions {
     }
 }
 
-fn io(bounds: &mut Vec<IoBound>, device: String) -> &mut IoBound {
+fn io_limit_entry(bounds: &mut Vec<IoBound>, device: String) -> &mut IoBound {
     let at = bounds.iter().position(|bound| bound.device == device).unwrap_or_else(|| {
         bounds.push(IoBound { device, ..IoBound::default() });
         bounds.len() - 1
@@ -152,12 +154,12 @@ fn io(bounds: &mut Vec<IoBound>, device: String) -> &mut IoBound {
 
 /// The options of `create` that are lists.
 #[derive(Debug, Default, clap::Args)]
-pub struct Lists {
+pub struct ListOptions {
     /// Add a supplementary group, by name or GID
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
     /// Add an entry to /etc/hosts; the address host-gateway stands for the node
-    #[arg(long = "host", value_name = "NAME:ADDRESS", value_parser = short::host)]
+    #[arg(long = "host", value_name = "NAME:ADDRESS", value_parser = short::parse_extra_host)]
     hosts: Vec<(String, IpAddr)>,
     /// DNS server for names outside the cluster
     #[arg(long = "dns", value_name = "ADDRESS")]
@@ -169,17 +171,17 @@ pub struct Lists {
     #[arg(long = "dns-option", value_name = "OPTION")]
     dns_options: Vec<String>,
     /// Set a namespaced kernel parameter, for example net.core.somaxconn=1024
-    #[arg(long = "sysctl", value_name = "NAME=VALUE", value_parser = short::label)]
+    #[arg(long = "sysctl", value_name = "NAME=VALUE", value_parser = short::parse_label)]
     sysctls: Vec<(String, String)>,
     /// Set a ulimit, for example nofile=1024:4096
-    #[arg(long = "ulimit", value_name = "NAME=SOFT[:HARD]", value_parser = short::ulimit)]
+    #[arg(long = "ulimit", value_name = "NAME=SOFT[:HARD]", value_parser = short::parse_ulimit)]
     ulimits: Vec<(String, Ulimit)>,
     /// Add a host device, by path or CDI name
-    #[arg(long = "device", value_name = "DEVICE[:TARGET[:rwm]]|KIND=NAME", value_parser = short::device)]
+    #[arg(long = "device", value_name = "DEVICE[:TARGET[:rwm]]|KIND=NAME", value_parser = short::parse_device)]
     devices: Vec<Device>,
 }
 
-impl Lists {
+impl ListOptions {
     pub fn apply(self, profile: &mut RuntimeOptions) {
         profile.groups.extend(self.groups);
         profile.hosts.extend(self.hosts);
@@ -202,7 +204,7 @@ pub struct ListChanges {
     #[arg(long, value_name = "GROUP")]
     group_rm: Vec<String>,
     /// Add an entry to /etc/hosts
-    #[arg(long, value_name = "NAME:ADDRESS", value_parser = short::host)]
+    #[arg(long, value_name = "NAME:ADDRESS", value_parser = short::parse_extra_host)]
     host_add: Vec<(String, IpAddr)>,
     /// Remove an /etc/hosts entry, or all entries for a name
     #[arg(long, value_name = "NAME[:ADDRESS]")]
@@ -226,19 +228,19 @@ pub struct ListChanges {
     #[arg(long, value_name = "OPTION")]
     dns_option_rm: Vec<String>,
     /// Add or update a namespaced kernel parameter
-    #[arg(long, value_name = "NAME=VALUE", value_parser = short::label)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = short::parse_label)]
     sysctl_add: Vec<(String, String)>,
     /// Reset a kernel parameter to its default
     #[arg(long, value_name = "NAME")]
     sysctl_rm: Vec<String>,
     /// Add or update a ulimit
-    #[arg(long, value_name = "NAME=SOFT[:HARD]", value_parser = short::ulimit)]
+    #[arg(long, value_name = "NAME=SOFT[:HARD]", value_parser = short::parse_ulimit)]
     ulimit_add: Vec<(String, Ulimit)>,
     /// Remove a ulimit
     #[arg(long, value_name = "NAME")]
     ulimit_rm: Vec<String>,
     /// Add a host device, by path or CDI name
-    #[arg(long, value_name = "DEVICE[:TARGET[:rwm]]|KIND=NAME", value_parser = short::device)]
+    #[arg(long, value_name = "DEVICE[:TARGET[:rwm]]|KIND=NAME", value_parser = short::parse_device)]
     device_add: Vec<Device>,
     /// Remove a device
     #[arg(long, value_name = "DEVICE")]
@@ -247,29 +249,33 @@ pub struct ListChanges {
 
 impl ListChanges {
     /// Warnings about options that remove what the container does not have.
-    pub fn absent(&self, profile: &RuntimeOptions) -> Vec<String> {
+    pub fn removal_warnings(&self, profile: &RuntimeOptions) -> Vec<String> {
         let RuntimeOptions { groups, hosts, dns, sysctls, ulimits, devices, .. } = profile;
         [
-            absent("--group-rm", &self.group_rm, |group| groups.contains(group)),
-            absent("--host-rm", &self.host_rm, |named| hosts.iter().any(|line| is_host(line, named))),
-            absent("--dns-rm", &self.dns_rm, |server| dns.servers.contains(server)),
-            absent("--dns-search-rm", &self.dns_search_rm, |domain| dns.search.contains(domain)),
-            absent("--dns-option-rm", &self.dns_option_rm, |option| dns.options.contains(option)),
-            absent("--sysctl-rm", &self.sysctl_rm, |name| sysctls.contains_key(name)),
-            absent("--ulimit-rm", &self.ulimit_rm, |name| ulimits.contains_key(name)),
-            absent("--device-rm", &self.device_rm, |named| devices.iter().any(|has| has.source == *named)),
+            removal_warnings("--group-rm", &self.group_rm, |group| groups.contains(group)),
+            removal_warnings("--host-rm", &self.host_rm, |named| {
+                hosts.iter().any(|line| is_host(line, named))
+            }),
+            removal_warnings("--dns-rm", &self.dns_rm, |server| dns.servers.contains(server)),
+            removal_warnings("--dns-search-rm", &self.dns_search_rm, |domain| dns.search.contains(domain)),
+            removal_warnings("--dns-option-rm", &self.dns_option_rm, |option| dns.options.contains(option)),
+            removal_warnings("--sysctl-rm", &self.sysctl_rm, |name| sysctls.contains_key(name)),
+            removal_warnings("--ulimit-rm", &self.ulimit_rm, |name| ulimits.contains_key(name)),
+            removal_warnings("--device-rm", &self.device_rm, |named| {
+                devices.iter().any(|has| has.source == *named)
+            }),
         ]
         .concat()
     }
 
     pub fn apply(self, profile: &mut RuntimeOptions) {
-        edit(&mut profile.groups, &self.group_rm, self.group_add);
+        update_list(&mut profile.groups, &self.group_rm, self.group_add);
         profile.hosts.retain(|line| !self.host_rm.iter().any(|named| is_host(line, named)));
-        edit(&mut profile.hosts, &[], self.host_add);
+        update_list(&mut profile.hosts, &[], self.host_add);
         let dns = &mut profile.dns;
-        edit(&mut dns.servers, &self.dns_rm, self.dns_add);
-        edit(&mut dns.search, &self.dns_search_rm, self.dns_search_add);
-        edit(&mut dns.options, &self.dns_option_rm, self.dns_option_add);
+        update_list(&mut dns.servers, &self.dns_rm, self.dns_add);
+        update_list(&mut dns.search, &self.dns_search_rm, self.dns_search_add);
+        update_list(&mut dns.options, &self.dns_option_rm, self.dns_option_add);
         profile.sysctls.retain(|name, _| !self.sysctl_rm.contains(name));
         profile.sysctls.extend(self.sysctl_add);
         profile.ulimits.retain(|name, _| !self.ulimit_rm.contains(name));
@@ -288,11 +294,11 @@ impl ListChanges {
 
 /// Whether `named` matches this `/etc/hosts` entry, in full or by hostname.
 fn is_host(line: &(String, IpAddr), named: &str) -> bool {
-    named == line.0 || short::host(named).as_ref() == Ok(line)
+    named == line.0 || short::parse_extra_host(named).as_ref() == Ok(line)
 }
 
 /// Writes a container's non-default settings for `--pretty`.
-pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
+pub fn write_pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
     let profile = &container.options;
     for (name, is) in [("Init", container.init), ("TTY", container.tty), ("Open Stdin", profile.stdin)] {
         if is {
@@ -337,7 +343,7 @@ pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
         writeln!(out, " {name}:\t\t{}", list.join(" "))?;
     }
     if let Some(bytes) = profile.shm_bytes {
-        writeln!(out, " Shm Size:\t{}", memory(bytes))?;
+        writeln!(out, " Shm Size:\t{}", format_memory(bytes))?;
     }
     if profile.oom_score_adj != 0 {
         writeln!(out, " OOM Score:\t{}", profile.oom_score_adj)?;
@@ -363,7 +369,7 @@ pub fn pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
 }
 
 /// Writes a task's other limits for `--pretty`.
-pub fn pretty_bounds(out: &mut String, bounds: &Bounds) -> std::fmt::Result {
+pub fn write_pretty_limits(out: &mut String, bounds: &Bounds) -> std::fmt::Result {
     if let Some(pids) = bounds.pids {
         let max = if pids == 0 { "unlimited".to_owned() } else { pids.to_string() };
         writeln!(out, " Processes:\t{max}")?;
@@ -371,20 +377,21 @@ pub fn pretty_bounds(out: &mut String, bounds: &Bounds) -> std::fmt::Result {
     match bounds.swap {
         Swap::None => {}
         Swap::Unlimited => writeln!(out, " Swap:\t\tunlimited")?,
-        Swap::Bytes(bytes) => writeln!(out, " Swap:\t\t{}", memory(bytes))?,
+        Swap::Bytes(bytes) => writeln!(out, " Swap:\t\t{}", format_memory(bytes))?,
     }
     if bounds.io_weight > 0 {
         writeln!(out, " Disk Weight:\t{}", bounds.io_weight)?;
     }
     for IoBound { device, read_bps, write_bps } in &bounds.io {
-        let rate = |rate: u64| if rate == 0 { "unlimited".to_owned() } else { format!("{}/s", memory(rate)) };
+        let rate =
+            |rate: u64| if rate == 0 { "unlimited".to_owned() } else { format!("{}/s", format_memory(rate)) };
         writeln!(out, " Disk Rate:\t{device} read {} write {}", rate(*read_bps), rate(*write_bps))?;
     }
     if let Some(bytes) = bounds.layer_bytes {
-        writeln!(out, " Storage:\t{}", memory(bytes))?;
+        writeln!(out, " Storage:\t{}", format_memory(bytes))?;
     }
     for (size, bytes) in &bounds.huge_pages {
-        writeln!(out, " Huge Pages:\t{} in pages of {}", memory(*bytes), memory(*size))?;
+        writeln!(out, " Huge Pages:\t{} in pages of {}", format_memory(*bytes), format_memory(*size))?;
     }
     Ok(())
 }
@@ -399,7 +406,7 @@ mod tests {
         #[command(flatten)]
         shape: ContainerOptions,
         #[command(flatten)]
-        lists: Lists,
+        lists: ListOptions,
         #[command(flatten)]
         changes: ListChanges,
     }
@@ -482,7 +489,7 @@ mod tests {
         let mut container = ContainerSpec::new("i");
         container.labels = [("a".into(), "1".into()), ("b".into(), String::new())].into();
         let mut text = String::new();
-        pretty(&mut text, &container).expect("a string takes everything");
+        write_pretty(&mut text, &container).expect("a string takes everything");
         assert_eq!(text, " Labels:\t\ta=1 b=\n");
     }
 }

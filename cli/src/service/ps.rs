@@ -1,10 +1,10 @@
 //! `rswarm service ps web`
 
-use crate::output::table::titled;
-use crate::output::{Listing, Options, Struct, filter, units};
+use crate::output::table::capitalize;
+use crate::output::{ListFormat, ListOptions, Struct, filter, units};
 use crate::{Context, pb, usage};
 use anyhow::Result;
-use rswarm_client::{Client, checked};
+use rswarm_client::{Client, decode_all};
 use rswarm_control::model::{Desired, Observed, PortMode, Service, Slot, Task};
 use rswarm_control::{ServiceId, health};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ pub struct Ps {
 #[derive(Debug, Default, clap::Args)]
 pub struct PsOptions {
     #[command(flatten)]
-    list: Options,
+    list: ListOptions,
     /// Do not truncate errors or image digests
     #[arg(long)]
     no_trunc: bool,
@@ -36,7 +36,7 @@ pub struct PsOptions {
     usage: bool,
 }
 
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("ID", "ID"),
         ("Name", "NAME"),
@@ -53,23 +53,23 @@ pub const LISTING: Listing = Listing {
         ("PIDs", "PIDS"),
     ],
     table: "{{.ID}}\t{{.Name}}\t{{.Image}}\t{{.Node}}\t{{.DesiredState}}\t{{.CurrentState}}\t{{.Error}}\t{{.Ports}}",
-    raw: "id: {{.ID}}\nname: {{.Name}}\nimage: {{.Image}}\nnode: {{.Node}}\ndesired_state: {{.DesiredState}}\n\
+    raw_template: "id: {{.ID}}\nname: {{.Name}}\nimage: {{.Image}}\nnode: {{.Node}}\ndesired_state: {{.DesiredState}}\n\
           current_state: {{.CurrentState}}\nerror: {{.Error}}\nports: {{.Ports}}\n",
 };
 
 /// The number of columns that need no measurement, which come first. The others are filled only on request.
-const BASE_COLUMNS: usize = 8;
+const BASE_COLUMN_COUNT: usize = 8;
 
 /// The table that `--usage` prints.
-const USAGE: Listing = Listing {
+const USAGE_LISTING: ListFormat = ListFormat {
     columns: LISTING.columns,
     table: "{{.ID}}\t{{.Name}}\t{{.Node}}\t{{.CurrentState}}\t{{.ReservedCPUs}}\t{{.UsedCPUs}}\t\
             {{.ReservedMemory}}\t{{.UsedMemory}}\t{{.PIDs}}",
-    raw: LISTING.raw,
+    raw_template: LISTING.raw_template,
 };
 
 /// The default length at which errors are truncated, in characters.
-const ERROR_CHARS: usize = 30;
+const MAX_ERROR_CHARS: usize = 30;
 
 impl Ps {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
@@ -83,10 +83,10 @@ impl Ps {
 
 impl PsOptions {
     pub fn check(&self) -> Result<()> {
-        filter::known(&self.list.filters, &["id", "name", "node", "desired-state"])?;
+        filter::validate_keys(&self.list.filters, &["id", "name", "node", "desired-state"])?;
         // No task stays accepted, but it is a valid state in Docker.
         let states = ["running", "shutdown", "accepted", "ready", "remove"];
-        filter::one_of(&self.list.filters, "desired-state", &states)
+        filter::validate_values(&self.list.filters, "desired-state", &states)
     }
 }
 
@@ -96,16 +96,19 @@ pub async fn print(
     response: pb::ListTasksResponse,
     mut options: PsOptions,
 ) -> Result<()> {
-    options.list.age = cx.age();
-    let tasks = checked(response.tasks)?;
-    let of_usage = LISTING.columns[BASE_COLUMNS..].iter().map(|(name, _)| *name);
-    let used = match options.usage || usage::names(options.list.format.as_deref(), of_usage) {
-        true => Some(measure(client, &tasks).await),
+    options.list.age = cx.response_age();
+    let tasks = decode_all(response.tasks)?;
+    let of_usage = LISTING.columns[BASE_COLUMN_COUNT..].iter().map(|(name, _)| *name);
+    let used = match options.usage || usage::uses_any_field(options.list.format.as_deref(), of_usage) {
+        true => Some(fetch_task_usage(client, &tasks).await),
         false => None,
     };
-    let ports = host_ports(client, &tasks).await?;
-    let node_info =
-        NodeInfo { names: response.node_names, lost: response.lost_nodes.into_iter().collect(), ports };
+    let ports = fetch_host_ports(client, &tasks).await?;
+    let node_info = NodeInfo {
+        names_by_id: response.node_names,
+        lost_ids: response.lost_nodes.into_iter().collect(),
+        ports,
+    };
     let now_ms = cx.cluster_now_ms().await;
     cx.print(&render(tasks, &node_info, used.as_ref(), now_ms, &options)?)?;
     for held in response.held.iter().filter(|_| !options.list.quiet) {
@@ -118,9 +121,9 @@ pub async fn print(
 #[derive(Default)]
 struct NodeInfo {
     /// The names of nodes by id.
-    names: BTreeMap<String, String>,
+    names_by_id: BTreeMap<String, String>,
     /// The ids of lost nodes.
-    lost: BTreeSet<String>,
+    lost_ids: BTreeSet<String>,
     ports: HostPorts,
 }
 
@@ -128,59 +131,64 @@ struct NodeInfo {
 pub type HostPorts = BTreeMap<ServiceId, String>;
 
 /// Finds the ports of the services to which running tasks belong.
-pub async fn host_ports(client: &mut Client, tasks: &[Task]) -> Result<HostPorts> {
+pub async fn fetch_host_ports(client: &mut Client, tasks: &[Task]) -> Result<HostPorts> {
     if !tasks.iter().any(|task| task.observed == Observed::Running) {
         return Ok(HostPorts::new());
     }
     // A task may outlive its service, so list all services instead of requesting them by ID.
-    let services: Vec<Service> = checked(client.services(&[]).await?.services)?;
-    Ok(services.iter().map(|service| (service.id, super::ls::ports(service, PortMode::Host))).collect())
+    let services: Vec<Service> = decode_all(client.services(&[]).await?.services)?;
+    Ok(services
+        .iter()
+        .map(|service| (service.id, super::ls::format_ports(service, PortMode::Host)))
+        .collect())
 }
 
 /// The resources that running tasks use, by task id.
-type Used = BTreeMap<String, pb::Used>;
+type UsageByTask = BTreeMap<String, pb::Used>;
 
 /// Measures each node with running tasks once.
-async fn measure(client: &mut Client, tasks: &[Task]) -> Used {
+async fn fetch_task_usage(client: &mut Client, tasks: &[Task]) -> UsageByTask {
     let running = tasks.iter().filter(|task| task.observed == Observed::Running);
     let nodes: BTreeSet<String> = running.filter_map(|task| Some(task.node?.to_string())).collect();
     if nodes.is_empty() {
-        return Used::new();
+        return UsageByTask::new();
     }
     let request = pb::UseRequest { tasks: true, ..Default::default() };
-    let nodes = usage::measure(client, nodes.into_iter().collect(), request).await;
+    let nodes = usage::fetch_node_usage(client, nodes.into_iter().collect(), request).await;
     nodes.into_values().filter_map(|node| Some(node.r#use?.each)).flatten().collect()
 }
 
 fn with_usage(row: Struct, task: &Task, used: Option<&pb::Used>) -> Struct {
     let reserved = task.spec.resources.reservations;
     let of = |text: fn(&pb::Used) -> String| used.map_or("--".to_owned(), text);
-    row.with("ReservedCPUs", units::cpus(reserved.nano_cpus))
-        .with("UsedCPUs", of(|used| usage::rounded(used.nano_cpus)))
-        .with("ReservedMemory", units::memory(reserved.memory_bytes))
-        .with("UsedMemory", of(|used| units::memory(used.memory_bytes)))
+    row.with("ReservedCPUs", units::format_cpus(reserved.nano_cpus))
+        .with("UsedCPUs", of(|used| usage::format_rounded_cpus(used.nano_cpus)))
+        .with("ReservedMemory", units::format_memory(reserved.memory_bytes))
+        .with("UsedMemory", of(|used| units::format_memory(used.memory_bytes)))
         .with("PIDs", of(|used| used.pids.to_string()))
 }
 
 fn render(
     mut tasks: Vec<Task>,
     node_info: &NodeInfo,
-    used: Option<&Used>,
+    used: Option<&UsageByTask>,
     now_ms: u64,
     options: &PsOptions,
 ) -> Result<String> {
     let node = |task: &Task| {
         let id = task.node.map(|node| node.to_string()).unwrap_or_default();
-        if options.no_resolve { id } else { node_info.names.get(&id).cloned().unwrap_or(id) }
+        if options.no_resolve { id } else { node_info.names_by_id.get(&id).cloned().unwrap_or(id) }
     };
     let filters = &options.list.filters;
     tasks.retain(|task| {
-        filter::any(filters, "id", |id| task.id.to_string().starts_with(id))
-            && filter::any(filters, "name", |name| task.name().starts_with(name))
-            && filter::any(filters, "node", |named| {
+        filter::matches_any(filters, "id", |id| task.id.to_string().starts_with(id))
+            && filter::matches_any(filters, "name", |name| task.name().starts_with(name))
+            && filter::matches_any(filters, "node", |named| {
                 node(task) == named || task.node.is_some_and(|id| id.to_string().starts_with(named))
             })
-            && filter::any(filters, "desired-state", |state| desired(task).eq_ignore_ascii_case(state))
+            && filter::matches_any(filters, "desired-state", |state| {
+                desired_state(task).eq_ignore_ascii_case(state)
+            })
     });
     // By service and slot, and within a slot from the newest task to the oldest.
     tasks.sort_by(|a, b| slot_key(a).cmp(&slot_key(b)).then(b.meta.number.cmp(&a.meta.number)));
@@ -191,8 +199,9 @@ fn render(
         before = Some(slot_key(task));
         let name = if options.no_resolve { format!("{}.{}", task.service, task.slot) } else { task.name() };
         let name = if history && !options.list.quiet { format!(" \\_ {name}") } else { name };
-        let is_lost = task.is_live() && task.node.is_some_and(|id| node_info.lost.contains(&id.to_string()));
-        let mut row = row(task, &name, &node(task), is_lost, now_ms, options.no_trunc);
+        let is_lost =
+            task.is_live() && task.node.is_some_and(|id| node_info.lost_ids.contains(&id.to_string()));
+        let mut row = table_row(task, &name, &node(task), is_lost, now_ms, options.no_trunc);
         if let Some(ports) = node_info.ports.get(&task.service).filter(|_| task.observed == Observed::Running)
         {
             row.set("Ports", ports);
@@ -202,14 +211,14 @@ fn render(
             None => row,
         });
     }
-    if used.is_some() { &USAGE } else { &LISTING }.print(&rows, "ID", &options.list)
+    if used.is_some() { &USAGE_LISTING } else { &LISTING }.print(&rows, "ID", &options.list)
 }
 
 fn slot_key(task: &Task) -> (&str, rswarm_control::ServiceId, Slot) {
     (&task.service_name, task.service, task.slot)
 }
 
-fn row(task: &Task, name: &str, node: &str, is_lost: bool, now_ms: u64, no_trunc: bool) -> Struct {
+fn table_row(task: &Task, name: &str, node: &str, is_lost: bool, now_ms: u64, no_trunc: bool) -> Struct {
     let container = task.spec.containers.first();
     let image =
         container.map(|container| if no_trunc { container.pinned_image() } else { container.image.clone() });
@@ -217,8 +226,8 @@ fn row(task: &Task, name: &str, node: &str, is_lost: bool, now_ms: u64, no_trunc
     let image = if no_trunc { image.as_str() } else { super::ls::without_digest(&image) };
     let current = format!(
         "{} {}",
-        titled(&task.observed.to_string()),
-        units::ago(task.status.at.0, now_ms).to_lowercase()
+        capitalize(&task.observed.to_string()),
+        units::format_time_ago(task.status.at.0, now_ms).to_lowercase()
     );
     let current = match health::health_text(task) {
         // The state is from the node's last report.
@@ -228,7 +237,7 @@ fn row(task: &Task, name: &str, node: &str, is_lost: bool, now_ms: u64, no_trunc
     };
     Struct::new("task")
         .with("CurrentState", current)
-        .with("DesiredState", desired(task))
+        .with("DesiredState", desired_state(task))
         .with("Error", error(task, no_trunc))
         .with("ID", task.id.to_string())
         .with("Image", image)
@@ -238,7 +247,7 @@ fn row(task: &Task, name: &str, node: &str, is_lost: bool, now_ms: u64, no_trunc
 }
 
 /// The desired state. A task that has exited never runs again, even if no other task replaces it.
-fn desired(task: &Task) -> &'static str {
+fn desired_state(task: &Task) -> &'static str {
     match task.desired {
         Desired::Running if !task.is_live() => "Shutdown",
         Desired::Ready => "Ready",
@@ -256,10 +265,10 @@ fn error(task: &Task, no_trunc: bool) -> String {
         (error, _) => error.to_owned(),
     };
     let message = message.replace('\n', " ");
-    match (message.is_empty(), no_trunc || message.chars().count() <= ERROR_CHARS) {
+    match (message.is_empty(), no_trunc || message.chars().count() <= MAX_ERROR_CHARS) {
         (true, _) => String::new(),
         (false, true) => format!("\"{message}\""),
-        (false, false) => format!("\"{}…\"", message.chars().take(ERROR_CHARS - 1).collect::<String>()),
+        (false, false) => format!("\"{}…\"", message.chars().take(MAX_ERROR_CHARS - 1).collect::<String>()),
     }
 }
 
@@ -273,49 +282,55 @@ mod tests {
         printed_with(None, options)
     }
 
-    fn printed_with(used: Option<&Used>, options: &PsOptions) -> String {
-        let mut failed = samples::task(11, 1, Some(1), Desired::Shutdown, Observed::Failed);
+    fn printed_with(used: Option<&UsageByTask>, options: &PsOptions) -> String {
+        let mut failed = samples::sample_task(11, 1, Some(1), Desired::Shutdown, Observed::Failed);
         failed.status.error = "cannot find /usr/local/bin/serve in the image".into();
-        let mut pending = samples::task(13, 2, None, Desired::Running, Observed::Pending);
+        let mut pending = samples::sample_task(13, 2, None, Desired::Running, Observed::Pending);
         pending.note = "no suitable node".into();
-        let mut exited = samples::task(10, 1, Some(2), Desired::Shutdown, Observed::Failed);
+        let mut exited = samples::sample_task(10, 1, Some(2), Desired::Shutdown, Observed::Failed);
         exited.status.exit_code = Some(3);
-        let tasks =
-            vec![exited, failed, pending, samples::task(12, 1, Some(2), Desired::Running, Observed::Running)];
-        render(tasks, &node_info(), used, samples::NOW, options).expect("it renders")
+        let tasks = vec![
+            exited,
+            failed,
+            pending,
+            samples::sample_task(12, 1, Some(2), Desired::Running, Observed::Running),
+        ];
+        render(tasks, &node_info(), used, samples::NOW_MS, options).expect("it renders")
     }
 
     fn node_info() -> NodeInfo {
         let names = [(1, "n1"), (2, "n2")]
             .map(|(id, name)| (rswarm_control::NodeId(id).to_string(), name.to_owned()));
-        NodeInfo { names: names.into(), ..NodeInfo::default() }
+        NodeInfo { names_by_id: names.into(), ..NodeInfo::default() }
     }
 
     #[test]
     fn a_task_on_a_lost_node_is_marked_as_such() {
-        let task = |id, node| samples::task(id, id as u32, Some(node), Desired::Running, Observed::Running);
+        let task =
+            |id, node| samples::sample_task(id, id as u32, Some(node), Desired::Running, Observed::Running);
         let mut node_info = node_info();
-        node_info.lost.insert(rswarm_control::NodeId(2).to_string());
+        node_info.lost_ids.insert(rswarm_control::NodeId(2).to_string());
         let mut well = task(1, 2);
         well.status.health = rswarm_control::model::Health::Healthy;
-        let list = Options { format: Some("{{.Name}} {{.CurrentState}}".into()), ..Options::default() };
+        let list =
+            ListOptions { format: Some("{{.Name}} {{.CurrentState}}".into()), ..ListOptions::default() };
         let options = PsOptions { list, ..PsOptions::default() };
         let text =
-            render(vec![well, task(2, 1)], &node_info, None, samples::NOW, &options).expect("it renders");
+            render(vec![well, task(2, 1)], &node_info, None, samples::NOW_MS, &options).expect("it renders");
         assert_eq!(text, "web.1 Running 3 minutes ago (node lost)\nweb.2 Running 3 minutes ago\n");
     }
 
     #[test]
     fn running_tasks_show_the_ports_of_their_node() {
-        let mut service = samples::service("web");
+        let mut service = samples::sample_service("web");
         service.endpoint.ports[0].mode = PortMode::Host;
-        let ports = [(service.id, super::super::ls::ports(&service, PortMode::Host))].into();
+        let ports = [(service.id, super::super::ls::format_ports(&service, PortMode::Host))].into();
         let tasks = [Observed::Running, Observed::Pending]
-            .map(|observed| samples::task(1, 1, Some(1), Desired::Running, observed));
-        let list = Options { format: Some("{{.Ports}}".into()), ..Options::default() };
+            .map(|observed| samples::sample_task(1, 1, Some(1), Desired::Running, observed));
+        let list = ListOptions { format: Some("{{.Ports}}".into()), ..ListOptions::default() };
         let (node_info, options) =
             (NodeInfo { ports, ..node_info() }, PsOptions { list, ..PsOptions::default() });
-        let text = render(Vec::from(tasks), &node_info, None, samples::NOW, &options).expect("it renders");
+        let text = render(Vec::from(tasks), &node_info, None, samples::NOW_MS, &options).expect("it renders");
         assert_eq!(text, "*:8080->80/tcp\n\n");
     }
 
@@ -333,10 +348,10 @@ mod tests {
 
     #[test]
     fn errors_are_whole_on_request() {
-        let list = Options {
+        let list = ListOptions {
             format: Some("{{.Image}} {{.Error}}".into()),
             filters: vec!["node=n1".parse().expect("a filter")],
-            ..Options::default()
+            ..ListOptions::default()
         };
         let options = PsOptions { list, no_trunc: true, ..PsOptions::default() };
         expect![[r#"
@@ -348,11 +363,11 @@ mod tests {
     #[test]
     fn usage_is_listed_on_request() {
         let used = pb::Used { nano_cpus: 246_000_000, memory_bytes: 1 << 20, pids: 3 };
-        let used = Used::from([("000000000000c".to_owned(), used)]);
-        let list = Options {
+        let used = UsageByTask::from([("000000000000c".to_owned(), used)]);
+        let list = ListOptions {
             format: Some("{{.ID}} {{.ReservedCPUs}} {{.UsedCPUs}} {{.UsedMemory}} {{.PIDs}}".into()),
             filters: vec!["desired-state=running".parse().expect("a filter")],
-            ..Options::default()
+            ..ListOptions::default()
         };
         let options = PsOptions { list, ..PsOptions::default() };
         let text = printed_with(Some(&used), &options);
@@ -361,10 +376,10 @@ mod tests {
 
     #[test]
     fn filters_choose() {
-        let list = Options {
+        let list = ListOptions {
             quiet: true,
             filters: vec!["desired-state=running".parse().expect("a filter")],
-            ..Options::default()
+            ..ListOptions::default()
         };
         let options = PsOptions { list, ..PsOptions::default() };
         assert_eq!(printed(&options), "000000000000c\n000000000000d\n");
@@ -372,7 +387,8 @@ mod tests {
 
     #[test]
     fn the_desired_state_of_an_ended_task_is_shutdown() {
-        let ended = |observed| desired(&samples::task(1, 1, Some(1), Desired::Running, observed));
+        let ended =
+            |observed| desired_state(&samples::sample_task(1, 1, Some(1), Desired::Running, observed));
         assert_eq!([ended(Observed::Failed), ended(Observed::Completed)], ["Shutdown"; 2]);
         assert_eq!(ended(Observed::Running), "Running");
     }

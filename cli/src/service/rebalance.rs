@@ -16,16 +16,16 @@ pub struct Rebalance {
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
 }
 
 impl Rebalance {
     /// Starts rebalancing all services, then waits for them.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let request = pb::RebalanceRequest { services: self.services, author: crate::author() };
+        let request = pb::RebalanceRequest { services: self.services, author: crate::change_author() };
         let mut client = cx.client().await?;
         if self.dry.is_enabled() {
-            let result = self.dry.rehearse(cx, &mut client, What::Rebalance(request)).await;
+            let result = self.dry.print_plan(cx, &mut client, What::Rebalance(request)).await;
             return result.context("cannot rebalance");
         }
         let response = client.control.rebalance(request).await.into_message().context("cannot rebalance")?;
@@ -38,7 +38,7 @@ impl Rebalance {
         cx.out.flush()?;
         for service in response.services {
             let updated = service.service.unwrap_or_default();
-            wait::revised(cx, &mut client, &service.name, &updated, &self.wait).await?;
+            wait::wait_for_update(cx, &mut client, &service.name, &updated, &self.wait).await?;
         }
         Ok(())
     }

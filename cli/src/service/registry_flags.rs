@@ -1,6 +1,6 @@
 //! Docker's options for the registry of a service's image.
 
-use crate::{Client, Context, pb, rejected};
+use crate::{Client, Context, failure_from_status, pb};
 use anyhow::Result;
 use rswarm_control::model::ServiceSpec;
 
@@ -18,7 +18,12 @@ pub struct RegistryOptions {
 
 impl RegistryOptions {
     /// Stores the credentials for a service's images in the cluster, if requested.
-    pub async fn share(&self, cx: &mut Context, client: &mut Client, spec: &ServiceSpec) -> Result<()> {
+    pub async fn store_credentials(
+        &self,
+        cx: &mut Context,
+        client: &mut Client,
+        spec: &ServiceSpec,
+    ) -> Result<()> {
         if self.with_registry_auth { share_logins(cx, client, [spec]).await } else { Ok(()) }
     }
 }
@@ -33,8 +38,8 @@ pub async fn share_logins<'a>(
     let containers = services.into_iter().flat_map(|spec| &spec.task.containers);
     let images = containers.map(|container| container.image.clone()).collect();
     if let Err(status) = client.local.share_logins(pb::ShareLoginsRequest { images }).await {
-        let why = rejected(&status);
-        cx.warn(&[format!("cannot store the registry credentials in the cluster: {why}")])?;
+        let why = failure_from_status(&status);
+        cx.print_warnings(&[format!("cannot store the registry credentials in the cluster: {why}")])?;
     }
     Ok(())
 }

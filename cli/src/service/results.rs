@@ -1,10 +1,10 @@
 //! Prints the results of applying a set of objects, such as a stack, and waits for its services.
 
-use super::wait::{self, Awaited};
+use super::wait::{self, WaitTarget};
 use crate::{Context, pb};
 use anyhow::Result;
 use pb::apply_set_response::{Done, Object};
-use rswarm_client::{Client, checked};
+use rswarm_client::{Client, decode_all};
 use rswarm_control::model::Service;
 use std::io::Write as _;
 use std::time::Instant;
@@ -15,14 +15,14 @@ pub async fn finish(
     cx: &mut Context,
     client: &mut Client,
     response: pb::ApplySetResponse,
-    options: &wait::Options,
+    options: &wait::WaitOptions,
 ) -> Result<()> {
     let pb::ApplySetResponse { objects, warnings, mut images, owner, release, .. } = response;
     let started = Instant::now();
     // Many services may have the same image.
     images.sort();
     images.dedup();
-    cx.warn(&warnings)?;
+    cx.print_warnings(&warnings)?;
     if objects.iter().any(is_changed) {
         options.print_notes(cx, &images)?;
     }
@@ -30,27 +30,28 @@ pub async fn finish(
         writeln!(cx.out, "{}", line(object))?;
     }
     cx.out.flush()?;
-    let services = objects.iter().filter(|object| object.kind == "service").map(awaited).collect();
-    wait::all(cx, client, services, options).await?;
+    let services = objects.iter().filter(|object| object.kind == "service").map(wait_target).collect();
+    wait::wait_for_all(cx, client, services, options).await?;
     Ok(wait::release(client, (&owner, release), started, options).await?)
 }
 
 /// Prints the services that a changed secret or config updates, and waits for them.
-pub async fn follow(
+pub async fn wait_for_updates(
     cx: &mut Context,
     client: &mut Client,
     names: &[String],
-    options: &wait::Options,
+    options: &wait::WaitOptions,
 ) -> Result<()> {
     // Without names, the manager would return all services.
     if names.is_empty() {
         return Ok(());
     }
     options.print_notes(cx, &[format!("updating {}", names.join(", "))])?;
-    let services: Vec<Service> = checked(client.services(names).await?.services)?;
-    let changed =
-        |service: &Service| Awaited::changed(&service.spec.name, service.meta.version, service.revision);
-    wait::all(cx, client, services.iter().map(changed).collect(), options).await
+    let services: Vec<Service> = decode_all(client.services(names).await?.services)?;
+    let changed = |service: &Service| {
+        WaitTarget::for_update(&service.spec.name, service.meta.version, service.revision)
+    };
+    wait::wait_for_all(cx, client, services.iter().map(changed).collect(), options).await
 }
 
 fn is_changed(object: &Object) -> bool {
@@ -70,12 +71,12 @@ pub fn line(object: &Object) -> String {
     format!("{} {} {done}", object.kind, object.name)
 }
 
-fn awaited(object: &Object) -> Awaited {
+fn wait_target(object: &Object) -> WaitTarget {
     match object.done() {
-        Done::Removed | Done::Leaving => Awaited::removed(&object.name, &object.id),
-        Done::Created => Awaited::deployed(&object.name, object.version, 0),
+        Done::Removed | Done::Leaving => WaitTarget::for_removal(&object.name, &object.id),
+        Done::Created => WaitTarget::for_deployment(&object.name, object.version, 0),
         Done::Updated | Done::Unchanged | Done::Unspecified => {
-            Awaited::deployed(&object.name, object.version, object.revision)
+            WaitTarget::for_deployment(&object.name, object.version, object.revision)
         }
     }
 }

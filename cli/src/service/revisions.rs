@@ -3,7 +3,7 @@
 use super::dry_run::DryRun;
 use super::update::find;
 use super::wait;
-use crate::output::{Listing, Options, Struct, Value, units};
+use crate::output::{ListFormat, ListOptions, Struct, Value, units};
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::Timestamp;
@@ -18,7 +18,7 @@ pub struct History {
     /// Name, ID or ID prefix
     service: String,
     #[command(flatten)]
-    options: Options,
+    options: ListOptions,
 }
 
 /// Roll a service back to an earlier revision
@@ -35,7 +35,7 @@ pub struct Rollback {
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
 }
 
 /// Pause an update or a rollback
@@ -52,10 +52,10 @@ pub struct Resume {
     /// Name, ID or ID prefix
     service: String,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
 }
 
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("Revision", "REVISION"),
         ("Since", "SINCE"),
@@ -66,7 +66,7 @@ pub const LISTING: Listing = Listing {
         ("At", "AT"),
     ],
     table: "{{.Revision}}\t{{.Since}}\t{{.Author}}\t{{.Image}}\t{{.Replicas}}\t{{.State}}",
-    raw: "revision: {{.Revision}}\nsince: {{.At}}\nauthor: {{.Author}}\nimage: {{.Image}}\n\
+    raw_template: "revision: {{.Revision}}\nsince: {{.At}}\nauthor: {{.Author}}\nimage: {{.Image}}\n\
           replicas: {{.Replicas}}\nstate: {{.State}}\n",
 };
 
@@ -78,12 +78,12 @@ impl History {
     }
 }
 
-fn render(service: &Service, now_ms: u64, options: &Options) -> Result<String> {
+fn render(service: &Service, now_ms: u64, options: &ListOptions) -> Result<String> {
     let row = |number: u64, since: Timestamp, author: &str, spec: &ServiceSpec, state: &str| {
         let main = spec.task.containers.first();
         Struct::new("revision")
             .with("Revision", number)
-            .with("Since", units::ago(since.0, now_ms))
+            .with("Since", units::format_time_ago(since.0, now_ms))
             .with("Author", author)
             .with("Image", main.map(ContainerSpec::pinned_image).unwrap_or_default())
             .with(
@@ -118,30 +118,30 @@ pub async fn roll_back(
     to: Option<u64>,
     abandon_data: bool,
     dry: &DryRun,
-    wait: &wait::Options,
+    wait: &wait::WaitOptions,
 ) -> Result<()> {
     let mut client = cx.client().await?;
     let request = pb::RollbackServiceRequest {
         service: name.to_owned(),
         to: to.unwrap_or_default(),
-        author: crate::author(),
+        author: crate::change_author(),
         abandon_data,
     };
     if dry.is_enabled() {
         let what = || format!("cannot roll back `{name}`");
-        return dry.rehearse(cx, &mut client, What::RollbackService(request)).await.with_context(what);
+        return dry.print_plan(cx, &mut client, What::RollbackService(request)).await.with_context(what);
     }
     let response = client.control.rollback_service(request).await.into_message();
     let response = response.with_context(|| format!("cannot roll back `{name}`"))?;
-    cx.warn(&response.warnings)?;
+    cx.print_warnings(&response.warnings)?;
     writeln!(cx.out, "{name}")?;
     cx.out.flush()?;
-    wait::revised(cx, &mut client, name, &response, wait).await
+    wait::wait_for_update(cx, &mut client, name, &response, wait).await
 }
 
 impl Pause {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        cx.each(&self.services, async |cx, service| set(cx, service, true).await.map(drop)).await
+        cx.run_for_each(&self.services, async |cx, service| set(cx, service, true).await.map(drop)).await
     }
 }
 
@@ -149,7 +149,7 @@ impl Resume {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let response = set(cx, &self.service, false).await?;
         let mut client = cx.client().await?;
-        wait::revised(cx, &mut client, &self.service, &response, &self.wait).await
+        wait::wait_for_update(cx, &mut client, &self.service, &response, &self.wait).await
     }
 }
 
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn the_newest_revision_comes_first_and_incomplete_ones_are_marked() {
-        let mut service = samples::service("web");
+        let mut service = samples::sample_service("web");
         service.revision = 3;
         let former = |number: u64, author: &str, settled| Revision {
             number,
@@ -188,6 +188,6 @@ mod tests {
             3          About a minute ago   ann@n1    rswarm/demo:1@sha256:28402db69fec7c17e179ea87882667f1e054391138f77ffaf0c3eb388efc3ffb   3          current
             2          About an hour ago    bob@n2    rswarm/demo:1@sha256:28402db69fec7c17e179ea87882667f1e054391138f77ffaf0c3eb388efc3ffb   3          incomplete
             1          2 hours ago          ann@n1    rswarm/demo:1@sha256:28402db69fec7c17e179ea87882667f1e054391138f77ffaf0c3eb388efc3ffb   3
-        "#]].assert_eq(&render(&service, service.spec_since.0 + 60_000, &Options::default()).expect("it renders"));
+        "#]].assert_eq(&render(&service, service.spec_since.0 + 60_000, &ListOptions::default()).expect("it renders"));
     }
 }

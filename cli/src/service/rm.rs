@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 /// The number of services that are removed at the same time.
-const CONCURRENCY: usize = 16;
+const MAX_CONCURRENT_REMOVALS: usize = 16;
 
 /// Remove services and stop their tasks
 #[derive(Debug, clap::Args)]
@@ -22,7 +22,7 @@ pub struct Rm {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     stop_grace_period: Option<Duration>,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
 }
 
 impl Rm {
@@ -39,7 +39,7 @@ impl Rm {
                 (removed.with_context(|| format!("cannot remove `{service}`")), service)
             }
         });
-        let mut responses = stream::iter(requests).buffered(CONCURRENCY);
+        let mut responses = stream::iter(requests).buffered(MAX_CONCURRENT_REMOVALS);
         let (mut removed, mut last_error) = (Vec::new(), None::<anyhow::Error>);
         while let Some((response, name)) = responses.next().await {
             match response {
@@ -47,12 +47,12 @@ impl Rm {
                     writeln!(cx.out, "{name}")?;
                     removed.push(service);
                 }
-                Err(error) => cx.keep(&mut last_error, error)?,
+                Err(error) => cx.record_error(&mut last_error, error)?,
             }
         }
         cx.out.flush()?;
         for service in removed {
-            wait::removed(cx, &mut client, &service, &self.wait).await?;
+            wait::wait_for_removal(cx, &mut client, &service, &self.wait).await?;
         }
         last_error.map_or(Ok(()), Err)
     }

@@ -14,20 +14,20 @@ use std::str::FromStr;
 pub struct Scale {
     /// Services and their replica counts
     #[arg(required = true, value_name = "SERVICE=REPLICAS")]
-    targets: Vec<Target>,
+    targets: Vec<ScaleTarget>,
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Target {
+struct ScaleTarget {
     service: String,
     replicas: u32,
 }
 
-impl FromStr for Target {
+impl FromStr for ScaleTarget {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
@@ -41,35 +41,35 @@ impl FromStr for Target {
 impl Scale {
     /// Scales all services, then waits for them.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        if self.dry.writes() && self.targets.len() > 1 {
-            return Err(Failure::usage("a plan file holds one service; scale one at a time").into());
+        if self.dry.writes_plan_file() && self.targets.len() > 1 {
+            return Err(Failure::usage_error("a plan file holds one service; scale one at a time").into());
         }
         let mut client = cx.client().await?;
         let mut scaled = Vec::new();
-        let changed = cx.each(&self.targets, async |cx, Target { service: name, replicas }| {
+        let changed = cx.run_for_each(&self.targets, async |cx, ScaleTarget { service: name, replicas }| {
             let what = || format!("cannot scale `{name}`");
             let service = find(&mut client, name).await.with_context(what)?;
             let mut spec = service.spec.clone();
             if !spec.mode.resize(*replicas) {
                 let why = format!("a {} service runs one task on each eligible node", spec.mode.name());
-                let rejected = Failure::failed(format!("cannot scale `{name}`: {why}"));
-                return Err(rejected.help("choose its nodes with --constraint-add").into());
+                let rejected = Failure::general(format!("cannot scale `{name}`: {why}"));
+                return Err(rejected.with_help("choose its nodes with --constraint-add").into());
             }
             if self.dry.is_enabled() {
                 let request = build_request(&service, &spec);
-                let rehearsed = self.dry.rehearse(cx, &mut client, What::UpdateService(request)).await;
+                let rehearsed = self.dry.print_plan(cx, &mut client, What::UpdateService(request)).await;
                 return rehearsed.with_context(what);
             }
             let updated = send(&mut client, &service, &spec).await.with_context(what)?;
-            cx.warn(&updated.warnings)?;
+            cx.print_warnings(&updated.warnings)?;
             writeln!(cx.out, "{name} scaled to {replicas}")?;
             scaled.push((name.clone(), updated));
             Ok(())
         });
         let mut last_error = changed.await.err();
         for (name, updated) in scaled {
-            if let Err(error) = wait::revised(cx, &mut client, &name, &updated, &self.wait).await {
-                cx.keep(&mut last_error, error)?;
+            if let Err(error) = wait::wait_for_update(cx, &mut client, &name, &updated, &self.wait).await {
+                cx.record_error(&mut last_error, error)?;
                 break;
             }
         }
@@ -83,9 +83,9 @@ mod tests {
 
     #[test]
     fn sizes_are_read() {
-        assert_eq!("web=5".parse(), Ok(Target { service: "web".into(), replicas: 5 }));
+        assert_eq!("web=5".parse(), Ok(ScaleTarget { service: "web".into(), replicas: 5 }));
         for text in ["web", "web=", "=5", "web=-1", "web=x"] {
-            assert!(text.parse::<Target>().is_err(), "{text}");
+            assert!(text.parse::<ScaleTarget>().is_err(), "{text}");
         }
     }
 }

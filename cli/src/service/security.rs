@@ -29,7 +29,7 @@ impl SecurityOption {
     pub fn apply(self, profile: &mut RuntimeOptions) -> Result<(), Failure> {
         match self {
             Self::Seccomp(filter) => profile.seccomp = filter,
-            Self::SeccompFile(path) => profile.seccomp = read(&path).map_err(Failure::usage)?,
+            Self::SeccompFile(path) => profile.seccomp = read(&path).map_err(Failure::usage_error)?,
             Self::AppArmor(name) => profile.apparmor = name,
             Self::NewPrivileges(allowed) => profile.new_privileges = allowed,
             Self::NoOp => {}

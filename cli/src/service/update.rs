@@ -2,16 +2,16 @@
 
 use super::content_flags::ContentChanges;
 use super::dry_run::DryRun;
-use super::endpoint_flags::{Join, Published, TargetPort, replaces};
-use super::flags::{Common, Env, ShellWords, edit, main, set_env, words};
+use super::endpoint_flags::{NetworkArg, PublishedPorts, TargetPort, replaces_port};
+use super::flags::{CommonOptions, EnvVarArg, ShellWords, main, parse_shell_words, set_env, update_list};
 use super::health::HealthOptions;
-use super::placement::Changes;
+use super::placement::PlacementChanges;
 use super::registry_flags::RegistryOptions;
-use super::removals::absent;
+use super::removals::removal_warnings;
 use super::wait;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
-use rswarm_client::{Client, one};
+use rswarm_client::{Client, decode_one};
 use rswarm_control::model::{Allow, Constraint, Mount, Service, ServiceSpec};
 use rswarm_formats::short::{self, mount};
 use rswarm_proto::v1::planned_request::What;
@@ -27,22 +27,22 @@ pub struct Update {
     #[arg(long)]
     image: Option<String>,
     /// Arguments that override the image's command, as one string
-    #[arg(long, value_name = "ARGS", value_parser = words, allow_hyphen_values = true)]
+    #[arg(long, value_name = "ARGS", value_parser = parse_shell_words, allow_hyphen_values = true)]
     args: Option<ShellWords>,
     /// Add or replace an environment variable; without a value, it is taken from this shell
     #[arg(long, value_name = "NAME[=VALUE]")]
-    env_add: Vec<Env>,
+    env_add: Vec<EnvVarArg>,
     /// Remove an environment variable
     #[arg(long, value_name = "NAME")]
     env_rm: Vec<String>,
     /// Add or replace a service label
-    #[arg(long, value_name = "KEY[=VALUE]", value_parser = short::label)]
+    #[arg(long, value_name = "KEY[=VALUE]", value_parser = short::parse_label)]
     label_add: Vec<(String, String)>,
     /// Remove a service label
     #[arg(long, value_name = "KEY")]
     label_rm: Vec<String>,
     /// Add or replace a container label
-    #[arg(long, value_name = "KEY[=VALUE]", value_parser = short::label)]
+    #[arg(long, value_name = "KEY[=VALUE]", value_parser = short::parse_label)]
     container_label_add: Vec<(String, String)>,
     /// Remove a container label
     #[arg(long, value_name = "KEY")]
@@ -57,14 +57,14 @@ pub struct Update {
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]
-    rules: Changes,
+    rules: PlacementChanges,
     #[command(flatten)]
     lists: super::profile::ListChanges,
     #[command(flatten)]
     contents: ContentChanges,
     /// Add or update a published port
     #[arg(long, value_name = "[PUBLISHED:]TARGET[/PROTOCOL]")]
-    publish_add: Vec<Published>,
+    publish_add: Vec<PublishedPorts>,
     /// Remove a published port by its target port
     #[arg(long, value_name = "TARGET[/PROTOCOL]")]
     publish_rm: Vec<TargetPort>,
@@ -84,7 +84,7 @@ pub struct Update {
     mount_rm: Vec<String>,
     /// Attach to a network, optionally with aliases; replaces the aliases if already attached
     #[arg(long, value_name = "NETWORK|name=NETWORK,alias=…")]
-    network_add: Vec<Join>,
+    network_add: Vec<NetworkArg>,
     /// Detach from a network
     #[arg(long, value_name = "NETWORK")]
     network_rm: Vec<String>,
@@ -97,13 +97,13 @@ pub struct Update {
     #[command(flatten)]
     dependencies: super::dependencies::DependsOnChanges,
     #[command(flatten)]
-    common: Common,
+    common: CommonOptions,
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
     health_options: HealthOptions,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
     #[command(flatten)]
     registry: RegistryOptions,
 }
@@ -120,29 +120,30 @@ impl Update {
         let mut client = cx.client().await?;
         let service = find(&mut client, &name).await.with_context(what)?;
         let mut spec = service.spec.clone();
-        let mut absent = Join::change(&mut client, &self.network_add, &self.network_rm, &mut spec)
-            .await
-            .with_context(what)?;
+        let mut absent =
+            NetworkArg::update_networks(&mut client, &self.network_add, &self.network_rm, &mut spec)
+                .await
+                .with_context(what)?;
         if spec.task.networks.is_empty() && !spec.task.is_on_host() {
-            let failure = Failure::failed("the service must be attached to at least one network");
-            return Err(failure.help("add another network with --network-add")).with_context(what);
+            let failure = Failure::general("the service must be attached to at least one network");
+            return Err(failure.with_help("add another network with --network-add")).with_context(what);
         }
         let task = Arc::make_mut(&mut spec.task);
         task.addresses.retain(|network, _| task.networks.contains(network));
         absent.extend(self.absent(&spec));
         self.apply(&mut spec).with_context(what)?;
-        cx.warn(&absent)?;
+        cx.print_warnings(&absent)?;
         let request = pb::UpdateServiceRequest { abandon_data, ..build_request(&service, &spec) };
         if dry.is_enabled() {
-            return dry.rehearse(cx, &mut client, What::UpdateService(request)).await.with_context(what);
+            return dry.print_plan(cx, &mut client, What::UpdateService(request)).await.with_context(what);
         }
-        registry.share(cx, &mut client, &spec).await?;
+        registry.store_credentials(cx, &mut client, &spec).await?;
         let updated = client.control.update_service(request).await.into_message().with_context(what)?;
-        cx.warn(&updated.warnings)?;
+        cx.print_warnings(&updated.warnings)?;
         wait.print_notes(cx, &updated.images)?;
         writeln!(cx.out, "{name}")?;
         cx.out.flush()?;
-        wait::revised(cx, &mut client, &name, &updated, &wait).await
+        wait::wait_for_update(cx, &mut client, &name, &updated, &wait).await
     }
 
     /// Warnings about options that remove what the spec does not have.
@@ -152,18 +153,20 @@ impl Update {
         let has_variable = |name: &String| container.env.iter().any(|variable| variable.name == *name);
         let has_mount = |target: &String| container.mounts.iter().any(|mount| is_at(mount, target));
         [
-            absent("--label-rm", &self.label_rm, |key| spec.labels.contains_key(key)),
-            absent("--container-label-rm", &self.container_label_rm, |key| {
+            removal_warnings("--label-rm", &self.label_rm, |key| spec.labels.contains_key(key)),
+            removal_warnings("--container-label-rm", &self.container_label_rm, |key| {
                 container.labels.contains_key(key)
             }),
-            absent("--env-rm", &self.env_rm, has_variable),
-            absent("--constraint-rm", &self.constraint_rm, |rule| task.placement.constraints.contains(rule)),
-            absent("--mount-rm", &self.mount_rm, has_mount),
-            self.rules.absent(task),
-            self.lists.absent(&container.options),
-            self.dependencies.absent(spec),
-            self.http.absent(spec),
-            self.contents.absent(&container.options),
+            removal_warnings("--env-rm", &self.env_rm, has_variable),
+            removal_warnings("--constraint-rm", &self.constraint_rm, |rule| {
+                task.placement.constraints.contains(rule)
+            }),
+            removal_warnings("--mount-rm", &self.mount_rm, has_mount),
+            self.rules.removal_warnings(task),
+            self.lists.removal_warnings(&container.options),
+            self.dependencies.removal_warnings(spec),
+            self.http.removal_warnings(spec),
+            self.contents.removal_warnings(&container.options),
         ]
         .concat()
     }
@@ -180,14 +183,14 @@ impl Update {
         let ports = &mut spec.endpoint.ports;
         for named in &self.publish_rm {
             let before = ports.len();
-            ports.retain(|port| !named.names(port));
+            ports.retain(|port| !named.matches_port(port));
             if ports.len() == before {
-                let failure = Failure::failed(format!("--publish-rm: port {named} is not published"));
-                return Err(failure.help("specify the container port: 80 if 8080:80 is published"));
+                let failure = Failure::general(format!("--publish-rm: port {named} is not published"));
+                return Err(failure.with_help("specify the container port: 80 if 8080:80 is published"));
             }
         }
-        for added in self.publish_add.into_iter().flat_map(|Published(ports)| ports) {
-            match ports.iter_mut().find(|port| replaces(&added, port)) {
+        for added in self.publish_add.into_iter().flat_map(|PublishedPorts(ports)| ports) {
+            match ports.iter_mut().find(|port| replaces_port(&added, port)) {
                 Some(port) => *port = added,
                 None => ports.push(added),
             }
@@ -196,13 +199,13 @@ impl Update {
         let allow = &mut spec.endpoint.allow;
         for named in &self.allow_from_rm {
             if !allow.contains(named) {
-                return Err(Failure::failed(format!("--allow-from-rm: {named} is not in the allow list")));
+                return Err(Failure::general(format!("--allow-from-rm: {named} is not in the allow list")));
             }
         }
-        edit(allow, &self.allow_from_rm, self.allow_from_add);
+        update_list(allow, &self.allow_from_rm, self.allow_from_add);
 
         let task = Arc::make_mut(&mut spec.task);
-        edit(&mut task.placement.constraints, &self.constraint_rm, self.constraint_add);
+        update_list(&mut task.placement.constraints, &self.constraint_rm, self.constraint_add);
         self.rules.apply(task);
         task.force += u64::from(self.force);
         if self.image.is_some() {
@@ -219,7 +222,7 @@ impl Update {
             container.args = args;
         }
         container.env.retain(|variable| !self.env_rm.contains(&variable.name));
-        for variable in self.env_add.into_iter().filter_map(Env::resolve) {
+        for variable in self.env_add.into_iter().filter_map(EnvVarArg::resolve) {
             set_env(&mut container.env, variable);
         }
         for key in &self.container_label_rm {
@@ -249,10 +252,10 @@ fn is_at(mount: &Mount, target: &str) -> bool {
 pub async fn find(client: &mut Client, name: &str) -> Result<Service> {
     let mut services = client.services(&[name.to_owned()]).await?.services;
     match services.pop() {
-        Some(service) => Ok(one(service)?),
+        Some(service) => Ok(decode_one(service)?),
         None => {
-            let failure = Failure::failed(format!("there is no service `{name}`"));
-            Err(failure.help("`rswarm service ls` shows the services").into())
+            let failure = Failure::general(format!("there is no service `{name}`"));
+            Err(failure.with_help("`rswarm service ls` shows the services").into())
         }
     }
 }
@@ -274,7 +277,7 @@ pub fn build_request(service: &Service, spec: &ServiceSpec) -> pb::UpdateService
         version: service.meta.version,
         spec: Some(spec.into()),
         networks: Vec::new(),
-        author: crate::author(),
+        author: crate::change_author(),
         abandon_data: false,
     }
 }
@@ -287,7 +290,7 @@ mod tests {
 
     fn updated(words: &[&str]) -> Result<ServiceSpec, String> {
         let words = ["update"].into_iter().chain(words.iter().copied()).chain(["web"]);
-        let mut spec = samples::service("web").spec;
+        let mut spec = samples::sample_service("web").spec;
         let update: Update = arguments(words).expect("it parses");
         update.apply(&mut spec).map_err(|error| error.to_string())?;
         Ok(spec)
@@ -295,7 +298,7 @@ mod tests {
 
     #[test]
     fn without_options_nothing_changes() {
-        assert_eq!(updated(&[]).expect("nothing"), samples::service("web").spec);
+        assert_eq!(updated(&[]).expect("nothing"), samples::sample_service("web").spec);
     }
 
     #[test]
@@ -333,7 +336,7 @@ mod tests {
         let update = |words: &[&str]| -> Update {
             arguments(["update"].iter().chain(words).chain(&["web"])).expect("it parses")
         };
-        let spec = samples::service("web").spec;
+        let spec = samples::sample_service("web").spec;
         let there =
             ["--env-rm=A", "--label-rm=tier", "--mount-rm=/data/", "--constraint-rm=node.labels.disk==ssd"];
         assert!(update(&there).absent(&spec).is_empty(), "{:?}", update(&there).absent(&spec));
@@ -368,7 +371,7 @@ mod tests {
 
     #[test]
     fn services_are_allowed_and_no_longer_allowed() {
-        let mut spec = samples::service("web").spec;
+        let mut spec = samples::sample_service("web").spec;
         let mut change = |words: &[&str]| {
             let words = ["update"].into_iter().chain(words.iter().copied()).chain(["web"]);
             let update: Update = arguments(words).expect("it parses");

@@ -3,7 +3,7 @@
 use super::flags::set;
 use clap::ValueEnum;
 use rswarm_control::model::{FailureAction, ServiceSpec, UpdateOrder};
-use rswarm_formats::short::{parse_duration, permille};
+use rswarm_formats::short::{parse_duration, parse_permille};
 use std::time::Duration;
 
 /// The order of the old and the new task, as an option's value.
@@ -55,7 +55,7 @@ pub struct ReplacementOptions {
     #[arg(long, value_enum)]
     update_failure_action: Option<ActionArg>,
     /// Failure rate to tolerate during an update, from 0 to 1 [default: 0]
-    #[arg(long, value_name = "RATIO", value_parser = permille)]
+    #[arg(long, value_name = "RATIO", value_parser = parse_permille)]
     update_max_failure_ratio: Option<u16>,
     /// Pause or roll back if no new task reaches running within this time; 0s waits forever [default: 10m]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -79,7 +79,7 @@ pub struct ReplacementOptions {
     #[arg(long, value_enum)]
     rollback_failure_action: Option<BackActionArg>,
     /// Like --update-max-failure-ratio, for rollbacks
-    #[arg(long, value_name = "RATIO", value_parser = permille)]
+    #[arg(long, value_name = "RATIO", value_parser = parse_permille)]
     rollback_max_failure_ratio: Option<u16>,
     /// Like --update-progress-deadline, for rollbacks
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]

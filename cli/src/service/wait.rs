@@ -4,12 +4,12 @@ mod many;
 mod release;
 mod stream;
 
-pub use many::{Awaited, all};
+pub use many::{WaitTarget, wait_for_all};
 pub use release::release;
 
 use crate::context::{Color, Context};
-use crate::output::units::{duration, parse_duration};
-use crate::{Client, Exit, Failure, pb};
+use crate::output::units::{format_duration, parse_duration};
+use crate::{Client, ExitStatus, Failure, pb};
 use anyhow::Result;
 use pb::service_progress::State;
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 /// The options for waiting.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Options {
+pub struct WaitOptions {
     /// Exit immediately instead of waiting
     #[arg(short, long)]
     detach: bool,
@@ -30,15 +30,15 @@ pub struct Options {
     timeout: Duration,
 }
 
-impl Default for Options {
+impl Default for WaitOptions {
     fn default() -> Self {
         Self { detach: false, quiet: false, timeout: Duration::from_secs(600) }
     }
 }
 
-impl Options {
+impl WaitOptions {
     /// Makes the command wait even with `--detach`, for at most `timeout`.
-    pub fn insist(&mut self, timeout: Option<Duration>) {
+    pub fn force_wait(&mut self, timeout: Option<Duration>) {
         (self.detach, self.timeout) = (false, timeout.unwrap_or(self.timeout));
     }
 
@@ -61,47 +61,49 @@ const TASKS_SHOWN_MAX: usize = 20;
 ///
 /// # Errors
 /// If the service cannot converge without another request, the wait times out, or the user interrupts.
-pub async fn settled(
+pub async fn wait_for_convergence(
     cx: &mut Context,
     client: &mut Client,
     name: &str,
     version: u64,
-    options: &Options,
+    options: &WaitOptions,
 ) -> Result<()> {
-    revised(cx, client, name, &pb::UpdateServiceResponse { version, ..Default::default() }, options).await
+    wait_for_update(cx, client, name, &pb::UpdateServiceResponse { version, ..Default::default() }, options)
+        .await
 }
 
 /// Waits until the service runs according to its last change, or the cluster has rolled that back.
 ///
 /// # Errors
-/// As [`settled`], and if the change was rolled back.
-pub async fn revised(
+/// As [`wait_for_convergence`], and if the change was rolled back.
+pub async fn wait_for_update(
     cx: &mut Context,
     client: &mut Client,
     name: &str,
     updated: &pb::UpdateServiceResponse,
-    options: &Options,
+    options: &WaitOptions,
 ) -> Result<()> {
-    all(cx, client, vec![Awaited::changed(name, updated.version, updated.revision)], options).await
+    wait_for_all(cx, client, vec![WaitTarget::for_update(name, updated.version, updated.revision)], options)
+        .await
 }
 
 /// Waits until the tasks of a removed service are gone.
 ///
 /// # Errors
 /// If the wait times out, or the user interrupts.
-pub async fn removed(
+pub async fn wait_for_removal(
     cx: &mut Context,
     client: &mut Client,
     service: &pb::RemoveServiceResponse,
-    options: &Options,
+    options: &WaitOptions,
 ) -> Result<()> {
-    all(cx, client, vec![Awaited::removed(&service.name, &service.id)], options).await
+    wait_for_all(cx, client, vec![WaitTarget::for_removal(&service.name, &service.id)], options).await
 }
 
 /// Prints the outcome of a change, and how long it took.
 fn print_outcome(cx: &mut Context, name: &str, detail: &str, started: Instant) -> Result<()> {
-    let took = duration(round(started.elapsed()));
-    let line = cx.paint(Color::Green, name, &format!("{name}: {detail} ({took})"));
+    let took = format_duration(round_to_tenths(started.elapsed()));
+    let line = cx.colorize(Color::Green, name, &format!("{name}: {detail} ({took})"));
     writeln!(cx.err, "{line}")?;
     Ok(())
 }
@@ -139,11 +141,11 @@ async fn print_log_tail(cx: &mut Context, client: &mut Client, last: &pb::Servic
 }
 
 /// Rounds down to a tenth of a second.
-fn round(elapsed: Duration) -> Duration {
+fn round_to_tenths(elapsed: Duration) -> Duration {
     Duration::from_millis(u64::try_from(elapsed.as_millis() / 100).unwrap_or(0) * 100)
 }
 
-fn follow(name: &str, removal: bool) -> String {
+fn follow_up_hint(name: &str, removal: bool) -> String {
     if removal {
         "`rswarm node ps` shows what is still running".into()
     } else {
@@ -152,18 +154,22 @@ fn follow(name: &str, removal: bool) -> String {
 }
 
 /// One line for the service, with the number of tasks that are as `wanted`, then a line for each task.
-fn lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wanted: &str) -> Vec<String> {
+fn progress_lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wanted: &str) -> Vec<String> {
     let mut head = match removal {
-        true => format!("{name}: {} still to stop", counted(progress.tasks.len())),
+        true => format!("{name}: {} still to stop", format_task_count(progress.tasks.len())),
         false if progress.job => {
             let (completed, running) = (progress.completed, progress.running);
             format!(
                 "{name}: {completed} of {} completed, {running} running",
-                counted(progress.desired as usize)
+                format_task_count(progress.desired as usize)
             )
         }
         false if progress.superseded => format!("{name}: superseded"),
-        false => format!("{name}: {} of {} {wanted}", progress.running, counted(progress.desired as usize)),
+        false => format!(
+            "{name}: {} of {} {wanted}",
+            progress.running,
+            format_task_count(progress.desired as usize)
+        ),
     };
     let state = match progress.state() {
         State::Running => "; verifying that they are stable",
@@ -173,7 +179,7 @@ fn lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wanted: &str
         State::Failed | State::Converging | State::Settled | State::Removed | State::Unspecified => "",
     };
     head += state;
-    if let Some(detail) = held(progress) {
+    if let Some(detail) = blocked_reason(progress) {
         head += &format!("; {detail}");
     }
     let mut lines = vec![head];
@@ -186,7 +192,7 @@ fn lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wanted: &str
 }
 
 /// Why a service has no tasks yet, if it is blocked on dependencies. There are no task lines to show the reason.
-fn held(progress: &pb::ServiceProgress) -> Option<&str> {
+fn blocked_reason(progress: &pb::ServiceProgress) -> Option<&str> {
     let is_held = progress.state() == State::Converging
         && progress.tasks.is_empty()
         && progress.failing_task.is_empty()
@@ -199,20 +205,24 @@ pub fn task_line(task: &pb::TaskProgress) -> String {
     if !task.node_name.is_empty() {
         line += &format!(" on {}", task.node_name);
     }
-    line + &reason(task).map(|reason| format!(": {reason}")).unwrap_or_default()
+    line + &state_reason(task).map(|reason| format!(": {reason}")).unwrap_or_default()
 }
 
 /// Why a task is in its state, unless that only repeats the state.
-fn reason(task: &pb::TaskProgress) -> Option<&str> {
+fn state_reason(task: &pb::TaskProgress) -> Option<&str> {
     Some(task.message.as_str()).filter(|detail| !task.observed.starts_with(detail))
 }
 
-fn counted(tasks: usize) -> String {
+fn format_task_count(tasks: usize) -> String {
     if tasks == 1 { "1 task".into() } else { format!("{tasks} tasks") }
 }
 
 /// The final message, or `None` while the service is still changing.
-fn verdict(name: &str, progress: &pb::ServiceProgress, removal: bool) -> Option<Result<String, Failure>> {
+fn final_outcome(
+    name: &str,
+    progress: &pb::ServiceProgress,
+    removal: bool,
+) -> Option<Result<String, Failure>> {
     let end = |exit, what: &str| {
         let failing = match progress.failing_task.as_str() {
             "" => String::new(),
@@ -222,7 +232,7 @@ fn verdict(name: &str, progress: &pb::ServiceProgress, removal: bool) -> Option<
             if progress.message.is_empty() { String::new() } else { format!(": {}", progress.message) };
         let failure = Failure::new(exit, format!("`{name}` {what}{failing}{detail}"));
         let help = format!("see `rswarm service ps --no-trunc {name}` and `rswarm service logs {name}`");
-        Some(Err(failure.help(help)))
+        Some(Err(failure.with_help(help)))
     };
     match progress.state() {
         State::Unspecified | State::Converging | State::Running => None,
@@ -244,18 +254,17 @@ fn verdict(name: &str, progress: &pb::ServiceProgress, removal: bool) -> Option<
                 format!("removed; tasks on unreachable nodes ({nodes}) will stop when those reconnect")
             }
         })),
-        State::Removed => end(Exit::Failed, "was removed while waiting"),
+        State::Removed => end(ExitStatus::Failed, "was removed while waiting"),
         State::Failed if progress.superseded => {
             let what = format!("the update of `{name}` was superseded by {}", progress.message);
-            Some(Err(
-                Failure::new(Exit::Superseded, what).help(format!("see `rswarm service history {name}`"))
-            ))
+            Some(Err(Failure::new(ExitStatus::Superseded, what)
+                .with_help(format!("see `rswarm service history {name}`"))))
         }
-        State::Failed if progress.job => end(Exit::NotConverged, "failed to complete"),
-        State::Failed => end(Exit::NotConverged, "failed to converge"),
-        State::Paused => end(Exit::Paused, "has a paused update"),
-        State::TimedOut => end(Exit::TimedOut, "exceeded its progress deadline"),
-        State::RolledBack => end(Exit::RolledBack, "was rolled back"),
+        State::Failed if progress.job => end(ExitStatus::NotConverged, "failed to complete"),
+        State::Failed => end(ExitStatus::NotConverged, "failed to converge"),
+        State::Paused => end(ExitStatus::Paused, "has a paused update"),
+        State::TimedOut => end(ExitStatus::TimedOut, "exceeded its progress deadline"),
+        State::RolledBack => end(ExitStatus::RolledBack, "was rolled back"),
     }
 }
 
@@ -266,22 +275,22 @@ fn node_names(tasks: &[pb::TaskProgress]) -> Option<String> {
     (!nodes.is_empty()).then(|| nodes.into_iter().collect::<Vec<_>>().join(", "))
 }
 
-fn timed_out(name: &str, last: &pb::ServiceProgress, after: Duration, removal: bool) -> Failure {
+fn timeout_failure(name: &str, last: &pb::ServiceProgress, after: Duration, removal: bool) -> Failure {
     let blocked = || last.tasks.iter().filter(|task| removal || !task.serves);
-    let waiting = blocked().find(|task| reason(task).is_some());
+    let waiting = blocked().find(|task| state_reason(task).is_some());
     let failing = format!("; task {}: {}", last.failing_task, last.message);
     let failing = Some(failing).filter(|_| !last.failing_task.is_empty() && !last.message.is_empty());
     let why = waiting.map(|task| format!("; task {} is {}: {}", task.name, task.observed, task.message));
     let why =
         why.or(failing).or(blocked().next().map(|task| format!("; task {} is {}", task.name, task.observed)));
-    let why = why.or(held(last).map(|detail| format!("; it {detail}")));
+    let why = why.or(blocked_reason(last).map(|detail| format!("; it {detail}")));
     let what = match removal {
         true => "still has tasks",
         false if last.job => "has not completed",
         false => "has not converged",
     };
-    let text = format!("`{name}` {what} after {}{}", duration(after), why.unwrap_or_default());
-    Failure::new(Exit::TimedOut, text).help(follow(name, removal))
+    let text = format!("`{name}` {what} after {}{}", format_duration(after), why.unwrap_or_default());
+    Failure::new(ExitStatus::TimedOut, text).with_help(follow_up_hint(name, removal))
 }
 
 #[cfg(test)]
@@ -311,7 +320,7 @@ mod tests {
             web: 1 of 2 tasks running
               web.1  running on n1
               web.2  pending: no node has 8 GiB free"]]
-        .assert_eq(&lines("web", &progress(State::Converging, 1, 2), false, "running").join("\n"));
+        .assert_eq(&progress_lines("web", &progress(State::Converging, 1, 2), false, "running").join("\n"));
     }
 
     #[test]
@@ -319,22 +328,22 @@ mod tests {
         let detail = "waits for db to be healthy".to_owned();
         let held =
             pb::ServiceProgress { tasks: Vec::new(), message: detail, ..progress(State::Converging, 0, 1) };
-        let lines = lines("web", &held, false, "running");
+        let lines = progress_lines("web", &held, false, "running");
         assert_eq!(lines, ["web: 0 of 1 task running; waits for db to be healthy"]);
-        let failure = timed_out("web", &held, Duration::from_secs(90), false);
+        let failure = timeout_failure("web", &held, Duration::from_secs(90), false);
         let expected = "`web` has not converged after 1m30s; it waits for db to be healthy";
         assert_eq!(failure.to_string(), expected);
     }
 
     #[test]
     fn an_update_counts_updated_tasks() {
-        let lines = lines("web", &progress(State::Paused, 0, 5), false, "up to date");
+        let lines = progress_lines("web", &progress(State::Paused, 0, 5), false, "up to date");
         assert_eq!(lines[0], "web: 0 of 5 tasks up to date; paused");
     }
 
     #[test]
     fn a_removal_counts_remaining_tasks() {
-        let lines = lines("web", &progress(State::Converging, 0, 0), true, "running");
+        let lines = progress_lines("web", &progress(State::Converging, 0, 0), true, "running");
         assert_eq!(lines[0], "web: 2 tasks still to stop");
     }
 
@@ -343,26 +352,26 @@ mod tests {
         let mut failed = progress(State::Failed, 1, 2);
         failed.message = "exited with 1".into();
         failed.failing_task = "web.2".into();
-        let failure = verdict("web", &failed, false).expect("it ends").expect_err("it failed");
-        assert_eq!(failure.exit, Exit::NotConverged);
+        let failure = final_outcome("web", &failed, false).expect("it ends").expect_err("it failed");
+        assert_eq!(failure.exit_status, ExitStatus::NotConverged);
         expect![[r#"
             Error: `web` failed to converge (task web.2): exited with 1
               help: see `rswarm service ps --no-trunc web` and `rswarm service logs web`
         "#]]
-        .assert_eq(&crate::failure::report(&failure.into()));
+        .assert_eq(&crate::failure::format_error(&failure.into()));
     }
 
     #[test]
     fn only_final_states_have_a_verdict() {
         let end = |state, removal| {
-            verdict("web", &progress(state, 2, 2), removal).map(|end| end.map_err(|f| f.exit))
+            final_outcome("web", &progress(state, 2, 2), removal).map(|end| end.map_err(|f| f.exit_status))
         };
         assert_eq!(end(State::Converging, false), None);
         assert_eq!(end(State::Running, false), None);
         assert_eq!(end(State::Settled, false), Some(Ok("converged, 2 of 2 tasks running".into())));
-        assert_eq!(end(State::Paused, false), Some(Err(Exit::Paused)));
-        assert_eq!(end(State::TimedOut, false), Some(Err(Exit::TimedOut)));
-        assert_eq!(end(State::Removed, false), Some(Err(Exit::Failed)));
+        assert_eq!(end(State::Paused, false), Some(Err(ExitStatus::Paused)));
+        assert_eq!(end(State::TimedOut, false), Some(Err(ExitStatus::TimedOut)));
+        assert_eq!(end(State::Removed, false), Some(Err(ExitStatus::Failed)));
     }
 
     #[test]
@@ -370,7 +379,7 @@ mod tests {
         let lost = progress(State::Removed, 0, 0);
         let gone = pb::ServiceProgress { tasks: Vec::new(), ..lost.clone() };
         let end = |progress| {
-            let end = verdict("web", &progress, true).expect("it ends");
+            let end = final_outcome("web", &progress, true).expect("it ends");
             end.expect("it is removed")
         };
         assert_eq!(end(gone), "removed, its tasks have stopped");
@@ -385,10 +394,10 @@ mod tests {
             tasks: Vec::new(),
             ..progress(state, running, 5)
         };
-        let lines = lines("pack", &job(State::Converging, 2, 1), false, "running");
+        let lines = progress_lines("pack", &job(State::Converging, 2, 1), false, "running");
         assert_eq!(lines, ["pack: 1 of 5 tasks completed, 2 running"]);
         let end = |progress: &pb::ServiceProgress| {
-            verdict("pack", progress, false).map(|end| end.map_err(|failure| failure.to_string()))
+            final_outcome("pack", progress, false).map(|end| end.map_err(|failure| failure.to_string()))
         };
         assert_eq!(end(&job(State::Converging, 2, 1)), None);
         let done = "completed, 5 tasks finished";
@@ -401,15 +410,17 @@ mod tests {
         let detail = "release 3 of ci@build".to_owned();
         let superseded =
             pb::ServiceProgress { superseded: true, message: detail, ..progress(State::Failed, 0, 1) };
-        let failure = verdict("web", &superseded, false).expect("it ends").expect_err("it is superseded");
-        assert_eq!(failure.exit, Exit::Superseded);
+        let failure =
+            final_outcome("web", &superseded, false).expect("it ends").expect_err("it is superseded");
+        assert_eq!(failure.exit_status, ExitStatus::Superseded);
         assert_eq!(failure.to_string(), "the update of `web` was superseded by release 3 of ci@build");
     }
 
     #[test]
     fn a_timeout_says_what_it_waited_for() {
-        let failure = timed_out("web", &progress(State::Converging, 1, 2), Duration::from_secs(90), false);
-        assert_eq!(failure.exit, Exit::TimedOut);
+        let failure =
+            timeout_failure("web", &progress(State::Converging, 1, 2), Duration::from_secs(90), false);
+        assert_eq!(failure.exit_status, ExitStatus::TimedOut);
         assert_eq!(
             failure.to_string(),
             "`web` has not converged after 1m30s; task web.2 is pending: no node has 8 GiB free"

@@ -7,15 +7,15 @@ use std::path::Path;
 
 /// A stack that needs no files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Builtin {
+pub enum BuiltinStack {
     /// Prometheus and Grafana, with a dashboard and alerts for the cluster
     Monitoring,
 }
 
 /// The names and contents of a stack's files. The first one is the Compose file.
-type Texts = [(&'static str, &'static str)];
+type EmbeddedFiles = [(&'static str, &'static str)];
 
-const MONITORING: &Texts = &[
+const MONITORING_FILES: &EmbeddedFiles = &[
     ("compose.yaml", include_str!("builtin/monitoring/compose.yaml")),
     ("prometheus.yml", include_str!("builtin/monitoring/prometheus.yml")),
     ("rules.yml", include_str!("builtin/monitoring/rules.yml")),
@@ -24,7 +24,7 @@ const MONITORING: &Texts = &[
     ("cluster.json", include_str!("builtin/monitoring/cluster.json")),
 ];
 
-impl Builtin {
+impl BuiltinStack {
     /// The stack's default name.
     pub fn name(self) -> &'static str {
         match self {
@@ -41,9 +41,9 @@ impl Builtin {
         }
     }
 
-    fn files(self) -> &'static Texts {
+    fn files(self) -> &'static EmbeddedFiles {
         match self {
-            Self::Monitoring => MONITORING,
+            Self::Monitoring => MONITORING_FILES,
         }
     }
 
@@ -76,16 +76,16 @@ mod tests {
     use super::*;
     use rswarm_control::model::ContentKind;
     use rswarm_formats::compose::{Options, read};
-    use rswarm_formats::files::{Files, Outcome, Reading};
+    use rswarm_formats::files::{Files, Outcome, ReadResult};
 
     #[test]
     fn the_monitoring_stack_needs_no_other_file() {
         let mut files = Files::default();
-        let first = Builtin::Monitoring.add_to(&mut files.contents);
+        let first = BuiltinStack::Monitoring.add_to(&mut files.contents);
         let options = Options { files: vec![first], name: Some("watch".into()), ..Default::default() };
         let declared = match read(&files, &options) {
-            Reading::Done(declared) => declared,
-            Reading::Needs(names) => panic!("it needs {names:?}"),
+            ReadResult::Done(declared) => declared,
+            ReadResult::Needs(names) => panic!("it needs {names:?}"),
         };
         let warnings = declared.diagnostics.iter().filter(|warning| warning.outcome != Outcome::Applied);
         let warnings: Vec<String> = warnings.map(ToString::to_string).collect();
@@ -93,7 +93,7 @@ mod tests {
         let services: Vec<&str> = declared.services.keys().map(String::as_str).collect();
         assert_eq!(services, ["watch_exporter", "watch_grafana", "watch_prometheus"]);
         let contents = declared.contents.iter().filter(|content| content.kind == ContentKind::Config);
-        assert_eq!(contents.count(), MONITORING.len() - 1, "each file but the first is a config");
+        assert_eq!(contents.count(), MONITORING_FILES.len() - 1, "each file but the first is a config");
         // Prometheus configurations find the exporter by these names.
         let names = &declared.services["watch_exporter"].networks[0].aliases;
         assert!(
@@ -106,9 +106,9 @@ mod tests {
     fn saved_files_replace_none_of_the_user() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("monitoring");
-        Builtin::Monitoring.save(&path).expect("the directory is new");
-        assert_eq!(fs::read_dir(&path).expect("a directory").count(), MONITORING.len());
-        let error = Builtin::Monitoring.save(&path).expect_err("the files are there");
+        BuiltinStack::Monitoring.save(&path).expect("the directory is new");
+        assert_eq!(fs::read_dir(&path).expect("a directory").count(), MONITORING_FILES.len());
+        let error = BuiltinStack::Monitoring.save(&path).expect_err("the files are there");
         assert!(error.to_string().contains("compose.yaml"), "{error}");
     }
 }

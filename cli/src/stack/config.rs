@@ -1,8 +1,8 @@
 //! `rswarm stack config -c compose.yaml`
 
 use super::project::checked;
-use super::request::{self, Mode};
-use super::source::{FileOptions, Source};
+use super::request::{self, DeployMode};
+use super::source::{FileOptions, ProjectSource};
 use crate::Context;
 use crate::output::table;
 use anyhow::{Context as _, Result};
@@ -10,7 +10,7 @@ use rswarm_control::admission::{ContentSpec, EmptyCluster};
 use rswarm_control::model::{ComposeProject, ContentKind, Mount};
 use rswarm_formats::compose::load;
 use rswarm_formats::draft::ContentDraft;
-use rswarm_formats::files::{Declared, Existing};
+use rswarm_formats::files::{Declared, ExistingObjects};
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ impl Config {
         if let (Some(directory), Some(builtin)) = (&self.save, self.options.builtin) {
             return builtin.save(directory);
         }
-        let mut source = Source::open(&self.files, &self.options)?;
+        let mut source = ProjectSource::open(&self.files, &self.options)?;
         if self.no_interpolate {
             let project = source.load_by(cx, load::load_unresolved)?;
             source.print_diagnostics(cx, &project.diagnostics)?;
@@ -65,14 +65,14 @@ impl Config {
                 write!(cx.out, "{}", load::write(&project.root))?;
                 cx.out.flush()?;
             }
-            source.assume(Existing { takes_uploads: true, ..Existing::default() });
-            return validate(&name, source.declared(cx, &name)?);
+            source.set_existing(ExistingObjects { takes_uploads: true, ..ExistingObjects::default() });
+            return validate(&name, source.load_declared(cx, &name)?);
         }
         source.print_diagnostics(cx, &project.diagnostics)?;
         let value =
             |value: &Option<String>| value.as_deref().unwrap_or("(not set)").escape_debug().to_string();
         let rows = project.variables.iter().map(|(name, text)| format!("{name}\t{}\n", value(text)));
-        write!(cx.out, "{}", table::align(&format!("NAME\tVALUE\n{}", rows.collect::<String>())))?;
+        write!(cx.out, "{}", table::align_columns(&format!("NAME\tVALUE\n{}", rows.collect::<String>())))?;
         Ok(())
     }
 }
@@ -99,8 +99,12 @@ fn validate(name: &str, mut declared: Declared) -> Result<()> {
         }
     }
     let check = |compose| {
-        let mut set =
-            request::set(name, String::new(), declared.clone(), Mode { compose, ..Mode::default() });
+        let mut set = request::set(
+            name,
+            String::new(),
+            declared.clone(),
+            DeployMode { compose_project: compose, ..DeployMode::default() },
+        );
         set.contents.clone_from(&contents);
         cluster.check(set)
     };

@@ -1,9 +1,9 @@
 //! `rswarm stack deploy -c compose.yaml shop`
 
-use super::deployed::Deployed;
+use super::deployed::DeployedState;
 use super::project::no_such_service;
-use super::request::{Mode, ResolveImage, request};
-use super::source::{FileOptions, Source};
+use super::request::{DeployMode, ResolveImage, request};
+use super::source::{FileOptions, ProjectSource};
 use super::upload::{ConflictAction, Uploader};
 use crate::service::dry_run::DryRun;
 use crate::service::registry_flags::share_logins;
@@ -53,65 +53,74 @@ pub struct DeployOptions {
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
-    pub(crate) wait: wait::Options,
+    pub(crate) wait: wait::WaitOptions,
 }
 
 impl Deploy {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let mut source = Source::open(&self.files, &self.options.source)?;
+        let mut source = ProjectSource::open(&self.files, &self.options.source)?;
         let name = match self.name {
             Some(name) => name,
             None => source.name(cx)?,
         };
-        deploy(cx, source, &name, Mode { prune: self.prune, ..Mode::default() }, &self.options).await
+        deploy(cx, source, &name, DeployMode { prune: self.prune, ..DeployMode::default() }, &self.options)
+            .await
     }
 }
 
 /// Applies the files as the stack `name`, and waits for its services.
 pub async fn deploy(
     cx: &mut Context,
-    mut source: Source,
+    mut source: ProjectSource,
     name: &str,
-    mode: Mode,
+    mode: DeployMode,
     options: &DeployOptions,
 ) -> Result<()> {
     let what = || format!("cannot deploy `{name}`");
-    let (first, mut deployed) = (source.read(name)?, Deployed::default());
+    let (first, mut deployed) = (source.read(name)?, DeployedState::default());
     if first.is_whole() && (!first.paths.is_empty() || has_volumes(&first)) {
-        deployed =
-            Deployed::find(&mut cx.client().await?, name, &first, mode.prune).await.with_context(what)?;
-        source.assume(deployed.existing.clone());
+        deployed = DeployedState::find(&mut cx.client().await?, name, &first, mode.prune)
+            .await
+            .with_context(what)?;
+        source.set_existing(deployed.existing_objects.clone());
     }
-    let mut declared = source.declared(cx, name)?;
-    if let Some(unknown) = mode.named.iter().find(|name| !declared.services.contains_key(*name)) {
+    let mut declared = source.load_declared(cx, name)?;
+    if let Some(unknown) = mode.selected_services.iter().find(|name| !declared.services.contains_key(*name)) {
         return Err(no_such_service(name, unknown, declared.services.keys().chain(&declared.disabled)).into());
     }
     if declared.services.is_empty() {
-        cx.warn(&["the files declare no services in the active profiles".to_owned()])?;
+        cx.print_warnings(&["the files declare no services in the active profiles".to_owned()])?;
     }
     let mut client = cx.client().await?;
     let mut uploader =
         Uploader { cx, client: &mut client, deployed, on_conflict: options.on_conflict, bytes: 0 };
-    uploader.upload_all(source.directory(), &mut declared).await.with_context(what)?;
+    uploader.upload_all(source.base_directory(), &mut declared).await.with_context(what)?;
     // Volumes for relative paths depend on all services, so unselected services are dropped only now.
-    if !mode.named.is_empty() {
-        declared.select(&mode.named, !mode.ignores_dependencies);
+    if !mode.selected_services.is_empty() {
+        declared.select(&mode.selected_services, !mode.ignores_dependencies);
     }
     if options.with_registry_auth && !options.dry.is_enabled() {
         share_logins(cx, &mut client, declared.services.values().map(|service| &service.spec)).await?;
     }
-    let (is_compose, names) = (mode.compose.is_some(), declared.services.keys().cloned().collect::<Vec<_>>());
+    let (is_compose, names) =
+        (mode.compose_project.is_some(), declared.services.keys().cloned().collect::<Vec<_>>());
     if is_compose {
         anonymous::warn_of_takeover(cx, &mut client, &names).await?;
         let specs = declared.services.values().map(|service| &service.spec);
-        cx.warn(&limit_created_paths(specs, &mut declared.create_paths, |path| Path::new(path).exists()))?;
+        cx.print_warnings(&limit_created_paths(specs, &mut declared.create_paths, |path| {
+            Path::new(path).exists()
+        }))?;
     }
     let declared_set =
-        request(&mut client, name, source.origin(), declared, mode, options.resolve_image).await;
+        request(&mut client, name, source.format_file_names(), declared, mode, options.resolve_image).await;
     let declared_set =
         pb::DeclaredSet { abandon_data: options.abandon_data, ..declared_set.with_context(what)? };
     if options.dry.is_enabled() {
-        return options.dry.rehearse(cx, &mut client, What::ApplySet(declared_set)).await.with_context(what);
+        return options
+            .dry
+            .print_plan(cx, &mut client, What::ApplySet(declared_set))
+            .await
+            .with_context(what);
     }
     let response = client.control.apply_set(declared_set).await.into_message().with_context(what)?;
     finish(cx, &mut client, response, &options.wait).await?;

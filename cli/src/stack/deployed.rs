@@ -4,30 +4,30 @@
 use crate::content::list;
 use crate::{Client, Failure, IntoMessage, pb};
 use anyhow::Result;
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::model::{ContentKind, Mount, Service, Upload};
 use rswarm_control::uploads;
-use rswarm_formats::files::{Declared, Existing, MOUNTED_FILE_LABEL, MountedPath};
-use rswarm_system::paths::Paths;
+use rswarm_formats::files::{Declared, ExistingObjects, MOUNTED_FILE_LABEL, MountedPath};
+use rswarm_system::paths::PathSample;
 use std::collections::BTreeMap;
 use std::path::Path;
 use tonic::Code;
 
 /// The results of a stack's earlier deployments.
 #[derive(Default)]
-pub(super) struct Deployed {
-    pub(super) existing: Existing,
+pub(super) struct DeployedState {
+    pub(super) existing_objects: ExistingObjects,
     /// The uploads that its services mount, by volume and path.
     pub(super) uploads: BTreeMap<(String, String), Upload>,
     /// The times of imports, by volume.
-    pub(super) imports: BTreeMap<String, u64>,
-    stack: String,
+    pub(super) import_times: BTreeMap<String, u64>,
+    stack_name: String,
     /// Whether the deployment removes the services that it does not name.
-    prunes: bool,
+    prunes_services: bool,
     services: Vec<Service>,
 }
 
-impl Deployed {
+impl DeployedState {
     /// `declared` is the project as it would be deployed in an empty cluster.
     pub(super) async fn find(
         client: &mut Client,
@@ -35,11 +35,11 @@ impl Deployed {
         declared: &Declared,
         prunes: bool,
     ) -> Result<Self> {
-        let mut deployed = Self { stack: stack.to_owned(), prunes, ..Self::default() };
+        let mut deployed = Self { stack_name: stack.to_owned(), prunes_services: prunes, ..Self::default() };
         for kind in [ContentKind::Config, ContentKind::Secret] {
             let contents = list(client, kind, &[], false).await?.into_iter();
             deployed
-                .existing
+                .existing_objects
                 .contents
                 .extend(contents.map(|(it, _)| (it.name, it.labels.contains_key(MOUNTED_FILE_LABEL))));
         }
@@ -50,27 +50,27 @@ impl Deployed {
             }
             listed => listed.into_message()?.volumes,
         };
-        deployed.existing.takes_uploads = true;
+        deployed.existing_objects.takes_uploads = true;
         for listed in volumes {
             let current = listed.copies.iter().filter(|it| !it.stale).filter_map(|it| it.copy.as_ref());
             let imported_at = current.map(|copy| copy.imported_at_ms).max().filter(|at| *at != 0);
             if !listed.copies.is_empty() || listed.volume.is_some_and(|volume| volume.generation != 0) {
-                deployed.existing.volumes.insert(listed.name.clone(), imported_at.is_some());
+                deployed.existing_objects.volumes.insert(listed.name.clone(), imported_at.is_some());
             }
-            deployed.imports.extend(imported_at.map(|at| (listed.name, at)));
+            deployed.import_times.extend(imported_at.map(|at| (listed.name, at)));
         }
         let sets = client.control.list_sets(pb::ListSetsRequest::default()).await.into_message()?.sets;
         if let Some(set) = sets.into_iter().find(|set| set.owner == stack && !set.services.is_empty()) {
-            deployed.services = checked(client.services(&set.services).await?.services)?;
+            deployed.services = decode_all(client.services(&set.services).await?.services)?;
         }
         let mut all: Vec<_> =
-            deployed.services.iter().flat_map(|service| uploads::of_spec(&service.spec.task)).collect();
+            deployed.services.iter().flat_map(|service| uploads::spec_uploads(&service.spec.task)).collect();
         all.sort_by_key(|(_, upload)| upload.sequence);
         deployed.uploads =
             all.into_iter().map(|(volume, it)| ((volume.to_owned(), it.path.clone()), it.clone())).collect();
         for mounted in declared.paths.values().filter(|it| it.volume.is_none()) {
             if deployed.has_writes(client, &mounted.name, declared).await {
-                deployed.existing.written.insert(mounted.name.clone());
+                deployed.existing_objects.written_volumes.insert(mounted.name.clone());
             }
         }
         Ok(deployed)
@@ -78,17 +78,17 @@ impl Deployed {
 
     /// Whether the volume of a path that the project only reads has another writer, or was written to before.
     async fn has_writes(&self, client: &mut Client, volume: &str, declared: &Declared) -> bool {
-        if !self.existing.volumes.contains_key(volume) {
+        if !self.existing_objects.volumes.contains_key(volume) {
             return false;
         }
-        let users: Vec<_> = self.mounts().filter(|(_, mount)| source(mount) == Some(volume)).collect();
+        let users: Vec<_> = self.mounts().filter(|(_, mount)| mount_source(mount) == Some(volume)).collect();
         let writes_elsewhere = |(service, mount): &(&str, &Mount)| {
             !declared.services.contains_key(*service)
                 && matches!(mount, Mount::Volume { read_only: false, .. })
         };
         // An offline node must not make services switch back to a volume that they no longer use.
         users.iter().any(writes_elsewhere)
-            || written(client, volume, "").await.map_or(!users.is_empty(), |it| it.count > 0)
+            || list_written_files(client, volume, "").await.map_or(!users.is_empty(), |it| it.count > 0)
     }
 
     /// Checks that no new volume hides files that containers have written. Returns warnings.
@@ -98,47 +98,49 @@ impl Deployed {
         declared: &Declared,
     ) -> Result<Vec<String>> {
         let is_new = |mounted: &MountedPath| {
-            mounted.volume.as_ref().is_some_and(|it| !self.existing.volumes.contains_key(it))
+            mounted.volume.as_ref().is_some_and(|it| !self.existing_objects.volumes.contains_key(it))
         };
         let new: Vec<(&String, &MountedPath)> =
             declared.paths.iter().filter(|(_, mounted)| is_new(mounted)).collect();
-        let unmounted = self.existing.volumes.keys().filter(|volume| {
-            let is_of_path =
-                ["path", "file"].iter().any(|kind| volume.starts_with(&format!("{}_{kind}.", self.stack)));
+        let unmounted = self.existing_objects.volumes.keys().filter(|volume| {
+            let is_of_path = ["path", "file"]
+                .iter()
+                .any(|kind| volume.starts_with(&format!("{}_{kind}.", self.stack_name)));
             is_of_path && !declared.paths.values().any(|mounted| mounted.name == **volume)
         });
         let unmounted: Vec<&str> = unmounted.map(String::as_str).collect();
         for (path, mounted) in &new {
-            for (former, rest) in self.replaced_by(&mounted.name, declared) {
-                let files = written(client, former, "").await?;
-                if files.count > 0 || self.imports.contains_key(former) {
-                    return Err(replaced(path, mounted, (former, rest), &files).into());
+            for (former, rest) in self.volumes_replaced_by(&mounted.name, declared) {
+                let files = list_written_files(client, former, "").await?;
+                if files.count > 0 || self.import_times.contains_key(former) {
+                    return Err(replaced_volume_failure(path, mounted, (former, rest), &files).into());
                 }
             }
             let surrounding =
-                mounted.surrounding.iter().map(|(outer, inside)| (outer.as_str(), inside.as_str()));
+                mounted.ancestor_volumes.iter().map(|(outer, inside)| (outer.as_str(), inside.as_str()));
             for (former, inside) in surrounding {
-                let files = written(client, former, inside).await?;
+                let files = list_written_files(client, former, inside).await?;
                 if files.count > 0 {
-                    return Err(hidden(path, mounted, (former, inside), &files).into());
+                    return Err(hidden_files_failure(path, mounted, (former, inside), &files).into());
                 }
             }
         }
         self.check_file_volumes(client, declared, &unmounted).await?;
-        let mut warnings = self.covered_files(client, declared).await;
+        let mut warnings = self.hidden_file_warnings(client, declared).await;
         for volume in &unmounted {
-            let mut users = self.mounts().filter(|(_, mount)| source(mount) == Some(volume)).peekable();
+            let mut users = self.mounts().filter(|(_, mount)| mount_source(mount) == Some(volume)).peekable();
             let is_dropped = users.peek().is_some()
-                && users.all(|(service, _)| self.prunes || declared.services.contains_key(service));
-            if is_dropped && written(client, volume, "").await.is_ok_and(|files| files.count > 0) {
+                && users.all(|(service, _)| self.prunes_services || declared.services.contains_key(service));
+            if is_dropped && list_written_files(client, volume, "").await.is_ok_and(|files| files.count > 0) {
                 warnings.push(format!(
                     "volume {volume} contains files written by containers but is no longer mounted; retrieve \
                      them with `rswarm volume export {volume}`"
                 ));
             }
         }
-        let unused =
-            unmounted.iter().filter(|volume| !self.mounts().any(|(_, mount)| source(mount) == Some(volume)));
+        let unused = unmounted
+            .iter()
+            .filter(|volume| !self.mounts().any(|(_, mount)| mount_source(mount) == Some(volume)));
         let unused: Vec<&str> = unused.copied().collect();
         let warning = |(path, mounted): &(&String, &MountedPath)| {
             format!(
@@ -168,14 +170,14 @@ impl Deployed {
                 it.volume.is_some() && Path::new(path).starts_with(outer)
             };
             if let Some((outer, _)) = declared.paths.iter().rfind(is_around)
-                && written(client, volume, "").await?.count > 0
+                && list_written_files(client, volume, "").await?.count > 0
             {
                 let why = format!(
                     "{outer} would get the local {path}, without the container's changes in volume {volume}"
                 );
                 let copy = format!("rswarm volume export {volume} | tar -xO > {path}");
-                return Err(Failure::failed(why)
-                    .help(format!("remove the services, run `{copy}`, and deploy again"))
+                return Err(Failure::general(why)
+                    .with_help(format!("remove the services, run `{copy}`, and deploy again"))
                     .into());
             }
         }
@@ -183,12 +185,13 @@ impl Deployed {
     }
 
     /// Warnings about files that were written to an outer volume while an existing one inside it was not mounted.
-    async fn covered_files(&self, client: &mut Client, declared: &Declared) -> Vec<String> {
+    async fn hidden_file_warnings(&self, client: &mut Client, declared: &Declared) -> Vec<String> {
         let (mut warnings, is_mounted) =
-            (Vec::new(), |volume: &str| self.mounts().any(|(_, it)| source(it) == Some(volume)));
+            (Vec::new(), |volume: &str| self.mounts().any(|(_, it)| mount_source(it) == Some(volume)));
         for (path, mounted) in declared.paths.iter().filter(|(_, it)| !is_mounted(&it.name)) {
-            for (outer, inside) in mounted.surrounding.iter().filter(|(outer, _)| is_mounted(outer)) {
-                if let Some(files) = written(client, outer, inside).await.ok().filter(|files| files.count > 0)
+            for (outer, inside) in mounted.ancestor_volumes.iter().filter(|(outer, _)| is_mounted(outer)) {
+                if let Some(files) =
+                    list_written_files(client, outer, inside).await.ok().filter(|files| files.count > 0)
                 {
                     warnings.push(format!(
                         "{path} is now volume {}, which hides files in volume {outer}: {files}",
@@ -201,21 +204,26 @@ impl Deployed {
     }
 
     /// The relative-path volumes that this volume replaces, each with its target relative to this volume's target.
-    fn replaced_by<'a>(&'a self, volume: &'a str, declared: &'a Declared) -> Vec<(&'a str, &'a Path)> {
+    fn volumes_replaced_by<'a>(
+        &'a self,
+        volume: &'a str,
+        declared: &'a Declared,
+    ) -> Vec<(&'a str, &'a Path)> {
         let replaced = self.mounts().filter_map(|(service, mount)| {
-            let former = source(mount).filter(|former| Upload::is_volume(former))?;
+            let former = mount_source(mount).filter(|former| Upload::is_volume(former))?;
             // A pruned service may reappear under another name.
-            let is_successor =
-                |name: &String| name == service || self.prunes && !declared.services.contains_key(service);
+            let is_successor = |name: &String| {
+                name == service || self.prunes_services && !declared.services.contains_key(service)
+            };
             let successors = declared.services.iter().filter(|(name, _)| is_successor(name));
             let mounts: Vec<&Mount> =
                 successors.flat_map(|(_, successor)| successor.spec.task.mounts()).collect();
-            let is_kept = mounts.iter().any(|it| source(it) == Some(former));
+            let is_kept = mounts.iter().any(|it| mount_source(it) == Some(former));
             let around = |it: &Mount| {
                 Path::new(mount.target())
                     .strip_prefix(it.target())
                     .ok()
-                    .filter(|_| source(it) == Some(volume))
+                    .filter(|_| mount_source(it) == Some(volume))
             };
             Some((former, mounts.into_iter().find_map(around).filter(|_| !is_kept)?))
         });
@@ -239,8 +247,8 @@ pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec
             let Ok(rest) = resolved.strip_prefix(around) else { continue };
             if rest.as_os_str().is_empty() {
                 let why = format!("{path} and {other} are the same path, but would get separate copies");
-                return Err(Failure::failed(why)
-                    .help("use the same spelling of the path in all mounts")
+                return Err(Failure::general(why)
+                    .with_help("use the same spelling of the path in all mounts")
                     .into());
             }
             if !mounted.mount_points.contains_key(rest.to_str().unwrap_or_default()) {
@@ -254,15 +262,20 @@ pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec
 }
 
 /// The files at or below a path of a volume that did not come from an upload.
-async fn written(client: &mut Client, volume: &str, path: &str) -> Result<Paths> {
+async fn list_written_files(client: &mut Client, volume: &str, path: &str) -> Result<PathSample> {
     let request =
         pb::CompareRequest { volume: volume.to_owned(), path: path.to_owned(), ..Default::default() };
     let written = client.uploads.compare(request).await.into_message()?.written.unwrap_or_default();
-    Ok(Paths { paths: written.paths, count: written.count })
+    Ok(PathSample { paths: written.paths, count: written.count })
 }
 
 /// The failure for a new volume at a path `inside` an existing one.
-fn hidden(path: &str, mounted: &MountedPath, (former, inside): (&str, &str), files: &Paths) -> Failure {
+fn hidden_files_failure(
+    path: &str,
+    mounted: &MountedPath,
+    (former, inside): (&str, &str),
+    files: &PathSample,
+) -> Failure {
     let copy = match mounted.is_file {
         true => "copy the file here with `rswarm cp`".to_owned(),
         false => format!(
@@ -270,11 +283,16 @@ fn hidden(path: &str, mounted: &MountedPath, (former, inside): (&str, &str), fil
             mounted.name
         ),
     };
-    without_files(path, mounted, (former, files), &copy)
+    missing_files_failure(path, mounted, (former, files), &copy)
 }
 
 /// The failure for a new volume that replaces another one, which was mounted at `rest` below the new target.
-fn replaced(path: &str, mounted: &MountedPath, (former, rest): (&str, &Path), files: &Paths) -> Failure {
+fn replaced_volume_failure(
+    path: &str,
+    mounted: &MountedPath,
+    (former, rest): (&str, &Path),
+    files: &PathSample,
+) -> Failure {
     let (export, local) = (format!("rswarm volume export {former}"), Path::new(path).join(rest));
     let copy = match (former.contains("_file."), rest.as_os_str().is_empty()) {
         (false, true) => format!("{export} | rswarm volume import {} -", mounted.name),
@@ -282,19 +300,24 @@ fn replaced(path: &str, mounted: &MountedPath, (former, rest): (&str, &Path), fi
         (true, true) => format!("{export} | tar -xO > {path}"),
         (true, false) => format!("{export} | tar -xO > {}", local.display()),
     };
-    without_files(path, mounted, (former, files), &format!("stop the services, and run `{copy}`"))
+    missing_files_failure(path, mounted, (former, files), &format!("stop the services, and run `{copy}`"))
 }
 
-fn without_files(path: &str, mounted: &MountedPath, (former, files): (&str, &Paths), copy: &str) -> Failure {
+fn missing_files_failure(
+    path: &str,
+    mounted: &MountedPath,
+    (former, files): (&str, &PathSample),
+    copy: &str,
+) -> Failure {
     let (volume, files) =
         (&mounted.name, if files.count == 0 { String::new() } else { format!(": {files}") });
-    Failure::failed(format!(
+    Failure::general(format!(
         "{path} would become the new volume {volume}, without the files in volume {former}{files}"
     ))
-    .help(format!("{copy}. To start from the local files instead, run `rswarm volume create {volume}`"))
+    .with_help(format!("{copy}. To start from the local files instead, run `rswarm volume create {volume}`"))
 }
 
-fn source(mount: &Mount) -> Option<&str> {
+fn mount_source(mount: &Mount) -> Option<&str> {
     match mount {
         Mount::Volume { source, .. } => Some(source),
         Mount::Bind { .. } | Mount::Tmpfs { .. } => None,

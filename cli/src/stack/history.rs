@@ -1,7 +1,7 @@
 //! `rswarm stack history shop`, `rswarm stack rollback --to 3 shop`
 
-use super::ps::summary;
-use crate::output::{Listing, Options, Struct, Value, units};
+use super::ps::fetch_stack_summary;
+use crate::output::{ListFormat, ListOptions, Struct, Value, units};
 use crate::service::dry_run::DryRun;
 use crate::service::ls::without_digest;
 use crate::service::results::finish;
@@ -18,7 +18,7 @@ pub struct History {
     #[arg(value_name = "STACK")]
     stack: String,
     #[command(flatten)]
-    options: Options,
+    options: ListOptions,
 }
 
 /// Roll a stack back to an earlier release
@@ -36,10 +36,10 @@ pub struct Rollback {
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
 }
 
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("Release", "RELEASE"),
         ("Since", "SINCE"),
@@ -52,20 +52,20 @@ pub const LISTING: Listing = Listing {
         ("Changes", "CHANGES"),
     ],
     table: "{{.Release}}\t{{.Since}}\t{{.Author}}\t{{.Origin}}\t{{.Images}}\t{{.Outcome}}\t{{.Changes}}",
-    raw: "release: {{.Release}}\nsince: {{.At}}\nauthor: {{.Author}}\norigin: {{.Origin}}\nimages: {{.Images}}\n\
+    raw_template: "release: {{.Release}}\nsince: {{.At}}\nauthor: {{.Author}}\norigin: {{.Origin}}\nimages: {{.Images}}\n\
           outcome: {{.Outcome}}\nreason: {{.Reason}}\nchanges: {{.Changes}}\n",
 };
 
 impl History {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
-        let set = summary(&mut cx.client().await?, &self.stack).await?;
-        self.options.age = cx.age();
+        let set = fetch_stack_summary(&mut cx.client().await?, &self.stack).await?;
+        self.options.age = cx.response_age();
         let now_ms = cx.cluster_now_ms().await;
         cx.print(&render(&set, now_ms, &self.options)?)
     }
 }
 
-fn render(set: &pb::SetSummary, now_ms: u64, options: &Options) -> Result<String> {
+fn render(set: &pb::SetSummary, now_ms: u64, options: &ListOptions) -> Result<String> {
     let rows = set.releases.iter().rev().map(|release| {
         let origin = match release.rollback_to {
             0 => release.origin.clone(),
@@ -74,7 +74,7 @@ fn render(set: &pb::SetSummary, now_ms: u64, options: &Options) -> Result<String
         Struct::new("release")
             .with("At", Value::time_ms(release.at_ms))
             .with("Author", &release.author)
-            .with("Changes", changes(&set.owner, release))
+            .with("Changes", format_changes(&set.owner, release))
             .with(
                 "Outcome",
                 ReleaseOutcome::try_from(release.outcome()).map_or("unknown", ReleaseOutcome::word),
@@ -83,13 +83,13 @@ fn render(set: &pb::SetSummary, now_ms: u64, options: &Options) -> Result<String
             .with("Images", images(&set.owner, release))
             .with("Origin", origin)
             .with("Release", release.number)
-            .with("Since", units::ago(release.at_ms, now_ms))
+            .with("Since", units::format_time_ago(release.at_ms, now_ms))
     });
     LISTING.print(&rows.collect::<Vec<_>>(), "Release", options)
 }
 
 /// The objects that a release has changed, services by their short names: `+cache, ~web, -config site`.
-fn changes(owner: &str, release: &pb::Release) -> String {
+fn format_changes(owner: &str, release: &pb::Release) -> String {
     let prefix = format!("{owner}_");
     let changes = release.changes.iter().map(|(object, done)| {
         let sign = match done.as_str() {
@@ -119,11 +119,11 @@ impl Rollback {
         let request = pb::RollbackSetRequest {
             owner: stack.clone(),
             to: to.unwrap_or_default(),
-            author: crate::author(),
+            author: crate::change_author(),
             abandon_data,
         };
         if dry.is_enabled() {
-            return dry.rehearse(cx, &mut client, What::RollbackSet(request)).await.with_context(what);
+            return dry.print_plan(cx, &mut client, What::RollbackSet(request)).await.with_context(what);
         }
         let response = client.control.rollback_set(request).await.into_message().with_context(what)?;
         finish(cx, &mut client, response, &wait).await
@@ -159,6 +159,6 @@ mod tests {
             2         3 hours ago   ann@n1    compose.yaml   db=postgres:17, web=nginx:2   failed      ~web
             1         4 hours ago   ann@n1    compose.yaml   db=postgres:17, web=nginx:1   succeeded   +web
         "#]]
-        .assert_eq(&render(&set, 5 * 3_600_000, &Options::default()).expect("it renders"));
+        .assert_eq(&render(&set, 5 * 3_600_000, &ListOptions::default()).expect("it renders"));
     }
 }

@@ -1,6 +1,6 @@
 //! `rswarm stack ls`
 
-use crate::output::{Listing, Options, Struct, filter, natural, units};
+use crate::output::{ListFormat, ListOptions, Struct, filter, natural_cmp, units};
 use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
 
@@ -8,10 +8,10 @@ use anyhow::Result;
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
-    options: Options,
+    options: ListOptions,
 }
 
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("Name", "NAME"),
         ("Services", "SERVICES"),
@@ -24,29 +24,29 @@ pub const LISTING: Listing = Listing {
         ("Origin", "ORIGIN"),
     ],
     table: "{{.Name}}\t{{.Services}}\t{{.Release}}\t{{.Since}}\t{{.Origin}}",
-    raw: "name: {{.Name}}\nservices: {{.Services}}\nrelease: {{.Release}}\norigin: {{.Origin}}\n",
+    raw_template: "name: {{.Name}}\nservices: {{.Services}}\nrelease: {{.Release}}\norigin: {{.Origin}}\n",
 };
 
 impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
-        filter::known(&self.options.filters, &["name"])?;
+        filter::validate_keys(&self.options.filters, &["name"])?;
         let response = cx.client().await?.control.list_sets(pb::ListSetsRequest::default()).await;
         let sets = response.into_message()?.sets;
-        self.options.age = cx.age();
+        self.options.age = cx.response_age();
         let now_ms = cx.cluster_now_ms().await;
         cx.print(&render(sets, now_ms, &self.options)?)
     }
 }
 
-fn render(mut sets: Vec<pb::SetSummary>, now_ms: u64, options: &Options) -> Result<String> {
-    sets.retain(|set| filter::any(&options.filters, "name", |name| set.owner.starts_with(name)));
-    sets.sort_by(|a, b| natural(&a.owner, &b.owner));
-    let rows: Vec<Struct> = sets.iter().map(|set| row(set, now_ms)).collect();
+fn render(mut sets: Vec<pb::SetSummary>, now_ms: u64, options: &ListOptions) -> Result<String> {
+    sets.retain(|set| filter::matches_any(&options.filters, "name", |name| set.owner.starts_with(name)));
+    sets.sort_by(|a, b| natural_cmp(&a.owner, &b.owner));
+    let rows: Vec<Struct> = sets.iter().map(|set| table_row(set, now_ms)).collect();
     LISTING.print(&rows, "Name", options)
 }
 
 /// A stack deployed with the Docker CLI has no releases.
-fn row(set: &pb::SetSummary, now_ms: u64) -> Struct {
+fn table_row(set: &pb::SetSummary, now_ms: u64) -> Struct {
     let last = set.releases.last();
     let of_last = |text: fn(&pb::Release) -> String| last.map(text).unwrap_or_default();
     Struct::new("stack")
@@ -58,7 +58,7 @@ fn row(set: &pb::SetSummary, now_ms: u64) -> Struct {
         .with("Release", of_last(|release| release.number.to_string()))
         .with("Secrets", set.secrets.len().to_string())
         .with("Services", set.services.len().to_string())
-        .with("Since", last.map(|release| units::ago(release.at_ms, now_ms)).unwrap_or_default())
+        .with("Since", last.map(|release| units::format_time_ago(release.at_ms, now_ms)).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -82,8 +82,8 @@ mod tests {
             old       1
             shop      3          4         2 hours ago   compose.yaml
         "]]
-        .assert_eq(&render(sets.clone(), 7_200_000, &Options::default()).expect("it renders"));
-        let short = Options { format: Some("{{.Name}} {{.Author}}".into()), ..Options::default() };
+        .assert_eq(&render(sets.clone(), 7_200_000, &ListOptions::default()).expect("it renders"));
+        let short = ListOptions { format: Some("{{.Name}} {{.Author}}".into()), ..ListOptions::default() };
         assert_eq!(render(sets, 0, &short).expect("it renders"), "old \nshop ann@n1\n");
     }
 }

@@ -1,16 +1,17 @@
 //! The name and the files of a project, found as Compose finds them.
 
 use crate::Failure;
-use rswarm_control::spelling::{hint, shown};
+use rswarm_control::spelling::{sanitize_for_display, typo_hint};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 pub type Variables = BTreeMap<String, String>;
 
 /// The Compose file names, in order of preference.
-const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const COMPOSE_FILE_NAMES: [&str; 4] =
+    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 /// The names of the override file that is merged with it.
-const OVERRIDES: [&str; 4] = [
+const OVERRIDE_FILE_NAMES: [&str; 4] = [
     "compose.override.yml",
     "compose.override.yaml",
     "docker-compose.override.yml",
@@ -19,31 +20,32 @@ const OVERRIDES: [&str; 4] = [
 
 /// The files of a project: those listed in `COMPOSE_FILE`, or else those in the directory or in its nearest ancestor
 /// that has any.
-pub fn files(variables: &Variables, directory: &Path) -> Result<Vec<PathBuf>, Failure> {
-    if let Some(list) = value(variables, "COMPOSE_FILE") {
-        let separator = value(variables, "COMPOSE_PATH_SEPARATOR").unwrap_or(":");
+pub fn find_compose_files(variables: &Variables, directory: &Path) -> Result<Vec<PathBuf>, Failure> {
+    if let Some(list) = non_empty_variable(variables, "COMPOSE_FILE") {
+        let separator = non_empty_variable(variables, "COMPOSE_PATH_SEPARATOR").unwrap_or(":");
         let names = list.split(separator).filter(|name| !name.is_empty());
         return Ok(names.map(|name| directory.join(name)).collect());
     }
     for directory in directory.ancestors() {
         let first =
             |names: &[&str]| names.iter().map(|name| directory.join(name)).find(|path| path.is_file());
-        if let Some(file) = first(&FILES) {
-            return Ok(std::iter::once(file).chain(first(&OVERRIDES)).collect());
+        if let Some(file) = first(&COMPOSE_FILE_NAMES) {
+            return Ok(std::iter::once(file).chain(first(&OVERRIDE_FILE_NAMES)).collect());
         }
     }
-    let why = format!("no {} found in {} or any parent directory", FILES[0], directory.display());
-    Err(Failure::failed(why)
-        .help("specify the file with `rswarm up -f FILE` or `rswarm stack deploy -c FILE STACK`"))
+    let why =
+        format!("no {} found in {} or any parent directory", COMPOSE_FILE_NAMES[0], directory.display());
+    Err(Failure::general(why)
+        .with_help("specify the file with `rswarm up -f FILE` or `rswarm stack deploy -c FILE STACK`"))
 }
 
 /// The value of a variable, if it is not empty.
-pub fn value<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
+pub fn non_empty_variable<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
     variables.get(name).map(String::as_str).filter(|value| !value.is_empty())
 }
 
 /// The name that Compose derives from the name of a directory; may be empty.
-pub fn normal(name: &str) -> String {
+pub fn normalize_name(name: &str) -> String {
     let is_plain = |c: &char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_');
     let name: String = name.to_lowercase().chars().filter(is_plain).collect();
     name.trim_start_matches(['-', '_']).to_owned()
@@ -51,25 +53,28 @@ pub fn normal(name: &str) -> String {
 
 /// Validates a user-provided project name.
 pub fn checked(name: &str) -> Result<&str, Failure> {
-    let normal = normal(name);
+    let normal = normalize_name(name);
     if !name.is_empty() && normal == name {
         return Ok(name);
     }
     let why = format!(
         "invalid project name `{}`: it must contain only lowercase letters, digits, `-` and `_`, and start with \
          a letter or digit",
-        shown(name)
+        sanitize_for_display(name)
     );
-    let failure = Failure::usage(why);
-    Err(if normal.is_empty() { failure } else { failure.help(format!("try `{normal}`")) })
+    let failure = Failure::usage_error(why);
+    Err(if normal.is_empty() { failure } else { failure.with_help(format!("try `{normal}`")) })
 }
 
 /// The error for a service that is not among a project's `known` services. All names are full cluster names.
 pub fn no_such_service<'a>(project: &str, name: &'a str, known: impl Iterator<Item = &'a String>) -> Failure {
     let prefix = format!("{project}_");
     let short = |name: &'a str| name.strip_prefix(&prefix).unwrap_or(name);
-    let hint = hint(short(name), known.map(|name| short(name)));
-    Failure::failed(format!("the project `{project}` has no service `{}`{hint}", shown(short(name))))
+    let hint = typo_hint(short(name), known.map(|name| short(name)));
+    Failure::general(format!(
+        "the project `{project}` has no service `{}`{hint}",
+        sanitize_for_display(short(name))
+    ))
 }
 
 #[cfg(test)]
@@ -82,10 +87,10 @@ mod tests {
         for (directory, name) in
             [("shop", "shop"), ("My Shop.v2", "myshopv2"), ("_-a_b-", "a_b-"), ("Läden", "lden"), ("…", "")]
         {
-            assert_eq!(normal(directory), name);
+            assert_eq!(normalize_name(directory), name);
         }
         assert_eq!(checked("shop-2").ok(), Some("shop-2"));
-        let error = crate::failure::report(&checked("My Shop").expect_err("a capital letter").into());
+        let error = crate::failure::format_error(&checked("My Shop").expect_err("a capital letter").into());
         assert!(error.contains("try `myshop`"), "{error}");
         assert!(checked("").is_err());
     }
@@ -98,7 +103,7 @@ mod tests {
         for name in ["docker-compose.yml", "compose.yml", "docker-compose.override.yml"] {
             fs::write(top.join(name), "").expect("a file");
         }
-        let found = |variables: &Variables| files(variables, &below).expect("there are some");
+        let found = |variables: &Variables| find_compose_files(variables, &below).expect("there are some");
         let expected = [top.join("compose.yml"), top.join("docker-compose.override.yml")];
         assert_eq!(found(&Variables::new()), expected);
         fs::write(below.join("compose.yaml"), "").expect("a file");

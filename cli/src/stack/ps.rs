@@ -1,6 +1,6 @@
 //! `rswarm stack ps shop`, `rswarm stack services shop`, `rswarm stack logs -f shop`
 
-use crate::output::Options;
+use crate::output::ListOptions;
 use crate::service::logs::LogOptions;
 use crate::service::ls;
 use crate::service::ps::{PsOptions, print};
@@ -24,7 +24,7 @@ pub struct Services {
     #[arg(value_name = "STACK")]
     stack: String,
     #[command(flatten)]
-    options: Options,
+    options: ListOptions,
 }
 
 /// Fetch the logs of all tasks in a stack
@@ -65,20 +65,20 @@ impl Logs {
 }
 
 async fn services(client: &mut Client, stack: &str) -> Result<Vec<String>> {
-    let services = summary(client, stack).await?.services;
+    let services = fetch_stack_summary(client, stack).await?.services;
     // A request without names would match all services in the cluster.
     if services.is_empty() {
-        return Err(Failure::failed(format!("the stack `{stack}` has no services")).into());
+        return Err(Failure::general(format!("the stack `{stack}` has no services")).into());
     }
     Ok(services)
 }
 
 /// A stack with its objects and releases.
-pub async fn summary(client: &mut Client, stack: &str) -> Result<pb::SetSummary> {
+pub async fn fetch_stack_summary(client: &mut Client, stack: &str) -> Result<pb::SetSummary> {
     let request = pb::ListSetsRequest { owners: vec![stack.to_owned()] };
     let set = client.control.list_sets(request).await.into_message()?.sets.into_iter().next();
     set.ok_or_else(|| {
-        let failure = Failure::failed(format!("no such stack: `{stack}`"));
-        failure.help("`rswarm stack ls` shows the stacks").into()
+        let failure = Failure::general(format!("no such stack: `{stack}`"));
+        failure.with_help("`rswarm stack ls` shows the stacks").into()
     })
 }

@@ -25,24 +25,25 @@ pub enum ResolveImage {
 
 /// How a deployment treats the services of a stack.
 #[derive(Clone, Debug, Default)]
-pub struct Mode {
+pub struct DeployMode {
     /// Whether objects that the files no longer name are removed.
     pub prune: bool,
     /// Set if the services follow Docker Compose.
-    pub compose: Option<ComposeProject>,
+    pub compose_project: Option<ComposeProject>,
     /// The names of the services to deploy; empty means all.
-    pub named: BTreeSet<String>,
+    pub selected_services: BTreeSet<String>,
     /// Whether their dependencies are neither deployed nor waited for.
     pub ignores_dependencies: bool,
     /// Whether their tasks are replaced even if nothing has changed.
-    pub recreates: bool,
+    pub force_recreate: bool,
 }
 
 /// The apply set that the files declare, without its secrets and configs.
-pub fn set(owner: &str, origin: String, declared: Declared, mode: Mode) -> DeclaredSet {
+pub fn set(owner: &str, origin: String, declared: Declared, mode: DeployMode) -> DeclaredSet {
     let Declared { services, networks, disabled, create_paths, .. } = declared;
-    let is_recreated =
-        |name: &&String| mode.recreates && (mode.named.is_empty() || mode.named.contains(*name));
+    let is_recreated = |name: &&String| {
+        mode.force_recreate && (mode.selected_services.is_empty() || mode.selected_services.contains(*name))
+    };
     let service = |ServiceDraft { spec, networks, fields }| DeclaredService { spec, fields, networks };
     DeclaredSet {
         owner: owner.to_owned(),
@@ -53,9 +54,9 @@ pub fn set(owner: &str, origin: String, declared: Declared, mode: Mode) -> Decla
         services: services.into_values().map(service).collect(),
         prune: mode.prune,
         // Swarm treats services of inactive profiles as absent from the files.
-        keep: if mode.compose.is_some() { disabled } else { BTreeSet::new() },
+        keep: if mode.compose_project.is_some() { disabled } else { BTreeSet::new() },
         ignores_dependencies: mode.ignores_dependencies,
-        compose: mode.compose.map(|project| ComposeProject { create_paths, ..project }),
+        compose: mode.compose_project.map(|project| ComposeProject { create_paths, ..project }),
     }
 }
 
@@ -66,7 +67,7 @@ pub async fn request(
     owner: &str,
     origin: String,
     mut declared: Declared,
-    mode: Mode,
+    mode: DeployMode,
     resolve_image: ResolveImage,
 ) -> Result<pb::DeclaredSet> {
     check(client, &declared.external).await?;
@@ -85,7 +86,7 @@ pub async fn request(
     };
     Ok(pb::DeclaredSet {
         contents,
-        author: crate::author(),
+        author: crate::change_author(),
         resolve_image: resolve_image.into(),
         ..(&set).into()
     })
@@ -98,14 +99,14 @@ async fn check(client: &mut Client, external: &BTreeSet<(&'static str, String)>)
     for kind in kinds {
         let names: Vec<String> = match kind {
             "network" => client.networks(&[]).await?.into_iter().map(|network| network.name).collect(),
-            "secret" => contents(client, ContentKind::Secret).await?,
-            "config" => contents(client, ContentKind::Config).await?,
+            "secret" => list_content_names(client, ContentKind::Secret).await?,
+            "config" => list_content_names(client, ContentKind::Config).await?,
             "volume" => volumes(client, external).await?,
             _ => Vec::new(),
         };
         known.extend(names.into_iter().map(|name| (kind, name)));
     }
-    match absent(external, &known) {
+    match missing_external_failure(external, &known) {
         Some(failure) => Err(failure.into()),
         None => Ok(()),
     }
@@ -132,12 +133,15 @@ async fn volumes(client: &mut Client, external: &BTreeSet<(&'static str, String)
         .collect())
 }
 
-async fn contents(client: &mut Client, kind: ContentKind) -> Result<Vec<String>> {
+async fn list_content_names(client: &mut Client, kind: ContentKind) -> Result<Vec<String>> {
     Ok(list(client, kind, &[], false).await?.into_iter().map(|(content, _)| content.name).collect())
 }
 
 /// The failure for objects that the cluster does not have, with the commands that create them.
-fn absent(external: &BTreeSet<(&str, String)>, known: &BTreeSet<(&str, String)>) -> Option<Failure> {
+fn missing_external_failure(
+    external: &BTreeSet<(&str, String)>,
+    known: &BTreeSet<(&str, String)>,
+) -> Option<Failure> {
     let absent = external
         .difference(known)
         .filter(|(kind, _)| ["network", "secret", "config", "volume"].contains(kind));
@@ -151,8 +155,8 @@ fn absent(external: &BTreeSet<(&str, String)>, known: &BTreeSet<(&str, String)>)
         objects.push(format!("{kind} {name}"));
         commands.push(format!("`rswarm {kind} create {name}{file}`"));
     }
-    let failure = || Failure::failed(format!("external objects not found: {}", objects.join(", ")));
-    (!objects.is_empty()).then(|| failure().help(format!("create them first: {}", commands.join(", "))))
+    let failure = || Failure::general(format!("external objects not found: {}", objects.join(", ")));
+    (!objects.is_empty()).then(|| failure().with_help(format!("create them first: {}", commands.join(", "))))
 }
 
 #[cfg(test)]
@@ -167,12 +171,12 @@ mod tests {
         let external =
             objects(&[("network", "proxy"), ("secret", "key"), ("volume", "data"), ("config", "nginx")]);
         let known = objects(&[("config", "nginx"), ("config", "proxy")]);
-        let error = absent(&external, &known).expect("three are absent");
+        let error = missing_external_failure(&external, &known).expect("three are absent");
         expect_test::expect![[r#"
             Error: external objects not found: network proxy, secret key, volume data
               help: create them first: `rswarm network create proxy`, `rswarm secret create key FILE`, `rswarm volume create data` or `rswarm volume import data SOURCE`
         "#]]
-        .assert_eq(&crate::failure::report(&error.into()));
-        assert!(absent(&external, &external).is_none());
+        .assert_eq(&crate::failure::format_error(&error.into()));
+        assert!(missing_external_failure(&external, &external).is_none());
     }
 }

@@ -16,20 +16,20 @@ pub struct Rm {
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
-    wait: wait::Options,
+    wait: wait::WaitOptions,
 }
 
 impl Rm {
     /// Runs the command. A failure to remove one stack does not affect the others.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        if self.dry.writes() && self.stacks.len() > 1 {
-            return Err(Failure::usage("a plan file holds one stack; remove one at a time").into());
+        if self.dry.writes_plan_file() && self.stacks.len() > 1 {
+            return Err(Failure::usage_error("a plan file holds one stack; remove one at a time").into());
         }
         let mut client = cx.client().await?;
-        cx.each(&self.stacks, async |cx, stack| {
+        cx.run_for_each(&self.stacks, async |cx, stack| {
             if self.dry.is_enabled() {
                 let request = pb::RemoveSetRequest { owner: stack.to_owned() };
-                return self.dry.rehearse(cx, &mut client, What::RemoveSet(request)).await;
+                return self.dry.print_plan(cx, &mut client, What::RemoveSet(request)).await;
             }
             remove(cx, &mut client, stack, &self.wait).await
         })
@@ -42,7 +42,7 @@ pub async fn remove(
     cx: &mut Context,
     client: &mut Client,
     stack: &str,
-    options: &wait::Options,
+    options: &wait::WaitOptions,
 ) -> Result<()> {
     let request = pb::RemoveSetRequest { owner: stack.to_owned() };
     let response = client.control.remove_set(request).await.into_message();

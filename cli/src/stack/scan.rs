@@ -12,16 +12,16 @@ use std::path::{Path, PathBuf};
 /// The name of the files that exclude paths from uploads, in `.gitignore` syntax.
 const IGNORE_FILE: &str = ".rswarmignore";
 /// A directory that exists only in the cluster.
-const DIRECTORY: Entry = Entry { content: Content::Directory, mode: 0o755, owner: (0, 0) };
+const VIRTUAL_DIRECTORY: Entry = Entry { content: Content::Directory, mode: 0o755, owner: (0, 0) };
 
 /// The files of one path.
 #[derive(Default)]
-pub(super) struct Scanned {
+pub(super) struct ScanResult {
     pub(super) manifest: Manifest,
     /// A local file for each digest.
-    pub(super) files: BTreeMap<String, PathBuf>,
+    pub(super) files_by_digest: BTreeMap<String, PathBuf>,
     /// Pipes, sockets and devices, which are skipped.
-    pub(super) special: Vec<String>,
+    pub(super) special_files: Vec<String>,
 }
 
 /// A path exceeds the limits of an upload.
@@ -29,7 +29,7 @@ pub(super) struct Scanned {
 #[error("it exceeds the limit of {} GiB or {FILES_MAX} files", BYTES_MAX >> 30)]
 pub(super) struct TooLarge;
 
-impl Scanned {
+impl ScanResult {
     /// Reads a file or a directory, skipping the `mount_points` of other volumes. `report` receives the number of
     /// processed files and the total.
     pub(super) fn read(
@@ -38,13 +38,13 @@ impl Scanned {
         mut report: impl FnMut(usize, usize),
     ) -> Result<Self> {
         let (mut scanned, mut listed, mut bytes) = (Self::default(), Vec::new(), 0_u64);
-        scanned.manifest.entries.insert(String::new(), DIRECTORY);
+        scanned.manifest.entries.insert(String::new(), VIRTUAL_DIRECTORY);
         let root = match root.canonicalize() {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             root => Some(root?),
         };
         // Nothing is read until the sizes are known.
-        for entry in root.iter().flat_map(|root| walk(root, mount_points)) {
+        for entry in root.iter().flat_map(|root| walk_files(root, mount_points)) {
             let (path, name, metadata) = entry?;
             bytes = bytes.saturating_add(if metadata.is_file() { metadata.len() } else { 0 });
             if bytes > BYTES_MAX || listed.len() > FILES_MAX {
@@ -65,17 +65,17 @@ impl Scanned {
         let content = if metadata.is_dir() {
             Content::Directory
         } else if metadata.is_symlink() {
-            Content::Link { target: text(&fs::read_link(path)?)?.to_owned() }
+            Content::Link { target: path_to_str(&fs::read_link(path)?)?.to_owned() }
         } else if metadata.is_file() {
             hash(File::open(path)?)?
         } else {
-            self.special.push(name.to_owned());
+            self.special_files.push(name.to_owned());
             return Ok(());
         };
         if let Content::File { digest, .. } = &content {
-            self.files.insert(digest.clone(), path.to_owned());
+            self.files_by_digest.insert(digest.clone(), path.to_owned());
         }
-        let name = if name.is_empty() && metadata.is_file() { Upload::FILE } else { name };
+        let name = if name.is_empty() && metadata.is_file() { Upload::SINGLE_FILE_NAME } else { name };
         let entry =
             Entry { content, mode: metadata.mode() & 0o7777, owner: (metadata.uid(), metadata.gid()) };
         self.manifest.entries.insert(name.to_owned(), entry);
@@ -124,7 +124,7 @@ impl Scanned {
                 continue;
             }
             for parent in parents() {
-                if self.manifest.entries.entry(parent.to_owned()).or_insert(DIRECTORY).content
+                if self.manifest.entries.entry(parent.to_owned()).or_insert(VIRTUAL_DIRECTORY).content
                     != Content::Directory
                 {
                     bail!(
@@ -133,7 +133,7 @@ impl Scanned {
                 }
             }
             let content = if *is_file { hash(&[][..])? } else { Content::Directory };
-            self.manifest.entries.insert(path.clone(), Entry { content, ..DIRECTORY });
+            self.manifest.entries.insert(path.clone(), Entry { content, ..VIRTUAL_DIRECTORY });
         }
         Ok(())
     }
@@ -152,19 +152,19 @@ pub(super) fn is_ignored(project: &Path, path: &str) -> bool {
 }
 
 /// A file below `root` that was modified after this time, in milliseconds since the Unix epoch.
-pub(super) fn modified_after(
+pub(super) fn find_modified_after(
     root: &Path,
     mount_points: &BTreeMap<String, bool>,
     time_ms: u64,
 ) -> Option<String> {
     let millis = |it: &Metadata| i128::from(it.mtime()) * 1000 + i128::from(it.mtime_nsec()) / 1_000_000;
     let root = root.canonicalize().ok()?;
-    let mut files = walk(&root, mount_points).take(FILES_MAX).flatten();
+    let mut files = walk_files(&root, mount_points).take(FILES_MAX).flatten();
     files.find(|(_, _, it)| it.is_file() && millis(it) > time_ms.into()).map(|(_, name, _)| name)
 }
 
 /// The files that are not ignored, each with its path below `root`.
-fn walk(
+fn walk_files(
     root: &Path,
     mount_points: &BTreeMap<String, bool>,
 ) -> impl Iterator<Item = Result<(PathBuf, String, Metadata)>> {
@@ -177,7 +177,7 @@ fn walk(
         if let Some(error) = entry.error() {
             bail!("{error}");
         }
-        let name = text(entry.path().strip_prefix(root)?)
+        let name = path_to_str(entry.path().strip_prefix(root)?)
             .with_context(|| entry.path().display().to_string())?
             .to_owned();
         let metadata = entry.metadata()?;
@@ -186,7 +186,7 @@ fn walk(
     builder.build().map(move |entry| describe(entry.map_err(|error| anyhow!("{error}"))?))
 }
 
-fn text(path: &Path) -> Result<&str> {
+fn path_to_str(path: &Path) -> Result<&str> {
     path.to_str()
         .with_context(|| format!("the name is not UTF-8; rename the file, or list it in {IGNORE_FILE}"))
 }
@@ -217,8 +217,8 @@ mod tests {
         }
         let names = |path: &str, mount_points: &[&str]| {
             let mount_points = mount_points.iter().map(|path| ((*path).to_owned(), false)).collect();
-            let scanned =
-                Scanned::read(&project.path().join(path), &mount_points, |_, _| ()).expect("it is readable");
+            let scanned = ScanResult::read(&project.path().join(path), &mount_points, |_, _| ())
+                .expect("it is readable");
             Manifest::decode(&scanned.manifest.encode())
                 .expect("it is valid")
                 .entries
@@ -247,7 +247,7 @@ mod tests {
             fs::write(project.path().join(name), text).expect("a file");
         }
         let root = project.path().join("app");
-        let mut scanned = Scanned::read(&root, &BTreeMap::new(), |_, _| ()).expect("it is readable");
+        let mut scanned = ScanResult::read(&root, &BTreeMap::new(), |_, _| ()).expect("it is readable");
         scanned.mark_untracked(&root);
         assert_eq!(Vec::from_iter(scanned.manifest.untracked), ["a.db", "media"]);
     }
@@ -258,7 +258,7 @@ mod tests {
         File::create(project.path().join("table"))
             .and_then(|file| file.set_len(20 << 30))
             .expect("a sparse file");
-        let scanned = Scanned::read(project.path(), &BTreeMap::new(), |_, _| panic!("it is read"));
+        let scanned = ScanResult::read(project.path(), &BTreeMap::new(), |_, _| panic!("it is read"));
         assert!(scanned.is_err_and(|error| error.is::<TooLarge>()));
     }
 }

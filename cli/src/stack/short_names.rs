@@ -1,60 +1,60 @@
 //! The short names of a project's services: in the directory of the project `shop`, `web` stands for `shop_web`.
 
 use super::project::no_such_service;
-use super::ps::summary;
-use super::source::{FileOptions, Source};
-use crate::local_tasks::running_task;
+use super::ps::fetch_stack_summary;
+use super::source::{FileOptions, ProjectSource};
+use crate::local_tasks::find_running_task;
 use crate::{Client, Context, Failure, pb};
 use anyhow::Result;
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::model::{Observed, Task};
 use rswarm_formats::compose::service_name;
 use std::io::Write as _;
 
 /// The full name for `text`: a service of this directory's project or one of its slots, unless a service has
 /// exactly that name.
-pub async fn expand(client: &mut Client, text: &str) -> String {
-    match in_project(text) {
+pub async fn expand_name(client: &mut Client, text: &str) -> String {
+    match resolve_in_project(text) {
         Some((key, service)) if !is_service(client, key).await => service + &text[key.len()..],
         _ => text.to_owned(),
     }
 }
 
-/// As [`expand`], but a service stands for its first running task, which is named on standard error.
+/// As [`expand_name`], but a service stands for its first running task, which is named on standard error.
 pub async fn expand_to_task(cx: &mut Context, client: &mut Client, text: &str) -> Result<String> {
-    let name = expand(client, text).await;
+    let name = expand_name(client, text).await;
     // Service names have no dots. Local tasks are checked first, because they are reachable without a leader.
-    let is_task = name.contains('.') || running_task(client, &name).await.as_ref() == Some(&name);
+    let is_task = name.contains('.') || find_running_task(client, &name).await.as_ref() == Some(&name);
     if is_task || name == text && !is_service(client, &name).await {
         return Ok(name);
     }
-    let task = first_running(client, &name).await?;
+    let task = first_running_task(client, &name).await?;
     writeln!(cx.err, "Using task {task} of service `{name}`.")?;
     Ok(task)
 }
 
 /// The name of a service's first running task.
-pub async fn first_running(client: &mut Client, service: &str) -> Result<String> {
+pub async fn first_running_task(client: &mut Client, service: &str) -> Result<String> {
     let request = pb::ListTasksRequest { services: vec![service.to_owned()], ..Default::default() };
     // Without a leader, a node can still reach its own tasks by name.
     let Ok(listed) = client.tasks(request).await else { return Ok(format!("{service}.1")) };
-    let tasks: Vec<Task> = checked(listed.tasks)?;
+    let tasks: Vec<Task> = decode_all(listed.tasks)?;
     let has_container = |task: &&Task| matches!(task.observed, Observed::Starting | Observed::Running);
     let is_lost = |task: &Task| task.node.is_some_and(|node| listed.lost_nodes.contains(&node.to_string()));
     let first =
         tasks.iter().filter(has_container).min_by_key(|task| (is_lost(task), !task.is_wanted(), task.slot));
     let failure = || {
-        Failure::failed(format!("`{service}` has no running task"))
-            .help(format!("see `rswarm why {service}`"))
+        Failure::general(format!("`{service}` has no running task"))
+            .with_help(format!("see `rswarm why {service}`"))
     };
     Ok(first.ok_or_else(failure)?.name())
 }
 
 /// The deployed services of a project that have these keys, or all of them.
 pub async fn services(client: &mut Client, project: &str, keys: &[String]) -> Result<Vec<String>> {
-    let deployed = summary(client, project).await?.services;
+    let deployed = fetch_stack_summary(client, project).await?.services;
     if keys.is_empty() && deployed.is_empty() {
-        return Err(Failure::failed(format!("the project `{project}` has no services")).into());
+        return Err(Failure::general(format!("the project `{project}` has no services")).into());
     }
     let find = |key: &String| {
         let name = service_name(project, key);
@@ -65,8 +65,8 @@ pub async fn services(client: &mut Client, project: &str, keys: &[String]) -> Re
 }
 
 /// The service key that `text` begins with in this directory's project, and that service's name in the cluster.
-fn in_project(text: &str) -> Option<(&str, String)> {
-    let (project, keys) = Source::open(&[], &FileOptions::default()).ok()?.outline()?;
+fn resolve_in_project(text: &str) -> Option<(&str, String)> {
+    let (project, keys) = ProjectSource::open(&[], &FileOptions::default()).ok()?.name_and_services()?;
     let without_slot = text.rsplit_once('.').map(|(key, _)| key);
     let key = [text].into_iter().chain(without_slot).find(|key| keys.contains(*key))?;
     Some((key, service_name(&project, key)))

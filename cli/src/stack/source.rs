@@ -2,13 +2,13 @@
 //!
 //! The translation in `formats` is pure: it reports which files it needs, and this module reads them.
 
-use super::builtin::Builtin;
+use super::builtin::BuiltinStack;
 use super::project::{self, Variables};
 use crate::Failure;
 use crate::context::{Color, Context};
 use anyhow::{Context as _, Result};
-use rswarm_formats::compose::{self, Loading, Project, load};
-use rswarm_formats::files::{Declared, Diagnostic, Existing, Files, Local, Outcome, Reading};
+use rswarm_formats::compose::{self, LoadResult, Project, load};
+use rswarm_formats::files::{Declared, Diagnostic, ExistingObjects, Files, LocalPath, Outcome, ReadResult};
 use rswarm_system::manifest::is_placeholder;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -22,7 +22,7 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 /// Maximum length of an apply set's origin, in bytes.
 const ORIGIN_BYTES_MAX: usize = 512;
 /// The name under which standard input is read.
-const STDIN: &str = "-";
+const STDIN_NAME: &str = "-";
 
 /// The options that control how Compose files are interpreted.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -35,41 +35,42 @@ pub struct FileOptions {
     profiles: Vec<String>,
     /// Use a built-in stack; any Compose files given are merged into it
     #[arg(long, value_enum, value_name = "NAME")]
-    pub(super) builtin: Option<Builtin>,
+    pub(super) builtin: Option<BuiltinStack>,
 }
 
 /// The files of a project.
 #[derive(Debug)]
-pub struct Source {
+pub struct ProjectSource {
     /// The directory in which the command runs.
-    here: PathBuf,
+    working_dir: PathBuf,
     /// The directory of the first file, to which the names in the files are relative.
     directory: PathBuf,
     options: compose::Options,
     files: Files,
     /// Notes about env files that have not been printed yet.
-    notes: Vec<String>,
-    pub(super) builtin: Option<Builtin>,
+    pending_notes: Vec<String>,
+    pub(super) builtin: Option<BuiltinStack>,
 }
 
-impl Source {
+impl ProjectSource {
     /// Reads these files, or those of the project in this directory if none are named.
     pub fn open(named: &[PathBuf], options: &FileOptions) -> Result<Self> {
         let cwd = std::env::current_dir().context("cannot find the current directory")?;
-        Self::find(named, options, &environment(), cwd)
+        Self::find(named, options, &process_environment(), cwd)
     }
 
     fn find(named: &[PathBuf], options: &FileOptions, environment: &Variables, cwd: PathBuf) -> Result<Self> {
         let paths: Vec<PathBuf> = match named {
             [] if options.builtin.is_some() => Vec::new(),
-            [] => project::files(&variables(environment, options, &cwd, &cwd)?.0, &cwd)?,
+            [] => project::find_compose_files(&load_variables(environment, options, &cwd, &cwd)?.0, &cwd)?,
             named => named.iter().map(|path| cwd.join(path)).collect(),
         };
-        let stdin = cwd.join(STDIN);
+        let stdin = cwd.join(STDIN_NAME);
         let first = paths.first().filter(|path| **path != stdin).and_then(|path| path.parent());
         let directory = first.unwrap_or(&cwd).to_owned();
-        let (variables, notes) = variables(environment, options, &directory, &cwd)?;
-        let listed = project::value(&variables, "COMPOSE_PROFILES").unwrap_or_default().split(',');
+        let (variables, notes) = load_variables(environment, options, &directory, &cwd)?;
+        let listed =
+            project::non_empty_variable(&variables, "COMPOSE_PROFILES").unwrap_or_default().split(',');
         let profiles = listed.filter(|profile| !profile.is_empty()).map(str::to_owned);
         let profiles = options.profiles.iter().cloned().chain(profiles).collect();
         let mut files = Files { variables, ..Files::default() };
@@ -78,18 +79,19 @@ impl Source {
             builtin.iter().map(|builtin| builtin.add_to(&mut files.contents)).collect();
         for path in &paths {
             let (name, text) = if *path == stdin {
-                (STDIN.to_owned(), read_limited(std::io::stdin()))
+                (STDIN_NAME.to_owned(), read_limited(std::io::stdin()))
             } else {
                 let name = path.strip_prefix(&directory).unwrap_or(path).to_string_lossy().into_owned();
                 (name, File::open(path).map_err(|error| error.to_string()).and_then(read_limited))
             };
-            let text = text
-                .map_err(|why| Failure::failed(format!("cannot read {}: {why}", display_path(&cwd, path))))?;
+            let text = text.map_err(|why| {
+                Failure::general(format!("cannot read {}: {why}", display_path(&cwd, path)))
+            })?;
             files.contents.insert(name.clone(), text);
             names.push(name);
         }
         let options = compose::Options { files: names, profiles, ..Default::default() };
-        Ok(Self { here: cwd, directory, options, files, notes, builtin })
+        Ok(Self { working_dir: cwd, directory, options, files, pending_notes: notes, builtin })
     }
 
     /// The project name, in order of precedence: that of a built-in stack, `COMPOSE_PROJECT_NAME`, the name in the
@@ -105,16 +107,16 @@ impl Source {
     }
 
     /// The project name and the keys of all its services, even if variables are missing. Prints nothing.
-    pub fn outline(&mut self) -> Option<(String, BTreeSet<String>)> {
+    pub fn name_and_services(&mut self) -> Option<(String, BTreeSet<String>)> {
         self.options.profiles.insert("*".to_owned());
-        let mut load = |load: fn(&Files, &compose::Options) -> Loading| self.try_load(load).ok()?.ok();
+        let mut load = |load: fn(&Files, &compose::Options) -> LoadResult| self.try_load(load).ok()?.ok();
         let project = load(load::load).or_else(|| load(load::load_unresolved))?;
         let keys = project.root.get("services")?.entries().iter().map(|(key, _)| key.name.clone()).collect();
         Some((self.name_by(|_| Ok(project.name)).ok()?, keys))
     }
 
     /// Makes later loads include these services, regardless of their profiles.
-    pub fn want(&mut self, keys: &[String]) {
+    pub fn enable_services(&mut self, keys: &[String]) {
         self.options.services.extend(keys.iter().cloned());
     }
 
@@ -129,15 +131,15 @@ impl Source {
         if let Some(builtin) = self.builtin {
             return Ok(builtin.name().to_owned());
         }
-        if let Some(name) = project::value(&self.files.variables, "COMPOSE_PROJECT_NAME") {
+        if let Some(name) = project::non_empty_variable(&self.files.variables, "COMPOSE_PROJECT_NAME") {
             return Ok(project::checked(name)?.to_owned());
         }
         if let Some(name) = in_files(self)? {
             return Ok(name);
         }
         self.directory_name().ok_or_else(|| {
-            let failure = Failure::failed("cannot derive a project name from the files or their directory");
-            failure.help("add `name:` to the file, or set COMPOSE_PROJECT_NAME").into()
+            let failure = Failure::general("cannot derive a project name from the files or their directory");
+            failure.with_help("add `name:` to the file, or set COMPOSE_PROJECT_NAME").into()
         })
     }
 
@@ -149,7 +151,8 @@ impl Source {
 
     fn directory_name(&self) -> Option<String> {
         let directory = fs::canonicalize(&self.directory).unwrap_or_else(|_| self.directory.clone());
-        Some(project::normal(&directory.file_name()?.to_string_lossy())).filter(|name| !name.is_empty())
+        Some(project::normalize_name(&directory.file_name()?.to_string_lossy()))
+            .filter(|name| !name.is_empty())
     }
 
     /// The merged files, with diagnostics that have not been printed yet.
@@ -161,31 +164,31 @@ impl Source {
     pub fn load_by(
         &mut self,
         cx: &mut Context,
-        load: fn(&Files, &compose::Options) -> Loading,
+        load: fn(&Files, &compose::Options) -> LoadResult,
     ) -> Result<Project> {
         self.print_notes(cx)?;
         match self.try_load(load)? {
             Ok(project) => Ok(project),
             Err(diagnostics) => {
                 self.print_diagnostics(cx, &diagnostics)?;
-                Err(Failure::failed("cannot load the Compose files").into())
+                Err(Failure::general("cannot load the Compose files").into())
             }
         }
     }
 
     fn try_load(
         &mut self,
-        load: fn(&Files, &compose::Options) -> Loading,
+        load: fn(&Files, &compose::Options) -> LoadResult,
     ) -> Result<Result<Project, Vec<Diagnostic>>> {
-        self.complete(|files, options| match load(files, options) {
-            Loading::Done(project) => Ok(Ok(*project)),
-            Loading::Rejected(diagnostics) => Ok(Err(diagnostics)),
-            Loading::Needs(names) => Err(names),
+        self.load_until_complete(|files, options| match load(files, options) {
+            LoadResult::Done(project) => Ok(Ok(*project)),
+            LoadResult::Rejected(diagnostics) => Ok(Err(diagnostics)),
+            LoadResult::Needs(names) => Err(names),
         })
     }
 
     /// The objects that the files declare for a project or a stack of this name. Diagnostics are printed.
-    pub fn declared(&mut self, cx: &mut Context, name: &str) -> Result<Declared> {
+    pub fn load_declared(&mut self, cx: &mut Context, name: &str) -> Result<Declared> {
         self.print_notes(cx)?;
         let declared = self.read(name)?;
         self.print_diagnostics(cx, &declared.diagnostics)?;
@@ -195,24 +198,24 @@ impl Source {
     /// Like `declared`, but skips rejected objects and prints nothing.
     pub fn read(&mut self, name: &str) -> Result<Declared> {
         self.set_name(name);
-        self.complete(|files, options| match compose::read(files, options) {
-            Reading::Done(declared) => Ok(declared),
-            Reading::Needs(names) => Err(names),
+        self.load_until_complete(|files, options| match compose::read(files, options) {
+            ReadResult::Done(declared) => Ok(declared),
+            ReadResult::Needs(names) => Err(names),
         })
     }
 
     /// Makes later loads take these existing cluster objects into account.
-    pub fn assume(&mut self, existing: Existing) {
+    pub fn set_existing(&mut self, existing: ExistingObjects) {
         self.files.existing = existing;
     }
 
     /// The directory to which the paths in the files are relative.
-    pub fn directory(&self) -> &Path {
+    pub fn base_directory(&self) -> &Path {
         &self.directory
     }
 
     /// The files' names, for the history of the stack.
-    pub fn origin(&self) -> String {
+    pub fn format_file_names(&self) -> String {
         let names: Vec<String> = self.options.files.iter().map(|name| self.display_path(name)).collect();
         let mut origin = names.join(", ");
         origin.truncate(origin.floor_char_boundary(ORIGIN_BYTES_MAX));
@@ -220,7 +223,7 @@ impl Source {
     }
 
     /// Calls `read` until it needs no more files.
-    fn complete<T>(
+    fn load_until_complete<T>(
         &mut self,
         read: impl Fn(&Files, &compose::Options) -> Result<T, BTreeSet<String>>,
     ) -> Result<T> {
@@ -236,22 +239,22 @@ impl Source {
                 }
                 is_new = true;
                 let path = self.directory.join(&name);
-                self.files.local.extend(local(&path).map(|local| (name.clone(), local)));
+                self.files.local_paths.extend(local_path_kind(&path).map(|local| (name.clone(), local)));
                 match read_regular_file(&path) {
                     Ok(text) => drop(self.files.contents.insert(name, text)),
                     Err(why) => drop(self.files.missing.insert(name, why)),
                 }
             }
             if !is_new {
-                return Err(Failure::failed("the Compose files have circular references").into());
+                return Err(Failure::general("the Compose files have circular references").into());
             }
         }
     }
 
     /// Prints the notes about env files, once.
     fn print_notes(&mut self, cx: &mut Context) -> Result<()> {
-        for note in std::mem::take(&mut self.notes) {
-            let note = cx.paint(Color::Yellow, "Note:", &format!("Note: {note}"));
+        for note in std::mem::take(&mut self.pending_notes) {
+            let note = cx.colorize(Color::Yellow, "Note:", &format!("Note: {note}"));
             writeln!(cx.err, "{note}")?;
         }
         Ok(())
@@ -259,17 +262,17 @@ impl Source {
 
     /// Prints the notes about the files, and returns an error that lists everything that was rejected.
     pub fn print_diagnostics(&self, cx: &mut Context, diagnostics: &[Diagnostic]) -> Result<()> {
-        for note in self.lines(diagnostics, Outcome::Noted) {
-            let note = cx.paint(Color::Yellow, "Note:", &format!("Note: {note}"));
+        for note in self.diagnostic_lines(diagnostics, Outcome::Noted) {
+            let note = cx.colorize(Color::Yellow, "Note:", &format!("Note: {note}"));
             writeln!(cx.err, "{note}")?;
         }
-        let rejected = self.lines(diagnostics, Outcome::Rejected);
+        let rejected = self.diagnostic_lines(diagnostics, Outcome::Rejected);
         match rejected.as_slice() {
             [] => Ok(()),
-            [one] => Err(Failure::failed(one).into()),
+            [one] => Err(Failure::general(one).into()),
             all => {
                 let all = all.join("\n  ");
-                Err(Failure::failed(format!(
+                Err(Failure::general(format!(
                     "the Compose files contain invalid or unsupported settings:\n  {all}"
                 ))
                 .into())
@@ -278,7 +281,7 @@ impl Source {
     }
 
     /// The diagnostics with this outcome, without duplicates.
-    fn lines(&self, diagnostics: &[Diagnostic], outcome: Outcome) -> Vec<String> {
+    fn diagnostic_lines(&self, diagnostics: &[Diagnostic], outcome: Outcome) -> Vec<String> {
         let of = diagnostics.iter().filter(|diagnostic| diagnostic.outcome == outcome);
         let named = of
             .map(|diagnostic| Diagnostic { file: self.display_path(&diagnostic.file), ..diagnostic.clone() });
@@ -289,10 +292,10 @@ impl Source {
 
     /// A file's name for display to the user.
     fn display_path(&self, name: &str) -> String {
-        if name == STDIN {
+        if name == STDIN_NAME {
             return "standard input".to_owned();
         }
-        display_path(&self.here, &self.directory.join(name))
+        display_path(&self.working_dir, &self.directory.join(name))
     }
 }
 
@@ -301,7 +304,7 @@ fn display_path(cwd: &Path, path: &Path) -> String {
     path.strip_prefix(cwd).unwrap_or(path).display().to_string()
 }
 
-fn environment() -> Variables {
+fn process_environment() -> Variables {
     let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
     };
@@ -309,7 +312,7 @@ fn environment() -> Variables {
 }
 
 /// The variables for a directory's Compose files, with notes. The environment takes precedence over env files.
-fn variables(
+fn load_variables(
     environment: &Variables,
     options: &FileOptions,
     directory: &Path,
@@ -324,13 +327,13 @@ fn variables(
     let (mut variables, mut notes) = (Variables::new(), Vec::new());
     for path in files {
         let what =
-            |why: &dyn std::fmt::Display| Failure::failed(format!("{}: {why}", display_path(cwd, &path)));
+            |why: &dyn std::fmt::Display| Failure::general(format!("{}: {why}", display_path(cwd, &path)));
         let text = read_regular_file(&path).map_err(|why| what(&why))?;
         // Values may refer to variables of earlier files, and of the environment.
         let known = [&variables, environment].into_iter().flatten();
         let known: Variables = known.map(|(name, value)| (name.clone(), value.clone())).collect();
         let mut unset = Vec::new();
-        variables.extend(load::variables_noting(&text, &known, &mut unset).map_err(|why| what(&why))?);
+        variables.extend(load::parse_reporting_unset(&text, &known, &mut unset).map_err(|why| what(&why))?);
         notes.extend(unset.into_iter().map(|line| {
             format!(
                 "{}:{line}: `$` refers to an unset variable, which expands to an empty string; use single \
@@ -353,16 +356,16 @@ fn read_regular_file(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// The kind of a path, if it can be mounted.
-fn local(path: &Path) -> Option<Local> {
+fn local_path_kind(path: &Path) -> Option<LocalPath> {
     let is_placeholder = |entry: fs::DirEntry| entry.file_name().to_str().is_some_and(is_placeholder);
     match fs::metadata(path) {
-        Ok(it) if it.is_file() => Some(Local::File { mode: it.mode(), uid: it.uid(), gid: it.gid() }),
+        Ok(it) if it.is_file() => Some(LocalPath::File { mode: it.mode(), uid: it.uid(), gid: it.gid() }),
         Ok(it) if it.is_dir() => {
             let is_empty =
                 fs::read_dir(path).is_ok_and(|mut all| all.all(|entry| entry.is_ok_and(is_placeholder)));
-            Some(if is_empty { Local::Empty } else { Local::Directory })
+            Some(if is_empty { LocalPath::Empty } else { LocalPath::Directory })
         }
-        Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Some(Local::Absent),
+        Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Some(LocalPath::Absent),
         Ok(_) | Err(_) => None,
     }
 }
@@ -381,11 +384,12 @@ mod tests {
     use super::*;
     use rswarm_formats::note::FieldPath;
 
-    fn opened(directory: &Path, named: &[&str]) -> Source {
+    fn opened(directory: &Path, named: &[&str]) -> ProjectSource {
         let named: Vec<PathBuf> = named.iter().map(PathBuf::from).collect();
         let environment = Variables::from([("COMPOSE_PROFILES".to_owned(), "debug,".to_owned())]);
         let options = FileOptions { profiles: vec!["test".to_owned()], ..FileOptions::default() };
-        Source::find(&named, &options, &environment, directory.to_owned()).expect("the files are there")
+        ProjectSource::find(&named, &options, &environment, directory.to_owned())
+            .expect("the files are there")
     }
 
     #[test]
@@ -399,11 +403,11 @@ mod tests {
         let other = cwd.path().join("other.yaml").display().to_string();
         assert_eq!(source.options.files, ["compose.yaml", &other]);
         assert_eq!(source.options.profiles, BTreeSet::from(["debug".to_owned(), "test".to_owned()]));
-        assert_eq!(source.origin(), "shop/compose.yaml, other.yaml");
+        assert_eq!(source.format_file_names(), "shop/compose.yaml, other.yaml");
 
         // Each file refers to the next one.
         let chain = ["web.conf", "..", "missing"];
-        let read = source.complete(|files, _| {
+        let read = source.load_until_complete(|files, _| {
             let is_known = |name: &str| files.contents.contains_key(name) || files.missing.contains_key(name);
             match chain.into_iter().find(|name| !is_known(name)) {
                 Some(next) => Err(BTreeSet::from([next.to_owned()])),
@@ -414,7 +418,8 @@ mod tests {
         assert_eq!(files.contents["web.conf"], b"b");
         assert_eq!(files.missing[".."], "not a regular file");
         assert!(files.missing["missing"].contains("No such file"), "{:?}", files.missing);
-        let endless = source.complete(|_, _| Err::<(), _>(BTreeSet::from(["web.conf".to_owned()])));
+        let endless =
+            source.load_until_complete(|_, _| Err::<(), _>(BTreeSet::from(["web.conf".to_owned()])));
         assert!(endless.expect_err("it would never end").to_string().contains("circular references"));
     }
 
@@ -423,16 +428,16 @@ mod tests {
         let cwd = tempfile::tempdir().expect("a directory");
         fs::write(cwd.path().join("compose.yaml"), "name: shop\n").expect("a file");
         fs::write(cwd.path().join("mine.yaml"), "services:\n").expect("a file");
-        let options = FileOptions { builtin: Some(Builtin::Monitoring), ..FileOptions::default() };
+        let options = FileOptions { builtin: Some(BuiltinStack::Monitoring), ..FileOptions::default() };
         let environment = Variables::from([("COMPOSE_PROJECT_NAME".to_owned(), "shop".to_owned())]);
         for (named, origin) in [
             (vec![], "built-in/monitoring/compose.yaml"),
             (vec![PathBuf::from("mine.yaml")], "built-in/monitoring/compose.yaml, mine.yaml"),
         ] {
-            let source = Source::find(&named, &options, &environment, cwd.path().to_owned());
+            let source = ProjectSource::find(&named, &options, &environment, cwd.path().to_owned());
             let source = source.expect("the files are there");
-            assert_eq!(source.builtin.map(Builtin::name), Some("monitoring"));
-            assert_eq!(source.origin(), origin);
+            assert_eq!(source.builtin.map(BuiltinStack::name), Some("monitoring"));
+            assert_eq!(source.format_file_names(), origin);
         }
     }
 
@@ -443,8 +448,12 @@ mod tests {
             fs::write(cwd.path().join(name), text).expect("a file");
         }
         let source = opened(cwd.path(), &[]);
-        assert_eq!(source.notes.len(), 1);
-        assert!(source.notes[0].starts_with(".env:2: `$` refers to an unset variable"), "{:?}", source.notes);
+        assert_eq!(source.pending_notes.len(), 1);
+        assert!(
+            source.pending_notes[0].starts_with(".env:2: `$` refers to an unset variable"),
+            "{:?}",
+            source.pending_notes
+        );
     }
 
     #[test]
@@ -456,13 +465,16 @@ mod tests {
         let diagnostic = |line: usize, outcome: Outcome, text: &str| Diagnostic {
             file: "compose.yaml".to_owned(),
             line,
-            place: FieldPath::default(),
+            field_path: FieldPath::default(),
             outcome,
             text: text.to_owned(),
         };
         let noted = diagnostic(3, Outcome::Noted, "it has no effect");
         let diagnostics = [noted.clone(), noted, diagnostic(4, Outcome::Applied, "service web")];
-        assert_eq!(source.lines(&diagnostics, Outcome::Noted), ["shop/compose.yaml:3: it has no effect"]);
-        assert!(source.lines(&diagnostics, Outcome::Rejected).is_empty());
+        assert_eq!(
+            source.diagnostic_lines(&diagnostics, Outcome::Noted),
+            ["shop/compose.yaml:3: it has no effect"]
+        );
+        assert!(source.diagnostic_lines(&diagnostics, Outcome::Rejected).is_empty());
     }
 }

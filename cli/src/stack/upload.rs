@@ -1,7 +1,7 @@
 //! Copies the files of relative bind mounts into the cluster, and puts their digests into the services.
 
-use super::deployed::{Deployed, check_aliases};
-use super::scan::{Scanned, TooLarge, is_ignored, modified_after};
+use super::deployed::{DeployedState, check_aliases};
+use super::scan::{ScanResult, TooLarge, find_modified_after, is_ignored};
 use crate::output::units;
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result, ensure};
@@ -9,7 +9,7 @@ use rswarm_control::model::{Mount, OnConflict, Upload};
 use rswarm_formats::files::{Declared, MountedPath};
 use rswarm_proto::upload::Batcher;
 use rswarm_system::manifest::{Content, Manifest};
-use rswarm_system::paths::Paths;
+use rswarm_system::paths::PathSample;
 use rswarm_system::tree_usage::open_for_writing;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -40,7 +40,7 @@ pub(super) enum ConflictAction {
 pub(super) struct Uploader<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) client: &'a mut Client,
-    pub(super) deployed: Deployed,
+    pub(super) deployed: DeployedState,
     pub(super) on_conflict: Option<ConflictAction>,
     /// The size of the paths that have been read.
     pub(super) bytes: u64,
@@ -50,19 +50,19 @@ impl Uploader<'_> {
     /// Uploads the paths of the project in `directory`, and fills in its mounts.
     pub(super) async fn upload_all(&mut self, directory: &Path, declared: &mut Declared) -> Result<()> {
         let mut uploads = BTreeMap::new();
-        self.cx.warn(&check_aliases(directory, declared)?)?;
+        self.cx.print_warnings(&check_aliases(directory, declared)?)?;
         let warnings = self.deployed.check_new_volumes(self.client, declared).await?;
-        self.cx.warn(&warnings)?;
+        self.cx.print_warnings(&warnings)?;
         for (path, mounted) in &declared.paths {
             let local = directory.join(path);
             if mounted.is_uploaded {
                 let upload = self.upload(directory, path, mounted).await;
                 uploads.insert(path, upload.with_context(|| format!("cannot upload {path}"))?);
             } else if let Some((volume, at)) =
-                mounted.volume.as_ref().and_then(|it| self.deployed.imports.get_key_value(it))
-                && let Some(file) = modified_after(&local, &mounted.mount_points, *at)
+                mounted.volume.as_ref().and_then(|it| self.deployed.import_times.get_key_value(it))
+                && let Some(file) = find_modified_after(&local, &mounted.mount_points, *at)
             {
-                self.cx.warn(&[format!(
+                self.cx.print_warnings(&[format!(
                     "{path}/{} has changed since it was imported, and an imported path is not uploaded; `rswarm volume \
                      import --replace {volume} {path}` replaces all of its files",
                     file.escape_debug()
@@ -79,8 +79,13 @@ impl Uploader<'_> {
     }
 
     /// The manifest that was deployed last, if the cluster still has it.
-    async fn previous(&mut self, former: Option<&Upload>, mounted: &MountedPath) -> Result<Option<Manifest>> {
-        let volume = mounted.volume.clone().filter(|name| self.deployed.existing.volumes.contains_key(name));
+    async fn previous_manifest(
+        &mut self,
+        former: Option<&Upload>,
+        mounted: &MountedPath,
+    ) -> Result<Option<Manifest>> {
+        let volume =
+            mounted.volume.clone().filter(|name| self.deployed.existing_objects.volumes.contains_key(name));
         let bytes = match (former, volume) {
             (Some(former), _) => {
                 match self.client.uploads.get_manifest(pb::UploadName { digest: former.digest.clone() }).await
@@ -100,13 +105,13 @@ impl Uploader<'_> {
 
     /// Keeps files that only another checkout can have in a read-only copy. A volume keeps such files automatically.
     fn keep_untracked(&mut self, path: &str, manifest: &mut Manifest, previous: &Manifest) -> Result<()> {
-        let (merged, mut kept) = (manifest.over(previous), Paths::default());
+        let (merged, mut kept) = (manifest.merge_over(previous), PathSample::default());
         let files = merged.entries.iter().filter(|(_, entry)| entry.content != Content::Directory);
         files
             .filter(|(name, entry)| manifest.entries.get(*name) != Some(entry))
             .for_each(|(name, _)| kept.add(name));
         if kept.count > 0 {
-            self.cx.warn(&[format!(
+            self.cx.print_warnings(&[format!(
                 "{path} keeps files that were uploaded from another checkout and are missing from this one: {kept}"
             )])?;
         }
@@ -122,7 +127,7 @@ impl Uploader<'_> {
     ) -> Result<Option<Upload>> {
         let mut local = directory.join(path);
         if !mounted.is_file && is_ignored(directory, path) {
-            self.cx.warn(&[format!(
+            self.cx.print_warnings(&[format!(
                 "{path} is mounted, but .rswarmignore excludes it, so its files are not uploaded"
             )])?;
             local.clear();
@@ -135,7 +140,7 @@ impl Uploader<'_> {
             is_absent || local.is_file() == mounted.is_file,
             "it is no longer a directory, but its volume was created for one"
         );
-        if !self.deployed.existing.takes_uploads {
+        if !self.deployed.existing_objects.takes_uploads {
             ensure!(
                 is_absent && has_volume,
                 "some managers run an older version of rswarm; upgrade them first"
@@ -150,15 +155,15 @@ impl Uploader<'_> {
         let created =
             checkout.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
         scanned.manifest.checkout = format!("{}-{}", checkout.ino(), created.as_nanos());
-        let previous = self.previous(former.as_ref(), mounted).await?;
+        let previous = self.previous_manifest(former.as_ref(), mounted).await?;
         if let Some(previous) = previous.filter(|previous| previous.checkout != scanned.manifest.checkout) {
-            scanned.manifest.inherit(&previous, (checkout.uid(), checkout.gid()));
+            scanned.manifest.inherit_metadata(&previous, (checkout.uid(), checkout.gid()));
             if !has_volume && !is_absent {
                 self.keep_untracked(path, &mut scanned.manifest, &previous)?;
             }
         }
         let has_files = !mounted.is_file && !scanned.manifest.blobs().is_empty();
-        scanned.add_covered(local, &mounted.covered);
+        scanned.add_covered(local, &mounted.shadowed_paths);
         let (manifest, bytes) = (scanned.manifest.encode(), scanned.manifest.bytes());
         let digest = rswarm_system::manifest::digest(&manifest);
         let mut upload =
@@ -171,7 +176,7 @@ impl Uploader<'_> {
                 } else {
                     ""
                 };
-                self.cx.warn(&[format!(
+                self.cx.print_warnings(&[format!(
                     "{path} is missing or empty locally, so the cluster keeps its contents{hint}"
                 )])?;
                 if is_absent || !has_files {
@@ -188,14 +193,16 @@ impl Uploader<'_> {
             }
             _ => {}
         }
-        let exists =
-            mounted.volume.as_ref().is_some_and(|name| self.deployed.existing.volumes.contains_key(name));
+        let exists = mounted
+            .volume
+            .as_ref()
+            .is_some_and(|name| self.deployed.existing_objects.volumes.contains_key(name));
         if has_volume
             && !exists
             && let Ok(Some((file, pid))) = open_for_writing(local)
         {
             let file = file.display();
-            self.cx.warn(&[format!(
+            self.cx.print_warnings(&[format!(
                 "process {pid} has {file} open for writing, so its copy may be inconsistent"
             )])?;
         }
@@ -205,8 +212,8 @@ impl Uploader<'_> {
             let pb::CompareResponse { written, deleted, .. } =
                 self.client.uploads.compare(request).await.into_message()?;
             if let Some(pb::compare_response::Paths { paths, count }) = deleted {
-                let deleted = Paths { paths, count };
-                self.cx.warn(&[format!(
+                let deleted = PathSample { paths, count };
+                self.cx.print_warnings(&[format!(
                     "files removed locally from {path} will also be deleted from its volume: {deleted}"
                 )])?;
             }
@@ -219,8 +226,8 @@ impl Uploader<'_> {
             if let Some(pb::compare_response::Paths { paths, count }) =
                 written.filter(|_| upload.on_conflict == OnConflict::Replace)
             {
-                let (files, volume) = (Paths { paths, count }, &mounted.name);
-                self.cx.warn(&[format!(
+                let (files, volume) = (PathSample { paths, count }, &mounted.name);
+                self.cx.print_warnings(&[format!(
                     "{path}: replacing {files} after taking snapshot `before-upload-…` of volume {volume}; \
                      delete the snapshot with `rswarm volume rm --snapshot` on its node"
                 )])?;
@@ -230,17 +237,18 @@ impl Uploader<'_> {
         Ok(Some(upload))
     }
 
-    fn scan(&mut self, path: &str, local: &Path, mounted: &MountedPath) -> Result<Scanned> {
-        let (mut progress, interval, mut shown_at) = (self.cx.progress(), self.interval(), Instant::now());
-        let scanned = Scanned::read(local, &mounted.mount_points, |done, all| {
+    fn scan(&mut self, path: &str, local: &Path, mounted: &MountedPath) -> Result<ScanResult> {
+        let (mut progress, interval, mut shown_at) =
+            (self.cx.new_progress(), self.progress_interval(), Instant::now());
+        let scanned = ScanResult::read(local, &mounted.mount_points, |done, all| {
             if shown_at.elapsed() >= interval {
                 shown_at = Instant::now();
-                let _ =
-                    progress.show(&mut self.cx.err, vec![format!("{path}: reading, {done} of {all} files")]);
+                let _ = progress
+                    .redraw(&mut self.cx.err, vec![format!("{path}: reading, {done} of {all} files")]);
             }
         });
         progress.clear(&mut self.cx.err)?;
-        let exists = self.deployed.existing.volumes.contains_key(&mounted.name);
+        let exists = self.deployed.existing_objects.volumes.contains_key(&mounted.name);
         let import = match mounted.is_file {
             false if exists => "ignore everything with `*`, which keeps the files in the cluster".to_owned(),
             true => "put the file into a directory, and mount that".to_owned(),
@@ -250,8 +258,8 @@ impl Uploader<'_> {
             ),
         };
         let scanned = scanned.map_err(|error| match error.is::<TooLarge>() {
-            true => Failure::failed(error.to_string())
-                .help(format!("list unneeded files in .rswarmignore, or {import}"))
+            true => Failure::general(error.to_string())
+                .with_help(format!("list unneeded files in .rswarmignore, or {import}"))
                 .into(),
             false => error,
         })?;
@@ -259,25 +267,27 @@ impl Uploader<'_> {
         if self.bytes > DEPLOYMENT_BYTES_MAX {
             let why =
                 format!("the total size of the relative mounts exceeds {} GiB", DEPLOYMENT_BYTES_MAX >> 30);
-            return Err(Failure::failed(why).help(import).into());
+            return Err(Failure::general(why).with_help(import).into());
         }
-        if !scanned.special.is_empty() {
-            let special = Paths {
-                count: scanned.special.len() as u64,
-                paths: scanned.special.iter().take(3).cloned().collect(),
+        if !scanned.special_files.is_empty() {
+            let special = PathSample {
+                count: scanned.special_files.len() as u64,
+                paths: scanned.special_files.iter().take(3).cloned().collect(),
             };
-            self.cx.warn(&[format!("{path}: sockets, pipes and devices are not uploaded: {special}")])?;
+            self.cx.print_warnings(&[format!(
+                "{path}: sockets, pipes and devices are not uploaded: {special}"
+            )])?;
         }
         Ok(scanned)
     }
 
-    async fn send(&mut self, upload: &Upload, manifest: Vec<u8>, scanned: Scanned) -> Result<()> {
+    async fn send(&mut self, upload: &Upload, manifest: Vec<u8>, scanned: ScanResult) -> Result<()> {
         let request = pb::UploadManifest { manifest: manifest.into() };
         let missing = self.client.uploads.put_manifest(request).await.into_message()?.missing;
         let (sizes, path, mut client) = (scanned.manifest.blobs(), &upload.path, self.client.uploads.clone());
         let total: u64 = missing.iter().filter_map(|digest| sizes.get(digest.as_str())).sum();
         let (sent, (sender, batches)) = (Arc::new(AtomicU64::new(0)), mpsc::channel(4));
-        let (counter, files) = (sent.clone(), scanned.files);
+        let (counter, files) = (sent.clone(), scanned.files_by_digest);
         let reader = tokio::task::spawn_blocking(move || {
             let mut batcher = Batcher::new(|batch: pb::UploadBatch| {
                 counter.fetch_add(
@@ -303,9 +313,9 @@ impl Uploader<'_> {
                 client.replicate(pb::UploadName { digest: upload.digest.clone() }).await.into_message()?,
             )
         });
-        let mut progress = self.cx.progress();
+        let mut progress = self.cx.new_progress();
         loop {
-            if let Ok(result) = tokio::time::timeout(self.interval(), &mut stored).await {
+            if let Ok(result) = tokio::time::timeout(self.progress_interval(), &mut stored).await {
                 progress.clear(&mut self.cx.err)?;
                 return result.map(drop);
             }
@@ -315,11 +325,11 @@ impl Uploader<'_> {
                 }
                 _ => format!("{path}: copying to the managers"),
             };
-            progress.show(&mut self.cx.err, vec![line])?;
+            progress.redraw(&mut self.cx.err, vec![line])?;
         }
     }
 
-    fn interval(&self) -> Duration {
-        if self.cx.live { LIVE_INTERVAL } else { LOG_INTERVAL }
+    fn progress_interval(&self) -> Duration {
+        if self.cx.is_terminal { LIVE_INTERVAL } else { LOG_INTERVAL }
     }
 }

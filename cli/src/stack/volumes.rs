@@ -3,7 +3,7 @@
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::Result;
 use pb::remove_set_volumes_response::{Kept, Removed};
-use rswarm_client::{Client, checked};
+use rswarm_client::{Client, decode_all};
 use rswarm_control::model::{Mount, STACK_LABEL, Service};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -15,23 +15,27 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The volumes of a stack's services.
 #[derive(Default)]
-pub struct Names {
-    pub own: Vec<String>,
+pub struct StackVolumes {
+    pub owned: Vec<String>,
     pub external: Vec<String>,
 }
 
 /// The volumes that these services have.
-pub async fn names(client: &mut Client, stack: &str, services: &[String]) -> Result<Names> {
+pub async fn list_stack_volumes(
+    client: &mut Client,
+    stack: &str,
+    services: &[String],
+) -> Result<StackVolumes> {
     // A request without names would match all services in the cluster.
     if services.is_empty() {
-        return Ok(Names::default());
+        return Ok(StackVolumes::default());
     }
-    let services: Vec<Service> = checked(client.services(services).await?.services)?;
+    let services: Vec<Service> = decode_all(client.services(services).await?.services)?;
     let containers = services.iter().flat_map(|service| &service.spec.task.containers);
-    let mut names = Names::default();
+    let mut names = StackVolumes::default();
     for mount in containers.flat_map(|container| &container.mounts) {
-        match (own(mount, stack), mount) {
-            (Some(name), _) => names.own.push(name.to_owned()),
+        match (owned_volume_name(mount, stack), mount) {
+            (Some(name), _) => names.owned.push(name.to_owned()),
             (None, Mount::Volume { source, .. }) => names.external.push(source.clone()),
             (None, _) => {}
         }
@@ -40,7 +44,7 @@ pub async fn names(client: &mut Client, stack: &str, services: &[String]) -> Res
 }
 
 /// The name of a volume that belongs to the stack.
-fn own<'a>(mount: &'a Mount, stack: &str) -> Option<&'a str> {
+fn owned_volume_name<'a>(mount: &'a Mount, stack: &str) -> Option<&'a str> {
     match mount {
         Mount::Volume { source, spec, .. } => {
             spec.labels.get(STACK_LABEL).filter(|of| *of == stack).map(|_| source.as_str())
@@ -50,12 +54,12 @@ fn own<'a>(mount: &'a Mount, stack: &str) -> Option<&'a str> {
 }
 
 /// Removes the stack's volumes from all nodes, and reports offline nodes. `names` are the volume names known so far.
-pub async fn remove(cx: &mut Context, client: &mut Client, stack: &str, names: Names) -> Result<()> {
+pub async fn remove(cx: &mut Context, client: &mut Client, stack: &str, names: StackVolumes) -> Result<()> {
     let deadline = Instant::now() + IN_USE_TIMEOUT;
     let kept = loop {
         let request = pb::RemoveSetVolumesRequest {
             owner: stack.to_owned(),
-            names: names.own.clone(),
+            names: names.owned.clone(),
             external: names.external.clone(),
         };
         let removed = client.control.remove_set_volumes(request).await.into_message()?;
@@ -71,16 +75,16 @@ pub async fn remove(cx: &mut Context, client: &mut Client, stack: &str, names: N
     };
     let (lost, kept): (Vec<Kept>, Vec<Kept>) = kept.into_iter().partition(|kept| kept.lost);
     if !lost.is_empty() {
-        write!(cx.err, "{}", advice(stack, &lost))?;
+        write!(cx.err, "{}", offline_volumes_hint(stack, &lost))?;
     }
     if kept.is_empty() {
         return Ok(());
     }
     let reasons: Vec<String> = kept.into_iter().map(|kept| format!("{}: {}", kept.node, kept.why)).collect();
-    Err(Failure::failed(format!("volumes of `{stack}` remain on {}", reasons.join("; "))).into())
+    Err(Failure::general(format!("volumes of `{stack}` remain on {}", reasons.join("; "))).into())
 }
 
-fn advice(stack: &str, lost: &[Kept]) -> String {
+fn offline_volumes_hint(stack: &str, lost: &[Kept]) -> String {
     let nodes: Vec<&str> = lost.iter().map(|kept| kept.node.as_str()).collect();
     format!(
         "Volumes of `{stack}` remain on offline nodes: {}. Once they are back online, run:\n  rswarm down \
@@ -97,7 +101,7 @@ mod tests {
     #[test]
     fn nodes_that_are_off_are_named_with_the_command_for_later() {
         let lost = |node: &str| Kept { node: node.to_owned(), lost: true, ..Kept::default() };
-        let report = advice("shop", &[lost("n2"), lost("n3")]);
+        let report = offline_volumes_hint("shop", &[lost("n2"), lost("n3")]);
         assert!(
             report.contains("offline nodes: n2, n3. ") && report.contains("--volumes -p shop\n"),
             "{report}"
@@ -118,7 +122,7 @@ mod tests {
             scope: Default::default(),
             upload: None,
         };
-        assert_eq!(own(&volume("files", "shop"), "shop"), Some("files"));
-        assert_eq!(own(&volume("files", "blog"), "shop"), None);
+        assert_eq!(owned_volume_name(&volume("files", "shop"), "shop"), Some("files"));
+        assert_eq!(owned_volume_name(&volume("files", "blog"), "shop"), None);
     }
 }

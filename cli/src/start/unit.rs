@@ -7,9 +7,9 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-const NAME: &str = "rswarm.service";
-const PATH: &str = "/etc/systemd/system/rswarm.service";
-const TEMPLATE: &str = include_str!("../../../node/systemd/rswarm.service");
+const UNIT_NAME: &str = "rswarm.service";
+const UNIT_PATH: &str = "/etc/systemd/system/rswarm.service";
+const UNIT_TEMPLATE: &str = include_str!("../../../node/systemd/rswarm.service");
 /// The binary's path in the template.
 const TEMPLATE_BINARY: &str = "/usr/local/bin/rswarm";
 
@@ -25,32 +25,33 @@ pub fn is_systemd_usable() -> bool {
 
 /// Enables the unit of a daemon that is running, or warns that it has none.
 pub fn enable_running(err: &mut dyn Write) -> Result<()> {
-    if property("ActiveState")? != "active" {
+    if read_unit_property("ActiveState")? != "active" {
         let warning =
             "Warning: the daemon was not started by rswarm.service, so it may not start after a reboot";
         return Ok(writeln!(err, "{warning}; see \"Daemon\" in docs/install.md")?);
     }
-    enable().map(drop)
+    enable_unit().map(drop)
 }
 
 /// The changes that were made to start the daemon.
 #[derive(Debug)]
-pub struct Setup {
-    installed: bool,
-    enabled: bool,
+pub struct UnitSetup {
+    was_installed: bool,
+    was_enabled: bool,
 }
 
-impl Setup {
+impl UnitSetup {
     /// Installs the unit if there is none, enables it and starts it. `None`, with a warning, if it cannot be
     /// installed. A failure leaves nothing behind.
     pub fn run(err: &mut dyn Write) -> Result<Option<Self>> {
-        let mut setup = Self { installed: property("LoadState")? == "not-found", enabled: false };
-        if setup.installed {
+        let mut setup =
+            Self { was_installed: read_unit_property("LoadState")? == "not-found", was_enabled: false };
+        if setup.was_installed {
             if let Err(error) = install() {
                 writeln!(err, "Warning: cannot install a systemd unit: {error:#}")?;
                 return Ok(None);
             }
-            writeln!(err, "Installed {PATH}")?;
+            writeln!(err, "Installed {UNIT_PATH}")?;
         }
         match setup.start(err) {
             Ok(()) => Ok(Some(setup)),
@@ -62,26 +63,26 @@ impl Setup {
     }
 
     fn start(&mut self, err: &mut dyn Write) -> Result<()> {
-        if self.installed {
-            systemctl(&["daemon-reload"])?;
+        if self.was_installed {
+            run_systemctl(&["daemon-reload"])?;
         }
-        self.enabled = enable()?;
+        self.was_enabled = enable_unit()?;
         writeln!(err, "Starting the daemon (systemd unit rswarm)")?;
-        systemctl(&["start", NAME]).map(drop).map_err(|_| {
+        run_systemctl(&["start", UNIT_NAME]).map(drop).map_err(|_| {
             let help = "check its log with `journalctl -u rswarm`";
-            Failure::failed("systemd could not start the daemon").help(help).into()
+            Failure::general("systemd could not start the daemon").with_help(help).into()
         })
     }
 
     /// Stops the daemon and reverts the changes. Errors are ignored, because another one is being reported.
     pub fn undo(self) {
-        let _ = systemctl(&["stop", NAME]);
-        if self.enabled {
-            let _ = systemctl(&["disable", NAME]);
+        let _ = run_systemctl(&["stop", UNIT_NAME]);
+        if self.was_enabled {
+            let _ = run_systemctl(&["disable", UNIT_NAME]);
         }
-        if self.installed {
-            let _ = fs::remove_file(PATH);
-            let _ = systemctl(&["daemon-reload"]);
+        if self.was_installed {
+            let _ = fs::remove_file(UNIT_PATH);
+            let _ = run_systemctl(&["daemon-reload"]);
         }
     }
 }
@@ -89,21 +90,21 @@ impl Setup {
 fn install() -> Result<()> {
     let binary = std::env::current_exe().context("cannot find the rswarm binary")?;
     let text = render(&binary)?;
-    let mut file = fs::File::create_new(PATH).with_context(|| format!("cannot create {PATH}"))?;
+    let mut file = fs::File::create_new(UNIT_PATH).with_context(|| format!("cannot create {UNIT_PATH}"))?;
     if let Err(error) = file.write_all(text.as_bytes()).and_then(|()| file.sync_all()) {
         // systemd would treat an empty file as a masked unit.
-        let _ = fs::remove_file(PATH);
-        return Err(error).with_context(|| format!("cannot write {PATH}"));
+        let _ = fs::remove_file(UNIT_PATH);
+        return Err(error).with_context(|| format!("cannot write {UNIT_PATH}"));
     }
     restore_selinux_label(&binary);
     Ok(())
 }
 
 /// Enables the unit, and returns whether it was disabled.
-fn enable() -> Result<bool> {
-    let is_disabled = property("UnitFileState")? == "disabled";
+fn enable_unit() -> Result<bool> {
+    let is_disabled = read_unit_property("UnitFileState")? == "disabled";
     if is_disabled {
-        systemctl(&["enable", NAME])?;
+        run_systemctl(&["enable", UNIT_NAME])?;
     }
     Ok(is_disabled)
 }
@@ -116,7 +117,7 @@ fn render(binary: &Path) -> Result<String> {
     let reason = match (is_temporary, path.chars().all(is_plain)) {
         (true, _) => "is in a temporary directory",
         (_, false) => "has special characters in its path",
-        (false, true) => return Ok(TEMPLATE.replace(TEMPLATE_BINARY, &path)),
+        (false, true) => return Ok(UNIT_TEMPLATE.replace(TEMPLATE_BINARY, &path)),
     };
     bail!("the binary {path} {reason}; install it as {TEMPLATE_BINARY}")
 }
@@ -129,11 +130,11 @@ fn restore_selinux_label(binary: &Path) {
     }
 }
 
-fn property(name: &str) -> Result<String> {
-    systemctl(&["show", "--value", "--property", name, NAME])
+fn read_unit_property(name: &str) -> Result<String> {
+    run_systemctl(&["show", "--value", "--property", name, UNIT_NAME])
 }
 
-fn systemctl(args: &[&str]) -> Result<String> {
+fn run_systemctl(args: &[&str]) -> Result<String> {
     let output = Command::new("systemctl").args(args).stdin(Stdio::null()).output();
     let output = output.context("cannot run systemctl")?;
     let error = String::from_utf8_lossy(&output.stderr);

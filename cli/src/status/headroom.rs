@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 const LINES_MAX: usize = 10;
 
 /// A summary in one line; `None` if no task would have to move.
-pub(super) fn summary(spare: &pb::Spare) -> Option<String> {
+pub(super) fn format_summary(spare: &pb::Spare) -> Option<String> {
     let pb::Spare { losses, examined, of } = spare;
     let all = match (examined, of) {
         (_, 0) => return None,
@@ -28,7 +28,7 @@ pub(super) fn summary(spare: &pb::Spare) -> Option<String> {
 }
 
 /// The tasks that would be unschedulable after the loss of each node.
-pub(super) fn details(text: &mut String, spare: &pb::Spare) {
+pub(super) fn write_details(text: &mut String, spare: &pb::Spare) {
     let lines = spare.losses.iter().flat_map(|loss| {
         loss.shortfalls.iter().map(|short| {
             let tasks = if short.tasks == 1 { "task" } else { "tasks" };
@@ -52,7 +52,7 @@ pub(super) fn details(text: &mut String, spare: &pb::Spare) {
     }
 }
 
-pub(super) fn view(spare: &pb::Spare) -> Value {
+pub(super) fn headroom_view(spare: &pb::Spare) -> Value {
     let short = |short: &pb::spare::Shortfall| {
         Struct::new("shortfall")
             .with("Service", &short.service)
@@ -100,10 +100,10 @@ mod tests {
             (&["n1", "n2"], 3, 3, Some("losing n1 or n2 would leave tasks unschedulable")),
             (&["n1", "n2", "n3"], 3, 3, Some("losing any of 3 nodes would leave tasks unschedulable")),
         ] {
-            assert_eq!(summary(&spare(hosts, examined, of)).as_deref(), output);
+            assert_eq!(format_summary(&spare(hosts, examined, of)).as_deref(), output);
         }
         let mut text = String::new();
-        details(&mut text, &spare(&["n1", "n2", "n3", "n4", "n5", "n6"], 6, 6));
+        write_details(&mut text, &spare(&["n1", "n2", "n3", "n4", "n5", "n6"], 6, 6));
         assert!(text.contains("n1: 3 tasks of web: no suitable node (n3 lacks 200 MiB)"), "{text}");
         assert!(text.contains("n1: 1 task of db") && text.contains("and 2 more"), "{text}");
     }

@@ -1,6 +1,6 @@
 //! The part of `rswarm status` about problems.
 
-use crate::output::units::rough;
+use crate::output::units::humanize_duration;
 use crate::output::{Struct, Value};
 use rswarm_control::problems::Kind;
 use rswarm_proto::v1 as pb;
@@ -14,7 +14,7 @@ const LINES_MAX: usize = 20;
 pub(super) fn list(text: &mut String, status: &pb::StatusResponse, now_ms: u64) {
     text.push_str("\nWhat is wrong:\n");
     for problem in status.problem_details.iter().take(LINES_MAX) {
-        let _ = writeln!(text, "  - {}", line(problem, now_ms));
+        let _ = writeln!(text, "  - {}", format_problem(problem, now_ms));
     }
     let all: usize = status.problem_counts.values().map(|count| *count as usize).sum();
     let more = all.max(status.problem_details.len()).saturating_sub(LINES_MAX);
@@ -31,7 +31,7 @@ pub(super) fn list(text: &mut String, status: &pb::StatusResponse, now_ms: u64) 
     }
 }
 
-fn line(problem: &pb::Problem, now_ms: u64) -> String {
+fn format_problem(problem: &pb::Problem, now_ms: u64) -> String {
     let pb::Problem { kind, of, name, message, since_ms, command, .. } = problem;
     // Messages about this node's membership are complete sentences.
     if kind == Kind::Membership.word() {
@@ -42,13 +42,13 @@ fn line(problem: &pb::Problem, now_ms: u64) -> String {
         0 => String::new(),
         since => {
             let passed = Duration::from_millis(now_ms.saturating_sub(*since));
-            format!("for {}; ", rough(passed).to_lowercase())
+            format!("for {}; ", humanize_duration(passed).to_lowercase())
         }
     };
     format!("{subject}{message} ({since}see `{command}`)")
 }
 
-pub(super) fn view(problem: &pb::Problem) -> Value {
+pub(super) fn problem_view(problem: &pb::Problem) -> Value {
     Struct::new("trouble")
         .with("Kind", &problem.kind)
         .with("Severity", &problem.severity)
@@ -56,13 +56,13 @@ pub(super) fn view(problem: &pb::Problem) -> Value {
         .with("ObjectType", &problem.of)
         .with("ObjectID", &problem.id)
         .with("Words", &problem.message)
-        .with("Since", super::since(problem.since_ms))
+        .with("Since", super::optional_time_value(problem.since_ms))
         .with("Command", &problem.command)
         .into()
 }
 
 /// The number of problems of each kind.
-pub(super) fn counts(status: &pb::StatusResponse) -> Value {
+pub(super) fn counts_by_kind(status: &pb::StatusResponse) -> Value {
     let counts = status.problem_counts.iter();
     Value::Map(counts.map(|(kind, count)| (kind.clone(), Value::Int(i64::from(*count)))).collect())
 }
@@ -132,7 +132,7 @@ mod tests {
                 "Since": "1970-01-01T00:16:40Z",
                 "Command": "rswarm why loop"
             }"#]]
-        .assert_eq(&view(&status.problem_details[1]).to_json_pretty());
+        .assert_eq(&problem_view(&status.problem_details[1]).to_json_pretty());
 
         status.problem_details = vec![status.problem_details[1].clone(); 30];
         status.problem_counts = [("crash-loop".to_owned(), 200), ("no-place".to_owned(), 4)].into();

@@ -1,10 +1,10 @@
 //! `rswarm attach web.1`
 
-use super::exec::{Raw, resize, window};
-use super::input::{Credit, feed};
-use super::{enter, input, show};
+use super::exec::{RawModeGuard, resize, window_size};
+use super::input::{FlowControlCredit, forward_stdin};
+use super::{input_message, open_task_stream, relay_output};
 use crate::stack::short_names::expand_to_task;
-use crate::{Context, Ended, Exit, IntoMessage, pb};
+use crate::{Context, ExitStatus, IntoMessage, SilentExit, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::StreamKind;
@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tonic::Streaming;
 
 /// Signals that are forwarded to the task, unless they have another meaning here.
-const PROXIED: [i32; 7] = [
+const PROXIED_SIGNALS: [i32; 7] = [
     nix::libc::SIGHUP,
     nix::libc::SIGINT,
     nix::libc::SIGQUIT,
@@ -41,16 +41,16 @@ pub struct Attach {
     sig_proxy: bool,
     /// Key sequence for detaching from the task (requires a terminal on standard input)
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q")]
-    detach_keys: Keys,
+    detach_keys: KeySequence,
     /// Task name (such as `web.1`), ID or ID prefix, or a service to use its first running task
     task: String,
 }
 
 /// A key sequence, such as `ctrl-p,ctrl-q`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Keys(Vec<u8>);
+pub struct KeySequence(Vec<u8>);
 
-impl FromStr for Keys {
+impl FromStr for KeySequence {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -74,7 +74,7 @@ impl FromStr for Keys {
 struct DetachKeyMatcher {
     keys: Vec<u8>,
     /// The number of keys that the last bytes match.
-    seen: usize,
+    matched_keys: usize,
 }
 
 impl DetachKeyMatcher {
@@ -82,14 +82,14 @@ impl DetachKeyMatcher {
     fn take(&mut self, bytes: &[u8]) -> (Vec<u8>, bool) {
         let mut out = Vec::with_capacity(bytes.len());
         for byte in bytes {
-            let mut pending = self.keys[..self.seen].to_vec();
+            let mut pending = self.keys[..self.matched_keys].to_vec();
             pending.push(*byte);
             // The sequence may restart within a partial match, such as `a,b` in `a,a,b`.
             let begins = (0..pending.len()).find(|from| self.keys.starts_with(&pending[*from..]));
             let flushed = begins.unwrap_or(pending.len());
             out.extend_from_slice(&pending[..flushed]);
-            self.seen = pending.len() - flushed;
-            if self.seen > 0 && self.seen == self.keys.len() {
+            self.matched_keys = pending.len() - flushed;
+            if self.matched_keys > 0 && self.matched_keys == self.keys.len() {
                 return (out, true);
             }
         }
@@ -99,7 +99,7 @@ impl DetachKeyMatcher {
 
 /// How an attached session ends without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum SessionEnd {
     /// The task exited successfully.
     Done,
     /// The user has detached.
@@ -108,7 +108,7 @@ pub enum End {
 
 impl Attach {
     /// Attaches to a task that was just started by this command.
-    pub fn to(task: String, stdin: bool, sig_proxy: bool, detach_keys: Keys) -> Self {
+    pub fn for_task(task: String, stdin: bool, sig_proxy: bool, detach_keys: KeySequence) -> Self {
         Self { no_stdin: !stdin, sig_proxy, detach_keys, task }
     }
 
@@ -120,25 +120,25 @@ impl Attach {
     }
 
     /// Prints the task's output until it exits or the user detaches.
-    pub async fn listen(self, cx: &mut Context) -> Result<End> {
+    pub async fn listen(self, cx: &mut Context) -> Result<SessionEnd> {
         let with_stdin = !self.no_stdin;
         let terminal = std::io::stdin().is_terminal() && with_stdin;
-        let size = (std::io::stdout().is_terminal() || terminal).then(window);
+        let size = (std::io::stdout().is_terminal() || terminal).then(window_size);
         let sized = size.is_some();
         let stream_options = pb::AttachStream { stdin: with_stdin, size };
         let (sender, mut output) =
-            enter(&mut cx.client().await?, &self.task, StreamKind::Attach(stream_options)).await?;
-        let credit = Credit::default();
-        let pb::TaskStreams { tty, stdin } = opened(&self.task, &mut output, &credit).await?;
+            open_task_stream(&mut cx.client().await?, &self.task, StreamKind::Attach(stream_options)).await?;
+        let credit = FlowControlCredit::default();
+        let pb::TaskStreams { tty, stdin } = wait_until_attached(&self.task, &mut output, &credit).await?;
         // This terminal becomes raw only if the task has a terminal too.
-        let _raw = (terminal && tty).then(Raw::enter).flatten();
+        let _raw = (terminal && tty).then(RawModeGuard::enable).flatten();
         if tty && sized {
             tokio::spawn(resize(sender.clone()));
         }
         let (interrupt_sender, mut interrupted) = mpsc::channel(1);
         if self.sig_proxy {
-            for number in PROXIED {
-                tokio::spawn(proxy(number, sender.clone()));
+            for number in PROXIED_SIGNALS {
+                tokio::spawn(forward_signal(number, sender.clone()));
             }
             tokio::spawn(count_interruptions(interrupt_sender));
         }
@@ -147,8 +147,8 @@ impl Attach {
             let keys = if terminal { self.detach_keys.0.clone() } else { Vec::new() };
             let (sender, credit) = (sender.clone(), credit.clone());
             let forward = move || {
-                let mut typed = DetachKeyMatcher { keys, seen: 0 };
-                if feed(&sender, &credit, |bytes| typed.take(bytes)) {
+                let mut typed = DetachKeyMatcher { keys, matched_keys: 0 };
+                if forward_stdin(&sender, &credit, |bytes| typed.take(bytes)) {
                     let _ = detach.blocking_send(());
                 }
             };
@@ -157,19 +157,19 @@ impl Attach {
         tokio::select! {
             Some(()) = detached.recv() => {
                 writeln!(cx.err, "read escape sequence")?;
-                Ok(End::Left)
+                Ok(SessionEnd::Left)
             }
-            Some(()) = interrupted.recv() => bail!(Ended(Exit::Interrupted as u8)),
-            ended = show(cx, &self.task, "the task", &mut output, &credit) => ended.map(|()| End::Done),
+            Some(()) = interrupted.recv() => bail!(SilentExit(ExitStatus::Interrupted as u8)),
+            ended = relay_output(cx, &self.task, "the task", &mut output, &credit) => ended.map(|()| SessionEnd::Done),
         }
     }
 }
 
 /// Waits until the daemon is attached to the task, and returns the task's streams.
-async fn opened(
+async fn wait_until_attached(
     task: &str,
     output: &mut Streaming<pb::EnterOutput>,
-    credit: &Credit,
+    credit: &FlowControlCredit,
 ) -> Result<pb::TaskStreams> {
     let mut streams = pb::TaskStreams::default();
     loop {
@@ -184,10 +184,10 @@ async fn opened(
     }
 }
 
-async fn proxy(number: i32, sender: mpsc::Sender<pb::EnterInput>) {
+async fn forward_signal(number: i32, sender: mpsc::Sender<pb::EnterInput>) {
     let Ok(mut signals) = signal(SignalKind::from_raw(number)) else { return };
     while signals.recv().await.is_some() {
-        if sender.send(input(Input::Signal(number))).await.is_err() {
+        if sender.send(input_message(Input::Signal(number))).await.is_err() {
             return;
         }
     }
@@ -203,7 +203,7 @@ async fn count_interruptions(interrupt_sender: mpsc::Sender<()>) {
     }
     let _ = interrupt_sender.send(()).await;
     if signals.recv().await.is_some() {
-        std::process::exit(Exit::Interrupted as i32);
+        std::process::exit(ExitStatus::Interrupted as i32);
     }
 }
 
@@ -229,28 +229,28 @@ mod tests {
 
     #[test]
     fn keys_are_read_as_in_docker() {
-        assert_eq!("ctrl-p,ctrl-q".parse(), Ok(Keys(vec![16, 17])));
-        assert_eq!("a,ctrl-@,ctrl-[".parse(), Ok(Keys(vec![b'a', 0, 27])));
-        assert_eq!("".parse(), Ok(Keys(Vec::new())));
+        assert_eq!("ctrl-p,ctrl-q".parse(), Ok(KeySequence(vec![16, 17])));
+        assert_eq!("a,ctrl-@,ctrl-[".parse(), Ok(KeySequence(vec![b'a', 0, 27])));
+        assert_eq!("".parse(), Ok(KeySequence(Vec::new())));
         for last_error in ["ctrl-", "ctrl-1", "ab", "ctrl-p,"] {
-            assert!(last_error.parse::<Keys>().is_err(), "{last_error}");
+            assert!(last_error.parse::<KeySequence>().is_err(), "{last_error}");
         }
     }
 
     #[test]
     fn keys_are_found_wherever_reads_are_cut_and_nothing_else_is_lost() {
-        let mut typed = DetachKeyMatcher { keys: vec![16, 17], seen: 0 };
+        let mut typed = DetachKeyMatcher { keys: vec![16, 17], matched_keys: 0 };
         assert_eq!(typed.take(b"ab\x10"), (b"ab".to_vec(), false));
         assert_eq!(typed.take(b"c"), (b"\x10c".to_vec(), false));
         assert_eq!(typed.take(b"\x10\x10"), (b"\x10".to_vec(), false));
         assert_eq!(typed.take(b"\x11rest"), (Vec::new(), true));
-        let mut none = DetachKeyMatcher { keys: Vec::new(), seen: 0 };
+        let mut none = DetachKeyMatcher { keys: Vec::new(), matched_keys: 0 };
         assert_eq!(none.take(b"\x10\x11"), (b"\x10\x11".to_vec(), false));
     }
 
     #[test]
     fn keys_that_repeat_themselves_are_found() {
-        let typed = |text: &[u8]| DetachKeyMatcher { keys: b"aab".to_vec(), seen: 0 }.take(text);
+        let typed = |text: &[u8]| DetachKeyMatcher { keys: b"aab".to_vec(), matched_keys: 0 }.take(text);
         assert_eq!(typed(b"aaab"), (b"a".to_vec(), true));
         assert_eq!(typed(b"aacaab"), (b"aac".to_vec(), true));
         assert_eq!(typed(b"xaa"), (b"x".to_vec(), false));

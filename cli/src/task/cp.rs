@@ -1,7 +1,7 @@
 //! `rswarm cp web.1:/etc/hosts .`, `rswarm cp site.tar web.1:/srv`, `rswarm cp web.1:/var/log - | tar t`
 
-use super::{enter, input};
-use crate::{Context, Failure, IntoMessage, pb, rejected};
+use super::{input_message, open_task_stream};
+use crate::{Context, Failure, IntoMessage, failure_from_status, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::StreamKind;
@@ -72,36 +72,40 @@ impl Cp {
                 self.copy_to_task(cx, from, task, path).await.with_context(what)
             }
             (CopyPath::Task(..), CopyPath::Task(..)) => {
-                let failure = Failure::usage("copying between two tasks is not supported");
+                let failure = Failure::usage_error("copying between two tasks is not supported");
                 bail!(
-                    failure.help("copy to this machine first, or pipe: rswarm cp A:/x - | rswarm cp - B:/y")
+                    failure.with_help(
+                        "copy to this machine first, or pipe: rswarm cp A:/x - | rswarm cp - B:/y"
+                    )
                 )
             }
             _ => {
-                let failure = Failure::usage("either the source or the destination must be in a task");
-                bail!(failure.help("use TASK:PATH, for example web.1:/etc/hosts"))
+                let failure = Failure::usage_error("either the source or the destination must be in a task");
+                bail!(failure.with_help("use TASK:PATH, for example web.1:/etc/hosts"))
             }
         }
     }
 
     async fn copy_from_task(&self, cx: &mut Context, task: &str, path: &str, to: CopyPath<'_>) -> Result<()> {
         if to == CopyPath::Stream && io::stdout().is_terminal() {
-            bail!(Failure::usage("cannot write an archive to a terminal; redirect it to a file or a pipe"));
+            bail!(Failure::usage_error(
+                "cannot write an archive to a terminal; redirect it to a file or a pipe"
+            ));
         }
-        let path = absolute(path);
+        let path = absolute_task_path(path);
         let follow = self.follow_link || is_contents(&path);
         let stream_options = pb::CopyStream { path: path.clone(), follow, ..Default::default() };
         let (_sender, output) =
-            enter(&mut cx.client().await?, task, StreamKind::Copy(stream_options)).await?;
+            open_task_stream(&mut cx.client().await?, task, StreamKind::Copy(stream_options)).await?;
         let CopyPath::Local(here) = to else {
-            return receive(output, |bytes| Ok(cx.out.raw().write_all(bytes)?)).await;
+            return receive(output, |bytes| Ok(cx.out.raw_writer().write_all(bytes)?)).await;
         };
         let (sender, receiver) = mpsc::channel::<io::Result<bytes::Bytes>>(BUFFERED_MESSAGES);
         let target = Target {
             replace: false,
-            name: Some(name_of(Path::new(&path))),
-            contents: is_contents(&path),
-            archive: self.archive,
+            name: Some(base_name(Path::new(&path))),
+            contents_only: is_contents(&path),
+            preserves_owners: self.archive,
         };
         let there = std::path::absolute(here).context("cannot determine the current directory")?;
         let there = with_slash(there, here);
@@ -119,12 +123,16 @@ impl Cp {
     }
 
     async fn copy_to_task(&self, cx: &mut Context, from: CopyPath<'_>, task: &str, path: &str) -> Result<()> {
-        let mut stream_options =
-            pb::CopyStream { path: absolute(path), into: true, archive: self.archive, ..Default::default() };
+        let mut stream_options = pb::CopyStream {
+            path: absolute_task_path(path),
+            into: true,
+            archive: self.archive,
+            ..Default::default()
+        };
         let here = match from {
             CopyPath::Local(here) => {
                 let source = std::path::absolute(here).context("cannot determine the current directory")?;
-                let name = name_of(&source);
+                let name = base_name(&source);
                 stream_options.name =
                     name.into_string().map_err(|name| anyhow::anyhow!("{name:?} is not UTF-8"))?;
                 stream_options.contents = is_contents(here);
@@ -133,7 +141,7 @@ impl Cp {
             CopyPath::Stream | CopyPath::Task(..) => None,
         };
         let (sender, mut output) =
-            enter(&mut cx.client().await?, task, StreamKind::Copy(stream_options)).await?;
+            open_task_stream(&mut cx.client().await?, task, StreamKind::Copy(stream_options)).await?;
         let follow = self.follow_link || here.as_ref().is_some_and(|_| is_contents(&self.source));
         let work = tokio::task::spawn_blocking(move || -> io::Result<u64> {
             let mut writer = TaskWriter { sender, count: 0 };
@@ -164,19 +172,19 @@ impl Cp {
 
     fn print_summary(&self, cx: &mut Context, bytes: u64, message: &str) -> Result<()> {
         if !self.quiet && io::stderr().is_terminal() {
-            writeln!(cx.err, "copied {} {message}", crate::output::units::memory(bytes))?;
+            writeln!(cx.err, "copied {} {message}", crate::output::units::format_memory(bytes))?;
         }
         Ok(())
     }
 }
 
 /// A path in a task, which is always relative to the task's root directory.
-fn absolute(path: &str) -> String {
+fn absolute_task_path(path: &str) -> String {
     if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }
 }
 
 /// The name of a file; `.` for the root directory.
-fn name_of(path: &Path) -> OsString {
+fn base_name(path: &Path) -> OsString {
     path.file_name().map_or_else(|| ".".into(), Into::into)
 }
 
@@ -199,7 +207,7 @@ async fn receive(
         match message.what {
             Some(Output::Stdout(bytes)) => take(&bytes)?,
             Some(Output::ExitCode(_)) => return Ok(()),
-            Some(Output::Failed(failed)) => bail!(Failure::failed(failed.message)),
+            Some(Output::Failed(failed)) => bail!(Failure::general(failed.message)),
             _ => {}
         }
     }
@@ -221,7 +229,7 @@ async fn receive_into(
             }
             Err(status) => {
                 let _ = sender.send(Err(cut())).await;
-                return Err(rejected(&status).into());
+                return Err(failure_from_status(&status).into());
             }
         };
         match what {
@@ -235,7 +243,7 @@ async fn receive_into(
             Some(Output::ExitCode(_)) => return Ok(()),
             Some(Output::Failed(failed)) => {
                 let _ = sender.send(Err(cut())).await;
-                bail!(Failure::failed(failed.message));
+                bail!(Failure::general(failed.message));
             }
             _ => {}
         }
@@ -269,7 +277,7 @@ struct TaskWriter {
 
 impl TaskWriter {
     fn send_input(&self, what: Input) -> io::Result<()> {
-        self.sender.blocking_send(input(what)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        self.sender.blocking_send(input_message(what)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
 

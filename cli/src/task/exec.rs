@@ -1,11 +1,11 @@
 //! `rswarm exec -it web.1 sh`
 
-use super::input::{Credit, feed};
-use super::{enter, input, show};
+use super::input::{FlowControlCredit, forward_stdin};
+use super::{input_message, open_task_stream, relay_output};
 use crate::service::env_file;
-use crate::service::flags::Env;
+use crate::service::flags::EnvVarArg;
 use crate::stack::short_names;
-use crate::{Client, Context, Ended, Failure, IntoMessage, pb};
+use crate::{Client, Context, Failure, IntoMessage, SilentExit, pb};
 use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::StreamKind;
@@ -22,7 +22,7 @@ pub struct Exec {
     #[command(flatten)]
     options: ExecOptions,
     #[command(flatten)]
-    streams: Streams,
+    streams: StreamOptions,
     /// Task name (such as `web.1`), ID or ID prefix, or a service to use its first running task
     task: String,
     /// Command and its arguments
@@ -52,7 +52,7 @@ pub struct ExecOptions {
 
 /// How a command is connected to this process.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Streams {
+pub struct StreamOptions {
     /// Forward standard input
     #[arg(short, long)]
     pub interactive: bool,
@@ -77,60 +77,60 @@ impl ExecOptions {
         client: &mut Client,
         task: &str,
         command: Vec<String>,
-        streams: Streams,
+        streams: StreamOptions,
     ) -> Result<()> {
         let stdin = std::io::stdin();
         if streams.tty && streams.interactive && !self.detach && !stdin.is_terminal() {
-            let failure = Failure::failed("standard input is not a terminal");
-            bail!(failure.help("omit -t to forward input from a file or a pipe"));
+            let failure = Failure::general("standard input is not a terminal");
+            bail!(failure.with_help("omit -t to forward input from a file or a pipe"));
         }
         let stream_options = pb::ExecStream {
             args: command,
-            env: variables(&self.env_file, self.env)?,
+            env: collect_env_vars(&self.env_file, self.env)?,
             user: self.user.unwrap_or_default(),
             workdir: self.workdir.unwrap_or_default(),
             stdin: streams.interactive && !self.detach,
-            tty: streams.tty.then(window),
+            tty: streams.tty.then(window_size),
             detach: self.detach,
         };
         let with_stdin = stream_options.stdin;
-        let (sender, mut output) = enter(client, task, StreamKind::Exec(stream_options)).await?;
-        let credit = Credit::default();
+        let (sender, mut output) = open_task_stream(client, task, StreamKind::Exec(stream_options)).await?;
+        let credit = FlowControlCredit::default();
         loop {
             let message = output.message().await.into_message().with_context(|| task.to_owned())?;
             match message.and_then(|message| message.what) {
                 Some(Output::Opened(_)) if self.detach => return Ok(()),
                 Some(Output::Opened(_)) => break,
                 Some(Output::Credit(bytes)) => credit.grant(bytes),
-                Some(Output::Failed(failed)) => return Err(unstarted(cx, task, &failed)?),
+                Some(Output::Failed(failed)) => return Err(report_start_failure(cx, task, &failed)?),
                 Some(_) => {}
                 None => bail!("{task}: the node closed the connection"),
             }
         }
-        let _raw = (streams.tty && with_stdin).then(Raw::enter).flatten();
+        let _raw = (streams.tty && with_stdin).then(RawModeGuard::enable).flatten();
         if streams.tty {
             tokio::spawn(resize(sender.clone()));
         }
         if with_stdin {
             let (sender, credit) = (sender.clone(), credit.clone());
-            let forward = move || feed(&sender, &credit, |bytes| (bytes.to_vec(), false));
+            let forward = move || forward_stdin(&sender, &credit, |bytes| (bytes.to_vec(), false));
             std::thread::Builder::new().name("stdin".into()).spawn(forward)?;
         }
-        show(cx, task, "the command", &mut output, &credit).await
+        relay_output(cx, task, "the command", &mut output, &credit).await
     }
 }
 
 /// Prints why a command was not started, and returns the exit code for it.
-fn unstarted(cx: &mut Context, task: &str, failed: &pb::EnterFailed) -> Result<anyhow::Error> {
+fn report_start_failure(cx: &mut Context, task: &str, failed: &pb::EnterFailed) -> Result<anyhow::Error> {
     writeln!(cx.err, "Error: {task}: {}", failed.message)?;
-    Ok(Ended(u8::try_from(failed.code).unwrap_or(1)).into())
+    Ok(SilentExit(u8::try_from(failed.code).unwrap_or(1)).into())
 }
 
 /// The variables from env files, followed by those from options, which override them.
-fn variables(files: &[PathBuf], given: Vec<String>) -> Result<Vec<String>> {
+fn collect_env_vars(files: &[PathBuf], given: Vec<String>) -> Result<Vec<String>> {
     let mut variables = Vec::new();
     for path in files {
-        let found = env_file::read(path)?.into_iter().filter_map(Env::resolve);
+        let found = env_file::read(path)?.into_iter().filter_map(EnvVarArg::resolve);
         variables.extend(found.map(|variable| format!("{}={}", variable.name, variable.value)));
     }
     variables.extend(given.into_iter().filter_map(from_here));
@@ -145,7 +145,7 @@ fn from_here(entry: String) -> Option<String> {
     std::env::var(&entry).ok().map(|value| format!("{entry}={value}"))
 }
 
-pub(crate) fn window() -> pb::WindowSize {
+pub(crate) fn window_size() -> pb::WindowSize {
     let sizes = [termios::tcgetwinsize(std::io::stdout()), termios::tcgetwinsize(std::io::stdin())];
     let size = sizes.into_iter().flatten().find(|size| size.ws_row > 0 && size.ws_col > 0);
     let (rows, columns) = size.map_or((24, 80), |size| (size.ws_row, size.ws_col));
@@ -155,17 +155,17 @@ pub(crate) fn window() -> pb::WindowSize {
 pub(super) async fn resize(sender: mpsc::Sender<pb::EnterInput>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
     while changes.recv().await.is_some() {
-        if sender.send(input(Input::Resize(window()))).await.is_err() {
+        if sender.send(input_message(Input::Resize(window_size()))).await.is_err() {
             return;
         }
     }
 }
 
 /// This terminal in raw mode, until the value is dropped.
-pub(crate) struct Raw(Termios);
+pub(crate) struct RawModeGuard(Termios);
 
-impl Raw {
-    pub(crate) fn enter() -> Option<Self> {
+impl RawModeGuard {
+    pub(crate) fn enable() -> Option<Self> {
         let before = termios::tcgetattr(std::io::stdin()).ok()?;
         let mut raw = before.clone();
         raw.make_raw();
@@ -174,7 +174,7 @@ impl Raw {
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawModeGuard {
     fn drop(&mut self) {
         let _ = termios::tcsetattr(std::io::stdin(), OptionalActions::Drain, &self.0);
     }
@@ -202,10 +202,10 @@ mod tests {
         let words = ["exec", "--env-file", path, "-e", "A=3", "web.1", "env"];
         let exec: Exec = arguments(words).expect("it parses");
         assert_eq!(
-            variables(&exec.options.env_file, exec.options.env).expect("a file of variables"),
+            collect_env_vars(&exec.options.env_file, exec.options.env).expect("a file of variables"),
             ["A=1", "B=2", "A=3"]
         );
-        variables(&["/nothing/here".into()], Vec::new()).expect_err("there is no such file");
+        collect_env_vars(&["/nothing/here".into()], Vec::new()).expect_err("there is no such file");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Forwards standard input to a task, but only as much as the task accepts, so that signals and window sizes
 //! never wait behind input that the task does not read.
 
-use super::input;
+use super::input_message;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::enter_input::What as Input;
 use std::io::Read;
@@ -14,9 +14,9 @@ const CHUNK_BYTES: usize = 32 * 1024;
 /// Flow-control credit: the total number of bytes that the peer accepts. There is no limit until it sends one; older
 /// versions never do.
 #[derive(Clone, Default)]
-pub struct Credit(Arc<(Mutex<Option<u64>>, Condvar)>);
+pub struct FlowControlCredit(Arc<(Mutex<Option<u64>>, Condvar)>);
 
-impl Credit {
+impl FlowControlCredit {
     /// Sets the total number of bytes that the other side accepts.
     pub fn grant(&self, bytes: u64) {
         let (granted, grown) = &*self.0;
@@ -36,9 +36,9 @@ impl Credit {
 /// Forwards standard input until its end, or until `take` returns true; returns which of the two happened. The
 /// bytes that `take` returns are forwarded. Runs on a thread of its own, because a read from a terminal cannot
 /// be canceled.
-pub fn feed(
+pub fn forward_stdin(
     sender: &mpsc::Sender<pb::EnterInput>,
-    credit: &Credit,
+    credit: &FlowControlCredit,
     mut take: impl FnMut(&[u8]) -> (Vec<u8>, bool),
 ) -> bool {
     let mut stdin = std::io::stdin().lock();
@@ -49,7 +49,7 @@ pub fn feed(
         if !bytes.is_empty() {
             credit.wait(sent);
             sent += bytes.len() as u64;
-            if sender.blocking_send(input(Input::Data(bytes.into()))).is_err() {
+            if sender.blocking_send(input_message(Input::Data(bytes.into()))).is_err() {
                 return false;
             }
         }
@@ -57,7 +57,7 @@ pub fn feed(
             return true;
         }
     }
-    let _ = sender.blocking_send(input(Input::End(true)));
+    let _ = sender.blocking_send(input_message(Input::End(true)));
     false
 }
 
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn input_is_unlimited_until_the_other_side_sends_a_limit() {
-        let credit = Credit::default();
+        let credit = FlowControlCredit::default();
         credit.wait(u64::MAX);
         credit.grant(10);
         credit.wait(9);

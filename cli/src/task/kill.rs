@@ -22,7 +22,7 @@ impl Kill {
     /// Runs the command. The cluster treats a killed task like any other that exits.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        cx.each(&self.tasks, async |cx, task| {
+        cx.run_for_each(&self.tasks, async |cx, task| {
             let request = pb::TaskActionRequest {
                 task: task.to_owned(),
                 what: What::Kill.into(),

@@ -13,9 +13,9 @@ pub mod stop;
 pub mod top;
 
 use crate::local_tasks;
-use crate::{Client, Context, Ended, Failure, IntoMessage, pb};
+use crate::{Client, Context, Failure, IntoMessage, SilentExit, pb};
 use anyhow::{Context as _, Result, bail};
-use input::Credit;
+use input::FlowControlCredit;
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::enter_output::What as Output;
@@ -27,7 +27,7 @@ use tonic::Streaming;
 /// The number of input messages buffered for a slow network.
 const BUFFERED_MESSAGES: usize = 16;
 
-async fn ask(
+async fn request_task_action(
     client: &mut Client,
     task: &str,
     what: pb::task_action_request::What,
@@ -41,7 +41,7 @@ async fn send(client: &mut Client, request: pb::TaskActionRequest) -> Result<pb:
 }
 
 /// Opens a stream into a task. Returns a sender for its input, and its output.
-async fn enter(
+async fn open_task_stream(
     client: &mut Client,
     task: &str,
     stream_options: StreamKind,
@@ -49,14 +49,16 @@ async fn enter(
     let open = |task: String| {
         let (sender, receiver) = mpsc::channel(BUFFERED_MESSAGES);
         // The channel is empty, so this cannot fail.
-        let _ = sender
-            .try_send(input(Input::Open(pb::EnterOpen { task, stream_kind: Some(stream_options.clone()) })));
+        let _ = sender.try_send(input_message(Input::Open(pb::EnterOpen {
+            task,
+            stream_kind: Some(stream_options.clone()),
+        })));
         (sender, ReceiverStream::new(receiver))
     };
     let (mut sender, messages) = open(task.into());
     let mut response = client.tasks.enter(messages).await;
     if response.as_ref().is_err_and(local_tasks::is_without_leader)
-        && let Some(id) = local_tasks::running_task(client, task).await
+        && let Some(id) = local_tasks::find_running_task(client, task).await
     {
         let messages;
         (sender, messages) = open(id);
@@ -65,32 +67,32 @@ async fn enter(
     Ok((sender, response.into_message().with_context(|| task.to_owned())?))
 }
 
-fn input(what: Input) -> pb::EnterInput {
+fn input_message(what: Input) -> pb::EnterInput {
     pb::EnterInput { what: Some(what) }
 }
 
 /// Prints the output of a process in a task, and exits with its exit code. `subject` names the process in errors.
-async fn show(
+async fn relay_output(
     cx: &mut Context,
     task: &str,
     subject: &str,
     output: &mut Streaming<pb::EnterOutput>,
-    credit: &Credit,
+    credit: &FlowControlCredit,
 ) -> Result<()> {
     while let Some(message) = output.message().await.into_message().with_context(|| task.to_owned())? {
         match message.what {
             Some(Output::Stdout(bytes)) => {
-                cx.out.raw().write_all(&bytes)?;
+                cx.out.raw_writer().write_all(&bytes)?;
                 cx.out.flush()?;
             }
             Some(Output::Stderr(bytes)) => {
-                cx.err.raw().write_all(&bytes)?;
+                cx.err.raw_writer().write_all(&bytes)?;
                 cx.err.flush()?;
             }
             Some(Output::Credit(bytes)) => credit.grant(bytes),
             Some(Output::ExitCode(0)) => return Ok(()),
-            Some(Output::ExitCode(code)) => bail!(Ended(u8::try_from(code).unwrap_or(1))),
-            Some(Output::Failed(failed)) => bail!(Failure::failed(format!("{task}: {}", failed.message))),
+            Some(Output::ExitCode(code)) => bail!(SilentExit(u8::try_from(code).unwrap_or(1))),
+            Some(Output::Failed(failed)) => bail!(Failure::general(format!("{task}: {}", failed.message))),
             _ => {}
         }
     }

@@ -1,6 +1,6 @@
 //! `rswarm pause web.1` and `rswarm unpause web.1`
 
-use super::ask;
+use super::request_task_action;
 use crate::Context;
 use anyhow::Result;
 use rswarm_proto::v1::task_action_request::What;
@@ -24,20 +24,20 @@ pub struct Unpause {
 
 impl Pause {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        each(cx, &self.tasks, What::Pause).await
+        run_task_action(cx, &self.tasks, What::Pause).await
     }
 }
 
 impl Unpause {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        each(cx, &self.tasks, What::Unpause).await
+        run_task_action(cx, &self.tasks, What::Unpause).await
     }
 }
 
-async fn each(cx: &mut Context, tasks: &[String], what: What) -> Result<()> {
+async fn run_task_action(cx: &mut Context, tasks: &[String], what: What) -> Result<()> {
     let mut client = cx.client().await?;
-    cx.each(tasks, async |cx, task| {
-        ask(&mut client, task, what).await?;
+    cx.run_for_each(tasks, async |cx, task| {
+        request_task_action(&mut client, task, what).await?;
         Ok(writeln!(cx.out, "{task}")?)
     })
     .await

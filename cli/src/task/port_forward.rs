@@ -1,6 +1,6 @@
 //! `rswarm port-forward web.1 8080:80`
 
-use super::{enter, input};
+use super::{input_message, open_task_stream};
 use crate::stack::short_names::expand_to_task;
 use crate::{Client, Context, IntoMessage, pb};
 use anyhow::{Context as _, Result, bail};
@@ -27,16 +27,16 @@ pub struct PortForward {
     task: String,
     /// Local and task port; a local port of 0 picks a free one, and a single number is used for both
     #[arg(required = true, value_name = "[LOCAL:]REMOTE")]
-    ports: Vec<Ports>,
+    ports: Vec<PortMapping>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Ports {
+struct PortMapping {
     local: u16,
     remote: u16,
 }
 
-impl FromStr for Ports {
+impl FromStr for PortMapping {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -55,9 +55,9 @@ impl PortForward {
         let mut client = cx.client().await?;
         let task = expand_to_task(cx, &mut client, &self.task).await?;
         // Check that the task exists, so that an error appears immediately and not on the first connection.
-        super::ask(&mut client, &task, pb::task_action_request::What::Top).await?;
+        super::request_task_action(&mut client, &task, pb::task_action_request::What::Top).await?;
         let (problem, mut problems) = mpsc::channel::<String>(16);
-        for Ports { local, remote } in self.ports {
+        for PortMapping { local, remote } in self.ports {
             let listener = TcpListener::bind((self.address, local)).await;
             let listener = listener.with_context(|| format!("cannot listen on {}:{local}", self.address))?;
             writeln!(cx.out, "Forwarding from {} -> {remote}", listener.local_addr()?)?;
@@ -99,17 +99,17 @@ async fn listen(
 
 async fn forward_connection(stream: TcpStream, mut client: Client, task: &str, port: u16) -> Result<()> {
     let stream_options = StreamKind::Forward(pb::ForwardStream { port: port.into() });
-    let (sender, mut output) = enter(&mut client, task, stream_options).await?;
+    let (sender, mut output) = open_task_stream(&mut client, task, stream_options).await?;
     let (mut reader, mut writer) = stream.into_split();
     let inward = tokio::spawn(async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = reader.read(&mut buffer).await {
             let data = bytes::Bytes::copy_from_slice(&buffer[..count]);
-            if sender.send(input(Input::Data(data))).await.is_err() {
+            if sender.send(input_message(Input::Data(data))).await.is_err() {
                 return;
             }
         }
-        let _ = sender.send(input(Input::End(true))).await;
+        let _ = sender.send(input_message(Input::End(true))).await;
         // The response may take longer, so the stream stays open until the other side closes it.
         sender.closed().await;
     });
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn ports_are_a_pair_or_one_for_both() {
-        let parsed = |text: &str| text.parse::<Ports>().map(|ports| (ports.local, ports.remote)).ok();
+        let parsed = |text: &str| text.parse::<PortMapping>().map(|ports| (ports.local, ports.remote)).ok();
         assert_eq!(parsed("8080:80"), Some((8080, 80)));
         assert_eq!(parsed("80"), Some((80, 80)));
         assert_eq!(parsed("0:80"), Some((0, 80)));

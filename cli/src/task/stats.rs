@@ -1,8 +1,8 @@
 //! `rswarm stats`
 
-use super::ask;
-use crate::output::units::{memory, size};
-use crate::output::{Listing, Options, Struct};
+use super::request_task_action;
+use crate::output::units::{format_memory, size};
+use crate::output::{ListFormat, ListOptions, Struct};
 use crate::{Client, Context, pb};
 use anyhow::Result;
 use futures_util::future::join_all;
@@ -13,7 +13,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 /// The sampling interval, over which CPU usage is calculated.
-const INTERVAL: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Display live resource usage of running tasks
 #[derive(Debug, clap::Args)]
@@ -35,7 +35,7 @@ pub struct Stats {
     all: bool,
 }
 
-const LISTING: Listing = Listing {
+const LISTING: ListFormat = ListFormat {
     columns: &[
         ("ID", "TASK ID"),
         ("Container", "CONTAINER"),
@@ -52,30 +52,30 @@ const LISTING: Listing = Listing {
         ("OOMKills", "OOM KILLS"),
     ],
     table: "{{.ID}}\t{{.Name}}\t{{.CPUPerc}}\t{{.MemUsage}}\t{{.MemPerc}}\t{{.NetIO}}\t{{.BlockIO}}\t{{.PIDs}}",
-    raw: "task_id: {{.ID}}\nname: {{.Name}}\ncpu: {{.CPUPerc}}\nmemory: {{.MemUsage}}\n",
+    raw_template: "task_id: {{.ID}}\nname: {{.Name}}\ncpu: {{.CPUPerc}}\nmemory: {{.MemUsage}}\n",
 };
 
 impl Stats {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let options = Options { format: self.format.clone(), ..Options::default() };
-        let mut before = sample(&mut client, &self.of).await?;
+        let options = ListOptions { format: self.format.clone(), ..ListOptions::default() };
+        let mut before = sample_usage(&mut client, &self.of).await?;
         if let Ok(status) = client.status_without_headroom().await {
             let unmeasured =
                 status.problem_details.iter().filter(|problem| problem.kind == Kind::Cgroup.word());
-            cx.warn(&Vec::from_iter(
+            cx.print_warnings(&Vec::from_iter(
                 unmeasured.map(|problem| format!("node {}: {}", problem.name, problem.message)),
             ))?;
         }
         loop {
-            tokio::time::sleep(INTERVAL).await;
-            let now = sample(&mut client, &self.of).await?;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            let now = sample_usage(&mut client, &self.of).await?;
             let rows: Vec<Struct> =
-                now.values().map(|response| row(response, before.get(&response.task_id))).collect();
+                now.values().map(|response| table_row(response, before.get(&response.task_id))).collect();
             let text = LISTING.print(&rows, "ID", &options)?;
-            if cx.live && !self.no_stream {
+            if cx.is_terminal && !self.no_stream {
                 // Moves to the top left corner, and erases the screen.
-                cx.out.raw().write_all(b"\x1b[H\x1b[J")?;
+                cx.out.raw_writer().write_all(b"\x1b[H\x1b[J")?;
             }
             cx.print(&text)?;
             cx.out.flush()?;
@@ -88,7 +88,10 @@ impl Stats {
 }
 
 /// Resource usage by task ID. Omits tasks that exit in the meantime.
-async fn sample(client: &mut Client, of: &[String]) -> Result<BTreeMap<String, pb::TaskActionResponse>> {
+async fn sample_usage(
+    client: &mut Client,
+    of: &[String],
+) -> Result<BTreeMap<String, pb::TaskActionResponse>> {
     let services = client.services(&[]).await?.services;
     let named = |name: &String| {
         services.iter().any(|service| {
@@ -108,12 +111,12 @@ async fn sample(client: &mut Client, of: &[String]) -> Result<BTreeMap<String, p
     let running = found.into_iter().filter(|task| task.observed() == pb::Observed::Running);
     let responses = join_all(running.map(|task| {
         let mut client = client.clone();
-        async move { ask(&mut client, &task.id, What::Stats).await }
+        async move { request_task_action(&mut client, &task.id, What::Stats).await }
     }));
     Ok(responses.await.into_iter().flatten().map(|response| (response.task_id.clone(), response)).collect())
 }
 
-fn row(response: &pb::TaskActionResponse, before: Option<&pb::TaskActionResponse>) -> Struct {
+fn table_row(response: &pb::TaskActionResponse, before: Option<&pb::TaskActionResponse>) -> Struct {
     let now = response.usage.unwrap_or_default();
     let earlier = before.and_then(|before| before.usage).filter(|earlier| earlier.at_ns < now.at_ns);
     // For a task that has just started, there is no earlier measurement.
@@ -138,7 +141,10 @@ fn row(response: &pb::TaskActionResponse, before: Option<&pb::TaskActionResponse
         .with("Name", response.task_name.as_str())
         .with("Node", response.node_name.as_str())
         .with("CPUPerc", busy.map_or("--".to_owned(), percent))
-        .with("MemUsage", format!("{} / {}", memory(now.memory_bytes), memory(now.memory_limit_bytes)))
+        .with(
+            "MemUsage",
+            format!("{} / {}", format_memory(now.memory_bytes), format_memory(now.memory_limit_bytes)),
+        )
         .with("MemPerc", percent(now.memory_bytes as f64 * 100.0 / limit as f64))
         .with("NetIO", format!("{} / {}", size(now.received_bytes), size(now.sent_bytes)))
         .with("BlockIO", format!("{} / {}", size(now.read_bytes), size(now.written_bytes)))
@@ -172,9 +178,9 @@ mod tests {
             ..Default::default()
         };
         let (before, now) = (response(1_000_000_000, 0), response(3_000_000_000, 3_000_000_000));
-        let rows = [row(&now, Some(&before)), row(&now, None)];
+        let rows = [table_row(&now, Some(&before)), table_row(&now, None)];
         let format = "{{.Name}} {{.CPUPerc}} {{.MemUsage}} {{.MemPerc}} {{.NetIO}} {{.PIDs}} {{.Pressure}}";
-        let options = Options { format: Some(format.into()), ..Options::default() };
+        let options = ListOptions { format: Some(format.into()), ..ListOptions::default() };
         expect![[r"
             web.1 150.00% 64MiB / 256MiB 25.00% 1.2kB / 0B 3 12.34% / 0.00% / 0.05%
             web.1 -- 64MiB / 256MiB 25.00% 1.2kB / 0B 3 12.34% / 0.00% / 0.05%

@@ -25,7 +25,7 @@ impl Stop {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let grace_ns = self.timeout.map(|seconds| u64::from(seconds) * 1_000_000_000);
-        cx.each(&self.tasks, async |cx, task| {
+        cx.run_for_each(&self.tasks, async |cx, task| {
             let request = pb::TaskActionRequest {
                 task: task.to_owned(),
                 what: What::Stop.into(),

@@ -1,8 +1,8 @@
 //! `rswarm top web.1`
 
-use super::ask;
+use super::request_task_action;
 use crate::output::table;
-use crate::output::units::{now_ms, rfc3339};
+use crate::output::units::{format_rfc3339, now_ms};
 use crate::stack::short_names::expand_to_task;
 use crate::{Context, Failure, pb};
 use anyhow::Result;
@@ -20,8 +20,9 @@ impl Top {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let task = expand_to_task(cx, &mut client, &self.task).await?;
-        let response =
-            ask(&mut client, &task, What::Top).await.map_err(|error| with_kubectl_tip(error, &task))?;
+        let response = request_task_action(&mut client, &task, What::Top)
+            .await
+            .map_err(|error| with_kubectl_tip(error, &task))?;
         cx.print(&render(&response.processes, now_ms()))
     }
 }
@@ -33,7 +34,7 @@ fn with_kubectl_tip(error: anyhow::Error, task: &str) -> anyhow::Error {
         "pod" | "pods" => "`rswarm stats` shows the resource usage of tasks",
         _ => return error,
     };
-    Failure::failed(error.root_cause().to_string()).help(tip).into()
+    Failure::general(error.root_cause().to_string()).with_help(tip).into()
 }
 
 fn render(processes: &[pb::TaskProcess], now_ms: u64) -> String {
@@ -41,7 +42,7 @@ fn render(processes: &[pb::TaskProcess], now_ms: u64) -> String {
     for process in processes {
         let age_ms = now_ms.saturating_sub(process.started_at_ms).max(1);
         let busy = (process.cpu_ns / 10_000 / age_ms).min(99);
-        let stamp = rfc3339(process.started_at_ms * 1_000_000);
+        let stamp = format_rfc3339(process.started_at_ms * 1_000_000);
         // The time for processes of the last 24 hours, and the date for older ones.
         let started = match age_ms < 24 * 60 * 60 * 1000 {
             true => stamp.get(11..16),
@@ -55,7 +56,7 @@ fn render(processes: &[pb::TaskProcess], now_ms: u64) -> String {
         let started = started.unwrap_or_default();
         text += &format!("{uid}\t{pid}\t{ppid}\t{busy}\t{started}\t{tty}\t{time}\t{command}\n");
     }
-    table::align(&text)
+    table::align_columns(&text)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use rswarm_proto::v1 as pb;
 use serde_json::Value as Json;
 
 /// An image, as `image inspect` shows it.
-pub fn details(details: &pb::ImageDetails) -> Result<Value> {
+pub fn image_view(details: &pb::ImageDetails) -> Result<Value> {
     let config: Json =
         serde_json::from_slice(&details.config).context("the image configuration is corrupt")?;
     let text = |name: &str| config.get(name).and_then(Json::as_str).unwrap_or_default().to_owned();
@@ -21,9 +21,9 @@ pub fn details(details: &pb::ImageDetails) -> Result<Value> {
         .with("Comment", text("comment"))
         .with("Created", text("created"))
         .with("Author", text("author"))
-        .with("Config", process(config.get("config").unwrap_or(&Json::Null)))
+        .with("Config", process_config_view(config.get("config").unwrap_or(&Json::Null)))
         .with("Architecture", text("architecture"))
-        .maybe("Variant", text("variant"))
+        .with_nonempty("Variant", text("variant"))
         .with("Os", text("os"))
         .with("Size", Value::Int(i64::try_from(image.size_bytes).unwrap_or(i64::MAX)))
         .with("RootFS", root)
@@ -32,7 +32,7 @@ pub fn details(details: &pb::ImageDetails) -> Result<Value> {
 
 /// The image's settings for its process. The standard fields are there even if they are empty, so that a template
 /// can refer to them.
-fn process(config: &Json) -> Struct {
+fn process_config_view(config: &Json) -> Struct {
     const STANDARD_FIELDS: [&str; 9] =
         ["User", "ExposedPorts", "Env", "Entrypoint", "Cmd", "Volumes", "WorkingDir", "StopSignal", "Labels"];
     let field = |name: &str| config.get(name).map_or(Value::Nil, from_json);

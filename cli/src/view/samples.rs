@@ -6,20 +6,20 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// 2026-11-20T23:07:07Z, three minutes after all sample objects were created.
-pub const NOW: u64 = 1_795_216_027_000;
+pub const NOW_MS: u64 = 1_795_216_027_000;
 
-const THEN: Timestamp = Timestamp(NOW - 180_000);
+const CREATED_AT: Timestamp = Timestamp(NOW_MS - 180_000);
 
-fn meta(number: u64) -> Meta {
-    Meta { number, version: 7, created_at: THEN, updated_at: THEN }
+fn sample_meta(number: u64) -> Meta {
+    Meta { number, version: 7, created_at: CREATED_AT, updated_at: CREATED_AT }
 }
 
 /// A node; those with an id below 10 are managers.
-pub fn node(hostname: &str, id: u64) -> Node {
+pub fn sample_node(hostname: &str, id: u64) -> Node {
     let manager = id < 10;
     Node {
         id: NodeId(id),
-        meta: meta(id),
+        meta: sample_meta(id),
         hostname: hostname.into(),
         addr: format!("10.0.0.{id}:2377"),
         role: if manager { Role::Manager } else { Role::Worker },
@@ -28,7 +28,7 @@ pub fn node(hostname: &str, id: u64) -> Node {
         labels: Labels::new(),
         taints: Vec::new(),
         status: NodeStatus::Ready,
-        status_since: THEN,
+        status_since: CREATED_AT,
         message: String::new(),
         description: Description {
             capacity: Resources { nano_cpus: 2_000_000_000, memory_bytes: 4 << 30 },
@@ -54,7 +54,7 @@ pub fn node(hostname: &str, id: u64) -> Node {
 }
 
 /// A service of three replicas that uses most settings.
-pub fn service(name: &str) -> Service {
+pub fn sample_service(name: &str) -> Service {
     let network = "000000000000n".parse().expect("an id");
     let mut container = ContainerSpec::new("rswarm/demo:1");
     container.image_digest =
@@ -95,14 +95,14 @@ pub fn service(name: &str) -> Service {
     }];
     Service {
         id: "000000000000c".parse().expect("an id"),
-        meta: meta(3),
+        meta: sample_meta(3),
         spec,
         author: "ann@n1".into(),
-        spec_since: THEN,
+        spec_since: CREATED_AT,
         revision: 1,
         previous: Vec::new(),
         spec_version: 1,
-        version_since: THEN,
+        version_since: CREATED_AT,
         expired_at: None,
         endpoint: Endpoint {
             vips: [(network, Ipv4Addr::new(10, 0, 1, 2))].into(),
@@ -126,11 +126,12 @@ pub fn service(name: &str) -> Service {
 }
 
 /// The second version of a secret or a config.
-pub fn content(kind: ContentKind, name: &str) -> Content {
-    let version = |payload, size| ContentVersion { payload: PayloadId(payload), size, created_at: THEN };
+pub fn sample_content(kind: ContentKind, name: &str) -> Content {
+    let version =
+        |payload, size| ContentVersion { payload: PayloadId(payload), size, created_at: CREATED_AT };
     Content {
         id: ContentId(5),
-        meta: meta(5),
+        meta: sample_meta(5),
         kind,
         name: name.into(),
         labels: [("tier".into(), "front".into())].into(),
@@ -141,7 +142,7 @@ pub fn content(kind: ContentKind, name: &str) -> Content {
 }
 
 /// A network with every default.
-pub fn network() -> Network {
+pub fn sample_network() -> Network {
     Network {
         id: NetworkId(1),
         meta: Meta::default(),
@@ -160,11 +161,11 @@ pub fn network() -> Network {
 }
 
 /// A task of the sample service.
-pub fn task(id: u64, slot: u32, node: Option<u64>, desired: Desired, observed: Observed) -> Task {
-    let service = service("web");
+pub fn sample_task(id: u64, slot: u32, node: Option<u64>, desired: Desired, observed: Observed) -> Task {
+    let service = sample_service("web");
     Task {
         id: TaskId(id),
-        meta: meta(id),
+        meta: sample_meta(id),
         service: service.id,
         service_name: "web".into(),
         slot: Slot::Replica(slot),
@@ -173,11 +174,11 @@ pub fn task(id: u64, slot: u32, node: Option<u64>, desired: Desired, observed: O
         node: node.map(NodeId),
         desired,
         observed,
-        status: TaskStatus { at: THEN, ..TaskStatus::default() },
+        status: TaskStatus { at: CREATED_AT, ..TaskStatus::default() },
         addresses: Vec::new(),
-        claims: Claims::new(),
+        claims: ResourceClaims::new(),
         note: String::new(),
-        start_at: THEN,
+        start_at: CREATED_AT,
         restarts: 0,
         failures: 0,
         history: Vec::new(),

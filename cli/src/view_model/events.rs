@@ -47,32 +47,32 @@ pub struct Event {
 
 /// The recent events, and a notification of new ones.
 #[derive(Debug, Default)]
-pub struct Events {
-    last: Mutex<Last>,
-    happened: Notify,
+pub struct EventFeed {
+    state: Mutex<FeedState>,
+    new_event: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Last {
+struct FeedState {
     events: BTreeMap<EventPosition, Event>,
     /// The position of the event that was read last.
-    at: EventPosition,
+    position: EventPosition,
     /// The services affected by events since the last refresh.
-    changed: ChangedServices,
+    changed_services: ChangedServices,
 }
 
-impl Events {
+impl EventFeed {
     /// Reads the cluster's events as they happen, until the future is dropped.
-    pub async fn follow(&self, mut client: Client) {
+    pub async fn watch_cluster(&self, mut client: Client) {
         loop {
             let since_ms = now_ms().saturating_sub(EVENT_WINDOW_MS);
             let request = pb::EventsRequest { since_ms, until_ms: 0, follow: true };
             if let Ok(response) = client.events.events(request).await {
                 let mut batches = response.into_inner();
-                self.lock().at = EventPosition::default();
+                self.lock().position = EventPosition::default();
                 while let Ok(Some(batch)) = batches.message().await {
                     self.lock().add(batch.events);
-                    self.happened.notify_one();
+                    self.new_event.notify_one();
                 }
             }
             sleep(RESUBSCRIBE_DELAY).await;
@@ -81,37 +81,37 @@ impl Events {
 
     /// Waits until the next refresh is due, given how long the last one took.
     pub async fn wait_for_next_refresh(&self, took: Duration) {
-        wait_for_next_refresh(took, &self.happened).await;
+        wait_for_next_refresh(took, &self.new_event).await;
     }
 
     /// The recent events, oldest first.
-    pub fn last(&self) -> BTreeMap<EventPosition, Event> {
+    pub fn recent_events(&self) -> BTreeMap<EventPosition, Event> {
         self.lock().events.clone()
     }
 
     /// The services affected by events since the last call.
     pub(super) fn take_changed(&self) -> ChangedServices {
-        std::mem::take(&mut self.lock().changed)
+        std::mem::take(&mut self.lock().changed_services)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Last> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, FeedState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Last {
+impl FeedState {
     /// Adds events in the order of the log.
     fn add(&mut self, events: Vec<pb::Event>) {
         for event in events {
             match event.r#type.as_str() {
-                "node" => self.changed.affects_all = true,
-                "service" => self.changed.add(&event.id),
-                _ if !event.service.is_empty() => self.changed.add(&event.service),
+                "node" => self.changed_services.affects_all = true,
+                "service" => self.changed_services.add(&event.id),
+                _ if !event.service.is_empty() => self.changed_services.add(&event.service),
                 _ => {}
             }
-            let (index, position) = self.at;
-            self.at = (event.index, if event.index == index { position + 1 } else { 0 });
-            self.events.insert(self.at, event.into());
+            let (index, position) = self.position;
+            self.position = (event.index, if event.index == index { position + 1 } else { 0 });
+            self.events.insert(self.position, event.into());
             if self.events.len() > EVENTS_MAX {
                 self.events.pop_first();
             }
@@ -146,10 +146,10 @@ mod tests {
 
     #[test]
     fn events_that_are_read_again_are_there_once() {
-        let mut last = Last::default();
+        let mut last = FeedState::default();
         let all = [event(3, "create"), event(3, "start"), event(4, "die")];
         last.add(all.to_vec());
-        last.at = EventPosition::default();
+        last.position = EventPosition::default();
         last.add(all[..1].to_vec());
         last.add(all[1..].to_vec());
         let actions = last.events.iter().map(|(position, event)| (*position, event.action.as_str()));
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn events_name_the_services_whose_tasks_have_changed() {
-        let events = Events::default();
+        let events = EventFeed::default();
         let of = |kind: &str| pb::Event { r#type: kind.into(), id: "db".into(), ..Default::default() };
         events.lock().add(vec![
             pb::Event { service: "web".into(), ..event(1, "die") },
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn only_the_last_events_are_kept() {
-        let mut last = Last::default();
+        let mut last = FeedState::default();
         last.add((1..=EVENTS_MAX as u64 + 5).map(|index| event(index, "start")).collect());
         assert_eq!(last.events.len(), EVENTS_MAX);
         assert_eq!(last.events.first_key_value().map(|(position, _)| *position), Some((6, 0)));

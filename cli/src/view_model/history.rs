@@ -7,7 +7,7 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// The sentinel value for a step without a measurement.
-const MISSING: u32 = u32::MAX;
+const MISSING_SAMPLE: u32 = u32::MAX;
 
 /// The resource usage of a task or a node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -26,19 +26,19 @@ pub struct UsageSeries {
 
 /// Fetches from these nodes the usage of the given tasks or, if there are none, of the nodes themselves. `day` selects
 /// the last day instead of the last hour.
-pub async fn history(
+pub async fn fetch_usage_history(
     client: &mut Client,
     nodes: Vec<String>,
     tasks: &BTreeSet<String>,
     day: bool,
 ) -> Vec<UsageSeries> {
     let request = pb::UseRequest { history: true, day, ..Default::default() };
-    let measured = usage::measure(client, nodes, request).await;
-    measured.into_values().flat_map(|node| of_node(node, tasks)).collect()
+    let measured = usage::fetch_node_usage(client, nodes, request).await;
+    measured.into_values().flat_map(|node| series_from_node(node, tasks)).collect()
 }
 
 /// The requested series. A node that runs an older version has none.
-fn of_node(node: pb::NodeUsage, tasks: &BTreeSet<String>) -> Vec<UsageSeries> {
+fn series_from_node(node: pb::NodeUsage, tasks: &BTreeSet<String>) -> Vec<UsageSeries> {
     let Some(pb::UseHistory { end_ms, step_ms, series }) = node.r#use.and_then(|all| all.history) else {
         return Vec::new();
     };
@@ -46,7 +46,8 @@ fn of_node(node: pb::NodeUsage, tasks: &BTreeSet<String>) -> Vec<UsageSeries> {
         true => series.task.is_empty(),
         false => tasks.contains(&series.task),
     };
-    let values = |all: Vec<u32>| all.into_iter().map(|value| (value != MISSING).then_some(value)).collect();
+    let values =
+        |all: Vec<u32>| all.into_iter().map(|value| (value != MISSING_SAMPLE).then_some(value)).collect();
     let used = |series: pb::UseSeries| UsageSeries {
         id: if series.task.is_empty() { node.node.clone() } else { series.task },
         end_ms,
@@ -65,19 +66,19 @@ mod tests {
     fn the_machine_is_shown_unless_tasks_are_named() {
         let series = |task: &str| pb::UseSeries {
             task: task.into(),
-            milli_cpus: vec![250, MISSING],
-            memory_kib: vec![1, MISSING],
+            milli_cpus: vec![250, MISSING_SAMPLE],
+            memory_kib: vec![1, MISSING_SAMPLE],
         };
         let history = pb::UseHistory { end_ms: 9, step_ms: 10_000, series: vec![series(""), series("t1")] };
         let r#use = Some(pb::NodeUse { history: Some(history), ..Default::default() });
         let node = pb::NodeUsage { node: "n1".into(), r#use, ..Default::default() };
         let ids = |tasks: &[&str]| {
-            let used = of_node(node.clone(), &tasks.iter().map(|task| (*task).to_owned()).collect());
+            let used = series_from_node(node.clone(), &tasks.iter().map(|task| (*task).to_owned()).collect());
             used.into_iter().map(|one| one.id).collect::<Vec<_>>()
         };
         assert_eq!(ids(&[]), ["n1"]);
         assert_eq!(ids(&["t1", "t2"]), ["t1"]);
-        assert_eq!(of_node(node.clone(), &BTreeSet::new())[0].milli_cpus, [Some(250), None]);
-        assert!(of_node(pb::NodeUsage::default(), &BTreeSet::new()).is_empty());
+        assert_eq!(series_from_node(node.clone(), &BTreeSet::new())[0].milli_cpus, [Some(250), None]);
+        assert!(series_from_node(pb::NodeUsage::default(), &BTreeSet::new()).is_empty());
     }
 }

@@ -10,17 +10,17 @@ mod pace;
 mod service;
 mod task;
 
-pub use events::{Event, EventPosition, Events};
-pub use history::{UsageSeries, history};
+pub use events::{Event, EventFeed, EventPosition};
+pub use history::{UsageSeries, fetch_usage_history};
 pub use known::TaskCache;
 pub use node::Node;
-pub use service::{Service, Update};
+pub use service::{Service, ServiceUpdate};
 pub use task::Task;
 
-use crate::service::hostnames::label_routes;
+use crate::service::hostnames::fetch_label_routes;
 use crate::{Failure, pb};
 use known::ChangedServices;
-use rswarm_client::{Ages, Client, checked, one};
+use rswarm_client::{Client, SharedResponseAge, decode_all, decode_one};
 use rswarm_control::model;
 use rswarm_proto::convert::Tasks;
 use serde::Serialize;
@@ -33,7 +33,7 @@ const STALE_AFTER: Duration = Duration::from_secs(2);
 
 /// The responses from which a snapshot is built.
 #[derive(Clone, Debug, Default)]
-pub struct Responses {
+pub struct SnapshotResponses {
     /// The state of the daemon's node.
     pub status: pb::StatusResponse,
     /// All services.
@@ -43,10 +43,10 @@ pub struct Responses {
     /// All tasks.
     pub tasks: pb::ListTasksResponse,
     /// The time since this state was last confirmed as current.
-    pub unconfirmed: Duration,
+    pub staleness: Duration,
 }
 
-impl Responses {
+impl SnapshotResponses {
     /// Checks that the daemon can serve these requests.
     ///
     /// # Errors
@@ -54,8 +54,8 @@ impl Responses {
     pub async fn check(client: &mut Client) -> Result<(), Failure> {
         let status = client.brief_status().await?;
         if status.state() == pb::status_response::State::Active && status.role() == pb::Role::Worker {
-            let failure = Failure::failed("this node is a worker and can only see its own tasks");
-            return Err(failure.help("run the command on a manager; `rswarm status` lists them"));
+            let failure = Failure::general("this node is a worker and can only see its own tasks");
+            return Err(failure.with_help("run the command on a manager; `rswarm status` lists them"));
         }
         Ok(())
     }
@@ -63,7 +63,7 @@ impl Responses {
     /// Queries the daemon. `ages` must be the handle that the client was created with, which allows stale reads.
     async fn fetch(
         client: &mut Client,
-        ages: &Ages,
+        ages: &SharedResponseAge,
         cache: &mut TaskCache,
         changed: ChangedServices,
     ) -> rswarm_client::Result<Self> {
@@ -76,11 +76,11 @@ impl Responses {
         }
         let brief = pb::ListServicesRequest { previous_max: Some(0), ..Default::default() };
         let services = client.control.list_services(brief).await?.into_inner();
-        let routes = label_routes(client, &services.services).await;
+        let routes = fetch_label_routes(client, &services.services).await;
         let tasks = cache.refresh(client, changed).await?;
         let age = *ages.lock().unwrap_or_else(PoisonError::into_inner);
         let unconfirmed = age.and_then(|age| age.staleness).unwrap_or_default();
-        Ok(Self { status, services, routes, tasks, unconfirmed })
+        Ok(Self { status, services, routes, tasks, staleness: unconfirmed })
     }
 }
 
@@ -170,13 +170,13 @@ impl Snapshot {
     ///
     /// # Errors
     /// If the daemon has another version and its responses cannot be decoded.
-    pub fn new(responses: Responses) -> rswarm_client::Result<Self> {
-        let Responses { status, services, routes, tasks, unconfirmed } = responses;
-        let (problems, count) = problems(&status);
-        let nodes: Vec<model::Node> = checked(status.nodes.clone())?;
-        let of_services: Vec<model::Service> = checked(services.services)?;
+    pub fn new(responses: SnapshotResponses) -> rswarm_client::Result<Self> {
+        let SnapshotResponses { status, services, routes, tasks, staleness: unconfirmed } = responses;
+        let (problems, count) = collect_problems(&status);
+        let nodes: Vec<model::Node> = decode_all(status.nodes.clone())?;
+        let of_services: Vec<model::Service> = decode_all(services.services)?;
         let lost: BTreeSet<String> = tasks.lost_nodes.into_iter().collect();
-        let Tasks(of_tasks) = one(tasks.tasks)?;
+        let Tasks(of_tasks) = decode_one(tasks.tasks)?;
 
         let impairs = |problem: &&Problem| problem.of == "service" && problem.severity != "warning";
         let impaired: BTreeSet<String> =
@@ -189,7 +189,7 @@ impl Snapshot {
             let is_impaired = impaired.contains(&id);
             (id, Service::new(service, status, &routes, is_impaired))
         });
-        let reserved = node::reserved(&of_tasks);
+        let reserved = node::reservations_by_node(&of_tasks);
         let node_views = nodes.iter().map(|node| {
             let reserved = reserved.get(&node.id).copied().unwrap_or_default();
             let id = node.id.to_string();
@@ -197,10 +197,10 @@ impl Snapshot {
             (id, Node::new(node, is_leader, reserved))
         });
         Ok(Self {
-            cluster: cluster(&status, count, unconfirmed),
+            cluster: cluster_summary(&status, count, unconfirmed),
             nodes: node_views.collect(),
             services: service_views.collect(),
-            tasks: task::all(&of_tasks, &of_services, &lost),
+            tasks: task::visible_tasks(&of_tasks, &of_services, &lost),
             problems,
             events: BTreeMap::new(),
         })
@@ -210,8 +210,8 @@ impl Snapshot {
     pub async fn refresh(
         &mut self,
         client: &mut Client,
-        ages: &Ages,
-        events: &Events,
+        ages: &SharedResponseAge,
+        events: &EventFeed,
         cache: &mut TaskCache,
     ) {
         let mut changed = events.take_changed();
@@ -220,24 +220,24 @@ impl Snapshot {
             .values()
             .filter(|task| !matches!(task.display_status, DisplayStatus::Good | DisplayStatus::Ended));
         unsettled.for_each(|task| changed.add(&task.service));
-        match Responses::fetch(client, ages, cache, changed).await.and_then(Self::new) {
+        match SnapshotResponses::fetch(client, ages, cache, changed).await.and_then(Self::new) {
             Ok(snapshot) => *self = snapshot,
             Err(error) => {
                 *cache = TaskCache::default();
-                self.cluster.problem = error.what;
+                self.cluster.problem = error.message;
             }
         }
-        self.events = events.last();
+        self.events = events.recent_events();
     }
 
     /// An empty snapshot with the reason why the cluster's state is unavailable.
-    pub fn unknown(problem: impl Into<String>) -> Self {
+    pub fn unavailable(problem: impl Into<String>) -> Self {
         let cluster = Cluster { problem: problem.into(), ..Cluster::default() };
         Self { cluster, ..Self::default() }
     }
 }
 
-fn cluster(status: &pb::StatusResponse, problems: u32, unconfirmed: Duration) -> Cluster {
+fn cluster_summary(status: &pb::StatusResponse, problems: u32, unconfirmed: Duration) -> Cluster {
     use pb::status_response::State;
     let leader = status.managers.iter().find(|manager| manager.leader);
     let problem = match status.state() {
@@ -261,7 +261,7 @@ fn cluster(status: &pb::StatusResponse, problems: u32, unconfirmed: Duration) ->
 }
 
 /// The listed problems, and the total number of problems.
-fn problems(status: &pb::StatusResponse) -> (Vec<Problem>, u32) {
+fn collect_problems(status: &pb::StatusResponse) -> (Vec<Problem>, u32) {
     if status.problem_details.is_empty() {
         // Daemons of the first release send only unstructured messages.
         let to_problem = |message: &String| Problem {

@@ -70,7 +70,7 @@ fn display_status(node: &model::Node) -> DisplayStatus {
 }
 
 /// The resources that tasks have reserved, by node.
-pub(super) fn reserved(tasks: &[model::Task]) -> BTreeMap<NodeId, Resources> {
+pub(super) fn reservations_by_node(tasks: &[model::Task]) -> BTreeMap<NodeId, Resources> {
     let mut nodes: BTreeMap<NodeId, Resources> = BTreeMap::new();
     for task in tasks.iter().filter(|task| task.is_live()) {
         let Some(node) = task.node else { continue };

@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 /// The pause after a refresh, as a multiple of its duration. This bounds the share of a manager's time that a display
 /// takes, however large the cluster is.
-const PAUSE_FACTOR: u32 = 50;
+const REFRESH_PAUSE_FACTOR: u32 = 50;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// The longest wait before a refresh. Some problems arise from the passage of time alone.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -15,7 +15,7 @@ pub(super) const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(2);
 
 /// Waits after a refresh that took this long: first for a fixed delay, and then for a cluster event.
 pub(super) async fn wait_for_next_refresh(took: Duration, happened: &Notify) {
-    sleep((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    sleep((took * REFRESH_PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     // Refresh after the timeout even if nothing happened.
     let _ = timeout(PAUSE_MAX, happened.notified()).await;
 }

@@ -1,8 +1,8 @@
 //! Services in a snapshot.
 
 use super::DisplayStatus;
-use crate::service::hostnames::hostnames;
-use crate::service::ls::{ports, without_digest};
+use crate::service::hostnames::format_hostnames;
+use crate::service::ls::{format_ports, without_digest};
 use rswarm_control::model::{self, PortMode, UpdateState};
 use rswarm_formats::named::Named as _;
 use rswarm_proto::v1 as pb;
@@ -37,12 +37,12 @@ pub struct Service {
     /// The revision number of its spec, as used by rollbacks.
     pub revision: u64,
     /// The last update, if there was one.
-    pub update: Option<Update>,
+    pub update: Option<ServiceUpdate>,
 }
 
 /// An update of a service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Update {
+pub struct ServiceUpdate {
     /// `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused` or `rollback_completed`.
     pub state: &'static str,
     /// Whether the update waits until a user resumes it.
@@ -70,7 +70,7 @@ impl Service {
         // The daemon counts the slots of each service.
         let (completed, total) = if service.spec.mode.is_job() { (completed, total) } else { (0, 0) };
         let container = service.spec.task.containers.first();
-        let update = service.update_status.as_ref().map(Update::new);
+        let update = service.update_status.as_ref().map(ServiceUpdate::new);
         let is_done = total > 0 && completed >= total;
         let is_changing = update.as_ref().is_some_and(|update| update.is_open);
         let display_status = if is_impaired {
@@ -96,15 +96,15 @@ impl Service {
             desired,
             completed,
             total,
-            ports: ports(service, PortMode::Ingress),
-            hostnames: hostnames(service, label_routes),
+            ports: format_ports(service, PortMode::Ingress),
+            hostnames: format_hostnames(service, label_routes),
             revision: service.revision,
             update,
         }
     }
 }
 
-impl Update {
+impl ServiceUpdate {
     fn new(status: &model::UpdateStatus) -> Self {
         let is_paused = matches!(status.state, UpdateState::Paused | UpdateState::RollbackPaused);
         let is_over = matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted);

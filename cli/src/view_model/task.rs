@@ -1,7 +1,7 @@
 //! Tasks in a snapshot.
 
 use super::DisplayStatus;
-use crate::output::units::memory;
+use crate::output::units::format_memory;
 use rswarm_control::health::health_text;
 use rswarm_control::model::{self, Desired, Health, Observed, Slot, TaskReason};
 use rswarm_control::{ServiceId, Timestamp};
@@ -49,7 +49,7 @@ fn is_false(flag: &bool) -> bool {
 }
 
 /// The tasks that have not exited, and the last failed task of each slot, because users need its logs.
-pub(super) fn all(
+pub(super) fn visible_tasks(
     tasks: &[model::Task],
     services: &[model::Service],
     lost: &BTreeSet<String>,
@@ -103,7 +103,7 @@ fn display_status(task: &model::Task, is_lost: bool) -> DisplayStatus {
     match task.observed {
         _ if is_lost => DisplayStatus::Bad,
         Observed::Running if !task.is_wanted() => DisplayStatus::Busy,
-        Observed::Running if task.serves() => DisplayStatus::Good,
+        Observed::Running if task.is_serving() => DisplayStatus::Good,
         Observed::Running if task.status.health == Health::Unhealthy => DisplayStatus::Bad,
         Observed::Running => DisplayStatus::Busy,
         Observed::New | Observed::Pending => DisplayStatus::Waiting,
@@ -129,7 +129,7 @@ fn message(task: &model::Task, display_status: DisplayStatus, is_lost: bool) -> 
         (_, Observed::Running) if !task.is_wanted() => "is being stopped".into(),
         (_, Observed::Running) => health_text(task).unwrap_or_default().trim_matches(['(', ')']).to_owned(),
         _ if task.reason() == Some(TaskReason::OutOfMemory) && limit_bytes > 0 => {
-            format!("{}; its limit is {}", task.status.error, memory(limit_bytes))
+            format!("{}; its limit is {}", task.status.error, format_memory(limit_bytes))
         }
         _ => {
             let message = task.status_text();

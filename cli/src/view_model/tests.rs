@@ -3,11 +3,11 @@ use crate::view::samples;
 use rswarm_control::model::{Desired, Health, Observed, Task as TaskModel};
 
 /// A cluster with two nodes and the sample service, which has these tasks.
-fn answers(tasks: &[TaskModel]) -> Responses {
-    let nodes = [samples::node("n1", 1), samples::node("n2", 2)];
+fn answers(tasks: &[TaskModel]) -> SnapshotResponses {
+    let nodes = [samples::sample_node("n1", 1), samples::sample_node("n2", 2)];
     let running = tasks.iter().filter(|task| task.observed == Observed::Running).count();
     let status = pb::ServiceStatus { running: running as u32, desired: 3, completed: 0, total: 3 };
-    Responses {
+    SnapshotResponses {
         status: pb::StatusResponse {
             state: pb::status_response::State::Active.into(),
             hostname: "n1".into(),
@@ -16,7 +16,7 @@ fn answers(tasks: &[TaskModel]) -> Responses {
             ..Default::default()
         },
         services: pb::ListServicesResponse {
-            services: vec![(&samples::service("web")).into()],
+            services: vec![(&samples::sample_service("web")).into()],
             statuses: vec![status],
         },
         routes: vec![pb::RouteStatus {
@@ -25,16 +25,16 @@ fn answers(tasks: &[TaskModel]) -> Responses {
             ..Default::default()
         }],
         tasks: pb::ListTasksResponse { tasks: tasks.iter().map(Into::into).collect(), ..Default::default() },
-        unconfirmed: Duration::ZERO,
+        staleness: Duration::ZERO,
     }
 }
 
-fn picture(answers: Responses) -> Snapshot {
+fn picture(answers: SnapshotResponses) -> Snapshot {
     Snapshot::new(answers).expect("the answers make sense")
 }
 
 fn running(id: u64, slot: u32, node: u64) -> TaskModel {
-    samples::task(id, slot, Some(node), Desired::Running, Observed::Running)
+    samples::sample_task(id, slot, Some(node), Desired::Running, Observed::Running)
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn only_jobs_are_said_to_complete() {
 
 #[test]
 fn a_waiting_task_has_its_reason_and_a_running_one_needs_none() {
-    let mut waiting = samples::task(2, 2, None, Desired::Running, Observed::Pending);
+    let mut waiting = samples::sample_task(2, 2, None, Desired::Running, Observed::Pending);
     waiting.note = "insufficient memory on 2 nodes".into();
     let mut sick = running(3, 3, 1);
     sick.status.health = Health::Unhealthy;
@@ -67,8 +67,8 @@ fn a_waiting_task_has_its_reason_and_a_running_one_needs_none() {
 
 #[test]
 fn only_the_last_failure_of_a_slot_is_kept() {
-    let failed = |id, slot| samples::task(id, slot, Some(1), Desired::Shutdown, Observed::Failed);
-    let stopped = samples::task(9, 3, Some(1), Desired::Shutdown, Observed::Shutdown);
+    let failed = |id, slot| samples::sample_task(id, slot, Some(1), Desired::Shutdown, Observed::Failed);
+    let stopped = samples::sample_task(9, 3, Some(1), Desired::Shutdown, Observed::Shutdown);
     let tasks =
         picture(answers(&[failed(1, 1), failed(2, 1), running(3, 1, 1), failed(4, 2), stopped])).tasks;
     let find = |id: u64| tasks.get(&rswarm_control::TaskId(id).to_string());
@@ -79,7 +79,7 @@ fn only_the_last_failure_of_a_slot_is_kept() {
 
 #[test]
 fn a_task_that_was_killed_for_its_memory_names_its_limit() {
-    let mut killed = samples::task(1, 1, Some(1), Desired::Shutdown, Observed::Failed);
+    let mut killed = samples::sample_task(1, 1, Some(1), Desired::Shutdown, Observed::Failed);
     killed.status.error = "killed by the kernel: out of memory".into();
     let mut spec = (*killed.spec).clone();
     spec.resources.limits.memory_bytes = 128 << 20;
@@ -92,7 +92,7 @@ fn a_task_that_was_killed_for_its_memory_names_its_limit() {
 #[test]
 fn tasks_on_a_lost_node_are_not_called_running() {
     let mut answers = answers(&[running(1, 1, 2)]);
-    answers.tasks.lost_nodes = vec![samples::node("n2", 2).id.to_string()];
+    answers.tasks.lost_nodes = vec![samples::sample_node("n2", 2).id.to_string()];
     let tasks = picture(answers).tasks;
     assert!(
         tasks
@@ -105,9 +105,10 @@ fn tasks_on_a_lost_node_are_not_called_running() {
 #[test]
 fn a_service_with_a_problem_is_bad_and_a_warning_is_none() {
     let mut answers = answers(&[running(1, 1, 1), running(2, 2, 1), running(3, 3, 2)]);
-    let id = samples::service("web").id.to_string();
-    let display_status =
-        |answers: &Responses| picture(answers.clone()).services.values().next().map(|web| web.display_status);
+    let id = samples::sample_service("web").id.to_string();
+    let display_status = |answers: &SnapshotResponses| {
+        picture(answers.clone()).services.values().next().map(|web| web.display_status)
+    };
     assert_eq!(display_status(&answers), Some(DisplayStatus::Good));
     let problem = |severity: &str| pb::Problem {
         severity: severity.into(),
@@ -125,10 +126,10 @@ fn a_service_with_a_problem_is_bad_and_a_warning_is_none() {
 fn a_picture_does_not_change_with_time_alone() {
     let mut later = answers(&[running(1, 1, 1)]);
     let before = picture(later.clone());
-    later.unconfirmed = Duration::from_millis(900);
+    later.staleness = Duration::from_millis(900);
     later.status.applied += 1;
     assert_eq!(picture(later.clone()), before);
-    later.unconfirmed = Duration::from_millis(4_200);
+    later.staleness = Duration::from_millis(4_200);
     assert_eq!(picture(later).cluster.behind_s, 4);
 }
 
@@ -136,6 +137,6 @@ fn a_picture_does_not_change_with_time_alone() {
 fn a_node_without_a_cluster_says_how_to_begin() {
     let status =
         pb::StatusResponse { state: pb::status_response::State::Inactive.into(), ..Default::default() };
-    let picture = picture(Responses { status, ..Responses::default() });
+    let picture = picture(SnapshotResponses { status, ..SnapshotResponses::default() });
     assert!(picture.cluster.problem.contains("`rswarm init`"));
 }

@@ -23,7 +23,7 @@ impl Adopt {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let (mut client, name) = (cx.client().await?, &self.volume);
         let action = Action::Adopt(request::Adopt {
-            node: client.node(&self.node).await?,
+            node: client.resolve_node_name(&self.node).await?,
             generation: self.generation,
         });
         super::cluster::switch_copy(cx, &mut client, name, action)

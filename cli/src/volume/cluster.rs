@@ -36,7 +36,11 @@ pub async fn list_if_known(cx: &Context) -> Result<Option<pb::ListClusterVolumes
 }
 
 /// Asks the managers to change a volume. Returns the volumes that move as a result.
-pub async fn change(client: &mut Client, name: &str, action: Action) -> Result<Vec<pb::ClusterVolume>> {
+pub async fn change_volume(
+    client: &mut Client,
+    name: &str,
+    action: Action,
+) -> Result<Vec<pb::ClusterVolume>> {
     let request = pb::ChangeVolumeRequest { name: name.to_owned(), action: Some(action) };
     Ok(client.control.change_volume(request).await.into_message()?.moving)
 }
@@ -62,26 +66,26 @@ pub async fn switch_copy(cx: &mut Context, client: &mut Client, name: &str, acti
         anyhow::Ok(tasks.map(|task| task.id.clone()).collect::<BTreeSet<String>>())
     };
     let displaced = if request.services.is_empty() { BTreeSet::new() } else { running(client).await? };
-    change(client, name, action).await?;
+    change_volume(client, name, action).await?;
     let after = current(list(client).await?).and_then(|listed| listed.volume);
     let restarts =
         after.zip(before.volume).is_some_and(|(after, before)| after.restart_before > before.restart_before);
-    let (mut progress, deadline) = (cx.progress(), Instant::now() + STOP_TIMEOUT);
+    let (mut progress, deadline) = (cx.new_progress(), Instant::now() + STOP_TIMEOUT);
     while restarts && !displaced.is_empty() && !running(client).await?.is_disjoint(&displaced) {
         if Instant::now() >= deadline {
             progress.clear(&mut cx.err)?;
-            return Ok(
-                cx.warn(&[format!("tasks still run on the former copy of {name}; see `rswarm status`")])?
-            );
+            return Ok(cx.print_warnings(&[format!(
+                "tasks still run on the former copy of {name}; see `rswarm status`"
+            )])?);
         }
-        progress.show(&mut cx.err, vec![format!("{name}: stopping the tasks on its former copy")])?;
+        progress.redraw(&mut cx.err, vec![format!("{name}: stopping the tasks on its former copy")])?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(progress.clear(&mut cx.err)?)
 }
 
 /// The volumes whose only current copy is on a node, given by its id.
-pub fn homed_on<'a>(
+pub fn volumes_only_on<'a>(
     listed: &'a pb::ListClusterVolumesResponse,
     node: &'a str,
 ) -> impl Iterator<Item = (&'a pb::ClusterVolume, &'a [String])> {
@@ -91,11 +95,13 @@ pub fn homed_on<'a>(
 }
 
 /// On a terminal, asks whether to abandon the data that services need on a node.
-pub async fn confirm_abandoning(cx: &mut Context, node: &str) -> Result<bool> {
+pub async fn confirm_data_loss(cx: &mut Context, node: &str) -> Result<bool> {
     // Removing a node must work in a broken cluster, too.
     let listed = if std::io::stdin().is_terminal() { list_if_known(cx).await.ok().flatten() } else { None };
-    let needed =
-        listed.iter().flat_map(|listed| homed_on(listed, node)).filter(|(_, services)| !services.is_empty());
+    let needed = listed
+        .iter()
+        .flat_map(|listed| volumes_only_on(listed, node))
+        .filter(|(_, services)| !services.is_empty());
     let needed: Vec<String> =
         needed.map(|(volume, services)| format!("{} ({})", volume.name, services.join(", "))).collect();
     Ok(needed.is_empty()

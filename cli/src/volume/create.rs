@@ -16,10 +16,10 @@ pub struct Create {
     #[arg(long = "name", value_name = "VOLUME", hide = true, conflicts_with = "name")]
     named: Option<String>,
     /// Set a label (repeatable)
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = short::label)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = short::parse_label)]
     labels: Vec<(String, String)>,
     /// Mount option for storage other than a local directory: `type`, `device` or `o`, as for `mount` (repeatable)
-    #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = short::label)]
+    #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = short::parse_label)]
     options: Vec<(String, String)>,
     /// Volume driver (only `local` is supported)
     #[arg(short, long, default_value = "local", value_parser = ["local"])]

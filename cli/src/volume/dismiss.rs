@@ -16,8 +16,8 @@ pub struct Dismiss {
 impl Dismiss {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        cx.each(&self.volumes, async |cx, name| {
-            let changed = super::cluster::change(&mut client, name, Action::Dismiss(Plain {})).await;
+        cx.run_for_each(&self.volumes, async |cx, name| {
+            let changed = super::cluster::change_volume(&mut client, name, Action::Dismiss(Plain {})).await;
             changed.with_context(|| format!("cannot dismiss `{name}`"))?;
             Ok(writeln!(cx.out, "{name}")?)
         })

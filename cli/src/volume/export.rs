@@ -1,9 +1,9 @@
 //! `rswarm volume export data -o data.tar`
 
-use crate::failure::rejected;
+use crate::failure::failure_from_status;
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::model::{Mount, Service, Upload};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal as _, Write};
@@ -27,22 +27,22 @@ impl Export {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let output = self.output.filter(|path| path.as_os_str() != "-");
         if output.is_none() && std::io::stdout().is_terminal() {
-            return Err(Failure::usage("standard output is a terminal")
-                .help("specify a file with --output")
+            return Err(Failure::usage_error("standard output is a terminal")
+                .with_help("specify a file with --output")
                 .into());
         }
         let (mut client, name) = (cx.client().await?, self.volume);
         let node = match &self.node {
-            Some(node) => client.node(node).await?,
+            Some(node) => client.resolve_node_name(node).await?,
             None => String::new(),
         };
         let what = || format!("cannot export `{name}`");
         let request = pb::ExportVolumeRequest { name: name.clone(), node };
         let mut chunks = client.control.export_volume(request).await.into_message().with_context(what)?;
-        let nested = nested(&mut client, &name).await.unwrap_or_default();
+        let nested = nested_volumes(&mut client, &name).await.unwrap_or_default();
         if !nested.is_empty() {
             let nested = Vec::from_iter(nested).join(", ");
-            cx.warn(&[format!(
+            cx.print_warnings(&[format!(
                 "the archive omits paths inside {name} that have their own volumes: {nested}"
             )])?;
         }
@@ -54,28 +54,29 @@ impl Export {
                 .with_context(|| format!("cannot write {}", path.display()))
         };
         if output.as_ref().is_some_and(|path| path.exists() && !path.is_file()) {
-            return Err(Failure::usage("--output is not a regular file")
-                .help("redirect standard output instead")
+            return Err(Failure::usage_error("--output is not a regular file")
+                .with_help("redirect standard output instead")
                 .into());
         }
         let mut file = output.as_ref().map(create).transpose()?;
-        let (mut progress, mut bytes) = (cx.progress(), 0);
+        let (mut progress, mut bytes) = (cx.new_progress(), 0);
         while let Some(chunk) =
-            chunks.message().await.map_err(|status| rejected(&status)).with_context(what)?
+            chunks.message().await.map_err(|status| failure_from_status(&status)).with_context(what)?
         {
             if chunk.is_in_use {
-                cx.warn(&[format!(
+                cx.print_warnings(&[format!(
                     "{name} is in use by a running task, so the archive may be inconsistent; stop databases \
                      before exporting"
                 )])?;
             }
             match &mut file {
                 Some(file) => file.write_all(&chunk.data).with_context(what)?,
-                None => cx.out.raw().write_all(&chunk.data)?,
+                None => cx.out.raw_writer().write_all(&chunk.data)?,
             }
             bytes += chunk.data.len() as u64;
-            if cx.live {
-                progress.show(&mut cx.err, vec![format!("{name}: {}", crate::output::units::size(bytes))])?;
+            if cx.is_terminal {
+                progress
+                    .redraw(&mut cx.err, vec![format!("{name}: {}", crate::output::units::size(bytes))])?;
             }
         }
         if let Some((file, path)) = file.zip(output) {
@@ -87,7 +88,7 @@ impl Export {
 }
 
 /// The volumes of relative mounts inside this one, by their names and by the mounts of its services.
-async fn nested(client: &mut Client, name: &str) -> Result<BTreeSet<String>> {
+async fn nested_volumes(client: &mut Client, name: &str) -> Result<BTreeSet<String>> {
     if !Upload::is_volume(name) {
         return Ok(BTreeSet::new());
     }
@@ -95,15 +96,15 @@ async fn nested(client: &mut Client, name: &str) -> Result<BTreeSet<String>> {
     let named = listed.iter().map(|it| it.name.clone()).filter(|it| it.starts_with(&format!("{name}.")));
     let mut nested: BTreeSet<String> = named.collect();
     for users in listed.iter().filter(|it| it.name == name && !it.services.is_empty()) {
-        for service in checked::<_, Service>(client.services(&users.services).await?.services)? {
+        for service in decode_all::<_, Service>(client.services(&users.services).await?.services)? {
             let mounts = || service.spec.task.mounts();
             let is_inside = |inner: &&Mount| {
                 mounts().any(|outer| {
-                    outer.local_volume() == Some(name)
+                    outer.local_volume_name() == Some(name)
                         && Path::new(inner.target()).starts_with(outer.target())
                 })
             };
-            let inner = mounts().filter(is_inside).filter_map(Mount::local_volume);
+            let inner = mounts().filter(is_inside).filter_map(Mount::local_volume_name);
             nested
                 .extend(inner.filter(|inner| *inner != name && Upload::is_volume(inner)).map(str::to_owned));
         }

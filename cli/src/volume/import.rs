@@ -1,7 +1,7 @@
 //! `rswarm volume import data ./pgdata`
 
 use super::{cluster, relocate};
-use crate::failure::rejected;
+use crate::failure::failure_from_status;
 use crate::output::units;
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -42,17 +42,18 @@ pub struct Import {
 impl Import {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let (mut client, name) = (cx.client().await?, &self.volume);
-        let source = if self.from_docker { docker_volume(&self.source).await? } else { self.source.clone() };
+        let source =
+            if self.from_docker { docker_volume_dir(&self.source).await? } else { self.source.clone() };
         let to = match &self.to {
-            Some(node) => Some(client.node(node).await?),
+            Some(node) => Some(client.resolve_node_name(node).await?),
             None => None,
         };
         let listed = cluster::list_if_known(cx).await?;
         let existing = listed.iter().flat_map(|listed| &listed.volumes).find(|listed| listed.name == *name);
         let exists = existing.is_some_and(|existing| !existing.copies.is_empty());
         if exists && !self.replace {
-            return Err(Failure::failed(format!("volume `{name}` already exists"))
-                .help("use --replace to switch to the imported files")
+            return Err(Failure::general(format!("volume `{name}` already exists"))
+                .with_help("use --replace to switch to the imported files")
                 .into());
         }
         let what = || format!("cannot import `{name}`");
@@ -61,7 +62,7 @@ impl Import {
             client.nodes().await.with_context(what)?;
         }
         let head = pb::ImportVolumeChunk { name: name.clone(), as_stale: exists, ..Default::default() };
-        let generation = upload(cx, &mut client, head, &source).await.with_context(what)?;
+        let generation = upload_files(cx, &mut client, head, &source).await.with_context(what)?;
         if listed.is_some() {
             let here = client.brief_status().await?;
             await_report(cx, name, &here.node_id, generation).await?;
@@ -87,7 +88,7 @@ impl Import {
 }
 
 /// Uploads the files to the daemon, and returns the generation of the new copy.
-async fn upload(
+async fn upload_files(
     cx: &mut Context,
     client: &mut Client,
     mut head: pb::ImportVolumeChunk,
@@ -104,24 +105,24 @@ async fn upload(
         Some(Box::new(tokio::fs::File::open(source).await.with_context(unreadable)?))
     };
     let (name, (sender, chunks)) = (head.name.clone(), mpsc::channel(4));
-    let feeder = tokio::spawn(feed(head, input, sender));
+    let feeder = tokio::spawn(send_chunks(head, input, sender));
     let mut responses = client.local.import_volume(ReceiverStream::new(chunks)).await.into_message()?;
-    let mut progress = cx.progress();
+    let mut progress = cx.new_progress();
     loop {
         let response = match responses.message().await {
             Ok(response) => response.context("the daemon has stopped")?,
             // A read error takes precedence, because the daemon only saw a truncated archive.
             Err(status) if feeder.is_finished() => {
                 feeder.await?.with_context(unreadable)?;
-                return Err(rejected(&status).into());
+                return Err(failure_from_status(&status).into());
             }
-            Err(status) => return Err(rejected(&status).into()),
+            Err(status) => return Err(failure_from_status(&status).into()),
         };
         if response.done {
             progress.clear(&mut cx.err)?;
             return Ok(response.generation);
         }
-        let line = match (response.total_bytes, cx.live) {
+        let line = match (response.total_bytes, cx.is_terminal) {
             (0, true) => units::size(response.bytes),
             (0, false) => "unpacking".to_owned(),
             (total, _) => format!(
@@ -130,11 +131,11 @@ async fn upload(
                 units::size(total)
             ),
         };
-        progress.show(&mut cx.err, vec![format!("{name}: {line}")])?;
+        progress.redraw(&mut cx.err, vec![format!("{name}: {line}")])?;
     }
 }
 
-async fn feed(
+async fn send_chunks(
     head: pb::ImportVolumeChunk,
     input: Option<Box<dyn AsyncRead + Send + Unpin>>,
     chunks: mpsc::Sender<pb::ImportVolumeChunk>,
@@ -175,9 +176,10 @@ async fn await_report(cx: &Context, name: &str, node: &str, generation: u64) -> 
 }
 
 /// The directory of a Docker volume. Docker itself may already be stopped or uninstalled.
-async fn docker_volume(name: &Path) -> Result<PathBuf> {
+async fn docker_volume_dir(name: &Path) -> Result<PathBuf> {
     let name = name.to_str().filter(|name| rswarm_control::model::is_volume_name(name));
-    let name = name.ok_or_else(|| Failure::usage("with --from-docker, SOURCE must be a volume name"))?;
+    let name =
+        name.ok_or_else(|| Failure::usage_error("with --from-docker, SOURCE must be a volume name"))?;
     let format = "{{.Driver}} {{len .Options}} {{.Mountpoint}}";
     let inspected = tokio::process::Command::new("docker")
         .args(["volume", "inspect", "--format", format, name])
@@ -189,6 +191,6 @@ async fn docker_volume(name: &Path) -> Result<PathBuf> {
     let output = String::from_utf8_lossy(&output.stdout);
     let path = output.trim_end().strip_prefix("local 0 ").map(PathBuf::from);
     path.ok_or_else(|| {
-        Failure::failed(format!("Docker volume `{name}` does not store its data on this machine")).into()
+        Failure::general(format!("Docker volume `{name}` does not store its data on this machine")).into()
     })
 }

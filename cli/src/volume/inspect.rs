@@ -18,13 +18,13 @@ pub struct Inspect {
 impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let volumes = super::volumes(cx, self.volumes).await?;
-        let views: Vec<Value> = volumes.iter().map(view).collect();
+        let views: Vec<Value> = volumes.iter().map(volume_view).collect();
         cx.print(&inspect::print(&views, self.format.as_deref())?)
     }
 }
 
 /// A volume, as `inspect` shows it.
-pub fn view(volume: &pb::Volume) -> Value {
+pub fn volume_view(volume: &pb::Volume) -> Value {
     Struct::new("Volume")
         .with("CreatedAt", Value::time_ms(volume.created_at_ms))
         .with("Driver", "local")

@@ -1,6 +1,6 @@
 //! `rswarm volume ls`
 
-use crate::output::{Listing, Options, Struct, Value, filter};
+use crate::output::{ListFormat, ListOptions, Struct, Value, filter};
 use crate::{Context, pb};
 use anyhow::Result;
 
@@ -8,13 +8,13 @@ use anyhow::Result;
 #[derive(Debug, clap::Args)]
 pub struct Ls {
     #[command(flatten)]
-    options: Options,
+    options: ListOptions,
     /// List the copies on all nodes, with their sizes and users
     #[arg(long)]
     cluster: bool,
 }
 
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("Driver", "DRIVER"),
         ("Name", "VOLUME NAME"),
@@ -26,7 +26,7 @@ pub const LISTING: Listing = Listing {
         ("Snapshots", "SNAPSHOTS"),
     ],
     table: "{{.Driver}}\t{{.Name}}",
-    raw: "name: {{.Name}}\ndriver: {{.Driver}}\n",
+    raw_template: "name: {{.Name}}\ndriver: {{.Driver}}\n",
 };
 
 impl Ls {
@@ -34,27 +34,27 @@ impl Ls {
         if self.cluster {
             return super::ls_cluster::run(cx, &self.options).await;
         }
-        filter::known(&self.options.filters, &["name", "label", "dangling", "driver"])?;
-        filter::truth(&self.options.filters, "dangling")?;
+        filter::validate_keys(&self.options.filters, &["name", "label", "dangling", "driver"])?;
+        filter::validate_bool(&self.options.filters, "dangling")?;
         let volumes = super::volumes(cx, Vec::new()).await?;
         cx.print(&render(&volumes, &self.options)?)
     }
 }
 
-fn render(volumes: &[pb::Volume], options: &Options) -> Result<String> {
+fn render(volumes: &[pb::Volume], options: &ListOptions) -> Result<String> {
     let filters = &options.filters;
     let matching = |volume: &&pb::Volume| {
         let dangling = |wanted: &str| filter::is_true(wanted) == volume.users.is_empty();
-        filter::any(filters, "name", |part| volume.name.contains(part))
-            && filter::any(filters, "driver", |driver| driver == "local")
-            && filter::any(filters, "dangling", dangling)
+        filter::matches_any(filters, "name", |part| volume.name.contains(part))
+            && filter::matches_any(filters, "driver", |driver| driver == "local")
+            && filter::matches_any(filters, "dangling", dangling)
             && filter::labels(filters, "label", &volume.labels)
     };
-    let rows: Vec<Struct> = volumes.iter().filter(matching).map(row).collect();
+    let rows: Vec<Struct> = volumes.iter().filter(matching).map(table_row).collect();
     LISTING.print(&rows, "Name", options)
 }
 
-fn row(volume: &pb::Volume) -> Struct {
+fn table_row(volume: &pb::Volume) -> Struct {
     let mut labels: Vec<String> = volume.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     labels.sort();
     Struct::new("volume")
@@ -86,9 +86,9 @@ mod tests {
             local     data
             local     old
         "]]
-        .assert_eq(&render(&volumes, &Options::default()).expect("it renders"));
+        .assert_eq(&render(&volumes, &ListOptions::default()).expect("it renders"));
         let filters = vec!["dangling=true".parse().expect("a filter")];
-        let options = Options { quiet: true, filters, ..Options::default() };
+        let options = ListOptions { quiet: true, filters, ..ListOptions::default() };
         assert_eq!(render(&volumes, &options).expect("it renders"), "old\n");
     }
 }

@@ -1,12 +1,12 @@
 //! `rswarm volume ls --cluster`
 
-use crate::output::{Listing, Options, Struct, filter, units};
+use crate::output::{ListFormat, ListOptions, Struct, filter, units};
 use crate::{Context, pb};
 use anyhow::Result;
 use pb::list_cluster_volumes_response::{Copy, Listed};
 use pb::{CopyLocation, VolumeState};
 
-pub const LISTING: Listing = Listing {
+pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("Name", "VOLUME NAME"),
         ("Node", "NODE"),
@@ -19,11 +19,11 @@ pub const LISTING: Listing = Listing {
         ("Kind", "KIND"),
     ],
     table: "{{.Name}}\t{{.Node}}\t{{.State}}\t{{.Size}}\t{{.Modified}}\t{{.Generation}}\t{{.UsedBy}}",
-    raw: "name: {{.Name}}\nnode: {{.Node}}\nstate: {{.State}}\n",
+    raw_template: "name: {{.Name}}\nnode: {{.Node}}\nstate: {{.State}}\n",
 };
 
-pub async fn run(cx: &mut Context, options: &Options) -> Result<()> {
-    filter::known(&options.filters, &["name", "node", "state"])?;
+pub async fn run(cx: &mut Context, options: &ListOptions) -> Result<()> {
+    filter::validate_keys(&options.filters, &["name", "node", "state"])?;
     let mut client = cx.client().await?;
     let listed = super::cluster::list(&mut client).await?;
     // Sizes are best effort: nodes that are down or slow to measure report none.
@@ -38,7 +38,7 @@ pub async fn run(cx: &mut Context, options: &Options) -> Result<()> {
 fn render(
     listed: &pb::ListClusterVolumesResponse,
     measured: &pb::MeasureVolumesResponse,
-    options: &Options,
+    options: &ListOptions,
     now_ms: u64,
 ) -> Result<String> {
     let mut rows = Vec::new();
@@ -46,13 +46,13 @@ fn render(
     for volume in listed
         .volumes
         .iter()
-        .filter(|it| filter::any(&options.filters, "name", |part| it.name.contains(part)))
+        .filter(|it| filter::matches_any(&options.filters, "name", |part| it.name.contains(part)))
     {
-        let mut copies = rows_of(volume);
+        let mut copies = copy_rows(volume);
         copies.sort_by_key(|(node, state, _)| (*state != "current", host(node)));
         for (node, state, copy) in copies {
-            if !filter::any(&options.filters, "node", |it| it == host(node))
-                || !filter::any(&options.filters, "state", |it| it == state)
+            if !filter::matches_any(&options.filters, "node", |it| it == host(node))
+                || !filter::matches_any(&options.filters, "state", |it| it == state)
             {
                 continue;
             }
@@ -61,8 +61,10 @@ fn render(
                     |it: &pb::VolumeCopy| (it.location, it.generation) == (size.location, size.generation);
                 size.node == node && size.name == volume.name && copy.is_some_and(is_same)
             });
-            let modified =
-                size.map(|size| size.modified_ms).filter(|at| *at != 0).map(|at| units::ago(at, now_ms));
+            let modified = size
+                .map(|size| size.modified_ms)
+                .filter(|at| *at != 0)
+                .map(|at| units::format_time_ago(at, now_ms));
             let generation = copy.map(|copy| copy.generation).filter(|generation| *generation != 0);
             let kind = volume
                 .volume
@@ -90,7 +92,7 @@ fn render(
 }
 
 /// The node, state and details of each copy, and of a home node that has not reported one.
-fn rows_of(listed: &Listed) -> Vec<(&str, &'static str, Option<&pb::VolumeCopy>)> {
+fn copy_rows(listed: &Listed) -> Vec<(&str, &'static str, Option<&pb::VolumeCopy>)> {
     let single = listed.volume.as_ref().filter(|volume| volume.scope == "single");
     let state = |copy: &Copy| match (copy.copy.as_ref().map(pb::VolumeCopy::location), single) {
         (Some(CopyLocation::Incoming), _) => "incoming",

@@ -23,7 +23,7 @@ pub struct Prune {
 
 impl Prune {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        filter::known(&self.filters, &["label"])?;
+        filter::validate_keys(&self.filters, &["label"])?;
         let volumes = super::volumes(cx, Vec::new()).await?;
         let listed = super::cluster::list_if_known(cx).await;
         let listed =

@@ -6,7 +6,7 @@ use crate::service::wait;
 use crate::{Client, Context, Failure, pb};
 use anyhow::{Context as _, Result};
 use pb::change_volume_request::{self as request, Action, Plain};
-use rswarm_client::checked;
+use rswarm_client::decode_all;
 use rswarm_control::model::Service;
 use rswarm_formats::short;
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the cluster may have no leader before the command stops waiting.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Without a terminal, progress is printed in steps of this many percent.
-const PERCENT_STEP: u64 = 10;
+const PROGRESS_STEP_PERCENT: u64 = 10;
 
 /// Move a volume to another node, with the services that use it
 #[derive(Debug, clap::Args)]
@@ -43,20 +43,20 @@ impl Move {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let (mut client, name) = (cx.client().await?, &self.volume);
         if self.cancel {
-            cluster::change(&mut client, name, Action::CancelMove(Plain {})).await?;
+            cluster::change_volume(&mut client, name, Action::CancelMove(Plain {})).await?;
         } else {
             let to = match &self.to {
-                Some(node) => client.node(node).await?,
+                Some(node) => client.resolve_node_name(node).await?,
                 None => String::new(),
             };
             let limit =
                 self.max_downtime.map_or(0, |time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).max(1));
             let action = Action::Move(request::Move { to, downtime_max_ns: limit });
-            let moving = cluster::change(&mut client, name, action)
+            let moving = cluster::change_volume(&mut client, name, action)
                 .await
                 .with_context(|| format!("cannot move `{name}`"))?;
             if !self.detach {
-                follow(cx, &mut client, name, &moving).await?;
+                wait_for_move(cx, &mut client, name, &moving).await?;
             }
         }
         Ok(writeln!(cx.out, "{name}")?)
@@ -65,9 +65,10 @@ impl Move {
 
 /// Moves a volume to a node, or to any other node if `to` is empty, and waits for the move.
 pub async fn move_to(cx: &mut Context, client: &mut Client, name: &str, to: String) -> Result<()> {
-    let moving = cluster::change(client, name, Action::Move(request::Move { to, downtime_max_ns: 0 })).await;
+    let moving =
+        cluster::change_volume(client, name, Action::Move(request::Move { to, downtime_max_ns: 0 })).await;
     let moving = moving.with_context(|| format!("cannot move `{name}`"))?;
-    follow(cx, client, name, &moving).await
+    wait_for_move(cx, client, name, &moving).await
 }
 
 /// Moves all volumes that can be moved off a node, one placement group at a time.
@@ -79,12 +80,13 @@ pub async fn empty_node(cx: &mut Context, client: &mut Client, node: &str) -> Re
             matches!(volume.kind(), pb::VolumeKind::Named | pb::VolumeKind::Anonymous)
                 && !tried.contains(&volume.name)
         };
-        let Some(volume) = cluster::homed_on(&listed, node).map(|(volume, _)| volume).find(is_next) else {
+        let Some(volume) = cluster::volumes_only_on(&listed, node).map(|(volume, _)| volume).find(is_next)
+        else {
             break;
         };
         tried.insert(volume.name.clone());
         let moved = match volume.transfer {
-            Some(_) => follow(cx, client, &volume.name, std::slice::from_ref(volume)).await,
+            Some(_) => wait_for_move(cx, client, &volume.name, std::slice::from_ref(volume)).await,
             None => move_to(cx, client, &volume.name, String::new()).await,
         };
         match moved {
@@ -97,7 +99,7 @@ pub async fn empty_node(cx: &mut Context, client: &mut Client, node: &str) -> Re
 }
 
 /// Waits for a move, and then for those of its services that were running.
-async fn follow(
+async fn wait_for_move(
     cx: &mut Context,
     client: &mut Client,
     name: &str,
@@ -106,7 +108,7 @@ async fn follow(
     let before = client.services(&[]).await.unwrap_or_default();
     let services =
         await_arrival(cx, client, moving).await.with_context(|| format!("`{name}` was not moved"))?;
-    for (service, status) in checked::<_, Service>(before.services)?.iter().zip(before.statuses) {
+    for (service, status) in decode_all::<_, Service>(before.services)?.iter().zip(before.statuses) {
         let is_standalone = service.spec.task.containers.iter().any(|container| container.options.standalone);
         let was_running = status.desired > 0 && status.running >= status.desired;
         if services.contains(&service.spec.name)
@@ -114,12 +116,12 @@ async fn follow(
             && !service.spec.mode.is_job()
             && !is_standalone
         {
-            let settled = wait::settled(
+            let settled = wait::wait_for_convergence(
                 cx,
                 client,
                 &service.spec.name,
                 service.meta.version,
-                &wait::Options::default(),
+                &wait::WaitOptions::default(),
             )
             .await;
             settled.with_context(|| {
@@ -139,7 +141,7 @@ async fn await_arrival(
     let Some(transfer) = moving.first().and_then(|volume| volume.transfer.as_ref()) else {
         return Ok(BTreeSet::new());
     };
-    let (mut progress, mut heard_at) = (cx.progress(), Instant::now());
+    let (mut progress, mut heard_at) = (cx.new_progress(), Instant::now());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let listed = match cluster::list(client).await {
@@ -175,14 +177,14 @@ async fn await_arrival(
                         estimate.as_secs_f64()
                     )
                 }
-                Some(_) => copied(size, cx.live),
+                Some(_) => format_copy_progress(size, cx.is_terminal),
                 None if has_arrived => "moved".to_owned(),
                 None if volume.failure.is_empty() => {
-                    return Err(Failure::failed("the move was canceled").into());
+                    return Err(Failure::general("the move was canceled").into());
                 }
                 None => {
-                    return Err(Failure::failed(&volume.failure)
-                        .help("its tasks keep running on the old copy")
+                    return Err(Failure::general(&volume.failure)
+                        .with_help("its tasks keep running on the old copy")
                         .into());
                 }
             };
@@ -192,16 +194,16 @@ async fn await_arrival(
             lines.push(format!("{} to {target}: {state}", begun.name));
             services.extend(now.services.iter().cloned());
         }
-        progress.show(&mut cx.err, lines)?;
+        progress.redraw(&mut cx.err, lines)?;
         if is_done {
             return Ok(services);
         }
     }
 }
 
-fn copied(size: Option<&pb::measure_volumes_response::Copy>, is_live: bool) -> String {
+fn format_copy_progress(size: Option<&pb::measure_volumes_response::Copy>, is_live: bool) -> String {
     let Some(size) = size.filter(|size| size.total_bytes > 0) else { return "preparing".to_owned() };
     let percent = (size.bytes.saturating_mul(100) / size.total_bytes).min(100);
-    let percent = if is_live { percent } else { percent / PERCENT_STEP * PERCENT_STEP };
+    let percent = if is_live { percent } else { percent / PROGRESS_STEP_PERCENT * PROGRESS_STEP_PERCENT };
     format!("copying, {percent}% of {}", units::size(size.total_bytes))
 }

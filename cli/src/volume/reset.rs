@@ -16,7 +16,7 @@ pub struct Reset {
 impl Reset {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        cx.each(&self.volumes, async |cx, name| {
+        cx.run_for_each(&self.volumes, async |cx, name| {
             let changed = super::cluster::switch_copy(cx, &mut client, name, Action::Reset(Plain {})).await;
             changed.with_context(|| format!("cannot reset `{name}`"))?;
             Ok(writeln!(cx.out, "{name}")?)

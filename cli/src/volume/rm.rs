@@ -25,7 +25,7 @@ pub struct Rm {
 impl Rm {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        cx.each(&self.volumes, async |cx, name| {
+        cx.run_for_each(&self.volumes, async |cx, name| {
             let request = pb::RemoveVolumeRequest { name: name.to_owned(), force: self.force };
             let removed = match self.snapshot.clone() {
                 Some(snapshot) => {
@@ -33,7 +33,9 @@ impl Rm {
                     client.local.remove_snapshot(request).await.into_message().map(drop).map_err(Into::into)
                 }
                 None if self.stale_copies => {
-                    super::cluster::change(&mut client, name, Action::RemoveStale(Plain {})).await.map(drop)
+                    super::cluster::change_volume(&mut client, name, Action::RemoveStale(Plain {}))
+                        .await
+                        .map(drop)
                 }
                 None => {
                     client.local.remove_volume(request).await.into_message().map(drop).map_err(Into::into)

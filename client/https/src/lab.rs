@@ -3,11 +3,11 @@
 use std::io;
 
 /// Set on the nodes of a lab: `true` if it has Internet access, otherwise `false`.
-const INTERNET: &str = "RSWARM_LAB_INTERNET";
+const INTERNET_ENV_VAR: &str = "RSWARM_LAB_INTERNET";
 
 /// Text to append to advice about `rswarm.toml`; empty outside of a lab.
 pub fn config_hint() -> &'static str {
-    match std::env::var_os(INTERNET) {
+    match std::env::var_os(INTERNET_ENV_VAR) {
         Some(_) => " (in a lab, pass that file to `rswarm lab up --config`)",
         None => "",
     }
@@ -15,7 +15,7 @@ pub fn config_hint() -> &'static str {
 
 /// Adds the cause and the fix to a DNS or routing error in a lab without Internet access.
 pub(crate) fn explain_offline(error: io::Error) -> io::Error {
-    if std::env::var_os(INTERNET).is_none_or(|internet| internet != "false") {
+    if std::env::var_os(INTERNET_ENV_VAR).is_none_or(|internet| internet != "false") {
         return error;
     }
     let hint = "this lab has no Internet access: create it with `rswarm lab up --internet`";

@@ -29,9 +29,9 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// A client for HTTP and HTTPS.
 #[derive(Clone, Debug)]
-pub struct Https {
+pub struct HttpsClient {
     tls: Arc<ClientConfig>,
-    proxies: Arc<Matcher>,
+    proxy_matcher: Arc<Matcher>,
 }
 
 /// A response future. It is boxed, so that the request code is compiled once here and not in every calling crate.
@@ -41,7 +41,7 @@ type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Response<Bytes>>> +
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-impl Https {
+impl HttpsClient {
     /// Creates a client that uses the system's current trust store and the proxy in `HTTPS_PROXY`.
     ///
     /// # Errors
@@ -52,21 +52,21 @@ impl Https {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let config = config.context("TLS is not available")?.with_root_certificates(roots);
-        Ok(Self { tls: Arc::new(config.with_no_client_auth()), proxies: Arc::new(Matcher::from_env()) })
+        Ok(Self { tls: Arc::new(config.with_no_client_auth()), proxy_matcher: Arc::new(Matcher::from_env()) })
     }
 
     /// Sends a request, and reads the whole response regardless of its status.
     ///
     /// # Errors
     /// If the server is unreachable or the request times out.
-    pub fn ask(&self, request: Request<Bytes>) -> ResponseFuture<'_> {
+    pub fn send_request(&self, request: Request<Bytes>) -> ResponseFuture<'_> {
         Box::pin(async move {
-            let answered = timeout(REQUEST_TIMEOUT, self.exchange(request)).await;
+            let answered = timeout(REQUEST_TIMEOUT, self.send_and_read(request)).await;
             answered.unwrap_or_else(|_| Err(anyhow!("no response within {} s", REQUEST_TIMEOUT.as_secs())))
         })
     }
 
-    async fn exchange(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>> {
+    async fn send_and_read(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>> {
         let uri = request.uri().clone();
         let authority = uri.authority().context("the URL has no host")?;
         // Strip the userinfo.
@@ -91,7 +91,7 @@ impl Https {
         if !is_tls {
             return Ok(Box::new(tcp::connect(host, port).await?));
         }
-        let stream = tcp::connect_for_tls(&self.proxies, url, host, port).await?;
+        let stream = tcp::connect_for_tls(&self.proxy_matcher, url, host, port).await?;
         let name = ServerName::try_from(host.to_owned())?;
         Ok(Box::new(TlsConnector::from(self.tls.clone()).connect(name, stream).await?))
     }
@@ -119,7 +119,7 @@ mod tests {
         });
         let url = format!("http://ann:secret@127.0.0.1:{port}{path}");
         let request = Request::post(url).body(Bytes::from_static(b"abc")).expect("a request");
-        let response = Https::new().expect("TLS").ask(request).await;
+        let response = HttpsClient::new().expect("TLS").send_request(request).await;
         (server.await.expect("the server has ended").replace(&port.to_string(), "PORT"), response)
     }
 
@@ -138,7 +138,7 @@ mod tests {
         let proxy = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let proxies =
             Matcher::builder().https(format!("http://{}", proxy.local_addr().expect("an address"))).build();
-        let client = Https { proxies: Arc::new(proxies), ..Https::new().expect("TLS") };
+        let client = HttpsClient { proxy_matcher: Arc::new(proxies), ..HttpsClient::new().expect("TLS") };
         let serve = async {
             let (mut stream, _) = proxy.accept().await.expect("a connection");
             let mut request = Vec::new();
@@ -149,7 +149,7 @@ mod tests {
             request
         };
         let request = Request::get("https://acme.test/directory").body(Bytes::new()).expect("a request");
-        let (received, result) = tokio::join!(serve, client.ask(request));
+        let (received, result) = tokio::join!(serve, client.send_request(request));
         assert!(received.starts_with(b"CONNECT acme.test:443 "));
         assert!(format!("{:#}", result.expect_err("the proxy rejects it")).contains("status 407"));
     }

@@ -22,7 +22,7 @@ const PROXY_RESPONSE_BYTES_MAX: usize = 8 << 10;
 pub async fn connect_for_tls(proxies: &Matcher, url: &Uri, host: &str, port: u16) -> io::Result<TcpStream> {
     let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     match proxies.intercept(url).filter(|_| !is_loopback) {
-        Some(proxy) => tunnel(&proxy, host, port).await,
+        Some(proxy) => connect_via_proxy(&proxy, host, port).await,
         None => connect(host, port).await,
     }
 }
@@ -31,9 +31,11 @@ pub async fn connect_for_tls(proxies: &Matcher, url: &Uri, host: &str, port: u16
 /// so that a broken route costs little.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     let addresses = tokio::net::lookup_host((host, port)).await.map_err(explain_offline)?.collect();
-    first(interleave_families(addresses), TcpStream::connect).await.map_err(|error| match error.kind() {
-        io::ErrorKind::NetworkUnreachable => explain_offline(error),
-        _ => error,
+    connect_first(interleave_families(addresses), TcpStream::connect).await.map_err(|error| {
+        match error.kind() {
+            io::ErrorKind::NetworkUnreachable => explain_offline(error),
+            _ => error,
+        }
     })
 }
 
@@ -45,7 +47,7 @@ fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     (0..longest).flat_map(|at| [ours.get(at).copied(), others.get(at).copied()]).flatten().collect()
 }
 
-async fn first<T, F: Future<Output = io::Result<T>>>(
+async fn connect_first<T, F: Future<Output = io::Result<T>>>(
     addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
@@ -67,7 +69,7 @@ async fn first<T, F: Future<Output = io::Result<T>>>(
 }
 
 /// Connects through a proxy, which learns only the host and the port.
-async fn tunnel(proxy: &Intercept, host: &str, port: u16) -> io::Result<TcpStream> {
+async fn connect_via_proxy(proxy: &Intercept, host: &str, port: u16) -> io::Result<TcpStream> {
     let uri = proxy.uri();
     let broken = |why: &str| io::Error::other(format!("the proxy {}: {why}", uri.host().unwrap_or_default()));
     if uri.scheme().is_some_and(|scheme| *scheme != Scheme::HTTP) {
@@ -109,7 +111,7 @@ mod tests {
     async fn an_address_that_leads_nowhere_does_not_hold_up_the_next_one() {
         let begun = std::time::Instant::now();
         let (dead, alive) = ("[::1]:5", "127.0.0.1:5");
-        let connected = first(addresses(&[dead, alive]), |at| async move {
+        let connected = connect_first(addresses(&[dead, alive]), |at| async move {
             match at {
                 SocketAddr::V6(_) => std::future::pending().await,
                 SocketAddr::V4(_) => Ok::<_, io::Error>(at),
@@ -122,9 +124,9 @@ mod tests {
     #[tokio::test]
     async fn the_last_failure_is_told_when_no_address_answers() {
         let refuse = |at: SocketAddr| async move { Err::<(), _>(io::Error::other(at.to_string())) };
-        let error = first(addresses(&["127.0.0.1:5", "127.0.0.2:5"]), refuse).await.unwrap_err();
+        let error = connect_first(addresses(&["127.0.0.1:5", "127.0.0.2:5"]), refuse).await.unwrap_err();
         assert_eq!(error.to_string(), "127.0.0.2:5");
-        assert_eq!(first(Vec::new(), refuse).await.unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(connect_first(Vec::new(), refuse).await.unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]

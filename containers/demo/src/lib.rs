@@ -58,7 +58,7 @@ pub struct Demo {
     #[arg(long)]
     no_echo: bool,
     /// Exit after this time (500ms, 10s, 2m, 1h)
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     fail_after: Option<Duration>,
     /// The exit code of --fail-after and --fail-at-start
     #[arg(long, default_value_t = 1)]
@@ -73,10 +73,10 @@ pub struct Demo {
     #[arg(long)]
     unhealthy: bool,
     /// Wait before listening, to simulate a slow start
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     start_delay: Option<Duration>,
     /// Print a line at this interval
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     print_every: Option<Duration>,
     /// The file in which /append stores rows
     #[arg(long, value_name = "FILE")]
@@ -100,11 +100,11 @@ impl Demo {
 /// State that requests can change.
 #[derive(Default)]
 struct State {
-    unhealthy: AtomicBool,
-    hanging: AtomicBool,
-    ballast: Mutex<Vec<Vec<u8>>>,
-    shouting: AtomicUsize,
-    rows: Option<PathBuf>,
+    is_unhealthy: AtomicBool,
+    is_hanging: AtomicBool,
+    allocated_memory: Mutex<Vec<Vec<u8>>>,
+    active_log_floods: AtomicUsize,
+    rows_path: Option<PathBuf>,
 }
 
 async fn serve(options: Demo) -> io::Result<ExitCode> {
@@ -124,8 +124,8 @@ async fn serve(options: Demo) -> io::Result<ExitCode> {
         _ = interrupt.recv() => return Ok(ExitCode::SUCCESS),
     }
 
-    let state = Arc::new(State { rows: options.rows.clone(), ..State::default() });
-    state.unhealthy.store(options.unhealthy, Ordering::Relaxed);
+    let state = Arc::new(State { rows_path: options.rows.clone(), ..State::default() });
+    state.is_unhealthy.store(options.unhealthy, Ordering::Relaxed);
     let stop = CancellationToken::new();
     let web = listen(options.port).await?;
     log_line(&format!("HTTP on port {}", web.local_addr()?.port()));
@@ -289,11 +289,11 @@ async fn handle(
     client: SocketAddr,
     own: Option<SocketAddr>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    if state.hanging.load(Ordering::Relaxed) {
+    if state.is_hanging.load(Ordering::Relaxed) {
         return std::future::pending().await;
     }
     if !matches!(*request.method(), Method::GET | Method::HEAD | Method::POST) {
-        return Ok(text(StatusCode::METHOD_NOT_ALLOWED, "only GET, HEAD and POST\n"));
+        return Ok(text_response(StatusCode::METHOD_NOT_ALLOWED, "only GET, HEAD and POST\n"));
     }
     let query = |key: &str| {
         let pairs = request.uri().query().unwrap_or_default().split('&');
@@ -303,33 +303,35 @@ async fn handle(
             .map(|(_, value)| value)
     };
     let number = |key: &str, default: u64| query(key).map_or(Ok(default), |value| value.parse::<u64>());
-    let bad = |key: &str| text(StatusCode::BAD_REQUEST, &format!("`{key}` is not a number this accepts\n"));
+    let bad = |key: &str| {
+        text_response(StatusCode::BAD_REQUEST, &format!("`{key}` is not a number this accepts\n"))
+    };
 
     Ok(match request.uri().path() {
         "/" => {
             let accepts = request.headers().get(header::ACCEPT).and_then(|value| value.to_str().ok());
             let wants_json =
                 query("json").is_some() || accepts.is_some_and(|value| value.contains("application/json"));
-            identify(client.ip(), own.map(|own| own.ip()), wants_json)
+            identity_response(client.ip(), own.map(|own| own.ip()), wants_json)
         }
-        "/healthz" if state.unhealthy.load(Ordering::Relaxed) => {
-            text(StatusCode::SERVICE_UNAVAILABLE, "unhealthy\n")
+        "/healthz" if state.is_unhealthy.load(Ordering::Relaxed) => {
+            text_response(StatusCode::SERVICE_UNAVAILABLE, "unhealthy\n")
         }
-        "/healthz" => text(StatusCode::OK, "ok\n"),
+        "/healthz" => text_response(StatusCode::OK, "ok\n"),
         "/unhealthy" => {
-            state.unhealthy.store(true, Ordering::Relaxed);
-            text(StatusCode::OK, "unhealthy from now on\n")
+            state.is_unhealthy.store(true, Ordering::Relaxed);
+            text_response(StatusCode::OK, "unhealthy from now on\n")
         }
         "/healthy" => {
-            state.unhealthy.store(false, Ordering::Relaxed);
-            text(StatusCode::OK, "healthy from now on\n")
+            state.is_unhealthy.store(false, Ordering::Relaxed);
+            text_response(StatusCode::OK, "healthy from now on\n")
         }
         "/env" => {
             let mut lines: Vec<String> = std::env::vars_os()
                 .map(|(key, value)| format!("{}={}\n", key.to_string_lossy(), value.to_string_lossy()))
                 .collect();
             lines.sort();
-            text(StatusCode::OK, &lines.concat())
+            text_response(StatusCode::OK, &lines.concat())
         }
         "/fail" => match number("code", 1).ok().and_then(|code| u8::try_from(code).ok()) {
             Some(code) => {
@@ -338,17 +340,17 @@ async fn handle(
                     tokio::time::sleep(EXIT_DELAY).await;
                     std::process::exit(i32::from(code));
                 });
-                text(StatusCode::OK, &format!("exiting with code {code}\n"))
+                text_response(StatusCode::OK, &format!("exiting with code {code}\n"))
             }
             None => bad("code"),
         },
         "/hang" => {
-            state.hanging.store(true, Ordering::Relaxed);
+            state.is_hanging.store(true, Ordering::Relaxed);
             log_line("answering no more, as told");
-            text(StatusCode::OK, "no more answers from now on\n")
+            text_response(StatusCode::OK, "no more answers from now on\n")
         }
         "/burn" => match size(query("mem").unwrap_or("64m")) {
-            Some(bytes) => burn(state, bytes),
+            Some(bytes) => allocate_memory(state, bytes),
             None => bad("mem"),
         },
         "/cpu" => match number("seconds", 1) {
@@ -361,7 +363,7 @@ async fn handle(
                         std::hint::spin_loop();
                     }
                 });
-                text(StatusCode::OK, &format!("busy for {} s\n", until.as_secs()))
+                text_response(StatusCode::OK, &format!("busy for {} s\n", until.as_secs()))
             }
             Err(_) => bad("seconds"),
         },
@@ -370,30 +372,32 @@ async fn handle(
             Err(_) => bad("count"),
         },
         "/shout" => match size(query("mem").unwrap_or("64m")) {
-            Some(bytes) => shout(state, bytes),
+            Some(bytes) => flood_stdout(state, bytes),
             None => bad("mem"),
         },
-        "/shouted" if state.shouting.load(Ordering::Relaxed) > 0 => text(StatusCode::OK, "not yet\n"),
-        "/shouted" => text(StatusCode::OK, "done\n"),
-        path @ ("/append" | "/rows") => match (&state.rows, number("row", 0)) {
-            (None, _) => text(StatusCode::NOT_FOUND, "there is no --rows\n"),
+        "/shouted" if state.active_log_floods.load(Ordering::Relaxed) > 0 => {
+            text_response(StatusCode::OK, "not yet\n")
+        }
+        "/shouted" => text_response(StatusCode::OK, "done\n"),
+        path @ ("/append" | "/rows") => match (&state.rows_path, number("row", 0)) {
+            (None, _) => text_response(StatusCode::NOT_FOUND, "there is no --rows\n"),
             (_, Err(_)) => bad("row"),
             (Some(file), Ok(row)) => {
                 let done = if path == "/rows" { std::fs::read_to_string(file) } else { append(file, row) };
                 match done {
-                    Ok(body) => text(StatusCode::OK, &body),
-                    Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &format!("{error}\n")),
+                    Ok(body) => text_response(StatusCode::OK, &body),
+                    Err(error) => text_response(StatusCode::INTERNAL_SERVER_ERROR, &format!("{error}\n")),
                 }
             }
         },
         "/slow" => match number("ms", 1000) {
             Ok(ms) => {
                 tokio::time::sleep(Duration::from_millis(ms.min(3_600_000))).await;
-                text(StatusCode::OK, &format!("after {ms} ms\n"))
+                text_response(StatusCode::OK, &format!("after {ms} ms\n"))
             }
             Err(_) => bad("ms"),
         },
-        _ => text(
+        _ => text_response(
             StatusCode::NOT_FOUND,
             "try / /healthz /env /fail /hang /burn /cpu /threads /shout /slow /unhealthy /healthy\n",
         ),
@@ -401,17 +405,17 @@ async fn handle(
 }
 
 /// Allocates memory and keeps it; all pages are written to, so that they are really in use.
-fn burn(state: &State, bytes: u64) -> Response<Full<Bytes>> {
+fn allocate_memory(state: &State, bytes: u64) -> Response<Full<Bytes>> {
     let mut block = Vec::new();
     let wanted = usize::try_from(bytes).unwrap_or(usize::MAX);
     if block.try_reserve_exact(wanted).is_err() {
-        return text(StatusCode::INSUFFICIENT_STORAGE, "the system does not give that much\n");
+        return text_response(StatusCode::INSUFFICIENT_STORAGE, "the system does not give that much\n");
     }
     block.resize(wanted, 1_u8);
-    let mut ballast = state.ballast.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut ballast = state.allocated_memory.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     ballast.push(block);
     let held: usize = ballast.iter().map(Vec::len).sum();
-    text(StatusCode::OK, &format!("holding {held} bytes\n"))
+    text_response(StatusCode::OK, &format!("holding {held} bytes\n"))
 }
 
 /// Starts threads that never exit, up to `count` or the system's limit.
@@ -423,32 +427,32 @@ fn start_threads(count: u64) -> Response<Full<Bytes>> {
     };
     let start = |_: &u64| std::thread::Builder::new().stack_size(16 << 10).spawn(stay).is_ok();
     let started = (0..count.min(THREADS_MAX)).take_while(start).count();
-    text(StatusCode::OK, &format!("threads: {started}\n"))
+    text_response(StatusCode::OK, &format!("threads: {started}\n"))
 }
 
 /// Prints `bytes` bytes as fast as the reader consumes them.
-fn shout(state: &Arc<State>, bytes: u64) -> Response<Full<Bytes>> {
-    const LINE: [u8; 128] = {
+fn flood_stdout(state: &Arc<State>, bytes: u64) -> Response<Full<Bytes>> {
+    const FILLER_LINE: [u8; 128] = {
         let mut line = [b'!'; 128];
         line[127] = b'\n';
         line
     };
     let state = state.clone();
-    state.shouting.fetch_add(1, Ordering::Relaxed);
+    state.active_log_floods.fetch_add(1, Ordering::Relaxed);
     std::thread::spawn(move || {
-        let chunk = LINE.repeat(512);
+        let chunk = FILLER_LINE.repeat(512);
         for _ in 0..bytes.div_ceil(chunk.len() as u64) {
             if io::stdout().lock().write_all(&chunk).is_err() {
                 break;
             }
         }
-        state.shouting.fetch_sub(1, Ordering::Relaxed);
+        state.active_log_floods.fetch_sub(1, Ordering::Relaxed);
     });
-    text(StatusCode::OK, "shouting\n")
+    text_response(StatusCode::OK, "shouting\n")
 }
 
 /// Responds with this task's identity. Values that the orchestrator has not provided are omitted.
-fn identify(client: IpAddr, own: Option<IpAddr>, as_json: bool) -> Response<Full<Bytes>> {
+fn identity_response(client: IpAddr, own: Option<IpAddr>, as_json: bool) -> Response<Full<Bytes>> {
     let env = |key: &str| std::env::var(key).ok().filter(|value| !value.is_empty());
     let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let address = env("RSWARM_ADDRESS").or_else(|| own.map(|ip| ip.to_canonical().to_string()));
@@ -467,17 +471,17 @@ fn identify(client: IpAddr, own: Option<IpAddr>, as_json: bool) -> Response<Full
             facts.into_iter().map(|(key, value)| (key.to_owned(), json!(value))).collect();
         let mut body = serde_json::Value::Object(facts).to_string();
         body.push('\n');
-        return reply(StatusCode::OK, "application/json", body);
+        return build_response(StatusCode::OK, "application/json", body);
     }
     let lines = facts.into_iter().filter_map(|(key, value)| Some(format!("{key}: {}\n", value?)));
-    text(StatusCode::OK, &lines.collect::<String>())
+    text_response(StatusCode::OK, &lines.collect::<String>())
 }
 
-fn text(status: StatusCode, body: &str) -> Response<Full<Bytes>> {
-    reply(status, "text/plain; charset=utf-8", body.to_owned())
+fn text_response(status: StatusCode, body: &str) -> Response<Full<Bytes>> {
+    build_response(status, "text/plain; charset=utf-8", body.to_owned())
 }
 
-fn reply(status: StatusCode, kind: &'static str, body: String) -> Response<Full<Bytes>> {
+fn build_response(status: StatusCode, kind: &'static str, body: String) -> Response<Full<Bytes>> {
     let response = Response::builder()
         .status(status)
         .header(header::CONTENT_TYPE, kind)
@@ -521,7 +525,7 @@ async fn echo_udp(socket: UdpSocket, stop: CancellationToken) {
 }
 
 /// Parses `500ms`, `10s`, `2m`, `1h`, or a number of seconds.
-fn duration(text: &str) -> Result<Duration, String> {
+fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let unit = match unit {
@@ -579,11 +583,11 @@ mod tests {
 
     #[test]
     fn durations_and_sizes() {
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("10"), Ok(Duration::from_secs(10)));
-        assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(parse_duration("10"), Ok(Duration::from_secs(10)));
+        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
         for nonsense in ["", "s", "-1s", "1d", "99999999999999999999s", "1.5s"] {
-            assert!(duration(nonsense).is_err(), "{nonsense}");
+            assert!(parse_duration(nonsense).is_err(), "{nonsense}");
         }
         assert_eq!((size("64m"), size("1"), size("2G")), (Some(64 << 20), Some(1), Some(2 << 30)));
         for nonsense in ["", "m", "-1", "1t", "99999999g"] {

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// The ports, each with the subset of metrics that it serves; the last one serves all.
-const PORTS: [(u16, &str); 3] = [(8080, "containers"), (9100, "node"), (9323, "")];
+const METRICS_PORTS: [(u16, &str); 3] = [(8080, "containers"), (9100, "node"), (9323, "")];
 /// The timeout for a request, including its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of the request headers, in bytes.
@@ -55,7 +55,7 @@ async fn serve(socket: Arc<Path>) -> io::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let stop = CancellationToken::new();
     let mut servers = JoinSet::new();
-    for (port, part) in PORTS {
+    for (port, part) in METRICS_PORTS {
         let listener = listen(port).await?;
         log_line(&format!("metrics on port {port}"));
         let socket = socket.clone();
@@ -72,26 +72,26 @@ async fn serve(socket: Arc<Path>) -> io::Result<()> {
 
 /// Serves the only request of a connection.
 async fn handle(mut client: TcpStream, socket: Arc<Path>, part: &'static str) {
-    match timeout(REQUEST_TIMEOUT, exchange(&mut client, &socket, part)).await {
+    match timeout(REQUEST_TIMEOUT, proxy_request(&mut client, &socket, part)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => log_line(&format!("a request for metrics failed: {error}")),
         Err(_) => log_line("a request for metrics timed out"),
     }
 }
 
-async fn exchange(client: &mut TcpStream, socket: &Path, part: &str) -> io::Result<()> {
-    let Some(head) = head(client).await? else { return Ok(()) };
+async fn proxy_request(client: &mut TcpStream, socket: &Path, part: &str) -> io::Result<()> {
+    let Some(head) = read_headers(client).await? else { return Ok(()) };
     let from = client.peer_addr()?.ip().to_canonical();
-    let Some(target) = target(&head, part, from) else {
+    let Some(target) = upstream_path(&head, part, from) else {
         let why = "only GET /metrics and GET /v1/sd/tasks are answered here\n";
-        return reply(client, "404 Not Found", why).await;
+        return write_response(client, "404 Not Found", why).await;
     };
-    let accept = accepted(&head);
+    let accept = accept_header(&head);
     let mut node = match UnixStream::connect(socket).await {
         Ok(node) => node,
         Err(error) => {
             let why = format!("cannot reach the node at {}: {error}\n", socket.display());
-            return reply(client, "503 Service Unavailable", &why).await;
+            return write_response(client, "503 Service Unavailable", &why).await;
         }
     };
     let request =
@@ -102,7 +102,7 @@ async fn exchange(client: &mut TcpStream, socket: &Path, part: &str) -> io::Resu
 }
 
 /// Reads the request headers; `None` if the client only checked whether the port is open.
-async fn head(client: &mut TcpStream) -> io::Result<Option<String>> {
+async fn read_headers(client: &mut TcpStream) -> io::Result<Option<String>> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         if head.len() > HEADER_BYTES_MAX {
@@ -116,7 +116,7 @@ async fn head(client: &mut TcpStream) -> io::Result<Option<String>> {
 }
 
 /// Maps a client's request to a URL path on the node's socket. Only metrics and task discovery are forwarded.
-fn target(head: &str, part: &str, client: IpAddr) -> Option<String> {
+fn upstream_path(head: &str, part: &str, client: IpAddr) -> Option<String> {
     let target = head.lines().next()?.strip_prefix("GET ")?.split(' ').next()?;
     match target.split('?').next()? {
         "/metrics" => Some(format!("/metrics?part={part}")),
@@ -127,13 +127,13 @@ fn target(head: &str, part: &str, client: IpAddr) -> Option<String> {
 }
 
 /// The client's `Accept` header.
-fn accepted(head: &str) -> &str {
+fn accept_header(head: &str) -> &str {
     let mut headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
     let accept = headers.find(|(name, _)| name.eq_ignore_ascii_case("accept"));
     accept.map_or("*/*", |(_, value)| value.trim())
 }
 
-async fn reply(client: &mut TcpStream, status: &str, text: &str) -> io::Result<()> {
+async fn write_response(client: &mut TcpStream, status: &str, text: &str) -> io::Result<()> {
     let head = format!(
         "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
         text.len()

@@ -7,10 +7,10 @@ use std::{fs, io};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The hidden command: `rswarm bench-stamp DIRECTORY`.
-pub const COMMAND: &str = "bench-stamp";
+pub const COMMAND_NAME: &str = "bench-stamp";
 
 /// Nanoseconds since this machine booted; all its processes see the same clock.
-pub fn now_ns() -> u64 {
+pub fn boot_time_ns() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     u64::try_from(now.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or(0)
 }
@@ -19,12 +19,12 @@ pub fn now_ns() -> u64 {
 /// before it is measured.
 pub fn dispatch() -> Option<ExitCode> {
     let mut args = std::env::args_os().skip(1);
-    if args.next()? != COMMAND {
+    if args.next()? != COMMAND_NAME {
         return None;
     }
-    let began = now_ns();
+    let began = boot_time_ns();
     let Some(directory) = args.next() else {
-        eprintln!("usage: rswarm {COMMAND} DIRECTORY");
+        eprintln!("usage: rswarm {COMMAND_NAME} DIRECTORY");
         return Some(ExitCode::from(2));
     };
     if let Err(error) = write(Path::new(&directory), began) {

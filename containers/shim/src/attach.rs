@@ -9,18 +9,18 @@ use crate::log::Stream;
 use crate::sys;
 
 /// An attached client.
-pub struct Attachment {
+pub struct AttachedClient {
     client: RawFd,
     /// For standard output and standard error.
-    sinks: [Option<OwnedFd>; 2],
+    output_fds: [Option<OwnedFd>; 2],
     /// The container blocks until this client has read everything.
     is_waited_for: bool,
     /// Output that the client has yet to read.
-    rest: [Vec<u8>; 2],
-    lags: bool,
+    pending_output: [Vec<u8>; 2],
+    is_lagging: bool,
 }
 
-impl Attachment {
+impl AttachedClient {
     /// A client with one or two descriptors to write to.
     pub fn new(client: RawFd, fds: Vec<OwnedFd>, is_waited_for: bool) -> io::Result<Self> {
         let mut fds = fds.into_iter();
@@ -30,7 +30,13 @@ impl Attachment {
             sys::set_nonblocking(&fd)?;
             *sink = Some(fd);
         }
-        Ok(Self { client, sinks, is_waited_for, rest: Default::default(), lags: false })
+        Ok(Self {
+            client,
+            output_fds: sinks,
+            is_waited_for,
+            pending_output: Default::default(),
+            is_lagging: false,
+        })
     }
 
     pub fn client(&self) -> RawFd {
@@ -38,15 +44,15 @@ impl Attachment {
     }
 
     /// The descriptors with pending output, which must drain before the container can continue.
-    pub fn full(&self) -> impl Iterator<Item = RawFd> {
-        let sinks = self.sinks.iter().zip(&self.rest).filter(|(_, rest)| !rest.is_empty());
+    pub fn blocked_fds(&self) -> impl Iterator<Item = RawFd> {
+        let sinks = self.output_fds.iter().zip(&self.pending_output).filter(|(_, rest)| !rest.is_empty());
         sinks.filter_map(|(sink, _)| sink.as_ref().map(AsRawFd::as_raw_fd))
     }
 
     /// Writes the output that is still pending.
     pub fn flush_pending(&mut self) {
         for stream in [Stream::Stdout, Stream::Stderr] {
-            let rest = mem::take(&mut self.rest[stream as usize]);
+            let rest = mem::take(&mut self.pending_output[stream as usize]);
             if !rest.is_empty() {
                 self.write(stream, &rest);
             }
@@ -60,7 +66,7 @@ impl Attachment {
     }
 
     fn write(&mut self, stream: Stream, bytes: &[u8]) {
-        let sink = &mut self.sinks[stream as usize];
+        let sink = &mut self.output_fds[stream as usize];
         let Some(fd) = sink else { return };
         // SAFETY: pointer and length of a live buffer.
         let count = unsafe { libc::write(fd.as_raw_fd(), bytes.as_ptr().cast(), bytes.len()) };
@@ -70,24 +76,25 @@ impl Attachment {
         }
         let closed = count < 0 && io::Error::last_os_error().raw_os_error() == Some(libc::EPIPE);
         if self.is_waited_for && !closed {
-            self.rest[stream as usize] = bytes[taken..].to_vec();
+            self.pending_output[stream as usize] = bytes[taken..].to_vec();
             return;
         }
         *sink = None;
-        self.lags |= !closed;
+        self.is_lagging |= !closed;
     }
 }
 
 /// Forwards the container's output to all clients.
-pub fn broadcast(attachments: &mut [Attachment], stream: Stream, bytes: &[u8]) {
+pub fn broadcast(attachments: &mut [AttachedClient], stream: Stream, bytes: &[u8]) {
     for attachment in attachments {
         attachment.write(stream, bytes);
     }
 }
 
 /// Removes the clients that were too slow, and returns them.
-pub fn lagging(attachments: &mut Vec<Attachment>) -> Vec<RawFd> {
-    let gone = attachments.iter().filter(|attachment| attachment.lags).map(Attachment::client).collect();
-    attachments.retain(|attachment| !attachment.lags);
+pub fn remove_lagging(attachments: &mut Vec<AttachedClient>) -> Vec<RawFd> {
+    let gone =
+        attachments.iter().filter(|attachment| attachment.is_lagging).map(AttachedClient::client).collect();
+    attachments.retain(|attachment| !attachment.is_lagging);
     gone
 }

@@ -7,46 +7,47 @@ use std::path::{Path, PathBuf};
 
 use rswarm_shim::cgroup::{DeviceRule, IoLimit, Limits};
 use rswarm_shim::huge_pages;
-use rswarm_shim::protocol::{CONFIG_FILE, LAUNCH_FILE, Launch, SECCOMP_FILE};
+use rswarm_shim::protocol::{CONFIG_FILE, LAUNCH_FILE, LaunchOptions, SECCOMP_FILE};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::sys::{Failure, Result};
+use crate::sys::{Result, StartFailure};
 
 /// A container's bundle, as written by the daemon.
 pub struct Bundle {
     pub directory: PathBuf,
     pub spec: Spec,
-    pub launch: Launch,
+    pub launch_options: LaunchOptions,
     /// Compiled seccomp filters, in load order.
-    pub seccomp: Vec<Vec<libc::sock_filter>>,
+    pub seccomp_filters: Vec<Vec<libc::sock_filter>>,
 }
 
 impl Bundle {
     pub fn read(directory: &Path) -> Result<Self> {
         Ok(Self {
             directory: directory.into(),
-            spec: json(&directory.join(CONFIG_FILE))?,
-            launch: json(&directory.join(LAUNCH_FILE))?,
-            seccomp: seccomp(&directory.join(SECCOMP_FILE))?,
+            spec: read_json(&directory.join(CONFIG_FILE))?,
+            launch_options: read_json(&directory.join(LAUNCH_FILE))?,
+            seccomp_filters: read_seccomp_filters(&directory.join(SECCOMP_FILE))?,
         })
     }
 }
 
-fn json<T: DeserializeOwned>(path: &Path) -> Result<T> {
-    let bytes =
-        fs::read(path).map_err(|error| Failure::io(format_args!("read {}", path.display()), &error))?;
-    serde_json::from_slice(&bytes).map_err(|error| Failure::setup(format!("{}: {error}", path.display())))
+fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {
+    let bytes = fs::read(path)
+        .map_err(|error| StartFailure::from_io(format_args!("read {}", path.display()), &error))?;
+    serde_json::from_slice(&bytes)
+        .map_err(|error| StartFailure::setup_error(format!("{}: {error}", path.display())))
 }
 
 /// Each filter is a little-endian count of instructions, followed by the instructions of eight bytes each.
-fn seccomp(path: &Path) -> Result<Vec<Vec<libc::sock_filter>>> {
+fn read_seccomp_filters(path: &Path) -> Result<Vec<Vec<libc::sock_filter>>> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(Failure::io(format_args!("read {}", path.display()), &error)),
+        Err(error) => return Err(StartFailure::from_io(format_args!("read {}", path.display()), &error)),
     };
-    let damaged = || Failure::setup(format!("{} is damaged", path.display()));
+    let damaged = || StartFailure::setup_error(format!("{} is damaged", path.display()));
     let mut filters = Vec::new();
     let mut rest = &bytes[..];
     while let Some((count, after)) = rest.split_first_chunk::<4>() {
@@ -216,13 +217,13 @@ struct HugePages {
 struct BlockIo {
     weight: Option<u16>,
     #[serde(default)]
-    throttle_read_bps_device: Vec<Throttle>,
+    throttle_read_bps_device: Vec<ThrottleDevice>,
     #[serde(default)]
-    throttle_write_bps_device: Vec<Throttle>,
+    throttle_write_bps_device: Vec<ThrottleDevice>,
 }
 
 #[derive(Deserialize)]
-struct Throttle {
+struct ThrottleDevice {
     major: u32,
     minor: u32,
     rate: u64,
@@ -267,11 +268,11 @@ impl Resources {
     }
 
     /// The devices that may be opened; all others are forbidden.
-    pub fn devices(&self) -> Vec<DeviceRule> {
+    pub fn device_rules(&self) -> Vec<DeviceRule> {
         let number = |number: Option<i64>| number.and_then(|number| u32::try_from(number).ok());
         let allowed = self.devices.iter().filter(|device| device.allow);
         let rule = |device: &Device| DeviceRule {
-            block: device.kind.as_deref() == Some("b"),
+            is_block: device.kind.as_deref() == Some("b"),
             major: number(device.major),
             minor: number(device.minor),
             access: device.access.clone().unwrap_or_else(|| "rwm".into()),
@@ -284,17 +285,20 @@ impl BlockIo {
     fn limits(&self) -> Vec<IoLimit> {
         let mut limits: BTreeMap<(u32, u32), IoLimit> = BTreeMap::new();
         for throttle in &self.throttle_read_bps_device {
-            limit(&mut limits, throttle).read_bps = Some(throttle.rate);
+            io_limit_entry(&mut limits, throttle).read_bps = Some(throttle.rate);
         }
         for throttle in &self.throttle_write_bps_device {
-            limit(&mut limits, throttle).write_bps = Some(throttle.rate);
+            io_limit_entry(&mut limits, throttle).write_bps = Some(throttle.rate);
         }
         limits.into_values().collect()
     }
 }
 
 /// The entry for the throttled device, which is added if it is missing.
-fn limit<'a>(limits: &'a mut BTreeMap<(u32, u32), IoLimit>, throttle: &Throttle) -> &'a mut IoLimit {
-    let Throttle { major, minor, .. } = *throttle;
+fn io_limit_entry<'a>(
+    limits: &'a mut BTreeMap<(u32, u32), IoLimit>,
+    throttle: &ThrottleDevice,
+) -> &'a mut IoLimit {
+    let ThrottleDevice { major, minor, .. } = *throttle;
     limits.entry((major, minor)).or_insert(IoLimit { major, minor, read_bps: None, write_bps: None })
 }

@@ -15,18 +15,18 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::device_filter;
-pub use usage::{Meter, OpenFiles, Pressure, Usage};
+pub use usage::{OpenFiles, Pressure, Usage, UsageReader};
 
 /// The v1 controllers we use, where they exist.
-const CONTROLLERS: [&str; 7] = ["memory", "cpu", "cpuacct", "pids", "devices", "blkio", "hugetlb"];
+const V1_CONTROLLERS: [&str; 7] = ["memory", "cpu", "cpuacct", "pids", "devices", "blkio", "hugetlb"];
 /// The additional v1 controller that freezes processes where there is no unified hierarchy.
-const FREEZER: &str = "freezer";
+const FREEZER_CONTROLLER: &str = "freezer";
 /// The unified controllers we use.
 const UNIFIED_CONTROLLERS: [&str; 4] = ["cpu", "memory", "pids", "io"];
 const CGROUP2_MAGIC: i64 = 0x6367_7270;
 const CGROUP1_MAGIC: i64 = 0x0027_e0eb;
 /// The period of the CPU quota, in microseconds.
-const PERIOD_US: u64 = 100_000;
+const CPU_PERIOD_US: u64 = 100_000;
 /// How long the kernel may take to freeze all processes.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The kernel's default weight for a cgroup's share of a disk.
@@ -36,7 +36,7 @@ const QUOTA_MIN_US: u64 = 1_000;
 
 /// The cgroup hierarchies of a machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Layout {
+pub struct CgroupLayout {
     /// The directory of the unified hierarchy.
     pub unified: Option<PathBuf>,
     /// Whether the controllers are attached to the unified hierarchy.
@@ -45,7 +45,7 @@ pub struct Layout {
     pub controllers: Vec<(String, PathBuf)>,
 }
 
-impl Layout {
+impl CgroupLayout {
     /// Whether cgroups restrict which devices their processes can open.
     pub fn restricts_devices(&self) -> bool {
         self.unified_controls || self.controllers.iter().any(|(name, _)| name == "devices")
@@ -53,19 +53,20 @@ impl Layout {
 
     /// Detects the hierarchies mounted at `mount`, usually `/sys/fs/cgroup`. Returns `None` if there are none.
     pub fn detect(mount: &Path) -> Option<Self> {
-        if magic(mount) == Some(CGROUP2_MAGIC) {
+        if filesystem_magic(mount) == Some(CGROUP2_MAGIC) {
             return Some(Self {
                 unified: Some(mount.into()),
                 unified_controls: true,
                 controllers: Vec::new(),
             });
         }
-        let unified = Some(mount.join("unified")).filter(|directory| magic(directory) == Some(CGROUP2_MAGIC));
-        let controllers: Vec<_> = CONTROLLERS
+        let unified = Some(mount.join("unified"))
+            .filter(|directory| filesystem_magic(directory) == Some(CGROUP2_MAGIC));
+        let controllers: Vec<_> = V1_CONTROLLERS
             .into_iter()
-            .chain(Some(FREEZER).filter(|_| unified.is_none()))
+            .chain(Some(FREEZER_CONTROLLER).filter(|_| unified.is_none()))
             .map(|name| (name.to_owned(), mount.join(name)))
-            .filter(|(_, directory)| magic(directory) == Some(CGROUP1_MAGIC))
+            .filter(|(_, directory)| filesystem_magic(directory) == Some(CGROUP1_MAGIC))
             .collect();
         if controllers.is_empty() && unified.is_none() {
             return None;
@@ -73,12 +74,12 @@ impl Layout {
         Some(Self { unified, unified_controls: false, controllers })
     }
 
-    fn roots(&self) -> impl Iterator<Item = &PathBuf> {
+    fn hierarchy_roots(&self) -> impl Iterator<Item = &PathBuf> {
         self.controllers.iter().map(|(_, root)| root).chain(&self.unified)
     }
 }
 
-fn magic(path: &Path) -> Option<i64> {
+fn filesystem_magic(path: &Path) -> Option<i64> {
     let name = std::ffi::CString::new(path.as_os_str().as_encoded_bytes()).ok()?;
     // SAFETY: `name` is NUL-terminated, and an all-zero statfs is a valid buffer.
     unsafe {
@@ -127,7 +128,7 @@ pub struct IoLimit {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeviceRule {
     /// `true` for block devices, `false` for character devices.
-    pub block: bool,
+    pub is_block: bool,
     /// `None` matches any.
     pub major: Option<u32>,
     /// `None` matches any.
@@ -149,7 +150,7 @@ pub enum MissingController {
 
 impl Limits {
     /// The limits without those that the machine cannot enforce.
-    pub fn without(mut self, lacks: &[MissingController]) -> Self {
+    pub fn without_unsupported(mut self, lacks: &[MissingController]) -> Self {
         for lack in lacks {
             match lack {
                 MissingController::Memory => self.memory_bytes = None,
@@ -165,7 +166,7 @@ impl Limits {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cgroup {
     /// The machine's hierarchies.
-    pub layout: Layout,
+    pub layout: CgroupLayout,
     /// The path in each, relative to its root.
     pub path: String,
 }
@@ -173,7 +174,7 @@ pub struct Cgroup {
 impl Cgroup {
     /// Creates the cgroup and its missing ancestors.
     pub fn create(&self) -> io::Result<()> {
-        for root in self.layout.roots() {
+        for root in self.layout.hierarchy_roots() {
             let directory = root.join(&self.path);
             // A cgroup gets a controller only if every ancestor enables it in `cgroup.subtree_control`.
             if self.layout.unified_controls {
@@ -186,14 +187,14 @@ impl Cgroup {
                 }
             } else {
                 fs::create_dir_all(&directory)
-                    .map_err(|error| named(&directory, "cannot create cgroup", error))?;
+                    .map_err(|error| with_path_context(&directory, "cannot create cgroup", error))?;
             }
         }
         Ok(())
     }
 
     /// Limits that cannot be set here, although the cgroup exists.
-    pub fn lacks(&self) -> Vec<MissingController> {
+    pub fn missing_controllers(&self) -> Vec<MissingController> {
         let files: [(MissingController, &str, &str); 3] = if self.layout.unified_controls {
             [
                 (MissingController::Memory, "", "memory.max"),
@@ -208,7 +209,7 @@ impl Cgroup {
             ]
         };
         let missing = |controller: &str, file: &str| {
-            self.directory(controller).is_none_or(|directory| !directory.join(file).exists())
+            self.controller_dir(controller).is_none_or(|directory| !directory.join(file).exists())
         };
         files
             .into_iter()
@@ -229,7 +230,7 @@ impl Cgroup {
     /// When one process moves another, the kernel waits until no process on the machine is starting or
     /// exiting, which takes some milliseconds. A thread that moves itself, which cgroup v1 allows,
     /// does not wait.
-    pub fn enter(&self, cloned: bool) -> io::Result<()> {
+    pub fn add_current_process(&self, cloned: bool) -> io::Result<()> {
         let old = self.layout.controllers.iter().map(|(_, root)| (root, "tasks"));
         let unified = self.layout.unified.iter().filter(|_| !cloned).map(|root| (root, "cgroup.procs"));
         old.chain(unified).try_for_each(|(root, list)| self.join(root, list, 0))
@@ -237,12 +238,12 @@ impl Cgroup {
 
     /// Moves another process into the cgroup.
     pub fn add(&self, pid: i32) -> io::Result<()> {
-        self.layout.roots().try_for_each(|root| self.join(root, "cgroup.procs", pid))
+        self.layout.hierarchy_roots().try_for_each(|root| self.join(root, "cgroup.procs", pid))
     }
 
     fn join(&self, root: &Path, list: &str, pid: i32) -> io::Result<()> {
         let file = root.join(&self.path).join(list);
-        fs::write(&file, pid.to_string()).map_err(|error| named(&file, "cannot join", error))
+        fs::write(&file, pid.to_string()).map_err(|error| with_path_context(&file, "cannot join", error))
     }
 
     /// Moves a process into the unified hierarchy on a hybrid host, where it has no controllers.
@@ -255,19 +256,20 @@ impl Cgroup {
 
     /// Applies the limits, and removes those that are `None`. If the memory limit is below the unreclaimable usage,
     /// fails before changing anything, because the kernel would OOM-kill processes. Reclaim may take a while.
-    pub fn limit(&self, limits: &Limits) -> io::Result<()> {
+    pub fn apply_limits(&self, limits: &Limits) -> io::Result<()> {
         self.limit_memory(limits)?;
         self.limit_huge_pages(limits)?;
         self.limit_io(limits)?;
         let or_max = |value: Option<u64>| value.map_or("max".to_owned(), |value| value.to_string());
-        let quota_us = limits.nano_cpus.map(|nano| (nano / (1_000_000_000 / PERIOD_US)).max(QUOTA_MIN_US));
+        let quota_us =
+            limits.nano_cpus.map(|nano| (nano / (1_000_000_000 / CPU_PERIOD_US)).max(QUOTA_MIN_US));
         if self.layout.unified_controls {
-            let cpu = format!("{} {PERIOD_US}", or_max(quota_us));
+            let cpu = format!("{} {CPU_PERIOD_US}", or_max(quota_us));
             self.set("", "cpu.max", &cpu, quota_us.is_some())?;
             return self.set("", "pids.max", &or_max(limits.pids), limits.pids.is_some());
         }
         if quota_us.is_some() {
-            self.set("cpu", "cpu.cfs_period_us", &PERIOD_US.to_string(), true)?;
+            self.set("cpu", "cpu.cfs_period_us", &CPU_PERIOD_US.to_string(), true)?;
         }
         let quota = quota_us.map_or("-1".to_owned(), |quota| quota.to_string());
         self.set("cpu", "cpu.cfs_quota_us", &quota, quota_us.is_some())?;
@@ -285,13 +287,13 @@ impl Cgroup {
             if self.set("memory", "memory.limit_in_bytes", &memory, true).is_err() {
                 let _ = self.set("memory", "memory.memsw.limit_in_bytes", &total, false);
                 let set = self.set("memory", "memory.limit_in_bytes", &memory, limited);
-                set.map_err(|error| in_use(error, limits))?;
+                set.map_err(|error| explain_memory_error(error, limits))?;
             }
             let _ = self.set("memory", "memory.memsw.limit_in_bytes", &total, false);
             return Ok(());
         }
         let or_max = |value: Option<u64>| value.map_or("max".to_owned(), |value| value.to_string());
-        let used = || number(&self.read("", "memory.current")).unwrap_or(0);
+        let used = || parse_number(&self.read("", "memory.current")).unwrap_or(0);
         let too_much = |bytes: u64| used() > bytes;
         // Exceeding `memory.max` triggers the OOM killer. Exceeding `memory.high` only triggers reclaim, which runs
         // synchronously during the write.
@@ -300,7 +302,7 @@ impl Cgroup {
             self.set("", "memory.high", &bytes.to_string(), false)?;
         }
         let set = match marked.is_some_and(too_much) {
-            true => Err(in_use(io::ErrorKind::ResourceBusy.into(), limits)),
+            true => Err(explain_memory_error(io::ErrorKind::ResourceBusy.into(), limits)),
             false => self.set("", "memory.max", &or_max(limits.memory_bytes), limited),
         };
         if marked.is_some() {
@@ -328,7 +330,7 @@ impl Cgroup {
         }
         if self.layout.unified_controls {
             let or_max = |value: Option<u64>| value.map_or("max".to_owned(), |value| value.to_string());
-            for device in self.limited_devices("", "io.max", &limits.io) {
+            for device in self.stale_device_limits("", "io.max", &limits.io) {
                 self.set("", "io.max", &format!("{device} rbps=max wbps=max"), false)?;
             }
             for IoLimit { major, minor, read_bps, write_bps } in &limits.io {
@@ -343,7 +345,7 @@ impl Cgroup {
             ("blkio.throttle.write_bps_device", |limit| limit.write_bps),
         ];
         for (file, rate) in rates {
-            for device in self.limited_devices("blkio", file, &limits.io) {
+            for device in self.stale_device_limits("blkio", file, &limits.io) {
                 self.set("blkio", file, &format!("{device} 0"), false)?;
             }
             for limit in &limits.io {
@@ -355,7 +357,7 @@ impl Cgroup {
     }
 
     /// The devices that have a limit in a control file and none in `limits`.
-    fn limited_devices(&self, controller: &str, file: &str, limits: &[IoLimit]) -> Vec<String> {
+    fn stale_device_limits(&self, controller: &str, file: &str, limits: &[IoLimit]) -> Vec<String> {
         let text = self.read(controller, file);
         let devices = text.lines().filter_map(|line| line.split(' ').next());
         let kept = |device: &&str| limits.iter().any(|at| format!("{}:{}", at.major, at.minor) == **device);
@@ -368,13 +370,13 @@ impl Cgroup {
             let Some(directory) = self.open_unified() else {
                 return Err(io::Error::other(format!("cgroup {} no longer exists", self.path)));
             };
-            return device_filter::attach(directory.as_fd(), allowed);
+            return device_filter::attach_filter(directory.as_fd(), allowed);
         }
-        if self.directory("devices").is_none() {
+        if self.controller_dir("devices").is_none() {
             return Ok(());
         }
         self.set("devices", "devices.deny", "a", true)?;
-        for DeviceRule { block, major, minor, access } in allowed {
+        for DeviceRule { is_block: block, major, minor, access } in allowed {
             let number = |number: &Option<u32>| number.map_or("*".to_owned(), |number| number.to_string());
             let kind = if *block { 'b' } else { 'c' };
             let rule = format!("{kind} {}:{} {access}", number(major), number(minor));
@@ -386,11 +388,11 @@ impl Cgroup {
     }
 
     /// Freezes or thaws all processes in the cgroup, and waits for completion.
-    pub fn freeze(&self, frozen: bool) -> io::Result<()> {
+    pub fn set_frozen(&self, frozen: bool) -> io::Result<()> {
         match (&self.layout.unified, frozen) {
             (_, false) => self.thaw()?,
             (Some(_), true) => self.set("", "cgroup.freeze", "1", true)?,
-            (None, true) => self.set(FREEZER, "freezer.state", "FROZEN", true)?,
+            (None, true) => self.set(FREEZER_CONTROLLER, "freezer.state", "FROZEN", true)?,
         }
         let deadline = Instant::now() + FREEZE_TIMEOUT;
         while self.is_frozen() != frozen {
@@ -409,7 +411,7 @@ impl Cgroup {
     pub fn thaw(&self) -> io::Result<()> {
         match &self.layout.unified {
             Some(_) => self.set("", "cgroup.freeze", "0", true),
-            None => self.set(FREEZER, "freezer.state", "THAWED", true),
+            None => self.set(FREEZER_CONTROLLER, "freezer.state", "THAWED", true),
         }
     }
 
@@ -420,20 +422,24 @@ impl Cgroup {
         {
             return;
         }
-        for pid in self.processes() {
+        for pid in self.pids() {
             // SAFETY: signals a process of this cgroup; at worst, a race hits a zombie's PID.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
     }
 
     /// The PIDs of the processes in the cgroup.
-    pub fn processes(&self) -> Vec<i32> {
-        self.layout.roots().last().map(|root| processes(&root.join(&self.path))).unwrap_or_default()
+    pub fn pids(&self) -> Vec<i32> {
+        self.layout
+            .hierarchy_roots()
+            .last()
+            .map(|root| read_pids_recursive(&root.join(&self.path)))
+            .unwrap_or_default()
     }
 
     /// Creates a child cgroup in a single hierarchy, to track and kill a subset of the processes. This cgroup's limits
     /// still apply to them. Returns `None` if there is no suitable hierarchy.
-    pub fn divide(&self, name: &str) -> io::Result<Option<Self>> {
+    pub fn create_child(&self, name: &str) -> io::Result<Option<Self>> {
         let controllers = &self.layout.controllers;
         let (unified, controllers) = match &self.layout.unified {
             Some(root) => (Some(root.clone()), Vec::new()),
@@ -442,9 +448,9 @@ impl Cgroup {
                 (None, pids.into_iter().cloned().collect())
             }
         };
-        let layout = Layout { unified, unified_controls: self.layout.unified_controls, controllers };
+        let layout = CgroupLayout { unified, unified_controls: self.layout.unified_controls, controllers };
         let part = Self { layout, path: format!("{}/{name}", self.path) };
-        let Some(directory) = part.layout.roots().next().map(|root| root.join(&part.path)) else {
+        let Some(directory) = part.layout.hierarchy_roots().next().map(|root| root.join(&part.path)) else {
             return Ok(None);
         };
         make_directory(&directory)?;
@@ -454,7 +460,7 @@ impl Cgroup {
     /// Removes the cgroup, waiting up to `timeout` for its processes to exit. Succeeds if it does not exist.
     pub fn remove(&self, timeout: Duration) -> io::Result<()> {
         let deadline = Instant::now() + timeout;
-        for root in self.layout.roots() {
+        for root in self.layout.hierarchy_roots() {
             let directory = root.join(&self.path);
             loop {
                 match fs::remove_dir(&directory) {
@@ -463,13 +469,13 @@ impl Cgroup {
                     Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {
                         let parts_gone = remove_children(&directory);
                         if !parts_gone && Instant::now() >= deadline {
-                            return Err(named(&directory, "cannot remove cgroup", error));
+                            return Err(with_path_context(&directory, "cannot remove cgroup", error));
                         }
                         if !parts_gone {
                             thread::sleep(Duration::from_millis(1));
                         }
                     }
-                    Err(error) => return Err(named(&directory, "cannot remove cgroup", error)),
+                    Err(error) => return Err(with_path_context(&directory, "cannot remove cgroup", error)),
                 }
             }
         }
@@ -479,21 +485,23 @@ impl Cgroup {
     /// Removes this path from the hierarchies that the shim does not use, but other software may. Cgroups that are in
     /// use are skipped.
     pub fn remove_from_other_hierarchies(&self) {
-        let ours: Vec<&PathBuf> = self.layout.roots().collect();
+        let ours: Vec<&PathBuf> = self.layout.hierarchy_roots().collect();
         let Some(mount) =
             ours.first().filter(|_| !self.layout.unified_controls).and_then(|root| root.parent())
         else {
             return;
         };
         let hierarchies = fs::read_dir(mount).into_iter().flatten().flatten().map(|entry| entry.path());
-        for root in hierarchies.filter(|root| !ours.contains(&root) && magic(root) == Some(CGROUP1_MAGIC)) {
+        for root in
+            hierarchies.filter(|root| !ours.contains(&root) && filesystem_magic(root) == Some(CGROUP1_MAGIC))
+        {
             let directory = root.join(&self.path);
             remove_children(&directory);
             let _ = fs::remove_dir(directory);
         }
     }
 
-    fn directory(&self, controller: &str) -> Option<PathBuf> {
+    fn controller_dir(&self, controller: &str) -> Option<PathBuf> {
         let root = if controller.is_empty() {
             self.layout.unified.as_ref()
         } else {
@@ -506,7 +514,7 @@ impl Cgroup {
     pub(crate) fn set(&self, controller: &str, file: &str, value: &str, needed: bool) -> io::Result<()> {
         let missing =
             || io::Error::other(format!("cannot set {file}: this machine has no such cgroup controller"));
-        let Some(directory) = self.directory(controller) else {
+        let Some(directory) = self.controller_dir(controller) else {
             return if needed { Err(missing()) } else { Ok(()) };
         };
         let path = directory.join(file);
@@ -515,13 +523,13 @@ impl Cgroup {
         match write() {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !needed => Ok(()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(missing()),
-            Err(error) => Err(named(&path, &format!("cannot write {value:?} to"), error)),
+            Err(error) => Err(with_path_context(&path, &format!("cannot write {value:?} to"), error)),
             Ok(()) => Ok(()),
         }
     }
 
     fn read(&self, controller: &str, file: &str) -> String {
-        self.directory(controller)
+        self.controller_dir(controller)
             .and_then(|path| fs::read_to_string(path.join(file)).ok())
             .unwrap_or_default()
     }
@@ -542,15 +550,15 @@ pub(crate) fn enable_controllers(directory: &Path, controllers: &[&str]) {
 }
 
 /// The processes of a cgroup and its descendants.
-fn processes(directory: &Path) -> Vec<i32> {
+fn read_pids_recursive(directory: &Path) -> Vec<i32> {
     let text = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
     // A process of another pid namespace is listed as 0.
     let own = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0);
-    own.chain(parts(directory).iter().flat_map(|part| processes(part))).collect()
+    own.chain(child_cgroups(directory).iter().flat_map(|part| read_pids_recursive(part))).collect()
 }
 
 /// The child cgroups of a cgroup.
-fn parts(directory: &Path) -> Vec<PathBuf> {
+fn child_cgroups(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
@@ -560,7 +568,7 @@ fn parts(directory: &Path) -> Vec<PathBuf> {
 
 /// Removes the child cgroups. Returns `true` if there were any and all were removed.
 fn remove_children(directory: &Path) -> bool {
-    let parts = parts(directory);
+    let parts = child_cgroups(directory);
     let mut gone = !parts.is_empty();
     for part in parts {
         remove_children(&part);
@@ -572,14 +580,14 @@ fn remove_children(directory: &Path) -> bool {
 fn make_directory(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            Err(named(path, "cannot create cgroup", error))
+            Err(with_path_context(path, "cannot create cgroup", error))
         }
         _ => Ok(()),
     }
 }
 
 /// Explains why the kernel rejected a lower memory limit.
-fn in_use(error: io::Error, limits: &Limits) -> io::Error {
+fn explain_memory_error(error: io::Error, limits: &Limits) -> io::Error {
     match (error.kind(), limits.memory_bytes) {
         (io::ErrorKind::ResourceBusy, Some(bytes)) => io::Error::new(
             error.kind(),
@@ -589,10 +597,10 @@ fn in_use(error: io::Error, limits: &Limits) -> io::Error {
     }
 }
 
-fn named(path: &Path, what: &str, error: io::Error) -> io::Error {
+fn with_path_context(path: &Path, what: &str, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{what} {}: {error}", path.display()))
 }
 
-fn number(text: &str) -> Option<u64> {
+fn parse_number(text: &str) -> Option<u64> {
     text.trim().parse().ok()
 }

@@ -7,23 +7,23 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use rswarm_shim::cgroup::{Cgroup, Limits};
 
-use crate::sys::{self, Side};
+use crate::sys::{self, ForkResult};
 
 /// The maximum queue length; further operations are rejected.
 const WAITING_MAX: usize = 32;
 
 /// A change to the container's cgroup.
-pub enum Operation {
+pub enum CgroupOperation {
     Freeze(bool),
     Limit(Limits),
 }
 
-impl Operation {
+impl CgroupOperation {
     fn apply(&self, cgroup: &Cgroup) -> io::Result<()> {
         match self {
-            Self::Freeze(frozen) => cgroup.freeze(*frozen),
+            Self::Freeze(frozen) => cgroup.set_frozen(*frozen),
             Self::Limit(limits) => {
-                cgroup.limit(limits)?;
+                cgroup.apply_limits(limits)?;
                 cgroup.lift_huge_pages(limits);
                 Ok(())
             }
@@ -32,19 +32,19 @@ impl Operation {
 }
 
 /// The running operation, and the client that requested it; none once that client has disconnected.
-struct Current {
+struct RunningOperation {
     client: Option<RawFd>,
-    report: OwnedFd,
+    completion_fd: OwnedFd,
 }
 
 #[derive(Default)]
 pub struct CgroupQueue {
-    current: Option<Current>,
-    waiting: VecDeque<(RawFd, Operation)>,
+    current: Option<RunningOperation>,
+    waiting: VecDeque<(RawFd, CgroupOperation)>,
 }
 
 impl CgroupQueue {
-    pub fn add(&mut self, client: RawFd, task: Operation) -> io::Result<()> {
+    pub fn add(&mut self, client: RawFd, task: CgroupOperation) -> io::Result<()> {
         if self.waiting.len() >= WAITING_MAX {
             return Err(io::Error::other("too many pending cgroup operations"));
         }
@@ -53,13 +53,13 @@ impl CgroupQueue {
     }
 
     /// The descriptor to poll for the completion of the current operation.
-    pub fn report(&self) -> Option<RawFd> {
-        self.current.as_ref().map(|current| current.report.as_raw_fd())
+    pub fn completion_fd(&self) -> Option<RawFd> {
+        self.current.as_ref().map(|current| current.completion_fd.as_raw_fd())
     }
 
     /// The result of the operation that has just completed, and the client to reply to.
-    pub fn ended(&mut self) -> Option<(Option<RawFd>, io::Result<()>)> {
-        let Current { client, report } = self.current.take()?;
+    pub fn take_result(&mut self) -> Option<(Option<RawFd>, io::Result<()>)> {
+        let RunningOperation { client, completion_fd: report } = self.current.take()?;
         let mut buffer = [0_u8; 4096];
         let outcome = match sys::receive_with_fds(report.as_raw_fd(), &mut buffer) {
             Ok((1, _)) if buffer[0] == b'K' => Ok(()),
@@ -79,14 +79,16 @@ impl CgroupQueue {
         }
         let (client, task) = self.waiting.pop_front()?;
         match begin(&task, cgroup) {
-            Ok(report) => self.current = Some(Current { client: Some(client), report }),
+            Ok(report) => {
+                self.current = Some(RunningOperation { client: Some(client), completion_fd: report })
+            }
             Err(error) => return Some((client, error)),
         }
         None
     }
 
     /// Forgets a client that has disconnected. Its queued operations are dropped.
-    pub fn forget(&mut self, client: RawFd) {
+    pub fn remove_client(&mut self, client: RawFd) {
         self.waiting.retain(|(other, _)| *other != client);
         if let Some(current) = &mut self.current {
             current.client = current.client.filter(|other| *other != client);
@@ -94,11 +96,11 @@ impl CgroupQueue {
     }
 }
 
-fn begin(task: &Operation, cgroup: &Cgroup) -> io::Result<OwnedFd> {
-    let failed = |failure: sys::Failure| io::Error::other(failure.message);
+fn begin(task: &CgroupOperation, cgroup: &Cgroup) -> io::Result<OwnedFd> {
+    let failed = |failure: sys::StartFailure| io::Error::other(failure.message);
     let (report, child_report) = sys::message_pair().map_err(failed)?;
-    match sys::clone(0, None).map_err(failed)? {
-        Side::Child => {
+    match sys::clone_process(0, None).map_err(failed)? {
+        ForkResult::Child => {
             sys::keep_only(&[child_report.as_raw_fd()]);
             let message = match task.apply(cgroup) {
                 Ok(()) => b"K".to_vec(),
@@ -109,6 +111,6 @@ fn begin(task: &Operation, cgroup: &Cgroup) -> io::Result<OwnedFd> {
             unsafe { libc::_exit(0) }
         }
         // The forked child is reaped with all other children.
-        Side::Parent(_) => Ok(report),
+        ForkResult::Parent(_) => Ok(report),
     }
 }

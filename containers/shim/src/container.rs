@@ -7,28 +7,28 @@ use std::time::Duration;
 use rswarm_shim::cgroup::Cgroup;
 
 use crate::bundle::{Bundle, Namespace};
-use crate::guard::Guard;
-use crate::process::{self, Program};
+use crate::guard::KillGuard;
+use crate::process::{self, ProcessLaunch};
 use crate::rootfs;
-use crate::sys::{self, Child, Failure, Result, Side, check};
-use crate::users::Users;
+use crate::sys::{self, Child, ForkResult, Result, StartFailure, check};
+use crate::users::UserNamespace;
 
 /// How long the kernel may take to release a cgroup whose processes are dead.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A container whose command has been executed.
-pub struct Started {
+pub struct StartedContainer {
     pub child: Child,
     /// The master side of its terminal, if it has one.
-    pub terminal: Option<OwnedFd>,
+    pub pty_master: Option<OwnedFd>,
     /// Kills the container when the shim exits, if nothing else does.
-    pub guard: Option<Guard>,
+    pub kill_guard: Option<KillGuard>,
 }
 
 /// Starts the container, and returns once its command has been executed.
-pub fn start(bundle: &Bundle, users: Option<&Users>, stdio: [RawFd; 3]) -> Result<Started> {
-    let cgroup = bundle.launch.cgroup.as_ref();
-    let started = prepare(bundle).and_then(|()| spawn(bundle, users, stdio));
+pub fn start(bundle: &Bundle, users: Option<&UserNamespace>, stdio: [RawFd; 3]) -> Result<StartedContainer> {
+    let cgroup = bundle.launch_options.cgroup.as_ref();
+    let started = prepare_cgroup(bundle).and_then(|()| spawn(bundle, users, stdio));
     if started.is_err() {
         cgroup.map(remove);
     }
@@ -43,37 +43,39 @@ pub fn remove(cgroup: &Cgroup) {
     }
 }
 
-fn prepare(bundle: &Bundle) -> Result<()> {
-    let Some(cgroup) = &bundle.launch.cgroup else {
+fn prepare_cgroup(bundle: &Bundle) -> Result<()> {
+    let Some(cgroup) = &bundle.launch_options.cgroup else {
         return Ok(());
     };
-    let failed = |error: std::io::Error| Failure::setup(error.to_string());
+    let failed = |error: std::io::Error| StartFailure::setup_error(error.to_string());
     cgroup.create().map_err(failed)?;
     let resources = &bundle.spec.linux.resources;
-    cgroup.limit(&resources.limits()).map_err(failed)?;
-    cgroup.restrict_devices(&resources.devices()).map_err(|error| Failure::io("restrict devices", &error))
+    cgroup.apply_limits(&resources.limits()).map_err(failed)?;
+    cgroup
+        .restrict_devices(&resources.device_rules())
+        .map_err(|error| StartFailure::from_io("restrict devices", &error))
 }
 
-fn spawn(bundle: &Bundle, users: Option<&Users>, stdio: [RawFd; 3]) -> Result<Started> {
+fn spawn(bundle: &Bundle, users: Option<&UserNamespace>, stdio: [RawFd; 3]) -> Result<StartedContainer> {
     let namespaces = Namespaces::open(&bundle.spec.linux.namespaces)?;
-    let cgroup = bundle.launch.cgroup.as_ref();
+    let cgroup = bundle.launch_options.cgroup.as_ref();
     let unified = cgroup.and_then(Cgroup::open_unified);
     let (errors, child_errors) = sys::message_pair()?;
-    let child = match sys::clone(namespaces.create, unified.as_ref().map(AsFd::as_fd))? {
-        Side::Child => {
+    let child = match sys::clone_process(namespaces.create, unified.as_ref().map(AsFd::as_fd))? {
+        ForkResult::Child => {
             // An open copy of the other end would hide the shim's death from this process.
             drop(errors);
             process::report_and_exit(&child_errors, || {
-                let entered = cgroup.map_or(Ok(()), |cgroup| cgroup.enter(unified.is_some()));
-                entered.map_err(|error| Failure::setup(error.to_string()))?;
-                become_container(bundle, users, &namespaces, stdio, &child_errors)
+                let entered = cgroup.map_or(Ok(()), |cgroup| cgroup.add_current_process(unified.is_some()));
+                entered.map_err(|error| StartFailure::setup_error(error.to_string()))?;
+                exec_container(bundle, users, &namespaces, stdio, &child_errors)
             })
         }
-        Side::Parent(child) => child,
+        ForkResult::Parent(child) => child,
     };
     drop(child_errors);
-    match process::reported(&errors) {
-        Ok(terminal) => Ok(Started { child, terminal, guard: None }),
+    match process::wait_for_exec(&errors) {
+        Ok(terminal) => Ok(StartedContainer { child, pty_master: terminal, kill_guard: None }),
         Err(failure) => {
             process::kill_and_reap(&child);
             Err(failure)
@@ -82,9 +84,9 @@ fn spawn(bundle: &Bundle, users: Option<&Users>, stdio: [RawFd; 3]) -> Result<St
 }
 
 /// Runs in the forked child: sets up the container and executes its command.
-fn become_container(
+fn exec_container(
     bundle: &Bundle,
-    users: Option<&Users>,
+    users: Option<&UserNamespace>,
     namespaces: &Namespaces,
     stdio: [RawFd; 3],
     report: &OwnedFd,
@@ -100,21 +102,21 @@ fn become_container(
         // SAFETY: pointer and length of a live string.
         check(unsafe { libc::sethostname(name.as_ptr().cast(), name.len()) }, "sethostname")?;
     }
-    let launch = &bundle.launch;
-    let program = Program {
+    let launch = &bundle.launch_options;
+    let program = ProcessLaunch {
         process: &bundle.spec.process,
-        users,
+        user_namespace: users,
         user: &launch.user,
-        groups: &launch.groups,
-        seccomp: &bundle.seccomp,
+        supplementary_groups: &launch.groups,
+        seccomp_filters: &bundle.seccomp_filters,
         stdio,
-        first: true,
+        is_main_process: true,
         init: launch.init,
-        reaped: false,
-        tty: launch.tty,
+        has_reaper: false,
+        tty_size: launch.tty,
     };
     match launch.tty {
-        None => process::become_program(&program),
+        None => process::exec_program(&program),
         Some(size) => process::become_program_on_terminal(&program, size, report),
     }
 }
@@ -142,7 +144,7 @@ impl Namespaces {
                 }
                 // The user namespace is entered last, separately.
                 "user" if path.is_none() => continue,
-                _ => return Err(Failure::setup(format!("namespace {kind:?} is not supported"))),
+                _ => return Err(StartFailure::setup_error(format!("namespace {kind:?} is not supported"))),
             };
             match path {
                 None => namespaces.create |= flag,
@@ -153,12 +155,14 @@ impl Namespaces {
                     namespaces.join.push((flag, namespace, path.display().to_string()));
                 }
                 Some(_) => {
-                    return Err(Failure::setup(format!("a {kind} namespace cannot be joined by path")));
+                    return Err(StartFailure::setup_error(format!(
+                        "a {kind} namespace cannot be joined by path"
+                    )));
                 }
             }
         }
         if namespaces.create & libc::CLONE_NEWNS == 0 {
-            return Err(Failure::setup("a container needs a mount namespace of its own"));
+            return Err(StartFailure::setup_error("a container needs a mount namespace of its own"));
         }
         Ok(namespaces)
     }

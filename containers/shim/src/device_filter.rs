@@ -12,17 +12,17 @@ const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const BPF_CGROUP_DEVICE: u32 = 6;
 const BPF_F_ALLOW_MULTI: u32 = 2;
 
-const LOAD_WORD: u8 = 0x61;
-const MOVE_REG: u8 = 0xbf;
-const MOVE_IMM: u8 = 0xb7;
-const AND_IMM: u8 = 0x54;
+const OP_LOAD_WORD: u8 = 0x61;
+const OP_MOVE_REG: u8 = 0xbf;
+const OP_MOVE_IMM: u8 = 0xb7;
+const OP_AND_IMM: u8 = 0x54;
 const SHIFT_RIGHT_IMM: u8 = 0x74;
 const JUMP_NOT_EQUAL_IMM: u8 = 0x55;
-const EXIT: u8 = 0x95;
+const OP_EXIT: u8 = 0x95;
 
 /// Attaches the filter to the cgroup whose directory is `cgroup`.
-pub(crate) fn attach(cgroup: BorrowedFd<'_>, allowed: &[DeviceRule]) -> io::Result<()> {
-    let program = program(allowed);
+pub(crate) fn attach_filter(cgroup: BorrowedFd<'_>, allowed: &[DeviceRule]) -> io::Result<()> {
+    let program = build_program(allowed);
     #[repr(C)]
     #[derive(Default)]
     struct Load {
@@ -59,34 +59,34 @@ pub(crate) fn attach(cgroup: BorrowedFd<'_>, allowed: &[DeviceRule]) -> io::Resu
 }
 
 /// Builds the filter. Registers 2 to 5 hold the device's type, the requested access, and its major and minor number.
-fn program(allowed: &[DeviceRule]) -> Vec<u64> {
+fn build_program(allowed: &[DeviceRule]) -> Vec<u64> {
     const BLOCK_DEVICE: i32 = 1;
     const CHARACTER_DEVICE: i32 = 2;
     let mut program = vec![
-        instruction(LOAD_WORD, 2, 1, 0, 0),
-        instruction(MOVE_REG, 3, 2, 0, 0),
-        instruction(AND_IMM, 2, 0, 0, 0xffff),
-        instruction(SHIFT_RIGHT_IMM, 3, 0, 0, 16),
-        instruction(LOAD_WORD, 4, 1, 4, 0),
-        instruction(LOAD_WORD, 5, 1, 8, 0),
+        encode_instruction(OP_LOAD_WORD, 2, 1, 0, 0),
+        encode_instruction(OP_MOVE_REG, 3, 2, 0, 0),
+        encode_instruction(OP_AND_IMM, 2, 0, 0, 0xffff),
+        encode_instruction(SHIFT_RIGHT_IMM, 3, 0, 0, 16),
+        encode_instruction(OP_LOAD_WORD, 4, 1, 4, 0),
+        encode_instruction(OP_LOAD_WORD, 5, 1, 8, 0),
     ];
     // `CAP_MKNOD` controls the creation of device nodes; this filter only controls opening them.
-    program.extend(allow_if(&[], READ | WRITE));
-    for DeviceRule { block, major, minor, access } in allowed {
+    program.extend(allow_if(&[], ACCESS_READ | ACCESS_WRITE));
+    for DeviceRule { is_block: block, major, minor, access } in allowed {
         let mut conditions = vec![(2, if *block { BLOCK_DEVICE } else { CHARACTER_DEVICE })];
         conditions.extend(major.map(|major| (4, major as i32)));
         conditions.extend(minor.map(|minor| (5, minor as i32)));
-        let bits = [('m', MAKE_NODE), ('r', READ), ('w', WRITE)];
+        let bits = [('m', ACCESS_MKNOD), ('r', ACCESS_READ), ('w', ACCESS_WRITE)];
         let forbidden = bits.into_iter().filter(|(letter, _)| !access.contains(*letter));
         program.extend(allow_if(&conditions, forbidden.map(|(_, bit)| bit).sum()));
     }
-    program.extend([instruction(MOVE_IMM, 0, 0, 0, 0), instruction(EXIT, 0, 0, 0, 0)]);
+    program.extend([encode_instruction(OP_MOVE_IMM, 0, 0, 0, 0), encode_instruction(OP_EXIT, 0, 0, 0, 0)]);
     program
 }
 
-const MAKE_NODE: i32 = 1;
-const READ: i32 = 2;
-const WRITE: i32 = 4;
+const ACCESS_MKNOD: i32 = 1;
+const ACCESS_READ: i32 = 2;
+const ACCESS_WRITE: i32 = 4;
 
 /// Returns 1 if every register holds its value and no forbidden access is requested; otherwise continues
 /// after these instructions.
@@ -96,18 +96,18 @@ fn allow_if(conditions: &[(u8, i32)], forbidden: i32) -> Vec<u64> {
     let mut part: Vec<u64> = conditions
         .iter()
         .enumerate()
-        .map(|(at, (register, value))| instruction(JUMP_NOT_EQUAL_IMM, *register, 0, skip(at), *value))
+        .map(|(at, (register, value))| encode_instruction(JUMP_NOT_EQUAL_IMM, *register, 0, skip(at), *value))
         .collect();
     if forbidden != 0 {
-        part.push(instruction(MOVE_REG, 0, 3, 0, 0));
-        part.push(instruction(AND_IMM, 0, 0, 0, forbidden));
-        part.push(instruction(JUMP_NOT_EQUAL_IMM, 0, 0, skip(part.len()), 0));
+        part.push(encode_instruction(OP_MOVE_REG, 0, 3, 0, 0));
+        part.push(encode_instruction(OP_AND_IMM, 0, 0, 0, forbidden));
+        part.push(encode_instruction(JUMP_NOT_EQUAL_IMM, 0, 0, skip(part.len()), 0));
     }
-    part.extend([instruction(MOVE_IMM, 0, 0, 0, 1), instruction(EXIT, 0, 0, 0, 0)]);
+    part.extend([encode_instruction(OP_MOVE_IMM, 0, 0, 0, 1), encode_instruction(OP_EXIT, 0, 0, 0, 0)]);
     part
 }
 
-fn instruction(code: u8, destination: u8, source: u8, offset: i16, immediate: i32) -> u64 {
+fn encode_instruction(code: u8, destination: u8, source: u8, offset: i16, immediate: i32) -> u64 {
     u64::from(code)
         | u64::from(destination | source << 4) << 8
         | u64::from(offset as u16) << 16

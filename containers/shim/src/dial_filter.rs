@@ -9,27 +9,27 @@ use std::ptr;
 const SO_ATTACH_FILTER: i32 = 26;
 const SO_LOCK_FILTER: i32 = 44;
 
-const LOAD_BYTE: u16 = 0x30;
-const AND: u16 = 0x54;
+const OP_LOAD_BYTE: u16 = 0x30;
+const OP_AND: u16 = 0x54;
 const JUMP_UNLESS_EQUAL: u16 = 0x15;
-const RETURN: u16 = 0x06;
+const OP_RETURN: u16 = 0x06;
 
 /// The offset of the flags in a TCP header.
-const FLAGS: u32 = 13;
+const TCP_FLAGS_OFFSET: u32 = 13;
 /// The TCP flags SYN and ACK.
 const SYN_ACK: u32 = 0x12;
 
 /// Drops SYN-ACK packets. The filter returns the number of bytes of a packet to keep.
 static DROP_SYN_ACK: [libc::sock_filter; 5] = [
-    instruction(LOAD_BYTE, 0, FLAGS),
-    instruction(AND, 0, SYN_ACK),
-    instruction(JUMP_UNLESS_EQUAL, 1, SYN_ACK),
-    instruction(RETURN, 0, 0),
-    instruction(RETURN, 0, u32::MAX),
+    bpf_instruction(OP_LOAD_BYTE, 0, TCP_FLAGS_OFFSET),
+    bpf_instruction(OP_AND, 0, SYN_ACK),
+    bpf_instruction(JUMP_UNLESS_EQUAL, 1, SYN_ACK),
+    bpf_instruction(OP_RETURN, 0, 0),
+    bpf_instruction(OP_RETURN, 0, u32::MAX),
 ];
 
 /// Builds an instruction. `skip` is the number of instructions that a jump skips if its condition is false.
-const fn instruction(code: u16, skip: u8, k: u32) -> libc::sock_filter {
+const fn bpf_instruction(code: u16, skip: u8, k: u32) -> libc::sock_filter {
     libc::sock_filter { code, jt: 0, jf: skip, k }
 }
 

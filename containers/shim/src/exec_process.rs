@@ -5,93 +5,101 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
 use rswarm_shim::cgroup::Cgroup;
 
-use crate::process::{self, Program};
-use crate::sys::{self, Child, Failure, Result, Side, check};
+use crate::process::{self, ProcessLaunch};
+use crate::sys::{self, Child, ForkResult, Result, StartFailure, check};
 
 /// An exec process that is being started.
 pub struct PendingExec {
-    reports: OwnedFd,
+    status_fd: OwnedFd,
     /// The intermediate process that enters the container; it exits once it has started the exec process.
-    middle: OwnedFd,
+    intermediate_pidfd: OwnedFd,
     child: Option<Child>,
-    terminal: Option<OwnedFd>,
-    failed: Option<Failure>,
+    pty_master: Option<OwnedFd>,
+    failure: Option<StartFailure>,
 }
 
 /// A running exec process, and the master side of its terminal if it has one.
 pub struct ExecProcess {
     pub child: Child,
-    pub terminal: Option<OwnedFd>,
+    pub pty_master: Option<OwnedFd>,
 }
 
 impl PendingExec {
     /// Starts a process in the container whose main process is `target`, and places it in all of `cgroups`.
-    pub fn of(target: &OwnedFd, cgroups: &[&Cgroup], program: &Program<'_>) -> Result<Self> {
+    pub fn spawn(target: &OwnedFd, cgroups: &[&Cgroup], program: &ProcessLaunch<'_>) -> Result<Self> {
         let (reports, child_reports) = sys::message_pair()?;
-        sys::set_nonblocking(&reports).map_err(|error| Failure::io("set non-blocking mode", &error))?;
+        sys::set_nonblocking(&reports)
+            .map_err(|error| StartFailure::from_io("set non-blocking mode", &error))?;
         let innermost = cgroups.iter().rev().find_map(|cgroup| cgroup.open_unified());
-        match sys::clone(0, innermost.as_ref().map(AsFd::as_fd))? {
-            Side::Child => {
+        match sys::clone_process(0, innermost.as_ref().map(AsFd::as_fd))? {
+            ForkResult::Child => {
                 // An open copy of the other end would hide the shim's death from this process.
                 drop(reports);
                 let cloned = innermost.is_some();
                 process::report_and_exit(&child_reports, || {
-                    let enter_cgroup = |cgroup: &&Cgroup| cgroup.enter(cloned);
+                    let enter_cgroup = |cgroup: &&Cgroup| cgroup.add_current_process(cloned);
                     let entered = exit_with_shim().map(|()| cgroups.iter().try_for_each(enter_cgroup))?;
-                    entered.map_err(|error| Failure::setup(error.to_string()))?;
-                    enter(target, program, &child_reports)
+                    entered.map_err(|error| StartFailure::setup_error(error.to_string()))?;
+                    enter_container(target, program, &child_reports)
                 })
             }
-            Side::Parent(middle) => {
-                Ok(Self { reports, middle: middle.pidfd, child: None, terminal: None, failed: None })
-            }
+            ForkResult::Parent(middle) => Ok(Self {
+                status_fd: reports,
+                intermediate_pidfd: middle.pidfd,
+                child: None,
+                pty_master: None,
+                failure: None,
+            }),
         }
     }
 
     /// The descriptor to poll before calling [`PendingExec::receive`].
-    pub fn reports(&self) -> RawFd {
-        self.reports.as_raw_fd()
+    pub fn status_fd(&self) -> RawFd {
+        self.status_fd.as_raw_fd()
     }
 
     /// Reads the pending messages. Returns `None` while the process has neither started nor failed.
     pub fn receive(&mut self) -> Option<Result<ExecProcess>> {
         let mut buffer = [0_u8; 4096];
         loop {
-            match sys::receive_with_fds(self.reports.as_raw_fd(), &mut buffer) {
+            match sys::receive_with_fds(self.status_fd.as_raw_fd(), &mut buffer) {
                 Ok((0, _)) => break,
                 Ok((5, mut fds)) if buffer[0] == b'P' => {
                     let pid = i32::from_le_bytes([buffer[1], buffer[2], buffer[3], buffer[4]]);
                     self.child = fds.pop().map(|pidfd| Child { pid, pidfd });
                 }
-                Ok((1, mut fds)) if buffer[0] == b'T' => self.terminal = fds.pop(),
-                Ok((length, _)) => self.failed = Some(process::failure(&buffer[..length])),
+                Ok((1, mut fds)) if buffer[0] == b'T' => self.pty_master = fds.pop(),
+                Ok((length, _)) => self.failure = Some(process::decode_failure(&buffer[..length])),
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return None,
                 Err(error) => {
-                    self.failed = Some(Failure::io("read from the child process", &error));
+                    self.failure = Some(StartFailure::from_io("read from the child process", &error));
                     break;
                 }
             }
         }
-        Some(match (self.child.take(), self.failed.take()) {
-            (Some(child), None) => Ok(ExecProcess { child, terminal: self.terminal.take() }),
+        Some(match (self.child.take(), self.failure.take()) {
+            (Some(child), None) => Ok(ExecProcess { child, pty_master: self.pty_master.take() }),
             (child, failed) => {
                 self.child = child;
                 self.abort();
-                Err(failed
-                    .unwrap_or_else(|| Failure::setup("the child process exited without reporting a status")))
+                Err(failed.unwrap_or_else(|| {
+                    StartFailure::setup_error("the child process exited without reporting a status")
+                }))
             }
         })
     }
 
     /// Kills the processes of an unfinished start. They are reaped with all other children.
     pub fn abort(&self) {
-        for pidfd in [&self.middle].into_iter().chain(self.child.as_ref().map(|child| &child.pidfd)) {
+        for pidfd in
+            [&self.intermediate_pidfd].into_iter().chain(self.child.as_ref().map(|child| &child.pidfd))
+        {
             let _ = sys::pidfd_signal(pidfd, libc::SIGKILL);
         }
     }
 }
 
-fn enter(target: &OwnedFd, program: &Program<'_>, reports: &OwnedFd) -> Result<()> {
+fn enter_container(target: &OwnedFd, program: &ProcessLaunch<'_>, reports: &OwnedFd) -> Result<()> {
     let mut namespaces = libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWUTS;
     namespaces |= libc::CLONE_NEWIPC | libc::CLONE_NEWNET | libc::CLONE_NEWCGROUP;
     // SAFETY: an open pidfd and flags, in a single-threaded process; the calls affect only this process.
@@ -100,21 +108,21 @@ fn enter(target: &OwnedFd, program: &Program<'_>, reports: &OwnedFd) -> Result<(
         check(libc::setns(target.as_raw_fd(), namespaces), "enter the container")?;
     }
     // A process cannot move into a pid namespace; only its new children are created there.
-    match sys::clone(libc::CLONE_PARENT, None)? {
-        Side::Child => process::report_and_exit(reports, || {
+    match sys::clone_process(libc::CLONE_PARENT, None)? {
+        ForkResult::Child => process::report_and_exit(reports, || {
             exit_with_shim()?;
             // SAFETY: a call on this process only.
             check(unsafe { libc::setsid() }, "setsid")?;
-            match program.tty {
-                None => process::become_program(program),
+            match program.tty_size {
+                None => process::exec_program(program),
                 Some(size) => process::become_program_on_terminal(program, size, reports),
             }
         }),
-        Side::Parent(child) => {
+        ForkResult::Parent(child) => {
             let mut message = vec![b'P'];
             message.extend_from_slice(&child.pid.to_le_bytes());
             sys::send_with_fds(reports.as_raw_fd(), &message, &[child.pidfd.as_raw_fd()])
-                .map_err(|error| Failure::io("report the pid", &error))?;
+                .map_err(|error| StartFailure::from_io("report the pid", &error))?;
             // SAFETY: exits without running the shim's exit handlers or destructors.
             unsafe { libc::_exit(0) }
         }

@@ -7,14 +7,14 @@ use std::os::fd::{OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
 use rswarm_shim::cgroup::Cgroup;
-use rswarm_shim::protocol::{Exec, Reply};
+use rswarm_shim::protocol::{ExecOptions, Reply};
 
 use crate::bundle::Bundle;
 use crate::exec_process::{ExecProcess, PendingExec};
-use crate::process::{Program, exit_code};
+use crate::process::{ProcessLaunch, decode_wait_status};
 use crate::reaper::REAP_TIMEOUT;
-use crate::sys::{self, Child, Failure};
-use crate::users::Users;
+use crate::sys::{self, Child, StartFailure};
+use crate::users::UserNamespace;
 
 /// The retry interval and the timeout for removing a cgroup whose killed processes are still exiting.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
@@ -28,36 +28,36 @@ pub struct Response {
 }
 
 #[derive(Default)]
-pub struct Execs {
-    starting: Vec<(PendingExec, Execution)>,
+pub struct ExecTable {
+    starting: Vec<(PendingExec, ExecSession)>,
     /// Exit statuses of unknown children: a process may exit before its start has been reported.
     early_exits: BTreeMap<i32, i32>,
-    running: BTreeMap<i32, Execution>,
-    begun: u64,
+    running: BTreeMap<i32, ExecSession>,
+    started_count: u64,
     /// Cgroups of exited processes, until they are removed.
-    leftovers: Vec<Leftover>,
+    leftover_cgroups: Vec<LeftoverCgroup>,
 }
 
-struct Execution {
+struct ExecSession {
     client: Option<RawFd>,
     /// Set once the process is running.
     pidfd: Option<OwnedFd>,
     deadline: Option<Instant>,
     timed_out: bool,
-    contained: bool,
+    kills_descendants: bool,
     cgroup: Option<Cgroup>,
 }
 
-impl Execution {
+impl ExecSession {
     /// Terminates the process through its reaper, if it has one, and kills it if the reaper does not exit in time.
     fn terminate(&mut self, pid: i32) {
-        if !self.contained || self.timed_out {
+        if !self.kills_descendants || self.timed_out {
             (self.timed_out, self.deadline) = (true, None);
             return self.kill(pid);
         }
         (self.timed_out, self.deadline) = (true, Some(Instant::now() + REAP_TIMEOUT * 2));
         // Descendants in other process groups are out of the reaper's reach.
-        for other in self.cgroup.iter().flat_map(Cgroup::processes).filter(|other| *other != pid) {
+        for other in self.cgroup.iter().flat_map(Cgroup::pids).filter(|other| *other != pid) {
             // SAFETY: signals a process of this cgroup; at worst, a race hits a zombie's PID.
             unsafe { libc::kill(other, libc::SIGKILL) };
         }
@@ -81,34 +81,35 @@ impl Execution {
         self.pidfd.as_ref().map_or(Ok(()), |pidfd| sys::pidfd_signal(pidfd, signal))
     }
 
-    fn respond(&self, reply: Reply, descriptor: Option<OwnedFd>) -> Option<Response> {
+    fn build_response(&self, reply: Reply, descriptor: Option<OwnedFd>) -> Option<Response> {
         self.client.map(|client| Response { client, reply, descriptor })
     }
 
     /// The cgroup to remove once the process has exited.
-    fn leftover(self) -> Option<Leftover> {
-        let killing_until = (self.contained || self.timed_out).then(|| Instant::now() + SWEEP_TIMEOUT);
-        self.cgroup.map(|cgroup| Leftover { cgroup, killing_until })
+    fn into_leftover_cgroup(self) -> Option<LeftoverCgroup> {
+        let killing_until =
+            (self.kills_descendants || self.timed_out).then(|| Instant::now() + SWEEP_TIMEOUT);
+        self.cgroup.map(|cgroup| LeftoverCgroup { cgroup, killing_until })
     }
 }
 
 /// A cgroup to remove, and the time until which processes in it are killed.
-struct Leftover {
+struct LeftoverCgroup {
     cgroup: Cgroup,
     killing_until: Option<Instant>,
 }
 
-impl Execs {
-    /// The descriptors to poll before calling [`Execs::receive`].
-    pub fn reports(&self) -> impl Iterator<Item = RawFd> {
-        self.starting.iter().map(|(pending_exec, _)| pending_exec.reports())
+impl ExecTable {
+    /// The descriptors to poll before calling [`ExecTable::receive`].
+    pub fn status_fds(&self) -> impl Iterator<Item = RawFd> {
+        self.starting.iter().map(|(pending_exec, _)| pending_exec.status_fd())
     }
 
     /// The time of the next timeout or sweep.
     pub fn deadline(&self) -> Option<Instant> {
         let all = self.running.values().chain(self.starting.iter().map(|(_, exec)| exec));
         let timeouts = all.filter_map(|exec| exec.deadline);
-        let sweeping = self.leftovers.iter().any(|left| left.killing_until.is_some());
+        let sweeping = self.leftover_cgroups.iter().any(|left| left.killing_until.is_some());
         timeouts.chain(sweeping.then(|| Instant::now() + SWEEP_INTERVAL)).min()
     }
 
@@ -116,15 +117,15 @@ impl Execs {
     /// is running or has failed.
     pub fn begin(
         &mut self,
-        (bundle, users): (&Bundle, Option<&Users>),
+        (bundle, users): (&Bundle, Option<&UserNamespace>),
         target: &OwnedFd,
         (client, stdio): (RawFd, [RawFd; 3]),
-        exec: Exec,
-    ) -> Result<(), Failure> {
-        let container = bundle.launch.cgroup.as_ref();
+        exec: ExecOptions,
+    ) -> Result<(), StartFailure> {
+        let container = bundle.launch_options.cgroup.as_ref();
         if container.is_some_and(Cgroup::is_frozen) {
             // The new process would be frozen while it enters.
-            return Err(Failure::setup("the container is paused: unpause it first"));
+            return Err(StartFailure::setup_error("the container is paused: unpause it first"));
         }
         let mut process = bundle.spec.process.clone();
         process.args = exec.args;
@@ -137,31 +138,39 @@ impl Execs {
         if let Some(workdir) = exec.workdir {
             process.cwd = workdir;
         }
-        let program = Program {
+        let program = ProcessLaunch {
             process: &process,
-            users,
-            user: exec.user.as_deref().unwrap_or(&bundle.launch.user),
-            groups: if exec.user.is_none() { &bundle.launch.groups } else { &[] },
-            seccomp: &bundle.seccomp,
+            user_namespace: users,
+            user: exec.user.as_deref().unwrap_or(&bundle.launch_options.user),
+            supplementary_groups: if exec.user.is_none() { &bundle.launch_options.groups } else { &[] },
+            seccomp_filters: &bundle.seccomp_filters,
             stdio,
-            first: false,
+            is_main_process: false,
             init: false,
-            reaped: exec.contained,
-            tty: exec.tty,
+            has_reaper: exec.contained,
+            tty_size: exec.tty,
         };
         // The process gets its own cgroup, so that it can be killed together with its descendants.
-        self.begun += 1;
-        let part = container.map(|cgroup| cgroup.divide(&format!("exec-{}", self.begun))).transpose();
-        let cgroup = part.map_err(|error| Failure::setup(error.to_string()))?.flatten();
+        self.started_count += 1;
+        let part =
+            container.map(|cgroup| cgroup.create_child(&format!("exec-{}", self.started_count))).transpose();
+        let cgroup = part.map_err(|error| StartFailure::setup_error(error.to_string()))?.flatten();
         let cgroups: Vec<&Cgroup> = container.into_iter().chain(&cgroup).collect();
-        let begun = PendingExec::of(target, &cgroups, &program);
+        let begun = PendingExec::spawn(target, &cgroups, &program);
         let deadline = exec.timeout_ms.map(|timeout| Instant::now() + Duration::from_millis(timeout));
         let (client, contained) = (Some(client), exec.contained);
-        let execution = Execution { client, pidfd: None, deadline, timed_out: false, contained, cgroup };
+        let execution = ExecSession {
+            client,
+            pidfd: None,
+            deadline,
+            timed_out: false,
+            kills_descendants: contained,
+            cgroup,
+        };
         match begun {
             Ok(pending_exec) => self.starting.push((pending_exec, execution)),
             Err(failure) => {
-                self.leftovers.extend(execution.leftover());
+                self.leftover_cgroups.extend(execution.into_leftover_cgroup());
                 return Err(failure);
             }
         }
@@ -173,7 +182,7 @@ impl Execs {
         self.running.get(&pid).map_or(Ok(()), |exec| exec.signal(signal))
     }
 
-    /// Handles the progress of processes that are being started. Call it after [`Execs::ended`] for all children
+    /// Handles the progress of processes that are being started. Call it after [`ExecTable::ended`] for all children
     /// that have exited.
     pub fn receive(&mut self, ready: &[RawFd]) -> Vec<Response> {
         let mut responses = Vec::new();
@@ -181,13 +190,13 @@ impl Execs {
         while at < self.starting.len() {
             let (pending_exec, _) = &mut self.starting[at];
             let received =
-                if ready.contains(&pending_exec.reports()) { pending_exec.receive() } else { None };
+                if ready.contains(&pending_exec.status_fd()) { pending_exec.receive() } else { None };
             let Some(decided) = received else {
                 at += 1;
                 continue;
             };
             let (_, exec) = self.starting.swap_remove(at);
-            self.decided(exec, decided, &mut responses);
+            self.handle_start_result(exec, decided, &mut responses);
         }
         if self.starting.is_empty() {
             self.early_exits.clear();
@@ -195,64 +204,64 @@ impl Execs {
         responses
     }
 
-    fn decided(
+    fn handle_start_result(
         &mut self,
-        mut exec: Execution,
-        decided: Result<ExecProcess, Failure>,
+        mut exec: ExecSession,
+        decided: Result<ExecProcess, StartFailure>,
         responses: &mut Vec<Response>,
     ) {
         match decided {
-            Ok(ExecProcess { child: Child { pid, pidfd }, terminal }) => {
+            Ok(ExecProcess { child: Child { pid, pidfd }, pty_master: terminal }) => {
                 exec.pidfd = Some(pidfd);
-                responses.extend(exec.respond(Reply::Spawned { pid }, terminal));
+                responses.extend(exec.build_response(Reply::Spawned { pid }, terminal));
                 self.running.insert(pid, exec);
                 if let Some(status) = self.early_exits.remove(&pid) {
-                    responses.extend(self.ended(pid, status));
+                    responses.extend(self.handle_child_exit(pid, status));
                 }
             }
-            Err(Failure { code, message }) => {
-                responses.extend(exec.respond(Reply::Failed { code, message }, None));
-                self.leftovers.extend(exec.leftover());
+            Err(StartFailure { code, message }) => {
+                responses.extend(exec.build_response(Reply::Failed { code, message }, None));
+                self.leftover_cgroups.extend(exec.into_leftover_cgroup());
             }
         }
     }
 
     /// Records that any child of the shim has exited.
-    pub fn ended(&mut self, pid: i32, status: i32) -> Option<Response> {
+    pub fn handle_child_exit(&mut self, pid: i32, status: i32) -> Option<Response> {
         let Some(exec) = self.running.remove(&pid) else {
             if !self.starting.is_empty() {
                 self.early_exits.insert(pid, status);
             }
             return None;
         };
-        let reply = Reply::ExecExited { code: exit_code(status).0, timed_out: exec.timed_out };
-        let response = exec.respond(reply, None);
-        self.leftovers.extend(exec.leftover());
+        let reply = Reply::ExecExited { code: decode_wait_status(status).0, timed_out: exec.timed_out };
+        let response = exec.build_response(reply, None);
+        self.leftover_cgroups.extend(exec.into_leftover_cgroup());
         response
     }
 
     /// Kills processes that have exceeded their timeout.
     pub fn enforce_timeouts(&mut self) -> Vec<Response> {
         let now = Instant::now();
-        let over = |exec: &Execution| exec.deadline.is_some_and(|deadline| deadline <= now);
+        let over = |exec: &ExecSession| exec.deadline.is_some_and(|deadline| deadline <= now);
         for (pid, exec) in self.running.iter_mut().filter(|(_, exec)| over(exec)) {
             exec.terminate(*pid);
         }
         let mut responses = Vec::new();
         for exec in self.abort(over) {
             let message = "timed out starting the process".into();
-            responses.extend(exec.respond(Reply::Failed { code: 125, message }, None));
-            self.leftovers.extend(exec.leftover());
+            responses.extend(exec.build_response(Reply::Failed { code: 125, message }, None));
+            self.leftover_cgroups.extend(exec.into_leftover_cgroup());
         }
         responses
     }
 
     /// Aborts the pending starts that `which` selects.
-    fn abort(&mut self, which: impl Fn(&Execution) -> bool) -> Vec<Execution> {
+    fn abort(&mut self, which: impl Fn(&ExecSession) -> bool) -> Vec<ExecSession> {
         let (gone, kept) = std::mem::take(&mut self.starting).into_iter().partition(|(_, exec)| which(exec));
         self.starting = kept;
-        let gone: Vec<(PendingExec, Execution)> = gone;
-        let given_up = |(pending_exec, mut exec): (PendingExec, Execution)| {
+        let gone: Vec<(PendingExec, ExecSession)> = gone;
+        let given_up = |(pending_exec, mut exec): (PendingExec, ExecSession)| {
             pending_exec.abort();
             exec.timed_out = true;
             exec
@@ -262,9 +271,9 @@ impl Execs {
 
     /// Removes the cgroups of exited processes. Descendants of a process that was not `contained` may keep running
     /// in them.
-    pub fn sweep(&mut self) {
+    pub fn remove_leftover_cgroups(&mut self) {
         let now = Instant::now();
-        self.leftovers.retain_mut(|left| {
+        self.leftover_cgroups.retain_mut(|left| {
             if left.killing_until.is_some() {
                 left.cgroup.kill();
             }
@@ -275,13 +284,13 @@ impl Execs {
 
     /// Forgets a client that has disconnected. Processes that were still being started for it are killed, and
     /// so are its `contained` ones.
-    pub fn forget(&mut self, client: RawFd) {
+    pub fn remove_client(&mut self, client: RawFd) {
         for exec in self.abort(|exec| exec.client == Some(client)) {
-            self.leftovers.extend(exec.leftover());
+            self.leftover_cgroups.extend(exec.into_leftover_cgroup());
         }
         for (pid, exec) in self.running.iter_mut().filter(|(_, exec)| exec.client == Some(client)) {
             exec.client = None;
-            if exec.contained {
+            if exec.kills_descendants {
                 exec.terminate(*pid);
             }
         }

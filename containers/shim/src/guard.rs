@@ -6,22 +6,22 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use rswarm_shim::cgroup::Cgroup;
 
 use crate::process::kill_and_reap;
-use crate::sys::{self, Child, Result, Side};
+use crate::sys::{self, Child, ForkResult, Result};
 
 /// Kills the container when the shim exits, unless the guard is dropped first.
-pub struct Guard {
+pub struct KillGuard {
     child: Child,
     /// Closed when the shim exits for any reason.
     _hold: OwnedFd,
 }
 
-impl Guard {
+impl KillGuard {
     /// Starts the guard process for a container. It inherits the shim's stdin, which is the lock file, so the lock
     /// stays held until the container is dead.
     pub fn begin(container: &Child, cgroup: Option<&Cgroup>) -> Result<Self> {
         let (held, hold) = sys::pipe()?;
-        match sys::clone(0, None)? {
-            Side::Child => {
+        match sys::clone_process(0, None)? {
+            ForkResult::Child => {
                 sys::close_all_but(&[0, held.as_raw_fd(), container.pidfd.as_raw_fd()]);
                 let mut byte = [0_u8; 1];
                 // SAFETY: the name outlives the call; the buffer holds the one requested byte, which is never sent.
@@ -36,12 +36,12 @@ impl Guard {
                 // SAFETY: exits without running the shim's exit handlers or destructors.
                 unsafe { libc::_exit(0) }
             }
-            Side::Parent(child) => Ok(Self { child, _hold: hold }),
+            ForkResult::Parent(child) => Ok(Self { child, _hold: hold }),
         }
     }
 }
 
-impl Drop for Guard {
+impl Drop for KillGuard {
     fn drop(&mut self) {
         kill_and_reap(&self.child);
     }

@@ -5,11 +5,11 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::cgroup::{Cgroup, Layout, Limits, enable_controllers};
+use crate::cgroup::{Cgroup, CgroupLayout, Limits, enable_controllers};
 
 const CONTROLLER: &str = "hugetlb";
 /// The kernel's directory of supported sizes.
-const SIZES: &str = "/sys/kernel/mm/hugepages";
+const HUGEPAGES_DIR: &str = "/sys/kernel/mm/hugepages";
 
 /// Formats a page size as cgroup files and OCI runtimes do, such as `2MB`.
 pub fn name(size: u64) -> String {
@@ -33,8 +33,8 @@ pub fn size(name: &str) -> Option<u64> {
 }
 
 /// The sizes of huge pages that this kernel has, in bytes, smallest first.
-pub fn sizes() -> Vec<u64> {
-    let entries = fs::read_dir(SIZES).into_iter().flatten().flatten();
+pub fn supported_sizes() -> Vec<u64> {
+    let entries = fs::read_dir(HUGEPAGES_DIR).into_iter().flatten().flatten();
     let size = |name: &str| {
         name.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse::<u64>().ok()?.checked_mul(1024)
     };
@@ -44,8 +44,8 @@ pub fn sizes() -> Vec<u64> {
 }
 
 /// The number of pages of a size, and how many of them are neither in use nor reserved.
-pub fn pages(size: u64) -> (u64, u64) {
-    let directory = Path::new(SIZES).join(format!("hugepages-{}kB", size >> 10));
+pub fn page_counts(size: u64) -> (u64, u64) {
+    let directory = Path::new(HUGEPAGES_DIR).join(format!("hugepages-{}kB", size >> 10));
     let number = |file: &str| -> u64 {
         let text = fs::read_to_string(directory.join(file)).unwrap_or_default();
         text.trim().parse().unwrap_or(0)
@@ -53,7 +53,7 @@ pub fn pages(size: u64) -> (u64, u64) {
     (number("nr_hugepages"), number("free_hugepages").saturating_sub(number("resv_hugepages")))
 }
 
-impl Layout {
+impl CgroupLayout {
     /// The reason why huge pages of this size cannot be limited on this host, or `None` if they can.
     pub fn lacks_huge_pages(&self, size: u64) -> Option<String> {
         let of = name(size);
@@ -62,7 +62,7 @@ impl Layout {
                 "huge pages of {of} cannot be limited on this node: the {CONTROLLER} cgroup controller is unavailable"
             ));
         }
-        let available = sizes();
+        let available = supported_sizes();
         (!available.contains(&size)).then(|| {
             let available = available.into_iter().map(name).collect::<Vec<_>>().join(", ");
             let available = if available.is_empty() { "none" } else { &available };
@@ -96,7 +96,7 @@ impl Cgroup {
             }
         }
         for (size, bytes) in &limits.huge_pages {
-            let (max, reserved) = files(controller, &name(*size));
+            let (max, reserved) = limit_file_names(controller, &name(*size));
             self.set(controller, &max, &bytes.to_string(), true).map_err(|error| match error.kind() {
                 io::ErrorKind::ResourceBusy => io::Error::new(
                     error.kind(),
@@ -114,9 +114,9 @@ impl Cgroup {
     /// Removes the limits for page sizes that are no longer in `limits`.
     pub fn lift_huge_pages(&self, limits: &Limits) {
         let Some(controller) = self.layout.hugetlb_hierarchy() else { return };
-        for size in sizes().into_iter().filter(|size| !limits.huge_pages.contains_key(size)) {
+        for size in supported_sizes().into_iter().filter(|size| !limits.huge_pages.contains_key(size)) {
             let none = if controller.is_empty() { "max" } else { "-1" };
-            let (max, reserved) = files(controller, &name(size));
+            let (max, reserved) = limit_file_names(controller, &name(size));
             for file in [max, reserved] {
                 let _ = self.set(controller, &file, none, false);
             }
@@ -125,7 +125,7 @@ impl Cgroup {
 }
 
 /// The control files that limit use and reservation.
-fn files(controller: &str, size: &str) -> (String, String) {
+fn limit_file_names(controller: &str, size: &str) -> (String, String) {
     let max = if controller.is_empty() { "max" } else { "limit_in_bytes" };
     (format!("{CONTROLLER}.{size}.{max}"), format!("{CONTROLLER}.{size}.rsvd.{max}"))
 }

@@ -25,13 +25,13 @@ pub fn split() -> Result<()> {
                 libc::sigprocmask(libc::SIG_SETMASK, &raw const before, ptr::null_mut());
                 Ok(())
             }
-            program => guard(program, &all),
+            program => supervise_child(program, &all),
         }
     }
 }
 
 /// Forwards signals and reaps children until the main process has exited.
-fn guard(program: i32, signals: &libc::sigset_t) -> ! {
+fn supervise_child(program: i32, signals: &libc::sigset_t) -> ! {
     // SAFETY: calls on this process and its children only; the status is valid for writing.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"rswarm-init".as_ptr());
@@ -40,7 +40,7 @@ fn guard(program: i32, signals: &libc::sigset_t) -> ! {
         loop {
             let signal = libc::sigwaitinfo(signals, ptr::null_mut());
             if signal == libc::SIGCHLD {
-                reap(program);
+                reap_children(program);
             } else if signal > 0 {
                 libc::kill(program, signal);
             }
@@ -63,7 +63,7 @@ pub fn hide_arguments() {
 }
 
 /// Reaps all exited children. If the main process is among them, init exits, which stops the container.
-fn reap(program: i32) {
+fn reap_children(program: i32) {
     loop {
         let mut status = 0;
         // SAFETY: the status is valid for writing.

@@ -16,7 +16,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 
 /// Rereads an open procfs or cgroup file from the start.
-pub fn reread(file: &File, text: &mut Vec<u8>) -> io::Result<()> {
+pub fn reread_file(file: &File, text: &mut Vec<u8>) -> io::Result<()> {
     let mut chunk = [0; 4096];
     text.clear();
     loop {
@@ -49,12 +49,12 @@ fn version(release: &str) -> (u32, u32) {
 
 /// Sets whether core dumps of this process and its future children include their memory (`coredump_filter`).
 pub fn dump_own_memory(dumped: bool) -> std::io::Result<()> {
-    const KINDS: &str = "/proc/self/coredump_filter";
-    const OWN: u32 = 1;
-    let text = std::fs::read_to_string(KINDS)?;
+    const COREDUMP_FILTER_PATH: &str = "/proc/self/coredump_filter";
+    const DUMP_ANON_PRIVATE: u32 = 1;
+    let text = std::fs::read_to_string(COREDUMP_FILTER_PATH)?;
     let kinds = u32::from_str_radix(text.trim(), 16).map_err(std::io::Error::other)?;
-    let kinds = if dumped { kinds | OWN } else { kinds & !OWN };
-    std::fs::write(KINDS, format!("{kinds:#x}"))
+    let kinds = if dumped { kinds | DUMP_ANON_PRIVATE } else { kinds & !DUMP_ANON_PRIVATE };
+    std::fs::write(COREDUMP_FILTER_PATH, format!("{kinds:#x}"))
 }
 
 /// All Linux capabilities, without the `CAP_` prefix, in numeric order.

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rswarm_shim::protocol::{LogDriver, LogOptions};
 
-use crate::journal::Journal;
+use crate::journal::JournaldWriter;
 use crate::log_file::LogFile;
 
 /// The longest part of a line, in bytes.
@@ -18,51 +18,51 @@ pub enum Stream {
     Stderr,
 }
 
-pub struct Log {
-    sink: Sink,
-    pending: [Vec<u8>; 2],
+pub struct LogWriter {
+    sink: LogSink,
+    partial_lines: [Vec<u8>; 2],
 }
 
-enum Sink {
+enum LogSink {
     File(LogFile),
-    Journal(Journal),
+    Journal(JournaldWriter),
     None,
 }
 
-impl Log {
+impl LogWriter {
     pub fn open(path: PathBuf, options: LogOptions, journal: &[(String, String)]) -> Self {
         let sink = match options.driver {
-            LogDriver::Local => Sink::File(LogFile::open(path, options)),
-            LogDriver::Journald => Sink::Journal(Journal::open(journal)),
-            LogDriver::None => Sink::None,
+            LogDriver::Local => LogSink::File(LogFile::open(path, options)),
+            LogDriver::Journald => LogSink::Journal(JournaldWriter::open(journal)),
+            LogDriver::None => LogSink::None,
         };
-        Self { sink, pending: [Vec::new(), Vec::new()] }
+        Self { sink, partial_lines: [Vec::new(), Vec::new()] }
     }
 
     /// Bytes that could not be written.
     pub fn dropped_bytes(&self) -> u64 {
         match &self.sink {
-            Sink::File(file) => file.dropped_bytes(),
-            Sink::Journal(journal) => journal.dropped_bytes(),
-            Sink::None => 0,
+            LogSink::File(file) => file.dropped_bytes(),
+            LogSink::Journal(journal) => journal.dropped_bytes(),
+            LogSink::None => 0,
         }
     }
 
     /// Adds output of the container. An unfinished line is kept until the next call.
     pub fn push(&mut self, stream: Stream, bytes: &[u8]) {
-        let pending = &mut self.pending[stream as usize];
+        let pending = &mut self.partial_lines[stream as usize];
         let rest = match &mut self.sink {
-            Sink::None => return,
-            Sink::File(file) => {
+            LogSink::None => return,
+            LogSink::File(file) => {
                 pending.extend_from_slice(bytes);
-                let (lines, rest) = format(stream, pending, &timestamp(unix_ns()));
+                let (lines, rest) = format(stream, pending, &format_rfc3339(now_unix_ns()));
                 file.write(&lines);
                 rest
             }
-            Sink::Journal(journal) => {
+            LogSink::Journal(journal) => {
                 pending.extend_from_slice(bytes);
                 let mut at = 0;
-                while let Some((tag, part, next)) = part(pending, at) {
+                while let Some((tag, part, next)) = next_fragment(pending, at) {
                     journal.write(stream, part, tag == b'P');
                     at = next;
                 }
@@ -75,26 +75,26 @@ impl Log {
     /// Flushes incomplete lines as complete ones.
     pub fn finish(&mut self) {
         for stream in [Stream::Stdout, Stream::Stderr] {
-            if !self.pending[stream as usize].is_empty() {
+            if !self.partial_lines[stream as usize].is_empty() {
                 self.push(stream, b"\n");
             }
         }
-        if let Sink::File(file) = &mut self.sink {
+        if let LogSink::File(file) = &mut self.sink {
             file.finish();
         }
     }
 
     /// Handles an exited child that was neither the container's main process nor an exec process.
-    pub fn reaped(&mut self, pid: i32, status: i32) {
-        if let Sink::File(file) = &mut self.sink {
-            file.reaped(pid, status);
+    pub fn handle_child_exit(&mut self, pid: i32, status: i32) {
+        if let LogSink::File(file) = &mut self.sink {
+            file.handle_compressor_exit(pid, status);
         }
     }
 }
 
 /// Returns the next line or fragment starting at `at`: its CRI tag, its text, and the offset of the next one. Returns
 /// `None` if the line is incomplete.
-fn part(text: &[u8], at: usize) -> Option<(u8, &[u8], usize)> {
+fn next_fragment(text: &[u8], at: usize) -> Option<(u8, &[u8], usize)> {
     let rest = &text[at..];
     let window = &rest[..rest.len().min(LINE_MAX + 1)];
     match window.iter().position(|byte| *byte == b'\n') {
@@ -110,7 +110,7 @@ fn format(stream: Stream, text: &[u8], time: &str) -> (Vec<u8>, usize) {
     let mut lines = Vec::new();
     let mut at = 0;
     let name: &[u8] = if stream == Stream::Stdout { b" stdout " } else { b" stderr " };
-    while let Some((tag, part, next)) = part(text, at) {
+    while let Some((tag, part, next)) = next_fragment(text, at) {
         lines.extend_from_slice(time.as_bytes());
         lines.extend_from_slice(name);
         lines.extend_from_slice(&[tag, b' ']);
@@ -122,12 +122,12 @@ fn format(stream: Stream, text: &[u8], time: &str) -> (Vec<u8>, usize) {
 }
 
 /// Nanoseconds since the epoch.
-pub fn unix_ns() -> u64 {
+pub fn now_unix_ns() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |age| age.as_nanos() as u64)
 }
 
 /// RFC 3339 with nanoseconds, in UTC.
-fn timestamp(unix_ns: u64) -> String {
+fn format_rfc3339(unix_ns: u64) -> String {
     let (seconds, nanoseconds) = (unix_ns / 1_000_000_000, unix_ns % 1_000_000_000);
     // Days are counted in eras of 400 years that begin on 1 March, so that the leap day is the last of its
     // year.
@@ -149,9 +149,9 @@ mod tests {
 
     #[test]
     fn a_timestamp_is_a_date_in_utc() {
-        assert_eq!(timestamp(0), "1970-01-01T00:00:00.000000000Z");
-        assert_eq!(timestamp(951_782_400_000_000_001), "2000-02-29T00:00:00.000000001Z");
-        assert_eq!(timestamp(1_798_761_599_999_999_999), "2026-12-31T23:59:59.999999999Z");
+        assert_eq!(format_rfc3339(0), "1970-01-01T00:00:00.000000000Z");
+        assert_eq!(format_rfc3339(951_782_400_000_000_001), "2000-02-29T00:00:00.000000001Z");
+        assert_eq!(format_rfc3339(1_798_761_599_999_999_999), "2026-12-31T23:59:59.999999999Z");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use flate2::{Compression, GzBuilder};
-use rswarm_shim::protocol::{COMPRESSED, LogOptions};
+use rswarm_shim::protocol::{COMPRESSED_SUFFIX, LogOptions};
 
 use crate::sys;
 
@@ -32,7 +32,7 @@ struct Compressor {
 impl LogFile {
     pub fn open(path: PathBuf, options: LogOptions) -> Self {
         let mut log = Self { path, options, file: None, size: 0, dropped_bytes: 0, compressor: None };
-        let _ = fs::remove_file(log.unfinished());
+        let _ = fs::remove_file(log.temp_archive_path());
         log.reopen();
         log
     }
@@ -72,33 +72,34 @@ impl LogFile {
                 libc::kill(pid, libc::SIGKILL);
                 libc::waitpid(pid, std::ptr::null_mut(), 0);
             }
-            let _ = fs::remove_file(self.unfinished());
+            let _ = fs::remove_file(self.temp_archive_path());
         }
     }
 
     /// Replaces a file by its compressed form, if that is complete.
-    pub fn reaped(&mut self, pid: i32, status: i32) {
+    pub fn handle_compressor_exit(&mut self, pid: i32, status: i32) {
         let Some(Compressor { index, .. }) = self.compressor.take_if(|compressor| compressor.pid == pid)
         else {
             return;
         };
-        let unfinished = self.unfinished();
+        let unfinished = self.temp_archive_path();
         let kept = index < self.options.files_max;
-        if status != 0 || !kept || fs::rename(&unfinished, compressed(&self.path, index)).is_err() {
+        if status != 0 || !kept || fs::rename(&unfinished, compressed_path(&self.path, index)).is_err() {
             let _ = fs::remove_file(unfinished);
             return;
         }
-        let _ = fs::remove_file(numbered(&self.path, index));
+        let _ = fs::remove_file(rotated_path(&self.path, index));
     }
 
     fn rotate(&mut self) {
         for index in (1..self.options.files_max).rev() {
-            let from = if index == 1 { self.path.clone() } else { numbered(&self.path, index - 1) };
-            let _ = fs::remove_file(compressed(&self.path, index));
-            let _ = fs::remove_file(numbered(&self.path, index));
-            let _ = fs::rename(from, numbered(&self.path, index));
+            let from = if index == 1 { self.path.clone() } else { rotated_path(&self.path, index - 1) };
+            let _ = fs::remove_file(compressed_path(&self.path, index));
+            let _ = fs::remove_file(rotated_path(&self.path, index));
+            let _ = fs::rename(from, rotated_path(&self.path, index));
             if index > 1 {
-                let _ = fs::rename(compressed(&self.path, index - 1), compressed(&self.path, index));
+                let _ =
+                    fs::rename(compressed_path(&self.path, index - 1), compressed_path(&self.path, index));
             }
         }
         if self.options.files_max < 2 {
@@ -116,8 +117,8 @@ impl LogFile {
     }
 
     fn compress(&self) -> io::Result<Compressor> {
-        let mut from = File::open(numbered(&self.path, 1))?;
-        let to = OpenOptions::new().create(true).write(true).truncate(true).open(self.unfinished())?;
+        let mut from = File::open(rotated_path(&self.path, 1))?;
+        let to = OpenOptions::new().create(true).write(true).truncate(true).open(self.temp_archive_path())?;
         // A reader that follows the log identifies files by inode. The gzip comment records the original's inode,
         // so that the reader recognizes the compressed file, and its mtime, in case the inode is reused.
         let data = from.metadata()?;
@@ -144,7 +145,7 @@ impl LogFile {
         }
     }
 
-    fn unfinished(&self) -> PathBuf {
+    fn temp_archive_path(&self) -> PathBuf {
         let mut name = OsString::from(&self.path);
         name.push(".tmp");
         name.into()
@@ -156,15 +157,15 @@ impl LogFile {
     }
 }
 
-fn numbered(path: &Path, index: u32) -> PathBuf {
+fn rotated_path(path: &Path, index: u32) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(format!(".{index}"));
     name.into()
 }
 
-fn compressed(path: &Path, index: u32) -> PathBuf {
+fn compressed_path(path: &Path, index: u32) -> PathBuf {
     let mut name = OsString::from(path);
-    name.push(format!(".{index}{COMPRESSED}"));
+    name.push(format!(".{index}{COMPRESSED_SUFFIX}"));
     name.into()
 }
 
@@ -190,8 +191,8 @@ mod tests {
             log.write(line(index).as_bytes());
         }
         assert!(fs::read_to_string(&path).unwrap().contains("line 4"));
-        assert!(fs::read_to_string(numbered(&path, 1)).unwrap().contains("line 3"));
-        assert!(!numbered(&path, 2).exists());
+        assert!(fs::read_to_string(rotated_path(&path, 1)).unwrap().contains("line 3"));
+        assert!(!rotated_path(&path, 2).exists());
         fs::remove_dir_all(directory).unwrap();
     }
 
@@ -212,25 +213,27 @@ mod tests {
         log.write(line(1).as_bytes());
         let (pid, status) = wait(&mut log);
         log.write(line(2).as_bytes());
-        log.reaped(pid, status);
-        assert!(compressed(&path, 2).exists() && !numbered(&path, 2).exists());
-        assert!(numbered(&path, 1).exists(), "it was not its turn");
+        log.handle_compressor_exit(pid, status);
+        assert!(compressed_path(&path, 2).exists() && !rotated_path(&path, 2).exists());
+        assert!(rotated_path(&path, 1).exists(), "it was not its turn");
         log.write(line(3).as_bytes());
         let (pid, status) = wait(&mut log);
-        log.reaped(pid, status);
+        log.handle_compressor_exit(pid, status);
         assert!(
-            compressed(&path, 3).exists() && numbered(&path, 2).exists() && compressed(&path, 1).exists()
+            compressed_path(&path, 3).exists()
+                && rotated_path(&path, 2).exists()
+                && compressed_path(&path, 1).exists()
         );
         let read = |index| {
             let mut text = String::new();
-            let file = File::open(compressed(&path, index)).unwrap();
+            let file = File::open(compressed_path(&path, index)).unwrap();
             io::Read::read_to_string(&mut flate2::read::GzDecoder::new(file), &mut text).unwrap();
             text
         };
         assert_eq!((read(3), read(1)), (line(0), line(2)));
         log.write(line(4).as_bytes());
         log.finish();
-        assert!(!log.unfinished().exists());
+        assert!(!log.temp_archive_path().exists());
         fs::remove_dir_all(directory).unwrap();
     }
 

@@ -37,15 +37,17 @@ use std::process::ExitCode;
 use std::ptr;
 
 use rswarm_shim::cgroup::Cgroup;
-use rswarm_shim::protocol::{Exit, LOG_FILE, Ready, Running, SOCKET_FILE, STATE_FILE, start_ticks};
+use rswarm_shim::protocol::{
+    ExitRecord, LOG_FILE, RunningRecord, SOCKET_FILE, STATE_FILE, StartOutcome, start_ticks,
+};
 
 use crate::bundle::Bundle;
-use crate::container::Started;
-use crate::log::{Log, Stream, unix_ns};
-use crate::runtime::Runtime;
-use crate::serve::{Shim, Streams};
-use crate::sys::{Failure, Result, Side, check};
-use crate::users::Users;
+use crate::container::StartedContainer;
+use crate::log::{LogWriter, Stream, now_unix_ns};
+use crate::runtime::OciRuntime;
+use crate::serve::{ContainerStreams, Shim};
+use crate::sys::{ForkResult, Result, StartFailure, check};
+use crate::users::UserNamespace;
 
 fn main() -> ExitCode {
     let mut args = std::env::args_os().skip(1).map(PathBuf::from);
@@ -55,21 +57,21 @@ fn main() -> ExitCode {
     };
     let bundle = Bundle::read(&directory);
     // In a cgroup of its own, the shim survives when the daemon's whole cgroup is killed.
-    let shims = bundle.as_ref().ok().and_then(|bundle| bundle.launch.shims.as_ref());
+    let shims = bundle.as_ref().ok().and_then(|bundle| bundle.launch_options.shims.as_ref());
     let unified = shims.and_then(Cgroup::open_unified);
-    let copied = match sys::clone(0, unified.as_ref().map(AsFd::as_fd)) {
+    let copied = match sys::clone_process(0, unified.as_ref().map(AsFd::as_fd)) {
         Ok(side) => Some((side, unified.is_some())),
         // A missing cgroup does not keep the container from starting.
-        Err(_) => sys::clone(0, None).ok().map(|side| (side, false)),
+        Err(_) => sys::clone_process(0, None).ok().map(|side| (side, false)),
     };
     let cloned = match copied {
         None => return ExitCode::FAILURE,
-        Some((Side::Child, cloned)) => cloned,
+        Some((ForkResult::Child, cloned)) => cloned,
         // The parent exits immediately, so that init inherits the shim.
         // SAFETY: exits without running exit handlers or destructors.
-        Some((Side::Parent(_), _)) => unsafe { libc::_exit(0) },
+        Some((ForkResult::Parent(_), _)) => unsafe { libc::_exit(0) },
     };
-    if let Some(Err(error)) = shims.map(|shims| shims.enter(cloned)) {
+    if let Some(Err(error)) = shims.map(|shims| shims.add_current_process(cloned)) {
         eprintln!("{error}");
     }
     drop(unified);
@@ -91,14 +93,14 @@ fn main() -> ExitCode {
     match bundle.and_then(|bundle| run(&bundle, &run_directory)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            let exit = Exit {
+            let exit = ExitRecord {
                 code: failure.code,
                 error: Some(failure.message),
-                finished_unix_ns: unix_ns(),
-                ..Exit::default()
+                finished_unix_ns: now_unix_ns(),
+                ..ExitRecord::default()
             };
             let written = serve::write_record(&directory, &exit);
-            report_ready(&Ready::Failed(exit));
+            report_ready(&StartOutcome::Failed(exit));
             let _ = written.map(|file| file.sync_all());
             ExitCode::FAILURE
         }
@@ -120,11 +122,11 @@ fn reset_internal_signals() {
 fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
     let signals = block_signals()?;
     let listener = listen(run_directory)?;
-    let null_failed = |error| Failure::io("open /dev/null", &error);
+    let null_failed = |error| StartFailure::from_io("open /dev/null", &error);
     let null = OpenOptions::new().read(true).write(true).open("/dev/null").map_err(null_failed)?;
     let (stdout, stdout_child) = sys::pipe()?;
     let (stderr, stderr_child) = sys::pipe()?;
-    let (stdin_child, stdin) = if bundle.launch.stdin && bundle.launch.tty.is_none() {
+    let (stdin_child, stdin) = if bundle.launch_options.stdin && bundle.launch_options.tty.is_none() {
         let (reader, writer) = sys::pipe()?;
         (Some(reader), Some(writer))
     } else {
@@ -132,16 +134,16 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
     };
     let input = stdin_child.as_ref().map_or(null.as_raw_fd(), AsRawFd::as_raw_fd);
     let stdio = [input, stdout_child.as_raw_fd(), stderr_child.as_raw_fd()];
-    let started_unix_ns = unix_ns();
-    let users = Users::of(&bundle.spec.linux)?;
-    let runtime = Runtime::of(bundle, run_directory);
-    let Started { child, terminal, guard } = match &runtime {
+    let started_unix_ns = now_unix_ns();
+    let users = UserNamespace::from_spec(&bundle.spec.linux)?;
+    let runtime = OciRuntime::for_bundle(bundle, run_directory);
+    let StartedContainer { child, pty_master: terminal, kill_guard: guard } = match &runtime {
         None => container::start(bundle, users.as_ref(), stdio)?,
         Some(runtime) => runtime.start(stdio)?,
     };
     drop((stdin_child, stdout_child, stderr_child));
 
-    let running = Running {
+    let running = RunningRecord {
         pid: child.pid,
         start_ticks: start_ticks(child.pid).unwrap_or(0),
         shim_pid: std::process::id() as i32,
@@ -152,20 +154,26 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
     }
     // Set after the container has started, because it must not inherit the shim's OOM protection.
     let _ = fs::write("/proc/self/oom_score_adj", "-999");
-    report_ready(&Ready::Running(running.clone()));
-    let log = Log::open(bundle.directory.join(LOG_FILE), bundle.launch.log, &bundle.launch.journal);
+    report_ready(&StartOutcome::Running(running.clone()));
+    let log = LogWriter::open(
+        bundle.directory.join(LOG_FILE),
+        bundle.launch_options.log,
+        &bundle.launch_options.journal,
+    );
     let mut outputs = vec![(Stream::Stdout, stdout), (Stream::Stderr, stderr)];
     if let Some(terminal) = &terminal {
         // A container with a terminal does not use the pipes.
-        let copy = terminal.try_clone().map_err(|error| Failure::io("copy the terminal", &error))?;
+        let copy =
+            terminal.try_clone().map_err(|error| StartFailure::from_io("copy the terminal", &error))?;
         outputs = vec![(Stream::Stdout, copy)];
     }
     for (_, output) in &outputs {
         // A read may block although poll reported data: a terminal may have been flushed, or the container
         // may have read from /dev/stdout itself.
-        sys::set_nonblocking(output).map_err(|error| Failure::io("set non-blocking mode", &error))?;
+        sys::set_nonblocking(output)
+            .map_err(|error| StartFailure::from_io("set non-blocking mode", &error))?;
     }
-    let streams = Streams { outputs, input: terminal.or(stdin), null };
+    let streams = ContainerStreams { outputs, input: terminal.or(stdin), dev_null: null };
     let outside = (runtime.as_ref(), users.as_ref());
     Shim::new(bundle, outside, child, running, log, streams).run(&listener, &signals);
     drop(guard);
@@ -174,7 +182,7 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
 }
 
 /// Writes the `Ready` line to stdout, then redirects stdout to `/dev/null`.
-fn report_ready(ready: &Ready) {
+fn report_ready(ready: &StartOutcome) {
     let mut line = serde_json::to_vec(ready).unwrap_or_default();
     line.push(b'\n');
     let _ = io::stdout().write_all(&line).and_then(|()| io::stdout().flush());
@@ -204,13 +212,13 @@ fn listen(run_directory: &Path) -> Result<UnixListener> {
     let directory = sys::open(run_directory, libc::O_PATH | libc::O_DIRECTORY)?;
     let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", directory.as_raw_fd());
     let _ = fs::remove_file(&path);
-    let failed = |error| Failure::io(format_args!("listen in {}", run_directory.display()), &error);
+    let failed = |error| StartFailure::from_io(format_args!("listen in {}", run_directory.display()), &error);
     let listener = UnixListener::bind(path).map_err(failed)?;
     listener.set_nonblocking(true).map_err(failed)?;
     Ok(listener)
 }
 
-fn save_state(run_directory: &Path, running: &Running) -> io::Result<()> {
+fn save_state(run_directory: &Path, running: &RunningRecord) -> io::Result<()> {
     let temporary = run_directory.join(".state.json.tmp");
     fs::write(&temporary, serde_json::to_vec(running)?)?;
     fs::rename(temporary, run_directory.join(STATE_FILE))

@@ -9,7 +9,7 @@ use crate::process::User;
 use crate::rootfs::DEFAULT_SYSCTLS;
 
 /// The properties of the host and the container's rootfs that the specification depends on.
-pub struct Facts<'a> {
+pub struct HostFacts<'a> {
     /// The directory of the container's root.
     pub root: &'a Path,
     /// The user that the container runs as.
@@ -17,7 +17,7 @@ pub struct Facts<'a> {
     /// Whether this process may raise resource limits.
     pub may_raise: bool,
     /// This process's hard limit for a resource, by the limit's name.
-    pub ceiling: &'a dyn Fn(&str) -> Option<u64>,
+    pub hard_limit: &'a dyn Fn(&str) -> Option<u64>,
     /// The `oom_score_adj` of this process.
     pub oom_score_adj: i32,
     /// Whether the kernel has a sysctl with this name.
@@ -25,7 +25,7 @@ pub struct Facts<'a> {
 }
 
 /// Completes the specification for an external runtime, which applies no defaults.
-pub fn adapted(mut spec: Value, facts: &Facts<'_>) -> Value {
+pub fn adapt_spec(mut spec: Value, facts: &HostFacts<'_>) -> Value {
     spec["root"]["path"] = json!(facts.root);
     adapt_process(&mut spec["process"], facts);
     // The shim sets resource limits itself, at the start and on each change. The list of devices never
@@ -39,7 +39,7 @@ pub fn adapted(mut spec: Value, facts: &Facts<'_>) -> Value {
     spec
 }
 
-fn adapt_process(process: &mut Value, facts: &Facts<'_>) {
+fn adapt_process(process: &mut Value, facts: &HostFacts<'_>) {
     let user = facts.user;
     process["user"] =
         json!({"uid": user.uid, "gid": user.gid, "additionalGids": user.groups, "umask": 0o022});
@@ -52,14 +52,17 @@ fn adapt_process(process: &mut Value, facts: &Facts<'_>) {
     if let Value::Array(env) = &mut process["env"]
         && !env.iter().any(|entry| entry.as_str().is_some_and(|entry| entry.starts_with("HOME=")))
     {
-        env.push(json!(format!("HOME={}", user.home)));
+        env.push(json!(format!("HOME={}", user.home_dir)));
     }
     if facts.may_raise {
         return;
     }
     // External runtimes fail to start the container if an rlimit cannot be set.
     if let Value::Array(limits) = &mut process["rlimits"] {
-        limits.iter_mut().filter_map(Value::as_object_mut).for_each(|limit| lower(limit, facts.ceiling));
+        limits
+            .iter_mut()
+            .filter_map(Value::as_object_mut)
+            .for_each(|limit| clamp_rlimit(limit, facts.hard_limit));
     }
     if process["oomScoreAdj"].as_i64().is_some_and(|wanted| wanted < facts.oom_score_adj.into()) {
         process["oomScoreAdj"] = json!(facts.oom_score_adj);
@@ -67,7 +70,7 @@ fn adapt_process(process: &mut Value, facts: &Facts<'_>) {
 }
 
 /// Lowers a limit to the highest value allowed.
-fn lower(limit: &mut Map<String, Value>, ceiling: &dyn Fn(&str) -> Option<u64>) {
+fn clamp_rlimit(limit: &mut Map<String, Value>, ceiling: &dyn Fn(&str) -> Option<u64>) {
     let Some(max) = limit.get("type").and_then(Value::as_str).and_then(ceiling) else { return };
     for side in ["soft", "hard"] {
         if limit.get(side).and_then(Value::as_u64).is_some_and(|wanted| wanted > max) {
@@ -81,7 +84,7 @@ mod tests {
     use super::*;
 
     fn user(uid: u32) -> User {
-        User { uid, gid: 34, groups: vec![40], home: "/srv".into() }
+        User { uid, gid: 34, groups: vec![40], home_dir: "/srv".into() }
     }
 
     fn of(user: &User, may_raise: bool) -> Value {
@@ -97,15 +100,15 @@ mod tests {
                 "sysctl": {"net.ipv4.ping_group_range": "0 1", "kernel.shmmax": "7"},
             },
         });
-        let facts = Facts {
+        let facts = HostFacts {
             root: Path::new("/there/rootfs"),
             user,
             may_raise,
-            ceiling: &|_| Some(20),
+            hard_limit: &|_| Some(20),
             oom_score_adj: 3,
             has_sysctl: &|_| false,
         };
-        adapted(spec, &facts)
+        adapt_spec(spec, &facts)
     }
 
     #[test]

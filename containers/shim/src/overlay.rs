@@ -5,9 +5,9 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
 use crate::bundle::{Bundle, Mount};
-use crate::paths::make;
+use crate::paths::create_dir_or_file;
 use crate::sys::{
-    self, Failure, FileSystem, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS, Result, c_path, c_string, check,
+    self, FileSystem, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS, Result, StartFailure, c_path, c_string, check,
     mount_legacy,
 };
 
@@ -17,7 +17,7 @@ pub fn mount(bundle: &Bundle, mount_point: &Path) -> Result<()> {
 }
 
 fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
-    let launch = &bundle.launch;
+    let launch = &bundle.launch_options;
     let target = sys::open(mount_point, libc::O_PATH | libc::O_DIRECTORY)?;
     if launch.lower.is_empty() {
         let path = bundle.directory.join(&bundle.spec.root.path);
@@ -29,16 +29,17 @@ fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     }
     let overlay = FileSystem::open("overlay")?;
     let set = |key: &str, path: &Path| {
-        let rejected = |error| Failure::io(format_args!("overlay {key}={}", path.display()), &error);
+        let rejected =
+            |error| StartFailure::from_io(format_args!("overlay {key}={}", path.display()), &error);
         overlay.set(key, Some(path.as_os_str().as_encoded_bytes())).map_err(rejected)
     };
     launch.lower.iter().try_for_each(|layer| set("lowerdir+", layer))?;
     if sys::in_user_namespace() {
-        overlay.set("userxattr", None).map_err(|error| Failure::io("overlay userxattr", &error))?;
+        overlay.set("userxattr", None).map_err(|error| StartFailure::from_io("overlay userxattr", &error))?;
     }
     // The writable layer need not survive a crash. Without this option, each unmount would sync the whole
     // underlying file system.
-    overlay.set("volatile", None).map_err(|error| Failure::io("overlay volatile", &error))?;
+    overlay.set("volatile", None).map_err(|error| StartFailure::from_io("overlay volatile", &error))?;
     set("upperdir", &launch.upper)?;
     set("workdir", &launch.work)?;
     sys::move_mount(&overlay.mount(0)?, &target)
@@ -46,7 +47,7 @@ fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
 
 /// Mounts with all layers in one option string. That is limited to one page, so layers are referenced by descriptor.
 fn mount_overlay_in_one(bundle: &Bundle, mount_point: &Path) -> Result<()> {
-    let launch = &bundle.launch;
+    let launch = &bundle.launch_options;
     let directories = launch.lower.iter().chain([&launch.upper, &launch.work]);
     let opened: Vec<OwnedFd> =
         directories.map(|path| sys::open(path, libc::O_PATH | libc::O_DIRECTORY)).collect::<Result<_>>()?;
@@ -70,7 +71,7 @@ fn replace_links(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     };
     for Mount { destination, .. } in bundle.spec.mounts.iter().filter(is_ours) {
         let (directory, name) = destination.rsplit_once('/').unwrap_or(("", destination));
-        let failed = |error: io::Error| Failure::io(format_args!("replace {destination}"), &error);
+        let failed = |error: io::Error| StartFailure::from_io(format_args!("replace {destination}"), &error);
         let resolve = RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS;
         let directory = if directory.is_empty() { "/" } else { directory };
         let Ok(parent) = sys::open_beneath(root.as_fd(), directory, libc::O_PATH, resolve) else { continue };
@@ -88,7 +89,7 @@ fn replace_links(bundle: &Bundle, mount_point: &Path) -> Result<()> {
                 format_args!("replace {destination}"),
             )?;
         }
-        make(&parent, name, false).map_err(failed)?;
+        create_dir_or_file(&parent, name, false).map_err(failed)?;
     }
     Ok(())
 }

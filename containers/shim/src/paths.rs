@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
-use crate::sys::{self, Failure, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS, RESOLVE_NO_SYMLINKS, Result};
+use crate::sys::{self, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS, RESOLVE_NO_SYMLINKS, Result, StartFailure};
 
 /// Opens `path` beneath the root, creating it and its parent directories if missing. Dangling symlinks are followed
 /// too.
@@ -28,14 +28,14 @@ fn create_path_with_links(root: &OwnedFd, path: &str, directory: bool, links: us
         let found = match open(&so_far) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let is_last = index + 1 == names.len();
-                match link(&parent, name)? {
+                match read_symlink(&parent, name)? {
                     Some(_) if links == 0 => return Err(io::Error::from_raw_os_error(libc::ELOOP)),
                     Some(target) => {
-                        let target = beneath(&so_far, &target);
+                        let target = resolve_link_target(&so_far, &target);
                         create_path_with_links(root, &target, directory || !is_last, links - 1)?
                     }
                     None => {
-                        make(&parent, name, directory || !is_last)?;
+                        create_dir_or_file(&parent, name, directory || !is_last)?;
                         open(&so_far)?
                     }
                 }
@@ -49,7 +49,7 @@ fn create_path_with_links(root: &OwnedFd, path: &str, directory: bool, links: us
 }
 
 /// The target of the link at `name`; none if there is no link.
-fn link(parent: &OwnedFd, name: &str) -> io::Result<Option<String>> {
+fn read_symlink(parent: &OwnedFd, name: &str) -> io::Result<Option<String>> {
     let name = std::ffi::CString::new(name).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))?;
     let mut buffer = [0_u8; libc::PATH_MAX as usize];
     // SAFETY: `name` is a C string that outlives the call; the buffer has the given length.
@@ -66,7 +66,7 @@ fn link(parent: &OwnedFd, name: &str) -> io::Result<Option<String>> {
 }
 
 /// Resolves the target of the symlink at `path` to a path without `..`. As in the kernel, the root is its own parent.
-fn beneath(path: &str, target: &str) -> String {
+fn resolve_link_target(path: &str, target: &str) -> String {
     let mut names: Vec<&str> = if target.starts_with('/') { Vec::new() } else { path.split('/').collect() };
     names.pop();
     for name in target.split('/') {
@@ -80,7 +80,7 @@ fn beneath(path: &str, target: &str) -> String {
 }
 
 /// Creates a directory or an empty file.
-pub fn make(parent: &OwnedFd, name: &str, directory: bool) -> io::Result<()> {
+pub fn create_dir_or_file(parent: &OwnedFd, name: &str, directory: bool) -> io::Result<()> {
     let name = std::ffi::CString::new(name).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))?;
     let at = parent.as_raw_fd();
     // SAFETY: `name` is a C string that outlives the calls; `at` is an open directory. Neither call follows a
@@ -96,11 +96,11 @@ pub fn make(parent: &OwnedFd, name: &str, directory: bool) -> io::Result<()> {
 }
 
 /// Opens the file or directory at `path`, if it exists. Fails if any path component is a symlink.
-pub fn existing(root: &OwnedFd, path: &str) -> Result<Option<OwnedFd>> {
+pub fn open_if_exists(root: &OwnedFd, path: &str) -> Result<Option<OwnedFd>> {
     match sys::open_beneath(root.as_fd(), path, libc::O_PATH, RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS) {
         Ok(target) => Ok(Some(target)),
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR)) => Ok(None),
-        Err(error) => Err(Failure::io(format_args!("protect {path}"), &error)),
+        Err(error) => Err(StartFailure::from_io(format_args!("protect {path}"), &error)),
     }
 }
 
@@ -120,7 +120,7 @@ mod tests {
             ("/etc/a", "./b//c", "/etc/b/c"),
             ("/a", "../../../b", "/b"),
         ] {
-            assert_eq!(beneath(path, target), place);
+            assert_eq!(resolve_link_target(path, target), place);
         }
     }
 }

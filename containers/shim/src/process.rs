@@ -16,28 +16,28 @@ use rswarm_shim::protocol::WindowSize;
 use crate::bundle::{Process, Rlimit};
 use crate::init;
 use crate::rootfs;
-use crate::sys::{self, Child, Failure, RESOLVE_IN_ROOT, Result, c_string, check, error_message};
+use crate::sys::{self, Child, RESOLVE_IN_ROOT, Result, StartFailure, c_string, check, error_message};
 use crate::terminal;
-use crate::users::Users;
+use crate::users::UserNamespace;
 
 /// A command to execute, with its process settings.
-pub struct Program<'a> {
+pub struct ProcessLaunch<'a> {
     pub process: &'a Process,
     /// The container's user namespace, if it has one.
-    pub users: Option<&'a Users>,
+    pub user_namespace: Option<&'a UserNamespace>,
     pub user: &'a str,
     /// Supplementary groups.
-    pub groups: &'a [String],
-    pub seccomp: &'a [Vec<libc::sock_filter>],
+    pub supplementary_groups: &'a [String],
+    pub seccomp_filters: &'a [Vec<libc::sock_filter>],
     pub stdio: [RawFd; 3],
     /// Whether this is the container's main process, which gets ownership of its output pipes.
-    pub first: bool,
+    pub is_main_process: bool,
     /// Whether the process runs as a child of rswarm's init (PID 1).
     pub init: bool,
     /// Whether the process runs as a child of a [reaper](crate::reaper).
-    pub reaped: bool,
+    pub has_reaper: bool,
     /// If set, the process gets a terminal of this size instead of `stdio`.
-    pub tty: Option<WindowSize>,
+    pub tty_size: Option<WindowSize>,
 }
 
 /// Runs `work` in a forked child. It either calls `execve` or fails, which is reported to the shim.
@@ -53,31 +53,31 @@ pub fn report_and_exit(report: &OwnedFd, work: impl FnOnce() -> Result<()>) -> !
 }
 
 /// Waits until a child has called `execve` or failed. Returns the master side of its terminal, if it has one.
-pub fn reported(socket: &OwnedFd) -> Result<Option<OwnedFd>> {
+pub fn wait_for_exec(socket: &OwnedFd) -> Result<Option<OwnedFd>> {
     let mut terminal = None;
     let mut buffer = [0_u8; 4096];
     loop {
         match sys::receive_with_fds(socket.as_raw_fd(), &mut buffer) {
             Ok((0, _)) => return Ok(terminal),
             Ok((1, mut fds)) if buffer[0] == b'T' => terminal = fds.pop(),
-            Ok((length, _)) => return Err(failure(&buffer[..length])),
-            Err(error) => return Err(Failure::io("read from the child process", &error)),
+            Ok((length, _)) => return Err(decode_failure(&buffer[..length])),
+            Err(error) => return Err(StartFailure::from_io("read from the child process", &error)),
         }
     }
 }
 
 /// Decodes a child's report of a failure.
-pub fn failure(message: &[u8]) -> Failure {
+pub fn decode_failure(message: &[u8]) -> StartFailure {
     match message.get(1..).and_then(<[u8]>::split_first_chunk::<4>) {
         Some((code, text)) => {
-            Failure { code: i32::from_le_bytes(*code), message: String::from_utf8_lossy(text).into() }
+            StartFailure { code: i32::from_le_bytes(*code), message: String::from_utf8_lossy(text).into() }
         }
-        None => Failure::setup("the child process failed without an error message"),
+        None => StartFailure::setup_error("the child process failed without an error message"),
     }
 }
 
 /// The exit code for a wait status, and the signal that killed the process, if any.
-pub fn exit_code(status: i32) -> (i32, Option<i32>) {
+pub fn decode_wait_status(status: i32) -> (i32, Option<i32>) {
     if libc::WIFSIGNALED(status) {
         let signal = libc::WTERMSIG(status);
         (128 + signal, Some(signal))
@@ -93,23 +93,27 @@ pub fn kill_and_reap(child: &Child) {
 }
 
 /// Executes the command on a new terminal, after sending the master side to the shim.
-pub fn become_program_on_terminal(program: &Program<'_>, size: WindowSize, report: &OwnedFd) -> Result<()> {
+pub fn become_program_on_terminal(
+    program: &ProcessLaunch<'_>,
+    size: WindowSize,
+    report: &OwnedFd,
+) -> Result<()> {
     let (master, slave) = terminal::open(size)?;
     sys::send_with_fds(report.as_raw_fd(), b"T", &[master.as_raw_fd()])
-        .map_err(|error| Failure::io("hand over the terminal", &error))?;
+        .map_err(|error| StartFailure::from_io("hand over the terminal", &error))?;
     drop(master);
-    if program.first {
-        rootfs::place_console(&slave)?;
+    if program.is_main_process {
+        rootfs::mount_console(&slave)?;
     }
-    become_program(&Program { stdio: [slave.as_raw_fd(); 3], ..*program })
+    exec_program(&ProcessLaunch { stdio: [slave.as_raw_fd(); 3], ..*program })
 }
 
 /// Executes the command; returns only on failure.
-pub fn become_program(program: &Program<'_>) -> Result<()> {
+pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
     let process = program.process;
-    let mut user = User::find(Path::new("/"), program.user, program.groups)?;
+    let mut user = User::find(Path::new("/"), program.user, program.supplementary_groups)?;
     if sys::maps_only_root() {
-        user.restrict_to_root(program.groups)?;
+        user.restrict_to_root(program.supplementary_groups)?;
     }
     take_stdio(program, &user)?;
     // SAFETY: calls on this process only, with plain integers.
@@ -123,11 +127,11 @@ pub fn become_program(program: &Program<'_>) -> Result<()> {
     enter_workdir(&process.cwd)?;
     let mut env = process.env.clone();
     if !env.iter().any(|entry| entry.starts_with("HOME=")) {
-        env.push(format!("HOME={}", user.home));
+        env.push(format!("HOME={}", user.home_dir));
     }
-    let command = Command::new(&process.args, &env)?;
+    let command = PreparedCommand::new(&process.args, &env)?;
     process.apparmor_profile.as_deref().map_or(Ok(()), confine_on_exec)?;
-    become_user(&user, program.users, capability_mask(&process.capabilities.bounding)?)?;
+    switch_user(&user, program.user_namespace, capability_mask(&process.capabilities.bounding)?)?;
     // SAFETY: calls on this process only; the signal set is initialized before it is used.
     unsafe {
         if process.no_new_privileges {
@@ -145,12 +149,12 @@ pub fn become_program(program: &Program<'_>) -> Result<()> {
         let closed = libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC);
         check(closed, "close_range")?;
     }
-    for filter in program.seccomp {
+    for filter in program.seccomp_filters {
         load_filter(filter)?;
     }
     if program.init {
         init::split()?;
-    } else if program.reaped {
+    } else if program.has_reaper {
         crate::reaper::split();
     }
     Err(command.execute())
@@ -173,23 +177,23 @@ fn confine_on_exec(profile: &str) -> Result<()> {
         }
         file.write_all(format!("exec {profile}").as_bytes())
     };
-    confine().map_err(|error| Failure::io(format_args!("apply AppArmor profile {profile}"), &error))
+    confine().map_err(|error| StartFailure::from_io(format_args!("apply AppArmor profile {profile}"), &error))
 }
 
-fn take_stdio(program: &Program<'_>, user: &User) -> Result<()> {
-    let to_host = |id: u32| program.users.map_or(Ok(id), |users| users.host_id(id));
+fn take_stdio(program: &ProcessLaunch<'_>, user: &User) -> Result<()> {
+    let to_host = |id: u32| program.user_namespace.map_or(Ok(id), |users| users.host_id(id));
     let (uid, gid) = (to_host(user.uid)?, to_host(user.gid)?);
-    place_stdio(program.stdio)?;
+    redirect_stdio(program.stdio)?;
     // SAFETY: descriptors of this process; the stat buffer is valid when zero.
     unsafe {
         for stream in 0..3 {
             let mut status: libc::stat = mem::zeroed();
             let known = libc::fstat(stream, &raw mut status) == 0;
             // Applications that reopen `/dev/stdout` need permission for it, whichever user they run as.
-            if program.first && known && status.st_mode & libc::S_IFMT == libc::S_IFIFO {
+            if program.is_main_process && known && status.st_mode & libc::S_IFMT == libc::S_IFIFO {
                 let _ = libc::fchown(stream, uid, gid);
             }
-            if program.tty.is_some() {
+            if program.tty_size.is_some() {
                 // A terminal keeps its group.
                 let _ = libc::fchown(stream, uid, libc::gid_t::MAX);
             }
@@ -199,7 +203,7 @@ fn take_stdio(program: &Program<'_>, user: &User) -> Result<()> {
 }
 
 /// Makes these descriptors the process's standard streams.
-pub fn place_stdio(stdio: [RawFd; 3]) -> Result<()> {
+pub fn redirect_stdio(stdio: [RawFd; 3]) -> Result<()> {
     let mut copies = [0; 3];
     // SAFETY: descriptors of this process.
     unsafe {
@@ -214,7 +218,7 @@ pub fn place_stdio(stdio: [RawFd; 3]) -> Result<()> {
     Ok(())
 }
 
-fn resource(kind: &str) -> Result<libc::__rlimit_resource_t> {
+fn rlimit_resource(kind: &str) -> Result<libc::__rlimit_resource_t> {
     Ok(match kind {
         "RLIMIT_CORE" => libc::RLIMIT_CORE,
         "RLIMIT_CPU" => libc::RLIMIT_CPU,
@@ -231,20 +235,20 @@ fn resource(kind: &str) -> Result<libc::__rlimit_resource_t> {
         "RLIMIT_RTTIME" => libc::RLIMIT_RTTIME,
         "RLIMIT_SIGPENDING" => libc::RLIMIT_SIGPENDING,
         "RLIMIT_STACK" => libc::RLIMIT_STACK,
-        other => return Err(Failure::setup(format!("limit {other} is not supported"))),
+        other => return Err(StartFailure::setup_error(format!("limit {other} is not supported"))),
     })
 }
 
 /// The current rlimit of this process, by its OCI name.
-pub fn rlimit(kind: &str) -> Result<libc::rlimit> {
+pub fn current_rlimit(kind: &str) -> Result<libc::rlimit> {
     let mut value = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `value` is valid for writing.
-    check(unsafe { libc::getrlimit(resource(kind)?, &raw mut value) }, "getrlimit")?;
+    check(unsafe { libc::getrlimit(rlimit_resource(kind)?, &raw mut value) }, "getrlimit")?;
     Ok(value)
 }
 
 fn set_rlimit(limit: &Rlimit) -> Result<()> {
-    let resource = resource(&limit.kind)?;
+    let resource = rlimit_resource(&limit.kind)?;
     let mut value = libc::rlimit { rlim_cur: limit.soft, rlim_max: limit.hard };
     // SAFETY: `value` is valid for reading and writing.
     unsafe {
@@ -252,7 +256,7 @@ fn set_rlimit(limit: &Rlimit) -> Result<()> {
             return Ok(());
         }
         // Raising the hard limit needs `CAP_SYS_RESOURCE`; without it, keep the current hard limit.
-        value.rlim_max = rlimit(&limit.kind)?.rlim_max;
+        value.rlim_max = current_rlimit(&limit.kind)?.rlim_max;
         value.rlim_cur = limit.soft.min(value.rlim_max);
         check(libc::setrlimit(resource, &raw const value), format_args!("set {}", limit.kind))?;
     }
@@ -272,12 +276,12 @@ fn enter_workdir(path: &str) -> Result<()> {
     if buffer[0] == b'/' {
         Ok(())
     } else {
-        Err(Failure::setup(format!("workdir {path} is outside the root")))
+        Err(StartFailure::setup_error(format!("workdir {path} is outside the root")))
     }
 }
 
-fn become_user(user: &User, users: Option<&Users>, capabilities: u64) -> Result<()> {
-    const VERSION_3: u32 = 0x2008_0522;
+fn switch_user(user: &User, users: Option<&UserNamespace>, capabilities: u64) -> Result<()> {
+    const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
     // In an unprivileged user namespace, `setgroups` is denied, and there are no groups to drop.
     let may_have_groups = !sys::in_user_namespace();
     if let Some(users) = users {
@@ -300,7 +304,7 @@ fn become_user(user: &User, users: Option<&Users>, capabilities: u64) -> Result<
         check(libc::prctl(libc::PR_SET_KEEPCAPS, 0), "PR_SET_KEEPCAPS")?;
         let kept = if user.uid == 0 { capabilities } else { 0 };
         let (low, high) = (kept as u32, (kept >> 32) as u32);
-        let header: [u32; 2] = [VERSION_3, 0];
+        let header: [u32; 2] = [CAPABILITY_VERSION_3, 0];
         // effective, permitted, inheritable; the low words first
         let data: [u32; 6] = [low, low, 0, high, high, 0];
         check(libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()), "capset").map(drop)
@@ -313,12 +317,13 @@ fn capability_mask(names: &[String]) -> Result<u64> {
         let number = ALL_CAPABILITIES.iter().position(|known| *known == bare);
         number
             .map(|number| mask | 1 << number)
-            .ok_or_else(|| Failure::setup(format!("unknown capability {name}")))
+            .ok_or_else(|| StartFailure::setup_error(format!("unknown capability {name}")))
     })
 }
 
 fn load_filter(filter: &[libc::sock_filter]) -> Result<()> {
-    let length = u16::try_from(filter.len()).map_err(|_| Failure::setup("the seccomp filter is too long"))?;
+    let length = u16::try_from(filter.len())
+        .map_err(|_| StartFailure::setup_error("the seccomp filter is too long"))?;
     let program = libc::sock_fprog { len: length, filter: filter.as_ptr().cast_mut() };
     // SAFETY: the kernel copies the program during the call and does not write to it.
     let result =
@@ -327,17 +332,18 @@ fn load_filter(filter: &[libc::sock_filter]) -> Result<()> {
 }
 
 /// A command whose memory is all preallocated, because nothing may be allocated after the seccomp filters are loaded.
-struct Command {
+struct PreparedCommand {
     name: String,
-    candidates: Vec<CString>,
+    candidate_paths: Vec<CString>,
     args: Vec<CString>,
     env: Vec<CString>,
 }
 
-impl Command {
+impl PreparedCommand {
     fn new(args: &[String], env: &[String]) -> Result<Self> {
         let name = args.first().filter(|name| !name.is_empty()).cloned();
-        let name = name.ok_or_else(|| Failure::setup("no command was given, and the image has none"))?;
+        let name =
+            name.ok_or_else(|| StartFailure::setup_error("no command was given, and the image has none"))?;
         let candidates = if name.contains('/') {
             vec![c_string(&name)?]
         } else {
@@ -347,16 +353,16 @@ impl Command {
             directories.map(|directory| c_string(format!("{directory}/{name}"))).collect::<Result<_>>()?
         };
         let strings = |list: &[String]| list.iter().map(c_string).collect::<Result<Vec<_>>>();
-        Ok(Self { candidates, args: strings(args)?, env: strings(env)?, name })
+        Ok(Self { candidate_paths: candidates, args: strings(args)?, env: strings(env)?, name })
     }
 
-    fn execute(&self) -> Failure {
+    fn execute(&self) -> StartFailure {
         let pointers = |list: &[CString]| {
             list.iter().map(|text| text.as_ptr()).chain([ptr::null()]).collect::<Vec<*const libc::c_char>>()
         };
         let (args, env) = (pointers(&self.args), pointers(&self.env));
         let mut rejected = None;
-        for candidate in &self.candidates {
+        for candidate in &self.candidate_paths {
             // SAFETY: null-terminated arrays of C strings that outlive the call.
             unsafe { libc::execve(candidate.as_ptr(), args.as_ptr(), env.as_ptr()) };
             let error = io::Error::last_os_error();
@@ -364,18 +370,18 @@ impl Command {
                 Some(libc::ENOENT | libc::ENOTDIR) => {}
                 // A later `PATH` entry may have an executable file.
                 Some(libc::EACCES) => rejected = Some(error),
-                _ => return self.failure(126, &error_message(&error)),
+                _ => return self.exec_failure(126, &error_message(&error)),
             }
         }
         match rejected {
-            Some(error) => self.failure(126, &error_message(&error)),
-            None if self.name.contains('/') => self.failure(127, "no such file or directory"),
-            None => self.failure(127, "executable file not found in $PATH"),
+            Some(error) => self.exec_failure(126, &error_message(&error)),
+            None if self.name.contains('/') => self.exec_failure(127, "no such file or directory"),
+            None => self.exec_failure(127, "executable file not found in $PATH"),
         }
     }
 
-    fn failure(&self, code: i32, why: &str) -> Failure {
-        Failure { code, message: format!("exec {:?}: {why}", self.name) }
+    fn exec_failure(&self, code: i32, why: &str) -> StartFailure {
+        StartFailure { code, message: format!("exec {:?}: {why}", self.name) }
     }
 }
 
@@ -386,16 +392,16 @@ pub struct User {
     pub uid: u32,
     pub gid: u32,
     pub groups: Vec<u32>,
-    pub home: String,
+    pub home_dir: String,
 }
 
 impl User {
     /// Resolves `""`, `uid[:gid]` or `name[:group]`, and supplementary groups, against the files under `root`.
     pub fn find(root: &Path, text: &str, groups: &[String]) -> Result<Self> {
-        let group = small_file(root, "/etc/group");
-        let mut user = Self::find_in(text, &small_file(root, "/etc/passwd"), &group)?;
+        let group = read_small_file(root, "/etc/group");
+        let mut user = Self::find_in(text, &read_small_file(root, "/etc/passwd"), &group)?;
         for wanted in groups {
-            let gid = group_in(wanted, &group)?;
+            let gid = resolve_gid(wanted, &group)?;
             if !user.groups.contains(&gid) {
                 user.groups.push(gid);
             }
@@ -414,7 +420,7 @@ impl User {
             self.groups.clear();
             return Ok(());
         };
-        Err(Failure::setup(format!(
+        Err(StartFailure::setup_error(format!(
             "cannot run {what}: only root exists on this node, as in any rootless lab; create the lab with sudo, \
              or {fix}"
         )))
@@ -433,7 +439,9 @@ impl User {
         });
         let field = |index: usize| entry.as_ref().and_then(|fields| fields[index].parse::<u32>().ok());
         let Some(uid) = field(2).or(number) else {
-            return Err(Failure::setup(format!("user {name:?} is not in the image's /etc/passwd")));
+            return Err(StartFailure::setup_error(format!(
+                "user {name:?} is not in the image's /etc/passwd"
+            )));
         };
         // name:password:gid:members
         let groups = group.lines().map(|line| line.split(':').collect::<Vec<_>>());
@@ -448,25 +456,25 @@ impl User {
                 let extra = groups.filter(member).filter_map(|fields| fields[2].parse().ok()).collect();
                 (field(3).unwrap_or(0), extra)
             }
-            Some(wanted) => (group_in(wanted, group)?, Vec::new()),
+            Some(wanted) => (resolve_gid(wanted, group)?, Vec::new()),
         };
         let home = entry.map_or("/", |fields| fields[5]);
         let home = if home.is_empty() { "/" } else { home };
-        Ok(Self { uid, gid, groups: extra, home: home.into() })
+        Ok(Self { uid, gid, groups: extra, home_dir: home.into() })
     }
 }
 
 /// The id of a group given by name or number.
-fn group_in(wanted: &str, group: &str) -> Result<u32> {
+fn resolve_gid(wanted: &str, group: &str) -> Result<u32> {
     // name:password:gid:members
     let mut groups = group.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let named = groups.find(|fields| fields.len() >= 3 && fields[0] == wanted);
     let gid = named.and_then(|fields| fields[2].parse().ok()).or(wanted.parse().ok());
-    gid.ok_or_else(|| Failure::setup(format!("group {wanted:?} is not in the image's /etc/group")))
+    gid.ok_or_else(|| StartFailure::setup_error(format!("group {wanted:?} is not in the image's /etc/group")))
 }
 
 /// The first megabyte of a regular file; empty if there is no such file.
-fn small_file(root: &Path, path: &str) -> String {
+fn read_small_file(root: &Path, path: &str) -> String {
     const BYTES_MAX: u64 = 1 << 20;
     let read = || -> io::Result<String> {
         let root = File::open(root)?;
@@ -491,7 +499,7 @@ mod tests {
 
     fn find(text: &str) -> (u32, u32, Vec<u32>, String) {
         let user = User::find_in(text, PASSWD, GROUP).unwrap();
-        (user.uid, user.gid, user.groups, user.home)
+        (user.uid, user.gid, user.groups, user.home_dir)
     }
 
     #[test]

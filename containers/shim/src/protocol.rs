@@ -10,14 +10,14 @@ use crate::cgroup::{Cgroup, Limits, Usage};
 
 /// The OCI runtime specification, in the container's directory.
 pub const CONFIG_FILE: &str = "config.json";
-/// A [`Launch`], in the same directory.
+/// A [`LaunchOptions`], in the same directory.
 pub const LAUNCH_FILE: &str = "shim.json";
 /// Compiled seccomp filters in load order, written by the daemon; absent if the container runs unconfined.
 pub const SECCOMP_FILE: &str = "seccomp.bpf";
 /// The current log; older ones are `log.1`, `log.2`, ...
 pub const LOG_FILE: &str = "log";
 /// The suffix of a compressed log file.
-pub const COMPRESSED: &str = ".gz";
+pub const COMPRESSED_SUFFIX: &str = ".gz";
 /// The journald socket.
 pub const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 /// The shim's own messages, empty unless something is wrong.
@@ -25,26 +25,26 @@ pub const SHIM_LOG_FILE: &str = "shim.log";
 /// The mount point of the container's root, in the container's own mount namespace only.
 pub const ROOT_DIR: &str = "rootfs";
 /// Marks a bind mount whose files are already owned by the container's mapped host IDs.
-pub const OWNED: &str = "x-rswarm.owned";
+pub const PREOWNED_MOUNT_OPTION: &str = "x-rswarm.owned";
 /// The directory for an external OCI runtime's files, in the run directory.
 pub const RUNTIME_DIR: &str = "runtime";
-/// A [`Running`], in the container's run directory.
+/// A [`RunningRecord`], in the container's run directory.
 pub const STATE_FILE: &str = "state.json";
 /// The shim's socket, in the run directory.
 pub const SOCKET_FILE: &str = "shim.sock";
 /// Locked for as long as the shim lives, in the run directory.
 pub const LOCK_FILE: &str = "lock";
 /// The error in the exit record of a container whose lease expired. Older daemons match on it.
-pub const LEASE_OVER: &str = "its lease ran out: its node could not reach the managers";
+pub const LEASE_EXPIRED_ERROR: &str = "its lease ran out: its node could not reach the managers";
 /// The error in the exit record of a container that was stopped because its machine shut down.
-pub const SHUT_DOWN: &str = "stopped because its node shut down";
+pub const NODE_SHUTDOWN_ERROR: &str = "stopped because its node shut down";
 /// The error in the exit record of a container whose shim died. Older daemons match on it.
-pub const SHIM_LOST: &str = "the container's shim is gone, and with it how the container ended";
+pub const SHIM_LOST_ERROR: &str = "the container's shim is gone, and with it how the container ended";
 /// The longest line either side accepts on the socket, in bytes.
 pub const LINE_MAX: usize = 64 * 1024;
 
 /// Milliseconds since boot, including suspend (`CLOCK_BOOTTIME`).
-pub fn boot_ms() -> u64 {
+pub fn boot_time_ms() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the structure is valid for writing; the clock exists since Linux 2.6.39.
     unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
@@ -55,7 +55,7 @@ pub fn boot_ms() -> u64 {
 
 /// Settings for a shim beyond the OCI specification.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Launch {
+pub struct LaunchOptions {
     /// The container's id, for messages.
     pub id: String,
     /// Read-only layers, topmost first. Empty: the root is the specification's own `root.path`.
@@ -139,7 +139,7 @@ pub enum LogDriver {
     /// Files in the container's directory.
     #[default]
     Local,
-    /// The systemd journal, with the fields of [`Launch::journal`].
+    /// The systemd journal, with the fields of [`LaunchOptions::journal`].
     Journald,
     /// No log is kept.
     None,
@@ -153,7 +153,7 @@ impl Default for LogOptions {
 
 /// A running container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Running {
+pub struct RunningRecord {
     /// The PID of the container's main process, in the daemon's PID namespace.
     pub pid: i32,
     /// The process's start in clock ticks since boot; together with the pid it identifies one process.
@@ -164,7 +164,7 @@ pub struct Running {
     pub started_unix_ns: u64,
 }
 
-/// The start of a process in clock ticks since boot, as in [`Running`].
+/// The start of a process in clock ticks since boot, as in [`RunningRecord`].
 pub fn start_ticks(pid: i32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The command's name, in parentheses, may contain anything; fields 3, 4, ... follow it.
@@ -173,7 +173,7 @@ pub fn start_ticks(pid: i32) -> Option<u64> {
 
 /// How a container exited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Exit {
+pub struct ExitRecord {
     /// The exit code; 128 + signal for a signal; 125 to 127 if the container never started; 255 if its exit
     /// was not observed.
     pub code: i32,
@@ -186,7 +186,7 @@ pub struct Exit {
     pub pid_limit_hit: Option<u64>,
     /// The reason why the container never started, or why its exit was not observed.
     pub error: Option<String>,
-    /// The recorded reason code of `error`. Read [`Exit::reason`] instead, which also covers older records.
+    /// The recorded reason code of `error`. Read [`ExitRecord::reason`] instead, which also covers older records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason_code: Option<ExitReason>,
     /// The time of the start, in nanoseconds since the epoch; none if the container never started.
@@ -197,10 +197,10 @@ pub struct Exit {
     pub log_dropped_bytes: u64,
 }
 
-impl Exit {
+impl ExitRecord {
     /// Why the container was stopped or lost, if it did not exit by itself.
     pub fn reason(&self) -> Option<ExitReason> {
-        self.reason_code.or_else(|| legacy_reason(self.error.as_deref()?))
+        self.reason_code.or_else(|| parse_legacy_reason(self.error.as_deref()?))
     }
 }
 
@@ -220,21 +220,21 @@ pub enum ExitReason {
 }
 
 /// The reason in the error of a shim or daemon up to feature level 6, which records only text.
-fn legacy_reason(error: &str) -> Option<ExitReason> {
+fn parse_legacy_reason(error: &str) -> Option<ExitReason> {
     match error {
-        LEASE_OVER => Some(ExitReason::LeaseExpired),
-        SHIM_LOST => Some(ExitReason::ShimLost),
+        LEASE_EXPIRED_ERROR => Some(ExitReason::LeaseExpired),
+        SHIM_LOST_ERROR => Some(ExitReason::ShimLost),
         _ => None,
     }
 }
 
 /// The one line that a shim writes to its standard output once the container has started or failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Ready {
+pub enum StartOutcome {
     /// The command has been executed.
-    Running(Running),
+    Running(RunningRecord),
     /// The command could not be executed; the exit record gives the reason.
-    Failed(Exit),
+    Failed(ExitRecord),
 }
 
 /// A request to a shim, in one line.
@@ -275,12 +275,12 @@ pub enum Request {
     },
     /// Runs an exec process in the container, with the three descriptors passed with the request as its stdin, stdout
     /// and stderr. Reply: [`Reply::Spawned`], and later [`Reply::ExecExited`].
-    Exec(Exec),
+    Exec(ExecOptions),
 }
 
 /// A command to run in a running container.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Exec {
+pub struct ExecOptions {
     /// The executable and its arguments.
     pub args: Vec<String>,
     /// Variables that extend or override the container's environment.
@@ -316,10 +316,10 @@ pub enum Reply {
     /// The current state.
     State {
         /// The container, as started.
-        running: Running,
+        running: RunningRecord,
     },
     /// The container has exited.
-    Exited(Exit),
+    Exited(ExitRecord),
     /// Resources in use.
     Usage(Usage),
     /// The request succeeded.
@@ -339,7 +339,7 @@ pub enum Reply {
     Spawned { pid: i32 },
     /// The exec process has exited.
     ExecExited {
-        /// As in [`Exit::code`].
+        /// As in [`ExitRecord::code`].
         code: i32,
         /// Whether the process was killed because it timed out.
         timed_out: bool,
@@ -368,7 +368,7 @@ mod tests {
             let record = format!(
                 r#"{{"code":137,"oom_killed":false,"finished_unix_ns":1,"log_dropped_bytes":0,{fields}}}"#
             );
-            let exit: Exit = serde_json::from_str(&record).expect("the record is valid");
+            let exit: ExitRecord = serde_json::from_str(&record).expect("the record is valid");
             assert_eq!(exit.reason(), reason, "{record}");
         }
     }

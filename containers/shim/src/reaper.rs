@@ -5,7 +5,7 @@ use std::mem;
 use std::ptr;
 use std::time::{Duration, Instant};
 
-use crate::process::exit_code;
+use crate::process::decode_wait_status;
 
 /// How long killed processes get to exit. The shim kills what is left after that.
 pub const REAP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -46,7 +46,7 @@ fn supervise(program: i32, signals: &libc::sigset_t) -> ! {
             loop {
                 let mut status = 0;
                 match libc::waitpid(-1, &raw mut status, libc::WNOHANG | libc::__WALL) {
-                    pid if pid == program => code = Some(exit_code(status).0),
+                    pid if pid == program => code = Some(decode_wait_status(status).0),
                     pid if pid > 0 => {}
                     pid => {
                         has_children = pid == 0;

@@ -5,36 +5,36 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::Path;
 
-use crate::protocol::Exit;
+use crate::protocol::ExitRecord;
 
-/// The file with the [`Exit`].
-pub const FILE: &str = "exit.json";
+/// The file with the [`ExitRecord`].
+pub const EXIT_FILE: &str = "exit.json";
 /// The file in which the record is written before it is renamed. It is created together with the container, so
 /// that there is space for the record when logs have filled the disk.
 const TEMPORARY_FILE: &str = ".exit.json.tmp";
 /// The longest record, in bytes.
-const BYTES: usize = 8192;
+const MAX_RECORD_BYTES: usize = 8192;
 
 /// Reserves disk space. The file is written and not only allocated, because file systems with delayed
 /// allocation then need not choose blocks for a short-lived container at all.
 pub fn preallocate(directory: &Path) -> io::Result<()> {
-    fs::write(directory.join(TEMPORARY_FILE), [b' '; BYTES])
+    fs::write(directory.join(TEMPORARY_FILE), [b' '; MAX_RECORD_BYTES])
 }
 
 /// Writes the record atomically. The caller must still sync the file for it to survive a power failure, which can
 /// take longer than a short-lived container ran. On journaling file systems, that sync also persists the rename.
-pub fn write(directory: &Path, exit: &Exit) -> io::Result<File> {
+pub fn write(directory: &Path, exit: &ExitRecord) -> io::Result<File> {
     let temporary = directory.join(TEMPORARY_FILE);
     let mut file = OpenOptions::new().create(true).write(true).truncate(false).open(&temporary)?;
     let mut bytes = serde_json::to_vec(exit)?;
     // Spaces after the JSON value are ignored, so the file keeps its length.
-    bytes.resize(bytes.len().max(BYTES), b' ');
+    bytes.resize(bytes.len().max(MAX_RECORD_BYTES), b' ');
     file.write_all(&bytes)?;
-    fs::rename(temporary, directory.join(FILE))?;
+    fs::rename(temporary, directory.join(EXIT_FILE))?;
     Ok(file)
 }
 
 /// Reads the record. A record that a power failure has corrupted is treated as missing.
-pub fn read(directory: &Path) -> Option<Exit> {
-    serde_json::from_slice(&fs::read(directory.join(FILE)).ok()?).ok()
+pub fn read(directory: &Path) -> Option<ExitRecord> {
+    serde_json::from_slice(&fs::read(directory.join(EXIT_FILE)).ok()?).ok()
 }

@@ -8,29 +8,29 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
-use rswarm_shim::protocol::{OWNED, ROOT_DIR};
+use rswarm_shim::protocol::{PREOWNED_MOUNT_OPTION, ROOT_DIR};
 
 use crate::bundle::{Bundle, DeviceNode, Mount};
 use crate::overlay;
-use crate::paths::{create_path, existing};
+use crate::paths::{create_path, open_if_exists};
 use crate::sys::{
-    self, Failure, FileSystem, MOUNT_NODEV, MOUNT_NOEXEC, MOUNT_NOSUID, MOUNT_RDONLY, RESOLVE_IN_ROOT,
-    RESOLVE_NO_SYMLINKS, Result, c_path, c_string, check, error_message, mount_legacy,
+    self, FileSystem, MOUNT_NODEV, MOUNT_NOEXEC, MOUNT_NOSUID, MOUNT_RDONLY, RESOLVE_IN_ROOT,
+    RESOLVE_NO_SYMLINKS, Result, StartFailure, c_path, c_string, check, error_message, mount_legacy,
 };
-use crate::users::Users;
+use crate::users::UserNamespace;
 
 /// Builds the rootfs, pivots into it, and detaches the old root.
-pub fn build(bundle: &Bundle, users: Option<&Users>) -> Result<()> {
+pub fn build(bundle: &Bundle, users: Option<&UserNamespace>) -> Result<()> {
     // Files are created with their final mode, because a later `chmod` by path could follow a symlink.
     // SAFETY: affects only this process, which resets its umask before `execve`.
     unsafe { libc::umask(0) };
-    let mut propagating = propagating(bundle)?;
+    let mut propagating = clone_propagating_mounts(bundle)?;
     mount_legacy(None, c"/", None, libc::MS_PRIVATE | libc::MS_REC, None, "make mounts private")?;
     if let Some(users) = users {
         users.make_as_root()?;
         // The container sees the files of its own directory through this mapped view.
-        users.cover(&bundle.directory)?;
-        bundle.launch.lower.iter().try_for_each(|layer| users.cover(layer))?;
+        users.mount_idmapped_view(&bundle.directory)?;
+        bundle.launch_options.lower.iter().try_for_each(|layer| users.mount_idmapped_view(layer))?;
     }
     let mount_point = bundle.directory.join(ROOT_DIR);
     overlay::mount(bundle, &mount_point)?;
@@ -38,35 +38,40 @@ pub fn build(bundle: &Bundle, users: Option<&Users>) -> Result<()> {
     // so all file systems are created before the old root is detached.
     let mut mounts = Vec::new();
     for mount in &bundle.spec.mounts {
-        let failed =
-            |failure: Failure| Failure::setup(format!("mount {}: {}", mount.destination, failure.message));
+        let failed = |failure: StartFailure| {
+            StartFailure::setup_error(format!("mount {}: {}", mount.destination, failure.message))
+        };
         if mount.kind.as_deref() == Some("cgroup") {
-            mounts.extend(cgroup_views(mount, bundle).map_err(failed)?);
+            mounts.extend(cgroup_mounts(mount, bundle).map_err(failed)?);
         } else {
             let source = propagating.remove(&mount.destination);
-            mounts.push((mount.destination.clone(), detached(mount, bundle, users, source).map_err(failed)?));
+            mounts.push((
+                mount.destination.clone(),
+                create_detached_mount(mount, bundle, users, source).map_err(failed)?,
+            ));
         }
         if mount.destination == "/dev" && sys::in_user_namespace() {
-            mounts.extend(host_devices()?);
+            mounts.extend(host_device_mounts()?);
         }
     }
-    pivot(&mount_point)?;
+    pivot_into(&mount_point)?;
 
     let root = sys::open(Path::new("/"), libc::O_PATH | libc::O_DIRECTORY)?;
     for (destination, source) in &mounts {
-        attach(&root, source, destination)?;
+        attach_mount(&root, source, destination)?;
     }
     bundle.spec.linux.devices.iter().try_for_each(|device| make_device(&root, device))?;
     if !bundle.spec.process.cwd.is_empty() {
-        create_path(&root, &bundle.spec.process.cwd, true)
-            .map_err(|error| Failure::io(format_args!("make workdir {}", bundle.spec.process.cwd), &error))?;
+        create_path(&root, &bundle.spec.process.cwd, true).map_err(|error| {
+            StartFailure::from_io(format_args!("make workdir {}", bundle.spec.process.cwd), &error)
+        })?;
     }
     set_sysctls(bundle, &root)?;
     if bundle.spec.root.readonly {
         sys::set_attributes(&root, MOUNT_RDONLY, false)?;
     }
     for path in &bundle.spec.linux.readonly_paths {
-        let Some(target) = existing(&root, path)? else {
+        let Some(target) = open_if_exists(&root, path)? else {
             continue;
         };
         let copy = sys::open_tree(target.as_raw_fd(), "", true)?;
@@ -74,8 +79,8 @@ pub fn build(bundle: &Bundle, users: Option<&Users>) -> Result<()> {
         sys::move_mount(&copy, &target)?;
     }
     for path in &bundle.spec.linux.masked_paths {
-        if let Some(target) = existing(&root, path)? {
-            mask(&root, &target)?;
+        if let Some(target) = open_if_exists(&root, path)? {
+            mask_path(&root, &target)?;
         }
     }
     Ok(())
@@ -89,7 +94,7 @@ pub fn build_for_external_runtime(bundle: &Bundle, mount_point: &Path) -> Result
     overlay::mount(bundle, mount_point)
 }
 
-fn pivot(mount_point: &Path) -> Result<()> {
+fn pivot_into(mount_point: &Path) -> Result<()> {
     let name = c_path(mount_point)?;
     // SAFETY: C strings that outlive the calls, in a single-threaded process.
     unsafe {
@@ -106,7 +111,7 @@ fn pivot(mount_point: &Path) -> Result<()> {
 
 /// Clones the bind mounts with `rshared` or `rslave` propagation, by destination. This must happen before this
 /// process's own mounts become private.
-fn propagating(bundle: &Bundle) -> Result<BTreeMap<String, OwnedFd>> {
+fn clone_propagating_mounts(bundle: &Bundle) -> Result<BTreeMap<String, OwnedFd>> {
     let mut found = BTreeMap::new();
     for mount in &bundle.spec.mounts {
         let has = |name: &str| mount.options.iter().any(|option| option == name);
@@ -123,10 +128,10 @@ fn propagating(bundle: &Bundle) -> Result<BTreeMap<String, OwnedFd>> {
 }
 
 /// Creates a detached mount for an entry of the specification. `copied` is its source, if that is already open.
-fn detached(
+fn create_detached_mount(
     mount: &Mount,
     bundle: &Bundle,
-    users: Option<&Users>,
+    users: Option<&UserNamespace>,
     copied: Option<OwnedFd>,
 ) -> Result<OwnedFd> {
     let (attributes, options) = split(&mount.options);
@@ -134,7 +139,7 @@ fn detached(
     match kind {
         "bind" => {
             let Some(source) = &mount.source else {
-                return Err(Failure::setup("a bind mount needs a source"));
+                return Err(StartFailure::setup_error("a bind mount needs a source"));
             };
             let recursive = mount.options.iter().any(|option| option == "rbind");
             let source = bundle.directory.join(source);
@@ -142,10 +147,10 @@ fn detached(
                 Some(tree) => tree,
                 None => sys::open_tree(libc::AT_FDCWD, &source.to_string_lossy(), recursive)?,
             };
-            let is_owned = mount.options.iter().any(|option| option == OWNED);
+            let is_owned = mount.options.iter().any(|option| option == PREOWNED_MOUNT_OPTION);
             if let Some(users) = users.filter(|_| !is_owned && !source.starts_with(&bundle.directory)) {
-                users.map(&tree, recursive).map_err(|failure| {
-                    Failure::setup(format!(
+                users.idmap_mount(&tree, recursive).map_err(|failure| {
+                    StartFailure::setup_error(format!(
                         "{} is on a file system without ID-mapped mounts, which a user namespace requires: {}",
                         source.display(),
                         failure.message
@@ -164,7 +169,7 @@ fn detached(
                 if (kind, key) == ("devpts", "gid") && sys::in_user_namespace() {
                     continue;
                 }
-                let rejected = |error| Failure::io(format_args!("option {key}"), &error);
+                let rejected = |error| StartFailure::from_io(format_args!("option {key}"), &error);
                 let group =
                     value.and_then(|value| value.parse().ok()).filter(|_| matches!(key, "uid" | "gid"));
                 let group = group.and_then(|gid| Some(users?.host_id(gid))).transpose()?;
@@ -177,7 +182,7 @@ fn detached(
             }
             Ok(mounted)
         }
-        other => Err(Failure::setup(format!("file system {other:?} is not supported"))),
+        other => Err(StartFailure::setup_error(format!("file system {other:?} is not supported"))),
     }
 }
 
@@ -205,8 +210,8 @@ fn split(options: &[String]) -> (u64, Vec<(&str, Option<&str>)>) {
 /// The container's own cgroup, read-only unless it is privileged, for applications that size themselves by their
 /// limits: one mount, or a directory with a mount for each v1 hierarchy. Those are bind mounts, because a new mount of
 /// a hierarchy takes the kernel milliseconds.
-fn cgroup_views(mount: &Mount, bundle: &Bundle) -> Result<Vec<(String, OwnedFd)>> {
-    let Some(cgroup) = &bundle.launch.cgroup else {
+fn cgroup_mounts(mount: &Mount, bundle: &Bundle) -> Result<Vec<(String, OwnedFd)>> {
+    let Some(cgroup) = &bundle.launch_options.cgroup else {
         return Ok(Vec::new());
     };
     let is_writable = mount.options.iter().any(|option| option == "rw");
@@ -236,28 +241,28 @@ fn cgroup_views(mount: &Mount, bundle: &Bundle) -> Result<Vec<(String, OwnedFd)>
 }
 
 /// The devices that every container has in `/dev`: name, major and minor number.
-const DEVICES: [(&str, u32, u32); 6] =
+const DEFAULT_DEVICES: [(&str, u32, u32); 6] =
     [("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0)];
 
 /// Bind mounts of the host's devices, for a container in a user namespace, where `mknod` is not permitted.
-fn host_devices() -> Result<Vec<(String, OwnedFd)>> {
+fn host_device_mounts() -> Result<Vec<(String, OwnedFd)>> {
     let bind = |(name, ..): &(&str, u32, u32)| {
         let path = format!("/dev/{name}");
         let tree = sys::open_tree(libc::AT_FDCWD, &path, false)?;
         Ok((path, tree))
     };
-    DEVICES.iter().map(bind).collect()
+    DEFAULT_DEVICES.iter().map(bind).collect()
 }
 
 fn populate_dev(dev: &OwnedFd) -> Result<()> {
-    const LINKS: [(&str, &str); 5] = [
+    const DEV_SYMLINKS: [(&str, &str); 5] = [
         ("/proc/self/fd", "fd"),
         ("/proc/self/fd/0", "stdin"),
         ("/proc/self/fd/1", "stdout"),
         ("/proc/self/fd/2", "stderr"),
         ("pts/ptmx", "ptmx"),
     ];
-    let devices = if sys::in_user_namespace() { &[][..] } else { &DEVICES };
+    let devices = if sys::in_user_namespace() { &[][..] } else { &DEFAULT_DEVICES };
     for &(name, major, minor) in devices {
         let name = c_string(name)?;
         let (at, device) = (dev.as_raw_fd(), libc::makedev(major, minor));
@@ -265,7 +270,7 @@ fn populate_dev(dev: &OwnedFd) -> Result<()> {
         let made = unsafe { libc::mknodat(at, name.as_ptr(), libc::S_IFCHR | 0o666, device) };
         check(made, "create device node")?;
     }
-    for (target, name) in LINKS {
+    for (target, name) in DEV_SYMLINKS {
         let (target, name) = (c_string(target)?, c_string(name)?);
         // SAFETY: as above.
         check(unsafe { libc::symlinkat(target.as_ptr(), dev.as_raw_fd(), name.as_ptr()) }, "link in /dev")?;
@@ -276,7 +281,7 @@ fn populate_dev(dev: &OwnedFd) -> Result<()> {
 /// Creates a device node for a host device, accessible to all users. The cgroup controls whether it can be opened.
 fn make_device(root: &OwnedFd, device: &DeviceNode) -> Result<()> {
     let DeviceNode { path, kind, major, minor } = device;
-    let failed = |error: &io::Error| Failure::io(format_args!("device {path}"), error);
+    let failed = |error: &io::Error| StartFailure::from_io(format_args!("device {path}"), error);
     let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
     let parent = create_path(root, directory, true).map_err(|error| failed(&error))?;
     let name = c_string(name)?;
@@ -298,34 +303,35 @@ fn make_device(root: &OwnedFd, device: &DeviceNode) -> Result<()> {
     }
 }
 
-fn attach(root: &OwnedFd, source: &OwnedFd, destination: &str) -> Result<()> {
-    let target = create_path(root, destination, is_directory(source)?)
-        .map_err(|error| Failure::setup(format!("mount {destination}: {}", error_message(&error))))?;
+fn attach_mount(root: &OwnedFd, source: &OwnedFd, destination: &str) -> Result<()> {
+    let target = create_path(root, destination, is_directory(source)?).map_err(|error| {
+        StartFailure::setup_error(format!("mount {destination}: {}", error_message(&error)))
+    })?;
     sys::move_mount(source, &target)
-        .map_err(|failure| Failure::setup(format!("mount {destination}: {}", failure.message)))
+        .map_err(|failure| StartFailure::setup_error(format!("mount {destination}: {}", failure.message)))
 }
 
 /// Mounts the container's terminal at `/dev/console`, for processes that write their messages there.
-pub fn place_console(terminal: &OwnedFd) -> Result<()> {
+pub fn mount_console(terminal: &OwnedFd) -> Result<()> {
     let root = sys::open(Path::new("/"), libc::O_PATH | libc::O_DIRECTORY)?;
-    attach(&root, &sys::open_tree(terminal.as_raw_fd(), "", false)?, "/dev/console")
+    attach_mount(&root, &sys::open_tree(terminal.as_raw_fd(), "", false)?, "/dev/console")
 }
 
 /// Masks a file with `/dev/null`, or a directory with an empty one.
-fn mask(root: &OwnedFd, target: &OwnedFd) -> Result<()> {
+fn mask_path(root: &OwnedFd, target: &OwnedFd) -> Result<()> {
     if is_directory(target)? {
         let empty = FileSystem::open("tmpfs")?;
         for (key, value) in [("size", "0"), ("nr_inodes", "2")] {
-            empty.set(key, Some(value.as_bytes())).map_err(|error| Failure::io("mask", &error))?;
+            empty.set(key, Some(value.as_bytes())).map_err(|error| StartFailure::from_io("mask", &error))?;
         }
         let attributes = MOUNT_RDONLY | MOUNT_NOSUID | MOUNT_NODEV | MOUNT_NOEXEC;
         return sys::move_mount(&empty.mount(attributes)?, target);
     }
-    let null =
-        existing(root, "/dev/null")?.ok_or_else(|| Failure::setup("no /dev/null to mask files with"))?;
+    let null = open_if_exists(root, "/dev/null")?
+        .ok_or_else(|| StartFailure::setup_error("no /dev/null to mask files with"))?;
     let status = status(&null)?;
     if status.st_mode & libc::S_IFMT != libc::S_IFCHR || status.st_rdev != libc::makedev(1, 3) {
-        return Err(Failure::setup("/dev/null is not the null device"));
+        return Err(StartFailure::setup_error("/dev/null is not the null device"));
     }
     sys::move_mount(&sys::open_tree(null.as_raw_fd(), "", false)?, target)
 }
@@ -365,16 +371,18 @@ fn set_sysctls(bundle: &Bundle, root: &OwnedFd) -> Result<()> {
                 continue;
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(Failure::setup(format!("sysctl {name}: this kernel has no such setting")));
+                return Err(StartFailure::setup_error(format!(
+                    "sysctl {name}: this kernel has no such setting"
+                )));
             }
-            Err(error) => return Err(Failure::io(format_args!("set {name}"), &error)),
+            Err(error) => return Err(StartFailure::from_io(format_args!("set {name}"), &error)),
         };
         // SAFETY: an all-zero statfs is a valid buffer; pointer and length of a live string.
         unsafe {
             let mut status: libc::statfs = std::mem::zeroed();
             check(libc::fstatfs(file.as_raw_fd(), &raw mut status), "fstatfs")?;
             if status.f_type as i64 != PROC_MAGIC {
-                return Err(Failure::setup(format!("set {name}: {path} is not in proc")));
+                return Err(StartFailure::setup_error(format!("set {name}: {path} is not in proc")));
             }
             let written = libc::write(file.as_raw_fd(), value.as_ptr().cast(), value.len());
             let rejected = io::Error::last_os_error().raw_os_error() == Some(libc::EINVAL);

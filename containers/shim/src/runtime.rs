@@ -16,12 +16,12 @@ use rswarm_shim::protocol::{CONFIG_FILE, ROOT_DIR, RUNTIME_DIR, WindowSize};
 use serde_json::Value;
 
 use crate::bundle::Bundle;
-use crate::container::{self, Started};
-use crate::guard::Guard;
-use crate::oci::{self, Facts};
-use crate::process::{self, User, exit_code};
+use crate::container::{self, StartedContainer};
+use crate::guard::KillGuard;
+use crate::oci::{self, HostFacts};
+use crate::process::{self, User, decode_wait_status};
 use crate::rootfs;
-use crate::sys::{self, Child, Failure, Result, Side, c_path, c_string, check};
+use crate::sys::{self, Child, ForkResult, Result, StartFailure, c_path, c_string, check};
 
 /// How long a runtime may take for one command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
@@ -35,22 +35,22 @@ const STATE_DIR: &str = "state";
 const LOG_BYTES_MAX: u64 = 64 * 1024;
 
 /// A runtime that creates one container.
-pub struct Runtime<'a> {
+pub struct OciRuntime<'a> {
     bundle: &'a Bundle,
     path: &'a Path,
     /// The directory for the runtime's state and log.
-    home: PathBuf,
+    state_dir: PathBuf,
 }
 
-impl<'a> Runtime<'a> {
+impl<'a> OciRuntime<'a> {
     /// The runtime for a container; none if the shim creates it.
-    pub fn of(bundle: &'a Bundle, run_directory: &Path) -> Option<Self> {
-        let path = bundle.launch.runtime.as_deref()?;
-        Some(Self { bundle, path, home: run_directory.join(RUNTIME_DIR) })
+    pub fn for_bundle(bundle: &'a Bundle, run_directory: &Path) -> Option<Self> {
+        let path = bundle.launch_options.runtime.as_deref()?;
+        Some(Self { bundle, path, state_dir: run_directory.join(RUNTIME_DIR) })
     }
 
     /// Starts the container, and returns when its command is about to be executed.
-    pub fn start(&self, stdio: [RawFd; 3]) -> Result<Started> {
+    pub fn start(&self, stdio: [RawFd; 3]) -> Result<StartedContainer> {
         let started = self.create_and_start(stdio);
         if started.is_err() {
             self.remove();
@@ -60,10 +60,10 @@ impl<'a> Runtime<'a> {
 
     /// Cleans up the runtime's state for a container that has exited or failed to start.
     pub fn remove(&self) {
-        let cgroup = self.bundle.launch.cgroup.as_ref();
+        let cgroup = self.bundle.launch_options.cgroup.as_ref();
         cgroup.map(Cgroup::kill);
-        let id = self.bundle.launch.id.as_str();
-        if self.home.join(STATE_DIR).join(id).exists()
+        let id = self.bundle.launch_options.id.as_str();
+        if self.state_dir.join(STATE_DIR).join(id).exists()
             && let Err(failure) = self.run(&["delete", "--force", id])
         {
             eprintln!("{}", failure.message);
@@ -74,30 +74,34 @@ impl<'a> Runtime<'a> {
         }
     }
 
-    fn create_and_start(&self, stdio: [RawFd; 3]) -> Result<Started> {
-        let cgroup = self.bundle.launch.cgroup.as_ref();
-        let failed = |error: std::io::Error| Failure::setup(error.to_string());
+    fn create_and_start(&self, stdio: [RawFd; 3]) -> Result<StartedContainer> {
+        let cgroup = self.bundle.launch_options.cgroup.as_ref();
+        let failed = |error: std::io::Error| StartFailure::setup_error(error.to_string());
         if let Some(cgroup) = cgroup {
             cgroup.create().map_err(failed)?;
-            cgroup.limit(&self.bundle.spec.linux.resources.limits()).map_err(failed)?;
+            cgroup.apply_limits(&self.bundle.spec.linux.resources.limits()).map_err(failed)?;
         }
-        fs::create_dir_all(self.home.join(STATE_DIR))
-            .map_err(|error| Failure::io(format_args!("create {}", self.home.display()), &error))?;
-        let console = self.bundle.launch.tty.map(|size| self.listen().map(|at| (at, size))).transpose()?;
+        fs::create_dir_all(self.state_dir.join(STATE_DIR)).map_err(|error| {
+            StartFailure::from_io(format_args!("create {}", self.state_dir.display()), &error)
+        })?;
+        let console =
+            self.bundle.launch_options.tty.map(|size| self.listen().map(|at| (at, size))).transpose()?;
         self.create(stdio, console.is_some())?;
-        let child = self.first_process()?;
-        let go = || -> Result<(Option<OwnedFd>, Guard)> {
+        let child = self.main_process()?;
+        let go = || -> Result<(Option<OwnedFd>, KillGuard)> {
             let terminal = console.map(|(listener, size)| receive_terminal(&listener, size)).transpose()?;
             if let Some(cgroup) = cgroup {
                 // The runtime may not know this hierarchy.
                 cgroup.add(child.pid).map_err(failed)?;
             }
-            let guard = Guard::begin(&child, cgroup)?;
-            self.run(&["start", &self.bundle.launch.id])?;
+            let guard = KillGuard::begin(&child, cgroup)?;
+            self.run(&["start", &self.bundle.launch_options.id])?;
             Ok((terminal, guard))
         };
         match go() {
-            Ok((terminal, guard)) => Ok(Started { child, terminal, guard: Some(guard) }),
+            Ok((terminal, guard)) => {
+                Ok(StartedContainer { child, pty_master: terminal, kill_guard: Some(guard) })
+            }
             Err(failure) => {
                 // Some runtimes mistake a zombie for a running process, and wait for it.
                 process::kill_and_reap(&child);
@@ -108,29 +112,29 @@ impl<'a> Runtime<'a> {
 
     /// Opens the console socket, over which the runtime sends the terminal's master side.
     fn listen(&self) -> Result<UnixListener> {
-        let home = sys::open(&self.home, libc::O_PATH | libc::O_DIRECTORY)?;
+        let home = sys::open(&self.state_dir, libc::O_PATH | libc::O_DIRECTORY)?;
         // The path may be longer than a socket address allows.
         let path = format!("/proc/self/fd/{}/{CONSOLE_SOCKET}", home.as_raw_fd());
-        UnixListener::bind(path).map_err(|error| Failure::io("listen for a terminal", &error))
+        UnixListener::bind(path).map_err(|error| StartFailure::from_io("listen for a terminal", &error))
     }
 
     fn create(&self, stdio: [RawFd; 3], terminal: bool) -> Result<()> {
-        let home = sys::open(&self.home, libc::O_PATH | libc::O_DIRECTORY)?;
-        let bundle = self.home.display().to_string();
-        let pid_file = self.home.join(PID_FILE).display().to_string();
+        let home = sys::open(&self.state_dir, libc::O_PATH | libc::O_DIRECTORY)?;
+        let bundle = self.state_dir.display().to_string();
+        let pid_file = self.state_dir.join(PID_FILE).display().to_string();
         let mut arguments = vec!["create", "--bundle", &bundle, "--pid-file", &pid_file];
         let socket = format!("/proc/{}/fd/{}/{CONSOLE_SOCKET}", std::process::id(), home.as_raw_fd());
         if terminal {
             arguments.extend(["--console-socket", &socket]);
         }
-        arguments.push(&self.bundle.launch.id);
+        arguments.push(&self.bundle.launch_options.id);
         let prepare = || {
             // This hierarchy has no controllers. The container sees it as its own cgroup, because the runtime
             // gives it a cgroup namespace, but moves it only in hierarchies that it knows.
-            if let Some(cgroup) = &self.bundle.launch.cgroup {
+            if let Some(cgroup) = &self.bundle.launch_options.cgroup {
                 cgroup
                     .add_uncontrolled(std::process::id() as i32)
-                    .map_err(|error| Failure::setup(error.to_string()))?;
+                    .map_err(|error| StartFailure::setup_error(error.to_string()))?;
             }
             let root = self.bundle.directory.join(ROOT_DIR);
             rootfs::build_for_external_runtime(self.bundle, &root)?;
@@ -151,25 +155,26 @@ impl<'a> Runtime<'a> {
         stdio: [RawFd; 3],
         prepare: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
-        let log = self.home.join(LOG_FILE);
+        let log = self.state_dir.join(LOG_FILE);
         let _ = fs::remove_file(&log);
-        let (state, log_name) = (self.home.join(STATE_DIR).display().to_string(), log.display().to_string());
+        let (state, log_name) =
+            (self.state_dir.join(STATE_DIR).display().to_string(), log.display().to_string());
         let own = ["--root", &state, "--log", &log_name, "--log-format", "json"];
         let program = c_path(self.path)?;
         let args = own.iter().chain(arguments).map(c_string).collect::<Result<Vec<_>>>()?;
         let (reports, child_reports) = sys::message_pair()?;
-        let child = match sys::clone(0, None)? {
-            Side::Child => {
+        let child = match sys::clone_process(0, None)? {
+            ForkResult::Child => {
                 drop(reports);
                 process::report_and_exit(&child_reports, || {
                     prepare()?;
-                    become_runtime(&program, &args, stdio)
+                    exec_runtime(&program, &args, stdio)
                 })
             }
-            Side::Parent(child) => child,
+            ForkResult::Parent(child) => child,
         };
         drop(child_reports);
-        if let Err(failure) = process::reported(&reports) {
+        if let Err(failure) = process::wait_for_exec(&reports) {
             process::kill_and_reap(&child);
             return Err(failure);
         }
@@ -179,32 +184,37 @@ impl<'a> Runtime<'a> {
             Some(status) => Err(self.command_failure(arguments[0], status, &log)),
             None => {
                 process::kill_and_reap(&child);
-                Err(Failure::setup(format!("{name} {} timed out after {COMMAND_TIMEOUT:?}", arguments[0])))
+                Err(StartFailure::setup_error(format!(
+                    "{name} {} timed out after {COMMAND_TIMEOUT:?}",
+                    arguments[0]
+                )))
             }
         }
     }
 
     /// The reason why a command failed, from the runtime's log, with the exit code that Docker would use.
-    fn command_failure(&self, command: &str, status: i32, log: &Path) -> Failure {
+    fn command_failure(&self, command: &str, status: i32, log: &Path) -> StartFailure {
         let mut text = Vec::new();
         if let Ok(file) = fs::File::open(log) {
             let _ = file.take(LOG_BYTES_MAX).read_to_end(&mut text);
         }
         let text = String::from_utf8_lossy(&text);
-        let last_error = last_error(&text).unwrap_or_else(|| format!("exit code {}", exit_code(status).0));
-        Failure {
+        let last_error =
+            last_error(&text).unwrap_or_else(|| format!("exit code {}", decode_wait_status(status).0));
+        StartFailure {
             code: code(&last_error),
             message: format!("{} {command}: {last_error}", self.path.display()),
         }
     }
 
     /// The container's main process, which is now a child of the shim.
-    fn first_process(&self) -> Result<Child> {
-        let path = self.home.join(PID_FILE);
+    fn main_process(&self) -> Result<Child> {
+        let path = self.state_dir.join(PID_FILE);
         let text = fs::read_to_string(&path)
-            .map_err(|error| Failure::io(format_args!("read {}", path.display()), &error))?;
-        let unusable =
-            || Failure::setup(format!("{} does not contain a valid PID: {text:?}", path.display()));
+            .map_err(|error| StartFailure::from_io(format_args!("read {}", path.display()), &error))?;
+        let unusable = || {
+            StartFailure::setup_error(format!("{} does not contain a valid PID: {text:?}", path.display()))
+        };
         let pid: i32 = text.trim().parse().ok().filter(|pid| *pid > 1).ok_or_else(unusable)?;
         // SAFETY: plain integers; a null pointer that the call allows; a descriptor just returned is ours.
         unsafe {
@@ -214,7 +224,7 @@ impl<'a> Runtime<'a> {
             let ours = libc::waitpid(pid, ptr::null_mut(), libc::WNOHANG | libc::__WALL);
             match ours {
                 0 => Ok(Child { pid, pidfd }),
-                _ => Err(Failure::setup(format!(
+                _ => Err(StartFailure::setup_error(format!(
                     "{}: process {pid} exited immediately, or is not a child of the shim",
                     self.path.display()
                 ))),
@@ -225,36 +235,37 @@ impl<'a> Runtime<'a> {
     fn write_spec(&self, root: &Path) -> Result<()> {
         let ours = self.bundle.directory.join(CONFIG_FILE);
         let spec: Value = fs::read(&ours)
-            .map_err(|error| Failure::io(format_args!("read {}", ours.display()), &error))
+            .map_err(|error| StartFailure::from_io(format_args!("read {}", ours.display()), &error))
             .and_then(|bytes| {
                 serde_json::from_slice(&bytes)
-                    .map_err(|error| Failure::setup(format!("{}: {error}", ours.display())))
+                    .map_err(|error| StartFailure::setup_error(format!("{}: {error}", ours.display())))
             })?;
-        let launch = &self.bundle.launch;
+        let launch = &self.bundle.launch_options;
         let adjustment = fs::read_to_string("/proc/self/oom_score_adj").unwrap_or_default();
-        let facts = Facts {
+        let facts = HostFacts {
             root,
             user: &User::find(root, &launch.user, &launch.groups)?,
-            may_raise: may_raise(),
-            ceiling: &|name| process::rlimit(name).ok().map(|limit| limit.rlim_max),
+            may_raise: can_raise_rlimits(),
+            hard_limit: &|name| process::current_rlimit(name).ok().map(|limit| limit.rlim_max),
             oom_score_adj: adjustment.trim().parse().unwrap_or(0),
             has_sysctl: &|name| Path::new("/proc/sys").join(name.replace('.', "/")).exists(),
         };
-        let path = self.home.join(CONFIG_FILE);
-        let bytes = serde_json::to_vec(&oci::adapted(spec, &facts)).unwrap_or_default();
-        fs::write(&path, bytes).map_err(|error| Failure::io(format_args!("write {}", path.display()), &error))
+        let path = self.state_dir.join(CONFIG_FILE);
+        let bytes = serde_json::to_vec(&oci::adapt_spec(spec, &facts)).unwrap_or_default();
+        fs::write(&path, bytes)
+            .map_err(|error| StartFailure::from_io(format_args!("write {}", path.display()), &error))
     }
 }
 
 /// Whether this process has `CAP_SYS_RESOURCE`.
-fn may_raise() -> bool {
+fn can_raise_rlimits() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     let effective = effective.and_then(|text| u64::from_str_radix(text.trim(), 16).ok());
     effective.is_some_and(|set| set & 1 << 24 != 0)
 }
 
-fn become_runtime(program: &CString, args: &[CString], stdio: [RawFd; 3]) -> Result<()> {
+fn exec_runtime(program: &CString, args: &[CString], stdio: [RawFd; 3]) -> Result<()> {
     let path = c_string("PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")?;
     let env = [path.as_ptr(), ptr::null()];
     let argv: Vec<*const libc::c_char> =
@@ -263,7 +274,7 @@ fn become_runtime(program: &CString, args: &[CString], stdio: [RawFd; 3]) -> Res
     // signal set is initialized before it is used.
     unsafe {
         check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL), "PR_SET_PDEATHSIG")?;
-        process::place_stdio(stdio)?;
+        process::redirect_stdio(stdio)?;
         libc::signal(libc::SIGPIPE, libc::SIG_DFL);
         let mut none: libc::sigset_t = mem::zeroed();
         libc::sigemptyset(&raw mut none);
@@ -272,7 +283,7 @@ fn become_runtime(program: &CString, args: &[CString], stdio: [RawFd; 3]) -> Res
         check(closed, "close_range")?;
         libc::execve(program.as_ptr(), argv.as_ptr(), env.as_ptr());
     }
-    Err(Failure::errno(format_args!("run the runtime {}", program.to_string_lossy())))
+    Err(StartFailure::from_errno(format_args!("run the runtime {}", program.to_string_lossy())))
 }
 
 /// Waits for a child to exit. Returns `None` if it is still running at `deadline`.
@@ -297,12 +308,13 @@ fn wait(child: &Child, deadline: Instant) -> Option<i32> {
 
 /// Takes the terminal that the runtime has sent. The runtime has exited, so there is nothing to wait for.
 fn receive_terminal(listener: &UnixListener, size: WindowSize) -> Result<OwnedFd> {
-    let failed = |error| Failure::io("receive the terminal", &error);
+    let failed = |error| StartFailure::from_io("receive the terminal", &error);
     listener.set_nonblocking(true).map_err(failed)?;
     let (stream, _) = listener.accept().map_err(failed)?;
     stream.set_nonblocking(true).map_err(failed)?;
     let (_, mut descriptors) = sys::receive_with_fds(stream.as_raw_fd(), &mut [0; 4096]).map_err(failed)?;
-    let terminal = descriptors.pop().ok_or_else(|| Failure::setup("the runtime has sent no terminal"))?;
+    let terminal =
+        descriptors.pop().ok_or_else(|| StartFailure::setup_error("the runtime has sent no terminal"))?;
     let window = libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: an open descriptor and a size that outlives the call.
     check(

@@ -11,20 +11,21 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rswarm_shim::protocol::{
-    Exec, Exit, ExitReason, LEASE_OVER, LINE_MAX, Reply, Request, Running, SHUT_DOWN, boot_ms,
+    ExecOptions, ExitReason, ExitRecord, LEASE_EXPIRED_ERROR, LINE_MAX, NODE_SHUTDOWN_ERROR, Reply, Request,
+    RunningRecord, boot_time_ms,
 };
 use rswarm_shim::record;
 
-use crate::attach::{self, Attachment};
+use crate::attach::{self, AttachedClient};
 use crate::bundle::Bundle;
-use crate::cgroup_queue::{CgroupQueue, Operation};
+use crate::cgroup_queue::{CgroupOperation, CgroupQueue};
 use crate::container;
-use crate::execs::{Execs, Response};
-use crate::log::{Log, Stream, unix_ns};
-use crate::process::exit_code;
-use crate::runtime::Runtime;
-use crate::sys::{self, Child, Failure};
-use crate::users::Users;
+use crate::execs::{ExecTable, Response};
+use crate::log::{LogWriter, Stream, now_unix_ns};
+use crate::process::decode_wait_status;
+use crate::runtime::OciRuntime;
+use crate::sys::{self, Child, StartFailure};
+use crate::users::UserNamespace;
 
 /// How long the shim reads output after the container has exited. A process outside the container may keep the
 /// pipes open.
@@ -34,92 +35,92 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS_MAX: usize = 64;
 /// Connections reserved for the daemon's wait, signal and lease requests, since other clients can be long-lived.
-const CLIENTS_RESERVED: usize = 16;
+const RESERVED_CONNECTIONS: usize = 16;
 
 /// Our ends of the container's standard streams.
-pub struct Streams {
+pub struct ContainerStreams {
     pub outputs: Vec<(Stream, OwnedFd)>,
     /// The container's standard input, or its terminal.
     pub input: Option<OwnedFd>,
     /// Replaces standard streams that a client has not sent.
-    pub null: File,
+    pub dev_null: File,
 }
 
 pub struct Shim<'a> {
     bundle: &'a Bundle,
     /// The external runtime that created the container, if any.
-    runtime: Option<&'a Runtime<'a>>,
+    runtime: Option<&'a OciRuntime<'a>>,
     /// The container's user namespace, if it has one.
-    users: Option<&'a Users>,
+    user_namespace: Option<&'a UserNamespace>,
     child: Child,
-    running: Running,
-    log: Log,
+    running_record: RunningRecord,
+    log: LogWriter,
     outputs: Vec<(Stream, OwnedFd)>,
     /// Our end of the container's standard input, or of its terminal.
     input: Option<OwnedFd>,
-    attachments: Vec<Attachment>,
+    attached_clients: Vec<AttachedClient>,
     /// The deadline for the first client to attach. No output is read while waiting for it.
-    awaited: Option<Instant>,
+    attach_deadline: Option<Instant>,
     /// The wait status, and the time until which output is still read.
-    ended: Option<(i32, Instant)>,
+    pending_exit: Option<(i32, Instant)>,
     clients: BTreeMap<RawFd, Client>,
     cgroup_queue: CgroupQueue,
-    execs: Execs,
-    null: File,
-    /// The expiry of the container's lease, in [`boot_ms`] time.
-    lease: Option<u64>,
+    execs: ExecTable,
+    dev_null: File,
+    /// The expiry of the container's lease, in [`boot_time_ms`] time.
+    lease_expiry_ms: Option<u64>,
     lease_over: bool,
     /// Whether the container has been sent its stop signal.
-    stopping: bool,
+    stop_signal_sent: bool,
     /// Whether the shim has received SIGTERM, which init systems send to all processes at shutdown.
-    terminated: bool,
+    received_sigterm: bool,
     /// The end of the grace period that started with that SIGTERM.
     kill_at: Option<Instant>,
 }
 
 #[derive(Default)]
-struct Inbox {
+struct ReceiveBuffer {
     bytes: Vec<u8>,
     fds: Vec<OwnedFd>,
 }
 
 struct Client {
     stream: UnixStream,
-    inbox: Inbox,
-    waits: bool,
+    receive_buffer: ReceiveBuffer,
+    awaits_exit: bool,
 }
 
 impl<'a> Shim<'a> {
     pub fn new(
         bundle: &'a Bundle,
-        (runtime, users): (Option<&'a Runtime<'a>>, Option<&'a Users>),
+        (runtime, users): (Option<&'a OciRuntime<'a>>, Option<&'a UserNamespace>),
         child: Child,
-        running: Running,
-        log: Log,
-        streams: Streams,
+        running: RunningRecord,
+        log: LogWriter,
+        streams: ContainerStreams,
     ) -> Self {
-        let Streams { outputs, input, null } = streams;
-        let lease = bundle.launch.lease_ms.map(|time| boot_ms().saturating_add(time));
+        let ContainerStreams { outputs, input, dev_null: null } = streams;
+        let lease = bundle.launch_options.lease_ms.map(|time| boot_time_ms().saturating_add(time));
         Self {
             bundle,
             runtime,
-            users,
+            user_namespace: users,
             child,
-            running,
+            running_record: running,
             log,
             outputs,
             input,
-            attachments: Vec::new(),
-            awaited: bundle.launch.awaits_listener.then(|| Instant::now() + ATTACH_TIMEOUT),
-            ended: None,
+            attached_clients: Vec::new(),
+            attach_deadline: bundle.launch_options.awaits_listener.then(|| Instant::now() + ATTACH_TIMEOUT),
+            pending_exit: None,
             clients: BTreeMap::new(),
             cgroup_queue: CgroupQueue::default(),
-            execs: Execs::default(),
-            null,
-            lease,
+            execs: ExecTable::default(),
+            dev_null: null,
+            lease_expiry_ms: lease,
             lease_over: false,
-            stopping: false,
-            terminated: false,
+            stop_signal_sent: false,
+            received_sigterm: false,
             kill_at: None,
         }
     }
@@ -128,19 +129,20 @@ impl<'a> Shim<'a> {
     pub fn run(mut self, listener: &UnixListener, signals: &OwnedFd) {
         loop {
             let fixed = [listener.as_raw_fd(), signals.as_raw_fd()];
-            let full: Vec<RawFd> = self.attachments.iter().flat_map(Attachment::full).collect();
+            let full: Vec<RawFd> =
+                self.attached_clients.iter().flat_map(AttachedClient::blocked_fds).collect();
             let is_read = !self.is_output_paused();
             let outputs = self.outputs.iter().filter(|_| is_read).map(|(_, fd)| fd.as_raw_fd());
-            let own = self.execs.reports().chain(self.cgroup_queue.report());
+            let own = self.execs.status_fds().chain(self.cgroup_queue.completion_fd());
             let watched: Vec<RawFd> =
                 fixed.into_iter().chain(outputs).chain(own).chain(self.clients.keys().copied()).collect();
             let ready = poll(&watched, &full, self.deadline());
             if ready.iter().any(|fd| full.contains(fd)) {
-                self.attachments.iter_mut().for_each(Attachment::flush_pending);
+                self.attached_clients.iter_mut().for_each(AttachedClient::flush_pending);
             }
             self.read_outputs(&ready);
             if ready.contains(&signals.as_raw_fd()) {
-                self.reap(signals);
+                self.handle_signals(signals);
             }
             let received = self.execs.receive(&ready);
             self.respond_all(received);
@@ -151,15 +153,15 @@ impl<'a> Shim<'a> {
             if self.kill_at.take_if(|at| *at <= Instant::now()).is_some() {
                 self.kill_all();
             }
-            self.execs.sweep();
-            if !is_read && let Some((_, until)) = &mut self.ended {
+            self.execs.remove_leftover_cgroups();
+            if !is_read && let Some((_, until)) = &mut self.pending_exit {
                 *until = Instant::now() + DRAIN_TIMEOUT;
             }
-            if let Some((status, until)) = self.ended
+            if let Some((status, until)) = self.pending_exit
                 && !self.is_output_paused()
                 && (self.outputs.is_empty() || Instant::now() >= until)
             {
-                return self.conclude(status);
+                return self.finalize_exit(status);
             }
             let can_accept = ready.contains(&listener.as_raw_fd());
             for fd in ready {
@@ -178,28 +180,28 @@ impl<'a> Shim<'a> {
 
     /// Whether reading the container's output is paused, waiting for a client to attach or to catch up.
     fn is_output_paused(&self) -> bool {
-        self.awaited.is_some_and(|until| Instant::now() < until)
-            || self.attachments.iter().any(|attachment| attachment.full().next().is_some())
+        self.attach_deadline.is_some_and(|until| Instant::now() < until)
+            || self.attached_clients.iter().any(|attachment| attachment.blocked_fds().next().is_some())
     }
 
     /// Stops waiting for any client.
     fn stop_waiting(&mut self) {
-        self.awaited = None;
-        self.attachments.iter_mut().for_each(Attachment::stop_waiting);
+        self.attach_deadline = None;
+        self.attached_clients.iter_mut().for_each(AttachedClient::stop_waiting);
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let lease = self.lease.filter(|_| !self.lease_over && self.ended.is_none());
+        let lease = self.lease_expiry_ms.filter(|_| !self.lease_over && self.pending_exit.is_none());
         let lease =
-            lease.map(|until| Instant::now() + Duration::from_millis(until.saturating_sub(boot_ms())));
-        let awaited = self.awaited.filter(|until| Instant::now() < *until);
-        let ended = self.ended.map(|(_, until)| until);
+            lease.map(|until| Instant::now() + Duration::from_millis(until.saturating_sub(boot_time_ms())));
+        let awaited = self.attach_deadline.filter(|until| Instant::now() < *until);
+        let ended = self.pending_exit.map(|(_, until)| until);
         self.execs.deadline().into_iter().chain(ended).chain(awaited).chain(lease).chain(self.kill_at).min()
     }
 
     fn read_outputs(&mut self, ready: &[RawFd]) {
         let mut buffer = [0_u8; 32 * 1024];
-        let (log, attachments) = (&mut self.log, &mut self.attachments);
+        let (log, attachments) = (&mut self.log, &mut self.attached_clients);
         self.outputs.retain(|(stream, fd)| {
             if !ready.contains(&fd.as_raw_fd()) {
                 return true;
@@ -220,21 +222,21 @@ impl<'a> Shim<'a> {
                 ),
             }
         });
-        for client in attach::lagging(&mut self.attachments) {
+        for client in attach::remove_lagging(&mut self.attached_clients) {
             if let Some(client) = self.clients.get_mut(&client) {
-                client.waits = false;
+                client.awaits_exit = false;
             }
             self.respond(client, &Reply::Lagging);
         }
     }
 
-    fn reap(&mut self, signals: &OwnedFd) {
+    fn handle_signals(&mut self, signals: &OwnedFd) {
         let mut info = [0_u8; mem::size_of::<libc::signalfd_siginfo>()];
         // SAFETY: the buffer has the given length; the descriptor does not block.
         while unsafe { libc::read(signals.as_raw_fd(), info.as_mut_ptr().cast(), info.len()) } > 0 {
             // The structure begins with the number of the signal.
             if info.starts_with(&libc::SIGTERM.to_ne_bytes()) {
-                self.terminate();
+                self.stop_container();
             }
         }
         loop {
@@ -245,10 +247,10 @@ impl<'a> Shim<'a> {
                 return;
             }
             if pid == self.child.pid {
-                self.ended = Some((status, Instant::now() + DRAIN_TIMEOUT));
+                self.pending_exit = Some((status, Instant::now() + DRAIN_TIMEOUT));
             } else {
-                self.log.reaped(pid, status);
-                let response = self.execs.ended(pid, status);
+                self.log.handle_child_exit(pid, status);
+                let response = self.execs.handle_child_exit(pid, status);
                 self.respond_all(response);
             }
         }
@@ -256,13 +258,14 @@ impl<'a> Shim<'a> {
 
     /// Stops the container with its stop signal and grace period. The signal is sent only once, because many
     /// applications skip their cleanup on a second one.
-    fn terminate(&mut self) {
-        if self.terminated || self.ended.is_some() {
+    fn stop_container(&mut self) {
+        if self.received_sigterm || self.pending_exit.is_some() {
             return;
         }
-        let stop = self.bundle.launch.stop;
-        (self.terminated, self.kill_at, self.awaited) = (true, Instant::now().checked_add(stop.grace), None);
-        if !self.stopping {
+        let stop = self.bundle.launch_options.stop;
+        (self.received_sigterm, self.kill_at, self.attach_deadline) =
+            (true, Instant::now().checked_add(stop.grace), None);
+        if !self.stop_signal_sent {
             // The container may have exited meanwhile.
             let _ = self.signal(stop.signal);
         }
@@ -270,22 +273,25 @@ impl<'a> Shim<'a> {
 
     /// Reports the result of the current cgroup operation, and starts the next.
     fn run_cgroup_queue(&mut self, ready: &[RawFd]) {
-        let ended = self.cgroup_queue.report().is_some_and(|report| ready.contains(&report));
-        let ended = if ended { self.cgroup_queue.ended() } else { None };
+        let ended = self.cgroup_queue.completion_fd().is_some_and(|report| ready.contains(&report));
+        let ended = if ended { self.cgroup_queue.take_result() } else { None };
         if let Some((Some(client), outcome)) = ended {
-            self.respond(client, &outcome_of(outcome));
+            self.respond(client, &reply_from_result(outcome));
         }
         let bundle = self.bundle;
-        let Some(cgroup) = &bundle.launch.cgroup else { return };
+        let Some(cgroup) = &bundle.launch_options.cgroup else { return };
         while let Some((client, error)) = self.cgroup_queue.begin(cgroup) {
-            self.respond(client, &outcome_of(Err(error)));
+            self.respond(client, &reply_from_result(Err(error)));
         }
     }
 
     /// Kills the container when its lease expires, which means that the node cannot reach the managers or the daemon
     /// is dead.
     fn enforce_lease(&mut self) {
-        if self.ended.is_none() && !self.lease_over && self.lease.is_some_and(|until| until <= boot_ms()) {
+        if self.pending_exit.is_none()
+            && !self.lease_over
+            && self.lease_expiry_ms.is_some_and(|until| until <= boot_time_ms())
+        {
             self.lease_over = true;
             self.kill_all();
         }
@@ -294,28 +300,29 @@ impl<'a> Shim<'a> {
     fn kill_all(&mut self) {
         self.stop_waiting();
         let _ = self.signal(libc::SIGKILL);
-        if let Some(cgroup) = self.bundle.launch.cgroup.as_ref() {
+        if let Some(cgroup) = self.bundle.launch_options.cgroup.as_ref() {
             cgroup.kill();
         }
     }
 
-    fn conclude(mut self, status: i32) {
+    fn finalize_exit(mut self, status: i32) {
         self.log.finish();
-        let cgroup = self.bundle.launch.cgroup.as_ref();
-        let (code, signal) = exit_code(status);
-        let stopped = self.lease_over.then_some((ExitReason::LeaseExpired, LEASE_OVER));
-        let stopped = stopped.or(self.terminated.then_some((ExitReason::NodeShutdown, SHUT_DOWN)));
-        let exit = Exit {
+        let cgroup = self.bundle.launch_options.cgroup.as_ref();
+        let (code, signal) = decode_wait_status(status);
+        let stopped = self.lease_over.then_some((ExitReason::LeaseExpired, LEASE_EXPIRED_ERROR));
+        let stopped =
+            stopped.or(self.received_sigterm.then_some((ExitReason::NodeShutdown, NODE_SHUTDOWN_ERROR)));
+        let exit = ExitRecord {
             code,
             signal,
-            oom_killed: code != 0 && cgroup.is_some_and(|cgroup| cgroup.oom_kills() > 0),
+            oom_killed: code != 0 && cgroup.is_some_and(|cgroup| cgroup.oom_kill_count() > 0),
             error: stopped.map(|(_, message)| message.into()),
             reason_code: stopped.map(|(reason, _)| reason),
             pid_limit_hit: cgroup
                 .and_then(|cgroup| cgroup.pid_limit_hits())
                 .and_then(|(hits, limit)| (code != 0 && hits > 0).then_some(limit)),
-            started_unix_ns: Some(self.running.started_unix_ns),
-            finished_unix_ns: unix_ns(),
+            started_unix_ns: Some(self.running_record.started_unix_ns),
+            finished_unix_ns: now_unix_ns(),
             log_dropped_bytes: self.log.dropped_bytes(),
         };
         match self.runtime {
@@ -324,7 +331,7 @@ impl<'a> Shim<'a> {
         }
         let written = write_record(&self.bundle.directory, &exit);
         let waiting: Vec<RawFd> =
-            self.clients.iter().filter(|(_, client)| client.waits).map(|(fd, _)| *fd).collect();
+            self.clients.iter().filter(|(_, client)| client.awaits_exit).map(|(fd, _)| *fd).collect();
         for fd in waiting {
             self.respond(fd, &Reply::Exited(exit.clone()));
         }
@@ -336,7 +343,10 @@ impl<'a> Shim<'a> {
         if let Ok((stream, _)) = listener.accept()
             && self.clients.len() < CLIENTS_MAX
         {
-            self.clients.insert(stream.as_raw_fd(), Client { stream, inbox: Inbox::default(), waits: false });
+            self.clients.insert(
+                stream.as_raw_fd(),
+                Client { stream, receive_buffer: ReceiveBuffer::default(), awaits_exit: false },
+            );
         }
     }
 
@@ -348,9 +358,9 @@ impl<'a> Shim<'a> {
             return;
         };
         let (count, fds) = received;
-        client.inbox.bytes.extend_from_slice(&buffer[..count]);
-        client.inbox.fds.extend(fds);
-        let bytes = &mut client.inbox.bytes;
+        client.receive_buffer.bytes.extend_from_slice(&buffer[..count]);
+        client.receive_buffer.fds.extend(fds);
+        let bytes = &mut client.receive_buffer.bytes;
         let lines: Vec<Vec<u8>> = match bytes.iter().rposition(|byte| *byte == b'\n') {
             Some(last) => {
                 bytes.drain(..=last).collect::<Vec<_>>().split(|byte| *byte == b'\n').map(Vec::from).collect()
@@ -358,7 +368,7 @@ impl<'a> Shim<'a> {
             None => Vec::new(),
         };
         if count == 0 || bytes.len() > LINE_MAX {
-            self.forget(fd);
+            self.remove_client(fd);
         }
         for line in lines.iter().filter(|line| !line.is_empty()) {
             let reply = match serde_json::from_slice(line) {
@@ -372,18 +382,18 @@ impl<'a> Shim<'a> {
     }
 
     fn serve(&mut self, fd: RawFd, request: Request) -> Option<Reply> {
-        let cgroup = self.bundle.launch.cgroup.as_ref();
-        let outcome = outcome_of;
+        let cgroup = self.bundle.launch_options.cgroup.as_ref();
+        let outcome = reply_from_result;
         Some(match request {
-            Request::Attach | Request::Exec(_) if self.clients.len() > CLIENTS_MAX - CLIENTS_RESERVED => {
+            Request::Attach | Request::Exec(_) if self.clients.len() > CLIENTS_MAX - RESERVED_CONNECTIONS => {
                 let message = "too many attach and exec sessions: close some of them".into();
                 Reply::Failed { code: 125, message }
             }
-            Request::State => Reply::State { running: self.running.clone() },
+            Request::State => Reply::State { running: self.running_record.clone() },
             Request::Kill { signal } => {
                 // After a signal, stop waiting for the first client to attach.
-                self.awaited = None;
-                self.stopping |= signal == self.bundle.launch.stop.signal;
+                self.attach_deadline = None;
+                self.stop_signal_sent |= signal == self.bundle.launch_options.stop.signal;
                 outcome(match self.signal(signal) {
                     // The process has already exited, which is not an error.
                     Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(()),
@@ -391,7 +401,7 @@ impl<'a> Shim<'a> {
                 })
             }
             Request::Freeze { frozen } if cgroup.is_some() => {
-                match self.cgroup_queue.add(fd, Operation::Freeze(frozen)) {
+                match self.cgroup_queue.add(fd, CgroupOperation::Freeze(frozen)) {
                     Ok(()) => return None,
                     Err(error) => outcome(Err(error)),
                 }
@@ -405,16 +415,16 @@ impl<'a> Shim<'a> {
                 Reply::Done
             }
             Request::Lease { until_boot_ms } => {
-                self.lease = self.lease.map(|until| until.max(until_boot_ms));
+                self.lease_expiry_ms = self.lease_expiry_ms.map(|until| until.max(until_boot_ms));
                 Reply::Done
             }
             Request::Wait => {
-                self.clients.get_mut(&fd)?.waits = true;
+                self.clients.get_mut(&fd)?.awaits_exit = true;
                 return None;
             }
             Request::Usage => Reply::Usage(cgroup.map(|cgroup| cgroup.usage()).unwrap_or_default()),
             Request::Update(limits) if cgroup.is_some() => {
-                match self.cgroup_queue.add(fd, Operation::Limit(limits)) {
+                match self.cgroup_queue.add(fd, CgroupOperation::Limit(limits)) {
                     Ok(()) => return None,
                     Err(error) => outcome(Err(error)),
                 }
@@ -424,10 +434,10 @@ impl<'a> Shim<'a> {
             ))),
             Request::Attach => {
                 let client = self.clients.get_mut(&fd)?;
-                client.waits = true;
-                let is_awaited = self.awaited.take().is_some_and(|until| Instant::now() < until);
-                match Attachment::new(fd, mem::take(&mut client.inbox.fds), is_awaited) {
-                    Ok(attachment) => self.attachments.push(attachment),
+                client.awaits_exit = true;
+                let is_awaited = self.attach_deadline.take().is_some_and(|until| Instant::now() < until);
+                match AttachedClient::new(fd, mem::take(&mut client.receive_buffer.fds), is_awaited) {
+                    Ok(attachment) => self.attached_clients.push(attachment),
                     Err(error) => return Some(outcome(Err(error))),
                 }
                 let input = self.input.as_ref().and_then(|input| input.try_clone().ok());
@@ -435,14 +445,14 @@ impl<'a> Shim<'a> {
                 return None;
             }
             Request::CloseStdin => {
-                if self.bundle.launch.tty.is_none() {
+                if self.bundle.launch_options.tty.is_none() {
                     self.input = None;
                 }
                 Reply::Done
             }
             Request::Exec(exec) => match self.execute(fd, exec) {
                 Ok(()) => return None,
-                Err(Failure { code, message }) => Reply::Failed { code, message },
+                Err(StartFailure { code, message }) => Reply::Failed { code, message },
             },
         })
     }
@@ -450,19 +460,20 @@ impl<'a> Shim<'a> {
     /// Signals the main process, and thaws the container if it is frozen, so that the signal takes effect.
     fn signal(&self, signal: i32) -> io::Result<()> {
         let sent = sys::pidfd_signal(&self.child.pidfd, signal);
-        match self.bundle.launch.cgroup.as_ref().filter(|cgroup| cgroup.is_frozen()) {
+        match self.bundle.launch_options.cgroup.as_ref().filter(|cgroup| cgroup.is_frozen()) {
             Some(cgroup) => sent.and(cgroup.thaw()),
             None => sent,
         }
     }
 
-    fn execute(&mut self, fd: RawFd, exec: Exec) -> Result<(), Failure> {
+    fn execute(&mut self, fd: RawFd, exec: ExecOptions) -> Result<(), StartFailure> {
         let fds = match self.clients.get_mut(&fd) {
-            Some(client) => mem::take(&mut client.inbox.fds),
+            Some(client) => mem::take(&mut client.receive_buffer.fds),
             None => Vec::new(),
         };
-        let stdio = [0, 1, 2].map(|index| fds.get(index).map_or(self.null.as_raw_fd(), AsRawFd::as_raw_fd));
-        self.execs.begin((self.bundle, self.users), &self.child.pidfd, (fd, stdio), exec)
+        let stdio =
+            [0, 1, 2].map(|index| fds.get(index).map_or(self.dev_null.as_raw_fd(), AsRawFd::as_raw_fd));
+        self.execs.begin((self.bundle, self.user_namespace), &self.child.pidfd, (fd, stdio), exec)
     }
 
     fn respond_all(&mut self, responses: impl IntoIterator<Item = Response>) {
@@ -488,15 +499,15 @@ impl<'a> Shim<'a> {
             None => client.stream.write_all(&line),
         });
         if sent.is_err() {
-            self.forget(fd);
+            self.remove_client(fd);
         }
     }
 
-    fn forget(&mut self, fd: RawFd) {
+    fn remove_client(&mut self, fd: RawFd) {
         self.clients.remove(&fd);
-        self.cgroup_queue.forget(fd);
-        self.attachments.retain(|attachment| attachment.client() != fd);
-        self.execs.forget(fd);
+        self.cgroup_queue.remove_client(fd);
+        self.attached_clients.retain(|attachment| attachment.client() != fd);
+        self.execs.remove_client(fd);
     }
 }
 
@@ -518,7 +529,7 @@ fn poll(to_read: &[RawFd], to_write: &[RawFd], deadline: Option<Instant>) -> Vec
     entries.iter().filter(|entry| entry.revents != 0).map(|entry| entry.fd).collect()
 }
 
-fn outcome_of(result: io::Result<()>) -> Reply {
+fn reply_from_result(result: io::Result<()>) -> Reply {
     match result {
         Ok(()) => Reply::Done,
         Err(error) => Reply::Failed { code: 125, message: error.to_string() },
@@ -526,7 +537,7 @@ fn outcome_of(result: io::Result<()>) -> Reply {
 }
 
 /// Writes the exit record, which the caller must sync. On failure, logs the error and returns `None`.
-pub fn write_record(directory: &Path, exit: &Exit) -> Option<File> {
+pub fn write_record(directory: &Path, exit: &ExitRecord) -> Option<File> {
     let written = record::write(directory, exit);
     written
         .inspect_err(|error| {

@@ -14,28 +14,28 @@ pub use rswarm_shim::in_user_namespace;
 
 /// The reason why a container did not start, with the code for its exit record.
 #[derive(Debug)]
-pub struct Failure {
+pub struct StartFailure {
     /// 125: setup failed; 126: the command cannot be executed; 127: the command was not found.
     pub code: i32,
     pub message: String,
 }
 
-impl Failure {
-    pub fn setup(message: impl Into<String>) -> Self {
+impl StartFailure {
+    pub fn setup_error(message: impl Into<String>) -> Self {
         Self { code: 125, message: message.into() }
     }
 
     /// Creates a failure from the `errno` of the last system call.
-    pub fn errno(what: impl fmt::Display) -> Self {
-        Self::io(what, &io::Error::last_os_error())
+    pub fn from_errno(what: impl fmt::Display) -> Self {
+        Self::from_io(what, &io::Error::last_os_error())
     }
 
-    pub fn io(what: impl fmt::Display, error: &io::Error) -> Self {
-        Self::setup(format!("{what}: {}", error_message(error)))
+    pub fn from_io(what: impl fmt::Display, error: &io::Error) -> Self {
+        Self::setup_error(format!("{what}: {}", error_message(error)))
     }
 }
 
-pub type Result<T> = std::result::Result<T, Failure>;
+pub type Result<T> = std::result::Result<T, StartFailure>;
 
 /// The system's text for an error, in lower case and without the number that `io::Error` adds.
 pub fn error_message(error: &io::Error) -> String {
@@ -50,7 +50,7 @@ pub fn error_message(error: &io::Error) -> String {
 
 pub fn check(result: impl Into<c_long>, what: impl fmt::Display) -> Result<c_long> {
     let result = result.into();
-    if result < 0 { Err(Failure::errno(what)) } else { Ok(result) }
+    if result < 0 { Err(StartFailure::from_errno(what)) } else { Ok(result) }
 }
 
 /// Whether this process is in a user namespace with root as its only user, like the nodes of a rootless lab.
@@ -61,7 +61,7 @@ pub fn maps_only_root() -> bool {
 
 pub fn c_string(text: impl AsRef<[u8]>) -> Result<CString> {
     CString::new(text.as_ref()).map_err(|_| {
-        Failure::setup(format!("{:?} contains a NUL byte", String::from_utf8_lossy(text.as_ref())))
+        StartFailure::setup_error(format!("{:?} contains a NUL byte", String::from_utf8_lossy(text.as_ref())))
     })
 }
 
@@ -70,7 +70,7 @@ pub fn c_path(path: &Path) -> Result<CString> {
 }
 
 /// Takes ownership of a descriptor a system call has just returned.
-fn owned(fd: c_long) -> OwnedFd {
+fn own_fd(fd: c_long) -> OwnedFd {
     // SAFETY: every caller passes the fresh, valid result of a call that creates a descriptor.
     unsafe { OwnedFd::from_raw_fd(fd as RawFd) }
 }
@@ -79,14 +79,14 @@ pub fn open(path: &Path, flags: c_int) -> Result<OwnedFd> {
     let name = c_path(path)?;
     // SAFETY: `name` is NUL-terminated and outlives the call.
     let fd = unsafe { libc::open(name.as_ptr(), flags | libc::O_CLOEXEC) };
-    Ok(owned(check(fd, format_args!("open {}", path.display()))?))
+    Ok(own_fd(check(fd, format_args!("open {}", path.display()))?))
 }
 
 pub fn pipe() -> Result<(OwnedFd, OwnedFd)> {
     let mut fds = [0; 2];
     // SAFETY: `fds` has room for two descriptors.
     check(unsafe { libc::pipe2(fds.as_mut_ptr(), libc::O_CLOEXEC) }, "pipe")?;
-    Ok((owned(fds[0].into()), owned(fds[1].into())))
+    Ok((own_fd(fds[0].into()), own_fd(fds[1].into())))
 }
 
 /// Makes reading and writing non-blocking for all processes that share this open file.
@@ -105,7 +105,7 @@ pub fn message_pair() -> Result<(OwnedFd, OwnedFd)> {
     let kind = libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC;
     // SAFETY: `fds` has room for two descriptors.
     check(unsafe { libc::socketpair(libc::AF_UNIX, kind, 0, fds.as_mut_ptr()) }, "socketpair")?;
-    Ok((owned(fds[0].into()), owned(fds[1].into())))
+    Ok((own_fd(fds[0].into()), own_fd(fds[1].into())))
 }
 
 #[repr(C)]
@@ -127,7 +127,7 @@ struct CloneArgs {
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
 /// The side of a clone on which the code runs.
-pub enum Side {
+pub enum ForkResult {
     Child,
     Parent(Child),
 }
@@ -140,7 +140,7 @@ pub struct Child {
 /// Forks this process using `clone3` with `flags`. If `cgroup` is given, the child starts in that cgroup.
 ///
 /// Sound only in a single-threaded process, which the shim is: the child may then keep using the allocator.
-pub fn clone(flags: c_int, cgroup: Option<BorrowedFd<'_>>) -> Result<Side> {
+pub fn clone_process(flags: c_int, cgroup: Option<BorrowedFd<'_>>) -> Result<ForkResult> {
     let mut pidfd: RawFd = -1;
     let mut args = CloneArgs {
         flags: (flags | libc::CLONE_PIDFD) as u64,
@@ -156,8 +156,8 @@ pub fn clone(flags: c_int, cgroup: Option<BorrowedFd<'_>>) -> Result<Side> {
     // SAFETY: without CLONE_VM the child has its own copy of memory; `args` is valid for the given size.
     let pid = unsafe { libc::syscall(libc::SYS_clone3, &raw mut args, mem::size_of::<CloneArgs>()) };
     match check(pid, "clone3")? {
-        0 => Ok(Side::Child),
-        pid => Ok(Side::Parent(Child { pid: pid as i32, pidfd: owned(pidfd.into()) })),
+        0 => Ok(ForkResult::Child),
+        pid => Ok(ForkResult::Parent(Child { pid: pid as i32, pidfd: own_fd(pidfd.into()) })),
     }
 }
 
@@ -195,7 +195,7 @@ pub fn open_beneath(dir: BorrowedFd<'_>, path: &str, flags: c_int, resolve: u64)
         let size = mem::size_of::<OpenHow>();
         libc::syscall(libc::SYS_openat2, dir.as_raw_fd(), name.as_ptr(), &raw const how, size)
     };
-    if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(owned(fd)) }
+    if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(own_fd(fd)) }
 }
 
 pub const MOUNT_RDONLY: u64 = 0x1;
@@ -215,18 +215,25 @@ pub fn open_tree(dir: RawFd, path: &str, recursive: bool) -> Result<OwnedFd> {
     }
     // SAFETY: `name` is NUL-terminated and outlives the call.
     let fd = unsafe { libc::syscall(libc::SYS_open_tree, dir, name.as_ptr(), flags) };
-    Ok(owned(check(fd, format_args!("open_tree {path}"))?))
+    Ok(own_fd(check(fd, format_args!("open_tree {path}"))?))
 }
 
 /// Attaches the detached mount `mount` to the open directory or file `target`.
 pub fn move_mount(mount: &OwnedFd, target: &OwnedFd) -> Result<()> {
-    const FROM_EMPTY: u32 = 0x04;
-    const TO_EMPTY: u32 = 0x40;
+    const MOVE_MOUNT_F_EMPTY_PATH: u32 = 0x04;
+    const MOVE_MOUNT_T_EMPTY_PATH: u32 = 0x40;
     // SAFETY: both names are empty C strings; the descriptors are open.
     let result = unsafe {
         let empty = c"".as_ptr();
         let (from, to) = (mount.as_raw_fd(), target.as_raw_fd());
-        libc::syscall(libc::SYS_move_mount, from, empty, to, empty, FROM_EMPTY | TO_EMPTY)
+        libc::syscall(
+            libc::SYS_move_mount,
+            from,
+            empty,
+            to,
+            empty,
+            MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_EMPTY_PATH,
+        )
     };
     check(result, "move_mount").map(drop)
 }
@@ -243,8 +250,8 @@ pub fn make_slave(mount: &OwnedFd) -> Result<()> {
 
 /// Applies a user namespace's ID mapping to a detached mount, and with `recursive` to all mounts beneath it.
 pub fn map_ids(mount: &OwnedFd, namespace: &OwnedFd, recursive: bool) -> Result<()> {
-    const IDMAP: u64 = 0x10_0000;
-    change_mount(mount, [IDMAP, 0, 0, namespace.as_raw_fd() as u64], recursive, "map ids")
+    const MOUNT_IDMAP: u64 = 0x10_0000;
+    change_mount(mount, [MOUNT_IDMAP, 0, 0, namespace.as_raw_fd() as u64], recursive, "map ids")
 }
 
 /// `mount_setattr`; the attributes are attr_set, attr_clr, propagation and userns_fd.
@@ -285,7 +292,7 @@ impl FileSystem {
         let name = c_string(kind)?;
         // SAFETY: `name` is NUL-terminated; 1 is FSOPEN_CLOEXEC.
         let fd = unsafe { libc::syscall(libc::SYS_fsopen, name.as_ptr(), 1) };
-        Ok(Self { fd: owned(check(fd, format_args!("fsopen {kind}"))?), kind: kind.into() })
+        Ok(Self { fd: own_fd(check(fd, format_args!("fsopen {kind}"))?), kind: kind.into() })
     }
 
     /// Sets one option; without a value it is a flag.
@@ -316,7 +323,7 @@ impl FileSystem {
         check(result, format_args!("create {}", self.kind))?;
         // SAFETY: plain integers; 1 is FSMOUNT_CLOEXEC.
         let fd = unsafe { libc::syscall(libc::SYS_fsmount, self.fd.as_raw_fd(), 1, attributes) };
-        Ok(owned(check(fd, format_args!("mount {}", self.kind))?))
+        Ok(own_fd(check(fd, format_args!("mount {}", self.kind))?))
     }
 }
 

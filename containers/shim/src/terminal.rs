@@ -7,18 +7,18 @@ use std::path::Path;
 
 use rswarm_shim::protocol::WindowSize;
 
-use crate::sys::{self, Failure, RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS, Result, check};
+use crate::sys::{self, RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS, Result, StartFailure, check};
 
 /// Opens a pseudoterminal and makes it the controlling terminal of this session, which must not have one yet.
 /// Returns the master and the slave.
 pub fn open(size: WindowSize) -> Result<(OwnedFd, OwnedFd)> {
-    const PATH: &str = "/dev/pts/ptmx";
+    const PTMX_PATH: &str = "/dev/pts/ptmx";
     const DEVPTS_MAGIC: i64 = 0x1cd1;
-    let failed = |error| Failure::io(format_args!("open {PATH}"), &error);
+    let failed = |error| StartFailure::from_io(format_args!("open {PTMX_PATH}"), &error);
     let root = File::open(Path::new("/")).map_err(failed)?;
     let flags = libc::O_RDWR | libc::O_NOCTTY;
     let resolve = RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS;
-    let master = sys::open_beneath(root.as_fd(), PATH, flags, resolve).map_err(failed)?;
+    let master = sys::open_beneath(root.as_fd(), PTMX_PATH, flags, resolve).map_err(failed)?;
     // SAFETY: all-zero buffers are valid, and outlive the calls; a descriptor just returned is ours; the rest
     // are plain integers and calls on this process only.
     unsafe {
@@ -26,7 +26,7 @@ pub fn open(size: WindowSize) -> Result<(OwnedFd, OwnedFd)> {
         check(libc::fstat(master.as_raw_fd(), &raw mut status), "fstat")?;
         check(libc::fstatfs(master.as_raw_fd(), &raw mut system), "fstatfs")?;
         if status.st_rdev != libc::makedev(5, 2) || system.f_type != DEVPTS_MAGIC {
-            return Err(Failure::setup(format!("{PATH} is not a devpts multiplexer")));
+            return Err(StartFailure::setup_error(format!("{PTMX_PATH} is not a devpts multiplexer")));
         }
         let locked: libc::c_int = 0;
         check(libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const locked), "unlock the terminal")?;

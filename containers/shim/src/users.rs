@@ -10,39 +10,43 @@ use std::path::Path;
 
 use crate::bundle::{IdMapping, Linux};
 use crate::process::kill_and_reap;
-use crate::sys::{self, Failure, Result, Side, check};
+use crate::sys::{self, ForkResult, Result, StartFailure, check};
 
 /// A user namespace and its range of host IDs.
-pub struct Users {
+pub struct UserNamespace {
     namespace: OwnedFd,
-    first: u32,
+    first_host_id: u32,
     count: u32,
 }
 
-impl Users {
+impl UserNamespace {
     /// Creates the user namespace if the specification requests one.
-    pub fn of(linux: &Linux) -> Result<Option<Self>> {
+    pub fn from_spec(linux: &Linux) -> Result<Option<Self>> {
         if !linux.namespaces.iter().any(|namespace| namespace.kind == "user") {
             return Ok(None);
         }
         let ([users], [groups]) = (&linux.uid_mappings[..], &linux.gid_mappings[..]) else {
-            return Err(Failure::setup("a user namespace needs exactly one UID mapping and one GID mapping"));
+            return Err(StartFailure::setup_error(
+                "a user namespace needs exactly one UID mapping and one GID mapping",
+            ));
         };
         if users != groups || users.container_id != 0 || users.size == 0 {
-            return Err(Failure::setup(
+            return Err(StartFailure::setup_error(
                 "the UID and GID mappings must be identical and start at container ID 0",
             ));
         }
         if sys::in_user_namespace() {
-            return Err(Failure::setup("cannot create a user namespace: this node already runs in one"));
+            return Err(StartFailure::setup_error(
+                "cannot create a user namespace: this node already runs in one",
+            ));
         }
-        Self::make(users).map(Some)
+        Self::create(users).map(Some)
     }
 
-    fn make(ids: &IdMapping) -> Result<Self> {
+    fn create(ids: &IdMapping) -> Result<Self> {
         let (held, hold) = sys::pipe()?;
-        let child = match sys::clone(libc::CLONE_NEWUSER, None)? {
-            Side::Child => {
+        let child = match sys::clone_process(libc::CLONE_NEWUSER, None)? {
+            ForkResult::Child => {
                 drop(hold);
                 let mut byte = [0_u8; 1];
                 // SAFETY: the buffer holds the one requested byte, which is never sent; then this process exits without
@@ -53,28 +57,28 @@ impl Users {
                     libc::_exit(0)
                 }
             }
-            Side::Parent(child) => child,
+            ForkResult::Parent(child) => child,
         };
         let IdMapping { host_id: first, size: count, .. } = *ids;
         let map = || {
             for name in ["uid_map", "gid_map"] {
                 let path = format!("/proc/{}/{name}", child.pid);
                 fs::write(&path, format!("0 {first} {count}\n"))
-                    .map_err(|error| Failure::io(format_args!("write {path}"), &error))?;
+                    .map_err(|error| StartFailure::from_io(format_args!("write {path}"), &error))?;
             }
             sys::open(Path::new(&format!("/proc/{}/ns/user", child.pid)), libc::O_RDONLY)
         };
         let namespace = map();
         kill_and_reap(&child);
-        Ok(Self { namespace: namespace?, first, count })
+        Ok(Self { namespace: namespace?, first_host_id: first, count })
     }
 
     /// Maps a container ID to a host ID.
     pub fn host_id(&self, id: u32) -> Result<u32> {
         if id < self.count {
-            return Ok(self.first + id);
+            return Ok(self.first_host_id + id);
         }
-        Err(Failure::setup(format!(
+        Err(StartFailure::setup_error(format!(
             "user or group {id} is not mapped in the container (the highest ID is {})",
             self.count - 1
         )))
@@ -90,9 +94,9 @@ impl Users {
         // SAFETY: calls on this process only; header and data have the layout of the version they name, and
         // outlive the calls.
         unsafe {
-            libc::setfsgid(self.first);
+            libc::setfsgid(self.first_host_id);
             // Changing the id removes the file capabilities from the effective set; they are restored below.
-            libc::setfsuid(self.first);
+            libc::setfsuid(self.first_host_id);
             check(libc::syscall(libc::SYS_capget, header.as_ptr(), data.as_mut_ptr()), "capget")?;
             (data[0], data[3]) = (data[1], data[4]);
             check(libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()), "capset").map(drop)
@@ -100,22 +104,22 @@ impl Users {
     }
 
     /// ID-maps a detached mount, so that the IDs on disk appear as the same IDs in the container.
-    pub fn map(&self, mount: &OwnedFd, recursive: bool) -> Result<()> {
+    pub fn idmap_mount(&self, mount: &OwnedFd, recursive: bool) -> Result<()> {
         sys::map_ids(mount, &self.namespace, recursive)
     }
 
     /// Mounts an id-mapped view of a directory over it, in this mount namespace.
-    pub fn cover(&self, path: &Path) -> Result<()> {
+    pub fn mount_idmapped_view(&self, path: &Path) -> Result<()> {
         let tree = sys::open_tree(libc::AT_FDCWD, &path.to_string_lossy(), false)?;
-        let failed = |failure: Failure| {
-            Failure::setup(format!(
+        let failed = |failure: StartFailure| {
+            StartFailure::setup_error(format!(
                 "{}: cannot create an ID-mapped mount for the user namespace ({}); this needs Linux \
                  5.19 and for example ext4, xfs or btrfs",
                 path.display(),
                 failure.message
             ))
         };
-        self.map(&tree, false).map_err(failed)?;
+        self.idmap_mount(&tree, false).map_err(failed)?;
         sys::move_mount(&tree, &sys::open(path, libc::O_PATH | libc::O_DIRECTORY)?)
     }
 

@@ -13,11 +13,11 @@ use crate::executor::Hook;
 /// A CDI file. Its version is not checked: an unknown field is rejected only when a requested device needs it.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct File {
+pub struct CdiFile {
     pub kind: String,
     /// The edits for all devices of the file.
     #[serde(default, rename = "containerEdits")]
-    pub edits: Edits,
+    pub edits: ContainerEdits,
     #[serde(default)]
     pub devices: Vec<Device>,
 }
@@ -28,7 +28,7 @@ pub enum Format {
     Yaml,
 }
 
-impl File {
+impl CdiFile {
     /// # Errors
     /// If the text cannot be parsed in this format, or is not a valid CDI file.
     pub fn read(text: &[u8], form: Format) -> Result<Self> {
@@ -48,13 +48,13 @@ impl File {
 pub struct Device {
     pub name: String,
     #[serde(default, rename = "containerEdits")]
-    pub edits: Edits,
+    pub edits: ContainerEdits,
 }
 
 /// The changes to a container's specification.
 #[derive(Clone, Default, Deserialize)]
-#[serde(from = "Written")]
-pub struct Edits {
+#[serde(from = "RawEdits")]
+pub struct ContainerEdits {
     pub env: Vec<String>,
     pub device_nodes: Vec<DeviceNode>,
     pub mounts: Vec<Mount>,
@@ -66,9 +66,9 @@ pub struct Edits {
     pub own_nodes: Vec<PathBuf>,
 }
 
-impl Edits {
+impl ContainerEdits {
     /// Combines the edits for all devices with those for one.
-    pub fn with(mut self, own: Self) -> Self {
+    pub fn merged_with(mut self, own: Self) -> Self {
         self.own_nodes = own.device_nodes.iter().map(|node| (&node.path).into()).collect();
         self.env.extend(own.env);
         self.device_nodes.extend(own.device_nodes);
@@ -82,7 +82,7 @@ impl Edits {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Written {
+struct RawEdits {
     #[serde(default)]
     env: Vec<String>,
     #[serde(default)]
@@ -97,9 +97,9 @@ struct Written {
     rest: BTreeMap<String, Value>,
 }
 
-impl From<Written> for Edits {
-    fn from(written: Written) -> Self {
-        let Written { env, device_nodes, mounts, hooks, additional_gids, rest } = written;
+impl From<RawEdits> for ContainerEdits {
+    fn from(written: RawEdits) -> Self {
+        let RawEdits { env, device_nodes, mounts, hooks, additional_gids, rest } = written;
         let unknown = rest.into_iter().filter(|(_, value)| !value.is_null()).map(|(name, _)| name).collect();
         Self {
             env,
@@ -138,8 +138,8 @@ pub struct Mount {
 mod tests {
     use super::*;
 
-    fn yaml(text: &str) -> Result<File, String> {
-        File::read(text.as_bytes(), Format::Yaml).map_err(|error| error.to_string())
+    fn yaml(text: &str) -> Result<CdiFile, String> {
+        CdiFile::read(text.as_bytes(), Format::Yaml).map_err(|error| error.to_string())
     }
 
     /// A file as vendors' tools write it, including empty fields.

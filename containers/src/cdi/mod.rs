@@ -12,15 +12,15 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_control::assignment::AssignedTask;
-use rswarm_control::model::{ContainerSpec, Device, GenericResource, GenericResources, cdi_name};
+use rswarm_control::model::{ContainerSpec, Device, GenericResource, GenericResources, parse_cdi_name};
 
 use crate::executor::{ContainerRequest, Mount};
 use crate::host_path;
-use file::{Edits, File, Format};
+use file::{CdiFile, ContainerEdits, Format};
 
 /// The default directories of CDI files. A device in a later directory overrides one of the same name in an
 /// earlier one.
-pub const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+pub const DEFAULT_SPEC_DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
 /// The maximum number of files in a directory, size of a file in bytes, and total number of devices.
 const FILES_MAX: usize = 1_000;
@@ -29,23 +29,23 @@ const DEVICES_MAX: usize = 1_000;
 
 /// The devices in this machine's CDI files, by `KIND=NAME`, and errors in those files.
 #[derive(Clone, Default)]
-pub struct Devices {
-    known: BTreeMap<String, Definition>,
+pub struct DeviceRegistry {
+    definitions: BTreeMap<String, DeviceDefinition>,
     /// Messages about unusable files, each with the file's path.
     pub warnings: Vec<String>,
 }
 
 #[derive(Clone)]
-struct Definition {
+struct DeviceDefinition {
     path: PathBuf,
     /// The index of the file's directory.
     directory_index: usize,
     /// Another file in the same directory that defines the same device.
-    duplicate: Option<PathBuf>,
-    edits: Edits,
+    duplicate_file: Option<PathBuf>,
+    edits: ContainerEdits,
 }
 
-impl Devices {
+impl DeviceRegistry {
     /// Reads all CDI files, without a timeout.
     pub async fn load(directories: &[PathBuf]) -> std::io::Result<Self> {
         let directories = directories.to_vec();
@@ -53,8 +53,8 @@ impl Devices {
     }
 
     /// Reads all CDI files. If that times out, returns the previous result with a warning.
-    pub async fn latest(directories: &[PathBuf]) -> Self {
-        static PREVIOUS: Mutex<Option<Devices>> = Mutex::new(None);
+    pub async fn load_or_cached(directories: &[PathBuf]) -> Self {
+        static PREVIOUS: Mutex<Option<DeviceRegistry>> = Mutex::new(None);
         let previous = || PREVIOUS.lock().unwrap_or_else(PoisonError::into_inner);
         // This must not delay the node's session with a new leader.
         let timeout = host_path::STALL_TIMEOUT / if previous().is_some() { 4 } else { 1 };
@@ -91,21 +91,21 @@ impl Devices {
         let mut text = Vec::new();
         fs::File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut text)?;
         ensure!(text.len() as u64 <= BYTES_MAX, "the file is larger than {BYTES_MAX} bytes");
-        let File { kind, edits, devices } = File::read(&text, form)?;
+        let CdiFile { kind, edits, devices } = CdiFile::read(&text, form)?;
         for device in devices {
             let name = format!("{kind}={}", device.name);
-            ensure!(cdi_name(&name).is_some(), "invalid device name `{}`", name.escape_debug());
-            ensure!(self.known.len() < DEVICES_MAX, "too many devices (maximum {DEVICES_MAX})");
-            let known = Definition {
+            ensure!(parse_cdi_name(&name).is_some(), "invalid device name `{}`", name.escape_debug());
+            ensure!(self.definitions.len() < DEVICES_MAX, "too many devices (maximum {DEVICES_MAX})");
+            let known = DeviceDefinition {
                 path: path.into(),
                 directory_index,
-                duplicate: None,
-                edits: edits.clone().with(device.edits),
+                duplicate_file: None,
+                edits: edits.clone().merged_with(device.edits),
             };
-            match self.known.entry(name) {
+            match self.definitions.entry(name) {
                 Entry::Vacant(free) => drop(free.insert(known)),
                 Entry::Occupied(mut taken) if taken.get().directory_index == directory_index => {
-                    taken.get_mut().duplicate = Some(path.into());
+                    taken.get_mut().duplicate_file = Some(path.into());
                 }
                 Entry::Occupied(mut taken) => drop(taken.insert(known)),
             }
@@ -115,21 +115,21 @@ impl Devices {
 
     /// The names of all devices, as `KIND=NAME`.
     pub fn names(&self) -> BTreeSet<String> {
-        self.known.keys().cloned().collect()
+        self.definitions.keys().cloned().collect()
     }
 
     /// The devices that can be allocated exclusively to a task, by kind. Files may also define names for several
     /// devices at once, or several names for one device. A name is included only if it shares no device node with
     /// one that is already included.
-    pub fn stocks(&self) -> GenericResources {
+    pub fn allocatable_resources(&self) -> GenericResources {
         let mut stocks: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let mut taken: BTreeSet<(&str, &Path)> = BTreeSet::new();
         // Names with the fewest nodes come first: `0` before `all`.
-        let own_nodes = |known: &Definition| known.edits.own_nodes.len();
-        let mut names: Vec<(&String, &Definition)> = self.known.iter().collect();
+        let own_nodes = |known: &DeviceDefinition| known.edits.own_nodes.len();
+        let mut names: Vec<(&String, &DeviceDefinition)> = self.definitions.iter().collect();
         names.sort_by_key(|(name, known)| (own_nodes(known), name.len(), name.as_str()));
         for (full, known) in names {
-            let Some((kind, name)) = cdi_name(full) else { continue };
+            let Some((kind, name)) = parse_cdi_name(full) else { continue };
             let nodes: Vec<(&str, &Path)> =
                 known.edits.own_nodes.iter().map(|node| (kind, node.as_path())).collect();
             if nodes.iter().any(|node| taken.contains(node)) {
@@ -146,7 +146,7 @@ impl Devices {
     ///
     /// # Errors
     /// If a device is missing, or needs an edit that is not supported.
-    pub fn give(
+    pub fn inject_devices(
         &self,
         task: &AssignedTask,
         spec: &ContainerSpec,
@@ -156,11 +156,11 @@ impl Devices {
         let named = spec.options.devices.iter().filter(|device| device.is_cdi());
         let named = named.map(|device| device.source.clone());
         let given = task
-            .claims
+            .resource_claims
             .iter()
             .flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind}={name}")));
         // A claim without a CDI device is a generic resource from the configuration.
-        let given = given.filter(|name| self.known.contains_key(name));
+        let given = given.filter(|name| self.definitions.contains_key(name));
         let wanted: BTreeSet<String> = named.chain(given).collect();
         for name in wanted {
             self.add_device(&name, hooks_run, request)
@@ -170,10 +170,13 @@ impl Devices {
     }
 
     fn add_device(&self, name: &str, hooks_run: bool, request: &mut ContainerRequest) -> Result<()> {
-        let Some(known) = self.known.get(name) else {
-            let kind = cdi_name(name).map_or(name, |(kind, _)| kind);
-            let others: Vec<&str> =
-                self.known.keys().filter_map(|other| other.strip_prefix(kind)?.strip_prefix('=')).collect();
+        let Some(known) = self.definitions.get(name) else {
+            let kind = parse_cdi_name(name).map_or(name, |(kind, _)| kind);
+            let others: Vec<&str> = self
+                .definitions
+                .keys()
+                .filter_map(|other| other.strip_prefix(kind)?.strip_prefix('='))
+                .collect();
             match others.is_empty() {
                 true => bail!("no CDI file on this node defines {kind}"),
                 false => {
@@ -181,14 +184,14 @@ impl Devices {
                 }
             }
         };
-        if let Some(duplicate) = &known.duplicate {
+        if let Some(duplicate) = &known.duplicate_file {
             bail!("it is defined in both {} and {}: remove one", known.path.display(), duplicate.display());
         }
         apply(&known.edits, hooks_run, request).with_context(|| known.path.display().to_string())
     }
 }
 
-fn apply(edits: &Edits, hooks_run: bool, request: &mut ContainerRequest) -> Result<()> {
+fn apply(edits: &ContainerEdits, hooks_run: bool, request: &mut ContainerRequest) -> Result<()> {
     if let Some(what) = edits.unknown.first() {
         bail!("the container edit `{what}` is not supported");
     }
@@ -241,7 +244,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn read(files: &[(&str, serde_json::Value)]) -> (tempfile::TempDir, Devices) {
+    fn read(files: &[(&str, serde_json::Value)]) -> (tempfile::TempDir, DeviceRegistry) {
         let base = tempfile::tempdir().unwrap();
         let places = ["etc", "run"].map(|name| base.path().join(name));
         for (name, text) in files {
@@ -249,7 +252,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text.to_string()).unwrap();
         }
-        let devices = Devices::read(&places);
+        let devices = DeviceRegistry::read(&places);
         (base, devices)
     }
 
@@ -271,7 +274,7 @@ mod tests {
         })
     }
 
-    fn give(devices: &Devices, name: &str) -> Result<ContainerRequest, String> {
+    fn give(devices: &DeviceRegistry, name: &str) -> Result<ContainerRequest, String> {
         let mut request = ContainerRequest::new("c1", vec!["/image".into()], vec!["/run".into()]);
         request.env = vec!["DRIVER=old".into(), "OTHER=1".into()];
         devices.add_device(name, false, &mut request).map(|()| request).map_err(|error| format!("{error:#}"))
@@ -303,7 +306,7 @@ mod tests {
     fn names_of_the_same_device_count_once() {
         let (_base, devices) = read(&[("etc/gpu.json", gpus())]);
         assert_eq!(devices.names().len(), 4);
-        let GenericResource::Named(counted) = &devices.stocks()["example.com/gpu"] else {
+        let GenericResource::Named(counted) = &devices.allocatable_resources()["example.com/gpu"] else {
             panic!("they have names")
         };
         assert_eq!(counted.iter().collect::<Vec<_>>(), ["0", "1"]);

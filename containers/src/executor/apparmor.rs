@@ -8,18 +8,19 @@ use std::sync::{Mutex, PoisonError};
 
 use rswarm_control::model::RuntimeOptions;
 
-const DEFAULT: &str = "rswarm-default";
-const DEFAULT_TEXT: &str = include_str!("apparmor.profile");
+const DEFAULT_PROFILE: &str = "rswarm-default";
+const DEFAULT_PROFILE_TEXT: &str = include_str!("apparmor.profile");
 /// The loaded profiles, one per line: `NAME (MODE)`.
-const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
-const PARSERS: [&str; 3] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser", "/usr/bin/apparmor_parser"];
+const LOADED_PROFILES_PATH: &str = "/sys/kernel/security/apparmor/profiles";
+const PARSER_PATHS: [&str; 3] =
+    ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser", "/usr/bin/apparmor_parser"];
 
-/// AppArmor on this machine. All methods but [`Self::problem`] block.
+/// AppArmor on this machine. All methods but [`Self::load_error`] block.
 pub(super) struct AppArmor {
     /// Whether the kernel enforces profiles, and this process may choose them.
     is_enabled: bool,
     /// The reason why the default profile is not loaded.
-    problem: Mutex<Option<String>>,
+    load_error: Mutex<Option<String>>,
 }
 
 impl AppArmor {
@@ -28,7 +29,7 @@ impl AppArmor {
         let is_enabled = fs::read("/sys/module/apparmor/parameters/enabled")
             .is_ok_and(|text| text.starts_with(b"Y"))
             && !rswarm_shim::in_user_namespace();
-        let this = Self { is_enabled, problem: Mutex::default() };
+        let this = Self { is_enabled, load_error: Mutex::default() };
         if is_enabled {
             this.load_default();
         }
@@ -36,10 +37,12 @@ impl AppArmor {
     }
 
     /// The profile for a container that requests `wanted`; empty for none. A named profile is never silently dropped.
-    pub(super) fn choose(&self, wanted: &str) -> Result<String, String> {
+    pub(super) fn select_profile(&self, wanted: &str) -> Result<String, String> {
         match wanted {
             RuntimeOptions::UNCONFINED => Ok(String::new()),
-            "" if self.is_enabled && (is_loaded(DEFAULT) || self.load_default()) => Ok(DEFAULT.into()),
+            "" if self.is_enabled && (is_loaded(DEFAULT_PROFILE) || self.load_default()) => {
+                Ok(DEFAULT_PROFILE.into())
+            }
             "" => Ok(String::new()),
             name if !self.is_enabled => {
                 Err(format!("AppArmor profile {name} is required, but AppArmor is disabled on this node"))
@@ -51,25 +54,25 @@ impl AppArmor {
         }
     }
 
-    pub(super) fn problem(&self) -> Option<String> {
-        self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn load_error(&self) -> Option<String> {
+        self.load_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn load_default(&self) -> bool {
-        let problem = load(DEFAULT_TEXT).err();
+        let problem = load(DEFAULT_PROFILE_TEXT).err();
         let is_loaded = problem.is_none();
-        *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+        *self.load_error.lock().unwrap_or_else(PoisonError::into_inner) = problem;
         is_loaded
     }
 }
 
 fn is_loaded(name: &str) -> bool {
-    let loaded = fs::read_to_string(LOADED).unwrap_or_default();
+    let loaded = fs::read_to_string(LOADED_PROFILES_PATH).unwrap_or_default();
     loaded.lines().any(|line| line.rsplit_once(" (").is_some_and(|(its, _)| its == name))
 }
 
 fn load(text: &str) -> Result<(), String> {
-    let parser = PARSERS.into_iter().find(|path| Path::new(path).exists());
+    let parser = PARSER_PATHS.into_iter().find(|path| Path::new(path).exists());
     let parser = parser.ok_or("apparmor_parser is not installed")?;
     let run = || {
         let mut command = Command::new(parser);
@@ -92,8 +95,11 @@ mod tests {
 
     #[test]
     fn without_apparmor_only_a_named_profile_keeps_a_container_from_starting() {
-        let off = AppArmor { is_enabled: false, problem: Mutex::default() };
-        assert_eq!([off.choose(""), off.choose("unconfined")], [Ok(String::new()), Ok(String::new())]);
-        assert!(off.choose("mine").is_err_and(|reason| reason.contains("AppArmor is disabled")));
+        let off = AppArmor { is_enabled: false, load_error: Mutex::default() };
+        assert_eq!(
+            [off.select_profile(""), off.select_profile("unconfined")],
+            [Ok(String::new()), Ok(String::new())]
+        );
+        assert!(off.select_profile("mine").is_err_and(|reason| reason.contains("AppArmor is disabled")));
     }
 }

@@ -11,32 +11,33 @@ use oci_spec::runtime::Spec;
 use rswarm_control::model::{Device, Propagation, RuntimeOptions, Ulimit, Userns};
 use rswarm_shim::cgroup::Cgroup;
 use rswarm_shim::protocol::{
-    CONFIG_FILE, LAUNCH_FILE, Launch, OWNED, ROOT_DIR, SECCOMP_FILE, StopOptions, WindowSize,
+    CONFIG_FILE, LAUNCH_FILE, LaunchOptions, PREOWNED_MOUNT_OPTION, ROOT_DIR, SECCOMP_FILE, StopOptions,
+    WindowSize,
 };
 use rswarm_shim::{ALL_CAPABILITIES, huge_pages, in_user_namespace, record};
 use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 use serde_json::{Value, json};
 
-use super::entry::Meta;
+use super::entry::ContainerMeta;
 use super::host_network;
 use super::memory_files::MemoryFiles;
 use super::request::{ContainerRequest, IoLimit, Mount, device_numbers};
 use super::seccomp;
 
 /// The size of a container's terminal until a client sets another.
-const TERMINAL: WindowSize = WindowSize { rows: 24, columns: 80 };
+const DEFAULT_TERMINAL_SIZE: WindowSize = WindowSize { rows: 24, columns: 80 };
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The default capabilities of a container, which are Docker's. The kernel does not execute a binary with a file
 /// capability that its container lacks, so fewer would keep `ping` from starting.
-const CAPABILITIES: [&str; 14] = [
+const DEFAULT_CAPABILITIES: [&str; 14] = [
     "AUDIT_WRITE",
     "CHOWN",
     "DAC_OVERRIDE",
     "FOWNER",
     "FSETID",
     "KILL",
-    MAKE_DEVICES,
+    MKNOD_CAPABILITY,
     "NET_BIND_SERVICE",
     "NET_RAW",
     "SETFCAP",
@@ -47,7 +48,7 @@ const CAPABILITIES: [&str; 14] = [
 ];
 
 /// The capability to create device nodes. It is granted by default only where cgroups restrict device access.
-const MAKE_DEVICES: &str = "MKNOD";
+const MKNOD_CAPABILITY: &str = "MKNOD";
 
 const MASKED_PATHS: [&str; 11] = [
     "/proc/acpi",
@@ -66,7 +67,7 @@ const MASKED_PATHS: [&str; 11] = [
 const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 /// The container's writable layer, and the overlay's scratch directory.
-pub(super) const LAYER: [&str; 2] = ["upper", "work"];
+pub(super) const OVERLAY_DIRS: [&str; 2] = ["upper", "work"];
 
 /// Files that each container gets in `/etc`.
 const ETC_FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
@@ -101,48 +102,48 @@ pub(super) fn write(
     directory: &Path,
     home: &Path,
     request: &ContainerRequest,
-    meta: &Meta,
+    meta: &ContainerMeta,
     shims: Option<&Cgroup>,
     memory_files: &MemoryFiles,
 ) -> io::Result<()> {
     let cgroup = meta.cgroup.as_ref();
-    for name in [ROOT_DIR].iter().chain(&LAYER) {
+    for name in [ROOT_DIR].iter().chain(&OVERLAY_DIRS) {
         fs::create_dir(directory.join(name))?;
     }
     record::preallocate(directory)?;
     let hostname = hostname(request);
     fs::write(directory.join("hostname"), format!("{hostname}\n"))?;
-    let (mut hosts, mut resolv_conf) = (hosts(request, hostname), resolv_conf(request));
+    let (mut hosts, mut resolv_conf) = (render_hosts(request, hostname), render_resolv_conf(request));
     if request.options.host_network {
         let RuntimeOptions { hosts: own, dns, .. } = &request.options;
-        hosts = host_network::hosts(own, &host_network::read_host_file("hosts"));
-        let node = host_network::resolv_conf(dns, &host_network::read_host_file("resolv.conf"));
+        hosts = host_network::merge_hosts(own, &host_network::read_host_file("hosts"));
+        let node = host_network::merge_resolv_conf(dns, &host_network::read_host_file("resolv.conf"));
         resolv_conf.insert_str(0, &node);
     }
     fs::write(directory.join("hosts"), hosts)?;
     fs::write(directory.join("resolv.conf"), resolv_conf)?;
-    let filter = seccomp::encoded(&request.options.seccomp, &capabilities(request, cgroup));
+    let filter = seccomp::encode_filters(&request.options.seccomp, &effective_capabilities(request, cgroup));
     if let Some(filter) = filter.map_err(io::Error::other)? {
         fs::write(directory.join(SECCOMP_FILE), filter)?;
     }
-    let spec: Spec = serde_json::from_value(spec(request, home, meta, memory_files))?;
+    let spec: Spec = serde_json::from_value(build_oci_spec(request, home, meta, memory_files))?;
     fs::write(directory.join(CONFIG_FILE), serde_json::to_vec(&spec)?)?;
-    let launch = Launch {
+    let launch = LaunchOptions {
         id: request.id.clone(),
-        lower: request.lower.clone(),
-        upper: home.join(LAYER[0]),
-        work: home.join(LAYER[1]),
+        lower: request.lower_dirs.clone(),
+        upper: home.join(OVERLAY_DIRS[0]),
+        work: home.join(OVERLAY_DIRS[1]),
         user: request.user.clone(),
         groups: request.options.groups.clone(),
         init: request.init,
         stdin: request.options.stdin,
         awaits_listener: request.options.awaits_listener,
-        tty: request.tty.then_some(TERMINAL),
+        tty: request.tty.then_some(DEFAULT_TERMINAL_SIZE),
         cgroup: cgroup.cloned(),
         shims: shims.cloned(),
-        log: request.log,
-        journal: request.journal.clone(),
-        lease_ms: request.lease.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+        log: request.log_options,
+        journal: request.journal_fields.clone(),
+        lease_ms: request.lease_duration.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
         runtime: meta.runtime.clone(),
         stop: StopOptions { signal: request.stop_signal, grace: request.stop_grace },
     };
@@ -158,7 +159,7 @@ fn hostname(request: &ContainerRequest) -> &str {
     }
 }
 
-fn hosts(request: &ContainerRequest, hostname: &str) -> String {
+fn render_hosts(request: &ContainerRequest, hostname: &str) -> String {
     let mut text = String::from("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
     // Resolvers treat the first name of an address as the FQDN.
     let names = match request.options.domainname.as_str() {
@@ -173,7 +174,7 @@ fn hosts(request: &ContainerRequest, hostname: &str) -> String {
     text
 }
 
-fn resolv_conf(request: &ContainerRequest) -> String {
+fn render_resolv_conf(request: &ContainerRequest) -> String {
     let dns = &request.options.dns;
     let mut text = String::new();
     for server in &dns.servers {
@@ -187,9 +188,14 @@ fn resolv_conf(request: &ContainerRequest) -> String {
     text
 }
 
-fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &MemoryFiles) -> Value {
+fn build_oci_spec(
+    request: &ContainerRequest,
+    home: &Path,
+    meta: &ContainerMeta,
+    memory_files: &MemoryFiles,
+) -> Value {
     let cgroup = meta.cgroup.as_ref();
-    let held = capabilities(request, cgroup);
+    let held = effective_capabilities(request, cgroup);
     let capabilities: Vec<String> = held.iter().map(|name| format!("CAP_{name}")).collect();
     let mut namespaces = vec![json!({"type": "mount"}), json!({"type": "uts"})];
     let RuntimeOptions { privileged, host_pid, host_ipc, .. } = request.options;
@@ -228,27 +234,28 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
     let all = if privileged && !bound { host_devices(request) } else { Vec::new() };
     let devices: Vec<Value> =
         request.options.devices.iter().chain(&all).filter(|_| !bound).filter_map(device_node).collect();
-    let (uid, gid) = numeric(&request.user);
+    let (uid, gid) = parse_numeric_user(&request.user);
     // Only an external runtime needs the seccomp policy in the spec; the shim gets the compiled filter.
-    let policy = meta.runtime.is_some().then(|| seccomp::policy(&request.options.seccomp).ok().flatten());
+    let policy =
+        meta.runtime.is_some().then(|| seccomp::resolve_policy(&request.options.seccomp).ok().flatten());
     json!({
         "ociVersion": "1.0.2",
         "hostname": hostname(request),
         "root": {"path": ROOT_DIR, "readonly": request.privileges.read_only_root},
         "process": {
             "terminal": request.tty,
-            "user": {"uid": uid, "gid": gid, "additionalGids": numbers(&request.options.groups)},
+            "user": {"uid": uid, "gid": gid, "additionalGids": numeric_gids(&request.options.groups)},
             "args": request.args,
-            "env": environment(request),
+            "env": process_env(request),
             "cwd": if request.workdir.is_empty() { "/" } else { &request.workdir },
             "capabilities": {"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
-            "rlimits": rlimits(request),
+            "rlimits": oci_rlimits(request),
             "noNewPrivileges": !request.options.new_privileges,
             "apparmorProfile": Some(&request.options.apparmor).filter(|name| !name.is_empty()),
             "oomScoreAdj": request.options.oom_score_adj,
         },
-        "mounts": mounts(request, home, bound, memory_files),
-        "hooks": hooks(request),
+        "mounts": oci_mounts(request, home, bound, memory_files),
+        "hooks": oci_hooks(request),
         "annotations": request.annotations,
         "linux": {
             "devices": devices,
@@ -259,9 +266,9 @@ fn spec(request: &ContainerRequest, home: &Path, meta: &Meta, memory_files: &Mem
             "maskedPaths": if privileged { &[][..] } else { &MASKED_PATHS[..] },
             "readonlyPaths": if privileged { &[][..] } else { &READONLY_PATHS[..] },
             "cgroupsPath": cgroup.map(|cgroup| format!("/{}", cgroup.path)),
-            "resources": resources(request),
+            "resources": oci_resources(request),
             "sysctl": sysctls,
-            "seccomp": policy.flatten().map(|policy| policy.named(&held)),
+            "seccomp": policy.flatten().map(|policy| policy.to_oci_json(&held)),
         },
     })
 }
@@ -272,7 +279,7 @@ fn rootfs_propagation(request: &ContainerRequest) -> Propagation {
     [Propagation::Shared, Propagation::Slave].into_iter().find(|mode| any(*mode)).unwrap_or_default()
 }
 
-fn hooks(request: &ContainerRequest) -> Option<Value> {
+fn oci_hooks(request: &ContainerRequest) -> Option<Value> {
     let mut hooks = serde_json::Map::new();
     for hook in &request.hooks {
         let one = json!({"path": hook.path, "args": hook.args, "env": hook.env, "timeout": hook.timeout});
@@ -283,7 +290,7 @@ fn hooks(request: &ContainerRequest) -> Option<Value> {
     (!hooks.is_empty()).then_some(Value::Object(hooks))
 }
 
-fn rlimits(request: &ContainerRequest) -> Vec<Value> {
+fn oci_rlimits(request: &ContainerRequest) -> Vec<Value> {
     let mut limits = request.options.ulimits.clone();
     limits.entry("nofile".into()).or_insert(Ulimit { soft: 65_536, hard: 65_536 });
     let json = |(name, limit): (&String, &Ulimit)| json!({"type": format!("RLIMIT_{}", name.to_uppercase()), "soft": limit.soft, "hard": limit.hard});
@@ -292,10 +299,11 @@ fn rlimits(request: &ContainerRequest) -> Vec<Value> {
 
 /// The node's devices, for a privileged container, except those whose path in the container is taken.
 fn host_devices(request: &ContainerRequest) -> Vec<Device> {
-    const OWN: [&str; 6] = ["/dev/console", "/dev/fd", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
+    const RESERVED_DEV_PATHS: [&str; 6] =
+        ["/dev/console", "/dev/fd", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
     let taken = || {
         let devices = request.options.devices.iter().map(|device| device.target.as_str());
-        OWN.into_iter().chain(devices).chain(request.mounts.iter().map(Mount::target))
+        RESERVED_DEV_PATHS.into_iter().chain(devices).chain(request.mounts.iter().map(Mount::target))
     };
     let (mut devices, mut directories) = (Vec::new(), vec![PathBuf::from("/dev")]);
     while let Some(directory) = directories.pop() {
@@ -323,7 +331,7 @@ fn device_node(device: &Device) -> Option<Value> {
 }
 
 /// The groups that are given by number, for runtimes that do not look up names.
-fn numbers(groups: &[String]) -> Vec<u32> {
+fn numeric_gids(groups: &[String]) -> Vec<u32> {
     groups.iter().filter_map(|group| group.parse().ok()).collect()
 }
 
@@ -338,41 +346,48 @@ fn shares_our_network(request: &ContainerRequest) -> bool {
 }
 
 /// The ids of a user that is given by number, for runtimes that do not look up names.
-fn numeric(user: &str) -> (u32, u32) {
+fn parse_numeric_user(user: &str) -> (u32, u32) {
     let (uid, gid) = user.split_once(':').unwrap_or((user, "0"));
     (uid.parse().unwrap_or(0), gid.parse().unwrap_or(0))
 }
 
 /// The canonical name of a capability. Matching is case-insensitive, `CAP_` is optional, and `ALL` is accepted.
 /// Returns `None` for an unknown capability.
-pub(super) fn capability(name: &str) -> Option<&'static str> {
+pub(super) fn canonical_capability(name: &str) -> Option<&'static str> {
     let upper = name.to_ascii_uppercase();
     let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
-    ALL_CAPABILITIES.into_iter().chain([ALL]).find(|known| *known == bare)
+    ALL_CAPABILITIES.into_iter().chain([ALL_KEYWORD]).find(|known| *known == bare)
 }
 
-const ALL: &str = "ALL";
+const ALL_KEYWORD: &str = "ALL";
 
-fn capabilities(request: &ContainerRequest, cgroup: Option<&Cgroup>) -> BTreeSet<&'static str> {
+fn effective_capabilities(request: &ContainerRequest, cgroup: Option<&Cgroup>) -> BTreeSet<&'static str> {
     let guarded = cgroup.is_some_and(|cgroup| cgroup.layout.restricts_devices());
-    let named = |names: &[String]| names.iter().filter_map(|name| capability(name)).collect::<BTreeSet<_>>();
+    let named = |names: &[String]| {
+        names.iter().filter_map(|name| canonical_capability(name)).collect::<BTreeSet<_>>()
+    };
     let (added, dropped) = (named(&request.options.cap_add), named(&request.options.cap_drop));
-    let base = if added.contains(ALL) { &ALL_CAPABILITIES[..] } else { &CAPABILITIES[..] };
-    let mut set: BTreeSet<&str> =
-        base.iter().copied().filter(|name| guarded || *name != MAKE_DEVICES || added.contains(ALL)).collect();
-    if added.contains(ALL) {
+    let base = if added.contains(ALL_KEYWORD) { &ALL_CAPABILITIES[..] } else { &DEFAULT_CAPABILITIES[..] };
+    let mut set: BTreeSet<&str> = base
+        .iter()
+        .copied()
+        .filter(|name| guarded || *name != MKNOD_CAPABILITY || added.contains(ALL_KEYWORD))
+        .collect();
+    if added.contains(ALL_KEYWORD) {
         // As in Docker, grant only the capabilities that the daemon holds; it may run in a container itself.
         let number = |name: &str| ALL_CAPABILITIES.iter().position(|known| *known == name);
         let is_held =
             |number: usize| capability_is_in_bounding_set(CapabilitySet::from_bits_retain(1 << number));
         set.retain(|name| number(name).is_some_and(|number| is_held(number) == Ok(true)));
     }
-    set.retain(|name| !dropped.contains(name) && (!dropped.contains(ALL) || added.contains(ALL)));
-    set.extend(added.into_iter().filter(|name| *name != ALL));
+    set.retain(|name| {
+        !dropped.contains(name) && (!dropped.contains(ALL_KEYWORD) || added.contains(ALL_KEYWORD))
+    });
+    set.extend(added.into_iter().filter(|name| *name != ALL_KEYWORD));
     set
 }
 
-fn environment(request: &ContainerRequest) -> Vec<String> {
+fn process_env(request: &ContainerRequest) -> Vec<String> {
     let mut env = request.env.clone();
     let terminal = request.tty.then(|| "TERM=xterm".to_owned());
     for default in
@@ -386,7 +401,7 @@ fn environment(request: &ContainerRequest) -> Vec<String> {
     env
 }
 
-fn resources(request: &ContainerRequest) -> Value {
+fn oci_resources(request: &ContainerRequest) -> Value {
     let limits = &request.limits;
     let allow = |major: i64, minor: Option<i64>| match minor {
         Some(minor) => json!({"allow": true, "type": "c", "major": major, "minor": minor, "access": "rwm"}),
@@ -442,7 +457,7 @@ fn resources(request: &ContainerRequest) -> Value {
     resources
 }
 
-fn mounts(
+fn oci_mounts(
     request: &ContainerRequest,
     home: &Path,
     devices_bound: bool,
@@ -502,13 +517,13 @@ fn mounts(
             }
         });
     }
-    let owned = (request.options.userns == Userns::Auto).then_some(OWNED);
+    let owned = (request.options.userns == Userns::Auto).then_some(PREOWNED_MOUNT_OPTION);
     let options: Vec<&str> = ["bind", "nosuid", "nodev", "ro"].into_iter().chain(owned).collect();
-    for (number, file) in request.files.iter().enumerate() {
-        mounts.push(bind(&file.target, memory_files.source(&request.id, number), &options));
+    for (number, file) in request.memory_files.iter().enumerate() {
+        mounts.push(bind(&file.target, memory_files.host_path(&request.id, number), &options));
     }
-    for target in &request.sockets {
-        mounts.push(bind(target, memory_files.socket(&request.id), &options));
+    for target in &request.api_socket_paths {
+        mounts.push(bind(target, memory_files.socket_path(&request.id), &options));
     }
     mounts
 }

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rswarm_shim::cgroup::Cgroup;
 use rswarm_shim::protocol::{
-    Exit, ExitReason, LogDriver, Reply, Request, Running, SHIM_LOG_FILE, SHIM_LOST, STATE_FILE, start_ticks,
+    ExitReason, ExitRecord, LogDriver, Reply, Request, RunningRecord, SHIM_LOG_FILE, SHIM_LOST_ERROR,
+    STATE_FILE, start_ticks,
 };
 use rswarm_shim::record;
 use serde::{Deserialize, Serialize};
@@ -19,36 +20,36 @@ use tokio::time::timeout;
 
 use super::eviction::EVICTED_FILE;
 use super::leftovers::DeletionPath;
-use super::shim::{self, Client};
+use super::shim::{self, ShimClient};
 use super::usage::StatFiles;
 use super::{Config, Container, Error, KILL_TIMEOUT, Result, State};
-use crate::files::Ids;
+use crate::files::IdRange;
 
 /// Appended to the name of a directory that is not complete yet, or is being removed.
-pub(super) const PARTIAL: &str = ".partial";
+pub(super) const PARTIAL_SUFFIX: &str = ".partial";
 /// How long a live shim may take to reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) struct Entry {
+pub(super) struct ContainerEntry {
     pub(super) id: String,
     pub(super) directory: PathBuf,
     pub(super) run_directory: PathBuf,
-    pub(super) meta: Meta,
+    pub(super) meta: ContainerMeta,
     pub(super) state: watch::Sender<State>,
     /// Serializes starting and removing the container.
-    pub(super) operation: tokio::sync::Mutex<()>,
+    pub(super) operation_lock: tokio::sync::Mutex<()>,
     /// Held while the container's limits are changed.
     pub(super) update_lock: Arc<tokio::sync::Mutex<()>>,
     /// When this daemon sent the container its stop signal.
     pub(super) stop_signal_sent: OnceLock<Instant>,
     pub(super) stat_files: StatFiles,
     /// Whether the container is stopped because the machine shuts down.
-    pub(super) evicted: AtomicBool,
+    pub(super) stopped_by_shutdown: AtomicBool,
 }
 
 /// The parts of a request that the executor needs after the container has been created.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Meta {
+pub(super) struct ContainerMeta {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) stop_signal: i32,
     pub(super) cgroup: Option<Cgroup>,
@@ -56,23 +57,23 @@ pub(super) struct Meta {
     pub(super) log: LogDriver,
     /// The host ID range of the container's user namespace, if it has one.
     #[serde(default)]
-    pub(super) users: Option<Ids>,
+    pub(super) users: Option<IdRange>,
     /// The external OCI runtime that creates the container, if any.
     #[serde(default)]
     pub(super) runtime: Option<PathBuf>,
 }
 
-impl Entry {
-    pub(super) fn new(config: &Config, id: &str, meta: Meta, state: State) -> Self {
+impl ContainerEntry {
+    pub(super) fn new(config: &Config, id: &str, meta: ContainerMeta, state: State) -> Self {
         let directory = containers(&config.root_dir).join(id);
         Self {
             id: id.into(),
-            evicted: directory.join(EVICTED_FILE).exists().into(),
+            stopped_by_shutdown: directory.join(EVICTED_FILE).exists().into(),
             directory,
             run_directory: config.run_dir.join(id),
             meta,
             state: watch::Sender::new(state),
-            operation: tokio::sync::Mutex::default(),
+            operation_lock: tokio::sync::Mutex::default(),
             update_lock: Arc::default(),
             stop_signal_sent: OnceLock::new(),
             stat_files: StatFiles::default(),
@@ -83,11 +84,11 @@ impl Entry {
         self.state.borrow().clone()
     }
 
-    pub(super) fn describe(&self) -> Container {
+    pub(super) fn snapshot(&self) -> Container {
         Container { id: self.id.clone(), labels: self.meta.labels.clone(), state: self.state() }
     }
 
-    pub(super) async fn exited(&self) -> Exit {
+    pub(super) async fn wait_for_exit(&self) -> ExitRecord {
         let mut state = self.state.subscribe();
         loop {
             if let State::Exited(exit) = &*state.borrow_and_update() {
@@ -99,7 +100,7 @@ impl Entry {
 
     pub(super) async fn call(&self, request: &Request) -> Result<Reply> {
         let failed = |message: String| Error::Shim { id: self.id.clone(), message };
-        let response = async { Client::connect(&self.run_directory).await?.call(request).await };
+        let response = async { ShimClient::connect(&self.run_directory).await?.call(request).await };
         match timeout(REPLY_TIMEOUT, response).await {
             Ok(Ok(Reply::Failed { message, .. })) => Err(failed(message)),
             Ok(Ok(reply)) => Ok(reply),
@@ -108,15 +109,15 @@ impl Entry {
         }
     }
 
-    pub(super) fn unexpected(&self, reply: &Reply) -> Error {
+    pub(super) fn unexpected_reply_error(&self, reply: &Reply) -> Error {
         Error::Shim { id: self.id.clone(), message: format!("unexpected reply {reply:?}") }
     }
 
-    pub(super) fn exit_record(&self) -> Option<Exit> {
+    pub(super) fn read_exit_record(&self) -> Option<ExitRecord> {
         record::read(&self.directory)
     }
 
-    pub(super) fn running_record(&self) -> Option<Running> {
+    pub(super) fn read_running_record(&self) -> Option<RunningRecord> {
         serde_json::from_slice(&fs::read(self.run_directory.join(STATE_FILE)).ok()?).ok()
     }
 
@@ -126,11 +127,11 @@ impl Entry {
     }
 
     /// Connects to the container's shim if it is alive, and waits for one that has just started.
-    pub(super) async fn reach(&self) -> Option<(Client, Running)> {
+    pub(super) async fn connect_shim(&self) -> Option<(ShimClient, RunningRecord)> {
         let attempt = async {
             loop {
                 let state = async {
-                    let mut client = Client::connect(&self.run_directory).await?;
+                    let mut client = ShimClient::connect(&self.run_directory).await?;
                     let reply = client.call(&Request::State).await?;
                     Ok::<_, io::Error>((client, reply))
                 };
@@ -146,10 +147,10 @@ impl Entry {
         timeout(REPLY_TIMEOUT, attempt).await.ok().flatten()
     }
 
-    pub(super) async fn await_exit(&self, client: Option<Client>) -> io::Result<Exit> {
+    pub(super) async fn await_exit(&self, client: Option<ShimClient>) -> io::Result<ExitRecord> {
         let mut client = match client {
             Some(client) => client,
-            None => Client::connect(&self.run_directory).await?,
+            None => ShimClient::connect(&self.run_directory).await?,
         };
         match client.call(&Request::Wait).await? {
             Reply::Exited(exit) => Ok(exit),
@@ -172,7 +173,7 @@ impl Entry {
         if let Some(cgroup) = &self.meta.cgroup {
             cgroup.kill();
         }
-        if let Some(running) = self.running_record()
+        if let Some(running) = self.read_running_record()
             && running.start_ticks != 0
             && start_ticks(running.pid) == Some(running.start_ticks)
             && let Some(pid) = rustix::process::Pid::from_raw(running.pid)
@@ -190,7 +191,7 @@ impl Entry {
     }
 
     /// Removes the container. Its directory is moved to `leftovers`, to be deleted later.
-    pub(super) fn erase(&self, leftovers: &DeletionPath) -> io::Result<()> {
+    pub(super) fn remove_container(&self, leftovers: &DeletionPath) -> io::Result<()> {
         if let Some(cgroup) = &self.meta.cgroup {
             cgroup.kill();
             cgroup.remove(KILL_TIMEOUT)?;
@@ -203,7 +204,7 @@ impl Entry {
 
 /// Kills the remaining processes of a container whose shim is dead, and writes the exit record. `start_error` is set
 /// if the shim could not be started.
-pub(super) fn record_lost_exit(entry: &Entry, start_error: Option<String>) -> Exit {
+pub(super) fn record_lost_exit(entry: &ContainerEntry, start_error: Option<String>) -> ExitRecord {
     entry.force_kill();
     if let Some(cgroup) = &entry.meta.cgroup {
         if let Err(error) = cgroup.remove(KILL_TIMEOUT) {
@@ -213,15 +214,15 @@ pub(super) fn record_lost_exit(entry: &Entry, start_error: Option<String>) -> Ex
     }
     let (code, reason_code, error) = match start_error {
         Some(error) => (125, None, error),
-        None => (super::CODE_LOST, Some(ExitReason::ShimLost), SHIM_LOST.into()),
+        None => (super::UNKNOWN_EXIT_CODE, Some(ExitReason::ShimLost), SHIM_LOST_ERROR.into()),
     };
-    let exit = Exit {
+    let exit = ExitRecord {
         code,
         error: Some(error),
         reason_code,
-        started_unix_ns: entry.running_record().map(|running| running.started_unix_ns),
-        finished_unix_ns: unix_ns(),
-        ..Exit::default()
+        started_unix_ns: entry.read_running_record().map(|running| running.started_unix_ns),
+        finished_unix_ns: now_unix_ns(),
+        ..ExitRecord::default()
     };
     if let Err(error) = record::write(&entry.directory, &exit) {
         tracing::warn!(container = %entry.id, %error, "cannot record the exit");
@@ -233,9 +234,9 @@ pub(super) fn containers(root_dir: &Path) -> PathBuf {
     root_dir.join("containers")
 }
 
-pub(super) fn partial(directory: &Path) -> PathBuf {
+pub(super) fn partial_path(directory: &Path) -> PathBuf {
     let mut name = directory.as_os_str().to_owned();
-    name.push(PARTIAL);
+    name.push(PARTIAL_SUFFIX);
     name.into()
 }
 
@@ -246,6 +247,6 @@ pub(super) fn remove_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-pub(super) fn unix_ns() -> u64 {
+pub(super) fn now_unix_ns() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |age| age.as_nanos() as u64)
 }

@@ -3,9 +3,9 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
-use rswarm_shim::protocol::{Exec, Reply, Request};
+use rswarm_shim::protocol::{ExecOptions, Reply, Request};
 
-use super::shim::Client;
+use super::shim::ShimClient;
 use super::{Error, Executor, Result};
 
 /// How an exec process exited.
@@ -18,44 +18,44 @@ pub struct ExecExit {
 }
 
 /// A running exec process. Dropping this leaves it running, unless it is `contained`.
-pub struct Execution {
-    client: Client,
+pub struct ExecHandle {
+    client: ShimClient,
     container: String,
     pid: i32,
-    terminal: Option<OwnedFd>,
+    pty_master: Option<OwnedFd>,
 }
 
 impl Executor {
     /// Runs a command in a running container, and waits for it to exit.
-    pub async fn exec(&self, id: &str, exec: Exec, stdio: [OwnedFd; 3]) -> Result<ExecExit> {
+    pub async fn exec(&self, id: &str, exec: ExecOptions, stdio: [OwnedFd; 3]) -> Result<ExecExit> {
         self.begin(id, exec, stdio.into()).await?.wait().await
     }
 
     /// Starts a command in a running container, with `stdio` as its standard input, output and error. Missing ones
     /// are replaced by `/dev/null`; a process with a terminal uses that for all three.
-    pub async fn begin(&self, id: &str, exec: Exec, stdio: Vec<OwnedFd>) -> Result<Execution> {
-        let entry = self.running(id)?;
+    pub async fn begin(&self, id: &str, exec: ExecOptions, stdio: Vec<OwnedFd>) -> Result<ExecHandle> {
+        let entry = self.running_entry(id)?;
         let failed = |error: io::Error| Error::Shim { id: id.into(), message: error.to_string() };
-        let mut client = Client::connect(&entry.run_directory).await.map_err(failed)?;
+        let mut client = ShimClient::connect(&entry.run_directory).await.map_err(failed)?;
         client.send_with(&Request::Exec(exec), &stdio).await.map_err(failed)?;
         drop(stdio);
         match client.receive().await.map_err(failed)? {
             Reply::Spawned { pid } => {
                 let terminal = client.take_descriptor();
-                Ok(Execution { client, container: id.into(), pid, terminal })
+                Ok(ExecHandle { client, container: id.into(), pid, pty_master: terminal })
             }
             Reply::Failed { code, message } => Err(Error::Start { code, message }),
-            other => Err(entry.unexpected(&other)),
+            other => Err(entry.unexpected_reply_error(&other)),
         }
     }
 
     /// Signals an exec process. Succeeds if it has already exited.
     pub async fn signal(&self, id: &str, pid: i32, signal: i32) -> Result<()> {
-        self.running(id)?.call(&Request::KillExec { pid, signal }).await.map(drop)
+        self.running_entry(id)?.call(&Request::KillExec { pid, signal }).await.map(drop)
     }
 }
 
-impl Execution {
+impl ExecHandle {
     /// The PID on the host.
     pub fn pid(&self) -> i32 {
         self.pid
@@ -63,7 +63,7 @@ impl Execution {
 
     /// The master side of the process's terminal, if it has one; closing it hangs up.
     pub fn take_terminal(&mut self) -> Option<OwnedFd> {
-        self.terminal.take()
+        self.pty_master.take()
     }
 
     /// Waits for the process to exit.

@@ -3,7 +3,7 @@
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
 use oci_spec::runtime::Spec;
-use rswarm_shim::protocol::{CONFIG_FILE, LAUNCH_FILE, Launch};
+use rswarm_shim::protocol::{CONFIG_FILE, LAUNCH_FILE, LaunchOptions};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
@@ -27,7 +27,7 @@ pub struct BindMount {
 }
 
 /// The bind mounts of a container, in mount order.
-pub(super) fn bound(directory: &Path) -> io::Result<Vec<BindMount>> {
+pub(super) fn read_bind_mounts(directory: &Path) -> io::Result<Vec<BindMount>> {
     let spec: Spec = serde_json::from_slice(&fs::read(directory.join(CONFIG_FILE))?)?;
     let mounts = spec.mounts().iter().flatten().filter(|mount| mount.typ().as_deref() == Some("bind"));
     let all = mounts.filter_map(|mount| {
@@ -43,22 +43,22 @@ pub(super) fn bound(directory: &Path) -> io::Result<Vec<BindMount>> {
 
 /// The root of a container with its bind mounts inside. It is not visible in any other mount namespace.
 /// Sources that no longer exist are left out.
-pub(super) fn complete(directory: &Path) -> io::Result<OwnedFd> {
-    let Launch { upper, lower, .. } = serde_json::from_slice(&fs::read(directory.join(LAUNCH_FILE))?)?;
+pub(super) fn open_root_with_mounts(directory: &Path) -> io::Result<OwnedFd> {
+    let LaunchOptions { upper, lower, .. } = serde_json::from_slice(&fs::read(directory.join(LAUNCH_FILE))?)?;
     let root = layer_tree::open(&[vec![upper], lower].concat(), &directory.join("shown"))?;
-    let bound = bound(directory)?;
+    let bound = read_bind_mounts(directory)?;
     if bound.is_empty() {
         return Ok(root);
     }
     // Mounts can only be stacked in a mount namespace. This one belongs to a thread, and is destroyed when it exits.
     std::thread::scope(|scope| {
         let thread =
-            std::thread::Builder::new().spawn_scoped(scope, || assemble(&root, directory, &bound))?;
+            std::thread::Builder::new().spawn_scoped(scope, || assemble_mounts(&root, directory, &bound))?;
         thread.join().map_err(|_| io::Error::other("a thread has panicked"))?
     })
 }
 
-fn assemble(root: &OwnedFd, path: &Path, bound: &[BindMount]) -> io::Result<OwnedFd> {
+fn assemble_mounts(root: &OwnedFd, path: &Path, bound: &[BindMount]) -> io::Result<OwnedFd> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none = None::<&str>;
     nix::mount::mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;

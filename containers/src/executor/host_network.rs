@@ -15,7 +15,7 @@ pub(super) fn read_host_file(name: &str) -> String {
 }
 
 /// The container's own entries, which take precedence, followed by the node's.
-pub(super) fn hosts(own: &[(String, IpAddr)], node: &str) -> String {
+pub(super) fn merge_hosts(own: &[(String, IpAddr)], node: &str) -> String {
     let mut text = String::new();
     for (name, address) in own {
         let _ = writeln!(text, "{address}\t{name}");
@@ -25,7 +25,7 @@ pub(super) fn hosts(own: &[(String, IpAddr)], node: &str) -> String {
 }
 
 /// The host's `resolv.conf` without the settings that the container overrides.
-pub(super) fn resolv_conf(own: &DnsConfig, node: &str) -> String {
+pub(super) fn merge_resolv_conf(own: &DnsConfig, node: &str) -> String {
     let is_replaced = |line: &str| match line.split_whitespace().next() {
         Some("nameserver") => !own.servers.is_empty(),
         Some("search" | "domain") => !own.search.is_empty(),
@@ -43,13 +43,16 @@ mod tests {
     fn names_are_looked_up_as_on_the_node_except_for_own_settings() {
         let node = "# by hand\ndomain lan\nsearch lan office\nnameserver 127.0.0.53\noptions edns0\nnameserver 192.0.2.1";
         let mut own = DnsConfig::default();
-        assert_eq!(resolv_conf(&own, node), format!("{node}\n"));
+        assert_eq!(merge_resolv_conf(&own, node), format!("{node}\n"));
         own.servers = vec!["192.0.2.9".parse().unwrap()];
-        assert_eq!(resolv_conf(&own, node), "# by hand\ndomain lan\nsearch lan office\noptions edns0\n");
+        assert_eq!(
+            merge_resolv_conf(&own, node),
+            "# by hand\ndomain lan\nsearch lan office\noptions edns0\n"
+        );
         own = DnsConfig { search: vec!["example.org".into()], ..DnsConfig::default() };
         let expected = "# by hand\nnameserver 127.0.0.53\noptions edns0\nnameserver 192.0.2.1\n";
-        assert_eq!(resolv_conf(&own, node), expected);
+        assert_eq!(merge_resolv_conf(&own, node), expected);
         let db = ("db".to_owned(), "192.0.2.7".parse().unwrap());
-        assert_eq!(hosts(&[db], "192.0.2.8 db\n"), "192.0.2.7\tdb\n192.0.2.8 db\n");
+        assert_eq!(merge_hosts(&[db], "192.0.2.8 db\n"), "192.0.2.7\tdb\n192.0.2.8 db\n");
     }
 }

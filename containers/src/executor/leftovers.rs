@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::entry::{remove_directory, unix_ns};
+use super::entry::{now_unix_ns, remove_directory};
 
 /// The maximum number of concurrent deletions. Further removals wait for a permit.
 const CONCURRENT_DELETIONS: u32 = 16;
 
 /// The directory that holds removed containers until they are deleted.
-pub(super) struct Leftovers {
+pub(super) struct TrashDirectory {
     directory: PathBuf,
     permits: Arc<Semaphore>,
-    taken: AtomicU64,
+    next_serial: AtomicU64,
 }
 
 /// A path to which one directory can be moved for deletion.
@@ -27,10 +27,10 @@ pub(super) struct DeletionPath {
     _permit: OwnedSemaphorePermit,
 }
 
-impl Leftovers {
+impl TrashDirectory {
     pub(super) fn new(root_dir: &Path) -> Self {
         let permits = Arc::new(Semaphore::new(CONCURRENT_DELETIONS as usize));
-        Self { directory: root_dir.join("removed"), permits, taken: AtomicU64::new(0) }
+        Self { directory: root_dir.join("removed"), permits, next_serial: AtomicU64::new(0) }
     }
 
     pub(super) fn directory(&self) -> &Path {
@@ -49,16 +49,16 @@ impl Leftovers {
 
     pub(super) async fn reserve_path(&self) -> DeletionPath {
         let acquire_permit = self.acquire_permit().await;
-        let number = self.taken.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_serial.fetch_add(1, Ordering::Relaxed);
         // The time distinguishes the path from those of an earlier daemon.
         DeletionPath {
-            path: self.directory.join(format!("{:x}-{number}", unix_ns())),
+            path: self.directory.join(format!("{:x}-{number}", now_unix_ns())),
             _permit: acquire_permit,
         }
     }
 
     /// Waits until everything is deleted.
-    pub(super) async fn gone(&self) {
+    pub(super) async fn wait_until_empty(&self) {
         let _all =
             self.permits.acquire_many(CONCURRENT_DELETIONS).await.expect("the semaphore is never closed");
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use flate2::bufread::GzDecoder;
-use rswarm_shim::protocol::{COMPRESSED, LOG_FILE};
+use rswarm_shim::protocol::{COMPRESSED_SUFFIX, LOG_FILE};
 use rswarm_shim::record;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::inotify;
@@ -41,7 +41,7 @@ pub struct LogEntry {
     /// The text without the newline.
     pub text: Vec<u8>,
     /// The line continues in the next entry of this stream.
-    pub partial: bool,
+    pub is_partial: bool,
 }
 
 /// A selection of log entries.
@@ -68,7 +68,7 @@ impl Default for LogQuery {
 }
 
 impl LogQuery {
-    fn wants(&self, entry: &LogEntry) -> bool {
+    fn matches(&self, entry: &LogEntry) -> bool {
         let stream = match entry.stream {
             LogStream::Stdout => self.stdout,
             LogStream::Stderr => self.stderr,
@@ -80,9 +80,9 @@ impl LogQuery {
 }
 
 /// A container's log entries, in the order in which they were written.
-pub struct Logs(mpsc::Receiver<LogEntry>);
+pub struct LogReceiver(mpsc::Receiver<LogEntry>);
 
-impl Logs {
+impl LogReceiver {
     /// The next entry, or `None` at the end of the log. With `follow`, that means the container has exited.
     pub async fn next(&mut self) -> Option<LogEntry> {
         self.0.recv().await
@@ -90,16 +90,21 @@ impl Logs {
 }
 
 /// Starts reading in a new thread, which ends with the log or when the reader is dropped.
-pub(super) fn open(directory: &Path, query: LogQuery) -> io::Result<Logs> {
+pub(super) fn open(directory: &Path, query: LogQuery) -> io::Result<LogReceiver> {
     let watch = if query.follow { Some(watch(directory)?) } else { None };
     let (sender, receiver) = mpsc::channel(READ_AHEAD_MAX);
-    let reader = Reader { path: directory.join(LOG_FILE), exit: directory.join(record::FILE), query, sender };
+    let reader = LogReader {
+        path: directory.join(LOG_FILE),
+        exit_record_path: directory.join(record::EXIT_FILE),
+        query,
+        sender,
+    };
     thread::Builder::new().name("log-reader".into()).spawn(move || {
         // An error here is ignored: either the reader was dropped, or the disk is broken and the log ends
         // early.
         let _ = reader.run(watch);
     })?;
-    Ok(Logs(receiver))
+    Ok(LogReceiver(receiver))
 }
 
 fn watch(directory: &Path) -> io::Result<OwnedFd> {
@@ -109,9 +114,9 @@ fn watch(directory: &Path) -> io::Result<OwnedFd> {
     Ok(watch)
 }
 
-struct Reader {
+struct LogReader {
     path: PathBuf,
-    exit: PathBuf,
+    exit_record_path: PathBuf,
     query: LogQuery,
     sender: mpsc::Sender<LogEntry>,
 }
@@ -119,16 +124,16 @@ struct Reader {
 /// The error when the reader of the log was dropped.
 struct ReceiverClosed;
 
-impl Reader {
+impl LogReader {
     fn run(self, watch: Option<OwnedFd>) -> io::Result<()> {
         // If the container exited before the files are read, nothing will be added to them.
-        let mut ended = self.exit.exists();
+        let mut ended = self.exit_record_path.exists();
         let mut current = None;
         let mut waiting = VecDeque::new();
         let mut lines = 0;
-        for mut file in files(&self.path) {
+        for mut file in open_log_files(&self.path) {
             while let Some(entry) = file.next()? {
-                if !self.query.wants(&entry) {
+                if !self.query.matches(&entry) {
                     continue;
                 }
                 let Some(tail) = self.query.tail else {
@@ -137,11 +142,11 @@ impl Reader {
                     }
                     continue;
                 };
-                lines += usize::from(!entry.partial);
+                lines += usize::from(!entry.is_partial);
                 waiting.push_back(entry);
                 while lines > tail {
                     let gone = waiting.pop_front();
-                    lines -= usize::from(gone.is_some_and(|entry| !entry.partial));
+                    lines -= usize::from(gone.is_some_and(|entry| !entry.is_partial));
                 }
             }
             current = Some(file);
@@ -159,9 +164,9 @@ impl Reader {
                 return Ok(());
             }
             // The exit record is written after the last line, so a read that follows it is complete.
-            ended = self.exit.exists() || !self.path.parent().is_some_and(Path::exists);
+            ended = self.exit_record_path.exists() || !self.path.parent().is_some_and(Path::exists);
             if !ended {
-                self.sleep(&watch)?;
+                self.wait_for_change(&watch)?;
             }
             if self.sender.is_closed() {
                 return Ok(());
@@ -170,13 +175,17 @@ impl Reader {
     }
 
     /// Sends the entries written since the last call, across all rotations meanwhile.
-    fn drain(&self, current: &mut Option<Open>) -> io::Result<std::result::Result<(), ReceiverClosed>> {
+    fn drain(
+        &self,
+        current: &mut Option<OpenLogFile>,
+    ) -> io::Result<std::result::Result<(), ReceiverClosed>> {
         loop {
-            let files = files(&self.path);
-            let known = current.as_ref().and_then(|known| files.iter().position(|file| file.is(known)));
+            let files = open_log_files(&self.path);
+            let known =
+                current.as_ref().and_then(|known| files.iter().position(|file| file.is_same_file(known)));
             if let Some(file) = current {
                 while let Some(entry) = file.next()? {
-                    if self.query.wants(&entry) && self.send(entry).is_err() {
+                    if self.query.matches(&entry) && self.send(entry).is_err() {
                         return Ok(Err(ReceiverClosed));
                     }
                 }
@@ -195,7 +204,7 @@ impl Reader {
         self.sender.blocking_send(entry).map_err(|_| ReceiverClosed)
     }
 
-    fn sleep(&self, watch: &OwnedFd) -> io::Result<()> {
+    fn wait_for_change(&self, watch: &OwnedFd) -> io::Result<()> {
         let mut watched = [PollFd::new(watch, PollFlags::IN)];
         match rustix::event::poll(&mut watched, Some(&Timespec { tv_sec: IDLE_MAX_S, tv_nsec: 0 })) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
@@ -209,95 +218,101 @@ impl Reader {
 }
 
 /// The log's files, oldest first, already open, so that a rotation cannot delete them before they are read.
-fn files(path: &Path) -> Vec<Open> {
+fn open_log_files(path: &Path) -> Vec<OpenLogFile> {
     let mut files = Vec::new();
     // The current file is opened first: a file that is rotated or compressed meanwhile is then seen twice
     // rather than missed.
-    files.extend(Open::plain(path));
+    files.extend(OpenLogFile::open_plain(path));
     for index in 1.. {
         let numbered = |end: &str| {
             let mut name = path.as_os_str().to_owned();
             name.push(format!(".{index}{end}"));
             PathBuf::from(name)
         };
-        match Open::plain(&numbered("")).or_else(|_| Open::compressed(&numbered(COMPRESSED))) {
+        match OpenLogFile::open_plain(&numbered(""))
+            .or_else(|_| OpenLogFile::open_compressed(&numbered(COMPRESSED_SUFFIX)))
+        {
             Ok(file) => files.push(file),
             Err(_) => break,
         }
     }
-    let mut unique: Vec<Open> = Vec::with_capacity(files.len());
+    let mut unique: Vec<OpenLogFile> = Vec::with_capacity(files.len());
     for file in files.into_iter().rev() {
-        if !unique.iter().any(|known| known.is(&file)) {
+        if !unique.iter().any(|known| known.is_same_file(&file)) {
             unique.push(file);
         }
     }
     unique
 }
 
-struct Open {
-    reader: Reading,
-    source_file: Origin,
+struct OpenLogFile {
+    reader: FileReader,
+    source_file: FileIdentity,
 }
 
 /// Identifies a log file across compression, by the inode and mtime of the uncompressed original. The inode alone is
 /// not enough, because it can be reused once the original is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Origin {
+struct FileIdentity {
     inode: u64,
-    modified: (i64, i64),
+    mtime: (i64, i64),
 }
 
-impl Origin {
-    fn of(data: &Metadata) -> Self {
-        Self { inode: data.ino(), modified: (data.mtime(), data.mtime_nsec()) }
+impl FileIdentity {
+    fn from_metadata(data: &Metadata) -> Self {
+        Self { inode: data.ino(), mtime: (data.mtime(), data.mtime_nsec()) }
     }
 
     /// Parses the comment that the shim wrote into the header.
     fn parse(comment: &[u8]) -> Option<Self> {
         let mut tokens = str::from_utf8(comment).ok()?.split(' ');
         let inode = tokens.next()?.parse().ok()?;
-        Some(Self { inode, modified: (tokens.next()?.parse().ok()?, tokens.next()?.parse().ok()?) })
+        Some(Self { inode, mtime: (tokens.next()?.parse().ok()?, tokens.next()?.parse().ok()?) })
     }
 }
 
-enum Reading {
+enum FileReader {
     Plain(BufReader<File>),
     Compressed(Box<BufReader<GzDecoder<BufReader<File>>>>),
 }
 
-impl Open {
-    fn plain(path: &Path) -> io::Result<Self> {
+impl OpenLogFile {
+    fn open_plain(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
-        Ok(Self { source_file: Origin::of(&file.metadata()?), reader: Reading::Plain(BufReader::new(file)) })
+        Ok(Self {
+            source_file: FileIdentity::from_metadata(&file.metadata()?),
+            reader: FileReader::Plain(BufReader::new(file)),
+        })
     }
 
-    fn compressed(path: &Path) -> io::Result<Self> {
+    fn open_compressed(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
-        let own = Origin::of(&file.metadata()?);
+        let own = FileIdentity::from_metadata(&file.metadata()?);
         let mut decoder = GzDecoder::new(BufReader::new(file));
         // The header is parsed with the first read.
         let _ = io::Read::read(&mut decoder, &mut [])?;
-        let source_file = decoder.header().and_then(|header| header.comment()).and_then(Origin::parse);
-        let reader = Reading::Compressed(Box::new(BufReader::new(decoder)));
+        let source_file = decoder.header().and_then(|header| header.comment()).and_then(FileIdentity::parse);
+        let reader = FileReader::Compressed(Box::new(BufReader::new(decoder)));
         Ok(Self { source_file: source_file.unwrap_or(own), reader })
     }
 
     /// Whether both have the same original.
-    fn is(&self, other: &Self) -> bool {
+    fn is_same_file(&self, other: &Self) -> bool {
         match (&self.reader, &other.reader) {
             // Both files are open, so their inodes cannot have been reused. Modification times may differ,
             // since one may still be written to.
-            (Reading::Plain(_), Reading::Plain(_)) => self.source_file.inode == other.source_file.inode,
-            _ => self.origin() == other.origin(),
+            (FileReader::Plain(_), FileReader::Plain(_)) => self.source_file.inode == other.source_file.inode,
+            _ => self.identity() == other.identity(),
         }
     }
 
-    fn origin(&self) -> Origin {
+    fn identity(&self) -> FileIdentity {
         match &self.reader {
-            Reading::Plain(reader) => {
-                reader.get_ref().metadata().map_or(self.source_file, |data| Origin::of(&data))
-            }
-            Reading::Compressed(_) => self.source_file,
+            FileReader::Plain(reader) => reader
+                .get_ref()
+                .metadata()
+                .map_or(self.source_file, |data| FileIdentity::from_metadata(&data)),
+            FileReader::Compressed(_) => self.source_file,
         }
     }
 
@@ -306,8 +321,8 @@ impl Open {
         loop {
             let mut line = Vec::new();
             let count = match &mut self.reader {
-                Reading::Plain(reader) => io::Read::take(reader, LINE_MAX).read_until(b'\n', &mut line)?,
-                Reading::Compressed(reader) => {
+                FileReader::Plain(reader) => io::Read::take(reader, LINE_MAX).read_until(b'\n', &mut line)?,
+                FileReader::Compressed(reader) => {
                     match io::Read::take(&mut **reader, LINE_MAX).read_until(b'\n', &mut line) {
                         Ok(count) => count,
                         // A damaged file ends early, and the log continues with the next one.
@@ -318,7 +333,7 @@ impl Open {
             };
             if line.pop_if(|last| *last == b'\n').is_none() {
                 // An unfinished line is read again once it is finished; one that is too long is damaged.
-                if let Reading::Plain(reader) = &mut self.reader
+                if let FileReader::Plain(reader) = &mut self.reader
                     && count > 0
                     && count < LINE_MAX as usize
                 {
@@ -349,7 +364,7 @@ fn parse(line: &[u8]) -> Option<LogEntry> {
         b"P" => true,
         _ => return None,
     };
-    Some(LogEntry { timestamp, stream, text: parts.next()?.to_vec(), partial })
+    Some(LogEntry { timestamp, stream, text: parts.next()?.to_vec(), is_partial: partial })
 }
 
 #[cfg(test)]
@@ -393,8 +408,8 @@ mod tests {
     fn compressed_files_are_read_too_and_identified_by_their_originals() {
         let directory = rotated();
         let path = directory.path();
-        let source_file = Origin::of(&fs::metadata(path.join("log.2")).unwrap());
-        let Origin { inode, modified: (seconds, nanoseconds) } = source_file;
+        let source_file = FileIdentity::from_metadata(&fs::metadata(path.join("log.2")).unwrap());
+        let FileIdentity { inode, mtime: (seconds, nanoseconds) } = source_file;
         let comment = format!("{inode} {seconds} {nanoseconds}");
         let plain = fs::read(path.join("log.2")).unwrap();
         let to = File::create(path.join("log.2.gz")).unwrap();
@@ -404,7 +419,7 @@ mod tests {
         let all: Vec<String> = (0..6).map(|index| format!("line {index}")).collect();
         // While both files exist, and after the original has been deleted.
         assert_eq!(texts(path, LogQuery::default()), all);
-        assert_eq!(Open::compressed(&path.join("log.2.gz")).unwrap().source_file, source_file);
+        assert_eq!(OpenLogFile::open_compressed(&path.join("log.2.gz")).unwrap().source_file, source_file);
         fs::remove_file(path.join("log.2")).unwrap();
         assert_eq!(texts(path, LogQuery::default()), all);
         // A damaged file is read as far as possible.

@@ -6,13 +6,13 @@
 //! one in the running container. A process that has the old file open keeps reading it, and gets the new one when it
 //! reopens the path.
 
-use super::{Error, Executor, Result, State, blocking, io_error, run_to_completion};
-use crate::files::{self, Ids};
-use crate::memory::{Access, MemoryDirectory};
+use super::{Error, Executor, Result, State, io_error, run_blocking, run_to_completion};
+use crate::files::{self, IdRange};
+use crate::memory::{FileOwnership, MemoryDirectory};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use rswarm_control::model::Opaque;
-use rswarm_shim::protocol::{Request, Running, start_ticks};
+use rswarm_control::model::RedactedBytes;
+use rswarm_shim::protocol::{Request, RunningRecord, start_ticks};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fstat, openat2};
 use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount};
@@ -26,9 +26,9 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 /// The prefix of the containers' directories. A directory named after the bare container ID is used for volume mounts.
-const PREFIX: &str = "of-";
+const DIRECTORY_PREFIX: &str = "of-";
 /// The name of a container's socket, in the same directory as its numbered files.
-const SOCKET: &str = "api";
+const SOCKET_NAME: &str = "api";
 
 /// A read-only file in a container, stored only in the host's memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct MemoryFile {
     /// The permission bits.
     pub mode: u32,
     /// The content.
-    pub bytes: Opaque,
+    pub bytes: RedactedBytes,
     /// The signal that notifies the container's main process of a [change](Executor::change_files).
     pub signal: Option<i32>,
 }
@@ -56,13 +56,13 @@ impl MemoryFiles {
     }
 
     /// The host path of a container's file, by its index in the request.
-    pub(super) fn source(&self, container: &str, number: usize) -> PathBuf {
+    pub(super) fn host_path(&self, container: &str, number: usize) -> PathBuf {
         self.0.path(name(container, number))
     }
 
     /// The path on this machine of a container's socket.
-    pub(super) fn socket(&self, container: &str) -> PathBuf {
-        self.0.path(directory(container)).join(SOCKET)
+    pub(super) fn socket_path(&self, container: &str) -> PathBuf {
+        self.0.path(directory_name(container)).join(SOCKET_NAME)
     }
 
     /// Listens on a container's socket, and mounts it at these paths if the container is running.
@@ -70,31 +70,31 @@ impl MemoryFiles {
         &self,
         container: &str,
         targets: &[String],
-        running: Option<&Running>,
+        running: Option<&RunningRecord>,
     ) -> io::Result<UnixListener> {
         if running.is_some() {
-            self.set_aside(&format!("{}/{SOCKET}", directory(container)))?;
+            self.set_aside(&format!("{}/{SOCKET_NAME}", directory_name(container)))?;
         }
-        let listener = self.0.listen(directory(container), SOCKET)?;
+        let listener = self.0.listen(directory_name(container), SOCKET_NAME)?;
         if let Some(running) = running {
             let mounts: Vec<_> =
-                targets.iter().map(|target| (self.socket(container), target.as_str())).collect();
+                targets.iter().map(|target| (self.socket_path(container), target.as_str())).collect();
             mount_into_container(running, self.0.directory(), &mounts)?;
         }
         Ok(listener)
     }
 
     /// Writes the files of a new container, whose user namespace maps to the host range `ids`.
-    pub(super) fn write(&self, container: &str, all: &[MemoryFile], ids: Option<Ids>) -> io::Result<()> {
+    pub(super) fn write(&self, container: &str, all: &[MemoryFile], ids: Option<IdRange>) -> io::Result<()> {
         let mut numbered = all.iter().enumerate();
         numbered.try_for_each(|(number, file)| self.put(&name(container, number), file, ids))
     }
 
-    fn put(&self, name: &str, file: &MemoryFile, ids: Option<Ids>) -> io::Result<()> {
+    fn put(&self, name: &str, file: &MemoryFile, ids: Option<IdRange>) -> io::Result<()> {
         let to_host = |id| ids.map_or(Ok(id), |ids| ids.host_id(id));
         let written = || {
             let access =
-                Access { uid: to_host(file.uid)?, gid: to_host(file.gid)?, mode: file.mode & 0o7777 };
+                FileOwnership { uid: to_host(file.uid)?, gid: to_host(file.gid)?, mode: file.mode & 0o7777 };
             self.0.write(name, &file.bytes.0, access)
         };
         written().map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.target)))
@@ -102,17 +102,17 @@ impl MemoryFiles {
 
     /// Writes the files whose content has changed, and mounts them in the container if it is running. Returns their
     /// numbers, for [`Self::accept`].
-    fn change(
+    fn update_files(
         &self,
         container: &str,
         all: &[MemoryFile],
-        ids: Option<Ids>,
-        running: Option<&Running>,
+        ids: Option<IdRange>,
+        running: Option<&RunningRecord>,
     ) -> io::Result<Vec<usize>> {
         let mut changed = Vec::new();
         let mut mounts = Vec::new();
         for (number, file) in all.iter().enumerate() {
-            let present = fs::read(self.source(container, number));
+            let present = fs::read(self.host_path(container, number));
             if present.is_ok_and(|bytes| bytes[..] == file.bytes.0[..]) {
                 continue;
             }
@@ -146,20 +146,20 @@ impl MemoryFiles {
     fn accept(&self, container: &str, changed: &[usize]) -> io::Result<()> {
         let mut changed = changed.iter();
         changed.try_for_each(|number| {
-            fs::rename(self.0.path(new_name(container, *number)), self.source(container, *number))
+            fs::rename(self.0.path(new_name(container, *number)), self.host_path(container, *number))
         })
     }
 
     pub(super) fn remove(&self, container: &str) {
-        if let Err(error) = self.0.remove(directory(container)) {
+        if let Err(error) = self.0.remove(directory_name(container)) {
             tracing::warn!(container, %error, "cannot remove the container's secrets and configs");
         }
     }
 
     /// Removes the files of all containers for which `is_needed` returns false.
-    pub(super) fn keep(&self, is_needed: impl Fn(&str) -> bool) -> io::Result<()> {
-        for name in self.0.names()? {
-            if !name.strip_prefix(PREFIX).is_some_and(&is_needed) {
+    pub(super) fn retain(&self, is_needed: impl Fn(&str) -> bool) -> io::Result<()> {
+        for name in self.0.list_names()? {
+            if !name.strip_prefix(DIRECTORY_PREFIX).is_some_and(&is_needed) {
                 self.0.remove(name)?;
             }
         }
@@ -167,16 +167,16 @@ impl MemoryFiles {
     }
 }
 
-fn directory(container: &str) -> String {
-    format!("{PREFIX}{container}")
+fn directory_name(container: &str) -> String {
+    format!("{DIRECTORY_PREFIX}{container}")
 }
 
 fn name(container: &str, number: usize) -> String {
-    format!("{PREFIX}{container}/{number}")
+    format!("{DIRECTORY_PREFIX}{container}/{number}")
 }
 
 fn new_name(container: &str, number: usize) -> String {
-    format!("{PREFIX}{container}/{number}.new")
+    format!("{DIRECTORY_PREFIX}{container}/{number}.new")
 }
 
 impl Executor {
@@ -186,7 +186,7 @@ impl Executor {
         let (executor, entry) = (self.clone(), self.entry(id)?);
         run_to_completion(async move {
             // Excludes a concurrent start or removal.
-            let _operation = entry.operation.lock().await;
+            let _operation = entry.operation_lock.lock().await;
             let running = match entry.state() {
                 State::Created => None,
                 State::Running(running) => Some(running),
@@ -194,8 +194,8 @@ impl Executor {
             };
             let runs = running.is_some();
             let (inner, container, users) = (executor.inner.clone(), entry.id.clone(), entry.meta.users);
-            let (all, changed) = blocking(move || {
-                let changed = inner.memory_files.change(&container, &all, users, running.as_ref());
+            let (all, changed) = run_blocking(move || {
+                let changed = inner.memory_files.update_files(&container, &all, users, running.as_ref());
                 (all, changed)
             })
             .await;
@@ -226,7 +226,7 @@ impl Executor {
         let (executor, entry) = (self.clone(), self.entry(id)?);
         run_to_completion(async move {
             // The socket is removed when the container exits.
-            let _operation = entry.operation.lock().await;
+            let _operation = entry.operation_lock.lock().await;
             let running = match entry.state() {
                 State::Created => None,
                 State::Running(running) => Some(running),
@@ -234,7 +234,7 @@ impl Executor {
             };
             let (inner, container) = (executor.inner.clone(), entry.id.clone());
             let listener =
-                blocking(move || inner.memory_files.listen(&container, &targets, running.as_ref())).await;
+                run_blocking(move || inner.memory_files.listen(&container, &targets, running.as_ref())).await;
             let listener =
                 listener.map_err(io_error(format!("cannot create the socket in container {}", entry.id)))?;
             if matches!(entry.state(), State::Exited(_)) {
@@ -248,7 +248,11 @@ impl Executor {
 
 /// Mounts files of the directory `memory` at their targets in a running container, replacing the existing mounts.
 /// Returns whether they were stacked on top of them instead.
-fn mount_into_container(running: &Running, memory: &Path, mounts: &[(PathBuf, &str)]) -> io::Result<bool> {
+fn mount_into_container(
+    running: &RunningRecord,
+    memory: &Path,
+    mounts: &[(PathBuf, &str)],
+) -> io::Result<bool> {
     let container = File::open(format!("/proc/{}/ns/mnt", running.pid))?;
     if start_ticks(running.pid) != Some(running.start_ticks) {
         // The container's PID has been reused by another process.
@@ -257,12 +261,12 @@ fn mount_into_container(running: &Running, memory: &Path, mounts: &[(PathBuf, &s
     // Use a dedicated thread, because it never leaves the container's mount namespace.
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("mounts".into());
-        let thread = thread.spawn_scoped(scope, || exchange(&container, memory, mounts))?;
+        let thread = thread.spawn_scoped(scope, || replace_mounts(&container, memory, mounts))?;
         thread.join().map_err(|_| io::Error::other("a thread has panicked"))?
     })
 }
 
-fn exchange(container: &File, memory: &Path, mounts: &[(PathBuf, &str)]) -> io::Result<bool> {
+fn replace_mounts(container: &File, memory: &Path, mounts: &[(PathBuf, &str)]) -> io::Result<bool> {
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
@@ -275,10 +279,10 @@ fn exchange(container: &File, memory: &Path, mounts: &[(PathBuf, &str)]) -> io::
         trees.push((open_tree(CWD, source, clone)?, *target));
     }
     // In the container, a mount is unmounted by its descriptor, since the path may lead elsewhere by then.
-    let descriptors = files::directory(Path::new("/proc/self/fd"))?;
+    let descriptors = files::open_directory(Path::new("/proc/self/fd"))?;
     move_into_link_name_space(container.as_fd(), Some(LinkNameSpaceType::Mount))?;
     rustix::process::fchdir(&descriptors)?;
-    let root = files::directory(Path::new("/"))?;
+    let root = files::open_directory(Path::new("/"))?;
     trees.iter().try_fold(false, |covers, (tree, target)| Ok(replace(&root, tree, target)? || covers))
 }
 

@@ -34,13 +34,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-pub use attach::{AttachEnd, Attached};
-use entry::{Entry, containers, remove_directory};
-pub use exec::{ExecExit, Execution};
+pub use attach::{AttachEnd, AttachHandle};
+use entry::{ContainerEntry, containers, remove_directory};
+pub use exec::{ExecExit, ExecHandle};
 pub use exited_mounts::BindMount;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use leftovers::Leftovers;
-pub use logs::{LogEntry, LogQuery, LogStream, Logs};
+use leftovers::TrashDirectory;
+pub use logs::{LogEntry, LogQuery, LogReceiver, LogStream};
 pub use memory_files::MemoryFile;
 use memory_files::MemoryFiles;
 pub use observation::Process;
@@ -48,17 +48,17 @@ pub use probe::{Probe, ProbeOutcome};
 pub use request::device_numbers;
 pub use request::{ContainerRequest, Hook, IoLimit, Limits, LogDriver, LogOptions, Mount, Privileges};
 use rswarm_control::model::Userns;
-use rswarm_shim::cgroup::{Cgroup, Layout, MissingController};
+use rswarm_shim::cgroup::{Cgroup, CgroupLayout, MissingController};
 pub use rswarm_shim::cgroup::{Pressure, Usage};
-pub use rswarm_shim::protocol::{Exec, Exit, ExitReason, Running, WindowSize};
+pub use rswarm_shim::protocol::{ExecOptions, ExitReason, ExitRecord, RunningRecord, WindowSize};
 use rswarm_shim::protocol::{Reply, Request};
 use rswarm_system::seccomp;
-use runtime::Runtime;
+use runtime::OciRuntime;
 pub use seccomp::{check_seccomp, seccomp_filter};
-use shim::Program;
+use shim::ShimBinary;
 use tokio::sync::broadcast;
 use tokio::time::timeout;
-pub use usage::{Traffic, UsageSample};
+pub use usage::{NetworkTraffic, UsageSample};
 pub use users::UserIds;
 
 /// The executor's own file in each container's directory.
@@ -68,9 +68,9 @@ const EVENTS_MAX: usize = 4096;
 /// How long the processes of a killed container may take to exit. A process in uninterruptible sleep takes longer.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of locks for creating containers, which limits concurrent creations.
-const CREATIONS: usize = 32;
+const CREATION_LOCK_COUNT: usize = 32;
 /// The exit code of a container whose exit was not observed.
-const CODE_LOST: i32 = 255;
+const UNKNOWN_EXIT_CODE: i32 = 255;
 /// The label with the name of a container's task, such as `web.1`.
 pub const NAME_LABEL: &str = "rswarm.task";
 
@@ -147,7 +147,7 @@ fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
 }
 
 /// Describes why a container exited; empty if its process simply exited.
-pub fn ending(exit: &Exit) -> String {
+pub fn describe_exit(exit: &ExitRecord) -> String {
     let name = |number: i32| match nix::sys::signal::Signal::try_from(number) {
         Ok(signal) => format!("signal {number} ({signal})"),
         Err(_) => format!("signal {number}"),
@@ -160,7 +160,7 @@ pub fn ending(exit: &Exit) -> String {
             "the container's shim is gone, so its exit status is unknown".into()
         }
         (Some(error), ..) => error.clone(),
-        (None, true, _) => rswarm_control::model::TaskReason::OutOfMemory.prefix().into(),
+        (None, true, _) => rswarm_control::model::TaskReason::OutOfMemory.message_prefix().into(),
         (None, false, Some(number)) => format!("killed by {}", name(number)),
         (None, false, None) => String::new(),
     }
@@ -179,9 +179,9 @@ pub enum State {
     /// Created, but not started yet.
     Created,
     /// Its main process is running.
-    Running(Running),
+    Running(RunningRecord),
     /// It has exited, or failed to start.
-    Exited(Exit),
+    Exited(ExitRecord),
 }
 
 /// A snapshot of a container's state.
@@ -202,15 +202,15 @@ pub enum Event {
     /// The container's main process is running.
     Started { id: String, pid: i32 },
     /// The container has exited, or failed to start.
-    Exited { id: String, exit: Exit },
+    Exited { id: String, exit: ExitRecord },
     /// The subscriber was too slow and has missed events; it must call `list`.
     Missed,
 }
 
 /// The events since the subscription.
-pub struct Events(broadcast::Receiver<Event>);
+pub struct EventReceiver(broadcast::Receiver<Event>);
 
-impl Events {
+impl EventReceiver {
     /// The next event, or `None` once the executor has been dropped.
     pub async fn next(&mut self) -> Option<Event> {
         match self.0.recv().await {
@@ -229,19 +229,19 @@ pub struct Executor {
 
 struct Inner {
     config: Config,
-    program: Program,
-    layout: Option<Layout>,
-    lacks: Vec<MissingController>,
-    unlimited: Option<String>,
-    runtime: Option<Runtime>,
+    shim_binary: ShimBinary,
+    cgroup_layout: Option<CgroupLayout>,
+    missing_controllers: Vec<MissingController>,
+    unenforced_limits_reason: Option<String>,
+    runtime: Option<OciRuntime>,
     apparmor: apparmor::AppArmor,
     /// Locks for creating containers, chosen by the container's id, so that two requests for one container do
     /// not write the same files.
-    creations: [tokio::sync::Mutex<()>; CREATIONS],
+    creation_locks: [tokio::sync::Mutex<()>; CREATION_LOCK_COUNT],
     /// Held while a container with a user namespace is created.
     id_allocation: tokio::sync::Mutex<()>,
-    entries: Mutex<BTreeMap<String, Arc<Entry>>>,
-    leftovers: Leftovers,
+    entries: Mutex<BTreeMap<String, Arc<ContainerEntry>>>,
+    trash: TrashDirectory,
     memory_files: MemoryFiles,
     /// The lowest layer of all containers.
     base_layer: PathBuf,
@@ -249,10 +249,10 @@ struct Inner {
 }
 
 impl Inner {
-    fn creation(&self, id: &str) -> &tokio::sync::Mutex<()> {
+    fn creation_lock(&self, id: &str) -> &tokio::sync::Mutex<()> {
         let mut hasher = DefaultHasher::new();
         id.hash(&mut hasher);
-        &self.creations[hasher.finish() as usize % CREATIONS]
+        &self.creation_locks[hasher.finish() as usize % CREATION_LOCK_COUNT]
     }
 }
 
@@ -261,26 +261,26 @@ impl Executor {
     /// keep their exit record, and those without a shim are killed and marked as lost.
     pub fn open(config: Config) -> LocalBoxFuture<'static, Result<Self>> {
         // Boxed, so that the future is compiled once here instead of in every crate that awaits it.
-        Box::pin(Self::adopted(config))
+        Box::pin(Self::open_and_adopt(config))
     }
 
     /// The reason why some or all limits are not enforced on this host, or `None` if all are.
-    pub fn limits_unenforced(&self) -> Option<&str> {
-        self.inner.unlimited.as_deref()
+    pub fn unenforced_limits_reason(&self) -> Option<&str> {
+        self.inner.unenforced_limits_reason.as_deref()
     }
 
     /// The reason why containers run without the default AppArmor profile although AppArmor is enabled.
     pub fn apparmor_problem(&self) -> Option<String> {
-        self.inner.apparmor.problem()
+        self.inner.apparmor.load_error()
     }
 
     /// The limits whose cgroup controllers are missing. Empty also if no cgroups can be used at all.
     pub fn missing_controllers(&self) -> &[MissingController] {
-        &self.inner.lacks
+        &self.inner.missing_controllers
     }
 
     /// The name and version of the external OCI runtime; `None` if the shims create the containers.
-    pub fn runtime(&self) -> Option<&str> {
+    pub fn runtime_version(&self) -> Option<&str> {
         self.inner.runtime.as_ref().map(|runtime| runtime.name.as_str())
     }
 
@@ -291,10 +291,10 @@ impl Executor {
     pub async fn create(&self, request: ContainerRequest) -> Result<()> {
         let executor = self.clone();
         run_to_completion(async move {
-            let request = blocking(move || request::check(&request).map(|()| request)).await?;
+            let request = run_blocking(move || request::check(&request).map(|()| request)).await?;
             let runtime = executor.inner.runtime.as_ref();
             let rejected = match runtime {
-                Some(runtime) => runtime.rejects(&request),
+                Some(runtime) => runtime.rejection_reason(&request),
                 None => {
                     (!request.hooks.is_empty()).then(|| "OCI hooks require an external runtime".to_owned())
                 }
@@ -303,7 +303,7 @@ impl Executor {
             if let Some(reason) = rejected {
                 return Err(Error::Invalid { id: request.id, reason });
             }
-            let _creation = executor.inner.creation(&request.id).lock().await;
+            let _creation = executor.inner.creation_lock(&request.id).lock().await;
             let _ids = match request.options.userns {
                 Userns::Auto => Some(executor.inner.id_allocation.lock().await),
                 Userns::Host => None,
@@ -312,15 +312,15 @@ impl Executor {
                 return Ok(());
             }
             let writer = executor.clone();
-            let entry = blocking(move || writer.write_bundle(&request)).await?;
-            executor.entries().insert(entry.id.clone(), entry);
+            let entry = run_blocking(move || writer.write_bundle(&request)).await?;
+            executor.lock_entries().insert(entry.id.clone(), entry);
             Ok(())
         })
         .await
     }
 
     /// Starts a container and returns once its command has been executed.
-    pub async fn start(&self, id: &str) -> Result<Running> {
+    pub async fn start(&self, id: &str) -> Result<RunningRecord> {
         let (executor, entry) = (self.clone(), self.entry(id)?);
         run_to_completion(async move { executor.start_entry(&entry).await }).await
     }
@@ -329,7 +329,7 @@ impl Executor {
     ///
     /// A later call can shorten the wait. It does not repeat the signal, because many applications exit without
     /// cleaning up on a second one; `grace` runs from the first.
-    pub async fn stop(&self, id: &str, grace: Duration) -> Result<Option<Exit>> {
+    pub async fn stop(&self, id: &str, grace: Duration) -> Result<Option<ExitRecord>> {
         let entry = self.entry(id)?;
         match entry.state() {
             State::Created => return Ok(None),
@@ -343,11 +343,11 @@ impl Executor {
         }
         // If the shim does not reply, the container is killed below.
         if let Some(sent) = entry.stop_signal_sent.get()
-            && let Ok(exit) = timeout(grace.saturating_sub(sent.elapsed()), entry.exited()).await
+            && let Ok(exit) = timeout(grace.saturating_sub(sent.elapsed()), entry.wait_for_exit()).await
         {
             return Ok(Some(exit));
         }
-        self.end(&entry).await.map(Some)
+        self.kill_and_wait(&entry).await.map(Some)
     }
 
     /// Signals a container's main process. Succeeds if it has already exited.
@@ -371,32 +371,32 @@ impl Executor {
     }
 
     /// Waits until a container has exited.
-    pub async fn wait(&self, id: &str) -> Result<Exit> {
+    pub async fn wait(&self, id: &str) -> Result<ExitRecord> {
         let entry = self.entry(id)?;
-        Ok(entry.exited().await)
+        Ok(entry.wait_for_exit().await)
     }
 
     /// All containers, by id.
     pub fn list(&self) -> Vec<Container> {
-        self.entries().values().map(|entry| entry.describe()).collect()
+        self.lock_entries().values().map(|entry| entry.snapshot()).collect()
     }
 
     /// One container.
     pub fn inspect(&self, id: &str) -> Result<Container> {
-        self.entry(id).map(|entry| entry.describe())
+        self.entry(id).map(|entry| entry.snapshot())
     }
 
     /// Subscribes to events.
-    pub fn events(&self) -> Events {
-        Events(self.inner.events.subscribe())
+    pub fn events(&self) -> EventReceiver {
+        EventReceiver(self.inner.events.subscribe())
     }
 
     /// The resources that a running container uses.
     pub async fn stats(&self, id: &str) -> Result<Usage> {
-        let entry = self.running(id)?;
+        let entry = self.running_entry(id)?;
         match entry.call(&Request::Usage).await? {
             Reply::Usage(usage) => Ok(usage),
-            other => Err(entry.unexpected(&other)),
+            other => Err(entry.unexpected_reply_error(&other)),
         }
     }
 
@@ -406,8 +406,8 @@ impl Executor {
         if let Some(reason) = self.lacks_huge_pages(&limits) {
             return Err(Error::Invalid { id: id.into(), reason });
         }
-        let limits = limits.without(&self.inner.lacks);
-        let entry = self.running(id)?;
+        let limits = limits.without_unsupported(&self.inner.missing_controllers);
+        let entry = self.running_entry(id)?;
         let guard = entry.update_lock.clone().lock_owned().await;
         run_to_completion(async move {
             let _guard = guard;
@@ -418,22 +418,22 @@ impl Executor {
 
     /// Extends the lease of a running container until `until_boot_ms` of
     /// [`boot_ms`](rswarm_shim::protocol::boot_ms).
-    pub async fn lease(&self, id: &str, until_boot_ms: u64) -> Result<()> {
-        self.running(id)?.call(&Request::Lease { until_boot_ms }).await.map(drop)
+    pub async fn extend_lease(&self, id: &str, until_boot_ms: u64) -> Result<()> {
+        self.running_entry(id)?.call(&Request::Lease { until_boot_ms }).await.map(drop)
     }
 
     /// Freezes all processes of a running container. Succeeds if they are frozen already.
     pub async fn pause(&self, id: &str) -> Result<()> {
-        self.running(id)?.call(&Request::Freeze { frozen: true }).await.map(drop)
+        self.running_entry(id)?.call(&Request::Freeze { frozen: true }).await.map(drop)
     }
 
     /// Thaws the processes of a paused container.
     pub async fn unpause(&self, id: &str) -> Result<()> {
-        self.running(id)?.call(&Request::Freeze { frozen: false }).await.map(drop)
+        self.running_entry(id)?.call(&Request::Freeze { frozen: false }).await.map(drop)
     }
 
     /// A container's log, which `query` may follow as it grows.
-    pub fn logs(&self, id: &str, query: LogQuery) -> Result<Logs> {
+    pub fn logs(&self, id: &str, query: LogQuery) -> Result<LogReceiver> {
         let entry = self.entry(id)?;
         match entry.meta.log {
             LogDriver::Local => {}
@@ -453,16 +453,16 @@ impl Executor {
     }
 
     /// Waits until the files of all removed containers are deleted.
-    pub async fn settled(&self) {
-        self.inner.leftovers.gone().await;
+    pub async fn wait_for_deletions(&self) {
+        self.inner.trash.wait_until_empty().await;
     }
 
     /// Removes the containers' parent cgroups if there are no containers and no other software uses them.
-    pub async fn tidy(&self) {
+    pub async fn remove_parent_cgroups(&self) {
         let executor = self.clone();
-        blocking(move || {
+        run_blocking(move || {
             if executor.list().is_empty() {
-                remove_idle_cgroups(executor.inner.layout.as_ref(), &executor.inner.config);
+                remove_idle_cgroups(executor.inner.cgroup_layout.as_ref(), &executor.inner.config);
             }
         })
         .await;
@@ -473,20 +473,19 @@ impl Executor {
         for container in self.list() {
             self.remove(&container.id).await?;
         }
-        self.settled().await;
+        self.wait_for_deletions().await;
         let executor = self.clone();
-        blocking(move || {
+        run_blocking(move || {
             let inner = &executor.inner;
-            if let Some(layout) = &inner.layout {
-                for path in [shims_path(&inner.config), inner.config.cgroup_parent.clone()] {
+            if let Some(layout) = &inner.cgroup_layout {
+                for path in [shims_cgroup_path(&inner.config), inner.config.cgroup_parent.clone()] {
                     let cgroup = Cgroup { layout: layout.clone(), path };
                     cgroup.remove(KILL_TIMEOUT)?;
                     cgroup.remove_from_other_hierarchies();
                 }
             }
             let root = &inner.config.root_dir;
-            let made =
-                [&containers(root), &inner.base_layer, inner.leftovers.directory(), &inner.config.run_dir];
+            let made = [&containers(root), &inner.base_layer, inner.trash.directory(), &inner.config.run_dir];
             for directory in made {
                 remove_directory(directory)?;
             }
@@ -499,22 +498,22 @@ impl Executor {
     /// The reason why limits of huge pages cannot be enforced here. Unlike other limits they are never
     /// ignored, because an application with such a limit needs huge pages.
     fn lacks_huge_pages(&self, limits: &Limits) -> Option<String> {
-        let lacks = |size: &u64| match &self.inner.layout {
+        let lacks = |size: &u64| match &self.inner.cgroup_layout {
             Some(layout) => layout.lacks_huge_pages(*size),
             None => Some("huge pages cannot be limited on this node: cgroups are unavailable".into()),
         };
         limits.huge_pages.keys().find_map(lacks)
     }
 
-    fn entries(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Arc<Entry>>> {
+    fn lock_entries(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Arc<ContainerEntry>>> {
         self.inner.entries.lock().expect("the lock is never poisoned")
     }
 
-    fn entry(&self, id: &str) -> Result<Arc<Entry>> {
-        self.entries().get(id).cloned().ok_or_else(|| Error::Unknown(id.into()))
+    fn entry(&self, id: &str) -> Result<Arc<ContainerEntry>> {
+        self.lock_entries().get(id).cloned().ok_or_else(|| Error::Unknown(id.into()))
     }
 
-    fn running(&self, id: &str) -> Result<Arc<Entry>> {
+    fn running_entry(&self, id: &str) -> Result<Arc<ContainerEntry>> {
         let entry = self.entry(id)?;
         match entry.state() {
             State::Running(_) => Ok(entry),
@@ -523,7 +522,7 @@ impl Executor {
     }
 }
 
-fn shims_path(config: &Config) -> String {
+fn shims_cgroup_path(config: &Config) -> String {
     format!("{}/shims", config.cgroup_parent)
 }
 
@@ -535,7 +534,7 @@ async fn run_to_completion<T: Send + 'static>(work: impl Future<Output = T> + Se
     tokio::spawn(work).await.expect("the task neither panics nor is canceled")
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     tokio::task::spawn_blocking(work).await.expect("the task neither panics nor is canceled")
 }

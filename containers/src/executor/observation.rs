@@ -5,17 +5,17 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rswarm_shim::protocol::{Running, start_ticks};
+use rswarm_shim::protocol::{RunningRecord, start_ticks};
 use tokio::net::TcpStream;
 
 use crate::files::{self, Root};
 
 use super::entry::containers;
 use super::exited_mounts::{self, BindMount};
-use super::{Error, Executor, Result, State, blocking, dial, io_error};
+use super::{Error, Executor, Result, State, dial, io_error, run_blocking};
 
 /// The kernel reports CPU times in hundredths of a second, whatever its internal unit.
-const TICK_NS: u64 = 10_000_000;
+const CLOCK_TICK_NS: u64 = 10_000_000;
 /// The maximum length of a command line, in bytes; longer ones are truncated.
 const COMMAND_MAX: usize = 4096;
 
@@ -40,21 +40,21 @@ pub struct Process {
 
 impl Executor {
     /// The directory of all containers.
-    pub fn directory(&self) -> PathBuf {
+    pub fn containers_dir(&self) -> PathBuf {
         containers(&self.inner.config.root_dir)
     }
 
     /// The processes of a running container, by pid.
     pub async fn processes(&self, id: &str) -> Result<Vec<Process>> {
-        let running = self.process(id)?;
+        let running = self.main_process(id)?;
         let what = || io_error(format!("cannot list the processes of container {id}"));
         // Reading a command line waits for the process's memory lock, which a page fault on a hung mount holds.
-        crate::host_path::run(id, move || processes(&running)).await.flatten().map_err(what())
+        crate::host_path::run(id, move || list_processes(&running)).await.flatten().map_err(what())
     }
 
     /// Connects to a port on a running container's loopback interface.
     pub async fn connect(&self, id: &str, port: u16) -> Result<TcpStream> {
-        let running = self.process(id)?;
+        let running = self.main_process(id)?;
         let what = io_error(format!("cannot connect to port {port} of container {id}"));
         dial::connect(&running, port).await.map_err(what)
     }
@@ -67,36 +67,36 @@ impl Executor {
         match entry.state() {
             State::Running(running) => {
                 let open = move || {
-                    let root = files::directory(Path::new(&format!("/proc/{}/root", running.pid)))?;
+                    let root = files::open_directory(Path::new(&format!("/proc/{}/root", running.pid)))?;
                     // The pid may belong to another process by now.
                     match start_ticks(running.pid) == Some(running.start_ticks) {
                         true => Ok(root),
                         false => Err(std::io::Error::new(ErrorKind::NotFound, "the container has exited")),
                     }
                 };
-                let root = blocking(open).await.map_err(what)?;
+                let root = run_blocking(open).await.map_err(what)?;
                 Ok(Root::from(root).with_ids(entry.meta.users))
             }
             State::Created | State::Exited(_) if to_write => Err(Error::NotRunning(id.into())),
             State::Created | State::Exited(_) => {
                 // Files on disk are owned by container IDs, not by the mapped host IDs.
                 let directory = entry.directory.clone();
-                let open = move || exited_mounts::complete(&directory);
+                let open = move || exited_mounts::open_root_with_mounts(&directory);
                 crate::host_path::run(id, open).await.flatten().map(Root::from).map_err(what)
             }
         }
     }
 
     /// The bind mounts of a container, including its volumes.
-    pub async fn bound(&self, id: &str) -> Result<Vec<BindMount>> {
+    pub async fn bind_mounts(&self, id: &str) -> Result<Vec<BindMount>> {
         let what = io_error(format!("cannot read the mounts of container {id}"));
         let directory = self.entry(id)?.directory.clone();
-        blocking(move || exited_mounts::bound(&directory)).await.map_err(what)
+        run_blocking(move || exited_mounts::read_bind_mounts(&directory)).await.map_err(what)
     }
 
     /// The main process of a running container.
-    pub(super) fn process(&self, id: &str) -> Result<Running> {
-        match self.running(id)?.state() {
+    pub(super) fn main_process(&self, id: &str) -> Result<RunningRecord> {
+        match self.running_entry(id)?.state() {
             State::Running(running) => Ok(running),
             State::Created | State::Exited(_) => Err(Error::NotRunning(id.into())),
         }
@@ -104,14 +104,14 @@ impl Executor {
 }
 
 /// The processes in the container's pid namespace.
-fn processes(running: &Running) -> std::io::Result<Vec<Process>> {
+fn list_processes(running: &RunningRecord) -> std::io::Result<Vec<Process>> {
     let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid"));
     let own = namespace(running.pid)?;
     let boot_ms = boot_unix_ms();
     let listed = fs::read_dir("/proc")?.flatten();
     let pids = listed.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let inside = pids.filter(|pid| namespace(*pid).is_ok_and(|other| other == own));
-    let mut found: Vec<Process> = inside.filter_map(|pid| process(pid, boot_ms)).collect();
+    let mut found: Vec<Process> = inside.filter_map(|pid| read_process(pid, boot_ms)).collect();
     if start_ticks(running.pid) != Some(running.start_ticks) {
         // The container's PID has been reused by another process.
         return Err(std::io::Error::new(std::io::ErrorKind::NotFound, "the container has exited"));
@@ -121,7 +121,7 @@ fn processes(running: &Running) -> std::io::Result<Vec<Process>> {
 }
 
 /// Reads one process from `/proc`. Returns `None` if it has exited meanwhile.
-fn process(pid: i32, boot_ms: u64) -> Option<Process> {
+fn read_process(pid: i32, boot_ms: u64) -> Option<Process> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The command's name, in parentheses, may contain anything; fields 3, 4, ... follow it.
     let (before, after) = stat.rsplit_once(')')?;
@@ -138,15 +138,15 @@ fn process(pid: i32, boot_ms: u64) -> Option<Process> {
         pid,
         ppid: number(4)? as i32,
         uid,
-        started_unix_ms: boot_ms + number(22)? as u64 * TICK_NS / 1_000_000,
-        cpu_ns: (number(14)? + number(15)?) as u64 * TICK_NS,
-        tty: u32::try_from(number(7)?).ok().filter(|device| *device != 0).map(minor),
+        started_unix_ms: boot_ms + number(22)? as u64 * CLOCK_TICK_NS / 1_000_000,
+        cpu_ns: (number(14)? + number(15)?) as u64 * CLOCK_TICK_NS,
+        tty: u32::try_from(number(7)?).ok().filter(|device| *device != 0).map(device_minor),
         command: if command.is_empty() { format!("[{name}]") } else { command },
     })
 }
 
 /// The minor number of a device number in the kernel's format.
-fn minor(device: u32) -> u32 {
+fn device_minor(device: u32) -> u32 {
     device & 0xff | device >> 12 & 0xf_ff00
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
-use rswarm_shim::protocol::{Exec, Running};
+use rswarm_shim::protocol::{ExecOptions, RunningRecord};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::time::timeout;
@@ -48,7 +48,7 @@ pub enum Probe {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeOutcome {
     /// The container is healthy.
-    pub healthy: bool,
+    pub is_healthy: bool,
     /// The command's output, the server's response, or the error, for users. At most 4 KiB.
     pub output: String,
 }
@@ -60,11 +60,11 @@ impl Executor {
         let found = match probe {
             Probe::Exec { args } => self.probe_by_exec(id, args, limit).await,
             Probe::Http { port, path } => {
-                let check = async { http(&self.inside(id)?, *port, path).await };
+                let check = async { probe_http(&self.probe_target(id)?, *port, path).await };
                 timeout(limit, check).await.unwrap_or_else(|_| Err(timeout_message(limit)))
             }
             Probe::Tcp { port } => {
-                let check = async { tcp(&self.inside(id)?, *port).await };
+                let check = async { probe_tcp(&self.probe_target(id)?, *port).await };
                 timeout(limit, check).await.unwrap_or_else(|_| Err(timeout_message(limit)))
             }
         };
@@ -73,21 +73,21 @@ impl Executor {
             Err(output) => (false, output),
         };
         output.truncate(output.floor_char_boundary(OUTPUT_MAX));
-        ProbeOutcome { healthy, output }
+        ProbeOutcome { is_healthy: healthy, output }
     }
 
-    fn inside(&self, id: &str) -> Result<Running, String> {
-        self.process(id).map_err(|error| error.to_string())
+    fn probe_target(&self, id: &str) -> Result<RunningRecord, String> {
+        self.main_process(id).map_err(|error| error.to_string())
     }
 
     async fn probe_by_exec(&self, id: &str, args: &[String], limit: Duration) -> Result<String, String> {
         let to_message = |error: io::Error| error.to_string();
         let (mut reader, stdio) = output_pipe().map_err(to_message)?;
         let timeout_ms = u64::try_from(limit.as_millis()).ok();
-        let exec = Exec { args: args.to_vec(), timeout_ms, contained: true, ..Exec::default() };
+        let exec = ExecOptions { args: args.to_vec(), timeout_ms, contained: true, ..ExecOptions::default() };
         let run = timeout(limit + KILL_TIMEOUT, self.exec(id, exec, stdio));
         let mut output = Vec::new();
-        let result = while_reading(&mut reader, &mut output, run).await;
+        let result = run_collecting_output(&mut reader, &mut output, run).await;
         let output = String::from_utf8_lossy(&output).into_owned();
         match result {
             Ok(Ok(ExecExit { timed_out: true, .. })) => {
@@ -115,7 +115,7 @@ fn output_pipe() -> io::Result<(pipe::Receiver, [OwnedFd; 3])> {
 }
 
 /// Awaits `run` while collecting output, and keeps draining briefly after it completes.
-async fn while_reading<T>(
+async fn run_collecting_output<T>(
     reader: &mut pipe::Receiver,
     output: &mut Vec<u8>,
     run: impl Future<Output = T>,
@@ -144,7 +144,7 @@ async fn read_all(reader: &mut pipe::Receiver, output: &mut Vec<u8>) {
     }
 }
 
-async fn tcp(running: &Running, port: u16) -> Result<String, String> {
+async fn probe_tcp(running: &RunningRecord, port: u16) -> Result<String, String> {
     let connected = dial::connect(running, port).await;
     connected.map(|_| format!("port {port} accepts connections")).map_err(|error| connect_error(port, &error))
 }
@@ -153,7 +153,7 @@ fn connect_error(port: u16, error: &io::Error) -> String {
     format!("cannot connect to port {port}: {error}")
 }
 
-async fn http(running: &Running, port: u16, path: &str) -> Result<String, String> {
+async fn probe_http(running: &RunningRecord, port: u16, path: &str) -> Result<String, String> {
     let stream = dial::connect(running, port).await.map_err(|error| connect_error(port, &error))?;
     let failed = |error: hyper::Error| format!("HTTP request to port {port} failed: {error}");
     let (mut sender, connection) =

@@ -9,16 +9,16 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 /// The unit of quotas, in bytes.
-const BLOCK: u64 = 1024;
+const QUOTA_BLOCK_BYTES: u64 = 1024;
 /// `PRJQUOTA` of `linux/quota.h`.
-const PROJECT: c_int = 2;
+const PRJQUOTA: c_int = 2;
 /// `FS_XFLAG_PROJINHERIT` of `linux/fs.h`.
-const INHERITED: u32 = 0x200;
+const FS_XFLAG_PROJINHERIT: u32 = 0x200;
 
 /// `struct fsxattr` of `linux/fs.h`.
 #[repr(C)]
 #[derive(Default)]
-pub struct Attributes {
+pub struct FsXattr {
     flags: u32,
     extent_size: u32,
     extents: u32,
@@ -27,14 +27,14 @@ pub struct Attributes {
     padding: [u8; 8],
 }
 
-nix::ioctl_read!(get_attributes, b'X', 31, Attributes);
-nix::ioctl_write_ptr!(set_attributes, b'X', 32, Attributes);
+nix::ioctl_read!(get_attributes, b'X', 31, FsXattr);
+nix::ioctl_write_ptr!(set_attributes, b'X', 32, FsXattr);
 
 /// Limits the total size of these directories, which must be empty, to `bytes`.
 ///
 /// # Errors
 /// If their file system has no project quotas.
-pub fn limit(directories: &[PathBuf], bytes: u64) -> io::Result<()> {
+pub fn set_project_quota(directories: &[PathBuf], bytes: u64) -> io::Result<()> {
     let opened: Vec<File> = directories.iter().map(File::open).collect::<io::Result<_>>()?;
     let Some(first) = opened.first() else { return Ok(()) };
     let inode = first.metadata()?.ino();
@@ -44,7 +44,7 @@ pub fn limit(directories: &[PathBuf], bytes: u64) -> io::Result<()> {
         project = project.wrapping_add(1).max(1);
     }
     let mut quota = empty_quota();
-    (quota.dqb_bhardlimit, quota.dqb_valid) = (bytes.div_ceil(BLOCK), libc::QIF_BLIMITS);
+    (quota.dqb_bhardlimit, quota.dqb_valid) = (bytes.div_ceil(QUOTA_BLOCK_BYTES), libc::QIF_BLIMITS);
     call(first, libc::Q_SETQUOTA, project, &mut quota).map_err(explain_error)?;
     opened.iter().try_for_each(|directory| join(directory, project)).map_err(explain_error)?;
     // File systems that only do accounting accept a limit too. If limits are enforced, `statvfs` on the directory
@@ -65,11 +65,11 @@ fn is_taken(directory: &File, project: u32) -> io::Result<bool> {
 
 /// Assigns a directory to a project. Files created in it inherit the project.
 fn join(directory: &File, project: u32) -> io::Result<()> {
-    let mut attributes = Attributes::default();
+    let mut attributes = FsXattr::default();
     // SAFETY: the kernel writes this structure.
     unsafe { get_attributes(directory.as_raw_fd(), &raw mut attributes) }?;
     attributes.project = project;
-    attributes.flags |= INHERITED;
+    attributes.flags |= FS_XFLAG_PROJINHERIT;
     // SAFETY: the kernel reads this structure.
     unsafe { set_attributes(directory.as_raw_fd(), &raw const attributes) }?;
     Ok(())
@@ -91,7 +91,7 @@ fn empty_quota() -> libc::dqblk {
 
 fn call(directory: &File, what: c_int, project: u32, quota: &mut libc::dqblk) -> io::Result<()> {
     // `QCMD` of `linux/quota.h`.
-    let command = (what << 8) | PROJECT;
+    let command = (what << 8) | PRJQUOTA;
     // SAFETY: the kernel reads or writes this structure, and nothing else of this process.
     let done = unsafe {
         libc::syscall(

@@ -20,7 +20,7 @@ pub struct ContainerRequest {
     /// the container exists.
     pub id: String,
     /// The image's layers, topmost first; at least one, which may be an empty directory.
-    pub lower: Vec<PathBuf>,
+    pub lower_dirs: Vec<PathBuf>,
     /// The executable and its arguments: the image's entrypoint followed by its command.
     pub args: Vec<String>,
     /// `NAME=value`; `PATH`, `HOSTNAME` and `HOME` are added where missing.
@@ -36,10 +36,10 @@ pub struct ContainerRequest {
     /// Mounts, in this order, after the file systems that every container has.
     pub mounts: Vec<Mount>,
     /// Files whose bytes are only in memory, mounted after all others.
-    pub files: Vec<MemoryFile>,
+    pub memory_files: Vec<MemoryFile>,
     /// The container paths at which the socket of [`Executor::listen`](super::Executor::listen) is mounted. The socket
     /// must exist before the container starts.
-    pub sockets: Vec<String>,
+    pub api_socket_paths: Vec<String>,
     /// The propagation mode of bind mounts, by target; private for those not listed.
     pub propagation: BTreeMap<String, Propagation>,
     /// The path of a network namespace to join. None: a new one whose only device is a loopback device that
@@ -58,9 +58,9 @@ pub struct ContainerRequest {
     /// Annotations in the container's OCI specification.
     pub annotations: BTreeMap<String, String>,
     /// Log settings. They take precedence over the log driver in `profile`.
-    pub log: LogOptions,
+    pub log_options: LogOptions,
     /// Fields of every journal entry, for a log that is kept in the journal.
-    pub journal: Vec<(String, String)>,
+    pub journal_fields: Vec<(String, String)>,
     /// The container's options. Devices are given by their paths on this machine.
     pub options: RuntimeOptions,
     /// Further privileges.
@@ -73,7 +73,7 @@ pub struct ContainerRequest {
     pub hooks: Vec<Hook>,
     /// The container is killed this long after its start, unless [`Executor::lease`](super::Executor::lease)
     /// extends the time. This works even when the daemon is dead.
-    pub lease: Option<Duration>,
+    pub lease_duration: Option<Duration>,
 }
 
 impl ContainerRequest {
@@ -81,11 +81,11 @@ impl ContainerRequest {
     pub fn new(id: impl Into<String>, lower: Vec<PathBuf>, args: Vec<String>) -> Self {
         Self {
             id: id.into(),
-            lower,
+            lower_dirs: lower,
             args,
             limits: Limits { pids: Some(1024), ..Limits::default() },
             stop_signal: nix::libc::SIGTERM,
-            stop_grace: rswarm_control::shutdown::DEFAULT_GRACE,
+            stop_grace: rswarm_control::shutdown::DEFAULT_GRACE_PERIOD,
             ..Self::default()
         }
     }
@@ -120,7 +120,7 @@ pub struct Hook {
 
 impl Hook {
     /// The names of all events.
-    pub const NAMES: [&str; 6] =
+    pub const EVENT_NAMES: [&str; 6] =
         ["prestart", "createRuntime", "createContainer", "startContainer", "poststart", "poststop"];
 }
 
@@ -194,7 +194,7 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
             "the ID must be 1 to 128 letters, digits, '-', '_' and '.', and cannot start with '.'".into(),
         );
     }
-    if request.lower.is_empty() {
+    if request.lower_dirs.is_empty() {
         return reject("it has no layers".into());
     }
     if request.hostname.len() > 64 || !request.hostname.bytes().all(plain) {
@@ -230,13 +230,13 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
             }
         }
     }
-    let files = request.files.iter().map(|file| (&file.target, "secret or config"));
-    for (target, what) in files.chain(request.sockets.iter().map(|target| (target, "socket"))) {
+    let files = request.memory_files.iter().map(|file| (&file.target, "secret or config"));
+    for (target, what) in files.chain(request.api_socket_paths.iter().map(|target| (target, "socket"))) {
         if !is_target(target) || target.ends_with('/') || Path::new(target).starts_with("/proc") {
             return reject(format!("{target:?} cannot be the path of a {what}"));
         }
     }
-    if request.log.driver == LogDriver::Journald && !Path::new(JOURNAL_SOCKET).exists() {
+    if request.log_options.driver == LogDriver::Journald && !Path::new(JOURNAL_SOCKET).exists() {
         return reject(format!(
             "this node has no journal at {JOURNAL_SOCKET}: choose another log driver, or a node with systemd"
         ));
@@ -249,14 +249,16 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
             return reject(format!("device {}: {error}", device.source));
         }
     }
-    if let Some(hook) = request.hooks.iter().find(|hook| !Hook::NAMES.contains(&hook.hook_name.as_str())) {
+    if let Some(hook) =
+        request.hooks.iter().find(|hook| !Hook::EVENT_NAMES.contains(&hook.hook_name.as_str()))
+    {
         return reject(format!("unknown hook name {:?}", hook.hook_name));
     }
     if let Some(name) = request.options.sysctls.keys().find(|name| !is_namespaced(name)) {
         return reject(format!("sysctl {name:?} is not namespaced"));
     }
     for name in request.options.cap_add.iter().chain(&request.options.cap_drop) {
-        if bundle::capability(name).is_none() {
+        if bundle::canonical_capability(name).is_none() {
             return reject(format!("unknown capability {name:?}"));
         }
     }
@@ -272,13 +274,13 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
 }
 
 /// Files in `/proc` that may be mounted over, as in runc. lxcfs uses them to show per-container values.
-const IN_PROC: [&str; 9] =
+const MOUNTABLE_PROC_FILES: [&str; 9] =
     ["cpuinfo", "diskstats", "loadavg", "meminfo", "net/dev", "slabinfo", "stat", "swaps", "uptime"];
 
 /// Whether the mount would hide the kernel's `/proc` or `/sys`. Monitoring agents may bind-mount the host's `/sys`.
 fn belongs_to_kernel(mount: &Mount) -> bool {
     let target = Path::new(mount.target());
-    let is_replaced = || IN_PROC.iter().any(|name| target == Path::new("/proc").join(name));
+    let is_replaced = || MOUNTABLE_PROC_FILES.iter().any(|name| target == Path::new("/proc").join(name));
     match mount {
         Mount::Bind { .. } => target.starts_with("/proc") && !is_replaced(),
         Mount::Tmpfs { .. } => target.starts_with("/proc") || target.starts_with("/sys"),

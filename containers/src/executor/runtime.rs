@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rswarm_control::model::Userns;
-use rswarm_shim::cgroup::Layout;
+use rswarm_shim::cgroup::CgroupLayout;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -14,23 +14,23 @@ use super::request::ContainerRequest;
 /// How long a runtime may take to print its version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The supported runtimes, with the oldest suitable version of each.
-const SUPPORTED: [(&str, [u32; 2]); 3] = [("runc", [1, 1]), ("crun", [1, 0]), ("youki", [0, 3])];
+const SUPPORTED_RUNTIMES: [(&str, [u32; 2]); 3] = [("runc", [1, 1]), ("crun", [1, 0]), ("youki", [0, 3])];
 const FIX_HINT: &str = "set `runtime` to the path of runc, crun or youki, or unset it";
 
 /// An installed runtime that can be used.
 #[derive(Clone, Debug)]
-pub(super) struct Runtime {
+pub(super) struct OciRuntime {
     pub(super) path: PathBuf,
     /// The runtime's name and version.
     pub(super) name: String,
 }
 
-impl Runtime {
+impl OciRuntime {
     /// Checks the binary at `path`.
     ///
     /// # Errors
     /// If it is not a runtime that can be used on this machine; the message suggests the fix.
-    pub(super) async fn find(path: &Path, layout: Option<&Layout>) -> Result<Self, String> {
+    pub(super) async fn find(path: &Path, layout: Option<&CgroupLayout>) -> Result<Self, String> {
         let unusable =
             |why: String| format!("the container runtime {} cannot be used: {why}", path.display());
         if !path.is_absolute() {
@@ -41,7 +41,7 @@ impl Runtime {
             let line: String = stdout.lines().next().unwrap_or_default().chars().take(100).collect();
             unusable(format!("unsupported runtime (--version printed {line:?}): {FIX_HINT}"))
         })?;
-        let min_version = SUPPORTED
+        let min_version = SUPPORTED_RUNTIMES
             .iter()
             .find(|(known, _)| *known == name)
             .map_or([0, 0], |(_, min_version)| *min_version);
@@ -70,7 +70,7 @@ impl Runtime {
     }
 
     /// The reason why this runtime cannot create a container, with the fix; `None` if it can.
-    pub(super) fn rejects(&self, request: &ContainerRequest) -> Option<String> {
+    pub(super) fn rejection_reason(&self, request: &ContainerRequest) -> Option<String> {
         let what = if request.options.userns == Userns::Auto {
             "a user namespace (--userns)"
         } else if request.init {
@@ -109,7 +109,7 @@ async fn version(path: &Path) -> Result<String, String> {
 fn read_version(stdout: &str) -> Option<(&'static str, [u32; 2])> {
     let mut tokens = stdout.split_whitespace();
     let name = tokens.next()?;
-    let (known, _) = SUPPORTED.into_iter().find(|(known, _)| *known == name)?;
+    let (known, _) = SUPPORTED_RUNTIMES.into_iter().find(|(known, _)| *known == name)?;
     let number = tokens.find(|word| word.starts_with(|c: char| c.is_ascii_digit()))?;
     let mut parts = number.split(|c: char| !c.is_ascii_digit());
     let mut next = || parts.next()?.parse().ok();

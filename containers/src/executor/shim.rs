@@ -8,13 +8,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rswarm_shim::protocol::{LINE_MAX, LOCK_FILE, Ready, Reply, Request, SHIM_LOG_FILE, SOCKET_FILE};
+use rswarm_shim::protocol::{LINE_MAX, LOCK_FILE, Reply, Request, SHIM_LOG_FILE, SOCKET_FILE, StartOutcome};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::{FlockOperation, MemfdFlags, SealFlags};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 
-static PROGRAM: &[u8] = include_bytes!(env!("RSWARM_SHIM"));
+static SHIM_BINARY: &[u8] = include_bytes!(env!("RSWARM_SHIM"));
 
 /// How long a container may take to start. Only a broken file system takes this long.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,10 +24,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const SEAL_ATTEMPTS: usize = 10;
 
 /// The shim binary in a sealed memfd: shared by all shims, and not writable through any of them.
-pub(super) struct Program(OwnedFd);
+pub(super) struct ShimBinary(OwnedFd);
 
-impl Program {
-    pub(super) fn seal() -> io::Result<Self> {
+impl ShimBinary {
+    pub(super) fn create_sealed() -> io::Result<Self> {
         let sealed = (1..SEAL_ATTEMPTS).find_map(|_| match Self::copy() {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => None,
             sealed => Some(sealed),
@@ -40,7 +40,7 @@ impl Program {
         // Before Linux 6.3, memfds were always executable, and the flag did not exist.
         let memory = rustix::fs::memfd_create("rswarm-shim", flags | MemfdFlags::EXEC)
             .or_else(|_| rustix::fs::memfd_create("rswarm-shim", flags))?;
-        let mut rest = PROGRAM;
+        let mut rest = SHIM_BINARY;
         while !rest.is_empty() {
             let written = rustix::io::write(&memory, rest)?;
             rest = &rest[written..];
@@ -53,7 +53,7 @@ impl Program {
     }
 
     /// Starts a shim, and waits until its container runs or has failed to start.
-    pub(super) fn launch(&self, directory: &Path, run_directory: &Path) -> io::Result<Ready> {
+    pub(super) fn launch(&self, directory: &Path, run_directory: &Path) -> io::Result<StartOutcome> {
         let Some(lock) = try_lock(run_directory)? else {
             return Err(io::Error::other("a shim is already running for this container"));
         };
@@ -106,20 +106,20 @@ pub(super) fn try_lock(run_directory: &Path) -> io::Result<Option<File>> {
     }
 }
 
-pub(super) struct Client {
+pub(super) struct ShimClient {
     stream: UnixStream,
     /// Bytes that have arrived, but are not a complete line yet.
-    pending: Vec<u8>,
-    descriptor: Option<OwnedFd>,
+    partial_line: Vec<u8>,
+    received_fd: Option<OwnedFd>,
 }
 
-impl Client {
+impl ShimClient {
     pub(super) async fn connect(run_directory: &Path) -> io::Result<Self> {
         // The path may be longer than a socket address allows; a path through a descriptor is short.
         let directory = File::open(run_directory)?;
         let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", directory.as_raw_fd());
         let stream = UnixStream::connect(path).await?;
-        Ok(Self { stream, pending: Vec::new(), descriptor: None })
+        Ok(Self { stream, partial_line: Vec::new(), received_fd: None })
     }
 
     pub(super) async fn send(&mut self, request: &Request) -> io::Result<()> {
@@ -150,11 +150,11 @@ impl Client {
     /// The next reply. No bytes are lost if the future is dropped.
     pub(super) async fn receive(&mut self) -> io::Result<Reply> {
         loop {
-            if let Some(end) = self.pending.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.pending.drain(..=end).collect();
+            if let Some(end) = self.partial_line.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.partial_line.drain(..=end).collect();
                 return serde_json::from_slice(&line).map_err(io::Error::other);
             }
-            if self.pending.len() > LINE_MAX {
+            if self.partial_line.len() > LINE_MAX {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "the shim's reply is too long"));
             }
             let mut buffer = [0; 4096];
@@ -167,14 +167,14 @@ impl Client {
                     "the shim has closed the connection",
                 ));
             }
-            self.pending.extend_from_slice(&buffer[..count]);
-            self.descriptor = descriptor.or(self.descriptor.take());
+            self.partial_line.extend_from_slice(&buffer[..count]);
+            self.received_fd = descriptor.or(self.received_fd.take());
         }
     }
 
     /// The descriptor that came with the last reply, if there was one.
     pub(super) fn take_descriptor(&mut self) -> Option<OwnedFd> {
-        self.descriptor.take()
+        self.received_fd.take()
     }
 
     pub(super) async fn call(&mut self, request: &Request) -> io::Result<Reply> {

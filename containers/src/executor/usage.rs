@@ -1,18 +1,18 @@
 //! Resource usage of running containers, read from the kernel without their shims. It is polled every few seconds, so
 //! the kernel's files stay open until a container exits.
 
-use rswarm_shim::protocol::{LAUNCH_FILE, Launch};
+use rswarm_shim::protocol::{LAUNCH_FILE, LaunchOptions};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rswarm_shim::cgroup::{Meter, OpenFiles};
-use rswarm_shim::protocol::Running;
-use rswarm_shim::reread;
+use rswarm_shim::cgroup::{OpenFiles, UsageReader};
+use rswarm_shim::protocol::RunningRecord;
+use rswarm_shim::reread_file;
 use rustix::process::{Resource, getrlimit};
 
-use super::entry::Entry;
-use super::{Cgroup, Executor, Result, State, Usage, blocking};
+use super::entry::ContainerEntry;
+use super::{Cgroup, Executor, Result, State, Usage, run_blocking};
 
 /// The maximum number of containers whose files stay open, since each file takes more than a page of kernel memory.
 /// The files of the others are opened for each measurement.
@@ -25,7 +25,7 @@ const NOFILE_DIVISOR: usize = 4;
 /// The traffic of a container's network interfaces, excluding loopback. It is zero for a container on the host network,
 /// whose interfaces are not its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct NetworkTraffic {
     /// Bytes received.
     pub received_bytes: u64,
     /// Bytes sent.
@@ -36,24 +36,24 @@ pub struct Traffic {
 #[derive(Clone, Debug, Default)]
 pub struct UsageSample {
     /// The total usage of all containers and their shims; `None` without cgroups.
-    pub all: Option<Usage>,
+    pub total: Option<Usage>,
     /// The usage of each running container.
-    pub each: BTreeMap<String, Usage>,
+    pub by_container: BTreeMap<String, Usage>,
 }
 
 /// The open files of a container.
 #[derive(Default)]
-pub(super) struct StatFiles(Mutex<Files>);
+pub(super) struct StatFiles(Mutex<UsageFiles>);
 
 #[derive(Default)]
-struct Files {
-    group: OpenFiles,
-    devices: Devices,
+struct UsageFiles {
+    cgroup_files: OpenFiles,
+    network_devices: NetworkDevices,
 }
 
 /// The network devices of a container.
 #[derive(Default)]
-enum Devices {
+enum NetworkDevices {
     #[default]
     Unknown,
     /// The container uses the host network.
@@ -63,96 +63,100 @@ enum Devices {
 }
 
 impl StatFiles {
-    fn lock(&self) -> MutexGuard<'_, Files> {
+    fn lock(&self) -> MutexGuard<'_, UsageFiles> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Closes the files of an exited container. `end` records the exit, so that they are not opened again.
     pub(super) fn close<T>(&self, end: impl FnOnce() -> T) -> T {
         let mut files = self.lock();
-        *files = Files::default();
+        *files = UsageFiles::default();
         end()
     }
 }
 
-impl Entry {
+impl ContainerEntry {
     /// Calls `read` with the container's open files. Returns `None` if it is not running.
-    fn read<T>(&self, read: impl FnOnce(&Running, Option<&Cgroup>, &mut Files) -> T) -> Option<T> {
+    fn read<T>(&self, read: impl FnOnce(&RunningRecord, Option<&Cgroup>, &mut UsageFiles) -> T) -> Option<T> {
         let mut files = self.stat_files.lock();
         let State::Running(running) = self.state() else { return None };
         Some(read(&running, self.meta.cgroup.as_ref(), &mut files))
     }
 
     /// Calls `read` with a meter for the container's cgroup. Returns `None` if it is not running or has no cgroup.
-    fn meter<T>(&self, read: impl FnOnce(&mut Meter<'_>) -> T) -> Option<T> {
-        self.read(|_, group, files| Some(read(&mut group?.meter(&mut files.group)))).flatten()
+    fn with_usage_reader<T>(&self, read: impl FnOnce(&mut UsageReader<'_>) -> T) -> Option<T> {
+        self.read(|_, group, files| Some(read(&mut group?.into_usage_reader(&mut files.cgroup_files))))
+            .flatten()
     }
 }
 
 impl Executor {
     /// The CPU, memory and process usage of containers, as far as the kernel reports it.
-    pub async fn in_use(&self) -> UsageSample {
+    pub async fn sample_usage(&self) -> UsageSample {
         let executor = self.clone();
-        blocking(move || {
+        run_blocking(move || {
             let path = executor.inner.config.cgroup_parent.clone();
-            let all = executor.inner.layout.clone().map(|layout| Cgroup { layout, path });
+            let all = executor.inner.cgroup_layout.clone().map(|layout| Cgroup { layout, path });
             UsageSample {
                 // This cgroup may be removed and recreated, so its files are not cached.
-                all: all.map(|all| all.meter(&mut OpenFiles::default()).brief_usage()),
-                each: executor.each(|entry| entry.meter(|meter| meter.brief_usage())),
+                total: all.map(|all| all.into_usage_reader(&mut OpenFiles::default()).basic_usage()),
+                by_container: executor
+                    .filter_map_entries(|entry| entry.with_usage_reader(|meter| meter.basic_usage())),
             }
         })
         .await
     }
 
     /// The resource usage and traffic of each running container, with PSI only if `pressure` is set.
-    pub async fn measure(&self, pressure: bool) -> BTreeMap<String, (Usage, Traffic)> {
-        let measured = move |running: &Running, group: Option<&Cgroup>, files: &mut Files| {
+    pub async fn measure_containers(&self, pressure: bool) -> BTreeMap<String, (Usage, NetworkTraffic)> {
+        let measured = move |running: &RunningRecord, group: Option<&Cgroup>, files: &mut UsageFiles| {
             let usage = group.map(|group| {
-                let mut meter = group.meter(&mut files.group);
+                let mut meter = group.into_usage_reader(&mut files.cgroup_files);
                 Usage { pressure: pressure.then(|| meter.pressure()).flatten(), ..meter.usage() }
             });
-            (usage.unwrap_or_default(), files.devices.traffic(running))
+            (usage.unwrap_or_default(), files.network_devices.traffic(running))
         };
         let executor = self.clone();
-        blocking(move || executor.each(|entry| entry.read(measured))).await
+        run_blocking(move || executor.filter_map_entries(|entry| entry.read(measured))).await
     }
 
     /// For each running container, the number of forks that failed because of its PID limit, and that limit.
     pub async fn pid_limit_hits(&self) -> BTreeMap<String, (u64, u64)> {
         let executor = self.clone();
-        blocking(move || {
-            let entries: Vec<Arc<Entry>> = executor.entries().values().cloned().collect();
+        run_blocking(move || {
+            let entries: Vec<Arc<ContainerEntry>> = executor.lock_entries().values().cloned().collect();
             let running = entries.iter().filter(|entry| matches!(entry.state(), State::Running(_)));
-            let hits =
-                |entry: &Arc<Entry>| Some((entry.id.clone(), entry.meta.cgroup.as_ref()?.pid_limit_hits()?));
+            let hits = |entry: &Arc<ContainerEntry>| {
+                Some((entry.id.clone(), entry.meta.cgroup.as_ref()?.pid_limit_hits()?))
+            };
             running.filter_map(hits).collect()
         })
         .await
     }
 
     /// The network traffic of a running container.
-    pub async fn traffic(&self, id: &str) -> Result<Traffic> {
-        let running = self.process(id)?;
-        Ok(blocking(move || Devices::default().traffic(&running)).await)
+    pub async fn traffic(&self, id: &str) -> Result<NetworkTraffic> {
+        let running = self.main_process(id)?;
+        Ok(run_blocking(move || NetworkDevices::default().traffic(&running)).await)
     }
 
     /// The disk space of a container's writable layer. This blocks while it visits every file.
-    pub fn layer_bytes(&self, id: &str) -> Option<u64> {
+    pub fn writable_layer_bytes(&self, id: &str) -> Option<u64> {
         let launch = std::fs::read(self.entry(id).ok()?.directory.join(LAUNCH_FILE)).ok()?;
-        let Launch { upper, .. } = serde_json::from_slice(&launch).ok()?;
-        crate::volume::sync::usage(&upper).ok().map(|usage| usage.bytes)
+        let LaunchOptions { upper, .. } = serde_json::from_slice(&launch).ok()?;
+        crate::volume::sync::measure_tree(&upper).ok().map(|usage| usage.bytes)
     }
 
     /// Whether a container's processes are frozen.
     pub fn is_paused(&self, id: &str) -> bool {
-        self.entry(id).is_ok_and(|entry| entry.meter(|meter| meter.is_frozen()).unwrap_or_default())
+        self.entry(id)
+            .is_ok_and(|entry| entry.with_usage_reader(|meter| meter.is_frozen()).unwrap_or_default())
     }
 
     /// Calls `read` for each container, and collects the results that are not `None`.
-    fn each<T>(&self, read: impl Fn(&Entry) -> Option<T>) -> BTreeMap<String, T> {
-        let entries: Vec<Arc<Entry>> = self.entries().values().cloned().collect();
-        let kept = cached_max(getrlimit(Resource::Nofile).current);
+    fn filter_map_entries<T>(&self, read: impl Fn(&ContainerEntry) -> Option<T>) -> BTreeMap<String, T> {
+        let entries: Vec<Arc<ContainerEntry>> = self.lock_entries().values().cloned().collect();
+        let kept = max_cached_containers(getrlimit(Resource::Nofile).current);
         let mut found = BTreeMap::new();
         for entry in entries {
             let Some(value) = read(&entry) else { continue };
@@ -166,13 +170,13 @@ impl Executor {
 }
 
 /// The number of containers whose files may stay open if this process can open `files_max` files.
-fn cached_max(files_max: Option<u64>) -> usize {
+fn max_cached_containers(files_max: Option<u64>) -> usize {
     let limit = files_max.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
     (limit / NOFILE_DIVISOR / FILES_PER_CONTAINER).min(CACHED_CONTAINERS_MAX)
 }
 
-impl Devices {
-    fn of(running: &Running) -> Self {
+impl NetworkDevices {
+    fn for_container(running: &RunningRecord) -> Self {
         let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
         if network(&running.pid.to_string()) == network("self") {
             return Self::HostNetwork;
@@ -180,27 +184,27 @@ impl Devices {
         File::open(format!("/proc/{}/net/dev", running.pid)).map_or(Self::Unknown, Self::Own)
     }
 
-    fn traffic(&mut self, running: &Running) -> Traffic {
+    fn traffic(&mut self, running: &RunningRecord) -> NetworkTraffic {
         if matches!(self, Self::Unknown) {
-            *self = Self::of(running);
+            *self = Self::for_container(running);
         }
-        let Self::Own(table) = self else { return Traffic::default() };
+        let Self::Own(table) = self else { return NetworkTraffic::default() };
         let mut text = Vec::new();
-        match reread(table, &mut text) {
-            Ok(()) => sum(&String::from_utf8_lossy(&text)),
-            Err(_) => Traffic::default(),
+        match reread_file(table, &mut text) {
+            Ok(()) => parse_net_dev(&String::from_utf8_lossy(&text)),
+            Err(_) => NetworkTraffic::default(),
         }
     }
 }
 
 /// The traffic of all devices in the kernel's table but the loopback device.
-fn sum(table: &str) -> Traffic {
+fn parse_net_dev(table: &str) -> NetworkTraffic {
     let devices =
         table.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
-    devices.fold(Traffic::default(), |sum, (_, numbers)| {
+    devices.fold(NetworkTraffic::default(), |sum, (_, numbers)| {
         let mut numbers = numbers.split_whitespace().map(|word| word.parse().unwrap_or(0));
         let (received, sent): (Option<u64>, Option<u64>) = (numbers.next(), numbers.nth(7));
-        Traffic {
+        NetworkTraffic {
             received_bytes: sum.received_bytes + received.unwrap_or(0),
             sent_bytes: sum.sent_bytes + sent.unwrap_or(0),
         }
@@ -210,7 +214,7 @@ fn sum(table: &str) -> Traffic {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_shim::cgroup::Layout;
+    use rswarm_shim::cgroup::CgroupLayout;
     use std::path::Path;
 
     /// Writes cgroup files, each given as controller, name and contents.
@@ -262,7 +266,7 @@ mod tests {
                 ("blkio", "blkio.throttle.io_serviced", "8:0 Read 33\n8:0 Write 44\nTotal 77\n"),
             ],
         );
-        let layout = |unified: Option<&Path>, controllers: &[&str]| Layout {
+        let layout = |unified: Option<&Path>, controllers: &[&str]| CgroupLayout {
             unified: unified.map(Path::to_path_buf),
             unified_controls: unified.is_some(),
             controllers: controllers.iter().map(|name| ((*name).to_owned(), old.path().join(name))).collect(),
@@ -275,7 +279,7 @@ mod tests {
             ),
         ] {
             let (group, mut open) = (Cgroup { layout, path: "web".into() }, OpenFiles::default());
-            let usage = group.meter(&mut open).usage();
+            let usage = group.into_usage_reader(&mut open).usage();
             assert_eq!((usage.cpu_ns, usage.periods, usage.oom_kills), (7000, 2, 2));
             assert_eq!(
                 (usage.charged_bytes, usage.memory_bytes, usage.memory_limit_bytes),
@@ -284,7 +288,7 @@ mod tests {
             assert_eq!((usage.anonymous_bytes, usage.cache_bytes, usage.swap_bytes), (300, 600, 0));
             assert_eq!((usage.read_bytes, usage.written_bytes, usage.reads, usage.writes), (11, 22, 33, 44));
             fs::write(used, "900\n").unwrap();
-            assert_eq!(group.meter(&mut open).brief_usage().memory_bytes, 700);
+            assert_eq!(group.into_usage_reader(&mut open).basic_usage().memory_bytes, 700);
         }
     }
 
@@ -294,12 +298,12 @@ mod tests {
                      lo: 9 1 0 0 0 0 0 0 9 1 0 0 0 0 0 0\n\
                      eth0: 100 1 0 0 0 0 0 0 20 1 0 0 0 0 0 0\n\
                      eth1:1000 1 0 0 0 0 0 0 300 1 0 0 0 0 0 0\n";
-        assert_eq!(sum(table), Traffic { received_bytes: 1100, sent_bytes: 320 });
+        assert_eq!(parse_net_dev(table), NetworkTraffic { received_bytes: 1100, sent_bytes: 320 });
     }
 
     #[test]
     fn most_files_that_can_be_opened_are_left_to_others() {
-        assert_eq!(cached_max(Some(1024)) * FILES_PER_CONTAINER, 256);
-        assert_eq!([None, Some(1 << 20)].map(cached_max), [CACHED_CONTAINERS_MAX; 2]);
+        assert_eq!(max_cached_containers(Some(1024)) * FILES_PER_CONTAINER, 256);
+        assert_eq!([None, Some(1 << 20)].map(max_cached_containers), [CACHED_CONTAINERS_MAX; 2]);
     }
 }

@@ -1,6 +1,6 @@
 //! User namespaces: each container with one holds a separate range of host IDs while it exists.
 
-use crate::files::Ids;
+use crate::files::IdRange;
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
@@ -10,14 +10,14 @@ const IDS_PER_CONTAINER: u32 = 1 << 16;
 /// The host IDs that can be allocated to containers, as `FIRST:COUNT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UserIds {
-    first: u32,
+    first_host_id: u32,
     count: u32,
 }
 
 /// A range that is unused by convention: beyond those of `/etc/subuid` and of systemd's containers.
 impl Default for UserIds {
     fn default() -> Self {
-        Self { first: 0x7000_0000, count: 0x0ffe_0000 }
+        Self { first_host_id: 0x7000_0000, count: 0x0ffe_0000 }
     }
 }
 
@@ -37,7 +37,7 @@ impl FromStr for UserIds {
             return Err(format!("`{text}` is too small: each container needs {IDS_PER_CONTAINER} IDs"));
         }
         match first.checked_add(count) {
-            Some(_) => Ok(Self { first, count }),
+            Some(_) => Ok(Self { first_host_id: first, count }),
             None => Err(format!("`{text}` exceeds the maximum ID")),
         }
     }
@@ -45,16 +45,17 @@ impl FromStr for UserIds {
 
 impl UserIds {
     /// The first range that overlaps none of `taken`.
-    pub(super) fn free(self, taken: impl Iterator<Item = Ids>) -> Option<Ids> {
+    pub(super) fn find_free_range(self, taken: impl Iterator<Item = IdRange>) -> Option<IdRange> {
         let taken: BTreeSet<u32> = taken.map(|ids| ids.first).collect();
-        let firsts = (0..self.count / IDS_PER_CONTAINER).map(|index| self.first + index * IDS_PER_CONTAINER);
+        let firsts =
+            (0..self.count / IDS_PER_CONTAINER).map(|index| self.first_host_id + index * IDS_PER_CONTAINER);
         let free = |first: &u32| {
             // If the configured first ID has changed, an older range may overlap two of the current ones.
             let (below, above) =
                 (first.saturating_sub(IDS_PER_CONTAINER - 1), first.saturating_add(IDS_PER_CONTAINER - 1));
             taken.range(below..=above).next().is_none()
         };
-        firsts.into_iter().find(free).map(|first| Ids { first, count: IDS_PER_CONTAINER })
+        firsts.into_iter().find(free).map(|first| IdRange { first, count: IDS_PER_CONTAINER })
     }
 }
 
@@ -66,14 +67,14 @@ mod tests {
     fn each_container_has_a_range_that_no_other_has() {
         let ids: UserIds = "100000:140000".parse().unwrap();
         let (one, two) = (
-            Ids { first: 100_000, count: IDS_PER_CONTAINER },
-            Ids { first: 165_536, count: IDS_PER_CONTAINER },
+            IdRange { first: 100_000, count: IDS_PER_CONTAINER },
+            IdRange { first: 165_536, count: IDS_PER_CONTAINER },
         );
-        assert_eq!(ids.free([].into_iter()), Some(one));
-        assert_eq!(ids.free([one].into_iter()), Some(two));
-        assert_eq!(ids.free([one, two].into_iter()), None);
-        let across = Ids { first: 120_000, count: IDS_PER_CONTAINER };
-        assert_eq!(ids.free([across].into_iter()), None);
+        assert_eq!(ids.find_free_range([].into_iter()), Some(one));
+        assert_eq!(ids.find_free_range([one].into_iter()), Some(two));
+        assert_eq!(ids.find_free_range([one, two].into_iter()), None);
+        let across = IdRange { first: 120_000, count: IDS_PER_CONTAINER };
+        assert_eq!(ids.find_free_range([across].into_iter()), None);
     }
 
     #[test]
@@ -82,6 +83,6 @@ mod tests {
             assert!(text.parse::<UserIds>().is_err(), "{text}");
         }
         let ids = UserIds::default();
-        assert_eq!(format!("{}:{}", ids.first, ids.count).parse(), Ok(ids));
+        assert_eq!(format!("{}:{}", ids.first_host_id, ids.count).parse(), Ok(ids));
     }
 }

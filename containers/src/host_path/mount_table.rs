@@ -20,29 +20,29 @@ impl MountTable {
     }
 
     /// The mount point of the file system that holds a path without symbolic links.
-    pub(crate) fn containing<'a>(&self, path: &'a Path) -> &'a Path {
+    pub(crate) fn mount_point_of<'a>(&self, path: &'a Path) -> &'a Path {
         path.ancestors().find(|ancestor| self.0.contains(*ancestor)).unwrap_or(Path::new("/"))
     }
 
     /// A mount point at or below a directory.
-    pub(crate) fn below(&self, directory: &Path) -> Option<&Path> {
+    pub(crate) fn find_mount_below(&self, directory: &Path) -> Option<&Path> {
         self.0.iter().map(PathBuf::as_path).find(|point| point.starts_with(directory))
     }
 }
 
 /// The mount points of network file systems, which several nodes may share.
-pub fn shared_mounts() -> Vec<PathBuf> {
-    shared_in(&std::fs::read("/proc/self/mounts").unwrap_or_default())
+pub fn network_mounts() -> Vec<PathBuf> {
+    parse_network_mounts(&std::fs::read("/proc/self/mounts").unwrap_or_default())
 }
 
-fn shared_in(text: &[u8]) -> Vec<PathBuf> {
-    const SHARED: [&[u8]; 8] =
+fn parse_network_mounts(text: &[u8]) -> Vec<PathBuf> {
+    const NETWORK_FS_TYPES: [&[u8]; 8] =
         [b"nfs", b"nfs4", b"cifs", b"smb3", b"ceph", b"fuse.ceph-fuse", b"fuse.ceph", b"fuse.glusterfs"];
     let shared = text.split(|byte| *byte == b'\n').filter_map(|line| {
         let mut fields = line.split(|byte| *byte == b' ').skip(1);
         let (point, kind) = (fields.next()?, fields.next()?);
         // The root of a network-booted host is not shared with other nodes.
-        (SHARED.contains(&kind) && point != b"/").then(|| unescape(point))
+        (NETWORK_FS_TYPES.contains(&kind) && point != b"/").then(|| unescape(point))
     });
     shared.collect()
 }
@@ -67,15 +67,15 @@ mod tests {
     fn a_path_belongs_to_its_innermost_mount() {
         let mounts = MountTable::parse(b"/dev/vda / ext4 rw 0 0\nnas:/x /mnt/my\\040nas nfs rw 0 0\n");
         for (path, mount) in [("/mnt/my nas/a", "/mnt/my nas"), ("/mnt/my nas2", "/"), ("/", "/")] {
-            assert_eq!(mounts.containing(Path::new(path)), Path::new(mount));
+            assert_eq!(mounts.mount_point_of(Path::new(path)), Path::new(mount));
         }
-        assert_eq!(mounts.below(Path::new("/mnt")), Some(Path::new("/mnt/my nas")));
-        assert_eq!(mounts.below(Path::new("/srv")), None);
+        assert_eq!(mounts.find_mount_below(Path::new("/mnt")), Some(Path::new("/mnt/my nas")));
+        assert_eq!(mounts.find_mount_below(Path::new("/srv")), None);
     }
 
     #[test]
     fn only_network_file_systems_count_as_shared() {
         let mounts = b"nas:/r / nfs rw 0 0\n/dev/vdb /srv ext4 rw 0 0\nnas:/x /mnt/nas nfs4 rw 0 0\n";
-        assert_eq!(shared_in(mounts), [Path::new("/mnt/nas")]);
+        assert_eq!(parse_network_mounts(mounts), [Path::new("/mnt/nas")]);
     }
 }

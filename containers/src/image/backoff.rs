@@ -6,20 +6,20 @@ use super::registry::RequestError;
 
 /// The maximum number of attempts, and the delay before the first retry. The delay doubles each time, which gives a
 /// registry 3 s to restart.
-const ATTEMPTS: u32 = 5;
+const MAX_ATTEMPTS: u32 = 5;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 /// The longest `Retry-After` that is honored. A response with a longer one is not retried.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// The attempts left for a request.
 pub(super) struct Backoff {
-    left: u32,
+    attempts_left: u32,
     delay: Duration,
 }
 
 impl Default for Backoff {
     fn default() -> Self {
-        Self { left: ATTEMPTS - 1, delay: INITIAL_BACKOFF }
+        Self { attempts_left: MAX_ATTEMPTS - 1, delay: INITIAL_BACKOFF }
     }
 }
 
@@ -32,11 +32,11 @@ impl Backoff {
     }
 
     fn next_delay(&mut self, error: &RequestError) -> Option<Duration> {
-        let retry_after = error.after().unwrap_or_default();
-        if self.left == 0 || retry_after > RETRY_AFTER_MAX {
+        let retry_after = error.retry_after().unwrap_or_default();
+        if self.attempts_left == 0 || retry_after > RETRY_AFTER_MAX {
             return None;
         }
-        self.left -= 1;
+        self.attempts_left -= 1;
         let delay = self.delay.max(retry_after);
         self.delay *= 2;
         Some(delay)

@@ -6,20 +6,20 @@ use std::sync::LazyLock;
 
 use serde_json::json;
 
-use super::index::{Index, Layer, Record};
+use super::index::{ImageRecord, Index, LayerRecord};
 use super::{Digest, Error, Image, IoContext, Reference, Result, Store, unpack};
 
 /// The name of the built-in image as users type it.
-pub const BUILTIN: &str = "rswarm/demo";
+pub const BUILTIN_IMAGE: &str = "rswarm/demo";
 
 const REPOSITORY: &str = "docker.io/rswarm/demo";
 /// The tags, and the VERSION that the binary reports for each. The images are otherwise identical.
 const TAGS: [(&str, &str); 4] = [("latest", "1"), ("1", "1"), ("2", "2"), ("3", "3")];
-static PROGRAM: &[u8] = include_bytes!(env!("RSWARM_DEMO"));
+static DEMO_BINARY: &[u8] = include_bytes!(env!("RSWARM_DEMO"));
 /// The digest of the layer, and its size in bytes.
-static LAYER: LazyLock<(Digest, u64)> = LazyLock::new(|| {
-    let layer = layer();
-    (Digest::of(&layer), layer.len() as u64)
+static LAYER_DIGEST_AND_SIZE: LazyLock<(Digest, u64)> = LazyLock::new(|| {
+    let layer = build_layer_tar();
+    (Digest::compute(&layer), layer.len() as u64)
 });
 const EPOCH: &str = "1970-01-01T00:00:00Z";
 /// Directories, most of them mount points.
@@ -42,21 +42,26 @@ pub fn is_builtin(reference: &Reference) -> bool {
 
 impl Store {
     /// The built-in image with the tag of `reference`, created if necessary.
-    pub(super) fn builtin(&self, reference: &Reference) -> Result<Image> {
+    pub(super) fn ensure_builtin_image(&self, reference: &Reference) -> Result<Image> {
         let known = TAGS.iter().any(|(tag, _)| reference.tag() == Some(tag));
         if !known && reference.tag().is_some() {
             let tags = TAGS.map(|(tag, _)| tag).join(", ");
             return Err(Error::NotFound(format!(
                 "{} (the built-in image has the tags {tags})",
-                reference.familiar()
+                reference.familiar_string()
             )));
         }
         let _one = self.builtin_lock();
-        let adding = self.adding()?;
-        if !self.layer_path(&LAYER.0).is_dir() {
+        let adding = self.acquire_add_lock()?;
+        if !self.layer_path(&LAYER_DIGEST_AND_SIZE.0).is_dir() {
             self.add_layer(|root| {
-                unpack::layer(&layer()[..], root, self.inner.xattr_namespace, &self.inner.limits)
-                    .io_context(|| "create the built-in image".into())
+                unpack::unpack_layer(
+                    &build_layer_tar()[..],
+                    root,
+                    self.inner.xattr_namespace,
+                    &self.inner.limits,
+                )
+                .io_context(|| "create the built-in image".into())
             })?;
         }
         let images = TAGS.map(|(tag, version)| self.add_version(tag, version));
@@ -75,18 +80,18 @@ impl Store {
             // The image of an older rswarm version is retained only while containers use it.
             for digest in stale {
                 let held = held.values().any(|image| *image == digest);
-                index.forget(&digest, held);
+                index.remove_image(&digest, held);
             }
             Ok(())
         })?;
         drop(adding);
-        let _ = self.sweep()?;
-        let index = self.index()?;
+        let _ = self.sweep_unreferenced()?;
+        let index = self.read_index()?;
         match index.find(reference) {
             Some(digest) => Ok(index.image(&digest)),
             None => Err(Error::NotFound(format!(
                 "{} (created by another version of rswarm)",
-                reference.familiar()
+                reference.familiar_string()
             ))),
         }
     }
@@ -94,12 +99,12 @@ impl Store {
     /// Whether the image contains the demo binary of this rswarm version rather than an older one.
     pub(super) fn builtin_is_current(&self, index: &Index, image: &Digest) -> bool {
         let layers = index.images.get(image).map_or(&[][..], |record| &record.layers);
-        let own = &LAYER.0;
+        let own = &LAYER_DIGEST_AND_SIZE.0;
         layers.iter().all(|layer| layer.diff_id == *own) && self.layer_path(own).is_dir()
     }
 
-    fn add_version(&self, tag: &str, version: &str) -> Result<(Reference, Digest, Record)> {
-        let (diff_id, layer_size) = &*LAYER;
+    fn add_version(&self, tag: &str, version: &str) -> Result<(Reference, Digest, ImageRecord)> {
+        let (diff_id, layer_size) = &*LAYER_DIGEST_AND_SIZE;
         let config = json!({
             "architecture": rswarm_system::platform::architecture(),
             "os": "linux",
@@ -109,7 +114,7 @@ impl Store {
                 "Env": ["PATH=/", format!("VERSION={version}")],
                 "WorkingDir": "/",
                 "ExposedPorts": {"80/tcp": {}, "7/tcp": {}, "7/udp": {}},
-                "Labels": {"org.opencontainers.image.title": BUILTIN, "org.opencontainers.image.version": version},
+                "Labels": {"org.opencontainers.image.title": BUILTIN_IMAGE, "org.opencontainers.image.version": version},
             },
             "rootfs": {"type": "layers", "diff_ids": [diff_id]},
         });
@@ -121,9 +126,9 @@ impl Store {
             "size": layer_size,
         });
         let manifest = self.put_manifest((&config_digest, config.len() as u64), &[layer])?;
-        let record = Record {
+        let record = ImageRecord {
             config: config_digest,
-            layers: vec![Layer { blob: None, diff_id: diff_id.clone() }],
+            layers: vec![LayerRecord { blob: None, diff_id: diff_id.clone() }],
             size: layer_size + config.len() as u64,
             created: Some(EPOCH.into()),
             repo_digests: [].into(),
@@ -136,7 +141,7 @@ impl Store {
 }
 
 /// The layer as a tar that does not depend on the time or the machine.
-fn layer() -> Vec<u8> {
+fn build_layer_tar() -> Vec<u8> {
     let header = |kind, mode, size: usize| {
         let mut header = tar::Header::new_ustar();
         header.set_entry_type(kind);
@@ -158,7 +163,7 @@ fn layer() -> Vec<u8> {
     for (path, text) in FILES {
         add(tar::EntryType::Regular, path, 0o644, text.as_bytes());
     }
-    add(tar::EntryType::Regular, "rswarm", 0o755, PROGRAM);
+    add(tar::EntryType::Regular, "rswarm", 0o755, DEMO_BINARY);
     tar.into_inner().expect("writing to a Vec cannot fail")
 }
 

@@ -5,31 +5,33 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use super::scratch::{discard, names, tree_bytes};
-use super::{Digest, Error, Image, ImageConfig, IoContext, Reference, Result, Store, rejected, retained};
+use super::scratch::{discard_path, list_file_names, tree_bytes};
+use super::{
+    Digest, Error, Image, ImageConfig, IoContext, Reference, Result, Store, rejected_error, retained,
+};
 
 /// The result of a sweep, which removes blobs and layers that belong to no image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Swept {
+pub struct SweepResult {
     /// Blobs removed.
-    pub blobs: usize,
+    pub removed_blobs: usize,
     /// Unpacked layers removed.
     pub layers: usize,
     /// The disk space freed, in bytes.
     pub bytes: u64,
     /// A pull or load was in progress, so nothing was removed; the next sweep will do it.
-    pub deferred: bool,
+    pub is_deferred: bool,
 }
 
 /// The result of a prune.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pruned {
+pub struct PruneResult {
     /// The images that were removed.
     pub images: Vec<Image>,
     /// Images that were retained only because services reference them, with those services.
-    pub kept: Vec<(Image, Vec<String>)>,
+    pub retained: Vec<(Image, Vec<String>)>,
     /// The result of the sweep that followed.
-    pub swept: Swept,
+    pub sweep_result: SweepResult,
 }
 
 impl Store {
@@ -40,13 +42,13 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::InUse`], [`Error::NotFound`], or [`Error::Ambiguous`] if several ids begin with `name`.
-    pub fn remove(&self, name: &str, force: bool) -> Result<Swept> {
-        let (reference, kept) = (name.parse::<Reference>().ok(), self.named());
+    pub fn remove(&self, name: &str, force: bool) -> Result<SweepResult> {
+        let (reference, kept) = (name.parse::<Reference>().ok(), self.service_images());
         // Under the lock, finding the image, checking its leases and removing it are one step.
         self.update(|index| {
             let digest = match reference.as_ref().and_then(|reference| index.find(reference)) {
                 Some(digest) => digest,
-                None => index.by_id(name)?.ok_or_else(|| Error::NotFound(name.into()))?,
+                None => index.find_by_id(name)?.ok_or_else(|| Error::NotFound(name.into()))?,
             };
             // A service may have given the image the same name as a user of this machine.
             let matches_name = |given: &Reference| match &reference {
@@ -71,22 +73,26 @@ impl Store {
             }
             index.references.retain(|given, image| !is_removed(given, image));
             if last {
-                index.forget(&digest, held);
+                index.remove_image(&digest, held);
             }
             Ok(())
         })?;
-        self.sweep()
+        self.sweep_unreferenced()
     }
 
     /// Removes images that have no name and are not in use, or with `all` every image that is not in use.
     /// Then removes blobs and layers that belong to no image.
-    pub fn prune(&self, all: bool) -> Result<Pruned> {
+    pub fn prune(&self, all: bool) -> Result<PruneResult> {
         self.prune_if(all, |_, _| true)
     }
 
     /// Like [`Store::prune`], but removes only images for which `unwanted` returns true.
-    pub fn prune_if(&self, all: bool, unwanted: impl Fn(&Image, &ImageConfig) -> bool) -> Result<Pruned> {
-        let named_by_services = self.named();
+    pub fn prune_if(
+        &self,
+        all: bool,
+        unwanted: impl Fn(&Image, &ImageConfig) -> bool,
+    ) -> Result<PruneResult> {
+        let named_by_services = self.service_images();
         let (images, kept) = self.update(|index| {
             let named: BTreeSet<Digest> =
                 if all { BTreeSet::new() } else { index.references.values().cloned().collect() };
@@ -109,7 +115,7 @@ impl Store {
             index.references.retain(|_, digest| images.contains_key(digest));
             Ok((gone, kept))
         })?;
-        Ok(Pruned { images, kept, swept: self.sweep()? })
+        Ok(PruneResult { images, retained: kept, sweep_result: self.sweep_unreferenced()? })
     }
 
     /// Keeps `image` until [`Store::release`]. The lease of `holder`, a container's id, survives a restart of
@@ -118,20 +124,20 @@ impl Store {
     /// # Errors
     /// [`Error::NotFound`] if the image has been removed meanwhile; [`Error::Refused`] if `holder` contains
     /// anything but letters, digits, `.`, `_` and `-`.
-    pub fn lease(&self, holder: &str, image: &Image) -> Result<()> {
+    pub fn acquire_lease(&self, holder: &str, image: &Image) -> Result<()> {
         let path = self.lease_path(holder)?;
         self.update(|index| match index.images.contains_key(&image.digest) {
             true => self.write_atomically(&path, image.digest.as_str().as_bytes(), false),
             false => Err(Error::NotFound(
-                image.references.first().map_or(image.digest.to_string(), Reference::familiar),
+                image.references.first().map_or(image.digest.to_string(), Reference::familiar_string),
             )),
         })
     }
 
     /// The image that `holder` has leased.
-    pub fn leased(&self, holder: &str) -> Option<Image> {
+    pub fn leased_image(&self, holder: &str) -> Option<Image> {
         let digest: Digest = fs::read_to_string(self.lease_path(holder).ok()?).ok()?.parse().ok()?;
-        let index = self.index().ok()?;
+        let index = self.read_index().ok()?;
         index.images.contains_key(&digest).then(|| index.image(&digest))
     }
 
@@ -143,8 +149,8 @@ impl Store {
                 Err(error).io_context(|| format!("remove {}", path.display()))
             }
             _ => {
-                if self.index()?.images.values().any(|record| record.condemned) {
-                    self.sweep()?;
+                if self.read_index()?.images.values().any(|record| record.condemned) {
+                    self.sweep_unreferenced()?;
                 }
                 Ok(())
             }
@@ -155,7 +161,7 @@ impl Store {
     pub fn leases(&self) -> Result<BTreeMap<String, Digest>> {
         let directory = self.inner.directory.join("leases");
         let mut leases = BTreeMap::new();
-        for name in names(&directory)? {
+        for name in list_file_names(&directory)? {
             // A lease that disappears meanwhile was released.
             if let Ok(text) = fs::read_to_string(directory.join(&name))
                 && let Ok(digest) = text.parse()
@@ -167,9 +173,9 @@ impl Store {
     }
 
     /// Removes blobs and layers that belong to no image, unless an image is being added.
-    pub(super) fn sweep(&self) -> Result<Swept> {
+    pub(super) fn sweep_unreferenced(&self) -> Result<SweepResult> {
         let Some(_lock) = self.try_lock_exclusive()? else {
-            return Ok(Swept { deferred: true, ..Swept::default() });
+            return Ok(SweepResult { is_deferred: true, ..SweepResult::default() });
         };
         let index = self.update(|index| {
             let held: BTreeSet<Digest> = self.leases()?.into_values().collect();
@@ -185,16 +191,16 @@ impl Store {
             blobs.extend(record.layers.iter().filter_map(|layer| layer.blob.as_ref()).map(Digest::hex));
             layers.extend(record.layers.iter().map(|layer| layer.diff_id.hex()));
         }
-        let mut swept = Swept::default();
+        let mut swept = SweepResult::default();
         let directory = self.inner.directory.join("blobs/sha256");
-        for name in names(&directory)?.iter().filter(|name| !blobs.contains(&***name)) {
+        for name in list_file_names(&directory)?.iter().filter(|name| !blobs.contains(&***name)) {
             let path = directory.join(name);
             swept.bytes += fs::symlink_metadata(&path).map_or(0, |file| file.len());
             fs::remove_file(&path).io_context(|| format!("remove {}", path.display()))?;
-            swept.blobs += 1;
+            swept.removed_blobs += 1;
         }
         let directory = self.inner.directory.join("layers");
-        for name in names(&directory)?.iter().filter(|name| !layers.contains(&***name)) {
+        for name in list_file_names(&directory)?.iter().filter(|name| !layers.contains(&***name)) {
             let path = directory.join(name);
             swept.bytes += tree_bytes(&path);
             fs::rename(&path, self.tmp_path()).io_context(|| format!("remove {}", path.display()))?;
@@ -206,9 +212,9 @@ impl Store {
 
     fn empty_tmp(&self) -> Result<()> {
         let directory = self.inner.directory.join("tmp");
-        for name in names(&directory)? {
+        for name in list_file_names(&directory)? {
             let path = directory.join(name);
-            discard(&path).io_context(|| format!("remove {}", path.display()))?;
+            discard_path(&path).io_context(|| format!("remove {}", path.display()))?;
         }
         Ok(())
     }
@@ -216,7 +222,7 @@ impl Store {
     fn lease_path(&self, holder: &str) -> Result<PathBuf> {
         let word = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
         if !(1..=128).contains(&holder.len()) || holder.starts_with('.') || !holder.bytes().all(word) {
-            return rejected("image lease", format!("invalid holder name `{holder}`"));
+            return rejected_error("image lease", format!("invalid holder name `{holder}`"));
         }
         Ok(self.inner.directory.join("leases").join(holder))
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::{Digest, Result, rejected};
+use super::{Digest, Result, rejected_error};
 
 /// An image's defaults for the container process. A service can override all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,60 +59,60 @@ pub struct Healthcheck {
 }
 
 /// Image builders write an empty list as `[]` or `null`, or omit it.
-fn or_default<'de, D: serde::Deserializer<'de>, T: DeserializeOwned + Default>(
+fn null_as_default<'de, D: serde::Deserializer<'de>, T: DeserializeOwned + Default>(
     from: D,
 ) -> Result<T, D::Error> {
     Ok(Option::<T>::deserialize(from)?.unwrap_or_default())
 }
 
 #[derive(Deserialize)]
-struct Document {
-    #[serde(default, deserialize_with = "or_default")]
+struct RawImageConfig {
+    #[serde(default, deserialize_with = "null_as_default")]
     architecture: String,
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     os: String,
     created: Option<String>,
-    #[serde(default, deserialize_with = "or_default")]
-    config: Process,
+    #[serde(default, deserialize_with = "null_as_default")]
+    config: RawProcessConfig,
     rootfs: RootFs,
 }
 
 #[derive(Deserialize)]
 struct RootFs {
-    #[serde(default, deserialize_with = "or_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     diff_ids: Vec<Digest>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase", default)]
-struct Process {
-    #[serde(deserialize_with = "or_default")]
+struct RawProcessConfig {
+    #[serde(deserialize_with = "null_as_default")]
     entrypoint: Vec<String>,
-    #[serde(deserialize_with = "or_default")]
+    #[serde(deserialize_with = "null_as_default")]
     cmd: Vec<String>,
-    #[serde(deserialize_with = "or_default")]
+    #[serde(deserialize_with = "null_as_default")]
     env: Vec<String>,
-    #[serde(deserialize_with = "or_default")]
+    #[serde(deserialize_with = "null_as_default")]
     user: String,
-    #[serde(deserialize_with = "or_default")]
+    #[serde(deserialize_with = "null_as_default")]
     working_dir: String,
-    #[serde(deserialize_with = "or_default")]
+    #[serde(deserialize_with = "null_as_default")]
     exposed_ports: BTreeMap<String, serde::de::IgnoredAny>,
-    #[serde(deserialize_with = "or_default")]
+    #[serde(deserialize_with = "null_as_default")]
     volumes: BTreeMap<String, serde::de::IgnoredAny>,
-    #[serde(deserialize_with = "or_default")]
+    #[serde(deserialize_with = "null_as_default")]
     stop_signal: String,
-    #[serde(deserialize_with = "or_default")]
+    #[serde(deserialize_with = "null_as_default")]
     labels: BTreeMap<String, String>,
-    healthcheck: Option<Check>,
-    #[serde(deserialize_with = "or_default")]
+    healthcheck: Option<RawHealthcheck>,
+    #[serde(deserialize_with = "null_as_default")]
     shell: Vec<String>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase", default)]
-struct Check {
-    #[serde(deserialize_with = "or_default")]
+struct RawHealthcheck {
+    #[serde(deserialize_with = "null_as_default")]
     test: Vec<String>,
     interval: Option<u64>,
     timeout: Option<u64>,
@@ -123,11 +123,11 @@ struct Check {
 
 /// Parses an image's configuration blob. Returns the settings, and the diff ids of the layers, lowest first.
 pub(super) fn parse(digest: &Digest, bytes: &[u8]) -> Result<(ImageConfig, Vec<Digest>)> {
-    let document: Document = match serde_json::from_slice(bytes) {
+    let document: RawImageConfig = match serde_json::from_slice(bytes) {
         Ok(document) => document,
-        Err(error) => return rejected(format!("image configuration {digest}"), error.to_string()),
+        Err(error) => return rejected_error(format!("image configuration {digest}"), error.to_string()),
     };
-    let Process {
+    let RawProcessConfig {
         entrypoint,
         cmd,
         env,
@@ -166,7 +166,7 @@ pub(super) fn parse(digest: &Digest, bytes: &[u8]) -> Result<(ImageConfig, Vec<D
         created: document.created,
     };
     if !matches!(&*config.os, "" | "linux") {
-        return rejected(
+        return rejected_error(
             format!("image configuration {digest}"),
             format!("the image is for {}, not Linux", config.os),
         );
@@ -182,7 +182,7 @@ mod tests {
     fn nulls_and_absences_are_empty() {
         let bytes = br#"{"os":"linux","architecture":"amd64","config":{"Cmd":null,"Env":["A=b"],"ExposedPorts":{"80/tcp":{}},
             "Healthcheck":{"Test":["CMD","/x"],"Interval":5000000000,"Retries":0}},"rootfs":{"type":"layers","diff_ids":null}}"#;
-        let (config, layers) = parse(&Digest::of(bytes), bytes).unwrap();
+        let (config, layers) = parse(&Digest::compute(bytes), bytes).unwrap();
         assert_eq!((config.cmd.len(), &config.env[..], layers.len()), (0, &["A=b".to_owned()][..], 0));
         assert_eq!(config.exposed_ports, ["80/tcp"]);
         let check = config.healthcheck.unwrap();
@@ -194,7 +194,7 @@ mod tests {
         for (bytes, why) in
             [(&br#"{"os":"windows","rootfs":{}}"#[..], "not Linux"), (b"{", "EOF"), (b"{}", "rootfs")]
         {
-            let error = parse(&Digest::of(bytes), bytes).unwrap_err().to_string();
+            let error = parse(&Digest::compute(bytes), bytes).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");
         }
     }

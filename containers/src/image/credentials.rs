@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-use super::{IoContext as _, Registries, Result, rejected};
+use super::{IoContext as _, RegistrySettings, Result, rejected_error};
 
 /// How long a credential helper may take.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,10 +41,12 @@ impl Credentials {
     /// # Errors
     /// If the bytes are not such an entry. The error message never includes them.
     pub fn from_json(bytes: &[u8]) -> Result<Self> {
-        let read = serde_json::from_slice(bytes).ok().and_then(|auth: Auth| auth.credentials());
+        let read = serde_json::from_slice(bytes).ok().and_then(|auth: AuthEntry| auth.credentials());
         match read {
             Some(credentials) => Ok(credentials),
-            None => rejected("cluster registry credentials", "expected a username and password, or a token"),
+            None => {
+                rejected_error("cluster registry credentials", "expected a username and password, or a token")
+            }
         }
     }
 
@@ -74,27 +76,31 @@ impl std::fmt::Debug for Credentials {
 /// The credentials for `registry`. An unusable file or credential helper is logged and skipped.
 ///
 /// Blocks while a helper runs.
-pub fn find(registries: &Registries, registry: &str) -> Credentials {
+pub fn find(registries: &RegistrySettings, registry: &str) -> Credentials {
     find_all(registries, registry).into_iter().next().unwrap_or_default()
 }
 
 /// All credentials for `registry`, in the order in which they are tried. Those sent with a request exclude all others.
 ///
 /// Blocks while a helper runs.
-pub fn find_all(registries: &Registries, registry: &str) -> Vec<Credentials> {
-    if let Some((key, credentials)) = &registries.given
+pub fn find_all(registries: &RegistrySettings, registry: &str) -> Vec<Credentials> {
+    if let Some((key, credentials)) = &registries.request_credentials
         && is_same_registry(key, registry)
     {
         return vec![credentials.clone()];
     }
-    let own = registries.logins.as_deref().map(Config::read).and_then(|config| config.stored(registry));
-    let docker = registries.credentials.as_deref().map(Config::read).and_then(|config| {
+    let own = registries
+        .login_file
+        .as_deref()
+        .map(DockerConfig::read)
+        .and_then(|config| config.stored_credentials(registry));
+    let docker = registries.docker_config_file.as_deref().map(DockerConfig::read).and_then(|config| {
         config
-            .helper(registry)
-            .and_then(|helper| query_helper(&helper, server(registry)))
-            .or_else(|| config.stored(registry))
+            .credential_helper(registry)
+            .and_then(|helper| query_helper(&helper, helper_server_name(registry)))
+            .or_else(|| config.stored_credentials(registry))
     });
-    let shared = registries.shared.iter().find(|(key, _)| is_same_registry(key, registry));
+    let shared = registries.cluster_credentials.iter().find(|(key, _)| is_same_registry(key, registry));
     let mut all = Vec::new();
     for credentials in own.into_iter().chain(docker).chain(shared.map(|(_, found)| found.clone())) {
         if !all.contains(&credentials) {
@@ -108,27 +114,29 @@ pub fn find_all(registries: &Registries, registry: &str) -> Vec<Credentials> {
 ///
 /// # Errors
 /// On an I/O error, or if the file is not a credentials file.
-pub fn keep(file: &Path, registry: &str, username: &str, password: &str) -> Result<()> {
+pub fn save_credentials(file: &Path, registry: &str, username: &str, password: &str) -> Result<()> {
     let auth = Some(STANDARD.encode(format!("{username}:{password}")));
-    change(file, |auths| drop(auths.insert(registry.to_owned(), Auth { auth, ..Auth::default() })))
+    update_auth_file(file, |auths| {
+        drop(auths.insert(registry.to_owned(), AuthEntry { auth, ..AuthEntry::default() }))
+    })
 }
 
 /// Removes the credentials for `registry`. Returns whether there were any.
-pub fn forget(file: &Path, registry: &str) -> Result<bool> {
+pub fn remove_credentials(file: &Path, registry: &str) -> Result<bool> {
     let mut existed = false;
-    change(file, |auths| existed = auths.remove(registry).is_some())?;
+    update_auth_file(file, |auths| existed = auths.remove(registry).is_some())?;
     Ok(existed)
 }
 
-fn change(file: &Path, change: impl FnOnce(&mut BTreeMap<String, Auth>)) -> Result<()> {
+fn update_auth_file(file: &Path, change: impl FnOnce(&mut BTreeMap<String, AuthEntry>)) -> Result<()> {
     let mut config = match std::fs::read(file) {
-        Ok(bytes) => match serde_json::from_slice::<Config>(&bytes) {
+        Ok(bytes) => match serde_json::from_slice::<DockerConfig>(&bytes) {
             Ok(config) => config,
             Err(error) => {
-                return rejected(file.display().to_string(), format!("the file is corrupt: {error}"));
+                return rejected_error(file.display().to_string(), format!("the file is corrupt: {error}"));
             }
         },
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Config::default(),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => DockerConfig::default(),
         Err(error) => return Err(error).io_context(|| format!("read {}", file.display())),
     };
     change(&mut config.auths);
@@ -147,8 +155,8 @@ fn change(file: &Path, change: impl FnOnce(&mut BTreeMap<String, Auth>)) -> Resu
 /// The relevant parts of Docker's `config.json`.
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default)]
-struct Config {
-    auths: BTreeMap<String, Auth>,
+struct DockerConfig {
+    auths: BTreeMap<String, AuthEntry>,
     #[serde(rename = "credsStore", skip_serializing)]
     store: String,
     #[serde(rename = "credHelpers", skip_serializing)]
@@ -157,7 +165,7 @@ struct Config {
 
 #[derive(Serialize, Deserialize, Default, Clone)]
 #[serde(default)]
-struct Auth {
+struct AuthEntry {
     #[serde(skip_serializing_if = "Option::is_none")]
     auth: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -168,7 +176,7 @@ struct Auth {
     token: Option<String>,
 }
 
-impl Auth {
+impl AuthEntry {
     fn credentials(&self) -> Option<Credentials> {
         if let Some(token) = self.token.as_ref().filter(|token| !token.is_empty()) {
             return Some(Credentials::Token(token.clone()));
@@ -187,7 +195,7 @@ impl Auth {
     }
 }
 
-impl Config {
+impl DockerConfig {
     fn read(path: &Path) -> Self {
         let mut bytes = Vec::new();
         let read = std::fs::File::open(path).and_then(|file| file.take(FILE_MAX).read_to_end(&mut bytes));
@@ -201,12 +209,12 @@ impl Config {
     }
 
     /// The credentials in the file itself.
-    fn stored(&self, registry: &str) -> Option<Credentials> {
+    fn stored_credentials(&self, registry: &str) -> Option<Credentials> {
         self.auths.iter().find(|(key, _)| is_same_registry(key, registry))?.1.credentials()
     }
 
     /// The name of the helper for a registry's credentials.
-    fn helper(&self, registry: &str) -> Option<String> {
+    fn credential_helper(&self, registry: &str) -> Option<String> {
         let own =
             self.helpers.iter().find(|(key, _)| is_same_registry(key, registry)).map(|(_, helper)| helper);
         own.or(Some(&self.store)).filter(|name| !name.is_empty()).cloned()
@@ -222,7 +230,7 @@ fn is_same_registry(key: &str, registry: &str) -> bool {
 }
 
 /// The registry's name as helpers expect it.
-fn server(registry: &str) -> &str {
+fn helper_server_name(registry: &str) -> &str {
     if registry == "docker.io" { "https://index.docker.io/v1/" } else { registry }
 }
 
@@ -300,20 +308,20 @@ mod tests {
 
     #[test]
     fn credentials_are_found_by_host() {
-        let config: Config = serde_json::from_str(
+        let config: DockerConfig = serde_json::from_str(
             r#"{"auths": {"https://index.docker.io/v1/": {"auth": "dXNlcjpwYXNzOndvcmQ="},
                 "lan:5000": {"username": "u", "password": "p"}, "azure": {"auth": "eDp5", "identitytoken": "t"},
                 "empty": {}}, "credsStore": "x", "credHelpers": {"gcr.io": "gcloud"}}"#,
         )
         .unwrap();
-        assert_eq!(config.stored("docker.io"), basic("user", "pass:word"));
-        assert_eq!(config.stored("lan:5000"), basic("u", "p"));
-        assert_eq!(config.stored("azure"), Some(Credentials::Token("t".into())));
+        assert_eq!(config.stored_credentials("docker.io"), basic("user", "pass:word"));
+        assert_eq!(config.stored_credentials("lan:5000"), basic("u", "p"));
+        assert_eq!(config.stored_credentials("azure"), Some(Credentials::Token("t".into())));
         for registry in ["empty", "lan", "elsewhere"] {
-            assert_eq!(config.stored(registry), None);
+            assert_eq!(config.stored_credentials(registry), None);
         }
-        assert_eq!(config.helper("gcr.io").as_deref(), Some("gcloud"));
-        assert_eq!(config.helper("lan:5000").as_deref(), Some("x"));
+        assert_eq!(config.credential_helper("gcr.io").as_deref(), Some("gcloud"));
+        assert_eq!(config.credential_helper("lan:5000").as_deref(), Some("x"));
     }
 
     #[test]
@@ -321,12 +329,12 @@ mod tests {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("logins.json");
-        let registries = Registries { logins: Some(file.clone()), ..Registries::default() };
-        keep(&file, "lan:5000", "u", "p:q").unwrap();
+        let registries = RegistrySettings { login_file: Some(file.clone()), ..RegistrySettings::default() };
+        save_credentials(&file, "lan:5000", "u", "p:q").unwrap();
         assert_eq!(Some(find(&registries, "lan:5000")), basic("u", "p:q"));
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(forget(&file, "lan:5000").unwrap());
-        assert!(!forget(&file, "lan:5000").unwrap());
+        assert!(remove_credentials(&file, "lan:5000").unwrap());
+        assert!(!remove_credentials(&file, "lan:5000").unwrap());
         assert_eq!(find(&registries, "lan:5000"), Credentials::None);
     }
 
@@ -334,14 +342,14 @@ mod tests {
     fn the_clusters_credentials_help_a_node_without_a_login() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("logins.json");
-        let registries = Registries { logins: Some(file.clone()), ..Registries::default() };
+        let registries = RegistrySettings { login_file: Some(file.clone()), ..RegistrySettings::default() };
         let shared = basic("team", "p:q").unwrap();
         let registries = registries.with_shared("lan:5000", shared.clone());
         let registries = registries.with_shared("docker.io", Credentials::Token("t".into()));
         assert_eq!(find(&registries, "lan:5000"), shared);
         assert_eq!(find(&registries, "index.docker.io"), Credentials::Token("t".into()));
         assert_eq!(find(&registries, "lan"), Credentials::None);
-        keep(&file, "lan:5000", "own", "password").unwrap();
+        save_credentials(&file, "lan:5000", "own", "password").unwrap();
         assert_eq!(Some(find(&registries, "lan:5000")), basic("own", "password"));
         let given = registries.with_given("lan:5000", Credentials::Token("g".into()));
         assert_eq!(find(&given, "lan:5000"), Credentials::Token("g".into()));

@@ -19,7 +19,7 @@ pub struct NotADigest(String);
 
 impl Digest {
     /// The digest of `bytes`.
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn compute(bytes: &[u8]) -> Self {
         let mut hasher = Hasher::default();
         hasher.update(bytes);
         hasher.finish()
@@ -31,7 +31,7 @@ impl Digest {
     }
 
     /// The first twelve digits, as shown to users.
-    pub fn short(&self) -> &str {
+    pub fn short_hex(&self) -> &str {
         &self.hex()[..12]
     }
 
@@ -118,15 +118,15 @@ impl Write for Hasher {
 }
 
 /// A reader that hashes its bytes, and fails after `left` bytes.
-pub(super) struct Metered<R> {
+pub(super) struct LimitedHashReader<R> {
     inner: R,
     hasher: Hasher,
-    left: u64,
+    remaining_bytes: u64,
 }
 
-impl<R: Read> Metered<R> {
+impl<R: Read> LimitedHashReader<R> {
     pub fn new(inner: R, max: u64) -> Self {
-        Self { inner, hasher: Hasher::default(), left: max }
+        Self { inner, hasher: Hasher::default(), remaining_bytes: max }
     }
 
     /// Reads to the end, and returns the digest of all bytes.
@@ -136,10 +136,13 @@ impl<R: Read> Metered<R> {
     }
 }
 
-impl<R: Read> Read for Metered<R> {
+impl<R: Read> Read for LimitedHashReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let n = self.inner.read(buffer)?;
-        self.left = self.left.checked_sub(n as u64).ok_or_else(|| io::Error::other("size limit exceeded"))?;
+        self.remaining_bytes = self
+            .remaining_bytes
+            .checked_sub(n as u64)
+            .ok_or_else(|| io::Error::other("size limit exceeded"))?;
         self.hasher.update(&buffer[..n]);
         Ok(n)
     }

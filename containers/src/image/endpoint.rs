@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{Result, rejected};
+use super::{Result, rejected_error};
 
 /// A registry or mirror, as a user wrote it.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,13 +23,13 @@ impl Endpoint {
         let (tls, standard, host) = match lower.split_once("://") {
             Some(("https", host)) => (Some(true), ":443", host),
             Some(("http", host)) => (Some(false), ":80", host),
-            Some(_) => return rejected(format!("`{text}`"), "the scheme must be https or http"),
+            Some(_) => return rejected_error(format!("`{text}`"), "the scheme must be https or http"),
             None => (None, "", &*lower),
         };
         let host = host.trim_end_matches('/');
         let host = host.strip_suffix(standard).unwrap_or(host);
         if host.is_empty() || host.contains(['/', '?', '#', '@', ' ', '"']) {
-            return rejected(
+            return rejected_error(
                 format!("`{text}`"),
                 "expected HOST, HOST:PORT or https://HOST:PORT, without a path",
             );
@@ -39,7 +39,7 @@ impl Endpoint {
 }
 
 /// The host of `host[:port]`, without the brackets of an IPv6 address.
-pub(super) fn without_port(registry: &str) -> &str {
+pub(super) fn strip_port(registry: &str) -> &str {
     match registry.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => registry.split(':').next().unwrap_or_default(),
@@ -47,7 +47,7 @@ pub(super) fn without_port(registry: &str) -> &str {
 }
 
 /// Whether an address is in a CIDR range such as `10.0.0.0/8`.
-pub(super) fn covers(network: &str, address: IpAddr) -> bool {
+pub(super) fn cidr_contains(network: &str, address: IpAddr) -> bool {
     let parse = || {
         let (base, length) = network.split_once('/')?;
         Some((base.parse::<IpAddr>().ok()?, length.parse::<u32>().ok()?))
@@ -101,7 +101,7 @@ mod tests {
             ("10.0.0.0", "10.0.0.0", false),
             ("::/0", "1.2.3.4", false),
         ] {
-            assert_eq!(covers(network, address.parse().unwrap()), covered, "{network} {address}");
+            assert_eq!(cidr_contains(network, address.parse().unwrap()), covered, "{network} {address}");
         }
     }
 }

@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use super::retained::resolves_to;
-use super::{Digest, Image, Reference, Result, Store, Swept, is_builtin};
+use super::{Digest, Image, Reference, Result, Store, SweepResult, is_builtin};
 
 /// An image that nothing uses, and that came from a registry or another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Evictable {
+pub struct EvictableImage {
     /// The image.
     pub image: Image,
     /// The names that a local user has given it with `pull`, `tag` or `load`. It can only be fetched again if a
     /// registry has it under each of them.
     pub user_names: Vec<Reference>,
     /// When the image was added to the store.
-    pub added: SystemTime,
+    pub added_at: SystemTime,
 }
 
 impl Store {
@@ -26,8 +26,8 @@ impl Store {
 
     /// The images that no container uses and that are not `needed`, oldest first. Images that were only ever loaded are
     /// never among them.
-    pub fn evictable(&self, needed: &[Reference]) -> Result<Vec<Evictable>> {
-        let index = self.index()?;
+    pub fn evictable_images(&self, needed: &[Reference]) -> Result<Vec<EvictableImage>> {
+        let index = self.read_index()?;
         let leased: BTreeSet<Digest> = self.leases()?.into_values().collect();
         let mut found = Vec::new();
         for (digest, record) in &index.images {
@@ -44,15 +44,15 @@ impl Store {
             }
             let added = self.blob_path(digest).metadata().and_then(|manifest| manifest.modified());
             let added = added.unwrap_or(SystemTime::UNIX_EPOCH);
-            found.push(Evictable { image: index.image(digest), user_names, added });
+            found.push(EvictableImage { image: index.image(digest), user_names, added_at: added });
         }
-        found.sort_by_key(|evictable| evictable.added);
+        found.sort_by_key(|evictable| evictable.added_at);
         Ok(found)
     }
 
     /// Removes an image, unless it has been used, named or loaded since it was found. Returns whether it was removed,
     /// and the space that was freed.
-    pub fn evict(&self, image: &Image) -> Result<(bool, Swept)> {
+    pub fn evict(&self, image: &Image) -> Result<(bool, SweepResult)> {
         let is_removed = self.update(|index| {
             let is_unchanged = index.images.get(&image.digest).is_some_and(|record| !record.is_loaded)
                 && index.image(&image.digest) == *image;
@@ -63,6 +63,6 @@ impl Store {
             index.images.remove(&image.digest);
             Ok(true)
         })?;
-        Ok((is_removed, self.sweep()?))
+        Ok((is_removed, self.sweep_unreferenced()?))
     }
 }

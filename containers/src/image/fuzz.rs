@@ -8,11 +8,11 @@ use std::path::Path;
 use super::load::Manifest;
 use super::registry::auth;
 use super::unpack::{self, XattrNamespace};
-use super::{Digest, Limits, Platform, Reference, config};
+use super::{Digest, Platform, Reference, SizeLimits, config};
 
 /// Unpacks a layer in `dir`, which is empty before and afterwards.
 pub fn layer(dir: &Path, bytes: &[u8]) {
-    let limits = Limits { layer_bytes: 1 << 20, layer_entries: 1_000, ..Limits::default() };
+    let limits = SizeLimits { layer_bytes: 1 << 20, layer_entries: 1_000, ..SizeLimits::default() };
     // A target for links that lead out of the layer.
     let outside = dir.join("outside");
     fs::create_dir(&outside).expect("the fuzz directory is writable");
@@ -20,7 +20,7 @@ pub fn layer(dir: &Path, bytes: &[u8]) {
     let unpacked = ["one", "two"].map(|name| {
         let root = dir.join(name);
         fs::create_dir(&root).expect("the fuzz directory is writable");
-        unpack::layer(bytes, &root, XattrNamespace::User, &limits).ok()
+        unpack::unpack_layer(bytes, &root, XattrNamespace::User, &limits).ok()
     });
     assert_eq!(unpacked[0], unpacked[1], "the same bytes are the same layer");
     let names = |directory: &Path| -> Vec<_> {
@@ -44,22 +44,22 @@ pub fn document(bytes: &[u8]) {
     if let Ok(manifest) = Manifest::parse("it", bytes) {
         let _ = manifest.for_platform("it", &Platform::default());
     }
-    let _ = config::parse(&Digest::of(bytes), bytes);
+    let _ = config::parse(&Digest::compute(bytes), bytes);
 }
 
 /// Parses the name of an image.
 pub fn reference(bytes: &[u8]) {
     let Ok(Ok(reference)) = str::from_utf8(bytes).map(str::parse::<Reference>) else { return };
-    for text in [reference.to_string(), reference.familiar()] {
+    for text in [reference.to_string(), reference.familiar_string()] {
         assert_eq!(text.parse().as_ref(), Ok(&reference), "{text:?} is another image");
     }
 }
 
 /// Parses a `WWW-Authenticate` challenge and a token server's response.
 pub fn challenge(bytes: &[u8]) {
-    let _ = auth::token(bytes);
+    let _ = auth::parse_token(bytes);
     let Ok(header) = str::from_utf8(bytes) else { return };
-    let found = auth::challenges(header);
+    let found = auth::parse_challenges(header);
     let tokens: usize = found.iter().map(|challenge| 1 + challenge.params.len()).sum();
     assert!(tokens <= header.len(), "parsed more tokens than the header has bytes");
 }

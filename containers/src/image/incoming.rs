@@ -20,7 +20,7 @@ pub struct BlobProgress {
     /// The bytes received so far.
     pub bytes: u64,
     /// The blob is complete, and has the right digest.
-    pub whole: bool,
+    pub is_complete: bool,
 }
 
 /// A blob that is being received.
@@ -36,7 +36,7 @@ pub struct IncomingBlob {
 pub(super) struct IncomingBlobs {
     downloads: Mutex<BTreeMap<Digest, Download>>,
     /// Notified whenever a blob is added.
-    added: watch::Sender<()>,
+    blob_added: watch::Sender<()>,
 }
 
 struct Download {
@@ -53,7 +53,7 @@ pub(super) struct ProgressPublisher {
 
 impl IncomingBlobs {
     /// Publishes the blob that is being written to `path`. Returns `None` if another copy is already published.
-    pub fn announce(
+    pub fn publish(
         self: &Arc<Self>,
         digest: &Digest,
         path: PathBuf,
@@ -63,17 +63,17 @@ impl IncomingBlobs {
         if downloads.contains_key(digest) {
             return None;
         }
-        let (sender, so_far) = watch::channel(BlobProgress { bytes, whole: false });
+        let (sender, so_far) = watch::channel(BlobProgress { bytes, is_complete: false });
         downloads.insert(digest.clone(), Download { path, so_far });
         drop(downloads);
-        self.added.send_replace(());
+        self.blob_added.send_replace(());
         Some(ProgressPublisher { incoming_blobs: self.clone(), digest: digest.clone(), so_far: sender })
     }
 }
 
 impl ProgressPublisher {
     pub fn set_progress(&self, bytes: u64, whole: bool) {
-        self.so_far.send_replace(BlobProgress { bytes, whole });
+        self.so_far.send_replace(BlobProgress { bytes, is_complete: whole });
     }
 }
 
@@ -85,7 +85,7 @@ impl Drop for ProgressPublisher {
 
 impl Store {
     /// The blob, if it is being received and not complete yet.
-    pub fn arriving(&self, digest: &Digest) -> Option<IncomingBlob> {
+    pub fn incoming_blob(&self, digest: &Digest) -> Option<IncomingBlob> {
         let downloads = self.inner.incoming_blobs.downloads.lock().unwrap_or_else(PoisonError::into_inner);
         let Download { path, so_far } = downloads.get(digest)?;
         // A blob that has just become complete has been moved, and the caller finds it in the store.
@@ -94,10 +94,10 @@ impl Store {
 
     /// Waits until the store begins to receive the blob.
     pub(super) async fn wait_for_incoming(&self, digest: &Digest) -> IncomingBlob {
-        let mut added = self.inner.incoming_blobs.added.subscribe();
+        let mut added = self.inner.incoming_blobs.blob_added.subscribe();
         loop {
             added.borrow_and_update();
-            if let Some(arriving) = self.arriving(digest) {
+            if let Some(arriving) = self.incoming_blob(digest) {
                 return arriving;
             }
             if added.changed().await.is_err() {
@@ -109,16 +109,16 @@ impl Store {
 
 /// A reader that follows a blob while it is being received, for a thread that may block. It reaches the end
 /// only if the digest is right.
-pub(super) struct Follower {
-    arriving: IncomingBlob,
-    at: u64,
+pub(super) struct IncomingBlobReader {
+    blob: IncomingBlob,
+    offset: u64,
     runtime: Handle,
 }
 
-impl Follower {
+impl IncomingBlobReader {
     /// Reads from the beginning. `runtime` is only used for waiting.
     pub fn new(arriving: IncomingBlob, runtime: Handle) -> Self {
-        Self { arriving, at: 0, runtime }
+        Self { blob: arriving, offset: 0, runtime }
     }
 
     /// Waits until the blob is complete and its digest has been checked.
@@ -126,23 +126,23 @@ impl Follower {
     /// # Errors
     /// If the digest is wrong, or the transfer has failed.
     pub fn wait_complete(&mut self) -> io::Result<()> {
-        self.until(|so_far| so_far.whole).map(drop)
+        self.wait_until(|so_far| so_far.is_complete).map(drop)
     }
 
-    fn until(&mut self, enough: impl FnMut(&BlobProgress) -> bool) -> io::Result<BlobProgress> {
-        let progress = self.runtime.block_on(self.arriving.so_far.wait_for(enough));
+    fn wait_until(&mut self, enough: impl FnMut(&BlobProgress) -> bool) -> io::Result<BlobProgress> {
+        let progress = self.runtime.block_on(self.blob.so_far.wait_for(enough));
         let broken = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the download was interrupted");
         progress.map(|progress| *progress).map_err(broken)
     }
 }
 
-impl Read for Follower {
+impl Read for IncomingBlobReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let at = self.at;
-        let progress = self.until(|so_far| so_far.whole || so_far.bytes > at)?;
+        let at = self.offset;
+        let progress = self.wait_until(|so_far| so_far.is_complete || so_far.bytes > at)?;
         let length = buffer.len().min(usize::try_from(progress.bytes - at).unwrap_or(usize::MAX));
-        let read = self.arriving.file.read_at(&mut buffer[..length], at)?;
-        self.at += read as u64;
+        let read = self.blob.file.read_at(&mut buffer[..length], at)?;
+        self.offset += read as u64;
         Ok(read)
     }
 }
@@ -156,22 +156,22 @@ mod tests {
     fn an_arriving_blob_is_visible_until_it_is_complete_or_has_failed() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
-        let digest = Digest::of(b"one two");
-        assert!(store.arriving(&digest).is_none());
-        let mut ingest = store.ingest(100).unwrap();
+        let digest = Digest::compute(b"one two");
+        assert!(store.incoming_blob(&digest).is_none());
+        let mut ingest = store.begin_blob(100).unwrap();
         ingest.write_all(b"one ").unwrap();
-        ingest.announce(&digest);
+        ingest.publish(&digest);
         // A second copy of the same blob is not visible, and its end does not affect the first.
-        let mut other = store.ingest(100).unwrap();
-        other.announce(&digest);
+        let mut other = store.begin_blob(100).unwrap();
+        other.publish(&digest);
         drop(other);
-        let IncomingBlob { mut file, so_far } = store.arriving(&digest).unwrap();
-        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 4, whole: false });
+        let IncomingBlob { mut file, so_far } = store.incoming_blob(&digest).unwrap();
+        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 4, is_complete: false });
         ingest.write_all(b"two").unwrap();
-        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 7, whole: false });
+        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 7, is_complete: false });
         ingest.commit(Some(&digest)).unwrap();
-        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 7, whole: true });
-        assert!(store.arriving(&digest).is_none() && store.open_blob(&digest).is_ok());
+        assert_eq!(*so_far.borrow(), BlobProgress { bytes: 7, is_complete: true });
+        assert!(store.incoming_blob(&digest).is_none() && store.open_blob(&digest).is_ok());
         let mut text = String::new();
         file.read_to_string(&mut text).unwrap();
         assert_eq!(text, "one two");
@@ -181,19 +181,19 @@ mod tests {
     fn a_transfer_that_restarts_or_has_a_wrong_digest_has_failed() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
-        let digest = Digest::of(b"right");
-        let mut ingest = store.ingest(100).unwrap();
-        ingest.announce(&digest);
+        let digest = Digest::compute(b"right");
+        let mut ingest = store.begin_blob(100).unwrap();
+        ingest.publish(&digest);
         ingest.write_all(b"wr").unwrap();
-        let first = store.arriving(&digest).unwrap().so_far;
+        let first = store.incoming_blob(&digest).unwrap().so_far;
         ingest.restart().unwrap();
-        assert!(first.has_changed().is_err() && !first.borrow().whole);
-        ingest.announce(&digest);
+        assert!(first.has_changed().is_err() && !first.borrow().is_complete);
+        ingest.publish(&digest);
         ingest.write_all(b"wrong").unwrap();
-        let second = store.arriving(&digest).unwrap().so_far;
+        let second = store.incoming_blob(&digest).unwrap().so_far;
         ingest.commit(Some(&digest)).unwrap_err();
-        assert!(second.has_changed().is_err() && !second.borrow().whole);
-        assert!(store.arriving(&digest).is_none());
+        assert!(second.has_changed().is_err() && !second.borrow().is_complete);
+        assert!(store.incoming_blob(&digest).is_none());
     }
 
     #[tokio::test]
@@ -201,12 +201,12 @@ mod tests {
         for (last, right) in [(&b"right"[..], true), (&b"wrong"[..], false)] {
             let dir = tempfile::tempdir().unwrap();
             let store = Store::open(dir.path()).unwrap();
-            let digest = Digest::of(b"all right");
+            let digest = Digest::compute(b"all right");
             let wait_for_incoming = store.wait_for_incoming(&digest);
-            let mut ingest = store.ingest(100).unwrap();
+            let mut ingest = store.begin_blob(100).unwrap();
             ingest.write_all(b"all ").unwrap();
-            ingest.announce(&digest);
-            let mut follower = Follower::new(wait_for_incoming.await, Handle::current());
+            ingest.publish(&digest);
+            let mut follower = IncomingBlobReader::new(wait_for_incoming.await, Handle::current());
             let reading = tokio::task::spawn_blocking(move || {
                 let mut text = String::new();
                 follower.read_to_string(&mut text)?;

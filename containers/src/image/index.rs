@@ -10,13 +10,13 @@ use super::{Digest, Error, Image, Reference, Result};
 pub(super) struct Index {
     pub format: u32,
     pub references: BTreeMap<Reference, Digest>,
-    pub images: BTreeMap<Digest, Record>,
+    pub images: BTreeMap<Digest, ImageRecord>,
 }
 
 #[derive(Serialize, Deserialize, Clone)]
-pub(super) struct Record {
+pub(super) struct ImageRecord {
     pub config: Digest,
-    pub layers: Vec<Layer>,
+    pub layers: Vec<LayerRecord>,
     pub size: u64,
     pub created: Option<String>,
     #[serde(default)]
@@ -31,7 +31,7 @@ pub(super) struct Record {
 }
 
 #[derive(Serialize, Deserialize, Clone, Debug)]
-pub(super) struct Layer {
+pub(super) struct LayerRecord {
     /// The compressed layer; the built-in image has none.
     pub blob: Option<Digest>,
     pub diff_id: Digest,
@@ -40,12 +40,12 @@ pub(super) struct Layer {
 impl Index {
     /// The manifest digest for a reference.
     pub fn find(&self, reference: &Reference) -> Option<Digest> {
-        let named = self.references.get(reference).or_else(|| self.by_service(reference));
+        let named = self.references.get(reference).or_else(|| self.find_by_service_tag(reference));
         if let Some(digest) = named {
             return Some(digest.clone());
         }
-        let pinned = reference.by_digest(reference.digest()?.clone());
-        let has = |(_, record): &(&Digest, &Record)| record.repo_digests.contains(&pinned);
+        let pinned = reference.with_digest_only(reference.digest()?.clone());
+        let has = |(_, record): &(&Digest, &ImageRecord)| record.repo_digests.contains(&pinned);
         let by_name = |digest: &Digest| {
             self.references.iter().any(|(name, image)| image == digest && name.name() == reference.name())
         };
@@ -57,7 +57,7 @@ impl Index {
 
     /// The image for a tag that no user of this machine has assigned: the one that a service last used under
     /// it. Services name images by tag and digest, and the index lists them under both.
-    fn by_service(&self, name: &Reference) -> Option<&Digest> {
+    fn find_by_service_tag(&self, name: &Reference) -> Option<&Digest> {
         let matches_tag = |pinned: &Reference| pinned.is_tag_and_digest() && pinned.without_digest() == *name;
         let images = self.references.iter().filter(|(pinned, _)| matches_tag(pinned)).map(|(_, image)| image);
         // Earlier versions of rswarm stored several images per tag.
@@ -80,18 +80,18 @@ impl Index {
                 reference.without_digest()
             }
             // The tag belongs to another image on this machine.
-            Some(digest) => reference.by_digest(digest.clone()),
+            Some(digest) => reference.with_digest_only(digest.clone()),
             None => reference.clone(),
         }
     }
 
     /// The manifest digest for a digest, an ID or an ID prefix.
-    pub fn by_id(&self, text: &str) -> Result<Option<Digest>> {
+    pub fn find_by_id(&self, text: &str) -> Result<Option<Digest>> {
         let id = text.strip_prefix("sha256:").unwrap_or(text).to_ascii_lowercase();
         if !(4..=64).contains(&id.len()) || !id.bytes().all(|b| b.is_ascii_hexdigit()) {
             return Ok(None);
         }
-        let fits = |(digest, record): &(&Digest, &Record)| {
+        let fits = |(digest, record): &(&Digest, &ImageRecord)| {
             digest.hex().starts_with(&id) || record.config.hex().starts_with(&id)
         };
         let mut found = self.images.iter().filter(fits).map(|(digest, _)| digest);
@@ -102,7 +102,7 @@ impl Index {
     }
 
     /// Removes an image's record, or marks it for later removal while a lease exists.
-    pub fn forget(&mut self, digest: &Digest, held: bool) {
+    pub fn remove_image(&mut self, digest: &Digest, held: bool) {
         if held {
             if let Some(record) = self.images.get_mut(digest) {
                 record.condemned = true;

@@ -7,11 +7,11 @@ use std::io::{self, BufRead, BufReader, Read};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::index::{Layer, Record};
-use super::scratch::{AddLock, Ingest, is_disk_error};
+use super::index::{ImageRecord, LayerRecord};
+use super::scratch::{AddLock, BlobWriter, is_disk_error};
 use super::tarball::{Kind, Reader};
 use super::unpack::{Compression, decompress, describe_error};
-use super::{Digest, Error, Image, IoContext, Platform, Reference, Result, Store, config, rejected};
+use super::{Digest, Error, Image, IoContext, Platform, Reference, Result, Store, config, rejected_error};
 
 /// The maximum number of blobs and links in an archive.
 const FILES_MAX: usize = 20_000;
@@ -19,11 +19,11 @@ const FILES_MAX: usize = 20_000;
 const IMAGES_MAX: usize = 1000;
 /// The number of threads that unpack layers. More gain nothing, because the disk and decompression are the
 /// limit.
-pub(super) const UNPACKERS: usize = 4;
+pub(super) const UNPACK_THREADS: usize = 4;
 
 /// An image that was loaded from an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Loaded {
+pub struct LoadedImage {
     /// The image.
     pub image: Image,
     /// The names that the archive gives the image; empty if none.
@@ -60,7 +60,8 @@ pub(super) struct Manifest {
 
 impl Manifest {
     pub fn parse(what: &str, bytes: &[u8]) -> Result<Self> {
-        serde_json::from_slice(bytes).or_else(|error| rejected(what, format!("invalid manifest: {error}")))
+        serde_json::from_slice(bytes)
+            .or_else(|error| rejected_error(what, format!("invalid manifest: {error}")))
     }
 
     /// The index's entry for a platform.
@@ -69,12 +70,13 @@ impl Manifest {
         let real =
             |entry: &&Descriptor| entry.platform.as_ref().is_none_or(|platform| platform.os != "unknown");
         let offers: Vec<&Descriptor> = self.manifests.iter().filter(real).collect();
-        let fit = |entry: &&&Descriptor| entry.platform.as_ref().and_then(|offered| wanted.fit(offered));
+        let fit =
+            |entry: &&&Descriptor| entry.platform.as_ref().and_then(|offered| wanted.match_rank(offered));
         let best = offers.iter().filter(|entry| fit(entry).is_some()).min_by_key(fit);
         match (best, &offers[..]) {
             (Some(best), _) => Ok(best),
             (None, [only]) if only.platform.is_none() => Ok(only),
-            (None, []) => rejected(
+            (None, []) => rejected_error(
                 what,
                 "the manifest lists no images; if it uses Docker's deprecated schema 1, push the image again",
             ),
@@ -82,26 +84,26 @@ impl Manifest {
                 let platform = |entry: &&Descriptor| entry.platform.clone().unwrap_or_default().to_string();
                 let offered: Vec<String> = offers.iter().map(platform).take(20).collect();
                 let why = format!("no matching manifest for {wanted} (available: {})", offered.join(", "));
-                rejected(what, why)
+                rejected_error(what, why)
             }
         }
     }
 }
 
 /// The media types of manifests and indexes. Index entries of other types are not images.
-const MANIFESTS: [&str; 4] = [
+const MANIFEST_MEDIA_TYPES: [&str; 4] = [
     "application/vnd.oci.image.manifest.v1+json",
     "application/vnd.oci.image.index.v1+json",
     "application/vnd.docker.distribution.manifest.v2+json",
     "application/vnd.docker.distribution.manifest.list.v2+json",
 ];
 
-const SAVED: &str = "manifest.json of the archive";
+const DOCKER_MANIFEST_LABEL: &str = "manifest.json of the archive";
 
 /// An image in Docker's own archive format.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Saved {
+struct DockerArchiveImage {
     config: String,
     #[serde(default)]
     repo_tags: Option<Vec<String>>,
@@ -111,14 +113,14 @@ struct Saved {
 
 /// The files of an archive, by path. They are already in the store, but belong to no image yet.
 #[derive(Default)]
-struct Contents {
+struct ArchiveContents {
     files: BTreeMap<String, (Digest, u64)>,
     links: BTreeMap<String, String>,
 }
 
-impl Contents {
+impl ArchiveContents {
     fn find(&self, path: &str) -> Option<&(Digest, u64)> {
-        let path = normalize("", path)?;
+        let path = normalize_path("", path)?;
         // Links to links do not occur in archives.
         self.files.get(&path).or_else(|| self.files.get(self.links.get(&path)?))
     }
@@ -132,19 +134,19 @@ impl Store {
     /// # Errors
     /// [`Error::Refused`] if the archive is damaged, malicious, or holds no image for this machine. No part
     /// of it is then in the store.
-    pub fn load(&self, archive: impl Read) -> Result<Vec<Loaded>> {
-        let adding = self.adding()?;
+    pub fn load(&self, archive: impl Read) -> Result<Vec<LoadedImage>> {
+        let adding = self.acquire_add_lock()?;
         let loaded = self.load_all(archive, &adding);
         drop(adding);
         // Removes files of the archive that belong to no image.
-        let swept = self.sweep();
+        let swept = self.sweep_unreferenced();
         let loaded = loaded?;
         swept?;
         Ok(loaded)
     }
 
-    fn load_all(&self, archive: impl Read, adding: &AddLock) -> Result<Vec<Loaded>> {
-        let contents = self.spool(archive)?;
+    fn load_all(&self, archive: impl Read, adding: &AddLock) -> Result<Vec<LoadedImage>> {
+        let contents = self.ingest_archive(archive)?;
         let images = match (contents.find("manifest.json"), contents.find("oci-layout")) {
             // If the archive has both formats, the OCI one is used, because it keeps the images' manifests,
             // and so their digests.
@@ -156,43 +158,43 @@ impl Store {
             (None, _) => self.oci_images(&contents)?,
         };
         if images.is_empty() {
-            return rejected("the archive", "no images found");
+            return rejected_error("the archive", "no images found");
         }
         let mut loaded = Vec::new();
         for (manifest, references) in images {
-            let record = self.complete(&manifest, adding)?;
+            let record = self.verify_and_unpack(&manifest, adding)?;
             loaded.push((manifest, record, references));
         }
         // The images get their names only once all of them are complete.
-        let enter = |(manifest, record, references): (Digest, Record, Vec<Reference>)| {
-            Ok(Loaded { image: self.enter(&manifest, record, &references, None)?, references })
+        let enter = |(manifest, record, references): (Digest, ImageRecord, Vec<Reference>)| {
+            Ok(LoadedImage { image: self.register_image(&manifest, record, &references, None)?, references })
         };
         loaded.into_iter().map(enter).collect()
     }
 
     /// Stores all files of the archive as blobs.
-    fn spool(&self, archive: impl Read) -> Result<Contents> {
+    fn ingest_archive(&self, archive: impl Read) -> Result<ArchiveContents> {
         const WHAT: &str = "the archive";
         let mut archive = BufReader::with_capacity(1 << 17, archive);
-        let magic = archive.fill_buf().or_else(|error| rejected(WHAT, error.to_string()))?;
+        let magic = archive.fill_buf().or_else(|error| rejected_error(WHAT, error.to_string()))?;
         if magic.is_empty() {
-            return rejected(WHAT, "it is empty");
+            return rejected_error(WHAT, "it is empty");
         }
-        let archive = decompress(archive).or_else(|error| rejected(WHAT, describe_error(&error)))?;
+        let archive = decompress(archive).or_else(|error| rejected_error(WHAT, describe_error(&error)))?;
         let mut reader = Reader::new(archive.take(self.inner.limits.archive_bytes));
-        let mut contents = Contents::default();
+        let mut contents = ArchiveContents::default();
         let read = |error: io::Error| Error::Refused { what: WHAT.into(), why: describe_error(&error) };
         while let Some(entry) = reader.next().map_err(read)? {
             if contents.files.len() + contents.links.len() >= FILES_MAX {
-                return rejected(WHAT, format!("too many files (maximum {FILES_MAX})"));
+                return rejected_error(WHAT, format!("too many files (maximum {FILES_MAX})"));
             }
-            let Some(path) = std::str::from_utf8(&entry.path).ok().and_then(|path| normalize("", path))
+            let Some(path) = std::str::from_utf8(&entry.path).ok().and_then(|path| normalize_path("", path))
             else {
-                return rejected(WHAT, format!("entry `{}` points outside the archive", entry.name()));
+                return rejected_error(WHAT, format!("entry `{}` points outside the archive", entry.name()));
             };
             match entry.kind {
                 Kind::File => {
-                    let mut blob = self.ingest(self.inner.limits.blob_bytes)?;
+                    let mut blob = self.begin_blob(self.inner.limits.blob_bytes)?;
                     copy(&mut reader, &mut blob, &path)?;
                     let promised = path
                         .strip_prefix("blobs/sha256/")
@@ -207,7 +209,7 @@ impl Store {
                         ""
                     };
                     if let Some(target) =
-                        std::str::from_utf8(&entry.link).ok().and_then(|link| normalize(from, link))
+                        std::str::from_utf8(&entry.link).ok().and_then(|link| normalize_path(from, link))
                     {
                         contents.links.insert(path, target);
                     }
@@ -222,12 +224,13 @@ impl Store {
     fn named_by_docker(
         &self,
         mut images: Vec<(Digest, Vec<Reference>)>,
-        contents: &Contents,
+        contents: &ArchiveContents,
     ) -> Result<Vec<(Digest, Vec<Reference>)>> {
-        for Saved { config, repo_tags, .. } in self.saved(contents)? {
+        for DockerArchiveImage { config, repo_tags, .. } in self.read_docker_manifest(contents)? {
             let Some((config, _)) = contents.find(&config) else { continue };
             for (manifest, references) in &mut images {
-                let parsed = Manifest::parse("a manifest of the archive", &self.document(manifest)?)?;
+                let parsed =
+                    Manifest::parse("a manifest of the archive", &self.read_verified_blob(manifest)?)?;
                 if parsed.config.is_some_and(|own| own.digest == *config) {
                     let names: Vec<Reference> =
                         repo_tags.iter().flatten().map(|tag| tag.parse()).collect::<Result<_, _>>()?;
@@ -240,30 +243,31 @@ impl Store {
         Ok(images)
     }
 
-    fn saved(&self, contents: &Contents) -> Result<Vec<Saved>> {
+    fn read_docker_manifest(&self, contents: &ArchiveContents) -> Result<Vec<DockerArchiveImage>> {
         let Some((digest, _)) = contents.find("manifest.json") else { return Ok(Vec::new()) };
-        let saved: Vec<Saved> = match serde_json::from_slice(&self.document(digest)?) {
+        let saved: Vec<DockerArchiveImage> = match serde_json::from_slice(&self.read_verified_blob(digest)?) {
             Ok(saved) => saved,
-            Err(error) => return rejected(SAVED, error.to_string()),
+            Err(error) => return rejected_error(DOCKER_MANIFEST_LABEL, error.to_string()),
         };
         if saved.len() > IMAGES_MAX {
-            return rejected(SAVED, format!("too many images (maximum {IMAGES_MAX})"));
+            return rejected_error(DOCKER_MANIFEST_LABEL, format!("too many images (maximum {IMAGES_MAX})"));
         }
         Ok(saved)
     }
 
-    fn docker_images(&self, contents: &Contents) -> Result<Vec<(Digest, Vec<Reference>)>> {
+    fn docker_images(&self, contents: &ArchiveContents) -> Result<Vec<(Digest, Vec<Reference>)>> {
         let missing = |path: &str| Error::Refused {
-            what: SAVED.into(),
+            what: DOCKER_MANIFEST_LABEL.into(),
             why: format!("`{path}` is not in the archive"),
         };
         let mut images = Vec::new();
-        for Saved { config, repo_tags, layers } in self.saved(contents)? {
+        for DockerArchiveImage { config, repo_tags, layers } in self.read_docker_manifest(contents)? {
             let (config_digest, config_size) = contents.find(&config).ok_or_else(|| missing(&config))?;
             let mut descriptors = Vec::new();
             for path in layers.unwrap_or_default() {
                 let (digest, size) = contents.find(&path).ok_or_else(|| missing(&path))?;
-                let media_type = format!("application/vnd.oci.image.layer.v1.tar{}", self.suffix(digest)?);
+                let media_type =
+                    format!("application/vnd.oci.image.layer.v1.tar{}", self.media_type_suffix(digest)?);
                 descriptors.push(json!({"mediaType": media_type, "digest": digest, "size": size}));
             }
             let manifest = self.put_manifest((config_digest, *config_size), &descriptors)?;
@@ -291,31 +295,32 @@ impl Store {
     }
 
     /// The suffix of a layer's media type, detected from its magic bytes.
-    fn suffix(&self, blob: &Digest) -> Result<&'static str> {
+    fn media_type_suffix(&self, blob: &Digest) -> Result<&'static str> {
         let mut magic = Vec::new();
         self.open_blob(blob)?.take(4).read_to_end(&mut magic).io_context(|| format!("read blob {blob}"))?;
-        Ok(match Compression::of(&magic) {
+        Ok(match Compression::detect(&magic) {
             Compression::Gzip => "+gzip",
             Compression::Zstd => "+zstd",
             Compression::None | Compression::Unsupported => "",
         })
     }
 
-    fn oci_images(&self, contents: &Contents) -> Result<Vec<(Digest, Vec<Reference>)>> {
+    fn oci_images(&self, contents: &ArchiveContents) -> Result<Vec<(Digest, Vec<Reference>)>> {
         let Some((digest, _)) = contents.find("index.json") else {
             let why = "it is neither a docker archive (no manifest.json) nor an OCI layout (no index.json)";
-            return rejected("the archive", why);
+            return rejected_error("the archive", why);
         };
         let what = "index.json of the archive";
-        let index = Manifest::parse(what, &self.document(digest)?)?;
+        let index = Manifest::parse(what, &self.read_verified_blob(digest)?)?;
         if index.manifests.len() > IMAGES_MAX {
-            return rejected(what, format!("too many images (maximum {IMAGES_MAX})"));
+            return rejected_error(what, format!("too many images (maximum {IMAGES_MAX})"));
         }
         let mut images: Vec<(Digest, Vec<Reference>)> = Vec::new();
-        let (several, ours) = (index.manifests.len() > 1, Platform::ours());
+        let (several, ours) = (index.manifests.len() > 1, Platform::host());
         for entry in &index.manifests {
             // If the index has images for several platforms, only this machine's are loaded.
-            if several && entry.platform.as_ref().is_some_and(|platform| ours.fit(platform).is_none()) {
+            if several && entry.platform.as_ref().is_some_and(|platform| ours.match_rank(platform).is_none())
+            {
                 continue;
             }
             // Signatures, SBOMs and other artifacts may accompany the image.
@@ -323,7 +328,7 @@ impl Store {
                 continue;
             }
             let reference = entry.annotations.as_ref().and_then(name);
-            let manifest = self.follow(entry)?;
+            let manifest = self.resolve_platform_manifest(entry)?;
             match images.iter_mut().find(|(digest, _)| *digest == manifest) {
                 Some((_, references)) => references.extend(reference),
                 None => images.push((manifest, reference.into_iter().collect())),
@@ -337,7 +342,7 @@ impl Store {
 
     /// Whether an index entry refers to an image or to an index of images.
     fn is_image(&self, entry: &Descriptor) -> Result<bool> {
-        if !entry.media_type.is_empty() && !MANIFESTS.contains(&&*entry.media_type) {
+        if !entry.media_type.is_empty() && !MANIFEST_MEDIA_TYPES.contains(&&*entry.media_type) {
             return Ok(false);
         }
         if !self.has_blob(&entry.digest) {
@@ -345,7 +350,7 @@ impl Store {
             return Ok(true);
         }
         let manifest =
-            Manifest::parse(&format!("manifest {}", entry.digest), &self.document(&entry.digest)?)?;
+            Manifest::parse(&format!("manifest {}", entry.digest), &self.read_verified_blob(&entry.digest)?)?;
         // Signatures differ from images only in the media types of their layers.
         Ok(manifest
             .layers
@@ -354,58 +359,58 @@ impl Store {
     }
 
     /// Resolves an index entry to the manifest for this platform, through at most one nested index.
-    fn follow(&self, entry: &Descriptor) -> Result<Digest> {
+    fn resolve_platform_manifest(&self, entry: &Descriptor) -> Result<Digest> {
         let what = format!("manifest {}", entry.digest);
         if !self.has_blob(&entry.digest) {
-            return rejected(what, "not found in the archive");
+            return rejected_error(what, "not found in the archive");
         }
-        let manifest = Manifest::parse(&what, &self.document(&entry.digest)?)?;
+        let manifest = Manifest::parse(&what, &self.read_verified_blob(&entry.digest)?)?;
         match manifest.config {
             Some(_) => Ok(entry.digest.clone()),
-            None => Ok(manifest.for_platform(&what, &Platform::ours())?.digest.clone()),
+            None => Ok(manifest.for_platform(&what, &Platform::host())?.digest.clone()),
         }
     }
 
     /// Checks that all blobs of an image are present, and unpacks its layers.
-    pub(super) fn complete(&self, manifest: &Digest, _adding: &AddLock) -> Result<Record> {
+    pub(super) fn verify_and_unpack(&self, manifest: &Digest, _adding: &AddLock) -> Result<ImageRecord> {
         let what = format!("manifest {manifest}");
         if !self.has_blob(manifest) {
-            return rejected(what, "it is missing");
+            return rejected_error(what, "it is missing");
         }
-        let parsed = Manifest::parse(&what, &self.document(manifest)?)?;
-        let (record, layers) = self.describe(&what, &parsed)?;
-        unpack_all(self, &distinct(layers, Clone::clone))?;
+        let parsed = Manifest::parse(&what, &self.read_verified_blob(manifest)?)?;
+        let (record, layers) = self.build_record(&what, &parsed)?;
+        unpack_all(self, &dedup_layers(layers, Clone::clone))?;
         Ok(record)
     }
 
     /// The record of an image, and for each layer its blob and the digest of its unpacked content.
-    pub(super) fn describe(
+    pub(super) fn build_record(
         &self,
         what: &str,
         manifest: &Manifest,
-    ) -> Result<(Record, Vec<(Digest, Digest)>)> {
-        let Some(config) = &manifest.config else { return rejected(what, "not an image manifest") };
+    ) -> Result<(ImageRecord, Vec<(Digest, Digest)>)> {
+        let Some(config) = &manifest.config else { return rejected_error(what, "not an image manifest") };
         for blob in manifest.layers.iter().chain([config]) {
             if !self.has_blob(&blob.digest) {
-                return rejected(what, format!("blob {} is missing", blob.digest));
+                return rejected_error(what, format!("blob {} is missing", blob.digest));
             }
         }
-        let (details, diff_ids) = config::parse(&config.digest, &self.document(&config.digest)?)?;
+        let (details, diff_ids) = config::parse(&config.digest, &self.read_verified_blob(&config.digest)?)?;
         if diff_ids.len() != manifest.layers.len() {
             let why = format!(
                 "the manifest has {} layers, but the image configuration has {}",
                 manifest.layers.len(),
                 diff_ids.len()
             );
-            return rejected(what, why);
+            return rejected_error(what, why);
         }
         let layers: Vec<(Digest, Digest)> =
             manifest.layers.iter().map(|layer| layer.digest.clone()).zip(diff_ids).collect();
-        let record = Record {
+        let record = ImageRecord {
             config: config.digest.clone(),
             layers: layers
                 .iter()
-                .map(|(blob, diff_id)| Layer { blob: Some(blob.clone()), diff_id: diff_id.clone() })
+                .map(|(blob, diff_id)| LayerRecord { blob: Some(blob.clone()), diff_id: diff_id.clone() })
                 .collect(),
             size: manifest.layers.iter().chain([config]).fold(0, |sum, blob| sum.saturating_add(blob.size)),
             created: details.created,
@@ -435,7 +440,7 @@ fn unpack_all(store: &Store, layers: &[(Digest, Digest)]) -> Result<()> {
         Ok(())
     };
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..UNPACKERS.min(layers.len())).map(|_| scope.spawn(work)).collect();
+        let threads: Vec<_> = (0..UNPACK_THREADS.min(layers.len())).map(|_| scope.spawn(work)).collect();
         let results: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
         results.into_iter().try_for_each(|result| match result {
             Ok(result) => result,
@@ -445,7 +450,7 @@ fn unpack_all(store: &Store, layers: &[(Digest, Digest)]) -> Result<()> {
 }
 
 /// Removes duplicates: images often repeat the empty layer.
-pub(super) fn distinct<T>(
+pub(super) fn dedup_layers<T>(
     layers: impl IntoIterator<Item = T>,
     key: impl Fn(&T) -> (Digest, Digest),
 ) -> Vec<T> {
@@ -454,16 +459,16 @@ pub(super) fn distinct<T>(
 }
 
 /// Copies one file of an archive into a blob. The blob limits the file's size.
-fn copy(from: &mut impl Read, blob: &mut Ingest, path: &str) -> Result<()> {
+fn copy(from: &mut impl Read, blob: &mut BlobWriter, path: &str) -> Result<()> {
     match io::copy(from, blob) {
         Ok(_) => Ok(()),
         Err(error) if is_disk_error(&error) => Err(error).io_context(|| format!("store `{path}`")),
-        Err(error) => rejected(format!("`{path}` in the archive"), describe_error(&error)),
+        Err(error) => rejected_error(format!("`{path}` in the archive"), describe_error(&error)),
     }
 }
 
 /// Resolves `path` relative to `directory`, without `.` and `..`; `None` if it leads outside.
-fn normalize(directory: &str, path: &str) -> Option<String> {
+fn normalize_path(directory: &str, path: &str) -> Option<String> {
     let mut parts: Vec<&str> = directory.split('/').filter(|part| !part.is_empty()).collect();
     for part in path.split('/') {
         match part {
@@ -483,14 +488,14 @@ mod tests {
     fn a_manifest_in_the_old_format_is_refused_with_the_cure() {
         let old = br#"{"schemaVersion":1,"name":"x","fsLayers":[{"blobSum":"sha256:0"}]}"#;
         let manifest = Manifest::parse("manifest", old).unwrap();
-        let error = manifest.for_platform("image `x`", &Platform::ours()).unwrap_err().to_string();
+        let error = manifest.for_platform("image `x`", &Platform::host()).unwrap_err().to_string();
         assert!(error.contains("schema 1, push the image again"), "{error}");
     }
 
     #[test]
     fn paths_in_archives_are_normalised_or_refused() {
-        assert_eq!(normalize("", "./a//b").as_deref(), Some("a/b"));
-        assert_eq!(normalize("x/y", "../z/layer.tar").as_deref(), Some("x/z/layer.tar"));
-        assert_eq!(normalize("", "../a"), None);
+        assert_eq!(normalize_path("", "./a//b").as_deref(), Some("a/b"));
+        assert_eq!(normalize_path("x/y", "../z/layer.tar").as_deref(), Some("x/z/layer.tar"));
+        assert_eq!(normalize_path("", "../a"), None);
     }
 }

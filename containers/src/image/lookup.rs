@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use rswarm_control::model;
 
-use super::pull::{Source, Workers};
+use super::pull::{BlockingWorkers, PullSource};
 use super::registry::RequestError;
-use super::{Digest, Reference, Registries, Store};
+use super::{Digest, Reference, RegistrySettings, Store};
 
 /// The timeouts for resolving a reference at a registry and at a mirror. After a timeout, the next host is tried.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,7 +39,7 @@ pub struct ResolvedImage {
 #[error("{error_message}")]
 pub struct NotFound {
     /// The registry responded that the image does not exist.
-    pub lacks: bool,
+    pub is_confirmed_missing: bool,
     /// The error, with the registry's own message.
     pub error_message: String,
 }
@@ -62,7 +62,7 @@ impl UnresponsiveHosts {
     }
 
     /// Records a host's failure, if it took long.
-    pub(super) fn failed(&self, host: &str, waited: Duration, error_message: &str) {
+    pub(super) fn record_failure(&self, host: &str, waited: Duration, error_message: &str) {
         let mut unresponsive = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if waited >= SLOW_FAILURE_THRESHOLD && unresponsive.len() < UNRESPONSIVE_MAX {
             unresponsive.insert(host.to_owned(), (Instant::now(), error_message.to_owned()));
@@ -81,10 +81,10 @@ impl Store {
     ///
     /// # Errors
     /// [`NotFound`] if the registry does not have the image, denies access, or times out.
-    pub fn look_up<'a>(
+    pub fn resolve_remote<'a>(
         &'a self,
         reference: &'a Reference,
-        registries: &'a Registries,
+        registries: &'a RegistrySettings,
     ) -> BoxFuture<'a, Result<ResolvedImage, NotFound>> {
         // Boxed, so that the future is compiled once here instead of in every crate that awaits it.
         Box::pin(self.look_up_at_any(reference, registries))
@@ -93,14 +93,15 @@ impl Store {
     async fn look_up_at_any(
         &self,
         reference: &Reference,
-        registries: &Registries,
+        registries: &RegistrySettings,
     ) -> Result<ResolvedImage, NotFound> {
-        let hosts = registries.hosts(reference.registry());
-        let mut why = NotFound { lacks: false, error_message: "no registry was contacted".into() };
+        let hosts = registries.candidate_hosts(reference.registry());
+        let mut why =
+            NotFound { is_confirmed_missing: false, error_message: "no registry was contacted".into() };
         for host in &hosts {
             let is_mirror = host != reference.registry();
-            if let Some(error_message) = registries.unresponsive.error_message(host) {
-                why = NotFound { lacks: false, error_message };
+            if let Some(error_message) = registries.unresponsive_hosts.error_message(host) {
+                why = NotFound { is_confirmed_missing: false, error_message };
                 continue;
             }
             match self
@@ -124,32 +125,37 @@ impl Store {
         &self,
         host: &str,
         reference: &Reference,
-        registries: &Registries,
+        registries: &RegistrySettings,
         timeout: Duration,
     ) -> Result<ResolvedImage, NotFound> {
-        let workers = Workers::default();
+        let workers = BlockingWorkers::default();
         let request = async {
-            let source = Source::connect(self, host, reference, registries, &workers).await;
-            let source =
-                source.map_err(|error| NotFound { lacks: false, error_message: error.to_string() })?;
+            let source = PullSource::connect(self, host, reference, registries, &workers).await;
+            let source = source.map_err(|error| NotFound {
+                is_confirmed_missing: false,
+                error_message: error.to_string(),
+            })?;
             match source.remote.digest(&source.name()).await {
                 Ok(digest) => Ok((source, digest)),
                 Err(request_error) => {
                     let lacks = matches!(request_error, RequestError::Status { status: 404, .. });
-                    Err(NotFound { lacks, error_message: source.failed(&request_error).to_string() })
+                    Err(NotFound {
+                        is_confirmed_missing: lacks,
+                        error_message: source.handle_request_error(&request_error).to_string(),
+                    })
                 }
             }
         };
         let Ok(response) = tokio::time::timeout(timeout, request).await else {
-            let (name, seconds) = (reference.familiar(), timeout.as_secs());
+            let (name, seconds) = (reference.familiar_string(), timeout.as_secs());
             let error_message = format!("timed out after {seconds} s resolving `{name}` at {host}");
-            registries.unresponsive.failed(host, timeout, &error_message);
-            return Err(NotFound { lacks: false, error_message });
+            registries.unresponsive_hosts.record_failure(host, timeout, &error_message);
+            return Err(NotFound { is_confirmed_missing: false, error_message });
         };
         let (source, digest) = response?;
-        registries.unresponsive.record_success(host);
+        registries.unresponsive_hosts.record_success(host);
         // Without the platform list, each node checks whether it can run the image.
-        let platforms = tokio::time::timeout(PLATFORMS_TIMEOUT, source.platforms(&digest)).await;
+        let platforms = tokio::time::timeout(PLATFORMS_TIMEOUT, source.fetch_platforms(&digest)).await;
         let platforms = platforms.ok().and_then(Result::ok).unwrap_or_default();
         Ok(ResolvedImage { digest, platforms, host: host.to_owned() })
     }
@@ -162,8 +168,8 @@ mod tests {
     #[test]
     fn only_a_registry_that_failed_slowly_is_not_asked_again() {
         let unresponsive = UnresponsiveHosts::default();
-        unresponsive.failed("fast", Duration::from_millis(3), "refused");
-        unresponsive.failed("slow", RESOLVE_TIMEOUT, "it does not answer");
+        unresponsive.record_failure("fast", Duration::from_millis(3), "refused");
+        unresponsive.record_failure("slow", RESOLVE_TIMEOUT, "it does not answer");
         assert_eq!(unresponsive.error_message("fast"), None);
         assert!(
             unresponsive

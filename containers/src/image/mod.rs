@@ -29,25 +29,25 @@ mod scratch;
 mod store;
 mod unpack;
 
-pub use builtin::{BUILTIN, is_builtin};
-pub use collect::{Pruned, Swept};
+pub use builtin::{BUILTIN_IMAGE, is_builtin};
+pub use collect::{PruneResult, SweepResult};
 pub use config::{Healthcheck, ImageConfig};
 pub use credentials::{Credentials, find as find_credentials};
 pub use digest::Digest;
-pub use evict::Evictable;
+pub use evict::EvictableImage;
 pub use incoming::{BlobProgress, IncomingBlob};
-pub use load::Loaded;
+pub use load::LoadedImage;
 pub use lookup::{NotFound, ResolvedImage, UnresponsiveHosts};
 pub use peers::{BlobPeers, ChunkStream, DownloadPermit, NodeAddress};
 pub use platform::{NotAPlatform, Platform};
-pub use pull::Progress;
-pub use push::Pushed;
+pub use pull::PullProgress;
+pub use push::PushResult;
 pub use reference::{Reference, ReferenceError};
-pub use registries::Registries;
+pub use registries::RegistrySettings;
 pub use retained::ServiceImage;
 use rswarm_system::{platform, tarball};
-pub use save::{Details, LayerDetails};
-pub use store::{Image, Limits, Store, StoredImage};
+pub use save::{ImageDetails, LayerDetails};
+pub use store::{Image, SizeLimits, Store, StoredImage};
 pub use unpack::describe_error;
 
 use std::io;
@@ -101,6 +101,6 @@ impl<T, E: Into<io::Error>> IoContext<T> for std::result::Result<T, E> {
     }
 }
 
-fn rejected<T>(what: impl Into<String>, why: impl Into<String>) -> Result<T> {
+fn rejected_error<T>(what: impl Into<String>, why: impl Into<String>) -> Result<T> {
     Err(Error::Refused { what: what.into(), why: why.into() })
 }

@@ -12,13 +12,13 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 
-use super::pull::{Progress, Report, Workers};
+use super::pull::{BlockingWorkers, ProgressCallback, PullProgress};
 use super::scratch::is_disk_error;
 use super::store::DOCUMENT_MAX;
 use super::{Digest, IoContext, Result, Store};
 
 /// How long a peer that sent corrupt data is avoided.
-const AVOID_DURATION: Duration = Duration::from_secs(600);
+const BAD_PEER_BACKOFF: Duration = Duration::from_secs(600);
 /// The maximum number of avoided nodes that are tracked.
 const AVOIDED_MAX: usize = 1000;
 /// How long to wait for a download permit while other nodes fetch a blob: the base timeout, plus the time that the
@@ -28,7 +28,7 @@ const DOWNLOAD_RATE_MIN: u64 = 1 << 20;
 /// A transfer is aborted if the peer sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many permits are requested while none of the suggested peers can send the blob.
-const PERMIT_ATTEMPTS: usize = 4;
+const MAX_PERMIT_ATTEMPTS: usize = 4;
 
 /// The connections to other nodes.
 pub trait BlobPeers: Send + Sync + 'static {
@@ -56,9 +56,9 @@ pub type ChunkStream = BoxStream<'static, io::Result<Bytes>>;
 /// This node's permit to download a blob. Dropping it releases the permit.
 pub struct DownloadPermit {
     /// Nodes that have the blob, in the order in which they should be tried.
-    pub holders: Vec<NodeAddress>,
-    coming: Option<Box<dyn FnOnce() + Send + Sync>>,
-    fetched: Box<dyn FnOnce() + Send + Sync>,
+    pub source_nodes: Vec<NodeAddress>,
+    on_first_bytes: Option<Box<dyn FnOnce() + Send + Sync>>,
+    on_fetched: Box<dyn FnOnce() + Send + Sync>,
 }
 
 impl DownloadPermit {
@@ -70,19 +70,23 @@ impl DownloadPermit {
         coming: impl FnOnce() + Send + Sync + 'static,
         fetched: impl FnOnce(H) + Send + Sync + 'static,
     ) -> Self {
-        Self { holders, coming: Some(Box::new(coming)), fetched: Box::new(move || fetched(held)) }
+        Self {
+            source_nodes: holders,
+            on_first_bytes: Some(Box::new(coming)),
+            on_fetched: Box::new(move || fetched(held)),
+        }
     }
 
     /// Reports that the first bytes have arrived and can be read from the store. Only the first call has an
     /// effect.
-    pub(super) fn coming(&mut self) {
-        if let Some(coming) = self.coming.take() {
+    pub(super) fn notify_first_bytes(&mut self) {
+        if let Some(coming) = self.on_first_bytes.take() {
             coming();
         }
     }
 
-    pub(super) fn fetched(self) {
-        (self.fetched)();
+    pub(super) fn notify_fetched(self) {
+        (self.on_fetched)();
     }
 }
 
@@ -96,8 +100,8 @@ pub(super) enum PeerFetch {
 
 /// Fetches blobs from peers, and tracks which peers to avoid.
 pub(super) struct PeerFetcher {
-    neighbours: Arc<dyn BlobPeers>,
-    avoided: Mutex<BTreeMap<String, Instant>>,
+    peers: Arc<dyn BlobPeers>,
+    bad_peers: Mutex<BTreeMap<String, Instant>>,
 }
 
 /// The reason why a node did not send a blob.
@@ -110,41 +114,40 @@ enum PeerError {
 
 impl PeerFetcher {
     pub fn new(neighbours: Arc<dyn BlobPeers>) -> Self {
-        Self { neighbours, avoided: Mutex::default() }
+        Self { peers: neighbours, bad_peers: Mutex::default() }
     }
 
     /// Copies a blob of `size` bytes, or a document of unknown size, into the store.
     pub async fn fetch_blob(
         &self,
         store: &Store,
-        workers: &Workers,
+        workers: &BlockingWorkers,
         digest: &Digest,
         size: Option<u64>,
-        report: Option<Report<'_>>,
+        report: Option<ProgressCallback<'_>>,
     ) -> Result<PeerFetch> {
         if store.has_blob(digest) {
             return Ok(PeerFetch::Here);
         }
-        let mut except = self.avoided();
-        for _ in 0..PERMIT_ATTEMPTS {
-            let Some(mut permit) = with_permit_timeout(size, self.neighbours.turn(digest, &except)).await
-            else {
+        let mut except = self.bad_peers();
+        for _ in 0..MAX_PERMIT_ATTEMPTS {
+            let Some(mut permit) = with_permit_timeout(size, self.peers.turn(digest, &except)).await else {
                 break;
             };
             // Another pull on this node may have fetched the blob meanwhile.
             if store.has_blob(digest) {
-                permit.fetched();
+                permit.notify_fetched();
                 return Ok(PeerFetch::Here);
             }
-            if permit.holders.is_empty() {
+            if permit.source_nodes.is_empty() {
                 return Ok(PeerFetch::Not(Some(permit)));
             }
-            for peer in std::mem::take(&mut permit.holders) {
+            for peer in std::mem::take(&mut permit.source_nodes) {
                 let node = &peer.0;
                 match self.fetch_from_peer(store, workers, &peer, &mut permit, digest, (size, report)).await?
                 {
                     Ok(()) => {
-                        permit.fetched();
+                        permit.notify_fetched();
                         return Ok(PeerFetch::Here);
                     }
                     Err(PeerError::Unavailable(error)) => {
@@ -152,7 +155,7 @@ impl PeerFetcher {
                     }
                     Err(PeerError::Corrupt(what)) => {
                         tracing::warn!(node, %digest, what, "peer sent a corrupt blob; no longer fetching from it");
-                        self.avoid(node);
+                        self.mark_bad_peer(node);
                     }
                 }
                 except.insert(node.clone());
@@ -164,14 +167,14 @@ impl PeerFetcher {
     async fn fetch_from_peer(
         &self,
         store: &Store,
-        workers: &Workers,
+        workers: &BlockingWorkers,
         peer: &NodeAddress,
         permit: &mut DownloadPermit,
         digest: &Digest,
-        (size, report): (Option<u64>, Option<Report<'_>>),
+        (size, report): (Option<u64>, Option<ProgressCallback<'_>>),
     ) -> Result<Result<(), PeerError>> {
-        let mut ingest = store.ingest(size.unwrap_or(DOCUMENT_MAX))?;
-        let opened = with_idle_timeout(self.neighbours.fetch(peer, digest)).await;
+        let mut ingest = store.begin_blob(size.unwrap_or(DOCUMENT_MAX))?;
+        let opened = with_idle_timeout(self.peers.fetch(peer, digest)).await;
         let mut chunks = match opened {
             Ok(chunks) => chunks,
             Err(error) => return Ok(Err(PeerError::Unavailable(error))),
@@ -192,8 +195,8 @@ impl PeerFetcher {
             since = Instant::now();
             match ingest.write_all(&chunk) {
                 Ok(()) => {
-                    ingest.announce(digest);
-                    permit.coming();
+                    ingest.publish(digest);
+                    permit.notify_first_bytes();
                 }
                 Err(error) if is_disk_error(&error) => {
                     return Err(error).io_context(|| format!("store blob {digest}"));
@@ -201,7 +204,7 @@ impl PeerFetcher {
                 Err(error) => return Ok(Err(PeerError::Corrupt(error.to_string()))),
             }
             if let (Some(report), Some(total)) = (report, size) {
-                report(Progress::Downloading { layer: digest.clone(), done: ingest.size(), total });
+                report(PullProgress::Downloading { layer: digest.clone(), done: ingest.size(), total });
             }
         }
         let expected = digest.clone();
@@ -212,14 +215,14 @@ impl PeerFetcher {
         }
     }
 
-    fn avoided(&self) -> BTreeSet<String> {
-        let mut avoided = self.avoided.lock().unwrap_or_else(PoisonError::into_inner);
-        avoided.retain(|_, since| since.elapsed() < AVOID_DURATION);
+    fn bad_peers(&self) -> BTreeSet<String> {
+        let mut avoided = self.bad_peers.lock().unwrap_or_else(PoisonError::into_inner);
+        avoided.retain(|_, since| since.elapsed() < BAD_PEER_BACKOFF);
         avoided.keys().cloned().collect()
     }
 
-    fn avoid(&self, node: &str) {
-        let mut avoided = self.avoided.lock().unwrap_or_else(PoisonError::into_inner);
+    fn mark_bad_peer(&self, node: &str) {
+        let mut avoided = self.bad_peers.lock().unwrap_or_else(PoisonError::into_inner);
         if avoided.len() < AVOIDED_MAX {
             avoided.insert(node.to_owned(), Instant::now());
         }

@@ -16,19 +16,20 @@ use tokio_util::task::TaskTracker;
 use rswarm_control::model;
 
 use super::backoff::Backoff;
-use super::incoming::Follower;
-use super::load::{Descriptor, Manifest, UNPACKERS, distinct};
+use super::incoming::IncomingBlobReader;
+use super::load::{Descriptor, Manifest, UNPACK_THREADS, dedup_layers};
 use super::lookup::UnresponsiveHosts;
 use super::peers::{DownloadPermit, PeerFetch, PeerFetcher};
-use super::registry::{Remote, RequestError};
-use super::scratch::{AddLock, Ingest, is_disk_error};
+use super::registry::{RepositoryClient, RequestError};
+use super::scratch::{AddLock, BlobWriter, is_disk_error};
 use super::store::DOCUMENT_MAX;
 use super::{
-    Digest, Error, Image, IoContext, Platform, Reference, Registries, Result, Store, credentials, rejected,
+    Digest, Error, Image, IoContext, Platform, Reference, RegistrySettings, Result, Store, credentials,
+    rejected_error,
 };
 
 /// The number of concurrent blob downloads, which matches Docker's default.
-pub(super) const DOWNLOADS: usize = 3;
+pub(super) const MAX_CONCURRENT_DOWNLOADS: usize = 3;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 /// How long a node waits for peers to fetch the image when the registry denies it access or is unreachable: from the
 /// start of the pull, and since a peer last sent it a blob.
@@ -40,7 +41,7 @@ const LAYERS_MAX: usize = 500;
 
 /// The progress of a pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum PullProgress {
     /// The registry has resolved the name.
     Resolved {
         /// The digest of the manifest, or of the index of manifests.
@@ -65,7 +66,7 @@ pub enum Progress {
     Ready(Digest),
 }
 
-pub(super) type Report<'a> = &'a (dyn Fn(Progress) + Send + Sync);
+pub(super) type ProgressCallback<'a> = &'a (dyn Fn(PullProgress) + Send + Sync);
 
 /// The maximum number of platforms recorded for an image.
 const PLATFORMS_MAX: usize = 32;
@@ -82,10 +83,10 @@ impl Store {
     pub async fn pull(
         &self,
         reference: &Reference,
-        registries: &Registries,
-        report: impl Fn(Progress) + Send + Sync,
+        registries: &RegistrySettings,
+        report: impl Fn(PullProgress) + Send + Sync,
     ) -> Result<Image> {
-        self.pull_for(&Platform::ours(), reference, registries, report).await
+        self.pull_for(&Platform::host(), reference, registries, report).await
     }
 
     /// Like [`Store::pull`], but for another platform, if the name has images for several.
@@ -96,8 +97,8 @@ impl Store {
         &self,
         platform: &Platform,
         reference: &Reference,
-        registries: &Registries,
-        report: impl Fn(Progress) + Send + Sync,
+        registries: &RegistrySettings,
+        report: impl Fn(PullProgress) + Send + Sync,
     ) -> Result<Image> {
         self.fetch(platform, reference, registries, false, &report).await
     }
@@ -110,8 +111,8 @@ impl Store {
         &self,
         platform: &Platform,
         reference: &Reference,
-        registries: &Registries,
-        report: impl Fn(Progress) + Send + Sync,
+        registries: &RegistrySettings,
+        report: impl Fn(PullProgress) + Send + Sync,
     ) -> Result<Image> {
         self.fetch(platform, reference, registries, true, &report).await
     }
@@ -121,9 +122,9 @@ impl Store {
         &'a self,
         platform: &'a Platform,
         reference: &'a Reference,
-        registries: &'a Registries,
+        registries: &'a RegistrySettings,
         peers_only: bool,
-        report: Report<'a>,
+        report: ProgressCallback<'a>,
     ) -> BoxFuture<'a, Result<Image>> {
         Box::pin(self.fetch_from_any(platform, reference, registries, peers_only, report))
     }
@@ -132,23 +133,23 @@ impl Store {
         &self,
         platform: &Platform,
         reference: &Reference,
-        registries: &Registries,
+        registries: &RegistrySettings,
         peers_only: bool,
-        report: Report<'_>,
+        report: ProgressCallback<'_>,
     ) -> Result<Image> {
         if super::is_builtin(reference) {
             let (store, reference) = (self.clone(), reference.clone());
-            return Workers::default().run(move || store.builtin(&reference)).await;
+            return BlockingWorkers::default().run(move || store.ensure_builtin_image(&reference)).await;
         }
         let lock = self.pull_lock(reference);
         let _guard = lock.lock().await;
-        let workers = Workers::adding(self).await?;
+        let workers = BlockingWorkers::with_add_lock(self).await?;
         let mut result = Err(Error::NotFound(reference.to_string()));
-        for host in registries.hosts(reference.registry()) {
-            if host != reference.registry() && registries.unresponsive.error_message(&host).is_some() {
+        for host in registries.candidate_hosts(reference.registry()) {
+            if host != reference.registry() && registries.unresponsive_hosts.error_message(&host).is_some() {
                 continue;
             }
-            let source = Source::connect(self, &host, reference, registries, &workers).await;
+            let source = PullSource::connect(self, &host, reference, registries, &workers).await;
             result = match source {
                 Ok(mut source) => {
                     source.peer_fetcher = self.inner.peer_fetcher.load_full();
@@ -171,14 +172,14 @@ impl Store {
         }
         if result.is_err() {
             let store = self.clone();
-            Workers::default().run(move || store.sweep()).await?;
+            BlockingWorkers::default().run(move || store.sweep_unreferenced()).await?;
         }
         result
     }
 
     /// The lock that allows one pull of a name at a time.
     fn pull_lock(&self, reference: &Reference) -> Arc<tokio::sync::Mutex<()>> {
-        let mut pulls = self.inner.pulls.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut pulls = self.inner.pull_locks.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         pulls.retain(|_, lock| lock.strong_count() > 0);
         if let Some(lock) = pulls.get(reference).and_then(std::sync::Weak::upgrade) {
             return lock;
@@ -188,32 +189,40 @@ impl Store {
         lock
     }
 
-    async fn pull_from(&self, source: &Source<'_>, platform: &Platform, report: Report<'_>) -> Result<Image> {
+    async fn pull_from(
+        &self,
+        source: &PullSource<'_>,
+        platform: &Platform,
+        report: ProgressCallback<'_>,
+    ) -> Result<Image> {
         let (reference, workers) = (source.reference, source.workers);
-        let (top, mut manifest) = source.manifest(None).await?;
+        let (top, mut manifest) = source.fetch_manifest(None).await?;
         let mut digest = top.clone();
         if manifest.config.is_none() {
-            let what = format!("image `{}`", reference.familiar());
+            let what = format!("image `{}`", reference.familiar_string());
             digest = manifest.for_platform(&what, platform)?.digest.clone();
-            (_, manifest) = source.manifest(Some(&digest)).await?;
+            (_, manifest) = source.fetch_manifest(Some(&digest)).await?;
         }
         let Some(config) = manifest.config.clone() else {
-            return rejected(format!("manifest {digest}"), "not an image manifest");
+            return rejected_error(format!("manifest {digest}"), "not an image manifest");
         };
         if manifest.layers.len() > LAYERS_MAX {
-            return rejected(format!("manifest {digest}"), format!("too many layers (maximum {LAYERS_MAX})"));
+            return rejected_error(
+                format!("manifest {digest}"),
+                format!("too many layers (maximum {LAYERS_MAX})"),
+            );
         }
-        report(Progress::Resolved {
+        report(PullProgress::Resolved {
             digest: top.clone(),
             layers: manifest.layers.iter().map(|layer| (layer.digest.clone(), layer.size)).collect(),
         });
 
-        source.blob(&config, DOCUMENT_MAX, None).await?;
+        source.fetch_blob(&config, DOCUMENT_MAX, None).await?;
         let config_digest = config.digest.clone();
         let store = self.clone();
         let diff_ids = workers
             .run(move || {
-                super::config::parse(&config_digest, &store.document(&config_digest)?)
+                super::config::parse(&config_digest, &store.read_verified_blob(&config_digest)?)
                     .map(|(_, diff_ids)| diff_ids)
             })
             .await?;
@@ -223,13 +232,13 @@ impl Store {
                 manifest.layers.len(),
                 diff_ids.len()
             );
-            return rejected(format!("manifest {digest}"), why);
+            return rejected_error(format!("manifest {digest}"), why);
         }
 
         let fetch = |(layer, diff_id): (Descriptor, Digest)| async move {
             let unpacked = if self.has_blob(&layer.digest) {
-                report(Progress::Exists(layer.digest.clone()));
-                report(Progress::Unpacking(layer.digest.clone()));
+                report(PullProgress::Exists(layer.digest.clone()));
+                report(PullProgress::Unpacking(layer.digest.clone()));
                 false
             } else {
                 self.fetch_and_unpack(source, &layer, &diff_id, report).await?
@@ -238,12 +247,13 @@ impl Store {
                 let (store, blob) = (self.clone(), layer.digest.clone());
                 workers.run(move || store.unpack(&blob, &diff_id)).await?;
             }
-            report(Progress::Ready(layer.digest));
+            report(PullProgress::Ready(layer.digest));
             Ok::<_, Error>(())
         };
-        let mut layers = distinct(manifest.layers.clone().into_iter().zip(diff_ids), |(layer, diff_id)| {
-            (layer.digest.clone(), diff_id.clone())
-        });
+        let mut layers =
+            dedup_layers(manifest.layers.clone().into_iter().zip(diff_ids), |(layer, diff_id)| {
+                (layer.digest.clone(), diff_id.clone())
+            });
         if source.peer_fetcher.is_some() {
             // In a different order on each node, so that nodes that pull the same image at once can copy from
             // each other.
@@ -251,16 +261,16 @@ impl Store {
             layers.sort_by_cached_key(|(layer, _)| random_state.hash_one(layer.digest.as_str()));
         }
         futures_util::stream::iter(layers.into_iter().map(fetch))
-            .buffer_unordered(DOWNLOADS.min(UNPACKERS))
+            .buffer_unordered(MAX_CONCURRENT_DOWNLOADS.min(UNPACK_THREADS))
             .try_collect::<()>()
             .await?;
 
         let (store, reference) = (self.clone(), reference.clone());
         workers
             .run(move || {
-                let (record, _) = store.describe(&format!("manifest {digest}"), &manifest)?;
-                let pinned = reference.by_digest(top);
-                store.enter(&digest, record, &[reference], Some(pinned))
+                let (record, _) = store.build_record(&format!("manifest {digest}"), &manifest)?;
+                let pinned = reference.with_digest_only(top);
+                store.register_image(&digest, record, &[reference], Some(pinned))
             })
             .await
     }
@@ -271,19 +281,20 @@ impl Store {
     /// whether it is unpacked: the transfer may have restarted, or have ended before unpacking began.
     async fn fetch_and_unpack(
         &self,
-        source: &Source<'_>,
+        source: &PullSource<'_>,
         layer: &Descriptor,
         diff_id: &Digest,
-        report: Report<'_>,
+        report: ProgressCallback<'_>,
     ) -> Result<bool> {
         let (started, workers) = (AtomicBool::new(false), source.workers);
         let mut early = pin!(async {
-            let coming = Follower::new(self.wait_for_incoming(&layer.digest).await, Handle::current());
+            let coming =
+                IncomingBlobReader::new(self.wait_for_incoming(&layer.digest).await, Handle::current());
             started.store(true, Ordering::Relaxed);
             let (store, blob, diff_id) = (self.clone(), layer.digest.clone(), diff_id.clone());
             workers.run(move || store.unpack_streaming(coming, &blob, &diff_id)).await
         });
-        let mut fetched = pin!(source.blob(layer, self.inner.limits.blob_bytes, Some(report)));
+        let mut fetched = pin!(source.fetch_blob(layer, self.inner.limits.blob_bytes, Some(report)));
         let mut done = None;
         loop {
             tokio::select! {
@@ -294,7 +305,7 @@ impl Store {
                 unpacked = &mut early, if done.is_none() => done = Some(unpacked),
             }
         }
-        report(Progress::Unpacking(layer.digest.clone()));
+        report(PullProgress::Unpacking(layer.digest.clone()));
         let done = match done {
             Some(done) => done,
             None if started.load(Ordering::Relaxed) => early.await,
@@ -308,16 +319,16 @@ impl Store {
 /// Runs blocking disk I/O. The store's shared lock is held until all work has finished, even if the pull is
 /// dropped meanwhile.
 #[derive(Default)]
-pub(super) struct Workers {
-    adding: Option<Arc<AddLock>>,
+pub(super) struct BlockingWorkers {
+    add_lock: Option<Arc<AddLock>>,
     tracker: TaskTracker,
 }
 
-impl Workers {
-    pub async fn adding(store: &Store) -> Result<Self> {
+impl BlockingWorkers {
+    pub async fn with_add_lock(store: &Store) -> Result<Self> {
         let (store, tracker) = (store.clone(), TaskTracker::new());
-        let adding = Self::default().run(move || store.adding()).await?;
-        Ok(Self { adding: Some(Arc::new(adding)), tracker })
+        let adding = Self::default().run(move || store.acquire_add_lock()).await?;
+        Ok(Self { add_lock: Some(Arc::new(adding)), tracker })
     }
 
     pub async fn run<T: Send + 'static>(
@@ -329,7 +340,7 @@ impl Workers {
 
     /// This is compiled once for each type of result, and not for each piece of work.
     async fn run_boxed<T: Send + 'static>(&self, work: Box<dyn FnOnce() -> Result<T> + Send>) -> Result<T> {
-        let adding = self.adding.clone();
+        let adding = self.add_lock.clone();
         let work = move || {
             let result = work();
             drop(adding);
@@ -354,35 +365,35 @@ impl Workers {
 }
 
 /// A registry as the source of one image.
-pub(super) struct Source<'a> {
+pub(super) struct PullSource<'a> {
     store: &'a Store,
     reference: &'a Reference,
-    pub remote: Remote,
+    pub remote: RepositoryClient,
     host: &'a str,
-    workers: &'a Workers,
+    workers: &'a BlockingWorkers,
     peer_fetcher: Option<Arc<PeerFetcher>>,
     /// Fetch only from peers, never from the registry.
     peers_only: bool,
-    unresponsive: UnresponsiveHosts,
-    started: Instant,
+    unresponsive_hosts: UnresponsiveHosts,
+    started_at: Instant,
     /// The time at which another node last sent a part of the image.
     last_peer_blob: Mutex<Option<Instant>>,
 }
 
-impl<'a> Source<'a> {
+impl<'a> PullSource<'a> {
     pub async fn connect(
         store: &'a Store,
         host: &'a str,
         reference: &'a Reference,
-        registries: &Registries,
-        workers: &'a Workers,
+        registries: &RegistrySettings,
+        workers: &'a BlockingWorkers,
     ) -> Result<Self> {
         let (settings, registry) = (registries.clone(), host.to_owned());
         // A credential helper may take long.
         let credentials = workers.run(move || Ok(credentials::find_all(&settings, &registry))).await?;
-        let remote = Remote::new(host, reference.repository(), "pull", registries, credentials)?;
+        let remote = RepositoryClient::new(host, reference.repository(), "pull", registries, credentials)?;
         let (unresponsive, started, last_peer_blob) =
-            (registries.unresponsive.clone(), Instant::now(), Mutex::default());
+            (registries.unresponsive_hosts.clone(), Instant::now(), Mutex::default());
         let (peer_fetcher, peers_only) = (None, false);
         Ok(Self {
             store,
@@ -392,8 +403,8 @@ impl<'a> Source<'a> {
             workers,
             peer_fetcher,
             peers_only,
-            unresponsive,
-            started,
+            unresponsive_hosts: unresponsive,
+            started_at: started,
             last_peer_blob,
         })
     }
@@ -407,14 +418,14 @@ impl<'a> Source<'a> {
     }
 
     /// Converts a request error for the user. A registry that was slow to fail is skipped for a while.
-    pub fn failed(&self, request_error: &RequestError) -> Error {
+    pub fn handle_request_error(&self, request_error: &RequestError) -> Error {
         let error = Error::Registry {
-            act: format!("pull `{}` from", self.reference.familiar()),
+            act: format!("pull `{}` from", self.reference.familiar_string()),
             registry: self.host.into(),
             why: error_message(request_error, self.host),
         };
         if matches!(request_error, RequestError::Unreachable { .. } | RequestError::Interrupted(_)) {
-            self.unresponsive.failed(self.host, self.started.elapsed(), &error.to_string());
+            self.unresponsive_hosts.record_failure(self.host, self.started_at.elapsed(), &error.to_string());
         }
         error
     }
@@ -426,7 +437,7 @@ impl<'a> Source<'a> {
         self.peer_fetcher.is_some()
             && match last_peer_blob {
                 Some(at) => at.elapsed() < PEER_IDLE_TIMEOUT,
-                None => self.started.elapsed() < PEER_START_TIMEOUT,
+                None => self.started_at.elapsed() < PEER_START_TIMEOUT,
             }
     }
 
@@ -436,7 +447,7 @@ impl<'a> Source<'a> {
     fn should_defer_to_peers(&self, error: Option<&RequestError>) -> bool {
         let is_local_failure = match error {
             Some(error) => matches!(error, RequestError::Denied { .. } | RequestError::Unreachable { .. }),
-            None => self.unresponsive.error_message(self.host).is_some(),
+            None => self.unresponsive_hosts.error_message(self.host).is_some(),
         };
         // When a mirror fails, the registry itself is tried next.
         is_local_failure && self.host == self.reference.registry() && self.peers_may_fetch()
@@ -451,7 +462,7 @@ impl<'a> Source<'a> {
     }
 
     /// Fetches and stores the manifest for the reference, or the one with the given digest.
-    async fn manifest(&self, digest: Option<&Digest>) -> Result<(Digest, Manifest)> {
+    async fn fetch_manifest(&self, digest: Option<&Digest>) -> Result<(Digest, Manifest)> {
         let name = digest.map_or_else(|| self.name(), ToString::to_string);
         let mut pause = INITIAL_BACKOFF;
         let (bytes, permit) = loop {
@@ -460,8 +471,10 @@ impl<'a> Source<'a> {
                     PeerFetch::Here => {
                         let (store, digest) = (self.store.clone(), digest.clone());
                         let read = move || {
-                            let manifest =
-                                Manifest::parse(&format!("manifest {digest}"), &store.document(&digest)?)?;
+                            let manifest = Manifest::parse(
+                                &format!("manifest {digest}"),
+                                &store.read_verified_blob(&digest)?,
+                            )?;
                             Ok((digest, manifest))
                         };
                         return self.workers.run(read).await;
@@ -475,15 +488,15 @@ impl<'a> Source<'a> {
                 match self.manifest_from_registry(&name, has_digest).await {
                     Ok(bytes) => break (bytes, permit),
                     Err(error) if has_digest && self.should_defer_to_peers(Some(&error)) => {}
-                    Err(error) => return Err(self.failed(&error)),
+                    Err(error) => return Err(self.handle_request_error(&error)),
                 }
             }
             drop(permit);
             wait(&mut pause).await;
         };
-        let got = Digest::of(&bytes);
+        let got = Digest::compute(&bytes);
         if let Some(expected) = digest.or(self.reference.digest()).filter(|expected| **expected != got) {
-            return rejected(
+            return rejected_error(
                 format!("manifest {expected}"),
                 format!("digest mismatch: the registry sent {got}"),
             );
@@ -492,7 +505,7 @@ impl<'a> Source<'a> {
         let store = self.store.clone();
         self.workers.run(move || store.put_document(&bytes)).await?;
         if let Some(permit) = permit {
-            permit.fetched();
+            permit.notify_fetched();
         }
         Ok((got, manifest))
     }
@@ -501,7 +514,7 @@ impl<'a> Source<'a> {
     async fn manifest_from_registry(&self, name: &str, has_digest: bool) -> Result<Vec<u8>, RequestError> {
         let mut attempts = Backoff::default();
         loop {
-            match self.remote.manifest(name).await {
+            match self.remote.fetch_manifest(name).await {
                 Err(error) if self.should_retry(&error, has_digest) && attempts.retry(&error).await => {}
                 response => return response,
             }
@@ -513,7 +526,7 @@ impl<'a> Source<'a> {
         &self,
         digest: &Digest,
         size: Option<u64>,
-        report: Option<Report<'_>>,
+        report: Option<ProgressCallback<'_>>,
     ) -> Result<PeerFetch> {
         let Some(at) = &self.peer_fetcher else { return Ok(PeerFetch::Not(None)) };
         let outcome = at.fetch_blob(self.store, self.workers, digest, size, report).await?;
@@ -527,14 +540,14 @@ impl<'a> Source<'a> {
     }
 
     /// The platforms of an image, in order, from its index or its only configuration.
-    pub async fn platforms(&self, digest: &Digest) -> Result<Vec<model::Platform>> {
-        let (_, manifest) = self.manifest(Some(digest)).await?;
+    pub async fn fetch_platforms(&self, digest: &Digest) -> Result<Vec<model::Platform>> {
+        let (_, manifest) = self.fetch_manifest(Some(digest)).await?;
         let listed: Vec<Platform> = match manifest.config {
             None => manifest.manifests.into_iter().filter_map(|entry| entry.platform).collect(),
             Some(config) => {
-                self.blob(&config, DOCUMENT_MAX, None).await?;
+                self.fetch_blob(&config, DOCUMENT_MAX, None).await?;
                 let store = self.store.clone();
-                let document = self.workers.run(move || store.document(&config.digest)).await?;
+                let document = self.workers.run(move || store.read_verified_blob(&config.digest)).await?;
                 serde_json::from_slice(&document).into_iter().collect()
             }
         };
@@ -553,13 +566,18 @@ impl<'a> Source<'a> {
     }
 
     /// Fetches a blob into the store. After an interruption, only the rest is requested.
-    async fn blob(&self, blob: &Descriptor, max: u64, report: Option<Report<'_>>) -> Result<()> {
+    async fn fetch_blob(
+        &self,
+        blob: &Descriptor,
+        max: u64,
+        report: Option<ProgressCallback<'_>>,
+    ) -> Result<()> {
         if self.store.has_blob(&blob.digest) {
             return Ok(());
         }
         let what = || format!("blob {}", blob.digest);
         if blob.size > max {
-            return rejected(what(), format!("too large: {} bytes (maximum {max})", blob.size));
+            return rejected_error(what(), format!("too large: {} bytes (maximum {max})", blob.size));
         }
         let mut pause = INITIAL_BACKOFF;
         loop {
@@ -572,7 +590,7 @@ impl<'a> Source<'a> {
             } else {
                 match self.blob_from_registry(blob, permit, report).await? {
                     Err(error) if self.should_defer_to_peers(Some(&error)) => {}
-                    Err(error) => return Err(self.failed(&error)),
+                    Err(error) => return Err(self.handle_request_error(&error)),
                     Ok(()) => return Ok(()),
                 }
             }
@@ -586,14 +604,14 @@ impl<'a> Source<'a> {
         &self,
         blob: &Descriptor,
         mut permit: Option<DownloadPermit>,
-        report: Option<Report<'_>>,
+        report: Option<ProgressCallback<'_>>,
     ) -> Result<Result<(), RequestError>> {
         let what = || format!("blob {}", blob.digest);
-        let mut ingest = self.store.ingest(blob.size)?;
+        let mut ingest = self.store.begin_blob(blob.size)?;
         let mut attempts = Backoff::default();
         loop {
             let before = ingest.size();
-            let error = match self.transfer(blob, &mut ingest, permit.as_mut(), report).await? {
+            let error = match self.download_into(blob, &mut ingest, permit.as_mut(), report).await? {
                 Ok(()) => break,
                 Err(error) => error,
             };
@@ -609,7 +627,7 @@ impl<'a> Source<'a> {
             }
         }
         if ingest.size() != blob.size {
-            return rejected(
+            return rejected_error(
                 what(),
                 format!("size mismatch: got {} bytes, expected {}", ingest.size(), blob.size),
             );
@@ -617,24 +635,24 @@ impl<'a> Source<'a> {
         let digest = blob.digest.clone();
         self.workers.run(move || ingest.commit(Some(&digest))).await?;
         if let Some(permit) = permit {
-            permit.fetched();
+            permit.notify_fetched();
         }
         Ok(Ok(()))
     }
 
     /// Appends the received bytes to `ingest`. The outer error is fatal; the inner one is retryable.
-    async fn transfer(
+    async fn download_into(
         &self,
         blob: &Descriptor,
-        ingest: &mut Ingest,
+        ingest: &mut BlobWriter,
         mut permit: Option<&mut DownloadPermit>,
-        report: Option<Report<'_>>,
+        report: Option<ProgressCallback<'_>>,
     ) -> Result<Result<(), RequestError>> {
-        let mut stream = match self.remote.blob(&blob.digest, ingest.size()).await {
+        let mut stream = match self.remote.fetch_blob(&blob.digest, ingest.size()).await {
             Ok(stream) => stream,
             Err(request_error) => return Ok(Err(request_error)),
         };
-        if stream.from != ingest.size() {
+        if stream.start_offset != ingest.size() {
             ingest.restart().io_context(|| "restart a blob".into())?;
         }
         loop {
@@ -645,23 +663,23 @@ impl<'a> Source<'a> {
             };
             match ingest.write_all(&chunk) {
                 Ok(()) => {
-                    ingest.announce(&blob.digest);
+                    ingest.publish(&blob.digest);
                     if let Some(permit) = permit.as_mut() {
-                        permit.coming();
+                        permit.notify_first_bytes();
                     }
                 }
                 Err(error) if is_disk_error(&error) => {
                     return Err(error).io_context(|| format!("store blob {}", blob.digest));
                 }
                 Err(_) => {
-                    return rejected(
+                    return rejected_error(
                         format!("blob {}", blob.digest),
                         format!("larger than its declared size of {} bytes", blob.size),
                     );
                 }
             }
             if let Some(report) = report {
-                report(Progress::Downloading {
+                report(PullProgress::Downloading {
                     layer: blob.digest.clone(),
                     done: ingest.size(),
                     total: blob.size,

@@ -7,15 +7,16 @@ use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
 use super::backoff::Backoff;
 use super::load::{Descriptor, Manifest};
-use super::pull::{DOWNLOADS, Workers, error_message};
-use super::registry::{Remote, RequestError};
+use super::pull::{BlockingWorkers, MAX_CONCURRENT_DOWNLOADS, error_message};
+use super::registry::{RepositoryClient, RequestError};
 use super::{
-    Digest, Error, Image, Progress, Reference, Registries, Result, Store, credentials, is_builtin, rejected,
+    Digest, Error, Image, PullProgress, Reference, RegistrySettings, Result, Store, credentials, is_builtin,
+    rejected_error,
 };
 
 /// The result of a push.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pushed {
+pub struct PushResult {
     /// The digest of the manifest.
     pub digest: Digest,
     /// The size of the manifest in bytes.
@@ -25,7 +26,7 @@ pub struct Pushed {
 impl Store {
     /// Pushes the image with this name to its registry, under its tag.
     ///
-    /// `report` is called often, from several threads; [`Progress::Downloading`] counts bytes sent.
+    /// `report` is called often, from several threads; [`PullProgress::Downloading`] counts bytes sent.
     ///
     /// # Errors
     /// [`Error::NotFound`] if there is no such image on this machine; [`Error::Registry`] if the registry
@@ -33,9 +34,9 @@ impl Store {
     pub async fn push(
         &self,
         reference: &Reference,
-        registries: &Registries,
-        report: impl Fn(Progress) + Send + Sync + 'static,
-    ) -> Result<Pushed> {
+        registries: &RegistrySettings,
+        report: impl Fn(PullProgress) + Send + Sync + 'static,
+    ) -> Result<PushResult> {
         self.push_boxed(reference, registries, Arc::new(report)).await
     }
 
@@ -43,51 +44,56 @@ impl Store {
     fn push_boxed<'a>(
         &'a self,
         reference: &'a Reference,
-        registries: &'a Registries,
-        report: Arc<dyn Fn(Progress) + Send + Sync>,
-    ) -> BoxFuture<'a, Result<Pushed>> {
+        registries: &'a RegistrySettings,
+        report: Arc<dyn Fn(PullProgress) + Send + Sync>,
+    ) -> BoxFuture<'a, Result<PushResult>> {
         Box::pin(self.push_and_record(reference, registries, report))
     }
 
     async fn push_and_record(
         &self,
         reference: &Reference,
-        registries: &Registries,
-        report: Arc<dyn Fn(Progress) + Send + Sync>,
-    ) -> Result<Pushed> {
+        registries: &RegistrySettings,
+        report: Arc<dyn Fn(PullProgress) + Send + Sync>,
+    ) -> Result<PushResult> {
         let Some(tag) = reference.tag() else {
-            return rejected(
-                format!("image `{}`", reference.familiar()),
+            return rejected_error(
+                format!("image `{}`", reference.familiar_string()),
                 "cannot push by digest; specify a tag",
             );
         };
         if is_builtin(reference) {
-            return rejected(
-                format!("image `{}`", reference.familiar()),
+            return rejected_error(
+                format!("image `{}`", reference.familiar_string()),
                 "the image is built into rswarm and available on every node",
             );
         }
         // The image cannot be removed while it is being sent.
-        let workers = Workers::adding(self).await?;
+        let workers = BlockingWorkers::with_add_lock(self).await?;
         let (store, name) = (self.clone(), reference.to_string());
         let (image, bytes) = workers
             .run(move || {
                 let image = store.resolve(&name)?;
-                let bytes = store.document(&image.digest)?;
+                let bytes = store.read_verified_blob(&image.digest)?;
                 Ok((image, bytes))
             })
             .await?;
         let (settings, host) = (registries.clone(), reference.registry().to_owned());
         let credentials = workers.run(move || Ok(credentials::find_all(&settings, &host))).await?;
-        let remote =
-            Remote::new(reference.registry(), reference.repository(), "pull,push", registries, credentials)?;
-        let push = Push { store: self, reference, remote, report };
+        let remote = RepositoryClient::new(
+            reference.registry(),
+            reference.repository(),
+            "pull,push",
+            registries,
+            credentials,
+        )?;
+        let push = Pusher { store: self, reference, remote, on_progress: report };
         push.push_all(&image, tag, &bytes).await?;
-        let pinned = reference.by_digest(image.digest.clone());
+        let pinned = reference.with_digest_only(image.digest.clone());
         let (store, digest) = (self.clone(), image.digest.clone());
         workers.run(move || store.add_repo_digest(&digest, pinned)).await?;
         workers.finish().await;
-        Ok(Pushed { digest: image.digest, size: bytes.len() })
+        Ok(PushResult { digest: image.digest, size: bytes.len() })
     }
 
     /// Records that a registry has the image under this digest.
@@ -101,19 +107,19 @@ impl Store {
     }
 }
 
-struct Push<'a> {
+struct Pusher<'a> {
     store: &'a Store,
     reference: &'a Reference,
-    remote: Remote,
-    report: Arc<dyn Fn(Progress) + Send + Sync>,
+    remote: RepositoryClient,
+    on_progress: Arc<dyn Fn(PullProgress) + Send + Sync>,
 }
 
-impl Push<'_> {
+impl Pusher<'_> {
     async fn push_all(&self, image: &Image, tag: &str, bytes: &[u8]) -> Result<()> {
         let what = format!("manifest {}", image.digest);
         let manifest = Manifest::parse(&what, bytes)?;
-        let Some(config) = &manifest.config else { return rejected(what, "not an image manifest") };
-        (self.report)(Progress::Resolved {
+        let Some(config) = &manifest.config else { return rejected_error(what, "not an image manifest") };
+        (self.on_progress)(PullProgress::Resolved {
             digest: image.digest.clone(),
             layers: manifest.layers.iter().map(|layer| (layer.digest.clone(), layer.size)).collect(),
         });
@@ -122,11 +128,13 @@ impl Push<'_> {
         self.with_retries(|| self.remote.ping().boxed()).await?;
         let mut seen = std::collections::BTreeSet::new();
         let layers = manifest.layers.iter().filter(|layer| seen.insert(&layer.digest));
-        futures_util::stream::iter(layers.map(|layer| self.blob(layer, true).boxed()).collect::<Vec<_>>())
-            .buffer_unordered(DOWNLOADS)
-            .try_collect::<()>()
-            .await?;
-        self.blob(config, false).await?;
+        futures_util::stream::iter(
+            layers.map(|layer| self.push_blob(layer, true).boxed()).collect::<Vec<_>>(),
+        )
+        .buffer_unordered(MAX_CONCURRENT_DOWNLOADS)
+        .try_collect::<()>()
+        .await?;
+        self.push_blob(config, false).await?;
         let kind = match &*manifest.media_type {
             "" => "application/vnd.oci.image.manifest.v1+json",
             declared => declared,
@@ -134,26 +142,26 @@ impl Push<'_> {
         self.with_retries(|| self.remote.send_manifest(tag, kind, bytes).boxed()).await
     }
 
-    async fn blob(&self, blob: &Descriptor, reports_progress: bool) -> Result<()> {
+    async fn push_blob(&self, blob: &Descriptor, reports_progress: bool) -> Result<()> {
         let notify = |progress| {
             if reports_progress {
-                (self.report)(progress)
+                (self.on_progress)(progress)
             }
         };
         if self.with_retries(|| self.remote.has_blob(&blob.digest).boxed()).await? {
-            notify(Progress::Exists(blob.digest.clone()));
+            notify(PullProgress::Exists(blob.digest.clone()));
             return Ok(());
         }
         let path = self.store.blob_path(&blob.digest);
-        let (report, digest, total) = (self.report.clone(), blob.digest.clone(), blob.size);
+        let (report, digest, total) = (self.on_progress.clone(), blob.digest.clone(), blob.size);
         let sent = move |done| {
             if reports_progress {
-                report(Progress::Downloading { layer: digest.clone(), done, total });
+                report(PullProgress::Downloading { layer: digest.clone(), done, total });
             }
         };
         self.with_retries(|| self.remote.send_blob(&blob.digest, &path, blob.size, sent.clone()).boxed())
             .await?;
-        notify(Progress::Ready(blob.digest.clone()));
+        notify(PullProgress::Ready(blob.digest.clone()));
         Ok(())
     }
 
@@ -169,7 +177,7 @@ impl Push<'_> {
                 Err(error) if error.is_transient() && attempts.retry(&error).await => {}
                 Err(error) => {
                     return Err(Error::Registry {
-                        act: format!("push `{}` to", self.reference.familiar()),
+                        act: format!("push `{}` to", self.reference.familiar_string()),
                         registry: self.reference.registry().into(),
                         why: error_message(&error, self.reference.registry()),
                     });

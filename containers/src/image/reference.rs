@@ -13,7 +13,7 @@ const TAG_MAX: usize = 128;
 
 /// The full name of an image: `nginx` is `docker.io/library/nginx:latest`.
 ///
-/// [`fmt::Display`] writes the full name; [`Reference::familiar`] the short one people type.
+/// [`fmt::Display`] writes the full name; [`Reference::familiar_string`] the short one people type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Reference {
@@ -25,10 +25,10 @@ pub struct Reference {
 
 /// The reason why a string is not a valid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` is not an image name: {why}")]
+#[error("`{text}` is not an image name: {reason}")]
 pub struct ReferenceError {
     text: String,
-    why: &'static str,
+    reason: &'static str,
 }
 
 impl Reference {
@@ -58,12 +58,12 @@ impl Reference {
     }
 
     /// The same name with `digest`; the tag stays for users to read.
-    pub fn pinned(&self, digest: Digest) -> Self {
+    pub fn pinned_to(&self, digest: Digest) -> Self {
         Self { digest: Some(digest), ..self.clone() }
     }
 
     /// The same name with `digest` instead of its tag.
-    pub fn by_digest(&self, digest: Digest) -> Self {
+    pub fn with_digest_only(&self, digest: Digest) -> Self {
         Self { tag: None, digest: Some(digest), ..self.clone() }
     }
 
@@ -78,7 +78,7 @@ impl Reference {
     }
 
     /// The short form: without `docker.io/` and `library/`.
-    pub fn familiar(&self) -> String {
+    pub fn familiar_string(&self) -> String {
         let name = self.familiar_name();
         let tag = self.tag.as_ref().map_or(String::new(), |tag| format!(":{tag}"));
         let digest = self.digest.as_ref().map_or(String::new(), |digest| format!("@{digest}"));
@@ -99,7 +99,7 @@ impl FromStr for Reference {
     type Err = ReferenceError;
 
     fn from_str(text: &str) -> Result<Self, ReferenceError> {
-        let error = |why| ReferenceError { text: text.chars().take(300).collect(), why };
+        let error = |why| ReferenceError { text: text.chars().take(300).collect(), reason: why };
         if text.is_empty() {
             return Err(error("it is empty"));
         }
@@ -242,14 +242,14 @@ mod tests {
             let reference: Reference = text.parse().unwrap();
             assert_eq!(reference.to_string(), full, "{text}");
             assert_eq!(reference.to_string().parse::<Reference>().unwrap(), reference);
-            assert_eq!(reference.familiar().parse::<Reference>().unwrap(), reference, "{}", reference.familiar());
+            assert_eq!(reference.familiar_string().parse::<Reference>().unwrap(), reference, "{}", reference.familiar_string());
         }
     }
 
     #[test]
     fn short_names_are_shown_short() {
         for text in ["nginx:1", "a/b:2", "localhost:5000/library/x:3", "ghcr.io/a/b:4"] {
-            assert_eq!(text.parse::<Reference>().unwrap().familiar(), text);
+            assert_eq!(text.parse::<Reference>().unwrap().familiar_string(), text);
         }
     }
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::credentials::{self, Credentials};
-use super::endpoint::{Endpoint, covers, without_port};
+use super::endpoint::{Endpoint, cidr_contains, strip_port};
 use super::lookup::UnresponsiveHosts;
-use super::registry::{Remote, RequestError};
+use super::registry::{RepositoryClient, RequestError};
 use super::{Error, Reference, Result};
 
 /// A request is aborted if the registry sends nothing for this long.
@@ -18,49 +18,49 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The settings of all registries.
 #[derive(Clone, Debug)]
-pub struct Registries {
+pub struct RegistrySettings {
     /// Hosts (with the port, if not the default) and CIDR ranges that are accessed over plain HTTP. So are `localhost`
     /// and 127.0.0.0/8, unless `roots` has a certificate for them.
-    pub insecure: Vec<String>,
+    pub insecure_hosts: Vec<String>,
     /// Hosts that are always accessed over TLS, whatever their address.
-    pub secure: BTreeSet<String>,
+    pub tls_only_hosts: BTreeSet<String>,
     /// Mirrors to try, in this order, before the registry that is the key: `docker.io` →
     /// `["mirror.lan:5000"]`.
     pub mirrors: BTreeMap<String, Vec<String>>,
     /// Per-host CA certificates (PEM), in addition to the system's trust store.
-    pub roots: BTreeMap<String, PathBuf>,
+    pub ca_files: BTreeMap<String, PathBuf>,
     /// The file with the credentials of `rswarm login`; `None` for none.
-    pub logins: Option<PathBuf>,
+    pub login_file: Option<PathBuf>,
     /// Docker's `config.json` with credentials; `None` for none.
-    pub credentials: Option<PathBuf>,
+    pub docker_config_file: Option<PathBuf>,
     /// The cluster's credentials, by registry. They are used where this machine has none of its own.
-    pub shared: BTreeMap<String, Credentials>,
+    pub cluster_credentials: BTreeMap<String, Credentials>,
     /// Credentials that came with a request, and their registry. They are used before all others.
-    pub given: Option<(String, Credentials)>,
+    pub request_credentials: Option<(String, Credentials)>,
     /// The idle timeout for a registry's response.
     pub idle_timeout: Duration,
     /// Registries that are temporarily skipped because they were slow to fail.
-    pub unresponsive: UnresponsiveHosts,
+    pub unresponsive_hosts: UnresponsiveHosts,
 }
 
-impl Default for Registries {
+impl Default for RegistrySettings {
     fn default() -> Self {
         Self {
-            insecure: Vec::new(),
-            secure: BTreeSet::new(),
+            insecure_hosts: Vec::new(),
+            tls_only_hosts: BTreeSet::new(),
             mirrors: BTreeMap::new(),
-            roots: BTreeMap::new(),
-            logins: None,
-            credentials: None,
-            shared: BTreeMap::new(),
-            given: None,
+            ca_files: BTreeMap::new(),
+            login_file: None,
+            docker_config_file: None,
+            cluster_credentials: BTreeMap::new(),
+            request_credentials: None,
             idle_timeout: IDLE_TIMEOUT,
-            unresponsive: UnresponsiveHosts::default(),
+            unresponsive_hosts: UnresponsiveHosts::default(),
         }
     }
 }
 
-impl Registries {
+impl RegistrySettings {
     /// No mirrors, and the credentials of `$DOCKER_CONFIG/config.json` or `~/.docker/config.json`.
     pub fn from_environment() -> Self {
         let directory = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
@@ -69,21 +69,21 @@ impl Registries {
         let home = || std::env::var_os("HOME").map(PathBuf::from).or_else(root);
         let directory = directory.or_else(|| Some(home()?.join(".docker")));
         let credentials = directory.map(|directory| directory.join("config.json"));
-        Self { credentials, ..Self::default() }
+        Self { docker_config_file: credentials, ..Self::default() }
     }
 
     /// The same settings with the cluster's credentials for a registry.
     #[must_use]
     pub fn with_shared(&self, registry: &str, credentials: Credentials) -> Self {
         let mut with = self.clone();
-        with.shared.insert(registry.to_owned(), credentials);
+        with.cluster_credentials.insert(registry.to_owned(), credentials);
         with
     }
 
     /// The same settings with the credentials that came with a request.
     #[must_use]
     pub fn with_given(&self, registry: &str, credentials: Credentials) -> Self {
-        Self { given: Some((registry.to_owned(), credentials)), ..self.clone() }
+        Self { request_credentials: Some((registry.to_owned(), credentials)), ..self.clone() }
     }
 
     /// Verifies the credentials with `registry` (empty for Docker Hub), and stores them if they are accepted.
@@ -92,31 +92,36 @@ impl Registries {
     /// # Errors
     /// [`Error::Login`] with the registry's message, or an error if the credentials cannot be stored.
     pub async fn login(&self, registry: &str, username: &str, password: &str) -> Result<String> {
-        let host = host_of(registry)?;
+        let host = normalize_host(registry)?;
         if username.is_empty() || password.is_empty() || username.contains(':') {
-            return Err(failed(&host, "a username (without `:`) and a password are required"));
+            return Err(registry_error(&host, "a username (without `:`) and a password are required"));
         }
         let given = Credentials::Basic { username: username.into(), password: password.into() };
-        let remote = Remote::new(&host, "", "", self, vec![given])?;
+        let remote = RepositoryClient::new(&host, "", "", self, vec![given])?;
         remote.ping().await.map_err(|error| match error {
             RequestError::Denied { error_message, .. } => {
-                failed(&host, &format!("registry error: {error_message}"))
+                registry_error(&host, &format!("registry error: {error_message}"))
             }
-            other => failed(&host, &other.to_string()),
+            other => registry_error(&host, &other.to_string()),
         })?;
-        let Some(file) = &self.logins else { return Err(failed(&host, "no credentials file is configured")) };
-        credentials::keep(file, &host, username, password)?;
+        let Some(file) = &self.login_file else {
+            return Err(registry_error(&host, "no credentials file is configured"));
+        };
+        credentials::save_credentials(file, &host, username, password)?;
         Ok(host)
     }
 
-    /// Removes the credentials of [`Registries::login`]. Returns the registry's name, and whether there were
+    /// Removes the credentials of [`RegistrySettings::login`]. Returns the registry's name, and whether there were
     /// any.
     ///
     /// # Errors
     /// If `registry` is not a hostname, or on an I/O error.
     pub fn logout(&self, registry: &str) -> Result<(String, bool)> {
-        let host = host_of(registry)?;
-        let existed = self.logins.as_deref().map_or(Ok(false), |file| credentials::forget(file, &host))?;
+        let host = normalize_host(registry)?;
+        let existed = self
+            .login_file
+            .as_deref()
+            .map_or(Ok(false), |file| credentials::remove_credentials(file, &host))?;
         Ok((host, existed))
     }
 
@@ -137,7 +142,7 @@ impl Registries {
     pub fn add_plain_http(&mut self, registry: &str) {
         // A CIDR range contains a slash, so it does not parse as an endpoint.
         let host = Endpoint::parse(registry).map_or_else(|_| registry.to_owned(), |endpoint| endpoint.host);
-        self.insecure.push(host);
+        self.insecure_hosts.push(host);
     }
 
     /// Adds a mirror, which is tried after the existing mirrors of `registry`. If it is a URL, its scheme decides
@@ -149,9 +154,9 @@ impl Registries {
         let Endpoint { host, tls } = Endpoint::parse(mirror)?;
         match tls {
             Some(true) => {
-                self.secure.insert(host.clone());
+                self.tls_only_hosts.insert(host.clone());
             }
-            Some(false) => self.insecure.push(host.clone()),
+            Some(false) => self.insecure_hosts.push(host.clone()),
             None => {}
         }
         self.mirrors.entry(registry.to_owned()).or_default().push(host);
@@ -159,7 +164,7 @@ impl Registries {
     }
 
     /// The hosts to try for a registry's images, in order: its mirrors, then the registry itself.
-    pub(super) fn hosts(&self, registry: &str) -> Vec<String> {
+    pub(super) fn candidate_hosts(&self, registry: &str) -> Vec<String> {
         let mut hosts = self.mirrors.get(registry).cloned().unwrap_or_default();
         hosts.push(registry.to_owned());
         hosts
@@ -167,22 +172,24 @@ impl Registries {
 
     /// Whether `host[:port]` is accessed over plain HTTP.
     pub(super) fn is_insecure(&self, registry: &str) -> bool {
-        if self.roots.contains_key(registry) || self.secure.contains(registry) {
+        if self.ca_files.contains_key(registry) || self.tls_only_hosts.contains(registry) {
             return false;
         }
-        let host = without_port(registry);
+        let host = strip_port(registry);
         let ip: Option<IpAddr> = host.parse().ok();
-        let is_listed = |entry: &String| entry == registry || ip.is_some_and(|ip| covers(entry, ip));
-        host == "localhost" || ip.is_some_and(|ip| ip.is_loopback()) || self.insecure.iter().any(is_listed)
+        let is_listed = |entry: &String| entry == registry || ip.is_some_and(|ip| cidr_contains(entry, ip));
+        host == "localhost"
+            || ip.is_some_and(|ip| ip.is_loopback())
+            || self.insecure_hosts.iter().any(is_listed)
     }
 }
 
-fn failed(registry: &str, why: &str) -> Error {
+fn registry_error(registry: &str, why: &str) -> Error {
     Error::Login { registry: registry.to_owned(), why: why.to_owned() }
 }
 
 /// The host of a registry, which users may write with `https://` or as Docker Hub's legacy address.
-fn host_of(registry: &str) -> Result<String> {
+fn normalize_host(registry: &str) -> Result<String> {
     let host = registry.trim_start_matches("https://").trim_start_matches("http://");
     let host = host.split('/').next().unwrap_or_default();
     if matches!(host, "" | "docker.io" | "index.docker.io" | "registry-1.docker.io") {
@@ -193,7 +200,7 @@ fn host_of(registry: &str) -> Result<String> {
     let reference: Reference = format!("{host}/x").parse()?;
     match reference.registry() == host {
         true => Ok(host.to_owned()),
-        false => Err(failed(host, "expected a hostname with a dot or a port")),
+        false => Err(registry_error(host, "expected a hostname with a dot or a port")),
     }
 }
 
@@ -205,8 +212,8 @@ mod tests {
     fn a_login_has_a_form_for_the_cluster() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("logins.json");
-        credentials::keep(&file, "lan:5000", "u", "p").unwrap();
-        let registries = Registries { logins: Some(file), ..Registries::default() };
+        credentials::save_credentials(&file, "lan:5000", "u", "p").unwrap();
+        let registries = RegistrySettings { login_file: Some(file), ..RegistrySettings::default() };
         let form: serde_json::Value =
             serde_json::from_slice(&registries.stored_login("lan:5000").unwrap()).unwrap();
         assert_eq!(form, json!({ "username": "u", "password": "p" }));
@@ -215,9 +222,9 @@ mod tests {
 
     #[test]
     fn plain_http_is_for_loopback_and_the_configured() {
-        let mut registries = Registries {
-            roots: [("localhost:5443".to_owned(), "/ca.pem".into())].into(),
-            ..Registries::default()
+        let mut registries = RegistrySettings {
+            ca_files: [("localhost:5443".to_owned(), "/ca.pem".into())].into(),
+            ..RegistrySettings::default()
         };
         for describe_error in ["lan:5000", "http://old.lan/", "10.0.0.0/8"] {
             registries.add_plain_http(describe_error);
@@ -244,11 +251,11 @@ mod tests {
 
     #[test]
     fn a_mirror_may_be_a_url_and_its_scheme_counts() {
-        let mut registries = Registries::default();
+        let mut registries = RegistrySettings::default();
         for mirror in ["https://mirror.lan/", "http://old.lan:5000", "https://127.0.0.1:5443", "plain.lan"] {
             registries.add_mirror("docker.io", mirror).unwrap();
         }
-        let hosts = registries.hosts("docker.io");
+        let hosts = registries.candidate_hosts("docker.io");
         assert_eq!(hosts, ["mirror.lan", "old.lan:5000", "127.0.0.1:5443", "plain.lan", "docker.io"]);
         let insecure: Vec<bool> = hosts.iter().map(|host| registries.is_insecure(host)).collect();
         assert_eq!(insecure, [false, true, false, false, false]);

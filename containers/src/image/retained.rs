@@ -15,23 +15,23 @@ pub struct ServiceImage {
 }
 
 /// A function that returns the images that services currently reference.
-pub(super) struct Services(Box<dyn Fn() -> Vec<ServiceImage> + Send + Sync>);
+pub(super) struct ServiceImageSource(Box<dyn Fn() -> Vec<ServiceImage> + Send + Sync>);
 
 impl Store {
     /// Retains the images that `services` returns from now on, unless their removal is forced.
     pub fn retain_for_services(&self, services: Option<Box<dyn Fn() -> Vec<ServiceImage> + Send + Sync>>) {
-        self.inner.services.store(services.map(|services| std::sync::Arc::new(Services(services))));
+        self.inner.services.store(services.map(|services| std::sync::Arc::new(ServiceImageSource(services))));
     }
 
     /// The images that services currently reference.
-    pub(super) fn named(&self) -> Vec<ServiceImage> {
+    pub(super) fn service_images(&self) -> Vec<ServiceImage> {
         self.inner.services.load_full().map_or_else(Vec::new, |services| (services.0)())
     }
 
     /// Returns the wanted images that are not in the store. The others become resolvable by name, unless a user has
     /// assigned that name to another image.
-    pub fn missing(&self, wanted: &[(Reference, bool)]) -> Result<Vec<Reference>> {
-        let index = self.index()?;
+    pub fn find_missing_images(&self, wanted: &[(Reference, bool)]) -> Result<Vec<Reference>> {
+        let index = self.read_index()?;
         let here =
             |reference: &Reference| index.images.keys().find(|digest| resolves_to(&index, reference, digest));
         let (mut missing, mut unnamed) = (Vec::new(), Vec::new());

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::digest::Hasher;
 use super::load::Manifest;
-use super::{Digest, Error, Image, IoContext, Reference, Result, Store, rejected};
+use super::{Digest, Error, Image, IoContext, Reference, Result, Store, rejected_error};
 
 /// One layer of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct LayerDetails {
 
 /// An image with its configuration and layers.
 #[derive(Clone, Debug)]
-pub struct Details {
+pub struct ImageDetails {
     /// The image.
     pub image: Image,
     /// The configuration: JSON as the image's author wrote it.
@@ -37,10 +37,10 @@ impl Store {
     ///
     /// # Errors
     /// As for [`Store::resolve`], and if the image's documents are damaged.
-    pub fn details(&self, name: &str) -> Result<Details> {
+    pub fn image_details(&self, name: &str) -> Result<ImageDetails> {
         let image = self.resolve(name)?;
-        let config = self.document(&image.id)?;
-        let manifest = Manifest::parse(name, &self.document(&image.digest)?)?;
+        let config = self.read_verified_blob(&image.id)?;
+        let manifest = Manifest::parse(name, &self.read_verified_blob(&image.digest)?)?;
         let layer = |(index, diff_id): (usize, &Digest)| {
             let blob = manifest.layers.get(index);
             LayerDetails {
@@ -50,7 +50,7 @@ impl Store {
             }
         };
         let layers = image.layers.iter().enumerate().map(layer).collect();
-        Ok(Details { image, config, layers })
+        Ok(ImageDetails { image, config, layers })
     }
 
     /// Writes images to one archive, each under the names in `names`; an image given by its id gets none.
@@ -60,12 +60,12 @@ impl Store {
     /// incomplete.
     pub fn save(&self, names: &[String], out: impl Write) -> Result<()> {
         // The images cannot be removed while they are read.
-        let _adding = self.adding()?;
+        let _adding = self.acquire_add_lock()?;
         let mut images: BTreeMap<Digest, (Image, BTreeSet<Reference>)> = BTreeMap::new();
         for name in names {
             let image = self.resolve(name)?;
             if image.references.iter().any(super::is_builtin) {
-                return rejected(
+                return rejected_error(
                     format!("image `{name}`"),
                     "the image is built into rswarm and available on every node",
                 );
@@ -73,33 +73,35 @@ impl Store {
             let reference = name.parse::<Reference>().ok().filter(|name| image.references.contains(name));
             images.entry(image.digest.clone()).or_insert((image, BTreeSet::new())).1.extend(reference);
         }
-        let mut archive = Archive { tar: tar::Builder::new(out), written: BTreeSet::new() };
+        let mut archive = ArchiveWriter { tar: tar::Builder::new(out), written_blobs: BTreeSet::new() };
         let (mut entries, mut docker) = (Vec::new(), Vec::new());
-        archive.document("oci-layout", &json!({"imageLayoutVersion": "1.0.0"}))?;
+        archive.append_json("oci-layout", &json!({"imageLayoutVersion": "1.0.0"}))?;
         for (digest, (image, references)) in &images {
-            let bytes = self.document(digest)?;
+            let bytes = self.read_verified_blob(digest)?;
             let manifest = Manifest::parse(&format!("manifest {digest}"), &bytes)?;
             let Some(config) = &manifest.config else {
-                return rejected(format!("manifest {digest}"), "not an image manifest");
+                return rejected_error(format!("manifest {digest}"), "not an image manifest");
             };
             for layer in &manifest.layers {
-                archive.blob(self, &layer.digest)?;
+                archive.append_blob(self, &layer.digest)?;
             }
-            archive.blob(self, &config.digest)?;
-            archive.blob(self, digest)?;
+            archive.append_blob(self, &config.digest)?;
+            archive.append_blob(self, digest)?;
             let path = |digest: &Digest| format!("blobs/sha256/{}", digest.hex());
             docker.push(json!({
                 "Config": path(&image.id),
-                "RepoTags": references.iter().map(Reference::familiar).collect::<Vec<_>>(),
+                "RepoTags": references.iter().map(Reference::familiar_string).collect::<Vec<_>>(),
                 "Layers": manifest.layers.iter().map(|layer| path(&layer.digest)).collect::<Vec<_>>(),
             }));
             entries.extend(index_entries(digest, &manifest.media_type, bytes.len(), references));
         }
         let kind = "application/vnd.oci.image.index.v1+json";
-        archive
-            .document("index.json", &json!({"schemaVersion": 2, "mediaType": kind, "manifests": entries}))?;
-        archive.document("manifest.json", &Value::Array(docker))?;
-        archive.end()
+        archive.append_json(
+            "index.json",
+            &json!({"schemaVersion": 2, "mediaType": kind, "manifests": entries}),
+        )?;
+        archive.append_json("manifest.json", &Value::Array(docker))?;
+        archive.finish()
     }
 }
 
@@ -121,12 +123,12 @@ fn index_entries(digest: &Digest, kind: &str, size: usize, references: &BTreeSet
     references.iter().map(named).collect()
 }
 
-struct Archive<W: Write> {
+struct ArchiveWriter<W: Write> {
     tar: tar::Builder<W>,
-    written: BTreeSet<Digest>,
+    written_blobs: BTreeSet<Digest>,
 }
 
-impl<W: Write> Archive<W> {
+impl<W: Write> ArchiveWriter<W> {
     /// Adds a file without a date, so that the same images give the same archive.
     fn append(&mut self, path: &str, size: u64, data: impl Read) -> io::Result<()> {
         let mut header = tar::Header::new_gnu();
@@ -138,14 +140,14 @@ impl<W: Write> Archive<W> {
         self.tar.append_data(&mut header, path, data)
     }
 
-    fn document(&mut self, path: &str, document: &Value) -> Result<()> {
+    fn append_json(&mut self, path: &str, document: &Value) -> Result<()> {
         let bytes = document.to_string().into_bytes();
         self.append(path, bytes.len() as u64, &bytes[..])
             .io_context(|| format!("write {path} of the archive"))
     }
 
-    fn blob(&mut self, store: &Store, digest: &Digest) -> Result<()> {
-        if !self.written.insert(digest.clone()) {
+    fn append_blob(&mut self, store: &Store, digest: &Digest) -> Result<()> {
+        if !self.written_blobs.insert(digest.clone()) {
             return Ok(());
         }
         let what = || format!("write blob {digest} of the archive");
@@ -154,28 +156,29 @@ impl<W: Write> Archive<W> {
             why: "missing from the image store: remove the image and pull it again".into(),
         })?;
         let size = file.metadata().io_context(what)?.len();
-        let mut data = Hashed { inner: file, hasher: Hasher::default() };
+        let mut data = HashingReader { inner: file, hasher: Hasher::default() };
         self.append(&format!("blobs/sha256/{}", digest.hex()), size, &mut data).io_context(what)?;
         match data.hasher.finish() == *digest {
             true => Ok(()),
-            false => {
-                rejected(format!("blob {digest}"), "the data is corrupt: remove the image and pull it again")
-            }
+            false => rejected_error(
+                format!("blob {digest}"),
+                "the data is corrupt: remove the image and pull it again",
+            ),
         }
     }
 
-    fn end(self) -> Result<()> {
+    fn finish(self) -> Result<()> {
         let flush = || self.tar.into_inner()?.flush();
         flush().io_context(|| "write the end of the archive".into())
     }
 }
 
-struct Hashed<R> {
+struct HashingReader<R> {
     inner: R,
     hasher: Hasher,
 }
 
-impl<R: Read> Read for Hashed<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let n = self.inner.read(buffer)?;
         self.hasher.update(&buffer[..n]);

@@ -10,19 +10,19 @@ use rustix::io::Errno;
 
 use super::digest::Hasher;
 use super::incoming::ProgressPublisher;
-use super::{Digest, IoContext, Result, Store, rejected};
+use super::{Digest, IoContext, Result, Store, rejected_error};
 
 /// The maximum number of files in a tree that are synced individually.
 const SYNCED_ONE_BY_ONE_MAX: usize = 64;
 
 /// Held while something is added to the store, which prevents a sweep.
-pub(super) type AddLock = Lock;
+pub(super) type AddLock = FileLock;
 
 /// A held `flock`. It is released explicitly, because a process that is being started may share the
 /// descriptor for a moment.
-pub(super) struct Lock(File);
+pub(super) struct FileLock(File);
 
-impl Lock {
+impl FileLock {
     /// Takes the lock. Returns `None` if `how` does not wait and the lock is taken.
     pub fn take(path: &Path, how: FlockOperation) -> Result<Option<Self>> {
         let file = File::options().create(true).truncate(false).write(true).open(path);
@@ -38,37 +38,37 @@ impl Lock {
     }
 }
 
-impl Drop for Lock {
+impl Drop for FileLock {
     fn drop(&mut self) {
         let _ = flock(&self.0, FlockOperation::Unlock);
     }
 }
 
 /// A blob that is being written. It is hashed meanwhile, and removed unless it is committed.
-pub(super) struct Ingest {
+pub(super) struct BlobWriter {
     /// The first field, so that it is dropped before the file is removed: a visible blob must have a path.
     publisher: Option<ProgressPublisher>,
     store: Store,
-    scratch: Scratch,
+    temp_path: TempPath,
     file: File,
     hasher: Hasher,
     size: u64,
-    max: u64,
+    max_bytes: u64,
 }
 
-impl Ingest {
+impl BlobWriter {
     /// Starts a blob of at most `max` bytes.
     pub fn new(store: &Store, max: u64) -> Result<Self> {
-        let scratch = Scratch(store.tmp_path());
+        let scratch = TempPath(store.tmp_path());
         let file = File::options().read(true).write(true).create_new(true).open(&scratch.0);
         let file = file.io_context(|| format!("create {}", scratch.0.display()))?;
         Ok(Self {
             store: store.clone(),
-            scratch,
+            temp_path: scratch,
             file,
             hasher: Hasher::default(),
             size: 0,
-            max,
+            max_bytes: max,
             publisher: None,
         })
     }
@@ -79,10 +79,10 @@ impl Ingest {
     }
 
     /// Makes the blob `digest` visible to others while it is being written.
-    pub fn announce(&mut self, digest: &Digest) {
+    pub fn publish(&mut self, digest: &Digest) {
         if self.publisher.is_none() {
             self.publisher =
-                self.store.inner.incoming_blobs.announce(digest, self.scratch.0.clone(), self.size);
+                self.store.inner.incoming_blobs.publish(digest, self.temp_path.0.clone(), self.size);
         }
     }
 
@@ -100,13 +100,13 @@ impl Ingest {
     pub fn commit(self, expected: Option<&Digest>) -> Result<Digest> {
         let digest = self.hasher.clone().finish();
         if let Some(expected) = expected.filter(|expected| **expected != digest) {
-            return rejected(format!("blob {expected}"), format!("digest mismatch: got {digest}"));
+            return rejected_error(format!("blob {expected}"), format!("digest mismatch: got {digest}"));
         }
         let path = self.store.blob_path(&digest);
         if !path.is_file() {
             let publish = || {
                 self.file.sync_all()?;
-                fs::rename(&self.scratch.0, &path)?;
+                fs::rename(&self.temp_path.0, &path)?;
                 sync_directory(path.parent().expect("a blob path has a parent"))
             };
             publish().io_context(|| format!("create {}", path.display()))?;
@@ -118,12 +118,12 @@ impl Ingest {
     }
 }
 
-impl Write for Ingest {
+impl Write for BlobWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.size + bytes.len() as u64 > self.max {
+        if self.size + bytes.len() as u64 > self.max_bytes {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("larger than {} bytes", self.max),
+                format!("larger than {} bytes", self.max_bytes),
             ));
         }
         let n = self.file.write(bytes)?;
@@ -141,17 +141,17 @@ impl Write for Ingest {
 }
 
 /// A path in `tmp` that is removed with all beneath it, unless it has been renamed away.
-pub(super) struct Scratch(pub PathBuf);
+pub(super) struct TempPath(pub PathBuf);
 
-impl Drop for Scratch {
+impl Drop for TempPath {
     fn drop(&mut self) {
-        if let Err(error) = discard(&self.0) {
+        if let Err(error) = discard_path(&self.0) {
             tracing::warn!("cannot remove {}: {error}", self.0.display());
         }
     }
 }
 
-pub(super) fn discard(path: &Path) -> io::Result<()> {
+pub(super) fn discard_path(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => remove_tree(path),
         Ok(_) => fs::remove_file(path),
@@ -221,7 +221,7 @@ pub(super) fn tree_bytes(root: &Path) -> u64 {
 }
 
 /// The names in a directory that are valid UTF-8; the store creates no others.
-pub(super) fn names(directory: &Path) -> Result<Vec<String>> {
+pub(super) fn list_file_names(directory: &Path) -> Result<Vec<String>> {
     let list = || -> io::Result<Vec<String>> {
         let entries = fs::read_dir(directory)?;
         entries
@@ -232,13 +232,13 @@ pub(super) fn names(directory: &Path) -> Result<Vec<String>> {
 }
 
 /// A unique name, also among several processes.
-pub(super) fn unique() -> String {
-    static SERIAL: AtomicU64 = AtomicU64::new(0);
+pub(super) fn unique_name() -> String {
+    static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
     let mut random = [0; 8];
     // If there were no random bytes, the process id and the serial number would still be unique. Kernels that
     // we support never fail here.
     let _ = rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty());
-    let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
+    let serial = NEXT_SERIAL.fetch_add(1, Ordering::Relaxed);
     format!("{:016x}-{}-{serial}", u64::from_ne_bytes(random), std::process::id())
 }
 
@@ -246,7 +246,7 @@ pub(super) fn unique() -> String {
 /// that no more than two are open, however deep the tree is.
 fn remove_tree(path: &Path) -> io::Result<()> {
     let parent = path.parent().ok_or_else(|| io::Error::other("cannot remove the root directory"))?;
-    let (unique, mut serial) = (unique(), 0_u64);
+    let (unique, mut serial) = (unique_name(), 0_u64);
     let mut waiting = vec![path.to_path_buf()];
     while let Some(directory) = waiting.pop() {
         let entries = match std::fs::read_dir(&directory) {

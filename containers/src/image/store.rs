@@ -9,24 +9,26 @@ use std::sync::{Arc, Mutex};
 use arc_swap::ArcSwapOption;
 use rustix::fs::{FlockOperation, XattrFlags};
 
-use super::incoming::{Follower, IncomingBlobs};
-use super::index::{Index, Record};
+use super::incoming::{IncomingBlobReader, IncomingBlobs};
+use super::index::{ImageRecord, Index};
 use super::peers::{BlobPeers, PeerFetcher};
-use super::retained::Services;
-use super::scratch::{AddLock, Ingest, Lock, Scratch, is_disk_error, sync_directory, sync_tree, unique};
+use super::retained::ServiceImageSource;
+use super::scratch::{
+    AddLock, BlobWriter, FileLock, TempPath, is_disk_error, sync_directory, sync_tree, unique_name,
+};
 use super::unpack::{self, XattrNamespace};
-use super::{Digest, Error, ImageConfig, IoContext, Reference, Result, builtin, config, rejected};
+use super::{Digest, Error, ImageConfig, IoContext, Reference, Result, builtin, config, rejected_error};
 
 /// The largest configuration, manifest or index, in bytes.
 pub(super) const DOCUMENT_MAX: u64 = 4 << 20;
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 /// The shortest image ID prefix for a service; anything shorter is a name. Docker shows this many characters.
 const ID_MIN: usize = 12;
 
 /// Size limits for images. Disk space is usually the tighter limit; these reject archives that declare or unpack to
 /// an implausible size, such as decompression bombs.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct SizeLimits {
     /// The size of one compressed blob in bytes.
     pub blob_bytes: u64,
     /// The unpacked size of one layer in bytes. A large blob may unpack to 20 times its own size.
@@ -40,14 +42,14 @@ pub struct Limits {
 /// The compression ratio that is always allowed. Binaries and text compress to a fifth at best.
 const COMPRESSION_RATIO_MAX: u64 = 20;
 
-impl Limits {
+impl SizeLimits {
     /// The limits for a layer whose blob has this size.
     fn for_blob(self, bytes: u64) -> Self {
         Self { layer_bytes: self.layer_bytes.max(bytes.saturating_mul(COMPRESSION_RATIO_MAX)), ..self }
     }
 }
 
-impl Default for Limits {
+impl Default for SizeLimits {
     fn default() -> Self {
         Self { blob_bytes: 1 << 40, layer_bytes: 32 << 30, layer_entries: 2_000_000, archive_bytes: 4 << 40 }
     }
@@ -92,13 +94,13 @@ pub struct Store {
 
 pub(super) struct Inner {
     pub(super) directory: PathBuf,
-    pub(super) limits: Limits,
+    pub(super) limits: SizeLimits,
     pub(super) xattr_namespace: XattrNamespace,
     /// One pull for each name at a time; a second one then finds the image in the store.
-    pub(super) pulls: Mutex<BTreeMap<Reference, std::sync::Weak<tokio::sync::Mutex<()>>>>,
-    builtin: Mutex<()>,
+    pub(super) pull_locks: Mutex<BTreeMap<Reference, std::sync::Weak<tokio::sync::Mutex<()>>>>,
+    builtin_lock: Mutex<()>,
     pub(super) peer_fetcher: ArcSwapOption<PeerFetcher>,
-    pub(super) services: ArcSwapOption<Services>,
+    pub(super) services: ArcSwapOption<ServiceImageSource>,
     pub(super) incoming_blobs: Arc<IncomingBlobs>,
     /// The last image that could not be fetched because the disk was full.
     pub(super) last_disk_full: ArcSwapOption<Reference>,
@@ -118,19 +120,19 @@ pub struct StoredImage {
 }
 
 impl Store {
-    /// Opens the store in `directory`, creating it if necessary, with the default [`Limits`].
+    /// Opens the store in `directory`, creating it if necessary, with the default [`SizeLimits`].
     ///
     /// # Errors
     /// If the directory cannot be created or written, or its index has an unknown format.
     pub fn open(directory: impl AsRef<Path>) -> Result<Self> {
-        Self::open_with(directory, Limits::default())
+        Self::open_with(directory, SizeLimits::default())
     }
 
     /// Like [`Store::open`], with other limits.
     ///
     /// # Errors
     /// As for [`Store::open`].
-    pub fn open_with(directory: impl AsRef<Path>, limits: Limits) -> Result<Self> {
+    pub fn open_with(directory: impl AsRef<Path>, limits: SizeLimits) -> Result<Self> {
         let directory = directory.as_ref().to_path_buf();
         for part in ["blobs/sha256", "layers", "leases", "tmp", "empty"] {
             let path = directory.join(part);
@@ -147,15 +149,15 @@ impl Store {
                 directory,
                 limits,
                 xattr_namespace,
-                pulls: Mutex::default(),
-                builtin: Mutex::default(),
+                pull_locks: Mutex::default(),
+                builtin_lock: Mutex::default(),
                 peer_fetcher: ArcSwapOption::empty(),
                 services: ArcSwapOption::empty(),
                 incoming_blobs: Arc::default(),
                 last_disk_full: ArcSwapOption::empty(),
             }),
         };
-        store.sweep()?;
+        store.sweep_unreferenced()?;
         Ok(store)
     }
 
@@ -165,7 +167,7 @@ impl Store {
     }
 
     /// Whether overlay mounts of these layers need the option `userxattr` (in a user namespace they do).
-    pub fn userxattr(&self) -> bool {
+    pub fn needs_userxattr(&self) -> bool {
         self.inner.xattr_namespace == XattrNamespace::User
     }
 
@@ -177,7 +179,7 @@ impl Store {
     /// [`Error::Reference`] if `name` cannot be a name, [`Error::NotFound`] if there is no such image,
     /// [`Error::Ambiguous`] if several ids begin with `name`.
     pub fn resolve(&self, name: &str) -> Result<Image> {
-        let index = self.index()?;
+        let index = self.read_index()?;
         let named: Result<Reference> = name.parse().map_err(Error::from);
         if let Ok(reference) = &named
             && let Some(digest) = index.find(reference)
@@ -190,9 +192,9 @@ impl Store {
         if let Ok(reference) = &named
             && builtin::is_builtin(reference)
         {
-            return self.builtin(reference);
+            return self.ensure_builtin_image(reference);
         }
-        if let Some(digest) = index.by_id(name)? {
+        if let Some(digest) = index.find_by_id(name)? {
             return Ok(index.image(&digest));
         }
         named?;
@@ -200,12 +202,12 @@ impl Store {
     }
 
     /// The digest by which other nodes can find the image that this store has under `name`, or under this id.
-    pub fn known_as(&self, name: &str) -> Option<StoredImage> {
+    pub fn find_stored_image(&self, name: &str) -> Option<StoredImage> {
         let reference = name.parse::<Reference>().ok()?;
-        let index = self.index().ok()?;
+        let index = self.read_index().ok()?;
         let named = index.find(&reference);
         let by_service = named.is_some() && !index.references.contains_key(&reference);
-        let by_id = || index.by_id(name).ok().flatten().filter(|_| name.len() >= ID_MIN);
+        let by_id = || index.find_by_id(name).ok().flatten().filter(|_| name.len() >= ID_MIN);
         let image = index.image(&named.or_else(by_id)?);
         let pinned = image.repo_digests.iter().find(|pinned| pinned.name() == reference.name());
         let digest = pinned.and_then(|pinned| pinned.digest()).unwrap_or(&image.digest).clone();
@@ -224,7 +226,7 @@ impl Store {
 
     /// All images, by name.
     pub fn list(&self) -> Result<Vec<Image>> {
-        let index = self.index()?;
+        let index = self.read_index()?;
         let mut images: Vec<Image> = index.images.keys().map(|digest| index.image(digest)).collect();
         images.sort_by(|a, b| {
             (a.references.is_empty(), &a.references).cmp(&(b.references.is_empty(), &b.references))
@@ -251,7 +253,7 @@ impl Store {
     /// # Errors
     /// If the configuration is missing or damaged.
     pub fn config(&self, image: &Image) -> Result<ImageConfig> {
-        let bytes = self.document(&image.id)?;
+        let bytes = self.read_verified_blob(&image.id)?;
         Ok(config::parse(&image.id, &bytes)?.0)
     }
 
@@ -261,7 +263,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::Refused`] if a layer is missing from the disk.
-    pub fn layers(&self, image: &Image) -> Result<Vec<PathBuf>> {
+    pub fn layer_dirs(&self, image: &Image) -> Result<Vec<PathBuf>> {
         let mut seen = BTreeSet::new();
         let mut directories = Vec::new();
         for diff_id in image.layers.iter().rev() {
@@ -272,14 +274,18 @@ impl Store {
             }
             let directory = self.layer_path(diff_id);
             if !directory.is_dir() {
-                return rejected(
+                return rejected_error(
                     format!("layer {diff_id}"),
                     "missing from the image store: remove the image and pull it again",
                 );
             }
             let mut value = [0; 1];
-            let opaque =
-                rustix::fs::getxattr(&directory, self.inner.xattr_namespace.opaque(), &mut value[..]).is_ok();
+            let opaque = rustix::fs::getxattr(
+                &directory,
+                self.inner.xattr_namespace.opaque_xattr_name(),
+                &mut value[..],
+            )
+            .is_ok();
             directories.push(directory);
             // Overlayfs ignores the opaque attribute on a layer's root, so lower layers are omitted here.
             if opaque {
@@ -301,39 +307,39 @@ impl Store {
     }
 
     /// Takes the lock for a sweep; `None` if something is being added.
-    pub(super) fn try_lock_exclusive(&self) -> Result<Option<Lock>> {
+    pub(super) fn try_lock_exclusive(&self) -> Result<Option<FileLock>> {
         self.lock("lock", FlockOperation::NonBlockingLockExclusive)
     }
 
     /// Takes the shared lock for adding to the store; waits for a running sweep.
-    pub(super) fn adding(&self) -> Result<AddLock> {
+    pub(super) fn acquire_add_lock(&self) -> Result<AddLock> {
         let lock = self.lock("lock", FlockOperation::LockShared)?;
         Ok(lock.expect("a blocking flock always acquires the lock"))
     }
 
-    fn lock(&self, name: &str, how: FlockOperation) -> Result<Option<Lock>> {
-        Lock::take(&self.inner.directory.join(name), how)
+    fn lock(&self, name: &str, how: FlockOperation) -> Result<Option<FileLock>> {
+        FileLock::take(&self.inner.directory.join(name), how)
     }
 
-    pub(super) fn index(&self) -> Result<Index> {
+    pub(super) fn read_index(&self) -> Result<Index> {
         let path = self.inner.directory.join("index.json");
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(Index { format: FORMAT, ..Index::default() });
+                return Ok(Index { format: FORMAT_VERSION, ..Index::default() });
             }
             Err(error) => return Err(error).io_context(|| format!("read {}", path.display())),
         };
         match serde_json::from_slice::<Index>(&bytes) {
-            Ok(index) if index.format == FORMAT => Ok(index),
-            Ok(index) => rejected(
+            Ok(index) if index.format == FORMAT_VERSION => Ok(index),
+            Ok(index) => rejected_error(
                 path.display().to_string(),
                 format!(
-                    "unsupported index format {} (this version of rswarm supports {FORMAT})",
+                    "unsupported index format {} (this version of rswarm supports {FORMAT_VERSION})",
                     index.format
                 ),
             ),
-            Err(error) => rejected(
+            Err(error) => rejected_error(
                 path.display().to_string(),
                 format!(
                     "the index is corrupt ({error}): remove the image directory, and images will be pulled again"
@@ -345,7 +351,7 @@ impl Store {
     /// Changes the index durably. If `change` fails, the index stays as it is.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut Index) -> Result<T>) -> Result<T> {
         let _lock = self.lock("index.lock", FlockOperation::LockExclusive)?;
-        let mut index = self.index()?;
+        let mut index = self.read_index()?;
         let before = serde_json::to_vec(&index).expect("an index is always JSON");
         let result = change(&mut index)?;
         let after = serde_json::to_vec(&index).expect("an index is always JSON");
@@ -374,7 +380,7 @@ impl Store {
     }
 
     pub(super) fn tmp_path(&self) -> PathBuf {
-        self.inner.directory.join("tmp").join(unique())
+        self.inner.directory.join("tmp").join(unique_name())
     }
 
     pub(super) fn blob_path(&self, digest: &Digest) -> PathBuf {
@@ -390,28 +396,29 @@ impl Store {
     }
 
     /// Reads a manifest or configuration, and checks its digest again.
-    pub(super) fn document(&self, digest: &Digest) -> Result<Vec<u8>> {
+    pub(super) fn read_verified_blob(&self, digest: &Digest) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         let path = self.blob_path(digest);
         let read = File::open(&path).and_then(|file| file.take(DOCUMENT_MAX).read_to_end(&mut bytes));
         read.io_context(|| format!("read {}", path.display()))?;
-        match Digest::of(&bytes) == *digest {
+        match Digest::compute(&bytes) == *digest {
             true => Ok(bytes),
-            false => {
-                rejected(format!("blob {digest}"), "the data is corrupt: remove the image and pull it again")
-            }
+            false => rejected_error(
+                format!("blob {digest}"),
+                "the data is corrupt: remove the image and pull it again",
+            ),
         }
     }
 
     pub(super) fn put_document(&self, bytes: &[u8]) -> Result<Digest> {
-        let mut ingest = self.ingest(DOCUMENT_MAX)?;
+        let mut ingest = self.begin_blob(DOCUMENT_MAX)?;
         ingest.write_all(bytes).io_context(|| "write a blob".into())?;
         ingest.commit(None)
     }
 
     /// Starts a blob of at most `max` bytes.
-    pub(super) fn ingest(&self, max: u64) -> Result<Ingest> {
-        Ingest::new(self, max)
+    pub(super) fn begin_blob(&self, max: u64) -> Result<BlobWriter> {
+        BlobWriter::new(self, max)
     }
 
     /// Unpacks a layer, unless that has been done, and checks it against the diff id in the image's
@@ -427,11 +434,16 @@ impl Store {
 
     /// Unpacks a layer while it downloads. The layer becomes visible only after the blob's digest has been verified.
     /// Until then its declared size is untrusted, so a very large layer has to wait for [`Store::unpack`].
-    pub(super) fn unpack_streaming(&self, coming: Follower, blob: &Digest, diff_id: &Digest) -> Result<()> {
+    pub(super) fn unpack_streaming(
+        &self,
+        coming: IncomingBlobReader,
+        blob: &Digest,
+        diff_id: &Digest,
+    ) -> Result<()> {
         if self.layer_path(diff_id).is_dir() {
             return Ok(());
         }
-        self.unpack_from(coming, blob, diff_id, self.inner.limits, Follower::wait_complete)
+        self.unpack_from(coming, blob, diff_id, self.inner.limits, IncomingBlobReader::wait_complete)
     }
 
     fn unpack_from<R: Read>(
@@ -439,21 +451,21 @@ impl Store {
         mut from: R,
         blob: &Digest,
         diff_id: &Digest,
-        limits: Limits,
+        limits: SizeLimits,
         end: impl FnOnce(&mut R) -> std::io::Result<()>,
     ) -> Result<()> {
         let filled = self.add_layer(|root| {
-            let got = unpack::layer(&mut from, root, self.inner.xattr_namespace, &limits);
+            let got = unpack::unpack_layer(&mut from, root, self.inner.xattr_namespace, &limits);
             match got.and_then(|got| end(&mut from).map(|()| got)) {
                 Ok(got) if got == *diff_id => Ok(got),
-                Ok(got) => rejected(
+                Ok(got) => rejected_error(
                     format!("layer {blob}"),
                     format!("diff ID mismatch: got {got}, expected {diff_id}"),
                 ),
                 Err(error) if is_disk_error(&error) => {
                     Err(error).io_context(|| format!("unpack layer {blob}"))
                 }
-                Err(error) => rejected(format!("layer {blob}"), unpack::describe_error(&error)),
+                Err(error) => rejected_error(format!("layer {blob}"), unpack::describe_error(&error)),
             }
         });
         filled.map(drop)
@@ -462,7 +474,7 @@ impl Store {
     /// Calls `fill` to fill a layer's directory and return its diff id, then makes the layer durable and
     /// visible.
     pub(super) fn add_layer(&self, fill: impl FnOnce(&Path) -> Result<Digest>) -> Result<Digest> {
-        let scratch = Scratch(self.tmp_path());
+        let scratch = TempPath(self.tmp_path());
         let root = scratch.0.join("fs");
         fs::create_dir_all(&root).io_context(|| format!("create {}", root.display()))?;
         let diff_id = fill(&root)?;
@@ -480,10 +492,10 @@ impl Store {
     }
 
     /// Adds an image to the index. All its blobs and layers must be in the store.
-    pub(super) fn enter(
+    pub(super) fn register_image(
         &self,
         manifest: &Digest,
-        record: Record,
+        record: ImageRecord,
         references: &[Reference],
         repo_digest: Option<Reference>,
     ) -> Result<Image> {
@@ -501,6 +513,6 @@ impl Store {
     }
 
     pub(super) fn builtin_lock(&self) -> std::sync::MutexGuard<'_, ()> {
-        self.inner.builtin.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.inner.builtin_lock.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }

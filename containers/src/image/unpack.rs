@@ -18,12 +18,12 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::digest::Metered;
+use super::digest::LimitedHashReader;
 use super::tarball::{Entry, Kind, Reader};
-use super::{Digest, Limits};
+use super::{Digest, SizeLimits};
 
-const WHITEOUT: &[u8] = b".wh.";
-const OPAQUE: &[u8] = b".wh..wh..opq";
+const WHITEOUT_PREFIX: &[u8] = b".wh.";
+const OPAQUE_WHITEOUT: &[u8] = b".wh..wh..opq";
 /// How many directories get their original modification time. It is cosmetic, and the list takes memory.
 const DATED_DIRECTORIES_MAX: usize = 100_000;
 /// The buffer size for copying a file, in bytes.
@@ -43,7 +43,7 @@ pub enum XattrNamespace {
 }
 
 impl XattrNamespace {
-    pub fn opaque(self) -> &'static str {
+    pub fn opaque_xattr_name(self) -> &'static str {
         match self {
             Self::Trusted => "trusted.overlay.opaque",
             Self::User => "user.overlay.opaque",
@@ -56,23 +56,23 @@ impl XattrNamespace {
 /// # Errors
 /// An [`io::Error`] that names the rejected or truncated entry. `root` is then incomplete:
 /// remove it.
-pub fn layer(
+pub fn unpack_layer(
     blob: impl Read,
     root: &Path,
     xattr_namespace: XattrNamespace,
-    limits: &Limits,
+    limits: &SizeLimits,
 ) -> io::Result<Digest> {
     let mut unpacker = Unpacker::new(root, xattr_namespace, limits)?;
     // Headers and padding may take more space than the data, but within a limit.
     let max_bytes =
         limits.layer_bytes.saturating_add(limits.layer_entries.saturating_mul(2048)).saturating_add(1 << 20);
-    let mut reader = Reader::new(Metered::new(decompress(blob)?, max_bytes));
+    let mut reader = Reader::new(LimitedHashReader::new(decompress(blob)?, max_bytes));
     while let Some(entry) = reader.next()? {
-        unpacker.entry(&entry, &mut reader).map_err(|error| {
+        unpacker.unpack_entry(&entry, &mut reader).map_err(|error| {
             io::Error::new(error.kind(), format!("entry `{}`: {}", entry.name(), describe_error(&error)))
         })?;
     }
-    unpacker.date_directories();
+    unpacker.set_directory_times();
     reader.into_inner().finish()
 }
 
@@ -87,7 +87,7 @@ pub enum Compression {
 
 impl Compression {
     /// Detects the compression from a blob's magic bytes.
-    pub fn of(magic: &[u8]) -> Self {
+    pub fn detect(magic: &[u8]) -> Self {
         match magic {
             [0x1f, 0x8b, ..] => Self::Gzip,
             // The second is a skippable frame, with which parallel compressors begin.
@@ -101,20 +101,20 @@ impl Compression {
 /// Chooses the decompressor by the first bytes.
 pub fn decompress<'a>(blob: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut blob = BufReader::with_capacity(1 << 17, blob);
-    let compression = Compression::of(io::BufRead::fill_buf(&mut blob)?);
+    let compression = Compression::detect(io::BufRead::fill_buf(&mut blob)?);
     Ok(match compression {
         Compression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(blob)),
         Compression::Zstd => Box::new(zstd::Decoder::with_buffer(blob)?),
         Compression::None => Box::new(blob),
         Compression::Unsupported => {
-            return Err(bad(
+            return Err(invalid_layer_error(
                 "it is compressed with xz or bzip2; only gzip, zstd and plain tar are supported",
             ));
         }
     })
 }
 
-fn bad(why: impl Into<String>) -> io::Error {
+fn invalid_layer_error(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }
 
@@ -129,62 +129,78 @@ pub fn describe_error(error: &io::Error) -> String {
 struct Unpacker<'a> {
     root: OwnedFd,
     xattr_namespace: XattrNamespace,
-    limits: &'a Limits,
+    limits: &'a SizeLimits,
     entries: u64,
     bytes: u64,
-    dated: Vec<(PathBuf, i64)>,
+    directory_mtimes: Vec<(PathBuf, i64)>,
     /// The directory of the last entry, because entries are usually sorted.
-    last: Option<(Vec<u8>, OwnedFd)>,
+    last_directory: Option<(Vec<u8>, OwnedFd)>,
 }
 
 impl<'a> Unpacker<'a> {
-    fn new(root: &Path, xattr_namespace: XattrNamespace, limits: &'a Limits) -> io::Result<Self> {
+    fn new(root: &Path, xattr_namespace: XattrNamespace, limits: &'a SizeLimits) -> io::Result<Self> {
         let root = OwnedFd::from(File::open(root)?);
         fchmod(&root, Mode::from_raw_mode(0o755))?;
-        Ok(Self { root, xattr_namespace, limits, entries: 0, bytes: 0, dated: Vec::new(), last: None })
+        Ok(Self {
+            root,
+            xattr_namespace,
+            limits,
+            entries: 0,
+            bytes: 0,
+            directory_mtimes: Vec::new(),
+            last_directory: None,
+        })
     }
 
-    fn entry(&mut self, entry: &Entry, data: &mut impl Read) -> io::Result<()> {
+    fn unpack_entry(&mut self, entry: &Entry, data: &mut impl Read) -> io::Result<()> {
         self.entries += 1;
         if self.entries > self.limits.layer_entries {
-            return Err(bad(format!("the layer has more than {} entries", self.limits.layer_entries)));
+            return Err(invalid_layer_error(format!(
+                "the layer has more than {} entries",
+                self.limits.layer_entries
+            )));
         }
-        let parts = parts(&entry.path)?;
+        let parts = split_components(&entry.path)?;
         let Some((name, parents)) = parts.split_last() else {
-            return if entry.kind == Kind::Directory { self.own_directory(entry) } else { Ok(()) };
+            return if entry.kind == Kind::Directory { self.apply_root_entry(entry) } else { Ok(()) };
         };
         // Skip aufs metadata files, which no image needs.
-        if *name != OPAQUE && parts.iter().any(|part| part.starts_with(b".wh..wh.")) {
+        if *name != OPAQUE_WHITEOUT && parts.iter().any(|part| part.starts_with(b".wh..wh.")) {
             return Ok(());
         }
-        if parents.iter().any(|part| part.starts_with(WHITEOUT)) {
-            return Err(bad("the path is inside a whiteout"));
+        if parents.iter().any(|part| part.starts_with(WHITEOUT_PREFIX)) {
+            return Err(invalid_layer_error("the path is inside a whiteout"));
         }
         // Each container gets its own /dev over the image's, so devices there can never be opened.
-        if entry.kind == Kind::Device && parts[0] == b"dev" && !name.starts_with(WHITEOUT) {
+        if entry.kind == Kind::Device && parts[0] == b"dev" && !name.starts_with(WHITEOUT_PREFIX) {
             return Ok(());
         }
-        let parent = self.directory(parents)?;
-        if *name == OPAQUE {
-            let directory = real_directory(&parent, b".")?;
-            return Ok(fsetxattr(directory, self.xattr_namespace.opaque(), b"y", XattrFlags::empty())?);
+        let parent = self.open_or_create_dir(parents)?;
+        if *name == OPAQUE_WHITEOUT {
+            let directory = open_dir_nofollow(&parent, b".")?;
+            return Ok(fsetxattr(
+                directory,
+                self.xattr_namespace.opaque_xattr_name(),
+                b"y",
+                XattrFlags::empty(),
+            )?);
         }
-        if let Some(hidden) = name.strip_prefix(WHITEOUT) {
-            return self.whiteout(&parent, hidden);
+        if let Some(hidden) = name.strip_prefix(WHITEOUT_PREFIX) {
+            return self.create_whiteout(&parent, hidden);
         }
         self.create(entry, &parent, name, data)
     }
 
     /// Applies the entry of the root directory itself.
-    fn own_directory(&self, entry: &Entry) -> io::Result<()> {
+    fn apply_root_entry(&self, entry: &Entry) -> io::Result<()> {
         self.chown(|uid, gid| fchown(&self.root, uid, gid), entry)?;
         Ok(fchmod(&self.root, Mode::from_raw_mode(entry.mode))?)
     }
 
     /// Opens a directory beneath the root, and creates missing ones.
-    fn directory(&mut self, parts: &[&[u8]]) -> io::Result<OwnedFd> {
+    fn open_or_create_dir(&mut self, parts: &[&[u8]]) -> io::Result<OwnedFd> {
         let path = parts.join(&b'/');
-        if let Some((last, directory)) = &self.last
+        if let Some((last, directory)) = &self.last_directory
             && *last == path
         {
             return directory.try_clone();
@@ -194,7 +210,7 @@ impl<'a> Unpacker<'a> {
             Err(Errno::NOENT | Errno::NOTDIR) => self.make_directories(parts)?,
             Err(error) => return Err(error.into()),
         };
-        self.last = Some((path, directory.try_clone()?));
+        self.last_directory = Some((path, directory.try_clone()?));
         Ok(directory)
     }
 
@@ -213,17 +229,17 @@ impl<'a> Unpacker<'a> {
             directory = match self.open_directory(&parts[..end].join(&b'/')) {
                 Ok(next) => next,
                 Err(Errno::NOENT | Errno::NOTDIR) => {
-                    match kind_of(&directory, name)? {
+                    match existing_kind(&directory, name)? {
                         None => make_directory(&directory, name)?,
-                        Some(Found::Whiteout) => self.replace_whiteout(&directory, name)?,
+                        Some(ExistingKind::Whiteout) => self.replace_whiteout(&directory, name)?,
                         Some(_) => {
-                            return Err(bad(format!(
+                            return Err(invalid_layer_error(format!(
                                 "`{}` is not a directory or a symlink to one",
                                 String::from_utf8_lossy(name)
                             )));
                         }
                     }
-                    real_directory(&directory, name)?
+                    open_dir_nofollow(&directory, name)?
                 }
                 Err(error) => return Err(error.into()),
             };
@@ -236,27 +252,27 @@ impl<'a> Unpacker<'a> {
         unlinkat(parent, name, AtFlags::empty())?;
         make_directory(parent, name)?;
         Ok(fsetxattr(
-            real_directory(parent, name)?,
-            self.xattr_namespace.opaque(),
+            open_dir_nofollow(parent, name)?,
+            self.xattr_namespace.opaque_xattr_name(),
             b"y",
             XattrFlags::empty(),
         )?)
     }
 
     /// Hides `name` in the layers below. A file or directory of that name in this layer stays.
-    fn whiteout(&self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
+    fn create_whiteout(&self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         if matches!(name, b"" | b"." | b"..") {
-            return Err(bad("invalid whiteout name"));
+            return Err(invalid_layer_error("invalid whiteout name"));
         }
-        match kind_of(parent, name)? {
+        match existing_kind(parent, name)? {
             None => Ok(mknodat(parent, name, FileType::CharacterDevice, Mode::empty(), 0)?),
-            Some(Found::Directory) => Ok(fsetxattr(
-                real_directory(parent, name)?,
-                self.xattr_namespace.opaque(),
+            Some(ExistingKind::Directory) => Ok(fsetxattr(
+                open_dir_nofollow(parent, name)?,
+                self.xattr_namespace.opaque_xattr_name(),
                 b"y",
                 XattrFlags::empty(),
             )?),
-            Some(Found::Whiteout | Found::Other) => Ok(()),
+            Some(ExistingKind::Whiteout | ExistingKind::Other) => Ok(()),
         }
     }
 
@@ -267,32 +283,34 @@ impl<'a> Unpacker<'a> {
         name: &[u8],
         data: &mut impl Read,
     ) -> io::Result<()> {
-        let found = kind_of(parent, name)?;
+        let found = existing_kind(parent, name)?;
         if found.is_some() && entry.kind != Kind::Directory {
             // The replaced entry may have been an ancestor of the cached directory.
-            self.last = None;
+            self.last_directory = None;
         }
         match (found, entry.kind) {
-            (None, _) | (Some(Found::Directory), Kind::Directory) => {}
-            (Some(Found::Whiteout), Kind::Directory) => self.replace_whiteout(parent, name)?,
-            (Some(Found::Directory), _) => {
+            (None, _) | (Some(ExistingKind::Directory), Kind::Directory) => {}
+            (Some(ExistingKind::Whiteout), Kind::Directory) => self.replace_whiteout(parent, name)?,
+            (Some(ExistingKind::Directory), _) => {
                 unlinkat(parent, name, AtFlags::REMOVEDIR)
-                    .map_err(|_| bad("cannot replace a directory that is not empty"))?;
+                    .map_err(|_| invalid_layer_error("cannot replace a directory that is not empty"))?;
             }
-            (Some(Found::Whiteout | Found::Other), Kind::HardLink)
+            (Some(ExistingKind::Whiteout | ExistingKind::Other), Kind::HardLink)
                 if self.is_itself(entry, parent, name)? =>
             {
                 return Ok(());
             }
-            (Some(Found::Whiteout | Found::Other), _) => unlinkat(parent, name, AtFlags::empty())?,
+            (Some(ExistingKind::Whiteout | ExistingKind::Other), _) => {
+                unlinkat(parent, name, AtFlags::empty())?
+            }
         }
         match entry.kind {
-            Kind::File => self.file(entry, parent, name, data),
-            Kind::HardLink => self.hard_link(entry, parent, name),
+            Kind::File => self.create_file(entry, parent, name, data),
+            Kind::HardLink => self.create_hard_link(entry, parent, name),
             Kind::Directory => self.make_entry_directory(entry, parent, name),
             Kind::Symlink => {
                 if entry.link.is_empty() {
-                    return Err(bad("the link has no target"));
+                    return Err(invalid_layer_error("the link has no target"));
                 }
                 symlinkat(&entry.link[..], parent, name)?;
                 self.own_by_name(entry, parent, name)
@@ -301,14 +319,23 @@ impl<'a> Unpacker<'a> {
                 mknodat(parent, name, FileType::Fifo, Mode::from_raw_mode(0o600), 0)?;
                 self.own_with_mode(entry, parent, name)
             }
-            Kind::Device => self.device(entry, parent, name),
+            Kind::Device => self.create_device(entry, parent, name),
         }
     }
 
-    fn file(&mut self, entry: &Entry, parent: &OwnedFd, name: &[u8], data: &mut impl Read) -> io::Result<()> {
+    fn create_file(
+        &mut self,
+        entry: &Entry,
+        parent: &OwnedFd,
+        name: &[u8],
+        data: &mut impl Read,
+    ) -> io::Result<()> {
         self.bytes = self.bytes.saturating_add(entry.size);
         if self.bytes > self.limits.layer_bytes {
-            return Err(bad(format!("the layer unpacks to more than {} bytes", self.limits.layer_bytes)));
+            return Err(invalid_layer_error(format!(
+                "the layer unpacks to more than {} bytes",
+                self.limits.layer_bytes
+            )));
         }
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mode = Mode::from_raw_mode(0o600);
@@ -321,25 +348,26 @@ impl<'a> Unpacker<'a> {
         self.chown(|uid, gid| fchown(&file, uid, gid), entry)?;
         set_xattrs(entry, file.as_fd())?;
         fchmod(&file, Mode::from_raw_mode(entry.mode))?;
-        Ok(futimens(&file, &times(entry.mtime))?)
+        Ok(futimens(&file, &timestamps(entry.mtime))?)
     }
 
-    fn hard_link(&mut self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
+    fn create_hard_link(&mut self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         let (directory, target) = self.link_target(entry)?;
-        match kind_of(&directory, &target)? {
-            Some(Found::Other) => {}
-            Some(_) => return Err(bad("hard link to a directory or to a deleted file")),
-            None => return Err(bad("hard link to a file that is not in this layer")),
+        match existing_kind(&directory, &target)? {
+            Some(ExistingKind::Other) => {}
+            Some(_) => return Err(invalid_layer_error("hard link to a directory or to a deleted file")),
+            None => return Err(invalid_layer_error("hard link to a file that is not in this layer")),
         }
         Ok(linkat(&directory, &target[..], parent, name, AtFlags::empty())?)
     }
 
     fn link_target(&self, entry: &Entry) -> io::Result<(OwnedFd, Vec<u8>)> {
-        let parts = parts(&entry.link)?;
-        let (name, parents) = parts.split_last().ok_or_else(|| bad("the link has no target"))?;
+        let parts = split_components(&entry.link)?;
+        let (name, parents) =
+            parts.split_last().ok_or_else(|| invalid_layer_error("the link has no target"))?;
         let directory = self
             .open_directory(&parents.join(&b'/'))
-            .map_err(|_| bad("hard link to a file that is not in this layer"))?;
+            .map_err(|_| invalid_layer_error("hard link to a file that is not in this layer"))?;
         Ok((directory, name.to_vec()))
     }
 
@@ -353,23 +381,25 @@ impl<'a> Unpacker<'a> {
     }
 
     fn make_entry_directory(&mut self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
-        if kind_of(parent, name)?.is_none() {
+        if existing_kind(parent, name)?.is_none() {
             make_directory(parent, name)?;
         }
-        let directory = real_directory(parent, name)?;
+        let directory = open_dir_nofollow(parent, name)?;
         self.chown(|uid, gid| fchown(&directory, uid, gid), entry)?;
         set_xattrs(entry, directory.as_fd())?;
         fchmod(&directory, Mode::from_raw_mode(entry.mode))?;
-        if self.dated.len() < DATED_DIRECTORIES_MAX {
-            self.dated
-                .push((PathBuf::from(OsStr::from_bytes(&parts(&entry.path)?.join(&b'/'))), entry.mtime));
+        if self.directory_mtimes.len() < DATED_DIRECTORIES_MAX {
+            self.directory_mtimes.push((
+                PathBuf::from(OsStr::from_bytes(&split_components(&entry.path)?.join(&b'/'))),
+                entry.mtime,
+            ));
         }
         Ok(())
     }
 
     /// Creates a device that every container has, for processes that chroot. Other devices are skipped, because a
     /// container may not open them.
-    fn device(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
+    fn create_device(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         let Some((major, minor)) = entry.character_device.filter(|numbers| COMMON_DEVICES.contains(numbers))
         else {
             return Ok(());
@@ -390,7 +420,7 @@ impl<'a> Unpacker<'a> {
 
     fn own_by_name(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         self.chown(|uid, gid| chownat(parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW), entry)?;
-        Ok(utimensat(parent, name, &times(entry.mtime), AtFlags::SYMLINK_NOFOLLOW)?)
+        Ok(utimensat(parent, name, &timestamps(entry.mtime), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
     /// Sets the owner of an entry. If the ID is unmapped in this user namespace, the owner is left unchanged.
@@ -407,43 +437,43 @@ impl<'a> Unpacker<'a> {
 
     /// Sets the times of directories, last of all, because adding files changes them. Directories that have
     /// been removed are skipped.
-    fn date_directories(&self) {
-        for (path, mtime) in self.dated.iter().rev() {
+    fn set_directory_times(&self) {
+        for (path, mtime) in self.directory_mtimes.iter().rev() {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
             if let Ok(directory) = openat2(&self.root, path, flags, Mode::empty(), resolve) {
-                let _ = futimens(directory, &times(*mtime));
+                let _ = futimens(directory, &timestamps(*mtime));
             }
         }
     }
 }
 
 /// Splits a path into components. An absolute path starts at the layer's root; `..` is rejected.
-fn parts(path: &[u8]) -> io::Result<Vec<&[u8]>> {
+fn split_components(path: &[u8]) -> io::Result<Vec<&[u8]>> {
     let parts: Vec<&[u8]> =
         path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")).collect();
     if parts.contains(&&b".."[..]) {
-        return Err(bad("its path contains `..`"));
+        return Err(invalid_layer_error("its path contains `..`"));
     }
     if parts.len() > DEPTH_MAX {
-        return Err(bad(format!("its path is deeper than {DEPTH_MAX} directories")));
+        return Err(invalid_layer_error(format!("its path is deeper than {DEPTH_MAX} directories")));
     }
     Ok(parts)
 }
 
-enum Found {
+enum ExistingKind {
     Directory,
     /// The 0:0 device of overlayfs. No image's device has these numbers.
     Whiteout,
     Other,
 }
 
-fn kind_of(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<Found>> {
+fn existing_kind(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<ExistingKind>> {
     match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
         Ok(stat) => Ok(Some(match FileType::from_raw_mode(stat.st_mode) {
-            FileType::Directory => Found::Directory,
-            FileType::CharacterDevice if stat.st_rdev == 0 => Found::Whiteout,
-            _ => Found::Other,
+            FileType::Directory => ExistingKind::Directory,
+            FileType::CharacterDevice if stat.st_rdev == 0 => ExistingKind::Whiteout,
+            _ => ExistingKind::Other,
         })),
         Err(Errno::NOENT) => Ok(None),
         Err(error) => Err(error.into()),
@@ -452,11 +482,11 @@ fn kind_of(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<Found>> {
 
 fn make_directory(parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
     mkdirat(parent, name, Mode::from_raw_mode(0o755))?;
-    Ok(fchmod(real_directory(parent, name)?, Mode::from_raw_mode(0o755))?)
+    Ok(fchmod(open_dir_nofollow(parent, name)?, Mode::from_raw_mode(0o755))?)
 }
 
 /// Opens a directory for modification, without following symlinks.
-fn real_directory(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
+fn open_dir_nofollow(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(openat2(parent, name, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?)
 }
@@ -465,7 +495,7 @@ fn real_directory(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
 fn set_xattrs(entry: &Entry, file: BorrowedFd<'_>) -> io::Result<()> {
     for (key, value) in &entry.xattrs {
         if key.starts_with(b"trusted.") || key.starts_with(b"user.overlay.") {
-            return Err(bad(format!(
+            return Err(invalid_layer_error(format!(
                 "the attribute `{}` is not allowed in an image",
                 String::from_utf8_lossy(key)
             )));
@@ -484,7 +514,7 @@ fn set_xattrs(entry: &Entry, file: BorrowedFd<'_>) -> io::Result<()> {
     Ok(())
 }
 
-fn times(mtime: i64) -> Timestamps {
+fn timestamps(mtime: i64) -> Timestamps {
     let time = Timespec { tv_sec: mtime, tv_nsec: 0 };
     Timestamps { last_access: time, last_modification: time }
 }

@@ -8,11 +8,11 @@
 //! ```
 
 use super::manifest::{Content, Entry, MANIFEST_BYTES_MAX, Manifest};
-use super::plan::{Plan, at, content};
+use super::plan::{MergePlan, entry_content, error_with_path};
 use super::store::Store;
 use super::tree::{Tree, set_metadata};
 use rswarm_control::model::{OnConflict, Upload};
-use rswarm_system::paths::Paths;
+use rswarm_system::paths::PathSample;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -20,50 +20,50 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-const BASE: &str = "base";
-const LAST: &str = "last";
-const JOURNAL: &str = "journal";
-const STAGING: &str = "staging";
+const BASE_FILE: &str = "base";
+const LAST_MERGE_FILE: &str = "last";
+const JOURNAL_FILE: &str = "journal";
+const STAGING_DIR: &str = "staging";
 
 /// A directory that receives uploads.
-pub struct Target {
+pub struct MergeTarget {
     /// The files.
     pub data: PathBuf,
     /// The directory of the records, on the same file system.
-    pub records: PathBuf,
+    pub records_dir: PathBuf,
     /// Whether the files were restored from an archive. The first upload then only sets the merge base.
     pub is_restored: bool,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Last {
+struct LastMerge {
     digest: String,
     sequence: u64,
     keeps: bool,
     replaces: bool,
 }
 
-fn conflicting_paths(plan: &Plan) -> Paths {
-    let mut conflicts = Paths::default();
+fn conflicting_paths(plan: &MergePlan) -> PathSample {
+    let mut conflicts = PathSample::default();
     plan.conflicts.iter().for_each(|path| conflicts.add(path));
     conflicts
 }
 
-impl Target {
+impl MergeTarget {
     /// Whether this upload is the one that was merged last.
-    pub fn has(&self, digest: &str) -> bool {
-        self.last().is_some_and(|last| last.digest == digest)
+    pub fn is_last_merged(&self, digest: &str) -> bool {
+        self.read_last_merge().is_some_and(|last| last.digest == digest)
     }
 
-    fn last(&self) -> Option<Last> {
-        serde_json::from_slice(&self.read(LAST).ok()??).ok()
+    fn read_last_merge(&self) -> Option<LastMerge> {
+        serde_json::from_slice(&self.read(LAST_MERGE_FILE).ok()??).ok()
     }
 
     /// The conflict policy for an upload. A rollback uses the policy of the merge that it undoes.
-    pub fn policy(&self, upload: &Upload) -> OnConflict {
-        match self.last().filter(|last| upload.sequence < last.sequence) {
-            Some(Last { replaces: true, .. }) => OnConflict::Replace,
-            Some(Last { keeps: true, .. }) => OnConflict::Keep,
+    pub fn conflict_policy(&self, upload: &Upload) -> OnConflict {
+        match self.read_last_merge().filter(|last| upload.sequence < last.sequence) {
+            Some(LastMerge { replaces: true, .. }) => OnConflict::Replace,
+            Some(LastMerge { keeps: true, .. }) => OnConflict::Keep,
             Some(_) => OnConflict::Reject,
             None => upload.on_conflict,
         }
@@ -71,28 +71,29 @@ impl Target {
 
     /// The manifest of the last merge.
     pub fn merged_manifest(&self) -> io::Result<Option<Vec<u8>>> {
-        self.read(BASE)
+        self.read(BASE_FILE)
     }
 
     /// Whether any upload has been merged.
     pub fn has_base(&self) -> bool {
-        self.records.join(BASE).exists()
+        self.records_dir.join(BASE_FILE).exists()
     }
 
     /// The conflicts that a merge would have now, and the files that it would delete.
-    pub fn preview(&self, upload: &Manifest) -> io::Result<[Paths; 2]> {
+    pub fn preview_merge(&self, upload: &Manifest) -> io::Result<[PathSample; 2]> {
         let tree = Tree::open(&self.data)?;
-        let base = self.base_for(&tree, upload)?;
-        let (plan, mut deleted) = (Plan::new(&tree, &base, &upload.over(&base), false)?, Paths::default());
+        let base = self.merge_base_for(&tree, upload)?;
+        let (plan, mut deleted) =
+            (MergePlan::new(&tree, &base, &upload.merge_over(&base), false)?, PathSample::default());
         let is_file = |path: &str| base.entries.get(path).is_some_and(|entry| !entry.is_directory());
         plan.removals.iter().filter(|(path, _)| is_file(path)).for_each(|(path, _)| deleted.add(path));
         Ok([conflicting_paths(&plan), deleted])
     }
 
     /// The files at or below a path that did not come from an upload.
-    pub fn written(&self, path: &str) -> io::Result<Paths> {
-        let (tree, mut found) = (Tree::open(&self.data)?, Paths::default());
-        tree.written(&self.base(&tree)?, path, &mut |path| found.add(path))?;
+    pub fn locally_written_files(&self, path: &str) -> io::Result<PathSample> {
+        let (tree, mut found) = (Tree::open(&self.data)?, PathSample::default());
+        tree.visit_changed_files(&self.merge_base(&tree)?, path, &mut |path| found.add(path))?;
         Ok(found)
     }
 
@@ -103,13 +104,13 @@ impl Target {
         store: &Store,
         spec: &Upload,
         snapshot: impl FnOnce() -> io::Result<()>,
-    ) -> io::Result<Paths> {
+    ) -> io::Result<PathSample> {
         let tree = Tree::open(&self.data)?;
-        let (upload, policy) = (store.manifest(&spec.digest)?, self.policy(spec));
-        let base = self.base_for(&tree, &upload)?;
-        let mut new = upload.over(&base);
-        let plan = Plan::new(&tree, &base, &new, policy == OnConflict::Replace)?;
-        new.untracked.extend(plan.adopted.iter().cloned());
+        let (upload, policy) = (store.manifest(&spec.digest)?, self.conflict_policy(spec));
+        let base = self.merge_base_for(&tree, &upload)?;
+        let mut new = upload.merge_over(&base);
+        let plan = MergePlan::new(&tree, &base, &new, policy == OnConflict::Replace)?;
+        new.untracked.extend(plan.preexisting_files.iter().cloned());
         let conflicts = conflicting_paths(&plan);
         match policy {
             OnConflict::Reject if conflicts.count > 0 => return Ok(conflicts),
@@ -117,55 +118,61 @@ impl Target {
             _ => {}
         }
         let [keeps, replaces] = [OnConflict::Keep, OnConflict::Replace].map(|it| it == policy);
-        let last = Last { digest: spec.digest.clone(), sequence: spec.sequence, keeps, replaces };
-        let staging = self.records.join(STAGING);
+        let last = LastMerge { digest: spec.digest.clone(), sequence: spec.sequence, keeps, replaces };
+        let staging = self.records_dir.join(STAGING_DIR);
         remove(&staging)?;
         fs::create_dir_all(&staging)?;
         let applied = self
             .apply(&tree, store, &plan, [&base, &new])
-            .and_then(|()| self.write(LAST, &serde_json::to_vec(&last)?));
+            .and_then(|()| self.write(LAST_MERGE_FILE, &serde_json::to_vec(&last)?));
         remove(&staging)?;
         applied.map(|()| conflicts)
     }
 
-    fn apply(&self, tree: &Tree, store: &Store, plan: &Plan, [base, new]: [&Manifest; 2]) -> io::Result<()> {
-        let staged = |number: usize| self.records.join(STAGING).join(number.to_string());
+    fn apply(
+        &self,
+        tree: &Tree,
+        store: &Store,
+        plan: &MergePlan,
+        [base, new]: [&Manifest; 2],
+    ) -> io::Result<()> {
+        let staged = |number: usize| self.records_dir.join(STAGING_DIR).join(number.to_string());
         for (number, (path, entry)) in plan.writes.iter().enumerate() {
-            stage(store, entry, &staged(number)).map_err(|error| at(path, &error))?;
+            stage_entry(store, entry, &staged(number)).map_err(|error| error_with_path(path, &error))?;
         }
-        remove(&self.records.join(LAST))?;
-        if self.records.join(JOURNAL).exists() {
-            self.write(BASE, &base.encode())?;
+        remove(&self.records_dir.join(LAST_MERGE_FILE))?;
+        if self.records_dir.join(JOURNAL_FILE).exists() {
+            self.write(BASE_FILE, &base.encode())?;
         }
-        self.write(JOURNAL, &new.encode())?;
+        self.write(JOURNAL_FILE, &new.encode())?;
         tree.sync()?;
-        for (path, entry) in &plan.updates {
-            tree.update(path, entry).map_err(|error| at(path, &error))?;
+        for (path, entry) in &plan.metadata_updates {
+            tree.update(path, entry).map_err(|error| error_with_path(path, &error))?;
         }
         for (path, with_contents) in plan.removals.iter().rev() {
             let removed = if *with_contents { tree.remove(path) } else { tree.remove_if_empty(path) };
-            removed.map_err(|error| at(path, &error))?;
+            removed.map_err(|error| error_with_path(path, &error))?;
         }
         for (number, (path, _)) in plan.writes.iter().enumerate() {
-            tree.place(&staged(number), path).map_err(|error| at(path, &error))?;
+            tree.move_into_place(&staged(number), path).map_err(|error| error_with_path(path, &error))?;
         }
         tree.sync()?;
-        fs::rename(self.records.join(JOURNAL), self.records.join(BASE))
+        fs::rename(self.records_dir.join(JOURNAL_FILE), self.records_dir.join(BASE_FILE))
     }
 
-    fn base_for(&self, tree: &Tree, upload: &Manifest) -> io::Result<Manifest> {
-        if self.is_restored && !self.has_base() { Ok(upload.clone()) } else { self.base(tree) }
+    fn merge_base_for(&self, tree: &Tree, upload: &Manifest) -> io::Result<Manifest> {
+        if self.is_restored && !self.has_base() { Ok(upload.clone()) } else { self.merge_base(tree) }
     }
 
     /// The merge base: the last upload, plus the changes that an interrupted merge has already applied.
-    fn base(&self, tree: &Tree) -> io::Result<Manifest> {
+    fn merge_base(&self, tree: &Tree) -> io::Result<Manifest> {
         let manifest = |name| self.read(name)?.map(|bytes| parse(&bytes)).transpose();
-        let mut base = manifest(BASE)?.unwrap_or_default();
-        let Some(journal) = manifest(JOURNAL)? else { return Ok(base) };
+        let mut base = manifest(BASE_FILE)?.unwrap_or_default();
+        let Some(journal) = manifest(JOURNAL_FILE)? else { return Ok(base) };
         let paths: BTreeSet<String> = base.entries.keys().chain(journal.entries.keys()).cloned().collect();
         for path in paths.into_iter().filter(|path| !path.is_empty()) {
             let (before, wanted) = (base.entries.get(&path), journal.entries.get(&path));
-            if content(before) == content(wanted) {
+            if entry_content(before) == entry_content(wanted) {
                 continue;
             }
             let present = tree.find(&path, &[wanted])?;
@@ -185,7 +192,7 @@ impl Target {
     /// Reads a record without following symlinks, since it may have come from another node with the volume.
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
-        let file = match File::options().read(true).custom_flags(flags).open(self.records.join(name)) {
+        let file = match File::options().read(true).custom_flags(flags).open(self.records_dir.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file?,
         };
@@ -195,12 +202,12 @@ impl Target {
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let staged = self.records.join(STAGING).join(name);
+        let staged = self.records_dir.join(STAGING_DIR).join(name);
         let mut file = File::create_new(&staged)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        fs::rename(staged, self.records.join(name))?;
-        File::open(&self.records)?.sync_all()
+        fs::rename(staged, self.records_dir.join(name))?;
+        File::open(&self.records_dir)?.sync_all()
     }
 }
 
@@ -213,7 +220,7 @@ fn parse(bytes: &[u8]) -> io::Result<Manifest> {
     Ok(manifest)
 }
 
-fn stage(store: &Store, entry: &Entry, path: &Path) -> io::Result<()> {
+fn stage_entry(store: &Store, entry: &Entry, path: &Path) -> io::Result<()> {
     match &entry.content {
         Content::Directory => fs::create_dir(path).and_then(|()| set_metadata(File::open(path)?, entry)),
         Content::File { digest, .. } => {

@@ -1,7 +1,7 @@
 //! The files of relative bind mounts, which a deployment copies into the cluster.
 //!
 //! A [`Manifest`] lists a tree, and the [`Store`] has manifests and file contents by their SHA-256. A read-only mount
-//! gets an immutable tree from the store. A writable one is [merged](Target) into its volume.
+//! gets an immutable tree from the store. A writable one is [merged](MergeTarget) into its volume.
 
 mod merge;
 mod plan;
@@ -11,10 +11,10 @@ mod tree;
 pub use manifest::{
     BYTES_MAX, Content, Entry, FILES_MAX, MANIFEST_BYTES_MAX, Manifest, digest, hash, is_placeholder,
 };
-pub use merge::Target;
+pub use merge::MergeTarget;
 use rswarm_system::manifest;
-pub use rswarm_system::paths::Paths;
-pub use store::{Receiver, Store};
+pub use rswarm_system::paths::PathSample;
+pub use store::{BlobReceiver, Store};
 
 #[cfg(test)]
 mod tests;

@@ -9,22 +9,22 @@ use std::collections::BTreeSet;
 use std::io;
 
 /// Files that mark the directory of a database. Its files only make sense together, so it is merged as a whole.
-const DATABASES: [&str; 4] = ["PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger"];
+const DATABASE_MARKERS: [&str; 4] = ["PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger"];
 
 /// The same holds for an SQLite database and its journals, which may have commits that the main file lacks.
 const SQLITE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 /// The steps of a merge, in the order in which they are applied.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
+pub(super) struct MergePlan {
     /// Files and directories that get another mode or owner.
-    pub(super) updates: Vec<(String, Entry)>,
+    pub(super) metadata_updates: Vec<(String, Entry)>,
     /// Paths to remove, in reverse order, and whether each removal is recursive.
     pub(super) removals: Vec<(String, bool)>,
     /// Entries to write. Directories come before their contents.
     pub(super) writes: Vec<(String, Entry)>,
     /// The new files that the container has written already. A rollback must not delete them.
-    pub(super) adopted: Vec<String>,
+    pub(super) preexisting_files: Vec<String>,
     /// The paths that both sides have changed differently.
     pub(super) conflicts: Vec<String>,
 }
@@ -33,36 +33,47 @@ struct Planner<'a> {
     tree: &'a Tree,
     base: &'a Manifest,
     new: &'a Manifest,
-    replaces: bool,
-    plan: Plan,
+    replaces_conflicts: bool,
+    plan: MergePlan,
     /// The directories that the plan creates.
-    created: BTreeSet<&'a str>,
+    created_dirs: BTreeSet<&'a str>,
     /// The files that the plan removes before comparing them.
-    cleared: BTreeSet<&'a str>,
+    removed_files: BTreeSet<&'a str>,
     /// The conflicting paths that are left unchanged, including their subtrees.
-    kept: BTreeSet<&'a str>,
+    kept_conflicts: BTreeSet<&'a str>,
 }
 
-impl Plan {
+impl MergePlan {
     /// With `replaces`, the new upload wins conflicts. Otherwise the plan leaves them alone.
     pub(super) fn new(tree: &Tree, base: &Manifest, new: &Manifest, replaces: bool) -> io::Result<Self> {
         let (plan, created, cleared, kept) = Default::default();
-        let mut planner = Planner { tree, base, new, replaces, plan, created, cleared, kept };
+        let mut planner = Planner {
+            tree,
+            base,
+            new,
+            replaces_conflicts: replaces,
+            plan,
+            created_dirs: created,
+            removed_files: cleared,
+            kept_conflicts: kept,
+        };
         let paths: BTreeSet<&String> = base.entries.keys().chain(new.entries.keys()).collect();
-        let databases = paths.iter().map(|path| split(path)).filter(|(_, name)| DATABASES.contains(name));
+        let databases =
+            paths.iter().map(|path| split(path)).filter(|(_, name)| DATABASE_MARKERS.contains(name));
         for directory in databases.map(|(directory, _)| directory).collect::<BTreeSet<_>>() {
-            planner.compare_database(directory).map_err(|error| at(directory, &error))?;
+            planner.compare_database(directory).map_err(|error| error_with_path(directory, &error))?;
         }
-        let changed =
-            paths.iter().filter(|path| content(base.entries.get(**path)) != content(new.entries.get(**path)));
+        let changed = paths
+            .iter()
+            .filter(|path| entry_content(base.entries.get(**path)) != entry_content(new.entries.get(**path)));
         let main_file = |path: &&'_ String| {
             SQLITE_SUFFIXES.iter().find_map(|it| path.strip_suffix(it)).unwrap_or(path).to_owned()
         };
         for file in changed.map(main_file).collect::<BTreeSet<_>>() {
-            planner.compare_sqlite(&file).map_err(|error| at(&file, &error))?;
+            planner.compare_sqlite(&file).map_err(|error| error_with_path(&file, &error))?;
         }
         for path in paths {
-            planner.compare(path).map_err(|error| at(path, &error))?;
+            planner.compare(path).map_err(|error| error_with_path(path, &error))?;
         }
         Ok(planner.plan)
     }
@@ -79,10 +90,10 @@ impl<'a> Planner<'a> {
         if self.has_diverged(&[directory.to_owned()])?
             && self.wins_conflict(directory, format!("the whole database in ./{directory}"))
         {
-            let names = self.tree.names(directory)?.into_iter();
+            let names = self.tree.list_names(directory)?.into_iter();
             let paths = names.map(|name| format!("{directory}/{name}").trim_start_matches('/').to_owned());
             self.plan.removals.extend(paths.map(|path| (path, true)));
-            self.created.insert(directory);
+            self.created_dirs.insert(directory);
         }
         Ok(())
     }
@@ -109,9 +120,12 @@ impl<'a> Planner<'a> {
         let listed = files
             .iter()
             .filter_map(|file| base.entries.get_key_value(file).or(new.entries.get_key_value(file)));
-        let decided = if self.replaces { &mut self.cleared } else { &mut self.kept };
+        let decided =
+            if self.replaces_conflicts { &mut self.removed_files } else { &mut self.kept_conflicts };
         decided.extend(listed.map(|(path, _)| path.as_str()));
-        self.plan.removals.extend(files.into_iter().filter(|_| self.replaces).map(|path| (path, true)));
+        self.plan
+            .removals
+            .extend(files.into_iter().filter(|_| self.replaces_conflicts).map(|path| (path, true)));
         Ok(())
     }
 
@@ -119,7 +133,9 @@ impl<'a> Planner<'a> {
     fn has_diverged(&self, paths: &[String]) -> io::Result<bool> {
         for manifest in [self.base, self.new] {
             let mut differs = false;
-            paths.iter().try_for_each(|path| self.tree.written(manifest, path, &mut |_| differs = true))?;
+            paths.iter().try_for_each(|path| {
+                self.tree.visit_changed_files(manifest, path, &mut |_| differs = true)
+            })?;
             if !differs {
                 return Ok(false);
             }
@@ -130,21 +146,22 @@ impl<'a> Planner<'a> {
     fn compare(&mut self, path: &'a str) -> io::Result<()> {
         let before = self.base.entries.get(path).filter(|_| !self.is_created(path));
         let wanted = self.new.entries.get(path);
-        if before == wanted || self.is_kept(path) || self.kept.contains(path) {
+        if before == wanted || self.is_kept(path) || self.kept_conflicts.contains(path) {
             return Ok(());
         }
         let present = self.find(path, &[before, wanted])?;
         let present = present.as_ref();
-        if content(present) == content(wanted) {
+        if entry_content(present) == entry_content(wanted) {
             let is_adopted = before.is_none() && wanted.is_some_and(|wanted| !wanted.is_directory());
-            self.plan.adopted.extend(is_adopted.then(|| path.to_owned()));
+            self.plan.preexisting_files.extend(is_adopted.then(|| path.to_owned()));
             return present
                 .zip(wanted)
                 .map_or(Ok(()), |(present, wanted)| self.update(path, before, present, wanted));
         }
-        if content(before) == content(wanted) {
+        if entry_content(before) == entry_content(wanted) {
             // Only the mode or the owner is new, and the container has changed the file.
-            let files = [before, present].iter().all(|it| matches!(content(*it), Some(Content::File { .. })));
+            let files =
+                [before, present].iter().all(|it| matches!(entry_content(*it), Some(Content::File { .. })));
             let both = present.zip(wanted).filter(|_| files);
             return both.map_or(Ok(()), |(present, wanted)| self.update(path, before, present, wanted));
         }
@@ -152,9 +169,9 @@ impl<'a> Planner<'a> {
             self.plan.removals.push((path.to_owned(), false));
             return Ok(());
         }
-        let mut is_changed = content(present) != content(before);
+        let mut is_changed = entry_content(present) != entry_content(before);
         if !is_changed && present.is_some_and(Entry::is_directory) {
-            self.tree.written(self.base, path, &mut |_| is_changed = true)?;
+            self.tree.visit_changed_files(self.base, path, &mut |_| is_changed = true)?;
         }
         if is_changed && !self.wins_conflict(path, path.to_owned()) {
             return Ok(());
@@ -162,7 +179,7 @@ impl<'a> Planner<'a> {
         match wanted {
             None => self.plan.removals.push((path.to_owned(), true)),
             Some(wanted) if self.make_parents(path)? => {
-                self.write(path, present, merged(before, present, wanted))
+                self.write(path, present, merge_metadata(before, present, wanted))
             }
             Some(_) => {}
         }
@@ -177,11 +194,11 @@ impl<'a> Planner<'a> {
         wanted: &Entry,
     ) -> io::Result<()> {
         // The root of a new volume, or a mount point.
-        let is_unused = before.is_none() && present.is_directory() && self.tree.names(path)?.is_empty();
-        let entry = if is_unused { wanted.clone() } else { merged(before, Some(present), wanted) };
+        let is_unused = before.is_none() && present.is_directory() && self.tree.list_names(path)?.is_empty();
+        let entry = if is_unused { wanted.clone() } else { merge_metadata(before, Some(present), wanted) };
         let is_other = (entry.mode, entry.owner) != (present.mode, present.owner);
         if is_other && (before.is_some() || is_unused) && !matches!(entry.content, Content::Link { .. }) {
-            self.plan.updates.push((path.to_owned(), entry));
+            self.plan.metadata_updates.push((path.to_owned(), entry));
         }
         Ok(())
     }
@@ -189,7 +206,7 @@ impl<'a> Planner<'a> {
     /// Recreates the directories above a path that the container has removed. Returns false if a file is in the way.
     fn make_parents(&mut self, path: &'a str) -> io::Result<bool> {
         for ancestor in ancestors(path).skip(1) {
-            if self.created.contains(ancestor) {
+            if self.created_dirs.contains(ancestor) {
                 continue;
             }
             let present = self.find(ancestor, &[])?;
@@ -208,23 +225,24 @@ impl<'a> Planner<'a> {
         if present.is_some_and(|present| present.is_directory() || entry.is_directory()) {
             self.plan.removals.push((path.to_owned(), true));
         }
-        self.created.extend(entry.is_directory().then_some(path));
+        self.created_dirs.extend(entry.is_directory().then_some(path));
         self.plan.writes.push((path.to_owned(), entry));
     }
 
     fn wins_conflict(&mut self, path: &'a str, name: String) -> bool {
         self.plan.conflicts.push(name);
-        self.kept.extend((!self.replaces).then_some(path));
-        self.replaces
+        self.kept_conflicts.extend((!self.replaces_conflicts).then_some(path));
+        self.replaces_conflicts
     }
 
     fn is_kept(&self, path: &str) -> bool {
-        ancestors(path).any(|ancestor| self.kept.contains(ancestor))
+        ancestors(path).any(|ancestor| self.kept_conflicts.contains(ancestor))
     }
 
     /// Whether the path is cleared, or lies in a directory that the plan creates or empties.
     fn is_created(&self, path: &str) -> bool {
-        self.cleared.contains(path) || ancestors(path).any(|ancestor| self.created.contains(ancestor))
+        self.removed_files.contains(path)
+            || ancestors(path).any(|ancestor| self.created_dirs.contains(ancestor))
     }
 
     fn find(&self, path: &str, expected: &[Option<&Entry>]) -> io::Result<Option<Entry>> {
@@ -233,7 +251,7 @@ impl<'a> Planner<'a> {
 }
 
 /// The wanted entry, with the mode and the owner that the container has set.
-fn merged(before: Option<&Entry>, present: Option<&Entry>, wanted: &Entry) -> Entry {
+fn merge_metadata(before: Option<&Entry>, present: Option<&Entry>, wanted: &Entry) -> Entry {
     let is_alike =
         |entry: &Entry| std::mem::discriminant(&entry.content) == std::mem::discriminant(&wanted.content);
     let Some((before, present)) = before.zip(present).filter(|(one, other)| is_alike(one) && is_alike(other))
@@ -247,7 +265,7 @@ fn merged(before: Option<&Entry>, present: Option<&Entry>, wanted: &Entry) -> En
     }
 }
 
-pub(super) fn content(entry: Option<&Entry>) -> Option<&Content> {
+pub(super) fn entry_content(entry: Option<&Entry>) -> Option<&Content> {
     entry.map(|entry| &entry.content)
 }
 
@@ -257,6 +275,6 @@ fn ancestors(path: &str) -> impl Iterator<Item = &str> {
 }
 
 /// An error with the path at which it occurred.
-pub(super) fn at(path: &str, error: &io::Error) -> io::Error {
+pub(super) fn error_with_path(path: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("./{}: {error}", path.escape_debug()))
 }

@@ -8,7 +8,7 @@
 //! ```
 
 use super::manifest::{BYTES_MAX, FILES_MAX, Manifest, digest, hex};
-use super::merge::{Target, remove};
+use super::merge::{MergeTarget, remove};
 use ring::digest::{Context, SHA256};
 use rswarm_control::model::Upload;
 use std::collections::BTreeSet;
@@ -20,10 +20,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-const MANIFESTS: &str = "manifests";
-const BLOBS: &str = "blobs";
-const TREES: &str = "trees";
-const TMP: &str = "tmp";
+const MANIFESTS_DIR: &str = "manifests";
+const BLOBS_DIR: &str = "blobs";
+const TREES_DIR: &str = "trees";
+const TMP_DIR: &str = "tmp";
 /// An upload must leave 5% of the disk free, or this many bytes if that is less.
 const RESERVE_BYTES: u64 = 1 << 30;
 /// Received blobs are stored after this many bytes, so that an interrupted transfer keeps most of its progress.
@@ -32,23 +32,23 @@ const COMMIT_BYTES: u64 = 128 << 20;
 /// Manifests, blobs and immutable trees.
 pub struct Store {
     directory: PathBuf,
-    serial: AtomicU64,
+    next_serial: AtomicU64,
     /// Held while a manifest is added, and during garbage collection.
-    roots: Mutex<()>,
+    gc_lock: Mutex<()>,
     /// Held while a tree is built.
-    building: Mutex<()>,
+    build_lock: Mutex<()>,
 }
 
 /// Stores a stream of blobs. Those that are incomplete or not committed are discarded when it is dropped.
-pub struct Receiver {
+pub struct BlobReceiver {
     store: Arc<Store>,
     directory: PathBuf,
-    open: Option<Incoming>,
+    open: Option<IncomingBlob>,
     received: BTreeSet<String>,
     bytes: u64,
 }
 
-struct Incoming {
+struct IncomingBlob {
     digest: String,
     file: File,
     hash: Context,
@@ -58,8 +58,13 @@ struct Incoming {
 impl Store {
     /// Opens the store in `directory`, which is created with the first upload.
     pub fn open(directory: PathBuf) -> io::Result<Self> {
-        remove(&directory.join(TMP))?;
-        Ok(Self { directory, serial: AtomicU64::new(0), roots: Mutex::default(), building: Mutex::default() })
+        remove(&directory.join(TMP_DIR))?;
+        Ok(Self {
+            directory,
+            next_serial: AtomicU64::new(0),
+            gc_lock: Mutex::default(),
+            build_lock: Mutex::default(),
+        })
     }
 
     /// Stores a manifest, or restarts its garbage collection grace period, and returns its digest.
@@ -69,20 +74,20 @@ impl Store {
         if manifest.entries.len() > 2 * FILES_MAX || manifest.bytes() > BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the upload is too large"));
         }
-        let _roots = lock(&self.roots);
-        let (staged, path) = (self.tmp()?, self.path(MANIFESTS, &digest)?);
+        let _roots = lock(&self.gc_lock);
+        let (staged, path) = (self.temp_path()?, self.path(MANIFESTS_DIR, &digest)?);
         let written = File::create_new(&staged).and_then(|mut file| {
             file.write_all(bytes)?;
             file.sync_all()?;
             fs::rename(&staged, path)?;
-            File::open(self.directory.join(MANIFESTS))?.sync_all()
+            File::open(self.directory.join(MANIFESTS_DIR))?.sync_all()
         });
         written.map(|()| digest).inspect_err(|_| drop(remove(&staged)))
     }
 
     /// A manifest as it was stored.
     pub fn manifest_bytes(&self, digest: &str) -> io::Result<Vec<u8>> {
-        fs::read(self.path(MANIFESTS, digest)?)
+        fs::read(self.path(MANIFESTS_DIR, digest)?)
     }
 
     /// A stored manifest.
@@ -91,8 +96,8 @@ impl Store {
     }
 
     /// The blobs of a stored manifest that are missing locally. Fails if they would not fit on the disk.
-    pub fn missing(&self, digest: &str) -> io::Result<Vec<String>> {
-        let (manifest, blobs) = (self.manifest(digest)?, self.directory.join(BLOBS));
+    pub fn missing_blobs(&self, digest: &str) -> io::Result<Vec<String>> {
+        let (manifest, blobs) = (self.manifest(digest)?, self.directory.join(BLOBS_DIR));
         let mut missing = manifest.blobs();
         missing.retain(|blob, _| !blobs.join(blob).exists());
         let disk = rustix::fs::statvfs(&self.directory)?;
@@ -114,27 +119,30 @@ impl Store {
 
     /// Opens a blob.
     pub fn blob(&self, digest: &str) -> io::Result<File> {
-        File::open(self.path(BLOBS, digest)?)
+        File::open(self.path(BLOBS_DIR, digest)?)
     }
 
     /// Begins to receive blobs.
-    pub fn receive(self: &Arc<Self>) -> io::Result<Receiver> {
-        let directory = self.tmp()?;
+    pub fn receive(self: &Arc<Self>) -> io::Result<BlobReceiver> {
+        let directory = self.temp_path()?;
         fs::create_dir(&directory)?;
-        Ok(Receiver { store: self.clone(), directory, open: None, received: BTreeSet::new(), bytes: 0 })
+        Ok(BlobReceiver { store: self.clone(), directory, open: None, received: BTreeSet::new(), bytes: 0 })
     }
 
     /// The immutable tree of a stored upload. It is built on first use.
-    pub fn tree(&self, digest: &str) -> io::Result<PathBuf> {
-        let (path, _building) = (self.path(TREES, digest)?, lock(&self.building));
+    pub fn ensure_tree(&self, digest: &str) -> io::Result<PathBuf> {
+        let (path, _building) = (self.path(TREES_DIR, digest)?, lock(&self.build_lock));
         if !path.exists() {
-            let staged = self.tmp()?;
-            let target =
-                Target { data: staged.join("data"), records: staged.join("records"), is_restored: false };
+            let staged = self.temp_path()?;
+            let target = MergeTarget {
+                data: staged.join("data"),
+                records_dir: staged.join("records"),
+                is_restored: false,
+            };
             let built = fs::create_dir_all(&target.data).and_then(|()| {
                 target.merge(self, &Upload { digest: digest.to_owned(), ..Upload::default() }, || Ok(()))?;
                 fs::rename(&target.data, &path)?;
-                File::open(self.directory.join(TREES))?.sync_all()
+                File::open(self.directory.join(TREES_DIR))?.sync_all()
             });
             remove(&staged)?;
             built?;
@@ -149,19 +157,20 @@ impl Store {
         mounted: &BTreeSet<String>,
         grace: Duration,
     ) -> io::Result<()> {
-        let _roots = lock(&self.roots);
+        let _roots = lock(&self.gc_lock);
         let is_recent = |digest: &str| {
-            let added = self.directory.join(MANIFESTS).join(digest).metadata().and_then(|it| it.modified());
+            let added =
+                self.directory.join(MANIFESTS_DIR).join(digest).metadata().and_then(|it| it.modified());
             added.is_ok_and(|added| SystemTime::now().duration_since(added).is_ok_and(|age| age < grace))
         };
-        for (digest, path) in self.list(TREES)? {
+        for (digest, path) in self.list(TREES_DIR)? {
             if !mounted.contains(&digest) && !is_recent(&digest) {
-                let trash = self.tmp()?;
+                let trash = self.temp_path()?;
                 fs::rename(path, &trash).and_then(|()| remove(&trash))?;
             }
         }
         let (kept, unused): (Vec<_>, Vec<_>) = self
-            .list(MANIFESTS)?
+            .list(MANIFESTS_DIR)?
             .into_iter()
             .partition(|(digest, _)| retained.contains(digest) || is_recent(digest));
         if unused.is_empty() {
@@ -171,7 +180,7 @@ impl Store {
         for (digest, _) in kept {
             needed.extend(self.manifest(&digest)?.blobs().into_keys().map(str::to_owned));
         }
-        let blobs = self.list(BLOBS)?.into_iter().filter(|(digest, _)| !needed.contains(digest));
+        let blobs = self.list(BLOBS_DIR)?.into_iter().filter(|(digest, _)| !needed.contains(digest));
         blobs.chain(unused).try_for_each(|(_, path)| remove(&path))
     }
 
@@ -192,26 +201,26 @@ impl Store {
         }
     }
 
-    fn tmp(&self) -> io::Result<PathBuf> {
-        for kind in [MANIFESTS, BLOBS, TREES, TMP] {
+    fn temp_path(&self) -> io::Result<PathBuf> {
+        for kind in [MANIFESTS_DIR, BLOBS_DIR, TREES_DIR, TMP_DIR] {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(self.directory.join(kind))?;
         }
-        Ok(self.directory.join(TMP).join(self.serial.fetch_add(1, Ordering::Relaxed).to_string()))
+        Ok(self.directory.join(TMP_DIR).join(self.next_serial.fetch_add(1, Ordering::Relaxed).to_string()))
     }
 }
 
-impl Receiver {
+impl BlobReceiver {
     /// Adds the next bytes of a blob. The last ones complete it, if it matches its digest.
     pub fn add(&mut self, digest: &str, bytes: &[u8], is_last: bool) -> io::Result<()> {
         let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("blob {digest} {why}"));
-        self.store.path(BLOBS, digest)?;
+        self.store.path(BLOBS_DIR, digest)?;
         let mut blob = match self.open.take() {
             Some(blob) if blob.digest == digest => blob,
             Some(_) => return Err(invalid("started before the previous blob was complete")),
             None => {
                 self.received.remove(digest);
                 let file = File::create(self.directory.join(digest))?;
-                Incoming { digest: digest.to_owned(), file, hash: Context::new(&SHA256), bytes: 0 }
+                IncomingBlob { digest: digest.to_owned(), file, hash: Context::new(&SHA256), bytes: 0 }
             }
         };
         blob.bytes += bytes.len() as u64;
@@ -236,14 +245,14 @@ impl Receiver {
     pub fn commit(&mut self) -> io::Result<()> {
         sync(&self.directory)?;
         for digest in std::mem::take(&mut self.received) {
-            fs::rename(self.directory.join(&digest), self.store.path(BLOBS, &digest)?)?;
+            fs::rename(self.directory.join(&digest), self.store.path(BLOBS_DIR, &digest)?)?;
         }
         self.bytes = 0;
         sync(&self.directory)
     }
 }
 
-impl Drop for Receiver {
+impl Drop for BlobReceiver {
     fn drop(&mut self) {
         // If this fails, the next start removes the files.
         let _ = fs::remove_dir_all(&self.directory);

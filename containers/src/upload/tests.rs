@@ -11,7 +11,7 @@ use std::time::Duration;
 struct Volume {
     directory: tempfile::TempDir,
     store: Arc<Store>,
-    target: Target,
+    target: MergeTarget,
 }
 
 impl Volume {
@@ -19,9 +19,9 @@ impl Volume {
         let directory =
             tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
         let store = Arc::new(Store::open(directory.path().join("store")).expect("a store"));
-        let target = Target {
+        let target = MergeTarget {
             data: directory.path().join("data"),
-            records: directory.path().join("records"),
+            records_dir: directory.path().join("records"),
             is_restored: false,
         };
         fs::create_dir(&target.data).expect("a directory");
@@ -238,7 +238,7 @@ fn an_interrupted_merge_can_be_completed_or_undone() {
         let volume = Volume::new();
         volume.deploy(old, OnConflict::Reject);
         let journal = volume.store.manifest_bytes(&volume.upload(new, 0o644)).expect("it is stored");
-        fs::write(volume.target.records.join("journal"), journal).expect("a file");
+        fs::write(volume.target.records_dir.join("journal"), journal).expect("a file");
         volume.write("c d a=2");
         assert_eq!(
             (volume.deploy(next, OnConflict::Reject), volume.files()),
@@ -251,11 +251,12 @@ fn an_interrupted_merge_can_be_completed_or_undone() {
 fn garbage_collection_keeps_retained_and_recent_uploads() {
     let volume = Volume::new();
     let [kept, unused] = ["a=1 b=2", "a=1 b=3"].map(|files| volume.upload(files, 0o644));
-    let (tree, retained) = (volume.store.tree(&unused).expect("a tree"), BTreeSet::from([kept.clone()]));
+    let (tree, retained) =
+        (volume.store.ensure_tree(&unused).expect("a tree"), BTreeSet::from([kept.clone()]));
     volume.store.collect(&retained, &BTreeSet::new(), Duration::from_secs(60)).expect("no error");
     assert_eq!(fs::read_to_string(tree.join("b")).expect("a file"), "3");
     volume.store.collect(&retained, &BTreeSet::new(), Duration::ZERO).expect("no error");
-    assert!(volume.store.missing(&kept).expect("a manifest").is_empty());
+    assert!(volume.store.missing_blobs(&kept).expect("a manifest").is_empty());
     assert!(
         !tree.exists()
             && volume.store.manifest(&unused).is_err()

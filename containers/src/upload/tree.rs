@@ -13,22 +13,23 @@ use std::path::Path;
 
 /// The deepest directory that is searched.
 const DEPTH_MAX: usize = 400;
-const DIRECTORY: OFlags =
+const DIRECTORY_FLAGS: OFlags =
     OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 /// Non-blocking, in case a file has been replaced by a FIFO.
-const FILE: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
+const FILE_FLAGS: OFlags =
+    OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
 
 pub(super) struct Tree(OwnedFd);
 
 impl Tree {
     pub(super) fn open(root: &Path) -> io::Result<Self> {
-        Ok(Self(open(root, DIRECTORY, Mode::empty())?))
+        Ok(Self(open(root, DIRECTORY_FLAGS, Mode::empty())?))
     }
 
     /// The entry at a path. A file is hashed only if its size matches one of the `expected` entries. Other files,
     /// including special files, get a placeholder content that matches no manifest.
     pub(super) fn find(&self, path: &str, expected: &[Option<&Entry>]) -> io::Result<Option<Entry>> {
-        let Some((parent, name)) = self.parent(path)? else { return Ok(None) };
+        let Some((parent, name)) = self.open_parent(path)? else { return Ok(None) };
         let stat = match statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             Err(Errno::NOENT) => return Ok(None),
             stat => stat?,
@@ -42,7 +43,7 @@ impl Tree {
                 target: readlinkat(&parent, name, Vec::new())?.to_string_lossy().into_owned(),
             },
             FileType::RegularFile if expected.iter().flatten().any(has_size) => {
-                hash(io::Read::take(File::from(openat(&parent, name, FILE, Mode::empty())?), size + 1))?
+                hash(io::Read::take(File::from(openat(&parent, name, FILE_FLAGS, Mode::empty())?), size + 1))?
             }
             _ => Content::File { digest: String::new(), size },
         };
@@ -50,8 +51,8 @@ impl Tree {
     }
 
     /// The names in a directory.
-    pub(super) fn names(&self, path: &str) -> io::Result<Vec<String>> {
-        let Some(directory) = self.directory(path)? else { return Ok(Vec::new()) };
+    pub(super) fn list_names(&self, path: &str) -> io::Result<Vec<String>> {
+        let Some(directory) = self.open_directory(path)? else { return Ok(Vec::new()) };
         let names = Dir::new(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
         let mut names = names.collect::<io::Result<Vec<String>>>()?;
         names.retain(|name| name != "." && name != "..");
@@ -60,12 +61,17 @@ impl Tree {
     }
 
     /// Calls `found` for each file at or below `path` that differs from `base`.
-    pub(super) fn written(&self, base: &Manifest, path: &str, found: &mut dyn FnMut(&str)) -> io::Result<()> {
+    pub(super) fn visit_changed_files(
+        &self,
+        base: &Manifest,
+        path: &str,
+        found: &mut dyn FnMut(&str),
+    ) -> io::Result<()> {
         let known = base.entries.get(path);
         match self.find(path, &[known])? {
             Some(entry) if entry.is_directory() && path.split('/').count() < DEPTH_MAX => {
-                for name in self.names(path)? {
-                    self.written(base, format!("{path}/{name}").trim_start_matches('/'), found)?;
+                for name in self.list_names(path)? {
+                    self.visit_changed_files(base, format!("{path}/{name}").trim_start_matches('/'), found)?;
                 }
             }
             Some(entry) if known.is_none_or(|known| known.content != entry.content) => found(path),
@@ -78,7 +84,7 @@ impl Tree {
 
     /// Removes a file, or a directory with its contents.
     pub(super) fn remove(&self, path: &str) -> io::Result<()> {
-        let Some((parent, name)) = self.parent(path)? else { return Ok(()) };
+        let Some((parent, name)) = self.open_parent(path)? else { return Ok(()) };
         match unlinkat(&parent, name, AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => Ok(()),
             Err(Errno::ISDIR) => {
@@ -90,7 +96,7 @@ impl Tree {
 
     /// Removes a directory unless it still has files.
     pub(super) fn remove_if_empty(&self, path: &str) -> io::Result<()> {
-        let Some((parent, name)) = self.parent(path)? else { return Ok(()) };
+        let Some((parent, name)) = self.open_parent(path)? else { return Ok(()) };
         match unlinkat(&parent, name, AtFlags::REMOVEDIR) {
             Ok(()) | Err(Errno::NOENT | Errno::NOTEMPTY | Errno::NOTDIR) => Ok(()),
             Err(error) => Err(error.into()),
@@ -98,30 +104,30 @@ impl Tree {
     }
 
     /// Moves a file of the same file system to `path`.
-    pub(super) fn place(&self, staged: &Path, path: &str) -> io::Result<()> {
-        let (parent, name) = self.parent(path)?.ok_or(Errno::NOENT)?;
+    pub(super) fn move_into_place(&self, staged: &Path, path: &str) -> io::Result<()> {
+        let (parent, name) = self.open_parent(path)?.ok_or(Errno::NOENT)?;
         Ok(renameat(CWD, staged, parent, name)?)
     }
 
     /// Gives a file or a directory the entry's mode and owner.
     pub(super) fn update(&self, path: &str, entry: &Entry) -> io::Result<()> {
-        let (parent, name) = self.parent(path)?.ok_or(Errno::NOENT)?;
-        set_metadata(openat(parent, name, FILE, Mode::empty())?, entry)
+        let (parent, name) = self.open_parent(path)?.ok_or(Errno::NOENT)?;
+        set_metadata(openat(parent, name, FILE_FLAGS, Mode::empty())?, entry)
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
         Ok(syncfs(&self.0)?)
     }
 
-    fn parent<'a>(&self, path: &'a str) -> io::Result<Option<(OwnedFd, &'a str)>> {
+    fn open_parent<'a>(&self, path: &'a str) -> io::Result<Option<(OwnedFd, &'a str)>> {
         let (parent, name) = if path.is_empty() { ("", ".") } else { split(path) };
-        Ok(self.directory(parent)?.map(|parent| (parent, name)))
+        Ok(self.open_directory(parent)?.map(|parent| (parent, name)))
     }
 
-    fn directory(&self, path: &str) -> io::Result<Option<OwnedFd>> {
+    fn open_directory(&self, path: &str) -> io::Result<Option<OwnedFd>> {
         let (path, how) =
             (if path.is_empty() { "." } else { path }, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
-        match openat2(&self.0, path, DIRECTORY, Mode::empty(), how) {
+        match openat2(&self.0, path, DIRECTORY_FLAGS, Mode::empty(), how) {
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
             opened => Ok(Some(opened?)),
         }

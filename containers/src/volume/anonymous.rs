@@ -10,8 +10,8 @@ use std::sync::{Arc, PoisonError};
 use rswarm_control::model::VolumeSpec;
 
 use super::{
-    DATA, Error, Hold, RECORD, Record, Result, Volumes, copy, files, io_context, is_generated_volume_name,
-    names,
+    DATA_DIR, Error, RECORD_FILE, Result, VolumePin, VolumeRecord, VolumeStore, backing_file_system, copy,
+    io_context, is_generated_volume_name, list_file_names,
 };
 use crate::disk::write_atomically;
 use crate::image::Digest;
@@ -21,17 +21,17 @@ const CONTAINER_DIGITS: usize = 32;
 /// The maximum number of volumes that an image may declare.
 pub(super) const DECLARED_MAX: usize = 100;
 
-fn prefix(container: &str) -> String {
-    Digest::of(container.as_bytes()).hex()[..CONTAINER_DIGITS].to_owned()
+fn volume_name_prefix(container: &str) -> String {
+    Digest::compute(container.as_bytes()).hex()[..CONTAINER_DIGITS].to_owned()
 }
 
 fn name(container: &str, target: &str) -> String {
-    slot_name(&prefix(container), target)
+    slot_volume_name(&volume_name_prefix(container), target)
 }
 
 /// The name of the anonymous volume at `target` that passes from one task of a slot to the next.
-pub fn slot_name(prefix: &str, target: &str) -> String {
-    prefix.to_owned() + &Digest::of(target.trim_end_matches('/').as_bytes()).hex()[CONTAINER_DIGITS..]
+pub fn slot_volume_name(prefix: &str, target: &str) -> String {
+    prefix.to_owned() + &Digest::compute(target.trim_end_matches('/').as_bytes()).hex()[CONTAINER_DIGITS..]
 }
 
 /// The paths at which a container gets volumes that its image declares. Paths at or below the container's own mounts
@@ -39,7 +39,7 @@ pub fn slot_name(prefix: &str, target: &str) -> String {
 ///
 /// # Errors
 /// [`Error::Declared`].
-pub fn declared<'a>(image: &'a [String], mounts: &[&str]) -> Result<Vec<&'a str>> {
+pub fn image_volume_paths<'a>(image: &'a [String], mounts: &[&str]) -> Result<Vec<&'a str>> {
     let paths = rswarm_control::model::image_volume_paths(image, mounts);
     if paths.len() > DECLARED_MAX {
         return Err(Error::Declared(paths.len()));
@@ -47,44 +47,49 @@ pub fn declared<'a>(image: &'a [String], mounts: &[&str]) -> Result<Vec<&'a str>
     Ok(paths)
 }
 
-impl Volumes {
+impl VolumeStore {
     /// Like [`ready`](Self::ready), for a volume that belongs to this container alone. Also returns its name.
     ///
     /// # Errors
     /// [`Error::Options`], or an I/O error, after which no part of the volume is left.
-    pub fn ready_anonymous(
+    pub fn prepare_anonymous(
         self: &Arc<Self>,
         spec: &VolumeSpec,
         (container, target): (&str, &str),
         image: Option<&[PathBuf]>,
         now_ms: u64,
-    ) -> Result<(String, PathBuf, Hold)> {
+    ) -> Result<(String, PathBuf, VolumePin)> {
         let name = name(container, target);
-        let is_external = files(&name, spec)?.is_some();
+        let is_external = backing_file_system(&name, spec)?.is_some();
         let hold = {
-            let _changing = self.changing();
-            self.hold(&name)
+            let _changing = self.lock_changes();
+            self.pin_volume(&name)
         };
         // Container preparation may be retried. Files are copied without the lock, which would block other containers.
         if self.record(&name)?.is_none() {
-            let made = self.tmp();
+            let made = self.temp_path();
             let make = || {
-                fs::create_dir_all(made.join(DATA))?;
+                fs::create_dir_all(made.join(DATA_DIR))?;
                 if let Some(layers) = image.filter(|_| !is_external) {
-                    self.copy_from_image(layers, target, &made.join(DATA), copy::tree_without_sync)?;
+                    self.copy_from_image(layers, target, &made.join(DATA_DIR), copy::tree_without_sync)?;
                 }
                 let VolumeSpec { labels, options } = spec.clone();
-                let record =
-                    Record { created_at_ms: now_ms, labels, options, anonymous: true, ..Record::default() };
+                let record = VolumeRecord {
+                    created_at_ms: now_ms,
+                    labels,
+                    options,
+                    anonymous: true,
+                    ..VolumeRecord::default()
+                };
                 let bytes = serde_json::to_vec(&record)?;
-                write_atomically(&made.join(RECORD), &bytes).map_err(io::Error::other)?;
+                write_atomically(&made.join(RECORD_FILE), &bytes).map_err(io::Error::other)?;
                 fs::rename(&made, self.path(&name))
             };
             let what = format!("create it from the image's files at {target}");
             io_context(&name, &what, make().inspect_err(|_| drop(fs::remove_dir_all(&made))))?;
         }
         let path =
-            if is_external { self.mount_point(container, &name)? } else { self.path(&name).join(DATA) };
+            if is_external { self.mount_point(container, &name)? } else { self.path(&name).join(DATA_DIR) };
         Ok((name, path, hold))
     }
 
@@ -95,24 +100,24 @@ impl Volumes {
         container: Option<&str>,
         in_use: impl FnOnce() -> BTreeSet<String>,
     ) -> Result<()> {
-        let beginning = container.map(prefix).unwrap_or_default();
+        let beginning = container.map(volume_name_prefix).unwrap_or_default();
         let is_anonymous = |name: &String| {
             let may_be = is_generated_volume_name(name) && name.starts_with(&beginning);
-            may_be && matches!(self.record(name), Ok(Some(Record { anonymous: true, .. })))
+            may_be && matches!(self.record(name), Ok(Some(VolumeRecord { anonymous: true, .. })))
         };
         let mut removed = Vec::new();
         {
-            let _changing = self.changing();
-            let mut found = io_context("*", "list the volumes", names(&self.directory))?;
+            let _changing = self.lock_changes();
+            let mut found = io_context("*", "list the volumes", list_file_names(&self.directory))?;
             found.retain(is_anonymous);
             if found.is_empty() {
                 return Ok(());
             }
             // Check in this order, because a hold is released only after its task's container exists.
-            let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let held = self.pin_counts.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let in_use = in_use();
             for name in found.into_iter().filter(|name| !held.contains_key(name) && !in_use.contains(name)) {
-                let trash = self.tmp();
+                let trash = self.temp_path();
                 io_context(&name, "remove it", fs::rename(self.path(&name), &trash))?;
                 removed.push((name, trash));
             }
@@ -138,19 +143,19 @@ mod tests {
             (&[], &["/data", "/srv/www", "/var/lib/db/files"]),
             (&["/var/lib/db", "/srv/www/static"], &["/data", "/srv/www"]),
         ] {
-            assert_eq!(declared(&image, mounts).unwrap(), expected, "{mounts:?}");
+            assert_eq!(image_volume_paths(&image, mounts).unwrap(), expected, "{mounts:?}");
         }
         let many: Vec<String> = (0..1000).map(|number| format!("/{number}")).collect();
-        assert!(declared(&many, &[]).is_err());
+        assert!(image_volume_paths(&many, &[]).is_err());
     }
 
     #[test]
     fn an_anonymous_volume_is_removed_with_its_container() {
         let directory = tempfile::tempdir().unwrap();
         let (files, mounts) = (directory.path().join("volumes"), directory.path().join("mounts"));
-        let volumes = Arc::new(Volumes::open(files, mounts).unwrap());
+        let volumes = Arc::new(VolumeStore::open(files, mounts).unwrap());
         let ready = |container, target| {
-            volumes.ready_anonymous(&VolumeSpec::default(), (container, target), None, 0).unwrap()
+            volumes.prepare_anonymous(&VolumeSpec::default(), (container, target), None, 0).unwrap()
         };
         let (one, path, hold) = ready("c1", "/data");
         fs::write(path.join("file"), "").unwrap();
@@ -160,7 +165,7 @@ mod tests {
         let named = volumes.create(&"a1".repeat(32), VolumeSpec::default(), 0).unwrap();
         let listed =
             || volumes.list().unwrap().into_iter().map(|volume| volume.name).collect::<BTreeSet<String>>();
-        assert!(volumes.kept().unwrap().is_empty(), "no later task needs it");
+        assert!(volumes.retained_names().unwrap().is_empty(), "no later task needs it");
 
         volumes.remove_anonymous(Some("c1"), BTreeSet::new).unwrap();
         drop((hold, second));

@@ -1,7 +1,9 @@
 //! The copies of a volume on this machine: the active one, stale ones, and those that a move or an import is writing.
 //! Each is a whole volume directory, so that one rename changes its role.
 
-use super::{DATA, Error, RECORD, Record, Result, Volumes, check, io_context, names};
+use super::{
+    DATA_DIR, Error, RECORD_FILE, Result, VolumeRecord, VolumeStore, check, io_context, list_file_names,
+};
 use crate::disk::write_atomically;
 use crate::host_path::MountTable;
 use rswarm_control::model::{CopyLocation, Labels, MoveStage, VolumeCopy};
@@ -11,29 +13,33 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-const STALE: &str = ".stale";
-const INCOMING: &str = ".incoming";
-const IMPORTS: &str = ".import";
-const REMOVED: &str = ".removed";
+const STALE_DIR: &str = ".stale";
+const INCOMING_DIR: &str = ".incoming";
+const IMPORT_DIR: &str = ".import";
+const REMOVED_DIR: &str = ".removed";
 
-impl Volumes {
+impl VolumeStore {
     /// All copies, by volume name. `in_use` lists the volumes that containers use.
-    pub fn copies(&self, in_use: &BTreeSet<String>) -> Result<BTreeMap<String, Vec<VolumeCopy>>> {
-        let _changing = self.changing();
+    pub fn list_copies(&self, in_use: &BTreeSet<String>) -> Result<BTreeMap<String, Vec<VolumeCopy>>> {
+        let _changing = self.lock_changes();
         let mut all = BTreeSet::new();
-        for directory in ["", STALE, INCOMING, REMOVED] {
-            all.extend(io_context("*", "list the volumes", names(&self.directory.join(directory)))?);
+        for directory in ["", STALE_DIR, INCOMING_DIR, REMOVED_DIR] {
+            all.extend(io_context(
+                "*",
+                "list the volumes",
+                list_file_names(&self.directory.join(directory)),
+            )?);
         }
         let (mut found, mounts) = (BTreeMap::new(), MountTable::read());
         for name in all.into_iter().filter(|name| check(name).is_ok()) {
             let mut copies = self.read_copies(&name, false)?;
-            let data = self.path(&name).join(DATA);
+            let data = self.path(&name).join(DATA_DIR);
             for copy in
                 copies.iter_mut().filter(|copy| copy.location == CopyLocation::Active && copy.generation == 0)
             {
                 // A file system that an administrator has mounted there may hang.
                 let is_readable =
-                    !copy.has_options && !in_use.contains(&name) && mounts.below(&data).is_none();
+                    !copy.has_options && !in_use.contains(&name) && mounts.find_mount_below(&data).is_none();
                 copy.empty = is_readable && fs::read_dir(&data).is_ok_and(|mut files| files.next().is_none());
             }
             found.extend((!copies.is_empty()).then_some((name, copies)));
@@ -44,7 +50,7 @@ impl Volumes {
     /// The copies of one volume, including one that was made for a container that never started.
     pub fn copies_of(&self, name: &str) -> Result<Vec<VolumeCopy>> {
         check(name)?;
-        let _changing = self.changing();
+        let _changing = self.lock_changes();
         self.read_copies(name, true)
     }
 
@@ -52,16 +58,18 @@ impl Volumes {
     pub fn copy_path(&self, name: &str, location: CopyLocation, generation: u64) -> PathBuf {
         match location {
             CopyLocation::Active => self.path(name),
-            CopyLocation::Stale => self.directory.join(STALE).join(name).join(generation.to_string()),
-            CopyLocation::Incoming => self.directory.join(INCOMING).join(name).join(generation.to_string()),
-            CopyLocation::Removed => self.directory.join(REMOVED).join(name).join(generation.to_string()),
+            CopyLocation::Stale => self.directory.join(STALE_DIR).join(name).join(generation.to_string()),
+            CopyLocation::Incoming => {
+                self.directory.join(INCOMING_DIR).join(name).join(generation.to_string())
+            }
+            CopyLocation::Removed => self.directory.join(REMOVED_DIR).join(name).join(generation.to_string()),
         }
     }
 
     /// The directory of the active copy, if all of it can be read as one tree.
     pub fn movable_path(&self, name: &str) -> Result<PathBuf> {
         let path = io_context(name, "find it", self.path(name).canonicalize())?;
-        match MountTable::read().below(&path) {
+        match MountTable::read().find_mount_below(&path) {
             Some(mount) => io_context(
                 name,
                 "move it",
@@ -80,18 +88,18 @@ impl Volumes {
         users: impl FnOnce() -> Vec<String>,
     ) -> Result<bool> {
         check(name)?;
-        let changing = self.changing();
-        if step.needs_idle() && self.unused(name, users).is_err() {
+        let changing = self.lock_changes();
+        if step.needs_idle() && self.ensure_unused(name, users).is_err() {
             return Ok(false);
         }
         let record = || self.record(name)?.ok_or_else(|| Error::NotFound(name.into()));
         let mut garbage = None;
         match step {
             CopyStep::Stamp(generation) => {
-                self.write(name, &Record { generation, sealed_for: 0, ..record()? })?
+                self.write(name, &VolumeRecord { generation, sealed_for: 0, ..record()? })?
             }
-            CopyStep::Seal(sealed_for) => self.write(name, &Record { sealed_for, ..record()? })?,
-            CopyStep::Displace => self.displace(name, now_ms)?,
+            CopyStep::Seal(sealed_for) => self.write(name, &VolumeRecord { sealed_for, ..record()? })?,
+            CopyStep::Displace => self.mark_active_stale(name, now_ms)?,
             CopyStep::Promote(location, generation) => {
                 let from = self.copy_path(name, location, generation);
                 let record = io_context(name, "read the record of its copy", read_record(&from))?;
@@ -101,16 +109,20 @@ impl Volumes {
                 // A record without files, or a directory without a record, is not an active copy.
                 // It would still block the rename.
                 if self.path(name).exists() {
-                    self.displace(name, now_ms)?;
+                    self.mark_active_stale(name, now_ms)?;
                 }
-                io_context(name, "update its record", write_record(&from, &Record { generation, ..record }))?;
+                io_context(
+                    name,
+                    "update its record",
+                    write_record(&from, &VolumeRecord { generation, ..record }),
+                )?;
                 io_context(name, "use another copy", rename_durably(&from, &self.path(name)))?;
             }
             CopyStep::Delete(location, generation) => {
                 if location == CopyLocation::Active {
                     self.movable_path(name)?;
                 }
-                let trash = garbage.insert(self.tmp());
+                let trash = garbage.insert(self.temp_path());
                 io_context(
                     name,
                     "delete a copy",
@@ -118,11 +130,11 @@ impl Volumes {
                 )?;
             }
         }
-        for directory in [STALE, INCOMING, REMOVED] {
+        for directory in [STALE_DIR, INCOMING_DIR, REMOVED_DIR] {
             // This fails while there are other copies.
             let _ = fs::remove_dir(self.directory.join(directory).join(name));
         }
-        self.changes.send_replace(());
+        self.retained_changed.send_replace(());
         drop(changing);
         // Deleting many files takes long, and the next start finishes it.
         garbage
@@ -134,7 +146,7 @@ impl Volumes {
     /// The directory for an incoming copy. A new one begins as the stale copy `base`, if that exists.
     pub fn begin_incoming(&self, name: &str, generation: u64, base: u64) -> Result<PathBuf> {
         check(name)?;
-        let _changing = self.changing();
+        let _changing = self.lock_changes();
         let (path, base) = (
             self.copy_path(name, CopyLocation::Incoming, generation),
             self.copy_path(name, CopyLocation::Stale, base),
@@ -144,7 +156,7 @@ impl Volumes {
         } else {
             fs::create_dir_all(&path)
         };
-        self.changes.send_replace(());
+        self.retained_changed.send_replace(());
         io_context(name, "create a directory for its copy", begun).map(|()| path)
     }
 
@@ -154,36 +166,37 @@ impl Volumes {
         let is_real = |file: &str, is: fn(&fs::Metadata) -> bool| {
             path.join(file).symlink_metadata().is_ok_and(|it| is(&it))
         };
-        let completed = match is_real(DATA, fs::Metadata::is_dir) && is_real(RECORD, fs::Metadata::is_file) {
-            // Data received from another node must not link to files on this host.
-            true => read_record(&path).and_then(|record| {
-                let _ = fs::remove_file(path.join(RECORD).with_extension("tmp"));
-                for directory in [super::SNAPSHOTS, super::UPLOAD] {
-                    if !is_real(directory, fs::Metadata::is_dir) {
-                        let _ = fs::remove_file(path.join(directory));
+        let completed =
+            match is_real(DATA_DIR, fs::Metadata::is_dir) && is_real(RECORD_FILE, fs::Metadata::is_file) {
+                // Data received from another node must not link to files on this host.
+                true => read_record(&path).and_then(|record| {
+                    let _ = fs::remove_file(path.join(RECORD_FILE).with_extension("tmp"));
+                    for directory in [super::SNAPSHOTS_DIR, super::UPLOAD_DIR] {
+                        if !is_real(directory, fs::Metadata::is_dir) {
+                            let _ = fs::remove_file(path.join(directory));
+                        }
                     }
-                }
-                write_record(
-                    &path,
-                    &Record {
-                        generation,
-                        sealed_for: 0,
-                        options: BTreeMap::new(),
-                        anonymous: false,
-                        ..record
-                    },
-                )
-            }),
-            false => Err(io::Error::other("the source node did not send a valid volume")),
-        };
-        self.changes.send_replace(());
+                    write_record(
+                        &path,
+                        &VolumeRecord {
+                            generation,
+                            sealed_for: 0,
+                            options: BTreeMap::new(),
+                            anonymous: false,
+                            ..record
+                        },
+                    )
+                }),
+                false => Err(io::Error::other("the source node did not send a valid volume")),
+            };
+        self.retained_changed.send_replace(());
         io_context(name, "complete its copy", completed)
     }
 
     /// The directory that receives an import. With `resumes`, it keeps the files of an interrupted one.
     pub fn begin_import(&self, name: &str, resumes: bool) -> Result<PathBuf> {
         check(name)?;
-        let path = self.directory.join(IMPORTS).join(name).join(DATA);
+        let path = self.directory.join(IMPORT_DIR).join(name).join(DATA_DIR);
         if !resumes && path.exists() {
             io_context(name, "remove an earlier import", fs::remove_dir_all(&path))?;
         }
@@ -192,8 +205,8 @@ impl Volumes {
 
     /// Promotes an import to the active copy, or to a stale one. Returns its generation.
     pub fn finish_import(&self, name: &str, as_stale: bool, is_archive: bool, now_ms: u64) -> Result<u64> {
-        let _changing = self.changing();
-        let (from, existing) = (self.directory.join(IMPORTS).join(name), self.record(name)?);
+        let _changing = self.lock_changes();
+        let (from, existing) = (self.directory.join(IMPORT_DIR).join(name), self.record(name)?);
         if !as_stale && self.path(name).exists() {
             return Err(Error::Exists(name.into()));
         }
@@ -204,20 +217,20 @@ impl Volumes {
             if as_stale { CopyLocation::Stale } else { CopyLocation::Active },
             generation,
         );
-        let record = Record {
+        let record = VolumeRecord {
             created_at_ms: now_ms,
             labels,
             generation,
             imported: !is_archive,
             unpacked: is_archive,
-            ..Record::default()
+            ..VolumeRecord::default()
         };
         io_context(
             name,
             "store the import",
             write_record(&from, &record).and_then(|()| rename_durably(&from, &to)),
         )?;
-        self.changes.send_replace(());
+        self.retained_changed.send_replace(());
         Ok(generation)
     }
 
@@ -235,7 +248,7 @@ impl Volumes {
         fs::File::open(marker)?.sync_all()
     }
 
-    fn displace(&self, name: &str, now_ms: u64) -> Result<()> {
+    fn mark_active_stale(&self, name: &str, now_ms: u64) -> Result<()> {
         let own = self.record(name).ok().flatten().map_or(0, |record| record.generation);
         let generation = self.free_generation(name, if own == 0 { now_ms } else { own });
         io_context(
@@ -258,13 +271,15 @@ impl Volumes {
         };
         let mut copies = Vec::new();
         // The directory's own entries are read, because a mount on `_data` may hang.
-        let has_data =
-            || names(&self.path(name)).is_ok_and(|entries| entries.iter().any(|entry| entry == DATA));
+        let has_data = || {
+            list_file_names(&self.path(name))
+                .is_ok_and(|entries| entries.iter().any(|entry| entry == DATA_DIR))
+        };
         match self.record(name) {
             Ok(None) => {}
             Ok(Some(record)) if record.anonymous || !has_data() => {}
             Ok(Some(record)) if record.untried && record.generation == 0 && !with_untried => {}
-            Ok(Some(Record { generation, sealed_for, options, imported, created_at_ms, .. })) => {
+            Ok(Some(VolumeRecord { generation, sealed_for, options, imported, created_at_ms, .. })) => {
                 copies.push(VolumeCopy {
                     sealed_for,
                     has_options: !options.is_empty(),
@@ -276,12 +291,15 @@ impl Volumes {
             Err(_) => copies.push(copy(CopyLocation::Active, 0)),
         }
         for (location, directory) in [
-            (CopyLocation::Stale, STALE),
-            (CopyLocation::Incoming, INCOMING),
-            (CopyLocation::Removed, REMOVED),
+            (CopyLocation::Stale, STALE_DIR),
+            (CopyLocation::Incoming, INCOMING_DIR),
+            (CopyLocation::Removed, REMOVED_DIR),
         ] {
-            let entries =
-                io_context(name, "list its copies", names(&self.directory.join(directory).join(name)))?;
+            let entries = io_context(
+                name,
+                "list its copies",
+                list_file_names(&self.directory.join(directory).join(name)),
+            )?;
             for generation in entries.iter().filter_map(|entry| entry.parse().ok()) {
                 let record = || read_record(&self.copy_path(name, location, generation));
                 let is_complete = location == CopyLocation::Incoming
@@ -294,9 +312,9 @@ impl Volumes {
     }
 }
 
-fn read_record(directory: &Path) -> io::Result<Record> {
+fn read_record(directory: &Path) -> io::Result<VolumeRecord> {
     const RECORD_BYTES_MAX: u64 = 4 << 20;
-    let path = directory.join(RECORD);
+    let path = directory.join(RECORD_FILE);
     match path.symlink_metadata()? {
         metadata if metadata.is_file() && metadata.len() <= RECORD_BYTES_MAX => {
             Ok(serde_json::from_slice(&fs::read(path)?)?)
@@ -305,8 +323,8 @@ fn read_record(directory: &Path) -> io::Result<Record> {
     }
 }
 
-fn write_record(directory: &Path, record: &Record) -> io::Result<()> {
-    write_atomically(&directory.join(RECORD), &serde_json::to_vec(record)?).map_err(io::Error::other)
+fn write_record(directory: &Path, record: &VolumeRecord) -> io::Result<()> {
+    write_atomically(&directory.join(RECORD_FILE), &serde_json::to_vec(record)?).map_err(io::Error::other)
 }
 
 fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {

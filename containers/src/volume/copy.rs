@@ -22,7 +22,7 @@ const DEPTH_MAX: usize = 200;
 const XATTR_MAX: usize = 64 << 10;
 
 /// Opens a directory without following a symlink.
-pub fn directory(path: &Path) -> io::Result<OwnedFd> {
+pub fn open_directory(path: &Path) -> io::Result<OwnedFd> {
     Ok(open(path, directory_flags(), Mode::empty())?)
 }
 
@@ -35,24 +35,24 @@ pub(super) fn directory_flags() -> OFlags {
 ///
 /// # Errors
 /// On an I/O error, or if the tree is too deep. `to` is then incomplete.
-pub fn tree(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
+pub fn copy_tree(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
     tree_without_sync(from, to)?;
     rustix::fs::syncfs(to)?;
     Ok(())
 }
 
-/// Like [`tree`], without syncing.
+/// Like [`copy_tree`], without syncing.
 pub fn tree_without_sync(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
-    descend(from, to, Path::new(""), &mut Links { root: to, first: HashMap::new() })
+    copy_children(from, to, Path::new(""), &mut HardLinks { root: to, first_paths: HashMap::new() })
 }
 
 /// The first copy of each hard-linked file, by its device and inode.
-struct Links<'a> {
+struct HardLinks<'a> {
     root: &'a OwnedFd,
-    first: HashMap<(u64, u64), PathBuf>,
+    first_paths: HashMap<(u64, u64), PathBuf>,
 }
 
-fn descend(from: &OwnedFd, to: &OwnedFd, path: &Path, links: &mut Links<'_>) -> io::Result<()> {
+fn copy_children(from: &OwnedFd, to: &OwnedFd, path: &Path, links: &mut HardLinks<'_>) -> io::Result<()> {
     if path.components().count() > DEPTH_MAX {
         return Err(io::Error::other(format!("it is deeper than {DEPTH_MAX} directories")));
     }
@@ -74,20 +74,20 @@ fn descend(from: &OwnedFd, to: &OwnedFd, path: &Path, links: &mut Links<'_>) -> 
                 let inner = openat(from, name, directory_flags(), Mode::empty())?;
                 mkdirat(to, name, Mode::from_raw_mode(0o700))?;
                 let copy = openat(to, name, directory_flags(), Mode::empty())?;
-                descend(&inner, &copy, &path(), links)?;
+                copy_children(&inner, &copy, &path(), links)?;
             }
             FileType::RegularFile if stat.st_nlink > 1 => {
-                let first = links.first.get(&(stat.st_dev, stat.st_ino));
-                if first.is_none_or(|first| link(links.root, first, to, name).is_err()) {
-                    file(from, to, name)?;
-                    links.first.insert((stat.st_dev, stat.st_ino), path());
+                let first = links.first_paths.get(&(stat.st_dev, stat.st_ino));
+                if first.is_none_or(|first| create_hard_link(links.root, first, to, name).is_err()) {
+                    copy_file(from, to, name)?;
+                    links.first_paths.insert((stat.st_dev, stat.st_ino), path());
                 }
             }
-            FileType::RegularFile => file(from, to, name)?,
+            FileType::RegularFile => copy_file(from, to, name)?,
             FileType::Symlink => {
                 symlinkat(readlinkat(from, name, Vec::new())?, to, name)?;
                 chownat(to, name, uid(&stat), gid(&stat), AtFlags::SYMLINK_NOFOLLOW)?;
-                utimensat(to, name, &times(&stat), AtFlags::SYMLINK_NOFOLLOW)?;
+                utimensat(to, name, &timestamps(&stat), AtFlags::SYMLINK_NOFOLLOW)?;
             }
             FileType::Fifo => {
                 mknodat(to, name, FileType::Fifo, Mode::from_raw_mode(stat.st_mode & 0o777), 0)?;
@@ -100,7 +100,7 @@ fn descend(from: &OwnedFd, to: &OwnedFd, path: &Path, links: &mut Links<'_>) -> 
 }
 
 /// Creates a hard link to the file at `first`. A container may have changed the tree below `root` meanwhile.
-fn link(root: &OwnedFd, first: &Path, to: &OwnedFd, name: &std::ffi::CStr) -> Result<(), Errno> {
+fn create_hard_link(root: &OwnedFd, first: &Path, to: &OwnedFd, name: &std::ffi::CStr) -> Result<(), Errno> {
     let (parent, how) = (
         Path::new(".").join(first.parent().ok_or(Errno::INVAL)?),
         ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
@@ -109,7 +109,7 @@ fn link(root: &OwnedFd, first: &Path, to: &OwnedFd, name: &std::ffi::CStr) -> Re
     linkat(parent, first.file_name().ok_or(Errno::INVAL)?, to, name, AtFlags::empty())
 }
 
-fn file(from: &OwnedFd, to: &OwnedFd, name: &std::ffi::CStr) -> io::Result<()> {
+fn copy_file(from: &OwnedFd, to: &OwnedFd, name: &std::ffi::CStr) -> io::Result<()> {
     // Non-blocking, in case the file has been replaced by a pipe meanwhile.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let source = match openat(from, name, flags, Mode::empty()) {
@@ -133,12 +133,12 @@ fn file(from: &OwnedFd, to: &OwnedFd, name: &std::ffi::CStr) -> io::Result<()> {
 fn copy_metadata(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
     let stat = fstat(from)?;
     fchown(to, uid(&stat), gid(&stat))?;
-    attributes(from, to)?;
+    copy_attributes(from, to)?;
     fchmod(to, Mode::from_raw_mode(stat.st_mode & 0o7777))?;
-    Ok(futimens(to, &times(&stat))?)
+    Ok(futimens(to, &timestamps(&stat))?)
 }
 
-fn attributes(from: &impl AsFd, to: &impl AsFd) -> io::Result<()> {
+fn copy_attributes(from: &impl AsFd, to: &impl AsFd) -> io::Result<()> {
     let mut names = vec![0; XATTR_MAX];
     let length = match flistxattr(from, &mut names[..]) {
         Ok(length) => length,
@@ -168,7 +168,7 @@ fn gid(stat: &Stat) -> Option<Gid> {
     Some(Gid::from_raw(stat.st_gid))
 }
 
-fn times(stat: &Stat) -> Timestamps {
+fn timestamps(stat: &Stat) -> Timestamps {
     let time = |seconds, nanos| Timespec { tv_sec: seconds, tv_nsec: i64::try_from(nanos).unwrap_or(0) };
     Timestamps {
         last_access: time(stat.st_atime, stat.st_atime_nsec),

@@ -35,22 +35,22 @@ use rustix::fs::{Mode, OFlags, RenameFlags, ResolveFlags, openat2, renameat_with
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use anonymous::{declared, slot_name};
+pub use anonymous::{image_volume_paths, slot_volume_name};
 
 use crate::disk::write_atomically;
 use crate::host_path::{MountTable, STALL_TIMEOUT};
 use crate::layer_tree;
 
-const DATA: &str = "_data";
-const RECORD: &str = "volume.json";
-const SNAPSHOTS: &str = "snapshots";
-const UPLOAD: &str = "upload";
-const TMP: &str = ".tmp";
+const DATA_DIR: &str = "_data";
+const RECORD_FILE: &str = "volume.json";
+const SNAPSHOTS_DIR: &str = "snapshots";
+const UPLOAD_DIR: &str = "upload";
+const TMP_DIR: &str = ".tmp";
 /// The prefix of a container's labels for its volumes; the value of each is the volume's name.
-pub const LABEL: &str = "rswarm.volume.";
+pub const LABEL_PREFIX: &str = "rswarm.volume.";
 
-/// The former name of [`TMP`], from when no volume could have that name.
-const OLD_TMP: &str = "tmp";
+/// The former name of [`TMP_DIR`], from when no volume could have that name.
+const LEGACY_TMP_DIR: &str = "tmp";
 
 /// The reasons why an operation on a volume failed.
 #[derive(Debug, thiserror::Error)]
@@ -111,7 +111,7 @@ pub struct Volume {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Record {
+struct VolumeRecord {
     created_at_ms: u64,
     labels: BTreeMap<String, String>,
     #[serde(default)]
@@ -139,37 +139,37 @@ struct Record {
     unpacked: bool,
 }
 
-impl Record {
+impl VolumeRecord {
     fn spec(&self) -> VolumeSpec {
         VolumeSpec { labels: self.labels.clone(), options: self.options.clone() }
     }
 }
 
 /// The volumes of this machine. Methods block on the disk: call them from a blocking thread.
-pub struct Volumes {
+pub struct VolumeStore {
     directory: PathBuf,
     /// The directory for mounts of other file systems, laid out as `<container>/<volume>`.
     mounts: PathBuf,
     /// Held while volumes are created, removed or filled, so that no operation sees a partial result of
     /// another.
-    changing: Mutex<()>,
+    change_lock: Mutex<()>,
     /// Held while an upload is merged into a volume.
-    merging: Mutex<()>,
+    merge_lock: Mutex<()>,
     /// Volumes of tasks in preparation, whose containers do not exist yet.
-    held: Mutex<BTreeMap<String, usize>>,
+    pin_counts: Mutex<BTreeMap<String, usize>>,
     observer: OnceLock<Observer>,
-    /// Notified when the result of [`Self::kept`] may have changed.
-    changes: watch::Sender<()>,
+    /// Notified when the result of [`Self::retained_names`] may have changed.
+    retained_changed: watch::Sender<()>,
 }
 
 /// Prevents the removal of a volume until it is dropped.
-pub struct Hold {
-    volumes: Arc<Volumes>,
+pub struct VolumePin {
+    volumes: Arc<VolumeStore>,
     name: String,
 }
 
-struct Observer(Box<Callback>);
-type Callback = dyn Fn(&str, bool) + Send + Sync;
+struct Observer(Box<ObserverFn>);
+type ObserverFn = dyn Fn(&str, bool) + Send + Sync;
 
 impl std::fmt::Debug for Observer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -177,9 +177,9 @@ impl std::fmt::Debug for Observer {
     }
 }
 
-impl Drop for Hold {
+impl Drop for VolumePin {
     fn drop(&mut self) {
-        let mut held = self.volumes.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.volumes.pin_counts.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = held.get_mut(&self.name) {
             *count -= 1;
             if *count == 0 {
@@ -194,7 +194,7 @@ fn check(name: &str) -> Result<()> {
 }
 
 /// The file system to mount for a volume, if it has no directory of its own.
-fn files<'a>(name: &str, spec: &'a VolumeSpec) -> Result<Option<FileSystem<'a>>> {
+fn backing_file_system<'a>(name: &str, spec: &'a VolumeSpec) -> Result<Option<FileSystem<'a>>> {
     spec.file_system().map_err(|why| Error::Options { volume: name.into(), why })
 }
 
@@ -202,7 +202,7 @@ fn io_context<T>(volume: &str, what: &str, result: io::Result<T>) -> Result<T> {
     result.map_err(|source| Error::Io { volume: volume.into(), what: what.into(), source })
 }
 
-impl Volumes {
+impl VolumeStore {
     /// The directory of all volumes.
     pub fn directory(&self) -> &Path {
         &self.directory
@@ -210,29 +210,37 @@ impl Volumes {
 
     /// Calls `observer` with the name of each volume that is created or removed, and whether it exists now. Only the
     /// first observer is registered.
-    pub fn observe(&self, observer: impl Fn(&str, bool) + Send + Sync + 'static) {
+    pub fn set_observer(&self, observer: impl Fn(&str, bool) + Send + Sync + 'static) {
         self.observer.get_or_init(|| Observer(Box::new(observer)));
     }
 
-    fn notify(&self, name: &str, exists: bool) {
-        self.changes.send_replace(());
+    fn notify_observer(&self, name: &str, exists: bool) {
+        self.retained_changed.send_replace(());
         self.observer.get().inspect(|observer| observer.0(name, exists));
     }
 
     /// Opens the volumes in `directory`. Cleans up unfinished volumes, and mounts in `mounts`, left by a crash.
     pub fn open(directory: PathBuf, mounts: PathBuf) -> io::Result<Self> {
-        let old = directory.join(OLD_TMP);
-        if old.exists() && !old.join(RECORD).exists() {
+        let old = directory.join(LEGACY_TMP_DIR);
+        if old.exists() && !old.join(RECORD_FILE).exists() {
             fs::remove_dir_all(old)?;
         }
-        let tmp = directory.join(TMP);
+        let tmp = directory.join(TMP_DIR);
         if tmp.exists() {
             fs::remove_dir_all(&tmp)?;
         }
         fs::create_dir_all(tmp)?;
         let (changing, merging, held, observer, changes) = Default::default();
-        let volumes = Self { directory, mounts, changing, merging, held, observer, changes };
-        names(&volumes.mounts)?.iter().for_each(|container| volumes.unmount(container));
+        let volumes = Self {
+            directory,
+            mounts,
+            change_lock: changing,
+            merge_lock: merging,
+            pin_counts: held,
+            observer,
+            retained_changed: changes,
+        };
+        list_file_names(&volumes.mounts)?.iter().for_each(|container| volumes.unmount(container));
         Ok(volumes)
     }
 
@@ -243,16 +251,16 @@ impl Volumes {
     /// options.
     pub fn create(&self, name: &str, spec: VolumeSpec, now_ms: u64) -> Result<Volume> {
         check(name)?;
-        let _changing = self.changing();
+        let _changing = self.lock_changes();
         match self.record(name)? {
             Some(record) if record.spec() != spec => return Err(Error::Differs(name.into())),
             Some(_) => {}
-            None => drop(self.make(name, spec, now_ms, false, 0)?),
+            None => drop(self.create_on_disk(name, spec, now_ms, false, 0)?),
         }
         self.get(name)
     }
 
-    /// Returns a volume's directory for a container, and a [`Hold`] to keep until the container exists. A missing
+    /// Returns a volume's directory for a container, and a [`VolumePin`] to keep until the container exists. A missing
     /// volume is created from `spec` with `generation`, and populated with the image's files at `target`, unless
     /// `image` is `None`. A volume on another file system is not populated, and must be [mounted](Self::mount) before
     /// the container starts; it adopts the options of `spec`, since it has no local files.
@@ -260,47 +268,49 @@ impl Volumes {
     /// # Errors
     /// [`Error::Name`], [`Error::Options`], [`Error::Differs`] if `spec` has options and the volume
     /// has files of its own, or an I/O error. If populating a volume fails, it is retried the next time.
-    pub fn ready(
+    pub fn prepare_volume(
         self: &Arc<Self>,
         name: &str,
         spec: &VolumeSpec,
         (container, target): (&str, &str),
         image: Option<&[PathBuf]>,
         (now_ms, generation): (u64, u64),
-    ) -> Result<(PathBuf, Hold)> {
+    ) -> Result<(PathBuf, VolumePin)> {
         check(name)?;
-        let _changing = self.changing();
+        let _changing = self.lock_changes();
         let record = match self.record(name)? {
             Some(record) if !spec.options.is_empty() && record.options != spec.options => {
                 if record.options.is_empty() {
                     return Err(Error::Differs(name.into()));
                 }
-                files(name, spec)?;
-                let record = Record { options: spec.options.clone(), ..record };
+                backing_file_system(name, spec)?;
+                let record = VolumeRecord { options: spec.options.clone(), ..record };
                 self.write(name, &record).map(|()| record)?
             }
             Some(record) => record,
             // The managers must know of a slot's anonymous volume before its task can fail.
-            None => self.make(name, spec.clone(), now_ms, !is_generated_volume_name(name), generation)?,
+            None => {
+                self.create_on_disk(name, spec.clone(), now_ms, !is_generated_volume_name(name), generation)?
+            }
         };
-        let is_external = files(name, &record.spec())?.is_some();
+        let is_external = backing_file_system(name, &record.spec())?.is_some();
         if record.fresh {
             if let Some(layers) = image.filter(|_| !is_external) {
-                self.fill(name, layers, target)?;
+                self.populate_from_image(name, layers, target)?;
             }
-            self.write(name, &Record { fresh: false, ..record })?;
+            self.write(name, &VolumeRecord { fresh: false, ..record })?;
         }
         let path = match is_external {
             true => self.mount_point(container, name)?,
-            false => self.path(name).join(DATA),
+            false => self.path(name).join(DATA_DIR),
         };
-        Ok((path, self.hold(name)))
+        Ok((path, self.pin_volume(name)))
     }
 
     /// Keeps a volume from being removed, sealed or set aside.
-    pub fn hold(self: &Arc<Self>, name: &str) -> Hold {
-        *self.held.lock().unwrap_or_else(PoisonError::into_inner).entry(name.into()).or_default() += 1;
-        Hold { volumes: self.clone(), name: name.into() }
+    pub fn pin_volume(self: &Arc<Self>, name: &str) -> VolumePin {
+        *self.pin_counts.lock().unwrap_or_else(PoisonError::into_inner).entry(name.into()).or_default() += 1;
+        VolumePin { volumes: self.clone(), name: name.into() }
     }
 
     /// Mounts a container's volumes that are on other file systems, until [`Self::unmount`]. If a server does
@@ -312,8 +322,8 @@ impl Volumes {
     pub fn mount(&self, container: &str, volumes: &BTreeSet<String>) -> Result<()> {
         for name in volumes {
             let spec = self.get(name)?.spec;
-            let Some(files) = files(name, &spec)? else { continue };
-            let mounted = mount::attach(&files, &self.mount_point(container, name)?);
+            let Some(files) = backing_file_system(name, &spec)? else { continue };
+            let mounted = mount::mount_file_system(&files, &self.mount_point(container, name)?);
             io_context(name, &format!("mount {} of type {}", files.device, files.kind), mounted)?;
         }
         Ok(())
@@ -330,8 +340,8 @@ impl Volumes {
         let (running, finished) = std::sync::mpsc::channel::<()>();
         let spawned = std::thread::Builder::new().name("unmount".into()).spawn(move || {
             let _running = running;
-            for name in names(&own).unwrap_or_default() {
-                if let Err(error) = mount::detach(&own.join(&name)) {
+            for name in list_file_names(&own).unwrap_or_default() {
+                if let Err(error) = mount::unmount_and_remove(&own.join(&name)) {
                     tracing::warn!(container, volume = name, %error, "cannot unmount a volume");
                 }
             }
@@ -344,12 +354,12 @@ impl Volumes {
     }
 
     /// Records that a container with these volumes has started.
-    pub fn begun<'a>(&self, volumes: impl IntoIterator<Item = &'a String>) -> Result<()> {
-        let _changing = self.changing();
+    pub fn mark_started<'a>(&self, volumes: impl IntoIterator<Item = &'a String>) -> Result<()> {
+        let _changing = self.lock_changes();
         for name in volumes {
             if let Some(record) = self.record(name)?.filter(|record| record.untried) {
-                self.write(name, &Record { untried: false, ..record })?;
-                self.changes.send_replace(());
+                self.write(name, &VolumeRecord { untried: false, ..record })?;
+                self.retained_changed.send_replace(());
             }
         }
         Ok(())
@@ -357,25 +367,25 @@ impl Volumes {
 
     /// The names of volumes with files that a service may need again: volumes that a user has named, that
     /// exist on this node only, and that were created by a user or used by a container.
-    pub fn kept(&self) -> Result<BTreeSet<String>> {
+    pub fn retained_names(&self) -> Result<BTreeSet<String>> {
         let is_kept = |name: &String| match self.record(name) {
             Ok(record) => record.is_some_and(|record| !record.untried && !record.spec().is_anywhere()),
             // The volume has files, even if its record is damaged.
             Err(_) => true,
         };
-        let entries = io_context("*", "list the volumes", names(&self.directory))?;
+        let entries = io_context("*", "list the volumes", list_file_names(&self.directory))?;
         let named = entries.into_iter().filter(|name| check(name).is_ok() && !is_generated_volume_name(name));
         Ok(named.filter(is_kept).collect())
     }
 
     /// The directory of a local volume's files, which need not exist.
     pub fn data_path(&self, name: &str) -> Result<PathBuf> {
-        check(name).map(|()| self.path(name).join(DATA))
+        check(name).map(|()| self.path(name).join(DATA_DIR))
     }
 
-    /// Notifies when the result of [`Self::kept`] may have changed.
-    pub fn changes(&self) -> watch::Receiver<()> {
-        self.changes.subscribe()
+    /// Notifies when the result of [`Self::retained_names`] may have changed.
+    pub fn watch_retained(&self) -> watch::Receiver<()> {
+        self.retained_changed.subscribe()
     }
 
     /// The mount point of a volume for a container.
@@ -387,9 +397,9 @@ impl Volumes {
 
     /// All volumes, by name.
     pub fn list(&self) -> Result<Vec<Volume>> {
-        let entries = io_context("*", "list the volumes", names(&self.directory))?;
+        let entries = io_context("*", "list the volumes", list_file_names(&self.directory))?;
         let volumes = entries.iter().filter(|name| check(name).is_ok());
-        volumes.filter(|name| self.path(name).join(RECORD).exists()).map(|name| self.get(name)).collect()
+        volumes.filter(|name| self.path(name).join(RECORD_FILE).exists()).map(|name| self.get(name)).collect()
     }
 
     /// One volume.
@@ -399,13 +409,13 @@ impl Volumes {
     pub fn get(&self, name: &str) -> Result<Volume> {
         check(name)?;
         let record = self.record(name)?.ok_or_else(|| Error::NotFound(name.into()))?;
-        let mut snapshots = names(&self.path(name).join(SNAPSHOTS)).unwrap_or_default();
+        let mut snapshots = list_file_names(&self.path(name).join(SNAPSHOTS_DIR)).unwrap_or_default();
         snapshots.sort();
         Ok(Volume {
             name: name.into(),
             created_at_ms: record.created_at_ms,
             spec: record.spec(),
-            path: self.path(name).join(DATA),
+            path: self.path(name).join(DATA_DIR),
             snapshots,
         })
     }
@@ -415,21 +425,22 @@ impl Volumes {
     /// # Errors
     /// [`Error::NotFound`], [`Error::InUse`].
     pub fn remove(&self, name: &str, users: impl FnOnce() -> Vec<String>) -> Result<()> {
-        let changing = self.changing();
+        let changing = self.lock_changes();
         self.get(name)?;
-        self.unused(name, users)?;
+        self.ensure_unused(name, users)?;
         // The removal would delete the files of that file system, or hang with it.
         let path = io_context(name, "remove it", self.path(name).canonicalize())?;
-        if let Some(mount) = MountTable::read().below(&path) {
+        if let Some(mount) = MountTable::read().find_mount_below(&path) {
             let reason = format!("a file system is mounted on {}; unmount it first", mount.display());
             return io_context(name, "remove it", Err(io::Error::other(reason)));
         }
-        let (trash, generation) = (self.tmp(), self.record(name)?.map_or(0, |record| record.generation));
+        let (trash, generation) =
+            (self.temp_path(), self.record(name)?.map_or(0, |record| record.generation));
         io_context(name, "remove it", fs::rename(self.path(name), &trash))?;
         if generation != 0 {
             io_context(name, "record its removal", self.note_removal(name, generation))?;
         }
-        self.notify(name, false);
+        self.notify_observer(name, false);
         drop(changing);
         io_context(name, "remove it", fs::remove_dir_all(trash))
     }
@@ -443,8 +454,8 @@ impl Volumes {
         check(snapshot)?;
         // Other volumes need not wait for the copy.
         let (volume, _hold) = {
-            let _changing = self.changing();
-            (self.unsealed(name)?, self.hold(name))
+            let _changing = self.lock_changes();
+            (self.get_unsealed(name)?, self.pin_volume(name))
         };
         if let Some(device) = volume.spec.options.get("device") {
             return Err(Error::Elsewhere { volume: name.into(), device: device.clone() });
@@ -452,8 +463,8 @@ impl Volumes {
         if volume.snapshots.iter().any(|known| known == snapshot) {
             return Err(Error::SnapshotExists { volume: name.into(), snapshot: snapshot.into() });
         }
-        let home = self.path(name).join(SNAPSHOTS);
-        self.copy(name, &self.path(name).join(DATA), |made| {
+        let home = self.path(name).join(SNAPSHOTS_DIR);
+        self.copy(name, &self.path(name).join(DATA_DIR), |made| {
             fs::create_dir_all(&home)?;
             fs::rename(made, home.join(snapshot))
         })
@@ -461,7 +472,7 @@ impl Volumes {
 
     /// Deletes a snapshot.
     pub fn remove_snapshot(&self, name: &str, snapshot: &str) -> Result<()> {
-        let (changing, trash) = (self.changing(), self.tmp());
+        let (changing, trash) = (self.lock_changes(), self.temp_path());
         io_context(name, "remove its snapshot", fs::rename(self.snapshot_path(name, snapshot)?, &trash))?;
         drop(changing);
         io_context(name, "remove its snapshot", fs::remove_dir_all(trash))
@@ -469,12 +480,12 @@ impl Volumes {
 
     fn snapshot_path(&self, name: &str, snapshot: &str) -> Result<PathBuf> {
         check(snapshot)?;
-        let snapshots = self.unsealed(name)?.snapshots;
+        let snapshots = self.get_unsealed(name)?.snapshots;
         if !snapshots.iter().any(|known| known == snapshot) {
             let has = if snapshots.is_empty() { "none".into() } else { snapshots.join(", ") };
             return Err(Error::NoSnapshot { volume: name.into(), snapshot: snapshot.into(), has });
         }
-        Ok(self.path(name).join(SNAPSHOTS).join(snapshot))
+        Ok(self.path(name).join(SNAPSHOTS_DIR).join(snapshot))
     }
 
     /// Replaces the files of an unused volume by those of a snapshot. The snapshot stays.
@@ -482,33 +493,33 @@ impl Volumes {
     /// # Errors
     /// [`Error::NotFound`], [`Error::NoSnapshot`], [`Error::InUse`].
     pub fn restore(&self, name: &str, snapshot: &str, users: impl FnOnce() -> Vec<String>) -> Result<()> {
-        let _changing = self.changing();
+        let _changing = self.lock_changes();
         let (from, volume) = (self.snapshot_path(name, snapshot)?, self.get(name)?);
-        self.unused(name, users)?;
+        self.ensure_unused(name, users)?;
         self.copy(name, &from, |made| {
             let here = rustix::fs::CWD;
             renameat_with(here, made, here, &volume.path, RenameFlags::EXCHANGE)?;
             fs::remove_dir_all(made)
         })?;
         match self.record(name)? {
-            Some(record) => self.write(name, &Record { fresh: false, ..record }),
+            Some(record) => self.write(name, &VolumeRecord { fresh: false, ..record }),
             None => Ok(()),
         }
     }
 
-    fn unsealed(&self, name: &str) -> Result<Volume> {
+    fn get_unsealed(&self, name: &str) -> Result<Volume> {
         let volume = self.get(name)?;
         let is_sealed = self.record(name)?.is_some_and(|record| record.sealed_for != 0);
         if is_sealed { Err(Error::Sealed(name.into())) } else { Ok(volume) }
     }
 
-    fn changing(&self) -> std::sync::MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_changes(&self) -> std::sync::MutexGuard<'_, ()> {
+        self.change_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn unused(&self, name: &str, users: impl FnOnce() -> Vec<String>) -> Result<()> {
+    fn ensure_unused(&self, name: &str, users: impl FnOnce() -> Vec<String>) -> Result<()> {
         // Check in this order, because a hold is released only after its task's container exists.
-        let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).contains_key(name);
+        let held = self.pin_counts.lock().unwrap_or_else(PoisonError::into_inner).contains_key(name);
         let mut users = users();
         if held {
             users.push("a task that is being prepared".into());
@@ -523,47 +534,47 @@ impl Volumes {
         self.directory.join(name)
     }
 
-    fn tmp(&self) -> PathBuf {
+    fn temp_path(&self) -> PathBuf {
         static SERIAL: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
         let serial = SERIAL.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        self.directory.join(TMP).join(format!("{}-{serial}", std::process::id()))
+        self.directory.join(TMP_DIR).join(format!("{}-{serial}", std::process::id()))
     }
 
-    fn make(
+    fn create_on_disk(
         &self,
         name: &str,
         spec: VolumeSpec,
         now_ms: u64,
         untried: bool,
         generation: u64,
-    ) -> Result<Record> {
-        files(name, &spec)?;
-        let made = self.tmp();
-        io_context(name, "create it", fs::create_dir_all(made.join(DATA)))?;
+    ) -> Result<VolumeRecord> {
+        backing_file_system(name, &spec)?;
+        let made = self.temp_path();
+        io_context(name, "create it", fs::create_dir_all(made.join(DATA_DIR)))?;
         let VolumeSpec { labels, options } = spec;
-        let record = Record {
+        let record = VolumeRecord {
             created_at_ms: now_ms,
             labels,
             options,
             fresh: true,
             untried,
             generation,
-            ..Record::default()
+            ..VolumeRecord::default()
         };
         let bytes = serde_json::to_vec(&record).map_err(io::Error::other);
         let write = bytes.and_then(|bytes| {
-            write_atomically(&made.join(RECORD), &bytes).map_err(io::Error::other)?;
+            write_atomically(&made.join(RECORD_FILE), &bytes).map_err(io::Error::other)?;
             fs::rename(&made, self.path(name))?;
             // The managers treat a reported generation as a guarantee that the copy exists.
             if generation == 0 { Ok(()) } else { fs::File::open(&self.directory)?.sync_all() }
         });
         io_context(name, "create it", write)?;
-        self.notify(name, true);
+        self.notify_observer(name, true);
         Ok(record)
     }
 
-    fn record(&self, name: &str) -> Result<Option<Record>> {
-        match fs::read(self.path(name).join(RECORD)) {
+    fn record(&self, name: &str) -> Result<Option<VolumeRecord>> {
+        match fs::read(self.path(name).join(RECORD_FILE)) {
             Ok(bytes) => {
                 io_context(name, "read its metadata", serde_json::from_slice(&bytes).map_err(io::Error::from))
                     .map(Some)
@@ -573,19 +584,19 @@ impl Volumes {
         }
     }
 
-    fn write(&self, name: &str, record: &Record) -> Result<()> {
+    fn write(&self, name: &str, record: &VolumeRecord) -> Result<()> {
         let bytes = serde_json::to_vec(record).map_err(io::Error::other);
-        let path = self.path(name).join(RECORD);
+        let path = self.path(name).join(RECORD_FILE);
         let written = bytes.and_then(|bytes| write_atomically(&path, &bytes).map_err(io::Error::other));
         io_context(name, "write its metadata", written)
     }
 
     /// Copies a tree to a temporary directory, and calls `publish` to move the copy to its destination.
     fn copy(&self, name: &str, from: &Path, publish: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
-        let made = self.tmp();
+        let made = self.temp_path();
         let copy = || {
             fs::create_dir(&made)?;
-            copy::tree(&copy::directory(from)?, &copy::directory(&made)?)?;
+            copy::copy_tree(&copy::open_directory(from)?, &copy::open_directory(&made)?)?;
             publish(&made)
         };
         let copied = copy();
@@ -598,11 +609,11 @@ impl Volumes {
 
     /// Fills a new volume with the files that the image has at `target`, and applies that directory's owner
     /// and mode.
-    fn fill(&self, name: &str, layers: &[PathBuf], target: &str) -> Result<()> {
+    fn populate_from_image(&self, name: &str, layers: &[PathBuf], target: &str) -> Result<()> {
         io_context(
             name,
             &format!("populate it from the image's files at {target} (volume-nocopy leaves it empty)"),
-            self.copy_from_image(layers, target, &self.path(name).join(DATA), copy::tree),
+            self.copy_from_image(layers, target, &self.path(name).join(DATA_DIR), copy::copy_tree),
         )
     }
 
@@ -614,7 +625,7 @@ impl Volumes {
         data: &Path,
         copy: fn(&OwnedFd, &OwnedFd) -> io::Result<()>,
     ) -> io::Result<()> {
-        let image = layer_tree::open(layers, &self.directory.join(TMP))?;
+        let image = layer_tree::open(layers, &self.directory.join(TMP_DIR))?;
         let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let from = match openat2(&image, target, flags, Mode::empty(), how) {
@@ -625,12 +636,12 @@ impl Volumes {
         // Removes files of an earlier attempt that has failed.
         fs::remove_dir_all(data)?;
         fs::create_dir(data)?;
-        copy(&from, &copy::directory(data)?)
+        copy(&from, &copy::open_directory(data)?)
     }
 }
 
 /// The names in a directory that are valid UTF-8; none if the directory does not exist.
-fn names(directory: &Path) -> io::Result<Vec<String>> {
+fn list_file_names(directory: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -648,10 +659,10 @@ mod tests {
     use super::*;
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 
-    fn room() -> (tempfile::TempDir, Arc<Volumes>) {
+    fn room() -> (tempfile::TempDir, Arc<VolumeStore>) {
         let directory = tempfile::tempdir().unwrap();
         let volumes =
-            Volumes::open(directory.path().join("volumes"), directory.path().join("mounts")).unwrap();
+            VolumeStore::open(directory.path().join("volumes"), directory.path().join("mounts")).unwrap();
         (directory, Arc::new(volumes))
     }
 
@@ -682,9 +693,9 @@ mod tests {
         fs::create_dir(&files).unwrap();
         fs::write(files.join("file"), "theirs").unwrap();
         let (spec, srv) = (bound(&files), BTreeSet::from(["srv".to_owned()]));
-        let (path, hold) = volumes.ready("srv", &spec, ("c1", "/srv"), None, (0, 0)).unwrap();
+        let (path, hold) = volumes.prepare_volume("srv", &spec, ("c1", "/srv"), None, (0, 0)).unwrap();
         assert!(matches!(volumes.remove("srv", nobody), Err(Error::InUse { .. })));
-        let (other, _) = volumes.ready("srv", &plain(), ("c2", "/srv"), None, (0, 0)).unwrap();
+        let (other, _) = volumes.prepare_volume("srv", &plain(), ("c2", "/srv"), None, (0, 0)).unwrap();
         volumes.mount("c1", &srv).unwrap();
         volumes.mount("c2", &srv).unwrap();
         assert_eq!(fs::read_to_string(path.join("file")).unwrap(), "theirs");
@@ -695,9 +706,10 @@ mod tests {
 
         // If a daemon is killed meanwhile, the other volume stays mounted.
         let (volumes_at, mounts) = (directory.path().join("volumes"), directory.path().join("mounts"));
-        let volumes = Arc::new(Volumes::open(volumes_at, mounts.clone()).unwrap());
-        assert_eq!(names(&mounts).unwrap(), [""; 0]);
-        let differs = volumes.ready("srv", &bound(Path::new("/")), ("c3", "/"), None, (0, 0)).map(drop);
+        let volumes = Arc::new(VolumeStore::open(volumes_at, mounts.clone()).unwrap());
+        assert_eq!(list_file_names(&mounts).unwrap(), [""; 0]);
+        let differs =
+            volumes.prepare_volume("srv", &bound(Path::new("/")), ("c3", "/"), None, (0, 0)).map(drop);
         assert!(differs.is_ok(), "it has no files of its own, so it takes other options");
         volumes.unmount("c3");
         assert!(matches!(volumes.snapshot("srv", "one"), Err(Error::Elsewhere { .. })));
@@ -708,7 +720,7 @@ mod tests {
         let error = volumes.mount("c4", &["gone".to_owned()].into()).unwrap_err().to_string();
         assert!(error.contains("nosuch of type none: No such file"), "{error}");
         volumes.unmount("c4");
-        assert_eq!(names(&mounts).unwrap(), [""; 0]);
+        assert_eq!(list_file_names(&mounts).unwrap(), [""; 0]);
     }
 
     #[test]
@@ -719,7 +731,7 @@ mod tests {
         let made = volumes.create("data", labelled.clone(), 7).unwrap();
         assert_eq!(volumes.create("data", labelled, 9).unwrap(), made);
         assert!(matches!(volumes.create("data", plain(), 9), Err(Error::Differs(_))));
-        let (path, hold) = volumes.ready("data", &plain(), ("c1", "/x"), None, (9, 0)).unwrap();
+        let (path, hold) = volumes.prepare_volume("data", &plain(), ("c1", "/x"), None, (9, 0)).unwrap();
         assert_eq!(path, made.path);
         let error = volumes.remove("data", nobody).unwrap_err().to_string();
         assert!(error.contains("being prepared"), "{error}");
@@ -738,8 +750,10 @@ mod tests {
     #[test]
     fn volumes_that_a_service_may_need_again_have_a_name_and_have_been_used() {
         let (directory, volumes) = room();
-        let kept = |volumes: &Volumes| volumes.kept().unwrap().into_iter().collect::<Vec<_>>().join(" ");
-        let mut changes = volumes.changes();
+        let kept = |volumes: &VolumeStore| {
+            volumes.retained_names().unwrap().into_iter().collect::<Vec<_>>().join(" ")
+        };
+        let mut changes = volumes.watch_retained();
         let mut has_changed = || {
             let has_changed = changes.has_changed().unwrap();
             changes.mark_unchanged();
@@ -751,12 +765,12 @@ mod tests {
         let options = nfs.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         volumes.create("remote", VolumeSpec { options, ..plain() }, 0).unwrap();
         assert_eq!((kept(&volumes), has_changed()), ("made".into(), true));
-        let _held = volumes.ready("data", &plain(), ("c1", "/x"), None, (0, 0)).unwrap();
+        let _held = volumes.prepare_volume("data", &plain(), ("c1", "/x"), None, (0, 0)).unwrap();
         assert_eq!(kept(&volumes), "made", "its container may never begin, and another node be tried");
         has_changed();
-        volumes.begun(&["data".to_owned()]).unwrap();
+        volumes.mark_started(&["data".to_owned()]).unwrap();
         assert_eq!((kept(&volumes), has_changed()), ("data made".into(), true));
-        volumes.begun(&["data".to_owned(), "gone".to_owned()]).unwrap();
+        volumes.mark_started(&["data".to_owned(), "gone".to_owned()]).unwrap();
         assert!(!has_changed());
         volumes.remove("made", nobody).unwrap();
         assert_eq!((kept(&volumes), has_changed()), ("data".into(), true));
@@ -814,18 +828,20 @@ mod tests {
         rustix::fs::chown(upper.join("usr/share/www"), Some(rustix::fs::Uid::from_raw(33)), None).unwrap();
         let layers = [upper, lower];
         let (path, _hold) =
-            volumes.ready("www", &plain(), ("c1", "/srv/www"), Some(&layers), (0, 0)).unwrap();
+            volumes.prepare_volume("www", &plain(), ("c1", "/srv/www"), Some(&layers), (0, 0)).unwrap();
         let read = |name: &str| fs::read_to_string(path.join(name)).unwrap();
         assert_eq!((read("a"), read("b")), ("low".into(), "high".into()));
         assert_eq!(fs::metadata(&path).unwrap().uid(), 33);
         // Only once: files that containers have removed stay removed.
         fs::remove_file(path.join("a")).unwrap();
-        volumes.ready("www", &plain(), ("c1", "/srv/www"), Some(&layers), (0, 0)).unwrap();
+        volumes.prepare_volume("www", &plain(), ("c1", "/srv/www"), Some(&layers), (0, 0)).unwrap();
         assert!(!path.join("a").exists());
-        let (empty, _hold) =
-            volumes.ready("empty", &plain(), ("c1", "/nothing/there"), Some(&layers), (0, 0)).unwrap();
+        let (empty, _hold) = volumes
+            .prepare_volume("empty", &plain(), ("c1", "/nothing/there"), Some(&layers), (0, 0))
+            .unwrap();
         assert_eq!(fs::read_dir(empty).unwrap().count(), 0);
-        let (empty, _hold) = volumes.ready("nocopy", &plain(), ("c1", "/srv/www"), None, (0, 0)).unwrap();
+        let (empty, _hold) =
+            volumes.prepare_volume("nocopy", &plain(), ("c1", "/srv/www"), None, (0, 0)).unwrap();
         assert_eq!(fs::read_dir(empty).unwrap().count(), 0);
     }
 }

@@ -8,7 +8,7 @@ use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::Path;
 
 /// Mount options that the kernel handles, and not the file system.
-const FLAGS: [(&str, MsFlags); 9] = [
+const KERNEL_FLAGS: [(&str, MsFlags); 9] = [
     ("ro", MsFlags::MS_RDONLY),
     ("nosuid", MsFlags::MS_NOSUID),
     ("nodev", MsFlags::MS_NODEV),
@@ -20,17 +20,17 @@ const FLAGS: [(&str, MsFlags); 9] = [
     ("relatime", MsFlags::MS_RELATIME),
 ];
 /// Options that only name the default, or are handled elsewhere.
-const DEFAULTS: [&str; 11] =
+const IGNORED_OPTIONS: [&str; 11] =
     ["rw", "suid", "dev", "exec", "async", "atime", "diratime", "defaults", "strictatime", "bind", "rbind"];
 
 /// Mounts the file system on a directory. If a server does not respond, this blocks as long as the kernel
 /// waits, which can be minutes.
-pub fn attach(files: &FileSystem<'_>, at: &Path) -> io::Result<()> {
+pub fn mount_file_system(files: &FileSystem<'_>, at: &Path) -> io::Result<()> {
     let (mut flags, mut data) = (MsFlags::empty(), Vec::new());
     for option in &files.options {
-        match FLAGS.iter().find(|(name, _)| name == option) {
+        match KERNEL_FLAGS.iter().find(|(name, _)| name == option) {
             Some((_, flag)) => flags |= *flag,
-            None if DEFAULTS.contains(option) || option.starts_with("addr=") => {}
+            None if IGNORED_OPTIONS.contains(option) || option.starts_with("addr=") => {}
             None => data.push((*option).to_owned()),
         }
     }
@@ -57,7 +57,7 @@ pub fn attach(files: &FileSystem<'_>, at: &Path) -> io::Result<()> {
 }
 
 /// Removes the mount and its directory. Containers keep their own mounts.
-pub fn detach(at: &Path) -> io::Result<()> {
+pub fn unmount_and_remove(at: &Path) -> io::Result<()> {
     loop {
         match umount2(at, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
             // The directory may have two mounts: one from a killed daemon, and one from its successor.
@@ -75,13 +75,13 @@ fn address(server: &str) -> io::Result<IpAddr> {
     if let Ok(address) = server.parse() {
         return Ok(address);
     }
-    let found = preferred((server, 0).to_socket_addrs()?.map(|found| found.ip()));
+    let found = preferred_address((server, 0).to_socket_addrs()?.map(|found| found.ip()));
     found.ok_or_else(|| io::Error::other(format!("`{server}` has no address")))
 }
 
 /// The first IPv4 address, or else the first address. Many file servers have an IPv6 address too, but export
 /// their files to IPv4 networks only; the kernel tries a single address.
-fn preferred(addresses: impl Iterator<Item = IpAddr>) -> Option<IpAddr> {
+fn preferred_address(addresses: impl Iterator<Item = IpAddr>) -> Option<IpAddr> {
     addresses.min_by_key(IpAddr::is_ipv6)
 }
 
@@ -96,7 +96,7 @@ mod tests {
             (&["2001:db8::1", "2001:db8::2"], Some("2001:db8::1")),
             (&[], None),
         ] {
-            let found = preferred(addresses.iter().map(|address| address.parse().unwrap()));
+            let found = preferred_address(addresses.iter().map(|address| address.parse().unwrap()));
             assert_eq!(found, expected.map(|address| address.parse().unwrap()), "{addresses:?}");
         }
     }

@@ -1,26 +1,26 @@
 //! Merges the files of a project into a volume.
 
-use super::{DATA, Error, Result, UPLOAD, Volumes, check, io_context};
-use crate::upload::{Store, Target};
+use super::{DATA_DIR, Error, Result, UPLOAD_DIR, VolumeStore, check, io_context};
+use crate::upload::{MergeTarget, Store};
 use rswarm_control::model::{OnConflict, Upload};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
-impl Volumes {
+impl VolumeStore {
     /// The merge target for a volume's uploads. A volume that was imported from a directory has none.
-    pub fn upload_target(&self, name: &str) -> Result<Option<Target>> {
+    pub fn upload_target(&self, name: &str) -> Result<Option<MergeTarget>> {
         check(name)?;
         let record = self.record(name)?.filter(|record| !record.imported && record.options.is_empty());
-        let (data, records) = (self.path(name).join(DATA), self.path(name).join(UPLOAD));
-        Ok(record.map(|record| Target { data, records, is_restored: record.unpacked }))
+        let (data, records) = (self.path(name).join(DATA_DIR), self.path(name).join(UPLOAD_DIR));
+        Ok(record.map(|record| MergeTarget { data, records_dir: records, is_restored: record.unpacked }))
     }
 
     /// Checks that a snapshot of the volume fits on its disk.
     pub fn check_snapshot_space(&self, name: &str) -> Result<()> {
         const SHARING_BLOCKS: [u32; 2] = [0x5846_5342, 0x9123_683e]; // XFS and btrfs
         let check = |data: &Path| {
-            let (disk, needed) = (rustix::fs::statfs(data)?, super::sync::usage(data)?.bytes);
+            let (disk, needed) = (rustix::fs::statfs(data)?, super::sync::measure_tree(data)?.bytes);
             let free = disk.f_bavail.saturating_mul(disk.f_frsize as u64);
             if needed <= free || SHARING_BLOCKS.contains(&(disk.f_type as u32)) {
                 return Ok(());
@@ -40,16 +40,17 @@ impl Volumes {
     /// # Errors
     /// [`Error::Conflict`], after which nothing has changed.
     pub fn merge(self: &Arc<Self>, name: &str, store: &Store, upload: &Upload, now_ms: u64) -> Result<()> {
-        let _merging = self.merging.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(target) = self.upload_target(name)?.filter(|target| !target.has(&upload.digest)) else {
+        let _merging = self.merge_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(target) = self.upload_target(name)?.filter(|target| !target.is_last_merged(&upload.digest))
+        else {
             return Ok(());
         };
         let snapshot = || self.snapshot(name, &format!("before-upload-{now_ms}")).map_err(io::Error::other);
-        let (policy, merged) = (target.policy(upload), target.merge(store, upload, snapshot));
+        let (policy, merged) = (target.conflict_policy(upload), target.merge(store, upload, snapshot));
         let conflicts = io_context(name, &format!("copy {} into it", upload.path), merged)?;
         match (conflicts.count, policy) {
             (0, _) => Ok(()),
-            (_, OnConflict::Reject) => Err(Error::conflict(name, upload, &conflicts)),
+            (_, OnConflict::Reject) => Err(Error::upload_conflict(name, upload, &conflicts)),
             (_, policy) => {
                 tracing::info!(volume = name, ?policy, %conflicts, "resolved conflicts with an upload");
                 Ok(())
@@ -60,7 +61,7 @@ impl Volumes {
 
 impl Error {
     /// The error for files that have changed both in the project and in the volume.
-    pub fn conflict(volume: &str, upload: &Upload, conflicts: &crate::upload::Paths) -> Self {
+    pub fn upload_conflict(volume: &str, upload: &Upload, conflicts: &crate::upload::PathSample) -> Self {
         let path = upload.path.escape_debug();
         let what = match upload.is_file {
             true => format!("{path} has changed both in the project and in volume {volume}"),

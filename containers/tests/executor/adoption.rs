@@ -97,7 +97,7 @@ fn a_container_dies_with_its_shim_and_is_known_to_be_lost(bench: &mut Bench) {
         }
         let exit = bench.wait(bench.executor.wait(&id)).unwrap();
         assert_eq!(exit.code, 255);
-        let message = rswarm_containers::executor::ending(&exit);
+        let message = rswarm_containers::executor::describe_exit(&exit);
         assert!(message.starts_with("the container's shim is gone, so"), "{message}");
         until("the program is dead", dead);
         // The result is the same after another restart.
@@ -120,7 +120,7 @@ fn a_half_made_container_is_swept_away(bench: &mut Bench) {
     let removed = bench.config.root_dir.join("removed");
     fs::create_dir_all(removed.join("old/upper/deep")).unwrap();
     bench.reopen();
-    bench.wait(bench.executor.settled());
+    bench.wait(bench.executor.wait_for_deletions());
     assert_eq!(fs::read_dir(removed).unwrap().count(), 0);
     assert_eq!(bench.executor.list().len(), 1);
     assert_eq!(bench.executor.inspect(&id).unwrap().state, State::Created);

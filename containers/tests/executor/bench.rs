@@ -160,7 +160,7 @@ impl Bench {
         let begun = Instant::now();
         let probe = Probe::Exec { args: inside_words(&["exit", "0"]) };
         let well = self.wait(self.executor.probe(id, &probe, TIMEOUT));
-        assert!(well.healthy, "{well:?}");
+        assert!(well.is_healthy, "{well:?}");
         Duration::from_millis(50 + 10 * begun.elapsed().as_millis() as u64)
     }
 

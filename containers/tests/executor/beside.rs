@@ -1,7 +1,7 @@
 //! Tests of exec processes and probes in a running container.
 
 use super::bench::{Bench, Claim, TIMEOUT, claims, inside_words, processes, until};
-use rswarm_containers::executor::{Error, Exec, Probe, State, WindowSize};
+use rswarm_containers::executor::{Error, ExecOptions, Probe, State, WindowSize};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
@@ -22,7 +22,7 @@ pub fn another_program_runs_inside(bench: &mut Bench) {
     let mut request = bench.request(&["hang"]);
     request.env = vec!["COLOUR=blue".into()];
     let id = bench.start(request).unwrap();
-    let run = |exec: Exec| {
+    let run = |exec: ExecOptions| {
         let (mut reader, writer) = std::io::pipe().unwrap();
         let null = || OwnedFd::from(File::open("/dev/null").unwrap());
         let stdio = [null(), OwnedFd::from(writer), null()];
@@ -31,19 +31,19 @@ pub fn another_program_runs_inside(bench: &mut Bench) {
         reader.read_to_string(&mut output).unwrap();
         (exit, output)
     };
-    let exec = |words: &[&str]| Exec {
+    let exec = |words: &[&str]| ExecOptions {
         args: inside_words(words),
         env: vec!["SHAPE=round".into()],
-        ..Exec::default()
+        ..ExecOptions::default()
     };
     let (exit, output) = run(exec(&["names"]));
     assert_eq!(exit.unwrap().code, 0);
     assert!(output.contains("COLOUR=blue") && output.contains("SHAPE=round"), "{output}");
-    let (exit, output) = run(Exec { env: vec!["COLOUR=red".into()], ..exec(&["names"]) });
+    let (exit, output) = run(ExecOptions { env: vec!["COLOUR=red".into()], ..exec(&["names"]) });
     assert_eq!(exit.unwrap().code, 0);
     assert!(output.contains("COLOUR=red") && !output.contains("COLOUR=blue"), "{output}");
     let (exit, output) =
-        run(Exec { user: Some("web".into()), workdir: Some("/data".into()), ..exec(&["who"]) });
+        run(ExecOptions { user: Some("web".into()), workdir: Some("/data".into()), ..exec(&["who"]) });
     assert_eq!(exit.unwrap().code, 0);
     assert!(output.contains("33:34 [40] home=/srv in /data"), "{output}");
     let (exit, output) = run(exec(&["profile"]));
@@ -52,9 +52,9 @@ pub fn another_program_runs_inside(bench: &mut Bench) {
     let (exit, _) = run(exec(&["exit", "9"]));
     assert_eq!((exit.as_ref().unwrap().code, exit.unwrap().timed_out), (9, false));
     let timeout_ms = Some(bench.time_to_begin(&id).as_millis() as u64);
-    let (exit, _) = run(Exec { timeout_ms, ..exec(&["hang"]) });
+    let (exit, _) = run(ExecOptions { timeout_ms, ..exec(&["hang"]) });
     assert_eq!((exit.as_ref().unwrap().code, exit.unwrap().timed_out), (137, true));
-    let (exit, _) = run(Exec { args: vec!["/nothing".into()], ..exec(&[]) });
+    let (exit, _) = run(ExecOptions { args: vec!["/nothing".into()], ..exec(&[]) });
     assert!(matches!(exit, Err(Error::Start { code: 127, .. })), "{exit:?}");
     // An exec process that is still running is killed when the main process exits.
     let executor = bench.executor.clone();
@@ -76,21 +76,21 @@ fn a_probe_tells_healthy_containers_from_unhealthy_ones(bench: &mut Bench) {
         bench.wait(bench.executor.probe(&id, &probe, TIMEOUT))
     };
     let well = probe(&["speak"]);
-    assert!(well.healthy && well.output.starts_with("one\nwrong\ntwo\nxxx"), "{well:?}");
+    assert!(well.is_healthy && well.output.starts_with("one\nwrong\ntwo\nxxx"), "{well:?}");
     // The probe wrote far more. The rest was discarded, so that the probe could exit.
     assert_eq!(well.output.len(), 4096);
     assert_eq!(
         probe(&["exit", "3"]),
-        rswarm_containers::executor::ProbeOutcome { healthy: false, output: "exit code 3".into() }
+        rswarm_containers::executor::ProbeOutcome { is_healthy: false, output: "exit code 3".into() }
     );
     let missing = Probe::Exec { args: vec!["/nothing".into()] };
     let ill = bench.wait(bench.executor.probe(&id, &missing, TIMEOUT));
-    assert!(!ill.healthy && ill.output.contains("no such file"), "{ill:?}");
+    assert!(!ill.is_healthy && ill.output.contains("no such file"), "{ill:?}");
     bench.wait(bench.executor.stop(&id, Duration::ZERO)).unwrap();
     let ended = probe(&["exit", "0"]);
-    assert!(!ended.healthy && ended.output.contains("is not running"), "{ended:?}");
+    assert!(!ended.is_healthy && ended.output.contains("is not running"), "{ended:?}");
     let unknown = bench.wait(bench.executor.probe("nobody", &missing, TIMEOUT));
-    assert!(!unknown.healthy && unknown.output.contains("no such container: nobody"), "{unknown:?}");
+    assert!(!unknown.is_healthy && unknown.output.contains("no such container: nobody"), "{unknown:?}");
 }
 
 fn a_probe_that_hangs_is_killed_with_its_children(bench: &mut Bench) {
@@ -112,13 +112,13 @@ fn a_probe_that_hangs_is_killed_with_its_children(bench: &mut Bench) {
     let probe = Probe::Exec { args: inside_words(&["brood", "hang"]) };
     let limit = bench.time_to_begin(&id);
     let ill = bench.wait(bench.executor.probe(&id, &probe, limit));
-    assert!(!ill.healthy && ill.output.contains(&format!("timed out after {limit:?}")), "{ill:?}");
+    assert!(!ill.is_healthy && ill.output.contains(&format!("timed out after {limit:?}")), "{ill:?}");
     assert!(ill.output.contains("hatched"), "what it wrote is kept: {ill:?}");
     alone(bench);
     // A probe that exits normally leaves no process behind either.
     let probe = Probe::Exec { args: inside_words(&["brood", "leave"]) };
     let well = bench.wait(bench.executor.probe(&id, &probe, TIMEOUT));
-    assert!(well.healthy, "{well:?}");
+    assert!(well.is_healthy, "{well:?}");
     alone(bench);
     // Nor does a probe whose caller stops waiting.
     let probe = Probe::Exec { args: inside_words(&["brood", "hang"]) };
@@ -147,18 +147,18 @@ fn a_port_is_probed_inside_the_containers_network(bench: &mut Bench) {
     let probe = |probe: Probe| bench.wait(bench.executor.probe(&id, &probe, TIMEOUT));
     let http = |path: &str| probe(Probe::Http { port: 80, path: path.into() });
     let well = http("/fine?really");
-    assert!(well.healthy && well.output == "HTTP 200 OK\nGET /fine?really", "{well:?}");
-    assert!(http("/moved").healthy);
+    assert!(well.is_healthy && well.output == "HTTP 200 OK\nGET /fine?really", "{well:?}");
+    assert!(http("/moved").is_healthy);
     let ill = http("/broken");
-    assert!(!ill.healthy && ill.output.starts_with("HTTP 500"), "{ill:?}");
+    assert!(!ill.is_healthy && ill.output.starts_with("HTTP 500"), "{ill:?}");
     let ill = http("/nonsense");
-    assert!(!ill.healthy && ill.output.starts_with("HTTP request to port 80 failed"), "{ill:?}");
+    assert!(!ill.is_healthy && ill.output.starts_with("HTTP request to port 80 failed"), "{ill:?}");
     let hanging = Probe::Http { port: 80, path: "/hang".into() };
     let ill = bench.wait(bench.executor.probe(&id, &hanging, Duration::from_millis(200)));
-    assert_eq!((ill.healthy, ill.output.as_str()), (false, "timed out after 200ms"));
-    assert!(probe(Probe::Tcp { port: 80 }).healthy);
+    assert_eq!((ill.is_healthy, ill.output.as_str()), (false, "timed out after 200ms"));
+    assert!(probe(Probe::Tcp { port: 80 }).is_healthy);
     let ill = probe(Probe::Tcp { port: 81 });
-    assert!(!ill.healthy && ill.output.contains("cannot connect to port 81"), "{ill:?}");
+    assert!(!ill.is_healthy && ill.output.contains("cannot connect to port 81"), "{ill:?}");
     assert_eq!(fs::read_link("/proc/thread-self/ns/net").unwrap(), before);
 }
 
@@ -167,7 +167,12 @@ fn a_program_beside_has_a_terminal_of_the_containers_own(bench: &mut Bench) {
     for user in ["root", "web"] {
         let size = WindowSize { rows: 33, columns: 101 };
         let user = Some(user.to_owned());
-        let exec = Exec { args: inside_words(&["terminal"]), tty: Some(size), user, ..Exec::default() };
+        let exec = ExecOptions {
+            args: inside_words(&["terminal"]),
+            tty: Some(size),
+            user,
+            ..ExecOptions::default()
+        };
         let mut execution = bench.wait(bench.executor.begin(&id, exec, Vec::new())).unwrap();
         let mut terminal = File::from(execution.take_terminal().unwrap());
         let mut output = String::new();
@@ -195,7 +200,7 @@ fn a_program_beside_is_signalled_and_listed(bench: &mut Bench) {
     let id = bench.begin(&["hang"]);
     let (mut reader, writer) = std::io::pipe().unwrap();
     let null = OwnedFd::from(File::open("/dev/null").unwrap());
-    let exec = Exec { args: inside_words(&["obey"]), ..Exec::default() };
+    let exec = ExecOptions { args: inside_words(&["obey"]), ..ExecOptions::default() };
     let begun = bench.executor.begin(&id, exec, vec![null, OwnedFd::from(writer)]);
     let mut execution = bench.wait(begun).unwrap();
     let mut output = [0; 6];
@@ -218,7 +223,12 @@ fn a_blocked_exec_does_not_delay_other_calls(bench: &mut Bench) {
     bench.until_said(&id, "ready");
     for _ in 0..3 {
         let timeout_ms = Some(300);
-        let exec = Exec { args: inside_words(&["hang"]), timeout_ms, contained: true, ..Exec::default() };
+        let exec = ExecOptions {
+            args: inside_words(&["hang"]),
+            timeout_ms,
+            contained: true,
+            ..ExecOptions::default()
+        };
         bench.wait(async {
             let beginning = async {
                 match bench.executor.begin(&id, exec, Vec::new()).await {
@@ -252,7 +262,7 @@ fn a_paused_container_stands_still_and_can_be_stopped(bench: &mut Bench) {
     let before = used();
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(used(), before);
-    let exec = Exec { args: inside_words(&["exit", "0"]), ..Exec::default() };
+    let exec = ExecOptions { args: inside_words(&["exit", "0"]), ..ExecOptions::default() };
     let rejected = bench.wait(bench.executor.begin(&burning, exec, Vec::new())).err().unwrap();
     assert!(rejected.to_string().contains("is paused"), "{rejected}");
     pause(&burning).unwrap();

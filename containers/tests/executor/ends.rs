@@ -79,7 +79,7 @@ fn every_kind_of_end_is_recorded_and_explained(bench: &mut Bench) {
     type Change = fn(&mut ContainerRequest);
     type Act = fn(&Bench, &str);
     type Way = (&'static str, &'static [&'static str], Change, Act, i32, Option<i32>, &'static str);
-    let limited = bench.executor.limits_unenforced().is_none();
+    let limited = bench.executor.unenforced_limits_reason().is_none();
     let no_change: Change = |_| {};
     let no_act: Act = |_, _| {};
     let shim: Act = |bench, id| match bench.executor.inspect(id).unwrap().state {
@@ -180,11 +180,11 @@ fn every_kind_of_end_is_recorded_and_explained(bench: &mut Bench) {
         (
             "lease",
             &["hang"],
-            |r| r.lease = Some(Duration::from_millis(50)),
+            |r| r.lease_duration = Some(Duration::from_millis(50)),
             no_act,
             137,
             Some(9),
-            rswarm_shim::protocol::LEASE_OVER,
+            rswarm_shim::protocol::LEASE_EXPIRED_ERROR,
         ),
     ];
     for (what, message, change, act, code, signal, output) in table {
@@ -201,7 +201,7 @@ fn every_kind_of_end_is_recorded_and_explained(bench: &mut Bench) {
         }
         let exit = bench.wait(bench.executor.wait(what)).unwrap();
         assert_eq!((exit.code, exit.signal), (*code, *signal), "{what}: {exit:?}");
-        assert_eq!(rswarm_containers::executor::ending(&exit), *output, "{what}");
+        assert_eq!(rswarm_containers::executor::describe_exit(&exit), *output, "{what}");
         // A restarted daemon reports the same exit.
         bench.reopen();
         assert_eq!(bench.wait(bench.executor.wait(what)).unwrap(), exit, "{what}");

@@ -80,7 +80,7 @@ fn links_in_the_image_do_not_lead_out(bench: &mut Bench) {
     };
 
     let mut request = bench.request(&["write", "/data/real/under/x"]);
-    request.lower.insert(0, layer.clone());
+    request.lower_dirs.insert(0, layer.clone());
     request.mounts =
         vec![mount("/data/inner/under"), mount(&format!("/data/climbing{}/y", outside.display()))];
     request.workdir = "/data/inner/work".into();
@@ -89,13 +89,13 @@ fn links_in_the_image_do_not_lead_out(bench: &mut Bench) {
     // A dangling symlink's target is created inside the container, regardless of what exists on the host.
     let inside = outside.join("z/x");
     let mut request = bench.request(&["write", inside.to_str().unwrap()]);
-    request.lower.insert(0, layer.clone());
+    request.lower_dirs.insert(0, layer.clone());
     request.mounts = vec![mount("/data/absolute/z")];
     assert_eq!(bench.run(request).0, 0);
     assert_eq!(fs::read_dir(outside).unwrap().count(), 0);
     symlink("/data/loop", layer.join("data/loop")).unwrap();
     let mut request = bench.request(&["exit", "0"]);
-    request.lower.insert(0, layer);
+    request.lower_dirs.insert(0, layer);
     request.mounts = vec![mount("/data/loop/z")];
     assert!(matches!(bench.start(request), Err(Error::Start { code: 125, .. })));
 }
@@ -129,7 +129,7 @@ fn an_image_may_have_a_hundred_layers(bench: &mut Bench) {
     let most = 4096 / ("lowerdir+=,".len() + layers[0].as_os_str().len());
     for number in [100, most, most - 1, most - 2] {
         let mut request = bench.request(&["exit", "3"]);
-        request.lower.extend_from_slice(&layers[..number]);
+        request.lower_dirs.extend_from_slice(&layers[..number]);
         let (code, output) = bench.run(request);
         assert_eq!(code, 3, "{number} layers: {output}");
     }
@@ -186,7 +186,7 @@ fn copy_out(bench: &Bench, id: &str, path: &str) -> Result<tempfile::TempDir, St
     files::pack(&root, Path::new(path), false, &mut archive).map_err(|error| error.to_string())?;
     let to = tempfile::tempdir().unwrap();
     let target = files::Target { name: Some("copy".into()), ..files::Target::default() };
-    let here = files::directory(to.path()).unwrap().into();
+    let here = files::open_directory(to.path()).unwrap().into();
     files::unpack(&here, Path::new("/copy"), &target, &archive[..]).map_err(|error| error.to_string())?;
     Ok(to)
 }
@@ -245,12 +245,12 @@ fn files_are_copied_into_a_container_and_nowhere_else(bench: &mut Bench) {
     fs::create_dir_all(layer.join("data")).unwrap();
     symlink(&outside, layer.join("data/out")).unwrap();
     let mut request = bench.request(&["wait-for", "/data/arrived"]);
-    request.lower.insert(0, layer.clone());
+    request.lower_dirs.insert(0, layer.clone());
     let id = bench.start(request).unwrap();
     let from = tempfile::tempdir().unwrap();
     fs::write(from.path().join("arrived"), "hello").unwrap();
     let mut archive = Vec::new();
-    let here = files::directory(from.path()).unwrap().into();
+    let here = files::open_directory(from.path()).unwrap().into();
     files::pack(&here, Path::new("/arrived"), false, &mut archive).unwrap();
     let root = bench.wait(bench.executor.root(&id, true)).unwrap();
     let target = files::Target { name: Some("arrived".into()), ..files::Target::default() };

@@ -101,7 +101,7 @@ fn daemons_killed_at_random_leave_nothing_behind(bench: &mut Bench) {
         bench.wait(bench.executor.remove(&container.id)).unwrap();
     }
     assert!(bench.executor.list().is_empty());
-    bench.wait(bench.executor.settled());
+    bench.wait(bench.executor.wait_for_deletions());
     for directory in ["containers", "removed"] {
         assert_eq!(fs::read_dir(bench.config.root_dir.join(directory)).unwrap().count(), 0);
     }

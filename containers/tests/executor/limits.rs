@@ -4,7 +4,7 @@ use super::bench::{Bench, Claim, claims};
 use super::beside::another_program_runs_inside;
 use super::ends::an_unwilling_program_is_killed_after_its_grace;
 use rswarm_containers::executor::Limits;
-use rswarm_shim::cgroup::Layout;
+use rswarm_shim::cgroup::CgroupLayout;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -73,7 +73,7 @@ fn cpu_is_limited_and_updated(bench: &mut Bench) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         // Reading the cgroup directly, without the shim, gives the same result.
-        let (usage, _) = bench.executor.measure(true).await[&id];
+        let (usage, _) = bench.executor.measure_containers(true).await[&id];
         assert!(usage.periods > 0 && usage.throttled_ns > 0, "{usage:?}");
         assert!(usage.charged_bytes >= usage.memory_bytes && usage.memory_bytes > 0, "{usage:?}");
         let limits = Limits { nano_cpus: None, memory_bytes: Some(32 << 20), ..Limits::default() };
@@ -97,7 +97,7 @@ fn files_for_measurements_are_open_until_a_container_ends(bench: &mut Bench) {
         // The cgroup's name starts with the container ID.
         paths.filter(|path| path.to_string_lossy().contains(&format!("/{id}-"))).count()
     };
-    let measure = || bench.wait(bench.executor.measure(true));
+    let measure = || bench.wait(bench.executor.measure_containers(true));
     assert!(measure().contains_key(&id));
     let opened = open();
     assert!(opened > 4, "{opened} files are open");
@@ -118,7 +118,7 @@ fn a_unified_hierarchy_serves_as_well(bench: &mut Bench) {
     bench.wait(bench.executor.purge()).unwrap();
     let hybrid = std::mem::replace(&mut bench.config.cgroup_mount, unified.into());
     bench.reopen();
-    assert!(bench.executor.limits_unenforced().unwrap().contains("Memory"));
+    assert!(bench.executor.unenforced_limits_reason().unwrap().contains("Memory"));
     a_device_that_was_made_cannot_be_opened(bench);
     an_unwilling_program_is_killed_after_its_grace(bench);
     another_program_runs_inside(bench);
@@ -147,7 +147,7 @@ fn limits_are_seen_from_inside(bench: &mut Bench) {
 }
 
 fn limits_are_changed_while_it_runs(bench: &mut Bench) {
-    if let Some(why) = bench.executor.limits_unenforced() {
+    if let Some(why) = bench.executor.unenforced_limits_reason() {
         return rswarm_testing::skip_optional!("{why}");
     }
     let mut request = bench.request(&["eat-and-wait", "40"]);
@@ -179,7 +179,7 @@ fn huge_pages_are_limited_or_the_limit_is_refused(bench: &mut Bench) {
     let rejected = bench.start(request.clone()).unwrap_err().to_string();
     assert!(rejected.contains("huge pages of 3MB") && rejected.contains("this node"), "{rejected}");
     request.limits = of(2 * PAGE);
-    let layout = Layout::detect(&bench.config.cgroup_mount);
+    let layout = CgroupLayout::detect(&bench.config.cgroup_mount);
     if let Some(why) = layout.and_then(|layout| layout.lacks_huge_pages(PAGE)) {
         let rejected = bench.start(request).unwrap_err().to_string();
         assert!(rejected.contains(&why), "{rejected}");
@@ -244,7 +244,7 @@ fn written_bytes_are_limited_or_the_limit_is_refused(bench: &mut Bench) {
         let written: u64 = output.trim().parse().unwrap();
         assert!((MOST / 2..=MOST).contains(&written), "{written} bytes were written");
         bench.wait(bench.executor.remove(&request.id)).unwrap();
-        bench.wait(bench.executor.settled());
+        bench.wait(bench.executor.wait_for_deletions());
     }
     request.layer_bytes = None;
     assert_eq!(bench.run(request).1.trim(), (8 << 20).to_string());
@@ -301,7 +301,7 @@ fn the_limits_that_were_asked_for_last_hold(bench: &mut Bench) {
 }
 
 fn unlimited(bench: &Bench) -> bool {
-    let reason = bench.executor.limits_unenforced();
+    let reason = bench.executor.unenforced_limits_reason();
     if let Some(reason) = reason {
         rswarm_testing::skip_optional!("{reason}");
     }

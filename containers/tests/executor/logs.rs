@@ -21,7 +21,7 @@ fn both_streams_are_kept_in_order(bench: &mut Bench) {
     bench.wait(bench.executor.wait(&id)).unwrap();
     let entries = bench.entries(&id, LogQuery::default());
     let of = |stream: LogStream| -> Vec<String> {
-        let own = entries.iter().filter(|entry| entry.stream == stream && !entry.partial);
+        let own = entries.iter().filter(|entry| entry.stream == stream && !entry.is_partial);
         own.map(|entry| String::from_utf8(entry.text.clone()).unwrap()).collect()
     };
     assert_eq!(of(LogStream::Stdout)[..2], ["one", "two"]);
@@ -31,7 +31,7 @@ fn both_streams_are_kept_in_order(bench: &mut Bench) {
     let long: usize =
         entries.iter().filter(|entry| entry.text.contains(&b'x')).map(|entry| entry.text.len()).sum();
     assert_eq!(long, 40_000);
-    assert_eq!(entries.iter().filter(|entry| entry.partial).count(), 2);
+    assert_eq!(entries.iter().filter(|entry| entry.is_partial).count(), 2);
     assert_eq!(entries.last().unwrap().text, b"no newline");
     let only = bench.entries(&id, LogQuery { stdout: false, ..LogQuery::default() });
     assert_eq!(only.len(), 1);
@@ -39,7 +39,7 @@ fn both_streams_are_kept_in_order(bench: &mut Bench) {
 
 fn a_long_log_is_rotated_and_followed(bench: &mut Bench) {
     let mut request = bench.request(&["count", "20000"]);
-    request.log = LogOptions { file_bytes_max: 400_000, files_max: 8, ..LogOptions::default() };
+    request.log_options = LogOptions { file_bytes_max: 400_000, files_max: 8, ..LogOptions::default() };
     let id = bench.start(request).unwrap();
     let followed = bench.entries(&id, LogQuery { follow: true, ..LogQuery::default() });
     let numbers: Vec<usize> =
@@ -62,7 +62,7 @@ fn a_long_log_is_rotated_and_followed(bench: &mut Bench) {
 
 fn a_log_is_compressed_and_read_as_before(bench: &mut Bench) {
     let mut request = bench.request(&["count-and-hang", "20000"]);
-    request.log =
+    request.log_options =
         LogOptions { file_bytes_max: 200_000, files_max: 50, compress: true, ..LogOptions::default() };
     let id = bench.start(request).unwrap();
     bench.until_said(&id, "19999");
@@ -99,7 +99,7 @@ fn a_full_disk_of_logs_does_not_block_containers(bench: &mut Bench) {
         // One container writes far too much, and the others little.
         let requests = [["count", "300000"], ["count", "3"], ["exit", "4"]].map(|message| {
             let mut request = bench.request(&message);
-            request.log.file_bytes_max = 100 << 20;
+            request.log_options.file_bytes_max = 100 << 20;
             request
         });
         let ids = requests.each_ref().map(|request| request.id.clone());
@@ -130,7 +130,7 @@ fn a_full_disk_of_logs_does_not_block_containers(bench: &mut Bench) {
 
 fn a_log_may_be_kept_nowhere_or_in_the_journal(bench: &mut Bench) {
     let mut request = bench.request(&["speak"]);
-    request.log.driver = LogDriver::None;
+    request.log_options.driver = LogDriver::None;
     let id = bench.start(request).unwrap();
     assert_eq!(bench.wait(bench.executor.wait(&id)).unwrap().code, 0);
     assert!(!bench.config.root_dir.join("containers").join(&id).join("log").exists());
@@ -142,8 +142,8 @@ fn a_log_may_be_kept_nowhere_or_in_the_journal(bench: &mut Bench) {
     }
     let socket = Path::new("/run/systemd/journal/socket");
     let mut request = bench.request(&["speak"]);
-    request.log.driver = LogDriver::Journald;
-    request.journal = vec![("CONTAINER_ID".into(), request.id.clone())];
+    request.log_options.driver = LogDriver::Journald;
+    request.journal_fields = vec![("CONTAINER_ID".into(), request.id.clone())];
     if socket.exists() {
         return rswarm_testing::skip_optional!("this machine's own journal is not written to");
     }

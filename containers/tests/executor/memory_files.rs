@@ -2,7 +2,7 @@
 
 use super::bench::{Bench, Claim, claims, until};
 use rswarm_containers::executor::MemoryFile;
-use rswarm_control::model::{Opaque, Userns};
+use rswarm_control::model::{RedactedBytes, Userns};
 use std::fs::{self, File};
 use std::io::{Read as _, read_to_string};
 use std::os::unix::fs::MetadataExt as _;
@@ -24,7 +24,7 @@ fn file(text: &str) -> MemoryFile {
         uid: 33,
         gid: 34,
         mode: 0o440,
-        bytes: Opaque(text.as_bytes().into()),
+        bytes: RedactedBytes(text.as_bytes().into()),
         signal: None,
     }
 }
@@ -49,7 +49,7 @@ fn holders(directory: PathBuf, words: &[u8], found: &mut Vec<PathBuf>) {
 
 fn a_secret_has_its_owner_and_mode_and_is_nowhere_on_the_disk(bench: &mut Bench) {
     let mut request = bench.request(&["hang"]);
-    request.files = vec![file("hunter2-hunter2")];
+    request.memory_files = vec![file("hunter2-hunter2")];
     request.privileges.read_only_root = true;
     let id = bench.start(request).unwrap();
     let path = inside(bench, &id, TARGET);
@@ -74,7 +74,7 @@ fn a_secret_has_its_owner_and_mode_and_is_nowhere_on_the_disk(bench: &mut Bench)
 fn a_changed_file_is_whole_and_its_container_gets_the_signal(bench: &mut Bench) {
     let mut request = bench.request(&["obey", "1"]);
     let other = MemoryFile { target: "/etc/deep/other.conf".into(), ..file("other") };
-    request.files = vec![file("old"), other.clone()];
+    request.memory_files = vec![file("old"), other.clone()];
     let id = bench.start(request).unwrap();
     bench.until_said(&id, "ready");
     let path = inside(bench, &id, TARGET);
@@ -116,7 +116,7 @@ fn a_secret_belongs_to_the_containers_own_users(bench: &mut Bench) {
     }
     let mut request = bench.request(&["hang"]);
     request.options.userns = Userns::Auto;
-    request.files = vec![file("own")];
+    request.memory_files = vec![file("own")];
     let id = bench.start(request).unwrap();
     let root = fs::metadata(inside(bench, &id, "/bin")).unwrap().uid();
     let found = fs::metadata(inside(bench, &id, TARGET)).unwrap();
@@ -125,7 +125,7 @@ fn a_secret_belongs_to_the_containers_own_users(bench: &mut Bench) {
     let alien = MemoryFile { uid: 70_000, ..file("x") };
     let mut request = bench.request(&["hang"]);
     request.options.userns = Userns::Auto;
-    request.files = vec![alien];
+    request.memory_files = vec![alien];
     let error = bench.wait(bench.executor.create(request)).unwrap_err().to_string();
     assert!(error.contains(TARGET) && error.contains("70000"), "{error}");
 }
@@ -133,7 +133,7 @@ fn a_secret_belongs_to_the_containers_own_users(bench: &mut Bench) {
 fn a_socket_leads_to_the_daemon_that_listens_last(bench: &mut Bench) {
     const SOCKET: &str = "/run/api.sock";
     let mut request = bench.request(&["hang"]);
-    request.sockets = vec![SOCKET.into()];
+    request.api_socket_paths = vec![SOCKET.into()];
     let id = request.id.clone();
     bench.wait(bench.executor.create(request)).unwrap();
     let listen = |bench: &Bench| bench.wait(bench.executor.listen(&id, vec![SOCKET.into()])).unwrap();

@@ -1,9 +1,9 @@
 //! Tests of a container's privileges, user and options.
 
 use super::bench::{Bench, Claim, claims};
-use rswarm_containers::executor::{Error, Traffic};
+use rswarm_containers::executor::{Error, NetworkTraffic};
 use rswarm_control::model::{Device, Seccomp, Ulimit};
-use rswarm_shim::cgroup::Layout;
+use rswarm_shim::cgroup::CgroupLayout;
 use rswarm_shim::protocol::CONFIG_FILE;
 use std::collections::BTreeSet;
 use std::fs;
@@ -29,7 +29,7 @@ pub const CLAIMS: &[Claim] = claims![
 ];
 
 fn restricts_devices() -> bool {
-    Layout::detect(Path::new("/sys/fs/cgroup")).is_some_and(|layout| layout.restricts_devices())
+    CgroupLayout::detect(Path::new("/sys/fs/cgroup")).is_some_and(|layout| layout.restricts_devices())
 }
 
 fn the_default_profile_holds_inside(bench: &mut Bench) {
@@ -229,7 +229,7 @@ fn a_container_on_its_nodes_network_sees_the_nodes_interfaces_and_names(bench: &
     request.options.host_network = true;
     let id = bench.start(request).unwrap();
     let traffic = bench.wait(bench.executor.traffic(&id)).unwrap();
-    assert_eq!(traffic, Traffic::default(), "the node's traffic is not the container's");
+    assert_eq!(traffic, NetworkTraffic::default(), "the node's traffic is not the container's");
 }
 
 fn names_are_generated(bench: &mut Bench) {
@@ -341,7 +341,7 @@ fn a_device_gives_only_the_requested_access(bench: &mut Bench) {
     if tun {
         request.options.devices.push(device("/dev/net/tun", "/dev/net/tun", "rwm"));
     }
-    let limited = bench.executor.limits_unenforced().is_none();
+    let limited = bench.executor.unenforced_limits_reason().is_none();
     let output = bench.succeeds(request);
     let has = |line: &str| assert!(output.lines().any(|found| found == line), "{line:?} not in\n{output}");
     has("/dev/made/kmsg write ok");

@@ -36,7 +36,7 @@ fn by_runc(bench: &mut Bench) -> bool {
     bench.config.runtime = Some(path);
     match bench.wait(Executor::open(bench.config.clone())) {
         Ok(executor) => bench.executor = executor,
-        Err(Error::Runtime(why)) if bench.executor.limits_unenforced().is_some() => {
+        Err(Error::Runtime(why)) if bench.executor.unenforced_limits_reason().is_some() => {
             bench.config.runtime = None;
             rswarm_testing::skip_optional!("{why}");
             return false;
@@ -193,7 +193,7 @@ fn ends_are_reported_as_for_a_container_of_runc(bench: &mut Bench) {
 /// The ways in which containers exit: exit code, signal, and whether they were OOM-killed.
 fn told(bench: &mut Bench) -> Vec<(&'static str, i32, Option<i32>, bool)> {
     type Act = fn(&Bench, &str);
-    let limited = bench.executor.limits_unenforced().is_none();
+    let limited = bench.executor.unenforced_limits_reason().is_none();
     let signalled = |number| -> Act {
         match number {
             9 => |bench, id| bench.wait(bench.executor.kill(id, 9)).unwrap(),
@@ -216,7 +216,7 @@ fn told(bench: &mut Bench) -> Vec<(&'static str, i32, Option<i32>, bool)> {
     for (what, text, act) in ways.iter().filter(|(what, ..)| limited || *what != "want of memory") {
         let mut request = bench.request(text);
         request.limits.memory_bytes = limited.then_some(48 << 20);
-        request.lease = (*what == "no more lease").then_some(Duration::from_millis(300));
+        request.lease_duration = (*what == "no more lease").then_some(Duration::from_millis(300));
         let id = bench.start(request).unwrap();
         act(bench, &id);
         let exit = bench.wait(bench.executor.wait(&id)).unwrap();

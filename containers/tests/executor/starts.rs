@@ -60,7 +60,7 @@ fn a_failed_setup_is_explained(bench: &mut Bench) {
     );
     explained(&|request| request.workdir = "/etc/passwd/x".into(), "workdir /etc/passwd/x: not a directory");
     explained(
-        &|request| request.lower = vec!["/no/such/layer".into()],
+        &|request| request.lower_dirs = vec!["/no/such/layer".into()],
         "/no/such/layer: no such file or directory",
     );
     explained(&|request| request.netns = Some("/no/such/netns".into()), "open /no/such/netns: no such file");
@@ -72,7 +72,7 @@ fn invalid_requests_are_refused(bench: &mut Bench) {
     };
     bench.refuses(&|request| request.id = "../etc".into(), "the ID must be");
     bench.refuses(&|request| request.id = String::new(), "the ID must be");
-    bench.refuses(&|request| request.lower.clear(), "no layers");
+    bench.refuses(&|request| request.lower_dirs.clear(), "no layers");
     bench.refuses(&|request| request.args.clear(), "no command");
     bench.refuses(&|request| request.args.push("a\0b".into()), "NUL");
     bench.refuses(&|request| request.env.push("=x".into()), "not NAME=value");

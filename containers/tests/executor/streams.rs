@@ -16,7 +16,7 @@ pub const CLAIMS: &[Claim] = claims![
 ];
 
 /// Attaches to a container. Returns the reading end of its output as well.
-fn listen(bench: &Bench, id: &str) -> (rswarm_containers::executor::Attached, std::io::PipeReader) {
+fn listen(bench: &Bench, id: &str) -> (rswarm_containers::executor::AttachHandle, std::io::PipeReader) {
     let (reader, writer) = std::io::pipe().unwrap();
     let error = OwnedFd::from(writer.try_clone().unwrap());
     let attached = bench.wait(bench.executor.attach(id, vec![writer.into(), error])).unwrap();
@@ -94,7 +94,7 @@ fn a_containers_own_terminal_is_attached_to(bench: &mut Bench) {
 
 fn a_slow_client_is_disconnected(bench: &mut Bench) {
     let mut request = bench.request(&["count", "200000"]);
-    request.log = LogOptions { file_bytes_max: 4 << 20, files_max: 2, ..LogOptions::default() };
+    request.log_options = LogOptions { file_bytes_max: 4 << 20, files_max: 2, ..LogOptions::default() };
     let gate = bench.directory.path().join("gate");
     fs::create_dir(&gate).unwrap();
     request.args.splice(2..2, ["gated".into(), "/gate/open".into()]);
@@ -112,7 +112,7 @@ fn a_slow_client_is_disconnected(bench: &mut Bench) {
 fn an_awaited_client_gets_all_output_and_slows_the_container_down(bench: &mut Bench) {
     // More output than the pipe buffers and the log can hold.
     let mut request = bench.request(&["count", "200000"]);
-    request.log = LogOptions { file_bytes_max: 64 << 10, files_max: 1, ..LogOptions::default() };
+    request.log_options = LogOptions { file_bytes_max: 64 << 10, files_max: 1, ..LogOptions::default() };
     request.options.awaits_listener = true;
     let id = bench.start(request).unwrap();
     let (mut attached, mut reader) = listen(bench, &id);

@@ -2,7 +2,7 @@
 //! keep their container IDs.
 
 use super::bench::{Bench, Claim, TIMEOUT, claims, inside_words};
-use rswarm_containers::executor::{Error, Exec, Mount, State};
+use rswarm_containers::executor::{Error, ExecOptions, Mount, State};
 use rswarm_containers::files;
 use rswarm_control::model::{Seccomp, Userns};
 use std::fs::{self, File};
@@ -71,7 +71,11 @@ fn root_in_a_user_namespace_has_no_rights_outside(bench: &mut Bench) {
         let who = |user: &str| {
             let (mut reader, writer) = std::io::pipe().unwrap();
             let null = || OwnedFd::from(File::open("/dev/null").unwrap());
-            let exec = Exec { args: inside_words(&["who"]), user: Some(user.into()), ..Exec::default() };
+            let exec = ExecOptions {
+                args: inside_words(&["who"]),
+                user: Some(user.into()),
+                ..ExecOptions::default()
+            };
             let exit = bench.wait(bench.executor.exec(&id, exec, [null(), writer.into(), null()])).unwrap();
             let mut output = String::new();
             reader.read_to_string(&mut output).unwrap();
@@ -222,11 +226,12 @@ fn files_are_copied_as_its_own_users_have_them(bench: &mut Bench) {
         files::pack(root, Path::new(path), false, &mut archive).unwrap();
         archive
     };
-    let here = files::directory(from.path()).unwrap().into();
+    let here = files::open_directory(from.path()).unwrap().into();
     let sent = archive(&here, "/arrived");
     let root = bench.wait(bench.executor.root(&id, true)).unwrap();
     let put = |name: &str, archive: bool| {
-        let target = files::Target { name: Some(name.into()), archive, ..files::Target::default() };
+        let target =
+            files::Target { name: Some(name.into()), preserves_owners: archive, ..files::Target::default() };
         files::unpack(&root, Path::new("/data/"), &target, &sent[..]).unwrap();
     };
     let owner = |path: &Path| fs::metadata(path).map(|data| (data.uid(), data.gid())).unwrap();
@@ -240,7 +245,8 @@ fn files_are_copied_as_its_own_users_have_them(bench: &mut Bench) {
     assert_eq!(owner(&mine), (0, 0));
     // Copy files back out, both while the container runs and after it exits.
     let back = |root: &files::Root| {
-        let target = files::Target { name: Some("back".into()), archive: true, ..files::Target::default() };
+        let target =
+            files::Target { name: Some("back".into()), preserves_owners: true, ..files::Target::default() };
         files::unpack(&here, Path::new("/"), &target, &archive(root, "/data/kept")[..]).unwrap();
         owner(&from.path().join("back"))
     };

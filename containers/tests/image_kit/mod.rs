@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rswarm_containers::image::{
-    Digest, Error, Image, Limits, Loaded, Progress, Reference, Registries, Store,
+    Digest, Error, Image, LoadedImage, PullProgress, Reference, RegistrySettings, SizeLimits, Store,
 };
 use serde_json::json;
 use tar::EntryType;
@@ -111,7 +111,7 @@ pub fn gzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 pub fn config_of(layers: &[Vec<u8>]) -> Vec<u8> {
-    let diff_ids: Vec<Digest> = layers.iter().map(|layer| Digest::of(layer)).collect();
+    let diff_ids: Vec<Digest> = layers.iter().map(|layer| Digest::compute(layer)).collect();
     json!({
         "architecture": this_architecture(), "os": "linux", "created": "2024-01-01T00:00:00Z",
         "config": {"Entrypoint": ["/bin/x"], "Cmd": ["y"], "Env": ["A=b"], "User": "7:8", "WorkingDir": "/w",
@@ -155,7 +155,7 @@ pub fn docker_archive(names: &[&str], layers: &[Vec<u8>]) -> Vec<u8> {
 pub fn oci_blobs(layers: &[Vec<u8>], compress: fn(&[u8]) -> Vec<u8>) -> (Vec<u8>, BTreeMap<Digest, Vec<u8>>) {
     let config = config_of(layers);
     let packed: Vec<Vec<u8>> = layers.iter().map(|layer| compress(layer)).collect();
-    let describe = |media: &str, blob: &Vec<u8>| json!({"mediaType": media, "digest": Digest::of(blob), "size": blob.len()});
+    let describe = |media: &str, blob: &Vec<u8>| json!({"mediaType": media, "digest": Digest::compute(blob), "size": blob.len()});
     let manifest = json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
@@ -164,7 +164,7 @@ pub fn oci_blobs(layers: &[Vec<u8>], compress: fn(&[u8]) -> Vec<u8>) -> (Vec<u8>
     })
     .to_string()
     .into_bytes();
-    let blobs = packed.into_iter().chain([config]).map(|blob| (Digest::of(&blob), blob)).collect();
+    let blobs = packed.into_iter().chain([config]).map(|blob| (Digest::compute(&blob), blob)).collect();
     (manifest, blobs)
 }
 
@@ -172,13 +172,13 @@ pub fn oci_archive(name: &str, layers: &[Vec<u8>], compress: fn(&[u8]) -> Vec<u8
     let (manifest, blobs) = oci_blobs(layers, compress);
     let index = json!({"schemaVersion": 2, "manifests": [{
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "digest": Digest::of(&manifest), "size": manifest.len(),
+        "digest": Digest::compute(&manifest), "size": manifest.len(),
         "annotations": {"org.opencontainers.image.ref.name": name},
     }]});
     let mut files = vec![
         ("oci-layout".to_owned(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec()),
         ("index.json".to_owned(), index.to_string().into_bytes()),
-        (format!("blobs/sha256/{}", Digest::of(&manifest).hex()), manifest),
+        (format!("blobs/sha256/{}", Digest::compute(&manifest).hex()), manifest),
     ];
     files.extend(blobs.into_iter().map(|(digest, blob)| (format!("blobs/sha256/{}", digest.hex()), blob)));
     tarball(&files)
@@ -193,17 +193,17 @@ pub struct Fixture {
 
 impl Fixture {
     pub fn new() -> Self {
-        Self::with(Limits::default())
+        Self::with(SizeLimits::default())
     }
 
-    pub fn with(limits: Limits) -> Self {
+    pub fn with(limits: SizeLimits) -> Self {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("canary"), "untouched").unwrap();
         let store = Store::open_with(directory.path().join("store"), limits).unwrap();
         Self { directory, store }
     }
 
-    pub fn load(&self, archive: Vec<u8>) -> Result<Vec<Loaded>, Error> {
+    pub fn load(&self, archive: Vec<u8>) -> Result<Vec<LoadedImage>, Error> {
         self.store.load(Cursor::new(archive))
     }
 
@@ -214,7 +214,7 @@ impl Fixture {
     }
 
     pub fn top_layer(&self, name: &str) -> PathBuf {
-        self.store.layers(&self.store.resolve(name).unwrap()).unwrap()[0].clone()
+        self.store.layer_dirs(&self.store.resolve(name).unwrap()).unwrap()[0].clone()
     }
 
     pub fn count(&self, part: &str) -> usize {
@@ -240,14 +240,14 @@ impl Fixture {
 // ---- pulling ----
 
 pub fn pull(fixture: &Fixture, reference: &Reference) -> Result<Image, Error> {
-    pull_with(fixture, reference, &Registries::default(), |_| {})
+    pull_with(fixture, reference, &RegistrySettings::default(), |_| {})
 }
 
 pub fn pull_with(
     fixture: &Fixture,
     reference: &Reference,
-    registries: &Registries,
-    report: impl Fn(Progress) + Send + Sync,
+    registries: &RegistrySettings,
+    report: impl Fn(PullProgress) + Send + Sync,
 ) -> Result<Image, Error> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let bound = Duration::from_secs(60);

@@ -142,7 +142,7 @@ impl Registry {
     /// Publishes an image as `name:tag`, and returns the digests of its manifest and its layer blobs.
     pub fn offer(&self, name: &str, tag: &str, layers: &[Vec<u8>]) -> (Digest, Vec<Digest>) {
         let (manifest, blobs) = oci_blobs(layers, gzip);
-        let digest = Digest::of(&manifest);
+        let digest = Digest::compute(&manifest);
         let mut shelves = self.shelves.lock().unwrap();
         for name_or_digest in [tag, digest.as_str()] {
             let path = format!("/v2/{name}/manifests/{name_or_digest}");
@@ -154,7 +154,7 @@ impl Registry {
             let path = format!("/v2/{name}/blobs/{digest}");
             shelves.content.insert(path, ("application/octet-stream".into(), blob));
         }
-        (digest, layers.iter().map(|layer| Digest::of(&gzip(layer))).collect())
+        (digest, layers.iter().map(|layer| Digest::compute(&gzip(layer))).collect())
     }
 
     pub fn reference(&self, rest: &str) -> Reference {
@@ -322,7 +322,7 @@ impl Shelves {
             }
             "PUT" if requested.path.contains("/blobs/uploads/") => {
                 let digest = requested.query.split("digest=sha256%3A").nth(1).unwrap_or_default();
-                if Digest::of(&requested.body).hex() != digest {
+                if Digest::compute(&requested.body).hex() != digest {
                     let words = br#"{"errors":[{"code":"DIGEST_INVALID","message":"not what it says"}]}"#;
                     return (format!("400 Bad Request\r\n{json}"), words.to_vec());
                 }
@@ -332,7 +332,7 @@ impl Shelves {
                 ("201 Created".into(), Vec::new())
             }
             "PUT" => {
-                let digest = Digest::of(&requested.body);
+                let digest = Digest::compute(&requested.body);
                 let (name, _) = requested.path.rsplit_once('/').unwrap_or_default();
                 for path in [requested.path.clone(), format!("{name}/{digest}")] {
                     self.content.insert(path, (requested.kind.clone(), requested.body.clone()));
@@ -351,7 +351,7 @@ impl Shelves {
         };
         let range = requested.range.as_ref().filter(|_| !self.no_ranges);
         let from = range.and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok());
-        let digest = Digest::of(bytes);
+        let digest = Digest::compute(bytes);
         match from {
             Some(from) if from > 0 => {
                 let last = bytes.len() - 1;

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use crate::image_kit::{Fixture, Layer, docker_archive, gzip, oci_archive, oci_blobs, tarball};
-use rswarm_containers::image::{Digest, Limits, Reference};
+use rswarm_containers::image::{Digest, Reference, SizeLimits};
 use serde_json::{Value, json};
 use tar::EntryType;
 
@@ -14,13 +14,13 @@ fn archive_beside(name: &str, others: &[Value], more: Vec<(String, Vec<u8>)>) ->
     let mut entries = others.to_vec();
     entries.push(json!({
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "digest": Digest::of(&manifest), "size": manifest.len(),
+        "digest": Digest::compute(&manifest), "size": manifest.len(),
         "annotations": {"org.opencontainers.image.ref.name": name},
     }));
     let index = json!({"schemaVersion": 2, "manifests": entries}).to_string().into_bytes();
     let blob = |digest: &Digest| format!("blobs/sha256/{}", digest.hex());
     let mut files = vec![("oci-layout".to_owned(), b"{}".to_vec()), ("index.json".to_owned(), index)];
-    files.push((blob(&Digest::of(&manifest)), manifest));
+    files.push((blob(&Digest::compute(&manifest)), manifest));
     files.extend(blobs.into_iter().map(|(digest, bytes)| (blob(&digest), bytes)));
     files.extend(more);
     tarball(&files)
@@ -47,22 +47,22 @@ fn signatures_and_unknown_documents_beside_an_image_are_left_out() {
     let signature = json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": Digest::of(b"{}"), "size": 2},
+        "config": {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": Digest::compute(b"{}"), "size": 2},
         "layers": [{"mediaType": "application/vnd.dev.cosign.simplesigning.v1+json",
-            "digest": Digest::of(b"{}"), "size": 2}],
+            "digest": Digest::compute(b"{}"), "size": 2}],
     })
     .to_string()
     .into_bytes();
     let others = [
-        json!({"mediaType": "application/xml", "digest": Digest::of(b"<x/>"), "size": 4}),
+        json!({"mediaType": "application/xml", "digest": Digest::compute(b"<x/>"), "size": 4}),
         json!({"mediaType": "application/vnd.oci.image.manifest.v1+json",
-            "digest": Digest::of(&signature), "size": signature.len()}),
+            "digest": Digest::compute(&signature), "size": signature.len()}),
     ];
-    let path = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::of(bytes).hex());
+    let path = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::compute(bytes).hex());
     let more = [b"<x/>".to_vec(), b"{}".to_vec(), signature].map(|bytes| (path(&bytes), bytes)).to_vec();
     let loaded = Fixture::new().load(archive_beside("shop/web:1", &others, more)).unwrap();
     assert_eq!(loaded.len(), 1);
-    assert_eq!(loaded[0].references[0].familiar(), "shop/web:1");
+    assert_eq!(loaded[0].references[0].familiar_string(), "shop/web:1");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn devices_that_every_container_has_are_kept_for_chroots() {
 #[test]
 fn a_large_blob_may_unpack_to_a_large_layer() {
     let noise: Vec<u8> = (0..50_000_u32).flat_map(|i| i.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
-    let limits = Limits { layer_bytes: 1000, ..Limits::default() };
+    let limits = SizeLimits { layer_bytes: 1000, ..SizeLimits::default() };
     let model = Layer::new().mode("model", &noise, 0o644).end();
     Fixture::with(limits).load(docker_archive(&["x:1"], &[model])).unwrap();
     let bomb = Layer::new().mode("zeros", &[0; 200_000], 0o644).end();

@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::image_kit::habits::Habits;
 use crate::image_kit::registry::{Auth, Fault, Registry};
 use crate::image_kit::{Fixture, Layer, docker_archive, pull, pull_with};
-use rswarm_containers::image::{Error, Registries};
+use rswarm_containers::image::{Error, RegistrySettings};
 use serde_json::json;
 
 fn small() -> [Vec<u8>; 1] {
@@ -14,7 +14,7 @@ fn small() -> [Vec<u8>; 1] {
 }
 
 /// Settings with the registry's certificate, if it uses TLS, and the credentials u:p.
-fn settings(registry: &Registry, directory: &tempfile::TempDir) -> Registries {
+fn settings(registry: &Registry, directory: &tempfile::TempDir) -> RegistrySettings {
     let host = registry.address.to_string();
     let credentials = directory.path().join("config.json");
     fs::write(&credentials, json!({"auths": {&host: {"auth": "dTpw"}}}).to_string()).unwrap();
@@ -23,7 +23,11 @@ fn settings(registry: &Registry, directory: &tempfile::TempDir) -> Registries {
         fs::write(&root, pem).unwrap();
         (host, root)
     });
-    Registries { roots: roots.into_iter().collect(), credentials: Some(credentials), ..Registries::default() }
+    RegistrySettings {
+        ca_files: roots.into_iter().collect(),
+        docker_config_file: Some(credentials),
+        ..RegistrySettings::default()
+    }
 }
 
 /// Pushes an image to a registry that requires a token, and pulls it again.
@@ -36,7 +40,7 @@ fn round_trip(registry: &Registry, habits: Habits) -> Result<(), Error> {
     fixture.load(docker_archive(&[&reference.to_string()], &small())).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let pushed = runtime.block_on(fixture.store.push(&reference, &registries, |_| {}))?;
-    let found = runtime.block_on(fixture.store.look_up(&reference, &registries)).unwrap();
+    let found = runtime.block_on(fixture.store.resolve_remote(&reference, &registries)).unwrap();
     assert_eq!(found.digest, pushed.digest);
     let pulled = pull_with(&Fixture::new(), &reference, &registries, |_| {})?;
     assert_eq!(pulled.digest, pushed.digest);
@@ -119,8 +123,8 @@ fn a_self_signed_certificate_is_its_own_authority_but_not_for_other_names_or_dat
         (Registry::start_self_signed("127.0.0.1", 4000), Registry::start_self_signed("127.0.0.1", 4000));
     let directory = tempfile::tempdir().unwrap();
     let mut registries = settings(&other, &directory);
-    let path = registries.roots.pop_first().unwrap().1;
-    registries.roots.insert(registry.address.to_string(), path);
+    let path = registries.ca_files.pop_first().unwrap().1;
+    registries.ca_files.insert(registry.address.to_string(), path);
     let error =
         pull_with(&Fixture::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap_err().to_string();
     assert!(error.contains("certificate"), "{error}");
@@ -131,7 +135,8 @@ fn a_self_signed_certificate_may_be_among_those_of_the_machine() {
     const HOST: &str = "RSWARM_TEST_TRUSTED";
     // A process reads the system trust store only once, so the client runs in a separate process.
     if let Ok(host) = std::env::var(HOST) {
-        let registries = Registries { secure: [host.clone()].into(), ..Registries::default() };
+        let registries =
+            RegistrySettings { tls_only_hosts: [host.clone()].into(), ..RegistrySettings::default() };
         pull_with(&Fixture::new(), &format!("{host}/x:1").parse().unwrap(), &registries, |_| {}).unwrap();
         return;
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::image_kit::registry::{Auth, Fault, Registry};
 use crate::image_kit::{Fixture, Layer, docker_archive, gzip, oci_archive, pull, pull_with, two_layers};
-use rswarm_containers::image::{Digest, Error, Pushed, Reference, Registries};
+use rswarm_containers::image::{Digest, Error, PushResult, Reference, RegistrySettings};
 use serde_json::json;
 
 fn small() -> [Vec<u8>; 1] {
@@ -19,10 +19,13 @@ fn small() -> [Vec<u8>; 1] {
 }
 
 /// The settings for a registry, with its certificate if it uses TLS.
-fn trusting(registry: &Registry, directory: &tempfile::TempDir) -> Registries {
+fn trusting(registry: &Registry, directory: &tempfile::TempDir) -> RegistrySettings {
     let path = directory.path().join("root.pem");
     fs::write(&path, registry.root.as_ref().expect("it speaks TLS")).unwrap();
-    Registries { roots: [(registry.address.to_string(), path)].into(), ..Registries::default() }
+    RegistrySettings {
+        ca_files: [(registry.address.to_string(), path)].into(),
+        ..RegistrySettings::default()
+    }
 }
 
 /// A Docker configuration with the credentials u:p.
@@ -47,10 +50,10 @@ fn a_registry_with_tokens_over_tls_is_understood() {
     let reference = registry.reference("x:1");
 
     // A client that does not trust the registry's CA sends no request.
-    let distrusting = Registries { insecure: Vec::new(), ..trusting(&registry, &directory) };
+    let distrusting = RegistrySettings { insecure_hosts: Vec::new(), ..trusting(&registry, &directory) };
     let stranger = Registry::start_tls();
-    let other = Registries {
-        roots: [(registry.address.to_string(), {
+    let other = RegistrySettings {
+        ca_files: [(registry.address.to_string(), {
             let path = directory.path().join("other.pem");
             fs::write(&path, stranger.root.as_ref().unwrap()).unwrap();
             path
@@ -65,10 +68,11 @@ fn a_registry_with_tokens_over_tls_is_understood() {
     assert!(error.contains("incorrect username or password") && error.contains("rswarm login"), "{error}");
     fixture.assert_empty("let in by nobody");
 
-    let registries = Registries { credentials: Some(docker_config(&directory, &registry)), ..distrusting };
+    let registries =
+        RegistrySettings { docker_config_file: Some(docker_config(&directory, &registry)), ..distrusting };
     let image = pull_with(&fixture, &reference, &registries, |_| {}).unwrap();
     assert_eq!(image.digest, digest);
-    let looked_up = block_on(fixture.store.look_up(&reference, &registries)).unwrap();
+    let looked_up = block_on(fixture.store.resolve_remote(&reference, &registries)).unwrap();
     assert_eq!(looked_up.digest, digest);
     // Only the token server gets the password.
     let shelves = registry.shelves.lock().unwrap();
@@ -87,7 +91,7 @@ fn a_login_is_checked_before_it_is_kept() {
     for door in [Auth::Basic("Basic dTpw".into()), Auth::Bearer("Basic dTpw".into())] {
         registry.guard(door);
         let logins = directory.path().join("logins.json");
-        let registries = Registries { logins: Some(logins.clone()), ..Registries::default() };
+        let registries = RegistrySettings { login_file: Some(logins.clone()), ..RegistrySettings::default() };
         let error = block_on(registries.login(&host, "u", "wrong")).unwrap_err().to_string();
         assert!(error.contains("cannot log in") && error.contains("registry error: "), "{error}");
         assert!(!logins.exists());
@@ -97,7 +101,7 @@ fn a_login_is_checked_before_it_is_kept() {
         pull_with(&Fixture::new(), &registry.reference("x:1"), &registries, |_| {}).unwrap_err();
         fs::remove_file(logins).unwrap();
     }
-    let registries = Registries::default();
+    let registries = RegistrySettings::default();
     assert!(block_on(registries.login("not a host", "u", "p")).is_err());
 }
 
@@ -141,7 +145,8 @@ fn credential_helpers_are_asked() {
     }
     let output = child.unwrap().into_string().unwrap();
     let (host, config) = output.split_once(' ').unwrap();
-    let registries = Registries { credentials: Some(config.into()), ..Registries::default() };
+    let registries =
+        RegistrySettings { docker_config_file: Some(config.into()), ..RegistrySettings::default() };
     pull_with(&fixture, &format!("{host}/x:1").parse().unwrap(), &registries, |_| {}).unwrap();
 }
 
@@ -173,7 +178,8 @@ fn a_registry_that_falls_silent_is_asked_again_and_one_that_stays_so_is_given_up
     let (registry, fixture) = (Registry::start(), Fixture::new());
     let (_, blobs) = registry.offer("x", "1", &two_layers());
     let path = format!("/v2/x/blobs/{}", blobs[0]);
-    let registries = Registries { idle_timeout: Duration::from_millis(300), ..Registries::default() };
+    let registries =
+        RegistrySettings { idle_timeout: Duration::from_millis(300), ..RegistrySettings::default() };
     registry.spoil(&path, &[Fault::Stall(1000)]);
     pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap();
     assert!(registry.requests(&path)[1].ends_with("bytes=1000-"));
@@ -209,7 +215,8 @@ fn a_manifest_is_refused_for_its_size_before_it_is_read() {
     registry.shelves.lock().unwrap().content.insert("/v2/x/manifests/1".into(), (kind, huge));
     // The rest is never sent, so a client that waits for it does not notice the size.
     registry.spoil("/v2/x/manifests/1", &[Fault::Stall(10)]);
-    let registries = Registries { idle_timeout: Duration::from_secs(20), ..Registries::default() };
+    let registries =
+        RegistrySettings { idle_timeout: Duration::from_secs(20), ..RegistrySettings::default() };
     let began = Instant::now();
     let error = pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap_err().to_string();
     assert!(error.contains("larger than") && began.elapsed() < Duration::from_secs(15), "{error}");
@@ -227,8 +234,10 @@ fn a_blob_may_lie_elsewhere_and_credentials_stay_at_home() {
     let to = format!("{}/there", elsewhere.base());
     registry.shelves.lock().unwrap().moved.insert(path.clone(), to);
     let directory = tempfile::tempdir().unwrap();
-    let registries =
-        Registries { credentials: Some(docker_config(&directory, &registry)), ..Registries::default() };
+    let registries = RegistrySettings {
+        docker_config_file: Some(docker_config(&directory, &registry)),
+        ..RegistrySettings::default()
+    };
     elsewhere.spoil("/there", &[Fault::Cut(5000)]);
     pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap();
     assert_eq!(elsewhere.requests("/there"), ["GET /there", "GET /there bytes=5000-"]);
@@ -310,8 +319,10 @@ fn debians_registry_takes_gives_and_guards() {
     assert!(error.contains("authentication required") && error.contains("rswarm login"), "{error}");
 
     let directory = tempfile::tempdir().unwrap();
-    let registries =
-        Registries { logins: Some(directory.path().join("logins.json")), ..Registries::default() };
+    let registries = RegistrySettings {
+        login_file: Some(directory.path().join("logins.json")),
+        ..RegistrySettings::default()
+    };
     block_on(registries.login(&real.host, "u", "wrong")).unwrap_err();
     block_on(registries.login(&real.host, "u", "p")).unwrap();
     let error = pull_with(&fixture, &reference, &registries, |_| {}).unwrap_err().to_string();
@@ -324,7 +335,7 @@ fn debians_registry_takes_gives_and_guards() {
     let other = Fixture::new();
     let got = pull_with(&other, &reference, &registries, |_| {}).unwrap();
     assert_eq!((got.digest, got.layers), (sent.digest.clone(), sent.layers));
-    let found = block_on(fixture.store.look_up(&reference, &registries)).unwrap();
+    let found = block_on(fixture.store.resolve_remote(&reference, &registries)).unwrap();
     assert_eq!(found.digest, sent.digest);
     let platforms: Vec<String> = found.platforms.iter().map(ToString::to_string).collect();
     assert!(matches!(platforms.as_slice(), [one] if one.starts_with("linux/")), "{platforms:?}");
@@ -335,8 +346,8 @@ fn debians_registry_with_a_damaged_blob_is_found_out() {
     let Some(real) = Real::start("debians_registry_with_a_damaged_blob_is_found_out", "") else { return };
     let (fixture, reference) = (Fixture::new(), real.reference("web:1"));
     fixture.load(docker_archive(&[&reference.to_string()], &two_layers())).unwrap();
-    push(&fixture, &reference, &Registries::default()).unwrap();
-    let hex = Digest::of(&two_layers()[0]).hex().to_owned();
+    push(&fixture, &reference, &RegistrySettings::default()).unwrap();
+    let hex = Digest::compute(&two_layers()[0]).hex().to_owned();
     let data = real.directory.path().join("data/docker/registry/v2/blobs/sha256");
     let path = data.join(&hex[..2]).join(&hex).join("data");
     let mut bytes = fs::read(&path).unwrap();
@@ -357,7 +368,11 @@ fn debians_registry_with_a_damaged_blob_is_found_out() {
 
 // ---- pushing, and archives ----
 
-fn push(fixture: &Fixture, reference: &Reference, registries: &Registries) -> Result<Pushed, Error> {
+fn push(
+    fixture: &Fixture,
+    reference: &Reference,
+    registries: &RegistrySettings,
+) -> Result<PushResult, Error> {
     block_on(fixture.store.push(reference, registries, |_| {}))
 }
 
@@ -366,8 +381,10 @@ fn blobs_that_the_registry_has_are_not_sent_again() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.guard(Auth::Bearer("Basic dTpw".into()));
     let directory = tempfile::tempdir().unwrap();
-    let registries =
-        Registries { credentials: Some(docker_config(&directory, &registry)), ..Registries::default() };
+    let registries = RegistrySettings {
+        docker_config_file: Some(docker_config(&directory, &registry)),
+        ..RegistrySettings::default()
+    };
     let (first, second) = (registry.reference("x:1"), registry.reference("x:2"));
     let [big, small] = two_layers();
     fixture.load(docker_archive(&[&first.to_string()], std::slice::from_ref(&big))).unwrap();
@@ -382,7 +399,7 @@ fn blobs_that_the_registry_has_are_not_sent_again() {
     let image = pull_with(&other, &second, &registries, |_| {}).unwrap();
     assert_eq!(image.digest, pushed.digest);
     let known = fixture.store.resolve(&second.to_string()).unwrap().repo_digests;
-    assert_eq!(known, [second.by_digest(pushed.digest)], "now it has a digest there");
+    assert_eq!(known, [second.with_digest_only(pushed.digest)], "now it has a digest there");
 
     assert!(matches!(push(&fixture, &registry.reference("y:1"), &registries), Err(Error::NotFound(_))));
     registry.guard(Auth::Basic("another".into()));
@@ -417,11 +434,14 @@ fn a_saved_image_is_the_same_when_it_is_loaded() {
     assert_eq!((same.digest, same.id, same.references.len()), (image.digest, image.id.clone(), 2));
     assert!(other.store.resolve("db:1").is_ok());
 
-    let nameless = other.load(save(&[image.id.short()]).unwrap()).unwrap();
+    let nameless = other.load(save(&[image.id.short_hex()]).unwrap()).unwrap();
     assert!(nameless[0].references.is_empty());
     assert!(matches!(save(&["nosuch"]), Err(Error::NotFound(_))));
-    let blob =
-        fixture.directory.path().join("store/blobs/sha256").join(Digest::of(&gzip(&two_layers()[0])).hex());
+    let blob = fixture
+        .directory
+        .path()
+        .join("store/blobs/sha256")
+        .join(Digest::compute(&gzip(&two_layers()[0])).hex());
     let mut bytes = fs::read(&blob).unwrap();
     bytes[100] ^= 1;
     fs::write(&blob, bytes).unwrap();
@@ -461,13 +481,13 @@ fn only_unwanted_images_are_pruned() {
     fixture.load(docker_archive(&["b:1"], &two_layers()[1..])).unwrap();
     let image = fixture.store.resolve("b:1").unwrap();
     let pruned = fixture.store.prune_if(true, |image, config| {
-        config.labels.contains_key("l") && image.references[0].familiar() == "a:1"
+        config.labels.contains_key("l") && image.references[0].familiar_string() == "a:1"
     });
     let pruned = pruned.unwrap();
     assert_eq!(pruned.images.len(), 1);
-    assert!(pruned.swept.bytes > 1_600_000, "{pruned:?}");
+    assert!(pruned.sweep_result.bytes > 1_600_000, "{pruned:?}");
     assert_eq!(fixture.store.list().unwrap(), [image]);
-    let details = fixture.store.details("b:1").unwrap();
+    let details = fixture.store.image_details("b:1").unwrap();
     assert_eq!(details.layers[0].size, two_layers()[1].len() as u64);
 }
 
@@ -478,9 +498,9 @@ fn a_name_is_looked_up_at_mirrors_first_and_a_silent_one_is_left_alone() {
     let (mute, reference) = (TcpListener::bind("127.0.0.1:0").unwrap(), registry.reference("x:1"));
     let mirrors = vec![mute.local_addr().unwrap().to_string(), mirror.address.to_string()];
     let mirrors = [(registry.address.to_string(), mirrors)].into();
-    let registries = Registries { mirrors, ..Registries::default() };
+    let registries = RegistrySettings { mirrors, ..RegistrySettings::default() };
     let fixture = Fixture::new();
-    let look_up = || block_on(fixture.store.look_up(&reference, &registries));
+    let look_up = || block_on(fixture.store.resolve_remote(&reference, &registries));
     assert_eq!(look_up().unwrap().host, registry.address.to_string(), "the mirror does not have it");
     assert_eq!(mirror.requests("/manifests/1").len(), 1);
     let begun = Instant::now();
@@ -489,8 +509,11 @@ fn a_name_is_looked_up_at_mirrors_first_and_a_silent_one_is_left_alone() {
     let (newer, _) = mirror.offer("x", "1", &two_layers());
     assert_eq!(look_up().unwrap().digest, newer);
 
-    let error = block_on(fixture.store.look_up(&registry.reference("x:2"), &registries)).unwrap_err();
-    assert!(error.lacks && error.to_string().contains("the registry has no such image"), "{error}");
+    let error = block_on(fixture.store.resolve_remote(&registry.reference("x:2"), &registries)).unwrap_err();
+    assert!(
+        error.is_confirmed_missing && error.to_string().contains("the registry has no such image"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -511,7 +534,7 @@ fn a_registry_that_expects_tls_is_recognised_by_the_words_of_its_web_server() {
             }
         });
         // A registry on loopback is accessed over plain HTTP.
-        let error = pull_with(&Fixture::new(), &reference, &Registries::default(), |_| {}).unwrap_err();
+        let error = pull_with(&Fixture::new(), &reference, &RegistrySettings::default(), |_| {}).unwrap_err();
         assert!(error.to_string().contains("requires TLS"), "{error}");
     }
 }
@@ -532,7 +555,8 @@ fn a_registry_without_tls_is_distinguished_from_a_broken_one() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().join("root.pem");
     fs::write(&root, Registry::start_tls().root.unwrap()).unwrap();
-    let registries = Registries { roots: [(host.clone(), root)].into(), ..Registries::default() };
+    let registries =
+        RegistrySettings { ca_files: [(host.clone(), root)].into(), ..RegistrySettings::default() };
     let reference = format!("{host}/x:1").parse().unwrap();
     let error = pull_with(&Fixture::new(), &reference, &registries, |_| {}).unwrap_err().to_string();
     let remedy = format!("insecure-registries = [\"{host}\"]");

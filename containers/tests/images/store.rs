@@ -11,7 +11,9 @@ use crate::image_kit::{
     Fixture, Layer, config_of, docker_archive, gzip, oci_archive, oci_blobs, pull, pull_with, tarball,
     this_architecture, two_layers,
 };
-use rswarm_containers::image::{Digest, Error, Limits, Progress, Reference, Registries, Store, is_builtin};
+use rswarm_containers::image::{
+    Digest, Error, PullProgress, Reference, RegistrySettings, SizeLimits, Store, is_builtin,
+};
 use serde_json::json;
 use tar::EntryType;
 
@@ -213,7 +215,7 @@ fn wicked_but_harmless_layers_stay_inside() {
 #[test]
 fn bombs_meet_their_bounds() {
     let small =
-        Limits { layer_bytes: 1 << 20, layer_entries: 100, blob_bytes: 1 << 20, archive_bytes: 4 << 20 };
+        SizeLimits { layer_bytes: 1 << 20, layer_entries: 100, blob_bytes: 1 << 20, archive_bytes: 4 << 20 };
     let zeros = vec![0; 600_000];
     let many = (0..200).fold(Layer::new(), |layer, i| layer.file(&format!("f{i}"), ""));
     let cases: [(&str, Vec<u8>, &str); 4] = [
@@ -241,7 +243,7 @@ fn owners_modes_times_and_attributes_are_kept() {
         return;
     }
     let fixture = Fixture::new();
-    if fixture.store.userxattr() {
+    if fixture.store.needs_userxattr() {
         rswarm_testing::skip!("this user namespace does not have the owners that the test sets");
         return;
     }
@@ -341,13 +343,13 @@ fn overlayfs_shows_the_merged_layers() {
     // Overlayfs must accept a layer that appears twice.
     let empty = Layer::new().end();
     fixture.load(docker_archive(&["x"], &[empty.clone(), lower, empty, upper])).unwrap();
-    let lowers = fixture.store.layers(&fixture.store.resolve("x").unwrap()).unwrap();
+    let lowers = fixture.store.layer_dirs(&fixture.store.resolve("x").unwrap()).unwrap();
     let target = fixture.directory.path().join("mnt");
     fs::create_dir(&target).unwrap();
 
     let lowerdir: Vec<String> = lowers.iter().map(|path| path.display().to_string()).collect();
     let merged = target.clone();
-    let userxattr = if fixture.store.userxattr() { ",userxattr" } else { "" };
+    let userxattr = if fixture.store.needs_userxattr() { ",userxattr" } else { "" };
     let options = format!("lowerdir={}{userxattr}", lowerdir.join(":"));
     // The mount namespace belongs to this thread, so the mount disappears when the thread exits.
     let looked = std::thread::spawn(move || {
@@ -375,7 +377,7 @@ fn an_opaque_root_hides_all_layers_below() {
         [Layer::new().file("a", "").end(), Layer::new().file(".wh..wh..opq", "").file("b", "").end()];
     let loaded = fixture.load(docker_archive(&["x"], &layers)).unwrap();
     assert_eq!(loaded[0].image.layers.len(), 2);
-    assert_eq!(fixture.store.layers(&loaded[0].image).unwrap().len(), 1);
+    assert_eq!(fixture.store.layer_dirs(&loaded[0].image).unwrap().len(), 1);
 }
 
 #[test]
@@ -415,10 +417,14 @@ fn archives_of_both_kinds_load_and_say_the_same() {
     for (what, archive) in archives {
         let fixture = Fixture::new();
         let loaded = fixture.load(archive).unwrap();
-        assert_eq!(loaded[0].references[0].familiar(), "shop/web:1", "{what}");
+        assert_eq!(loaded[0].references[0].familiar_string(), "shop/web:1", "{what}");
         let image = fixture.store.resolve("shop/web:1").unwrap();
         assert_eq!(image, loaded[0].image, "{what}");
-        assert_eq!(image.layers, layers.iter().map(|layer| Digest::of(layer)).collect::<Vec<_>>(), "{what}");
+        assert_eq!(
+            image.layers,
+            layers.iter().map(|layer| Digest::compute(layer)).collect::<Vec<_>>(),
+            "{what}"
+        );
         assert_eq!(image.created.as_deref(), Some("2024-01-01T00:00:00Z"));
         let config = fixture.store.config(&image).unwrap();
         assert_eq!(
@@ -427,7 +433,7 @@ fn archives_of_both_kinds_load_and_say_the_same() {
         );
         assert_eq!((&*config.user, &*config.working_dir, &*config.stop_signal), ("7:8", "/w", "SIGQUIT"));
         assert_eq!((&config.exposed_ports[..], &*config.labels["l"]), (&["80/tcp".to_owned()][..], "m"));
-        let directories = fixture.store.layers(&image).unwrap();
+        let directories = fixture.store.layer_dirs(&image).unwrap();
         assert!(
             directories[0].join("b").exists() && directories[1].join("a").exists(),
             "{what}: topmost first"
@@ -455,7 +461,7 @@ fn an_archive_may_come_through_a_pipe_and_share_layers_by_links() {
     fixture.store.load(reader).unwrap();
     writing.join().unwrap().unwrap();
     assert_eq!(
-        fixture.store.layers(&fixture.store.resolve("x:1").unwrap()).unwrap().len(),
+        fixture.store.layer_dirs(&fixture.store.resolve("x:1").unwrap()).unwrap().len(),
         1,
         "the layer appears once"
     );
@@ -510,8 +516,8 @@ fn corrupt_archives_give_one_clear_error_and_leave_nothing() {
             {
                 let (manifest, _) = oci_blobs(&layers, gzip);
                 let index = json!({"manifests": [
-                {"digest": Digest::of(&manifest), "size": manifest.len(), "platform": {"os": "linux", "architecture": "vax"}},
-                {"digest": Digest::of(b"x"), "size": 1, "platform": {"os": "plan9", "architecture": "mips"}}]});
+                {"digest": Digest::compute(&manifest), "size": manifest.len(), "platform": {"os": "linux", "architecture": "vax"}},
+                {"digest": Digest::compute(b"x"), "size": 1, "platform": {"os": "plan9", "architecture": "mips"}}]});
                 tarball(&[("index.json".into(), index.to_string().into_bytes())])
             },
             "available: linux/vax, plan9/mips",
@@ -530,7 +536,7 @@ fn corrupt_archives_give_one_clear_error_and_leave_nothing() {
 fn a_blob_that_is_not_its_digest_is_refused() {
     let layers = [Layer::new().file("a", "1").end()];
     let (manifest, blobs) = oci_blobs(&layers, gzip);
-    for victim in blobs.keys().chain([&Digest::of(&manifest)]) {
+    for victim in blobs.keys().chain([&Digest::compute(&manifest)]) {
         let archive = oci_archive("x", &layers, gzip);
         let name = format!("blobs/sha256/{}", victim.hex());
         let at = archive.windows(name.len()).position(|window| window == name.as_bytes()).unwrap() + 512;
@@ -633,8 +639,8 @@ fn images_are_found_by_name_id_and_digest_and_removed_with_their_last_name() {
         "docker.io/library/x:2",
         one.digest.as_str(),
         one.id.as_str(),
-        one.id.short(),
-        one.digest.short(),
+        one.id.short_hex(),
+        one.digest.short_hex(),
     ] {
         assert_eq!(fixture.store.resolve(name).unwrap().digest, one.digest, "{name}");
     }
@@ -659,12 +665,12 @@ fn a_name_moves_to_the_newest_image_and_prune_takes_the_rest() {
     let (old, new) = (fixture.image(&["x"], "1"), fixture.image(&["x"], "2"));
     assert_eq!(fixture.store.resolve("x").unwrap().digest, new.digest);
     assert!(fixture.store.resolve(old.digest.as_str()).unwrap().references.is_empty());
-    assert_eq!(fixture.store.prune(false).unwrap().swept.layers, 1);
+    assert_eq!(fixture.store.prune(false).unwrap().sweep_result.layers, 1);
     assert_eq!(fixture.store.list().unwrap().len(), 1);
-    fixture.store.lease("task", &new).unwrap();
-    assert_eq!(fixture.store.prune(true).unwrap().swept.layers, 0, "it is used");
+    fixture.store.acquire_lease("task", &new).unwrap();
+    assert_eq!(fixture.store.prune(true).unwrap().sweep_result.layers, 0, "it is used");
     fixture.store.release("task").unwrap();
-    assert_eq!(fixture.store.prune(true).unwrap().swept.layers, 1);
+    assert_eq!(fixture.store.prune(true).unwrap().sweep_result.layers, 1);
     fixture.assert_empty("pruned");
 }
 
@@ -672,14 +678,14 @@ fn a_name_moves_to_the_newest_image_and_prune_takes_the_rest() {
 fn a_lease_keeps_an_image_until_it_is_released() {
     let fixture = Fixture::new();
     let image = fixture.image(&["x"], "1");
-    fixture.store.lease("task-1", &image).unwrap();
+    fixture.store.acquire_lease("task-1", &image).unwrap();
     match fixture.store.remove("x", false) {
         Err(Error::InUse { holders, .. }) => assert_eq!(holders, "task-1"),
         other => panic!("{other:?}"),
     }
     fixture.store.remove("x", true).unwrap();
     assert!(matches!(fixture.store.resolve("x"), Err(Error::NotFound(_))));
-    assert!(fixture.store.layers(&image).unwrap()[0].join("a").exists(), "a container still runs on it");
+    assert!(fixture.store.layer_dirs(&image).unwrap()[0].join("a").exists(), "a container still runs on it");
 
     // The lease is on disk, so another process sees it.
     let again = Store::open(fixture.directory.path().join("store")).unwrap();
@@ -687,8 +693,8 @@ fn a_lease_keeps_an_image_until_it_is_released() {
     again.release("task-1").unwrap();
     again.release("task-1").unwrap();
     fixture.assert_empty("released");
-    assert!(matches!(fixture.store.lease("task-2", &image), Err(Error::NotFound(_))));
-    assert!(fixture.store.lease("../evil", &image).is_err());
+    assert!(matches!(fixture.store.acquire_lease("task-2", &image), Err(Error::NotFound(_))));
+    assert!(fixture.store.acquire_lease("../evil", &image).is_err());
 }
 
 #[test]
@@ -722,7 +728,7 @@ fn images_may_be_loaded_and_removed_concurrently() {
                 for _ in 0..5 {
                     store.load(Cursor::new(archive.clone())).unwrap();
                     assert!(
-                        store.layers(&store.resolve(&format!("x:{i}")).unwrap()).unwrap()[0]
+                        store.layer_dirs(&store.resolve(&format!("x:{i}")).unwrap()).unwrap()[0]
                             .join("shared")
                             .exists()
                     );
@@ -744,23 +750,23 @@ fn an_image_is_pulled_once_and_pinned() {
     let seen = Mutex::new(Vec::new());
     let reference = registry.reference("shop/web:1");
     let image =
-        pull_with(&fixture, &reference, &Registries::default(), |step| seen.lock().unwrap().push(step))
+        pull_with(&fixture, &reference, &RegistrySettings::default(), |step| seen.lock().unwrap().push(step))
             .unwrap();
     assert_eq!((&image.digest, &image.references[..]), (&digest, &[reference.clone()][..]));
-    assert_eq!(image.repo_digests, [reference.by_digest(digest.clone())]);
-    assert!(fixture.store.layers(&image).unwrap()[1].join("big").exists());
+    assert_eq!(image.repo_digests, [reference.with_digest_only(digest.clone())]);
+    assert!(fixture.store.layer_dirs(&image).unwrap()[1].join("big").exists());
 
     let seen = seen.into_inner().unwrap();
     assert!(
-        matches!(&seen[0], Progress::Resolved { digest: d, layers } if *d == digest && layers.len() == 2)
+        matches!(&seen[0], PullProgress::Resolved { digest: d, layers } if *d == digest && layers.len() == 2)
     );
     for blob in &blobs {
-        let whole = |step: &Progress| matches!(step, Progress::Downloading { layer, done, total } if layer == blob && done == total);
-        assert!(seen.iter().any(whole) && seen.contains(&Progress::Ready(blob.clone())));
+        let whole = |step: &PullProgress| matches!(step, PullProgress::Downloading { layer, done, total } if layer == blob && done == total);
+        assert!(seen.iter().any(whole) && seen.contains(&PullProgress::Ready(blob.clone())));
     }
 
     pull(&fixture, &reference).unwrap();
-    pull(&fixture, &reference.pinned(digest.clone())).unwrap();
+    pull(&fixture, &reference.pinned_to(digest.clone())).unwrap();
     assert_eq!(registry.requests("/blobs/").len(), 3, "two layers and a configuration, once");
     let pinned = format!("{}@{digest}", reference.name());
     assert_eq!(fixture.store.resolve(&pinned).unwrap().digest, digest);
@@ -775,7 +781,7 @@ fn an_image_that_a_service_has_brought_is_known_by_its_name_too() {
     let run = |text: &str| {
         let (digest, _) = registry.offer("x", "1", &layers(text));
         // Pulled as a service pulls it, with a digest.
-        pull(&fixture, &name.pinned(digest.clone())).unwrap().digest
+        pull(&fixture, &name.pinned_to(digest.clone())).unwrap().digest
     };
     let named = |fixture: &Fixture| -> Vec<String> {
         let images = fixture.store.list().unwrap();
@@ -783,9 +789,9 @@ fn an_image_that_a_service_has_brought_is_known_by_its_name_too() {
     };
     let (old, new) = (run("old"), run("new"));
     assert_eq!(fixture.store.resolve(&name.to_string()).unwrap().digest, new);
-    assert_eq!(fixture.store.resolve(&name.pinned(old.clone()).to_string()).unwrap().digest, old);
+    assert_eq!(fixture.store.resolve(&name.pinned_to(old.clone()).to_string()).unwrap().digest, old);
     assert_eq!(named(&fixture), [name.to_string()], "and by no other, and once");
-    assert!(fixture.store.known_as(&name.to_string()).unwrap().by_service);
+    assert!(fixture.store.find_stored_image(&name.to_string()).unwrap().by_service);
     let mut archive = Vec::new();
     fixture.store.save(&[name.to_string()], &mut archive).unwrap();
     assert_eq!(Fixture::new().load(archive).unwrap()[0].references, std::slice::from_ref(&name));
@@ -796,7 +802,7 @@ fn an_image_that_a_service_has_brought_is_known_by_its_name_too() {
     fixture.store.tag(&mine, &name).unwrap();
     run("newest");
     assert_eq!(fixture.store.resolve(&name.to_string()).unwrap().digest, old);
-    assert!(!fixture.store.known_as(&name.to_string()).unwrap().by_service);
+    assert!(!fixture.store.find_stored_image(&name.to_string()).unwrap().by_service);
     assert_eq!(named(&fixture).iter().filter(|rendered| **rendered == name.to_string()).count(), 1);
     fixture.store.remove(&name.to_string(), false).unwrap();
     assert_ne!(fixture.store.resolve(&name.to_string()).map(|image| image.digest).ok(), Some(old));
@@ -810,12 +816,12 @@ fn the_image_for_this_platform_is_chosen() {
     let put = |tag: &str, entries: &[serde_json::Value]| {
         let index = json!({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json", "manifests": entries});
         let bytes = index.to_string().into_bytes();
-        let top = Digest::of(&bytes);
+        let top = Digest::compute(&bytes);
         let kind = "application/vnd.oci.image.index.v1+json".to_owned();
         registry.shelves.lock().unwrap().content.insert(format!("/v2/x/manifests/{tag}"), (kind, bytes));
         top
     };
-    let other = Digest::of(b"other");
+    let other = Digest::compute(b"other");
     let top = put(
         "1",
         &[
@@ -829,7 +835,10 @@ fn the_image_for_this_platform_is_chosen() {
     let image = pull(&fixture, &registry.reference("x:1")).unwrap();
     assert_eq!(image.digest, digest);
     assert_eq!(image.repo_digests[0].digest(), Some(&top), "pinned to what other machines can use, too");
-    assert_eq!(fixture.store.resolve(&registry.reference("x").by_digest(top).to_string()).unwrap(), image);
+    assert_eq!(
+        fixture.store.resolve(&registry.reference("x").with_digest_only(top).to_string()).unwrap(),
+        image
+    );
     let error = pull(&fixture, &registry.reference("x:2")).unwrap_err().to_string();
     assert!(error.contains("available: linux/vax, windows/amd64"), "{error}");
 }
@@ -859,7 +868,7 @@ fn the_answers_of_a_registry_are_checked() {
     };
     let blob = format!("/v2/x/blobs/{}", blobs[1]);
     let manifest = format!("/v2/x/manifests/{digest}");
-    let by_digest = registry.reference("x").by_digest(digest.clone());
+    let by_digest = registry.reference("x").with_digest_only(digest.clone());
     let by_tag = registry.reference("x:1");
     type Case<'a> = (&'a str, &'a str, &'a Reference, &'a dyn Fn(&mut Vec<u8>), &'a str);
     let cases: [Case; 4] = [
@@ -901,7 +910,8 @@ fn credentials_come_from_dockers_configuration() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let auths = json!({"auths": {registry.address.to_string(): {"auth": "dTpw"}}});
     fs::write(file.path(), auths.to_string()).unwrap();
-    let registries = Registries { credentials: Some(file.path().into()), ..Registries::default() };
+    let registries =
+        RegistrySettings { docker_config_file: Some(file.path().into()), ..RegistrySettings::default() };
     pull_with(&fixture, &registry.reference("x:1"), &registries, |_| {}).unwrap();
 }
 
@@ -911,9 +921,9 @@ fn a_mirror_is_asked_first_and_may_be_out() {
     registry.offer("library/x", "1", &[Layer::new().file("a", "").end()]);
     let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let mirrors = [("docker.io".to_owned(), vec![dead, registry.address.to_string()])].into();
-    let registries = Registries { mirrors, ..Registries::default() };
+    let registries = RegistrySettings { mirrors, ..RegistrySettings::default() };
     let image = pull_with(&fixture, &"x:1".parse().unwrap(), &registries, |_| {}).unwrap();
-    assert_eq!(image.references[0].familiar(), "x:1", "the mirror does not show in the name");
+    assert_eq!(image.references[0].familiar_string(), "x:1", "the mirror does not show in the name");
 }
 
 #[test]
@@ -949,7 +959,7 @@ fn the_builtin_image_is_always_the_same() {
     assert_eq!((version("2").1, version("3").1), ("VERSION=2".into(), "VERSION=3".into()));
     assert_ne!(version("2").0, version("3").0);
 
-    let root = &one.store.layers(&image).unwrap()[0];
+    let root = &one.store.layer_dirs(&image).unwrap()[0];
     let program = root.join("rswarm");
     assert_eq!(fs::metadata(&program).unwrap().mode() & 0o7777, 0o755);
     assert!(fs::metadata(&program).unwrap().len() < 5 << 20, "each node has a copy");
@@ -966,7 +976,7 @@ fn the_builtin_image_is_always_the_same() {
 fn the_builtin_image_is_made_once_by_pull_too_and_again_after_removal() {
     let fixture = Fixture::new();
     let image = pull(&fixture, &"rswarm/demo:2".parse().unwrap()).unwrap();
-    let layer = fixture.store.layers(&image).unwrap().remove(0);
+    let layer = fixture.store.layer_dirs(&image).unwrap().remove(0);
     let made = fs::metadata(&layer).unwrap().ino();
     fixture.store.resolve("rswarm/demo:3").unwrap();
     Store::open(fixture.directory.path().join("store")).unwrap().resolve("rswarm/demo").unwrap();

@@ -1,8 +1,8 @@
 use super::*;
-use crate::admission::{self, Join, NetworkSpec, Request};
+use crate::admission::{self, JoinRequest, NetworkSpec, Request};
 use crate::conditions;
 use crate::model::{Availability, Description};
-use crate::problems::problems;
+use crate::problems::collect_problems;
 use crate::state::Change;
 use crate::testing::{Testbed, init, spec};
 use crate::time::Timestamp;
@@ -12,11 +12,11 @@ fn subnets(texts: &[&str]) -> Vec<Subnet> {
 }
 
 fn subnet_of(testbed: &Testbed, network: &str) -> String {
-    testbed.state.network_named(network).expect("a network").subnet.to_string()
+    testbed.state.network_by_name(network).expect("a network").subnet.to_string()
 }
 
 fn overlaps(testbed: &Testbed) -> Vec<String> {
-    let all = problems(&testbed.state, testbed.now).into_iter();
+    let all = collect_problems(&testbed.state, testbed.now).into_iter();
     all.filter(|problem| problem.kind == Kind::SubnetOverlap).map(|problem| problem.message).collect()
 }
 
@@ -25,7 +25,7 @@ fn with_routes(routes: &[&str]) -> Testbed {
     let mut testbed = Testbed::new();
     let node = testbed.node("w1", 1024);
     testbed.upgrade();
-    let report = conditions::note(&testbed.state, node, &subnets(routes), &[], testbed.now);
+    let report = conditions::record_report(&testbed.state, node, &subnets(routes), &[], testbed.now);
     testbed.commit(report.into_iter().collect()).expect("reports are never stale");
     testbed
 }
@@ -113,7 +113,7 @@ fn an_unused_default_network_moves_out_of_the_way_of_a_joining_node() {
         let secret = testbed.state.cluster().expect("a cluster").tokens.worker.clone();
         let description = Description { routes: subnets(&[route]), ..Description::default() };
         let (hostname, availability) = ("w2".into(), Availability::Active);
-        testbed.message(&Request::Join(Join {
+        testbed.message(&Request::Join(JoinRequest {
             secret,
             hostname,
             addr: addr.into(),

@@ -28,7 +28,7 @@ pub(super) fn check(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> 
             return invalid(format!("address {address}: the service is not attached to that network"));
         };
         let (subnet, name) = (network.subnet, &network.name);
-        let reserved = [Some(subnet.base()), subnet.nth(subnet.size() - 1), Some(network.gateway)];
+        let reserved = [Some(subnet.base()), subnet.nth_address(subnet.size() - 1), Some(network.gateway)];
         if !subnet.contains(*address) || reserved.contains(&Some(*address)) {
             return invalid(format!(
                 "address {address} is not available in network {name}, which has the subnet {subnet} and the gateway {}",

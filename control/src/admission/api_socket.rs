@@ -11,14 +11,14 @@ use std::sync::Arc;
 ///
 /// A service that mounted its node's Docker socket before API roles existed keeps that socket, because it may depend
 /// on it.
-pub(super) fn complete(
+pub(super) fn assign_api_sockets(
     state: &State,
     spec: &mut ServiceSpec,
     before: Option<&ServiceSpec>,
 ) -> Result<(), Rejection> {
-    let has_api_sockets = state.level() >= level::API_SOCKETS && !before.is_some_and(has_node_socket);
+    let has_api_sockets = state.feature_level() >= level::API_SOCKETS && !before.is_some_and(has_node_socket);
     let default = if has_api_sockets { ApiSocket::Viewer } else { ApiSocket::Node };
-    let is_upgraded = state.level() >= level::DOCKER_CLIENTS;
+    let is_upgraded = state.feature_level() >= level::DOCKER_CLIENTS;
     // During an upgrade, only a service that already has unrestricted access may keep it. Restricting the socket needs
     // the new feature level, so the request of any other service is rejected until then.
     let is_restricted = is_upgraded || !before.is_some_and(has_unrestricted_socket);
@@ -26,7 +26,7 @@ pub(super) fn complete(
         .task
         .containers
         .iter()
-        .map(|container| socket(spec, container, default, is_upgraded, is_restricted));
+        .map(|container| select_socket(spec, container, default, is_upgraded, is_restricted));
     let sockets: Vec<(ApiSocket, bool)> = sockets.collect::<Result<_, _>>()?;
     let current = spec.task.containers.iter().map(|it| (it.options.api, it.options.replaces_any_socket));
     if current.ne(sockets.iter().copied()) {
@@ -42,7 +42,7 @@ fn has_node_socket(spec: &ServiceSpec) -> bool {
     let has = |container: &ContainerSpec| {
         container.options.api == ApiSocket::Node
             && container.mounts.iter().any(Mount::is_docker_socket)
-            && ApiSocket::label(&spec.labels, &container.labels).is_none()
+            && ApiSocket::role_from_labels(&spec.labels, &container.labels).is_none()
     };
     spec.task.containers.iter().any(has)
 }
@@ -58,7 +58,7 @@ fn is_read_only_rswarm_socket(mount: &Mount) -> bool {
 }
 
 /// A container's socket, and whether it replaces any `docker.sock`.
-fn socket(
+fn select_socket(
     spec: &ServiceSpec,
     container: &ContainerSpec,
     default: ApiSocket,
@@ -66,8 +66,8 @@ fn socket(
     is_restricted: bool,
 ) -> Result<(ApiSocket, bool), Rejection> {
     let mounts = &container.mounts;
-    let label = ApiSocket::label(&spec.labels, &container.labels);
-    let role = label.and_then(ApiSocket::named);
+    let label = ApiSocket::role_from_labels(&spec.labels, &container.labels);
+    let role = label.and_then(ApiSocket::from_name);
     if let (Some(ApiSocket::Viewer), Some(Mount::Bind { source, .. })) =
         (role, mounts.iter().find(|mount| mount.exposes_daemon()))
     {
@@ -129,7 +129,7 @@ mod tests {
     }
 
     fn given(testbed: &Testbed) -> ApiSocket {
-        testbed.state.service_named("web").expect("it was made").spec.task.containers[0].options.api
+        testbed.state.service_by_name("web").expect("it was made").spec.task.containers[0].options.api
     }
 
     #[test]
@@ -168,7 +168,7 @@ mod tests {
             testbed.upgrade();
             let id = testbed.service(asking(source, read_only, label));
             let container = &testbed.state.service(id).expect("it exists").spec.task.containers[0];
-            let role = container.replaces(&container.mounts[0]).then_some(container.options.api);
+            let role = container.replaces_socket_mount(&container.mounts[0]).then_some(container.options.api);
             assert_eq!(role, expected, "{source} {read_only} {label:?}");
         }
     }
@@ -179,7 +179,7 @@ mod tests {
         let spec = asking("/run/rswarm/docker.sock", true, None);
         assert!(testbed.ask(&Request::CreateService { spec: spec.clone(), networks: Vec::new() }).is_err());
         let mut existing = spec.clone();
-        complete(&testbed.state, &mut existing, Some(&spec)).expect("it may keep its mount");
+        assign_api_sockets(&testbed.state, &mut existing, Some(&spec)).expect("it may keep its mount");
         assert_eq!(existing, spec);
     }
 

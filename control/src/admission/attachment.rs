@@ -137,7 +137,7 @@ mod tests {
     fn with_network(name: &str) -> (Testbed, NetworkId) {
         let mut testbed = testbed();
         testbed.ask(&Request::CreateNetwork(NetworkSpec::new(name))).expect("the name is free");
-        let id = testbed.state.network_named(name).expect("it was created").id;
+        let id = testbed.state.network_by_name(name).expect("it was created").id;
         (testbed, id)
     }
 
@@ -169,7 +169,7 @@ mod tests {
         let (mut testbed, id) = with_network("back");
         let networks = vec!["back".into(), id.to_string()];
         testbed.ask(&Request::CreateService { spec: spec("web", 1), networks }).expect("it is valid");
-        assert_eq!(testbed.state.service_named("web").expect("it was created").spec.task.networks, [id]);
+        assert_eq!(testbed.state.service_by_name("web").expect("it was created").spec.task.networks, [id]);
     }
 
     #[test]

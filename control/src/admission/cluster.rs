@@ -1,16 +1,17 @@
 //! Cluster-wide requests and cluster initialization.
 
-use super::node::{self, Join};
+use super::node::{self, JoinRequest};
 use super::{
-    Admitted, NetworkSpec, Rejection, RequestResult, network, no_cluster, out_of_sequence, validate,
+    AdmissionResult, NetworkSpec, Rejection, RequestResult, network, no_cluster_error, out_of_sequence,
+    validate,
 };
-use crate::address_pools::{self, DEFAULT_NETWORK, Occupied};
+use crate::address_pools::{self, DEFAULT_NETWORK, OccupiedRanges};
 use crate::allocator;
 use crate::certificates;
 use crate::ids::{ClusterId, NetworkId, NodeId};
 use crate::level;
 use crate::model::{Availability, Cluster, Description, GatewaySettings, JoinTokens, Meta, Role};
-use crate::model::{Secret, Settings, Subnet};
+use crate::model::{SecretString, Settings, Subnet};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::time::Duration;
@@ -23,7 +24,7 @@ const TRUSTED_MAX: usize = 256;
 
 /// The input from which a cluster is created. All secrets and `id_seed` are random.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Init {
+pub struct ClusterInit {
     /// The cluster's display name.
     pub name: String,
     /// The seed of all ids.
@@ -31,7 +32,7 @@ pub struct Init {
     /// The root certificate.
     pub ca_cert_pem: String,
     /// The key of the root certificate.
-    pub ca_key_pem: Secret,
+    pub ca_key_pem: SecretString,
     /// The join tokens.
     pub tokens: JoinTokens,
     /// The cluster's settings, usually the defaults.
@@ -48,7 +49,7 @@ pub struct Init {
 
 /// The ids of a cluster with this seed and of its bootstrap node. They are computed before the cluster exists because
 /// its certificates need them. The bootstrap node's Raft member ID is [`RaftId::FIRST`](crate::RaftId::FIRST).
-pub fn first_ids(id_seed: u64) -> (ClusterId, NodeId) {
+pub fn bootstrap_ids(id_seed: u64) -> (ClusterId, NodeId) {
     (ClusterId::mint(id_seed, 0), NodeId::mint(id_seed, 1))
 }
 
@@ -56,14 +57,14 @@ pub fn first_ids(id_seed: u64) -> (ClusterId, NodeId) {
 ///
 /// # Errors
 /// If the state is not empty, or a setting or address is invalid.
-pub fn init(state: &State, init: &Init, now: Timestamp) -> Admitted {
+pub fn init(state: &State, init: &ClusterInit, now: Timestamp) -> AdmissionResult {
     if state.cluster().is_some() {
         return Err(Rejection::FailedPrecondition(
             "this machine is already part of a cluster; run `rswarm leave --force` first".into(),
         ));
     }
     check_settings(&init.settings)?;
-    let (id, bootstrap_node) = first_ids(init.id_seed);
+    let (id, bootstrap_node) = bootstrap_ids(init.id_seed);
     let default_network = NetworkId::mint(init.id_seed, 2);
     let meta = Meta { number: 0, version: 0, created_at: now, updated_at: now };
     let cluster = Cluster {
@@ -77,10 +78,10 @@ pub fn init(state: &State, init: &Init, now: Timestamp) -> Admitted {
         settings: init.settings.clone(),
         default_network,
         epoch: 1,
-        level: level::of(&init.description).min(level::LATEST),
+        level: level::reported_by_node(&init.description).min(level::LATEST),
         rotation: None,
     };
-    let join = Join {
+    let join = JoinRequest {
         secret: init.tokens.manager.clone(),
         hostname: init.hostname.clone(),
         addr: init.addr.clone(),
@@ -101,9 +102,9 @@ pub fn init(state: &State, init: &Init, now: Timestamp) -> Admitted {
 }
 
 /// The subnet of the default network, which avoids the bootstrap node's address and routes.
-fn default_network_subnet(init: &Init) -> Result<Subnet, Rejection> {
-    let taken = Vec::from_iter(allocator::host(&init.addr));
-    let occupied = Occupied { taken, routes: init.description.routes.clone() };
+fn default_network_subnet(init: &ClusterInit) -> Result<Subnet, Rejection> {
+    let taken = Vec::from_iter(allocator::host_subnet(&init.addr));
+    let occupied = OccupiedRanges { taken, routes: init.description.routes.clone() };
     if init.settings.address_pools != address_pools::default_pools() {
         check_routes(&init.settings, &occupied.routes)?;
     }
@@ -128,8 +129,8 @@ fn check_routes(settings: &Settings, routes: &[Subnet]) -> Result<(), Rejection>
     }
 }
 
-pub(super) fn rotate_token(state: &State, role: Role, secret: &Secret) -> Admitted {
-    let cluster = state.cluster().ok_or_else(no_cluster)?;
+pub(super) fn rotate_token(state: &State, role: Role, secret: &SecretString) -> AdmissionResult {
+    let cluster = state.cluster().ok_or_else(no_cluster_error)?;
     if secret.0.len() < 16 {
         return validate::invalid("a join secret must be at least 16 characters long");
     }
@@ -149,18 +150,18 @@ pub(super) fn update_settings(
     version: Option<u64>,
     settings: &Settings,
     now: Timestamp,
-) -> Admitted {
-    let cluster = state.cluster().ok_or_else(no_cluster)?;
+) -> AdmissionResult {
+    let cluster = state.cluster().ok_or_else(no_cluster_error)?;
     if version.is_some_and(|version| version != cluster.meta.version) {
         return Err(out_of_sequence("cluster", &cluster.name));
     }
     check_settings(settings)?;
-    if settings.rebalance_since.is_some() && state.level() < level::REBALANCE {
+    if settings.rebalance_since.is_some() && state.feature_level() < level::REBALANCE {
         return Err(Rejection::FailedPrecondition(
             "rebalancing requires all managers to run this version; upgrade the others first".into(),
         ));
     }
-    if settings.http_labels && state.level() < level::HTTP_ROUTES {
+    if settings.http_labels && state.feature_level() < level::HTTP_ROUTES {
         return Err(Rejection::FailedPrecondition(
             "routing by labels requires all managers to run this version; upgrade the others first".into(),
         ));
@@ -168,7 +169,7 @@ pub(super) fn update_settings(
     if let Some(acme) = settings.acme.as_ref().filter(|acme| cluster.settings.acme.as_ref() != Some(*acme)) {
         certificates::check(state, acme)?;
     }
-    if settings.gateways != GatewaySettings::default() && state.level() < level::HTTP_ROUTES {
+    if settings.gateways != GatewaySettings::default() && state.feature_level() < level::HTTP_ROUTES {
         return Err(Rejection::FailedPrecondition(
             "gateway settings require all managers to run this version; upgrade the others first".into(),
         ));
@@ -180,7 +181,7 @@ pub(super) fn update_settings(
     let mut changes = vec![Change::SetSettings { version: cluster.meta.version, settings: settings.clone() }];
     changes.extend(certificates::follow_settings(state, &cluster.settings, settings));
     if settings.address_pools != cluster.settings.address_pools {
-        check_routes(settings, &Occupied::of(state).routes)?;
+        check_routes(settings, &OccupiedRanges::from_state(state).routes)?;
         changes.extend(network::follow_pools(state, settings, now)?);
     }
     Ok((changes, RequestResult::Done))
@@ -208,7 +209,7 @@ fn check_settings(settings: &Settings) -> Result<(), Rejection> {
             "address pool {pool} contains reserved addresses; choose a private range such as 10.64.0.0/16"
         ));
     }
-    let small = settings.address_pools.iter().find(|pool| pool.prefix() > prefix);
+    let small = settings.address_pools.iter().find(|pool| pool.prefix_len() > prefix);
     if !(8..=29).contains(&prefix) || small.is_some() {
         return validate::invalid(format!(
             "address pool {} cannot be split into /{prefix} subnets; use a mask length between the pool's prefix and 29",

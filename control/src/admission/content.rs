@@ -1,13 +1,13 @@
 //! Requests about secrets, configs and credentials.
 
-use super::{Admitted, Rejection, RequestResult, http, out_of_sequence, pending, service, validate};
+use super::{AdmissionResult, Rejection, RequestResult, http, out_of_sequence, pending, service, validate};
 use crate::ids::{ContentId, PayloadId};
 use crate::lookup::find_content;
 use crate::model::{
-    Content, ContentFile, ContentKind, ContentSpec, ContentVersion, HttpReference, Labels, Meta, Opaque,
-    Payload, ServiceSpec,
+    Content, ContentFile, ContentKind, ContentSpec, ContentVersion, HttpReference, Labels, Meta, Payload,
+    RedactedBytes, ServiceSpec,
 };
-use crate::spelling::shown;
+use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State, UNREFERENCED_PAYLOAD_TTL};
 use crate::support;
 use crate::time::Timestamp;
@@ -20,16 +20,16 @@ const NAME_CHARS_MAX: usize = 64;
 const HOST_CHARS_MAX: usize = 260;
 
 /// Adds a payload, unless an identical one already exists.
-pub(super) fn add_payload(state: &State, bytes: &Opaque, now: Timestamp) -> Admitted {
-    support::keeps_contents(state)?;
-    let max = ContentKind::Config.bytes_max();
+pub(super) fn add_payload(state: &State, bytes: &RedactedBytes, now: Timestamp) -> AdmissionResult {
+    support::check_secrets_and_configs(state)?;
+    let max = ContentKind::Config.max_bytes();
     if bytes.0.len() > max {
         return validate::invalid(format!("the data is too large: {} bytes (maximum {max})", bytes.0.len()));
     }
     // The client has yet to reference the payload, so do not reuse one that is about to be garbage-collected.
     let is_retained = |existing: &Payload| {
         existing.added_at.after(UNREFERENCED_PAYLOAD_TTL / 2) > now
-            || state.contents().any(|content| content.current().1.payload == existing.id)
+            || state.contents().any(|content| content.current_version().1.payload == existing.id)
     };
     if let Some(existing) =
         state.payloads().find(|existing| existing.bytes == *bytes && is_retained(existing))
@@ -42,12 +42,12 @@ pub(super) fn add_payload(state: &State, bytes: &Opaque, now: Timestamp) -> Admi
     Ok((vec![Change::AddPayload(Box::new(payload))], RequestResult::Payload(id)))
 }
 
-pub(super) fn create(state: &State, spec: &ContentSpec, now: Timestamp) -> Admitted {
-    support::keeps_contents(state)?;
+pub(super) fn create(state: &State, spec: &ContentSpec, now: Timestamp) -> AdmissionResult {
+    support::check_secrets_and_configs(state)?;
     let ContentSpec { kind, name, labels, template, payload } = spec;
     check_name(*kind, name)?;
     validate::labels(labels.keys())?;
-    if let Some(other) = state.content_named(*kind, name) {
+    if let Some(other) = state.content_by_name(*kind, name) {
         return Err(Rejection::AlreadyExists(format!("a {kind} named {name} already exists ({})", other.id)));
     }
     let size = check_payload(state, *kind, name, *payload)?;
@@ -68,7 +68,7 @@ pub(super) fn create(state: &State, spec: &ContentSpec, now: Timestamp) -> Admit
 }
 
 /// Updates the labels, the data or both. New data updates every service that uses the object, except those that
-/// [keep their versions](keeps_versions).
+/// [keep their versions](pins_content_versions).
 pub(super) fn update(
     state: &State,
     kind: ContentKind,
@@ -76,14 +76,14 @@ pub(super) fn update(
     version: Option<u64>,
     labels: Option<&Labels>,
     payload: Option<PayloadId>,
-) -> Admitted {
+) -> AdmissionResult {
     let content = find_content(state, kind, text)?;
     if version.is_some_and(|version| version != content.meta.version) {
         return Err(out_of_sequence(kind.word(), &content.name));
     }
     let labels = labels.unwrap_or(&content.labels);
     validate::labels(labels.keys())?;
-    let (number, current) = content.current();
+    let (number, current) = content.current_version();
     // The same bytes can have been added twice.
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
     let payload = payload.filter(|payload| bytes(*payload) != bytes(current.payload));
@@ -100,10 +100,10 @@ pub(super) fn update(
     let (id, version, labels) = (content.id, content.meta.version, labels.clone());
     let mut changes = vec![Change::UpdateContent { content: id, version, labels, payload }];
     if let Some(payload) = payload {
-        for user in state.services().filter(|user| !keeps_versions(&user.spec)) {
+        for user in state.services().filter(|user| !pins_content_versions(&user.spec)) {
             let mut spec = user.spec.clone();
             if set_version(&mut spec, id, number + 1, payload) {
-                changes.extend(service::change(state, user, spec)?.0);
+                changes.extend(service::update_spec(state, user, spec)?.0);
             }
             if let Some(mut next) = user.pending.as_deref().cloned()
                 && set_version(&mut next.spec, id, number + 1, payload)
@@ -117,14 +117,14 @@ pub(super) fn update(
 
 /// Whether a service keeps the versions that it was created with. A new spec would rerun a job, and would replace a
 /// standalone container.
-fn keeps_versions(spec: &ServiceSpec) -> bool {
+fn pins_content_versions(spec: &ServiceSpec) -> bool {
     let is_standalone = spec.task.containers.iter().any(|container| container.options.standalone);
     spec.mode.is_job() || is_standalone
 }
 
-pub(super) fn remove(state: &State, kind: ContentKind, text: &str) -> Admitted {
+pub(super) fn remove(state: &State, kind: ContentKind, text: &str) -> AdmissionResult {
     let content = find_content(state, kind, text)?;
-    if let Some(user) = state.content_user(content.id) {
+    if let Some(user) = state.service_using_content(content.id) {
         return Err(Rejection::FailedPrecondition(format!(
             "{kind} {} is in use by service {user}; remove it from that service first",
             content.name
@@ -142,18 +142,18 @@ pub(super) fn remove(state: &State, kind: ContentKind, text: &str) -> Admitted {
 }
 
 /// Resolves the ids, versions and payloads of the secrets and configs in a service's containers.
-pub(super) fn complete_files(state: &State, spec: &mut ServiceSpec) -> Result<(), Rejection> {
-    if spec.task.payloads().next().is_none() {
+pub(super) fn resolve_files(state: &State, spec: &mut ServiceSpec) -> Result<(), Rejection> {
+    if spec.task.payload_ids().next().is_none() {
         return Ok(());
     }
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
-    for (kind, file) in containers.iter_mut().flat_map(|container| container.options.files_mut()) {
-        complete_file(state, kind, file)?;
+    for (kind, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
+        resolve_file(state, kind, file)?;
     }
     Ok(())
 }
 
-fn complete_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Result<(), Rejection> {
+fn resolve_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Result<(), Rejection> {
     let existing = state.content(file.content).filter(|content| content.kind == kind).cloned();
     let has_version = existing.as_ref().is_some_and(|content| content.versions.contains_key(&file.version));
     // An earlier spec may reference a version that nothing else retains, or a secret or config that was removed.
@@ -165,7 +165,7 @@ fn complete_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Re
         None if file.name.is_empty() => find_content(state, kind, &file.content.to_string())?,
         None => find_content(state, kind, &file.name)?,
     };
-    let (current, _) = content.current();
+    let (current, _) = content.current_version();
     let number = if file.version == 0 { current } else { file.version };
     let version = content.versions.get(&number).ok_or_else(|| {
         let retained: Vec<String> = content.versions.keys().map(ToString::to_string).collect();
@@ -182,11 +182,11 @@ fn complete_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Re
 
 /// Sets the version of all files that reference `id`. Returns whether there are any.
 fn set_version(spec: &mut ServiceSpec, id: ContentId, version: u64, payload: PayloadId) -> bool {
-    if !spec.uses(id) {
+    if !spec.uses_content(id) {
         return false;
     }
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
-    for (_, file) in containers.iter_mut().flat_map(|container| container.options.files_mut()) {
+    for (_, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
         if file.content == id {
             (file.version, file.payload) = (version, payload);
         }
@@ -201,7 +201,7 @@ fn check_name(kind: ContentKind, name: &str) -> Result<(), Rejection> {
         if !name.is_empty() && name.len() <= HOST_CHARS_MAX && name.chars().all(host) {
             return Ok(());
         }
-        let name = shown(name);
+        let name = sanitize_for_display(name);
         return validate::invalid(format!("invalid registry `{name}`: expected HOST or HOST:PORT"));
     }
     let edge = |c: char| c.is_ascii_alphanumeric();
@@ -212,7 +212,7 @@ fn check_name(kind: ContentKind, name: &str) -> Result<(), Rejection> {
     validate::invalid(format!(
         "invalid {kind} name `{}`: use 1 to {NAME_CHARS_MAX} letters, digits, dots, dashes and \
         underscores, beginning and ending with a letter or digit",
-        shown(name)
+        sanitize_for_display(name)
     ))
 }
 
@@ -221,7 +221,7 @@ fn check_payload(state: &State, kind: ContentKind, name: &str, payload: PayloadI
     let existing = state.payload(payload).ok_or_else(|| {
         Rejection::Conflict(format!("the uploaded data of {kind} {name} has expired; upload it again"))
     })?;
-    let (size, max) = (existing.bytes.0.len(), kind.bytes_max());
+    let (size, max) = (existing.bytes.0.len(), kind.max_bytes());
     if size == 0 {
         return validate::invalid(format!("{kind} {name}: the data is empty"));
     }

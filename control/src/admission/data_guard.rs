@@ -6,8 +6,8 @@ use crate::level;
 use crate::model::{Mount, NodeStatus, Service, Volume, VolumeKind, VolumeOrigin, VolumeScope};
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
-use crate::volume_use::{Index, Use, VolumeSlot, contradiction, is_standalone, list};
-use crate::volumes::{moves, needed_on};
+use crate::volume_use::{VolumeIndex, VolumeSlot, VolumeUse, colocation_conflict, is_standalone, list};
+use crate::volumes::{moves, volumes_needed_on};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What happens when a request would separate services from their data.
@@ -29,7 +29,7 @@ pub(super) fn check(
     policy: DataPolicy,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
-    if state.level() < level::VOLUME_OBJECTS {
+    if state.feature_level() < level::VOLUME_OBJECTS {
         return Ok(Vec::new());
     }
     let (mut services, mut more) = (BTreeSet::new(), Vec::new());
@@ -50,7 +50,7 @@ pub(super) fn check(
         }
     }
     if !services.is_empty() {
-        let mut transaction = Transaction::new(state.clone(), state.index() + 1, now);
+        let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
         let applied = changes.iter().try_for_each(|change| transaction.apply(change));
         applied.map_err(|stale| Rejection::Conflict(stale.to_string()))?;
         more.extend(check_services(state, &transaction.state, &services, policy)?);
@@ -60,7 +60,7 @@ pub(super) fn check(
 
 fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<Vec<Change>, Rejection> {
     let host = state.node(id).map_or("", |node| node.hostname.as_str());
-    let needed = needed_on(state, id);
+    let needed = volumes_needed_on(state, id);
     if let Some((first, _)) = needed.first().filter(|_| policy == DataPolicy::Protect) {
         let data =
             needed.iter().map(|(volume, services)| format!("{} ({})", volume.describe(), list(services)));
@@ -74,13 +74,13 @@ fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<V
             list(data)
         )));
     }
-    let index = Index::new(state);
+    let index = VolumeIndex::new(state);
     let here = state.cluster_volumes().filter(|volume| volume.single_home() == Some(id));
     let changes = here.map(|volume| {
         let (volume, mut users) = (Volume::clone(volume), index.users(&volume.name).peekable());
         let is_used = users.peek().is_some();
         let is_needed = needed.iter().any(|(needed, _)| needed.name == volume.name);
-        let fails_over = is_used && users.all(|(unit, used)| !used.writes || unit.fails_over());
+        let fails_over = is_used && users.all(|(unit, used)| !used.is_writable || unit.fails_over());
         let notice = match is_needed || is_used && volume.kind == VolumeKind::Named {
             true if crate::model::Upload::is_volume(&volume.name) => {
                 format!("was abandoned with node {host}, and its services start with only the uploaded files")
@@ -90,10 +90,10 @@ fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<V
         };
         match policy {
             _ if policy == DataPolicy::Abandon || policy == DataPolicy::Protect && fails_over => {
-                Volume { notice, ..volume.abandoned(state) }.change(true)
+                Volume { notice, ..volume.into_abandoned(state) }.into_change(true)
             }
-            _ if !is_used && !volume.kind.is_managed() => volume.removal(),
-            _ => volume.lost(state).change(false),
+            _ if !is_used && !volume.kind.is_managed() => volume.removal_change(),
+            _ => volume.into_lost(state).into_change(false),
         }
     });
     Ok(changes.collect())
@@ -108,11 +108,11 @@ fn check_services(
     for service in services.iter().filter_map(|id| after.service(*id)) {
         check_drivers(before, service)?;
     }
-    let (earlier, index) = (Index::new(before), Index::new(after));
+    let (earlier, index) = (VolumeIndex::new(before), VolumeIndex::new(after));
     let (mut checked, mut abandoned) = (BTreeSet::new(), BTreeMap::new());
-    for unit in index.units.iter().filter(|unit| services.contains(&unit.service.id) && unit.is_active()) {
-        let former = earlier.units.iter().find(|it| (it.service.id, it.slot) == (unit.service.id, unit.slot));
-        for used in unit.uses.iter().filter(|used| used.member) {
+    for unit in index.slots.iter().filter(|unit| services.contains(&unit.service.id) && unit.is_active()) {
+        let former = earlier.slots.iter().find(|it| (it.service.id, it.slot) == (unit.service.id, unit.slot));
+        for used in unit.volume_uses.iter().filter(|used| used.in_placement_group) {
             // `service create` may reuse a name on another node, which only causes a warning.
             let is_lenient = former.is_none() && unit.service.declaration.is_none();
             let split = split(after, &index, used);
@@ -126,14 +126,15 @@ fn check_services(
                     )));
                 }
             }
-            let stranded =
-                stranded(after, unit, former, used, policy).filter(|_| split.is_none() || former.is_some());
+            let stranded = find_stranded_volume(after, unit, former, used, policy)
+                .filter(|_| split.is_none() || former.is_some());
             if let Some((volume, message)) = stranded {
                 if policy != DataPolicy::Abandon {
                     return Err(Rejection::FailedPrecondition(message));
                 }
                 if volume.scope == VolumeScope::Single {
-                    abandoned.insert(&used.name, Volume::clone(volume).abandoned(after).change(true));
+                    abandoned
+                        .insert(&used.name, Volume::clone(volume).into_abandoned(after).into_change(true));
                 }
             }
         }
@@ -142,32 +143,32 @@ fn check_services(
 }
 
 /// Why the services that share a volume cannot run together.
-fn split(state: &State, index: &Index, used: &Use) -> Option<String> {
+fn split(state: &State, index: &VolumeIndex, used: &VolumeUse) -> Option<String> {
     let is_shared = |name: &str| {
-        index.users(name).any(|(_, it)| it.writes) && !index.users(name).any(|(_, it)| it.per_node)
+        index.users(name).any(|(_, it)| it.is_writable) && !index.users(name).any(|(_, it)| it.per_node)
     };
-    let links = |other: &Use| {
+    let links = |other: &VolumeUse| {
         other.kind != VolumeKind::HostPath && is_shared(&other.name) && !is_per_node(state, other)
     };
-    let (mut units, _) = is_shared(&used.name).then(|| index.group_by(&used.name, links))?;
+    let (mut units, _) = is_shared(&used.name).then(|| index.placement_group_by(&used.name, links))?;
     units.retain(|unit| !is_standalone(&unit.service));
-    contradiction(state, &units)
+    colocation_conflict(state, &units)
 }
 
-fn is_per_node(state: &State, used: &Use) -> bool {
+fn is_per_node(state: &State, used: &VolumeUse) -> bool {
     state.volume(&used.name).is_some_and(|volume| volume.scope == VolumeScope::Node)
 }
 
 /// The volume that a slot's new constraints would leave behind, with the message for the user.
-fn stranded<'a>(
+fn find_stranded_volume<'a>(
     state: &'a State,
     unit: &VolumeSlot,
     former: Option<&VolumeSlot>,
-    used: &Use,
+    used: &VolumeUse,
     policy: DataPolicy,
 ) -> Option<(&'a Volume, String)> {
     let volume =
-        state.volume(&used.name).filter(|volume| used.writes && volume.scope != VolumeScope::Shared)?;
+        state.volume(&used.name).filter(|volume| used.is_writable && volume.scope != VolumeScope::Shared)?;
     let home = match volume.scope {
         VolumeScope::Single => {
             volume.home.filter(|_| volume.kind.is_managed() || volume.origin == VolumeOrigin::Stored)
@@ -175,10 +176,10 @@ fn stranded<'a>(
         _ => former?.tasks.iter().rev().find(|task| crate::volume_use::has_run(task))?.node,
     };
     let home = state.node(home?)?;
-    let is_new = former.is_none_or(|former| former.allows(home));
+    let is_new = former.is_none_or(|former| former.allows_node(home));
     let is_manually_created =
         state.reported_copies(home.id).iter().any(|copy| copy.name == used.name && copy.has_options);
-    if unit.allows(home)
+    if unit.allows_node(home)
         || !is_new
         || unit.fails_over()
         || is_standalone(&unit.service)
@@ -188,7 +189,7 @@ fn stranded<'a>(
     }
     // By default, the task waits until its node is back and the volume can move.
     let is_given_up = policy == DataPolicy::Abandon && home.status.is_lost();
-    let why = moves::obstacle(state, volume).or_else(|| is_given_up.then(String::new))?;
+    let why = moves::immovable_reason(state, volume).or_else(|| is_given_up.then(String::new))?;
     let name = &unit.service.spec.name;
     let flag = match former.is_some() || unit.service.declaration.is_some() {
         true => "--abandon-data".to_owned(),

@@ -26,12 +26,12 @@ pub fn generate_name(random: u64) -> String {
 /// explicit `any`, and one that applies them before it treats `any` as omitted, as Docker does.
 pub fn apply_job_defaults(spec: &mut ServiceSpec) {
     if spec.mode.is_job() {
-        allow_completion(&mut Arc::make_mut(&mut spec.task).restart);
+        downgrade_to_on_failure(&mut Arc::make_mut(&mut spec.task).restart);
     }
 }
 
 /// Changes a policy that would restart a successful task to `on-failure`. Returns whether it was changed.
-pub fn allow_completion(policy: &mut RestartPolicy) -> bool {
+pub fn downgrade_to_on_failure(policy: &mut RestartPolicy) -> bool {
     let restarts_after_success = policy.condition == RestartCondition::Any;
     if restarts_after_success {
         policy.condition = RestartCondition::OnFailure;

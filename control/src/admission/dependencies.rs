@@ -2,12 +2,12 @@
 //! others still reference it.
 
 use super::{DeclaredService, DeclaredSet, Rejection, validate};
-use crate::model::{Dependencies, ServiceSpec, cycle_through, dependency_order};
+use crate::model::{Dependencies, ServiceSpec, dependency_order, find_cycle_through};
 use crate::state::State;
 use std::collections::BTreeMap;
 
 /// The name of the field in a set.
-const FIELD: &str = "depends-on";
+const FIELD_NAME: &str = "depends-on";
 
 /// Checks the dependencies that a spec adds to those of `before`, the spec that it replaces.
 pub(super) fn check(
@@ -22,17 +22,17 @@ pub(super) fn check(
         if **name == spec.name {
             return validate::invalid(format!("service {name} cannot depend on itself"));
         }
-        if state.service_named(name).is_none() {
-            return Err(missing(name, &spec.name));
+        if state.service_by_name(name).is_none() {
+            return Err(missing_dependency_error(name, &spec.name));
         }
     }
     let of = |name: &str| match name == spec.name {
         true => Some(&spec.depends_on),
-        false => state.service_named(name).map(|service| &service.spec.depends_on),
+        false => state.service_by_name(name).map(|service| &service.spec.depends_on),
     };
     // A new service can be on a cycle only if another one still references it.
     let is_named = || state.services().any(|other| other.spec.depends_on.contains_key(&spec.name));
-    let cycle = if added.is_empty() || !is_named() { None } else { cycle_through(&spec.name, of) };
+    let cycle = if added.is_empty() || !is_named() { None } else { find_cycle_through(&spec.name, of) };
     cycle.map_or(Ok(()), reject_cycle)
 }
 
@@ -40,19 +40,19 @@ pub(super) fn check(
 /// exist.
 pub(super) fn check_set(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
     let applies = |service: &&DeclaredService| {
-        service.fields.contains(FIELD) || state.service_named(&service.spec.name).is_none()
+        service.fields.contains(FIELD_NAME) || state.service_by_name(&service.spec.name).is_none()
     };
     let declared = set.services.iter().filter(applies);
     let declared: BTreeMap<&str, &Dependencies> =
         declared.map(|service| (service.spec.name.as_str(), &service.spec.depends_on)).collect();
-    let exists = |name: &str| declared.contains_key(name) || state.service_named(name).is_some();
-    for (name, dependencies) in declared.iter().filter(|(name, _)| state.service_named(name).is_none()) {
+    let exists = |name: &str| declared.contains_key(name) || state.service_by_name(name).is_some();
+    for (name, dependencies) in declared.iter().filter(|(name, _)| state.service_by_name(name).is_none()) {
         if let Some(dependency) = dependencies.keys().find(|dependency| !exists(dependency)) {
-            return Err(missing(dependency, name));
+            return Err(missing_dependency_error(dependency, name));
         }
     }
     let of = |name: &str| {
-        let existing = || state.service_named(name).map(|service| &service.spec.depends_on);
+        let existing = || state.service_by_name(name).map(|service| &service.spec.depends_on);
         declared.get(name).copied().or_else(existing)
     };
     let mut all: BTreeMap<&str, &Dependencies> =
@@ -62,11 +62,11 @@ pub(super) fn check_set(state: &State, set: &DeclaredSet) -> Result<(), Rejectio
     let cycle = cyclic
         .into_iter()
         .filter(|name| declared.contains_key(name))
-        .find_map(|name| cycle_through(name, of));
+        .find_map(|name| find_cycle_through(name, of));
     cycle.map_or(Ok(()), reject_cycle)
 }
 
-fn missing(name: &str, dependent: &str) -> Rejection {
+fn missing_dependency_error(name: &str, dependent: &str) -> Rejection {
     Rejection::NotFound(format!("no such service: {name}, on which {dependent} depends"))
 }
 

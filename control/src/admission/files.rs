@@ -3,7 +3,7 @@
 use super::Rejection;
 use super::validate::{invalid, is_path};
 use crate::model::{ContainerSpec, ContentFile, ContentKind, OnChange, signal_number};
-use crate::spelling::shown;
+use crate::spelling::sanitize_for_display;
 use std::collections::BTreeSet;
 
 /// Maximum number of files of one kind in a container.
@@ -19,7 +19,7 @@ pub(super) fn check(spec: &ContainerSpec) -> Result<(), Rejection> {
     }
     let mut taken: BTreeSet<String> =
         spec.mounts.iter().map(|mount| normalize_path(mount.target())).collect();
-    for (kind, file) in spec.options.files() {
+    for (kind, file) in spec.options.content_files() {
         check_file(kind, file)?;
         let path = file.path(kind);
         if !taken.insert(normalize_path(&path)) {
@@ -35,7 +35,7 @@ fn check_file(kind: ContentKind, file: &ContentFile) -> Result<(), Rejection> {
     if !is_path(&path) || !names_a_file {
         return invalid(format!(
             "{kind} {name}: invalid target `{}`; use a file name, or an absolute file path without `..`",
-            shown(&file.target)
+            sanitize_for_display(&file.target)
         ));
     }
     if file.mode > MODE_MAX {
@@ -44,7 +44,7 @@ fn check_file(kind: ContentKind, file: &ContentFile) -> Result<(), Rejection> {
     match &file.on_change {
         OnChange::Signal(signal) if signal_number(signal).is_none() => invalid(format!(
             "{kind} {name}: invalid signal `{}`; use a form such as SIGHUP, HUP or 1",
-            shown(signal)
+            sanitize_for_display(signal)
         )),
         OnChange::Signal(_) | OnChange::Restart | OnChange::Nothing => Ok(()),
     }
@@ -62,7 +62,7 @@ mod tests {
 
     fn file(name: &str, target: &str) -> ContentFile {
         let (name, target) = (name.to_owned(), target.to_owned());
-        ContentFile { name, target, mode: ContentFile::MODE, ..ContentFile::default() }
+        ContentFile { name, target, mode: ContentFile::DEFAULT_MODE, ..ContentFile::default() }
     }
 
     fn message(change: impl FnOnce(&mut ContainerSpec)) -> String {

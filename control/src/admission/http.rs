@@ -42,7 +42,7 @@ pub(super) fn check(
     let others = state.services().filter(|other| other.spec.name != spec.name);
     let holders = others.filter_map(|other| {
         let held = exclusive_routes(settings, &other.spec);
-        let route = taken.iter().find(|route| held.iter().any(|held| held.collides(route)))?;
+        let route = taken.iter().find(|route| held.iter().any(|held| held.conflicts_with(route)))?;
         Some((other, route))
     });
     match holders.min_by_key(|(holder, _)| holder.meta.number) {
@@ -85,8 +85,8 @@ pub(super) fn check_settings(state: &State, settings: &Settings, before: &Settin
     check_label_settings(new)?;
     // A default middleware that cannot be used would block every router.
     let former = before.http.labels.as_ref().map(|it| &it.default_middlewares[..]).unwrap_or_default();
-    let all: Vec<_> = state.services().map(|service| http::labels_of(settings, &service.spec)).collect();
-    let shared = labels::shared(&all);
+    let all: Vec<_> = state.services().map(|service| http::exposed_labels(settings, &service.spec)).collect();
+    let shared = labels::shared_middlewares(&all);
     let mut added = new.default_middlewares.iter().filter(|name| !former.contains(name));
     match added.find_map(|name| labels::check_middleware(name, &shared)) {
         Some(reason) => invalid(format!("default {reason}; deploy the service that defines it first")),
@@ -120,8 +120,9 @@ fn check_label_settings(settings: &LabelSettings) -> Result<(), Rejection> {
 /// The routes that no other service may claim. Among Traefik routers, only those that release b9d63a4a served are
 /// exclusive, so that deployments valid in that release stay valid. `status` reports conflicts between the others.
 fn exclusive_routes(settings: &Settings, spec: &ServiceSpec) -> Vec<Route> {
-    let mut routes: Vec<Route> = spec.endpoint.http.iter().filter_map(|route| route.route().ok()).collect();
-    if !http::labels_of(settings, spec).is_empty() {
+    let mut routes: Vec<Route> =
+        spec.endpoint.http.iter().filter_map(|route| route.to_gateway_route().ok()).collect();
+    if !http::exposed_labels(settings, spec).is_empty() {
         let labeled = labels::read(&spec.labels, &Context::default(), &Definitions::new()).routes;
         routes
             .extend(labeled.into_iter().filter(|route| route.router.as_ref().is_some_and(|it| !it.is_held)));
@@ -141,14 +142,14 @@ fn validate_routes(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
                 "http: a route can have at most {OPTIONS_MAX} options of up to {OPTION_BYTES_MAX} bytes each"
             ));
         }
-        if let Err(why) = route.route() {
+        if let Err(why) = route.to_gateway_route() {
             return invalid(format!("http: {why}"));
         }
         if route.port == 0 {
             return invalid("http: invalid port 0");
         }
-        if !seen.insert(route.place()) {
-            return invalid(format!("http: duplicate route {}", route.place()));
+        if !seen.insert(route.host_and_path()) {
+            return invalid(format!("http: duplicate route {}", route.host_and_path()));
         }
     }
     for reference in spec.http_references() {
@@ -162,7 +163,7 @@ fn validate_routes(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
             state,
             kind,
             &name,
-            state.content_named(kind, &name).ok_or_else(missing)?.current().1.payload,
+            state.content_by_name(kind, &name).ok_or_else(missing)?.current_version().1.payload,
         )?;
     }
     Ok(())

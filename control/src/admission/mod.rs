@@ -34,35 +34,36 @@ pub use crate::lookup::{
 };
 pub use crate::model::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec};
 pub use crate::rejection::Rejection;
-pub(crate) use crate::rejection::no_cluster;
+pub(crate) use crate::rejection::no_cluster_error;
 pub use crate::state::RequestResult;
 pub use crate::support::has_level;
 pub use attachment::NetworkRef;
-pub use cluster::{Init, first_ids, init};
+pub use cluster::{ClusterInit, bootstrap_ids, init};
 pub use data_guard::DataPolicy;
-pub use defaults::{allow_completion, apply_job_defaults, generate_name};
-pub use node::{Join, NodeUpdate, Session};
+pub use defaults::{apply_job_defaults, downgrade_to_on_failure, generate_name};
+pub use node::{JoinRequest, NodeUpdate, SessionRequest};
 pub use offline::EmptyCluster;
-pub(crate) use pending::activate;
+pub(crate) use pending::activate_pending_spec;
 pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes, log_options};
-pub use restore::{BootstrapNode, RESTORE_OFFSET, Restored, restore, restore_number_offset};
+pub use restore::{BootstrapNode, RESTORE_INDEX_OFFSET, RestoredCluster, restore, restore_number_offset};
 pub use uploads::introduced as introduced_uploads;
 pub use volume::VolumeAction;
 
 pub use set::{
-    Done, Outcome, Owned, field_names, find_release, limit_created_paths, outcomes, owners, set_warnings,
+    Done, ObjectOutcome, OwnedObjects, field_names, find_release, limit_created_paths, object_outcomes,
+    objects_by_owner, set_warnings,
 };
 
 use crate::ids::{NodeId, PayloadId, RaftId};
 use crate::level;
-use crate::model::{ContentKind, Labels, Opaque, Role, Secret, ServiceSpec, Settings, Subnet};
+use crate::model::{ContentKind, Labels, RedactedBytes, Role, SecretString, ServiceSpec, Settings, Subnet};
 use crate::rebalance;
 use crate::root_ca::{self, NextRoot};
 use crate::state::{Change, RequestId, State};
 use crate::time::Timestamp;
 use std::time::Duration;
 
-type Admitted = Result<(Vec<Change>, RequestResult), Rejection>;
+type AdmissionResult = Result<(Vec<Change>, RequestResult), Rejection>;
 
 /// A request to the cluster. Objects are identified by id, id prefix or name. A `version` is the one that the change
 /// is based on; `None` overwrites any version.
@@ -111,7 +112,7 @@ pub enum Request {
     /// Remove a network that nothing uses.
     RemoveNetwork { network: String },
     /// Add a payload that a secret, config or credential can reference.
-    AddPayload(Opaque),
+    AddPayload(RedactedBytes),
     /// Create a secret, config or credential.
     CreateContent(ContentSpec),
     /// Update a secret, config or credential; `None` keeps its labels or its data. A new payload, which must have been
@@ -130,7 +131,7 @@ pub enum Request {
     /// Remove a node from the cluster, with `force` even if it is still running.
     RemoveNode { node: String, force: bool },
     /// Replace the join token that gives a role. The secret is random.
-    RotateToken { role: Role, secret: Secret },
+    RotateToken { role: Role, secret: SecretString },
     /// Replace the root certificate.
     RotateRoot(NextRoot),
     /// Finish a root rotation without waiting for nodes that have not moved to the next root.
@@ -140,9 +141,9 @@ pub enum Request {
     /// Change the cluster's settings.
     UpdateSettings { version: Option<u64>, settings: Settings },
     /// Join a machine to the cluster as a node.
-    Join(Join),
+    Join(JoinRequest),
     /// Open a session for a node's daemon.
-    OpenSession(Session),
+    OpenSession(SessionRequest),
     /// Assign a new Raft member ID to a manager that has none, or has lost its log.
     Reseat { node: NodeId, lost: Option<RaftId> },
     /// Let a node leave the cluster, with `force` even if it is a manager.
@@ -151,8 +152,8 @@ pub enum Request {
 
 /// Validates a request and returns its changes. They are proposed together; if they turn out to be stale, the caller
 /// retries.
-pub fn admit(state: &State, request: &Request, now: Timestamp) -> Admitted {
-    let (mut changes, response) = decide(state, request, request.data_policy(), now)?;
+pub fn admit(state: &State, request: &Request, now: Timestamp) -> AdmissionResult {
+    let (mut changes, response) = dispatch_request(state, request, request.data_policy(), now)?;
     let for_data = data_guard::check(state, &changes, request.data_policy(), now)?;
     changes.extend(for_data);
     Ok((changes, response))
@@ -161,7 +162,7 @@ pub fn admit(state: &State, request: &Request, now: Timestamp) -> Admitted {
 impl Request {
     /// If `abandons` is set, allows the request to abandon volume data that it would strand.
     #[must_use]
-    pub fn abandoning_data(self, abandons: bool) -> Self {
+    pub fn with_abandon_data(self, abandons: bool) -> Self {
         if abandons { Self::WithData { policy: DataPolicy::Abandon, request: Box::new(self) } } else { self }
     }
 
@@ -175,22 +176,23 @@ impl Request {
     }
 }
 
-fn decide(state: &State, request: &Request, policy: DataPolicy, now: Timestamp) -> Admitted {
+fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: Timestamp) -> AdmissionResult {
     match request {
-        Request::WithData { request, .. } => decide(state, request, policy, now),
-        Request::ChangeVolume { name, action } => volume::change(state, name, action, now),
+        Request::WithData { request, .. } => dispatch_request(state, request, policy, now),
+        Request::ChangeVolume { name, action } => volume::apply_action(state, name, action, now),
         Request::CreateService { spec, networks } => service::create(state, spec, networks, now),
         Request::UpdateService { service, version, spec, networks } => {
-            service::update(state, service, *version, spec, networks).map(|it| pending::follow(state, it))
+            service::update(state, service, *version, spec, networks)
+                .map(|it| pending::update_pending_specs(state, it))
         }
         Request::ScaleService { service, replicas } => {
-            service::scale(state, service, *replicas).map(|it| pending::follow(state, it))
+            service::scale(state, service, *replicas).map(|it| pending::update_pending_specs(state, it))
         }
         Request::RollbackService { service, to } => pending::rollback(state, service, *to),
         Request::PauseUpdate { service, pause } => service::pause(state, service, *pause),
         Request::Rebalance { services } => rebalance::admit(state, services, now),
         Request::By { author, request } => {
-            let (mut changes, response) = decide(state, request, policy, now)?;
+            let (mut changes, response) = dispatch_request(state, request, policy, now)?;
             changes.iter_mut().for_each(|change| set_author(change, author));
             Ok((changes, response))
         }
@@ -219,31 +221,36 @@ fn decide(state: &State, request: &Request, policy: DataPolicy, now: Timestamp) 
             let changes = hosts.iter().map(|host| crate::certificates::request_renewal(state, host, now));
             Ok((changes.collect::<Result<_, _>>()?, RequestResult::Done))
         }
-        Request::EndRotation => root_ca::give_up(state),
+        Request::EndRotation => root_ca::force_complete_rotation(state),
         Request::UpdateSettings { version, settings } => {
             cluster::update_settings(state, *version, settings, now)
         }
         Request::Join(join) => node::join(state, join, now),
         Request::OpenSession(session) => node::open_session(state, session),
-        Request::Reseat { node, lost } => node::reseat(state, *node, *lost),
+        Request::Reseat { node, lost } => node::reassign_raft_id(state, *node, *lost),
         Request::Leave { node, force } => node::leave(state, *node, *force),
     }
 }
 
 /// Like [`admit`], but idempotent. If the request was already applied, this returns the original response and no
 /// changes.
-pub fn admit_once(state: &State, id: Option<RequestId>, request: &Request, now: Timestamp) -> Admitted {
+pub fn admit_once(
+    state: &State,
+    id: Option<RequestId>,
+    request: &Request,
+    now: Timestamp,
+) -> AdmissionResult {
     let Some(id) = id else { return admit(state, request, now) };
     if let Request::Join(join) = request {
         // Checked before the stored response is looked up, so that a machine without a valid token learns
         // nothing.
         node::verify_join_token(state, join)?;
     }
-    if let Some(response) = state.answered(id) {
+    if let Some(response) = state.stored_response(id) {
         return Ok((Vec::new(), response));
     }
     let (mut changes, response) = admit(state, request, now)?;
-    if !changes.is_empty() && state.level() >= level::REQUESTS {
+    if !changes.is_empty() && state.feature_level() >= level::REQUEST_DEDUPLICATION {
         changes.insert(0, Change::Once { request: id, answer: response });
     }
     Ok((changes, response))

@@ -7,7 +7,7 @@ use super::Rejection;
 use super::validate::invalid;
 use crate::ids::{NetworkId, NodeId};
 use crate::model::ServiceSpec;
-use crate::spelling::shown;
+use crate::spelling::sanitize_for_display;
 use crate::state::State;
 
 /// Maximum length of a DNS label, in bytes (RFC 1035, 2.3.4).
@@ -15,7 +15,7 @@ const LABEL_MAX: usize = 63;
 
 /// A name by which containers find a service on one network.
 #[derive(Clone, Copy, PartialEq)]
-struct Name<'a> {
+struct DiscoveryName<'a> {
     text: &'a str,
     is_alias: bool,
 }
@@ -27,14 +27,22 @@ pub(super) fn check(
     before: Option<&ServiceSpec>,
 ) -> Result<(), Rejection> {
     check_label_lengths(spec, before)?;
-    let has = |network: NetworkId, name: Name<'_>| {
-        before.is_some_and(|before| names(before, network).any(|own| own == name))
+    let has = |network: NetworkId, name: DiscoveryName<'_>| {
+        before.is_some_and(|before| discovery_names(before, network).any(|own| own == name))
     };
-    let taken = spec.task.networks.iter().flat_map(|id| names(spec, *id).map(move |name| (*id, name)));
-    let taken: Vec<(NetworkId, Name<'_>)> = taken.filter(|(network, name)| !has(*network, *name)).collect();
+    let taken =
+        spec.task.networks.iter().flat_map(|id| discovery_names(spec, *id).map(move |name| (*id, name)));
+    let taken: Vec<(NetworkId, DiscoveryName<'_>)> =
+        taken.filter(|(network, name)| !has(*network, *name)).collect();
     for (network, name) in &taken {
         if name.is_alias && is_task_name(name.text, &spec.name) {
-            return Err(rejected(state, *network, *name, &spec.name, "that form is reserved for its tasks"));
+            return Err(name_conflict_error(
+                state,
+                *network,
+                *name,
+                &spec.name,
+                "that form is reserved for its tasks",
+            ));
         }
     }
     if taken.is_empty() {
@@ -42,23 +50,25 @@ pub(super) fn check(
     }
     for other in state.services().filter(|other| other.spec.name != spec.name) {
         for (network, name) in &taken {
-            if let Some(why) = names(&other.spec, *network).find_map(|held| conflict(*name, held)) {
-                return Err(rejected(state, *network, *name, &other.spec.name, why));
+            if let Some(why) =
+                discovery_names(&other.spec, *network).find_map(|held| conflict_reason(*name, held))
+            {
+                return Err(name_conflict_error(state, *network, *name, &other.spec.name, why));
             }
         }
     }
     Ok(())
 }
 
-fn names(spec: &ServiceSpec, network: NetworkId) -> impl Iterator<Item = Name<'_>> {
+fn discovery_names(spec: &ServiceSpec, network: NetworkId) -> impl Iterator<Item = DiscoveryName<'_>> {
     let joins = spec.task.networks.contains(&network);
-    let own = joins.then_some(Name { text: &spec.name, is_alias: false });
+    let own = joins.then_some(DiscoveryName { text: &spec.name, is_alias: false });
     let aliases = spec.endpoint.aliases.get(&network).into_iter().flatten();
-    own.into_iter().chain(aliases.map(|alias| Name { text: alias, is_alias: true }))
+    own.into_iter().chain(aliases.map(|alias| DiscoveryName { text: alias, is_alias: true }))
 }
 
 /// The reason why one service cannot have a name while another one has `held`. Services may share aliases.
-fn conflict(name: Name<'_>, held: Name<'_>) -> Option<&'static str> {
+fn conflict_reason(name: DiscoveryName<'_>, held: DiscoveryName<'_>) -> Option<&'static str> {
     let same = name.text.eq_ignore_ascii_case(held.text);
     match (name.is_alias, held.is_alias) {
         (false, false) => same.then_some("DNS names are case-insensitive"),
@@ -78,7 +88,13 @@ fn is_task_name(alias: &str, service: &str) -> bool {
     })
 }
 
-fn rejected(state: &State, network: NetworkId, name: Name<'_>, holder: &str, why: &str) -> Rejection {
+fn name_conflict_error(
+    state: &State,
+    network: NetworkId,
+    name: DiscoveryName<'_>,
+    holder: &str,
+    why: &str,
+) -> Rejection {
     let network = state.network(network).map_or_else(|| network.to_string(), |network| network.name.clone());
     Rejection::AlreadyExists(format!(
         "the name `{}` resolves to service {holder} on network {network}, because {why}; choose another name or \
@@ -93,9 +109,10 @@ fn check_label_lengths(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Resu
     let has = |name: &&String| before.is_some_and(|before| dns_names(before).any(|own| own == *name));
     match dns_names(spec).filter(is_long).find(|name| !has(name)) {
         None => Ok(()),
-        Some(name) => {
-            invalid(format!("`{}`: a DNS label must not exceed {LABEL_MAX} characters", shown(name)))
-        }
+        Some(name) => invalid(format!(
+            "`{}`: a DNS label must not exceed {LABEL_MAX} characters",
+            sanitize_for_display(name)
+        )),
     }
 }
 
@@ -128,7 +145,7 @@ mod tests {
 
     /// A service on one network, with aliases there.
     fn on(testbed: &Testbed, network: &str, name: &str, aliases: &[&str]) -> ServiceSpec {
-        let id = testbed.state.network_named(network).expect("it exists").id;
+        let id = testbed.state.network_by_name(network).expect("it exists").id;
         let mut spec = with_task(spec(name, 1), |task| task.networks.push(id));
         if !aliases.is_empty() {
             let aliases: BTreeSet<String> = aliases.iter().map(ToString::to_string).collect();
@@ -171,7 +188,7 @@ mod tests {
         let Some(Change::CreateService(service)) = changes.first_mut() else { panic!("it makes a service") };
         service.spec.name = "web".into();
         testbed.commit(changes).expect("nothing else is going on");
-        let mut spec = testbed.state.service_named("web").expect("it was made").spec.clone();
+        let mut spec = testbed.state.service_by_name("web").expect("it was made").spec.clone();
         let update = |spec: &ServiceSpec, networks: &[&str]| Request::UpdateService {
             service: "web".into(),
             version: None,
@@ -181,11 +198,11 @@ mod tests {
         spec.labels.insert("tier".into(), "front".into());
         assert_eq!(testbed.message(&update(&spec, &[])), "done");
         assert_eq!(testbed.message(&Request::ScaleService { service: "web".into(), replicas: 3 }), "done");
-        let spec = testbed.state.service_named("web").expect("it is there").spec.clone();
+        let spec = testbed.state.service_by_name("web").expect("it is there").spec.clone();
         assert_eq!(testbed.message(&update(&spec, &["default"])), "done");
         testbed.ask(&create(on(&testbed, "default", "API", &[]))).expect("a free name");
-        let mut spec = testbed.state.service_named("web").expect("it is there").spec.clone();
-        let default = testbed.state.network_named("default").expect("it exists").id;
+        let mut spec = testbed.state.service_by_name("web").expect("it is there").spec.clone();
+        let default = testbed.state.network_by_name("default").expect("it exists").id;
         spec.endpoint.aliases.insert(default, ["api".to_owned()].into());
         assert!(
             testbed.message(&update(&spec, &[])).contains("`api` resolves to service API on network default")

@@ -1,7 +1,9 @@
 //! Requests about networks.
 
-use super::{Admitted, NetworkSpec, Rejection, RequestResult, find_network, no_cluster, validate};
-use crate::address_pools::{self, Occupied};
+use super::{
+    AdmissionResult, NetworkSpec, Rejection, RequestResult, find_network, no_cluster_error, validate,
+};
+use crate::address_pools::{self, OccupiedRanges};
 use crate::ids::NetworkId;
 use crate::model::{Description, Meta, Network, NodeStatus, Settings, Subnet};
 use crate::state::{Change, State};
@@ -10,23 +12,23 @@ use crate::time::Timestamp;
 use crate::{allocator, conditions, level};
 
 /// A network's MTU in bytes if neither the user nor any node gives one.
-const MTU: u32 = 1_400;
+const DEFAULT_MTU: u32 = 1_400;
 /// The overlay MTU of the smallest path that QUIC can use, in bytes. Smaller values reported by nodes are ignored.
 const REPORTED_MTU_MIN: u32 = 1_158;
 /// The overlay MTU of a node on Ethernet, in bytes.
 const ETHERNET_MTU: u32 = 1_430;
 
-pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> Admitted {
-    let cluster = state.cluster().ok_or_else(no_cluster)?;
+pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> AdmissionResult {
+    let cluster = state.cluster().ok_or_else(no_cluster_error)?;
     validate::name("network", &spec.name)?;
     validate::labels(spec.labels.keys())?;
     if spec.isolated {
-        support::enforced(state)?;
+        support::check_network_policies(state)?;
     }
     if spec.ip_range.is_some() {
         support::has_level(state, level::COMPOSE)?;
     }
-    if let Some(other) = state.network_named(&spec.name) {
+    if let Some(other) = state.network_by_name(&spec.name) {
         let (name, id) = (&spec.name, other.id);
         return Err(Rejection::AlreadyExists(format!("a network named {name} already exists ({id})")));
     }
@@ -68,16 +70,16 @@ pub(super) fn build(
     vni: u32,
     now: Timestamp,
 ) -> Result<Network, Rejection> {
-    let gateway = spec.gateway.or_else(|| allocator::gateway(subnet));
+    let gateway = spec.gateway.or_else(|| allocator::default_gateway(subnet));
     let gateway = gateway.filter(|gateway| subnet.contains(*gateway)).ok_or_else(|| {
         Rejection::Invalid(format!("the gateway must be an address of the subnet {subnet}"))
     })?;
     if let Some(range) =
-        spec.ip_range.filter(|it| !subnet.contains(it.base()) || it.prefix() < subnet.prefix())
+        spec.ip_range.filter(|it| !subnet.contains(it.base()) || it.prefix_len() < subnet.prefix_len())
     {
         return validate::invalid(format!("the range {range} must be within the subnet {subnet}"));
     }
-    let mtu = spec.mtu.unwrap_or(MTU);
+    let mtu = spec.mtu.unwrap_or(DEFAULT_MTU);
     if !(576..=65_000).contains(&mtu) {
         return validate::invalid(format!("invalid MTU {mtu}: must be between 576 and 65000"));
     }
@@ -98,18 +100,18 @@ pub(super) fn build(
     })
 }
 
-pub(super) fn update(state: &State, text: &str, isolated: bool) -> Admitted {
+pub(super) fn update(state: &State, text: &str, isolated: bool) -> AdmissionResult {
     let network = find_network(state, text)?;
     let response = RequestResult::Network(network.id);
     if network.isolated == isolated {
         return Ok((Vec::new(), response));
     }
-    support::enforced(state)?;
+    support::check_network_policies(state)?;
     let version = network.meta.version;
     Ok((vec![Change::UpdateNetwork { network: network.id, version, isolated }], response))
 }
 
-pub(super) fn remove(state: &State, text: &str) -> Admitted {
+pub(super) fn remove(state: &State, text: &str) -> AdmissionResult {
     let network = find_network(state, text)?;
     let name = &network.name;
     if state.cluster().is_some_and(|cluster| cluster.default_network == network.id) {
@@ -118,15 +120,20 @@ pub(super) fn remove(state: &State, text: &str) -> Admitted {
              --subnet auto {name}` replaces it"
         )));
     }
-    if let Some(user) = state.network_user(network.id) {
+    if let Some(user) = state.describe_network_user(network.id) {
         return Err(Rejection::FailedPrecondition(format!("network {name} is in use by {user}")));
     }
     Ok((vec![Change::RemoveNetwork { network: network.id }], RequestResult::Network(network.id)))
 }
 
 /// Replaces the default network with one that has this subnet, or a free subnet from the pools.
-pub(super) fn replace_default(state: &State, text: &str, subnet: Option<Subnet>, now: Timestamp) -> Admitted {
-    let cluster = state.cluster().ok_or_else(no_cluster)?;
+pub(super) fn replace_default(
+    state: &State,
+    text: &str,
+    subnet: Option<Subnet>,
+    now: Timestamp,
+) -> AdmissionResult {
+    let cluster = state.cluster().ok_or_else(no_cluster_error)?;
     let network = find_network(state, text)?;
     let name = &network.name;
     if network.id != cluster.default_network {
@@ -138,18 +145,18 @@ pub(super) fn replace_default(state: &State, text: &str, subnet: Option<Subnet>,
     support::has_level(state, level::ADDRESS_POOLS)?;
     let subnet = match subnet {
         Some(subnet) => check_subnet(state, subnet, Some(network.id))?,
-        None => free_default_subnet(Occupied::of(state), &cluster.settings, &network)?,
+        None => free_default_subnet(OccupiedRanges::from_state(state), &cluster.settings, &network)?,
     };
     if subnet == network.subnet {
         return Ok((Vec::new(), RequestResult::Network(network.id)));
     }
-    if let Some(user) = state.network_user(network.id) {
+    if let Some(user) = state.describe_network_user(network.id) {
         return Err(Rejection::FailedPrecondition(format!(
             "network {name} is in use by {user}; move its services to another network with `rswarm service update \
              --network-add OTHER --network-rm {name}`, or remove them"
         )));
     }
-    let replacement = replacement(state, &network, subnet, now)?;
+    let replacement = replacement_network(state, &network, subnet, now)?;
     let response = RequestResult::Network(replacement.id);
     Ok((vec![Change::ReplaceDefaultNetwork(Box::new(replacement))], response))
 }
@@ -160,40 +167,43 @@ pub(super) fn follow_pools(
     settings: &Settings,
     now: Timestamp,
 ) -> Result<Option<Change>, Rejection> {
-    let cluster = state.cluster().ok_or_else(no_cluster)?;
+    let cluster = state.cluster().ok_or_else(no_cluster_error)?;
     let Some(network) = state.network(cluster.default_network) else { return Ok(None) };
-    if address_pools::is_in_pools(network.subnet, settings) || state.network_user(network.id).is_some() {
+    if address_pools::is_in_pools(network.subnet, settings)
+        || state.describe_network_user(network.id).is_some()
+    {
         return Ok(None);
     }
     support::has_level(state, level::ADDRESS_POOLS)?;
-    let subnet = free_default_subnet(Occupied::of(state), settings, network)?;
-    Ok(Some(Change::ReplaceDefaultNetwork(Box::new(replacement(state, network, subnet, now)?))))
+    let subnet = free_default_subnet(OccupiedRanges::from_state(state), settings, network)?;
+    Ok(Some(Change::ReplaceDefaultNetwork(Box::new(replacement_network(state, network, subnet, now)?))))
 }
 
 /// The change that moves the default network away from the address and the routes of a joining node, if it overlaps
 /// them and is still unused. The first node of a cluster cannot know the routes of the others.
-pub(super) fn avoid_node(
+pub(super) fn relocate_default_network(
     state: &State,
     addr: &str,
     description: &Description,
     now: Timestamp,
 ) -> Option<Change> {
-    let cluster = state.cluster().filter(|_| state.level() >= level::ADDRESS_POOLS)?;
-    let network =
-        state.network(cluster.default_network).filter(|network| state.network_user(network.id).is_none())?;
-    let mut routes = conditions::widest(description.routes.iter().copied());
-    routes.extend(allocator::host(addr));
+    let cluster = state.cluster().filter(|_| state.feature_level() >= level::ADDRESS_POOLS)?;
+    let network = state
+        .network(cluster.default_network)
+        .filter(|network| state.describe_network_user(network.id).is_none())?;
+    let mut routes = conditions::widest_routes(description.routes.iter().copied());
+    routes.extend(allocator::host_subnet(addr));
     if !routes.iter().any(|route| route.overlaps(network.subnet)) {
         return None;
     }
-    let mut occupied = Occupied::of(state);
+    let mut occupied = OccupiedRanges::from_state(state);
     occupied.routes.extend(routes);
     let subnet = free_default_subnet(occupied, &cluster.settings, network).ok()?;
-    Some(Change::ReplaceDefaultNetwork(Box::new(replacement(state, network, subnet, now).ok()?)))
+    Some(Change::ReplaceDefaultNetwork(Box::new(replacement_network(state, network, subnet, now).ok()?)))
 }
 
 fn free_default_subnet(
-    mut occupied: Occupied,
+    mut occupied: OccupiedRanges,
     settings: &Settings,
     current: &Network,
 ) -> Result<Subnet, Rejection> {
@@ -209,7 +219,7 @@ fn free_default_subnet(
 }
 
 /// A network like `current` with another subnet. It has a new id, so that no node confuses the two.
-fn replacement(
+fn replacement_network(
     state: &State,
     current: &Network,
     subnet: Subnet,
@@ -238,13 +248,15 @@ pub(super) fn is_reserved(block: Subnet) -> bool {
 
 /// Checks the subnet of a new network, which may replace another.
 fn check_subnet(state: &State, subnet: Subnet, replaced: Option<NetworkId>) -> Result<Subnet, Rejection> {
-    if !(8..=29).contains(&subnet.prefix()) {
+    if !(8..=29).contains(&subnet.prefix_len()) {
         return validate::invalid(format!("subnet {subnet}: the prefix length must be between 8 and 29"));
     }
     if is_reserved(subnet) {
         return validate::invalid(format!("subnet {subnet} is reserved and cannot be used for containers"));
     }
-    if let Some((node, address)) = allocator::hosts(state).find(|(_, address)| subnet.overlaps(*address)) {
+    if let Some((node, address)) =
+        allocator::node_addresses(state).find(|(_, address)| subnet.overlaps(*address))
+    {
         return Err(Rejection::FailedPrecondition(format!(
             "subnet {subnet} contains {}, the address of node {}, which containers would be unable to reach; choose \
              another subnet",

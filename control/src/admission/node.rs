@@ -1,9 +1,12 @@
 //! Requests about nodes, and from nodes.
 
-use super::{Admitted, Rejection, RequestResult, find_node, network, no_cluster, out_of_sequence, validate};
+use super::{
+    AdmissionResult, Rejection, RequestResult, find_node, network, no_cluster_error, out_of_sequence,
+    validate,
+};
 use crate::ids::{NetworkId, NodeId, RaftId};
 use crate::model::{
-    Availability, Description, Labels, Meta, Node, NodeStatus, Role, Secret, Taint, Toleration,
+    Availability, Description, Labels, Meta, Node, NodeStatus, Role, SecretString, Taint, Toleration,
 };
 use crate::root_ca;
 use crate::state::{Change, State};
@@ -35,9 +38,9 @@ pub struct NodeUpdate {
 
 /// A machine's request to become a node.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Join {
+pub struct JoinRequest {
     /// The secret part of the machine's join token, which also decides its role.
-    pub secret: Secret,
+    pub secret: SecretString,
     /// The machine's hostname.
     pub hostname: String,
     /// The address at which other nodes reach the machine, `ip:port`.
@@ -50,7 +53,7 @@ pub struct Join {
 
 /// A daemon's request to open a session.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Session {
+pub struct SessionRequest {
     /// The daemon's node.
     pub node: NodeId,
     /// The machine's hostname.
@@ -64,13 +67,13 @@ pub struct Session {
 /// Maximum number of taints of a node.
 const TAINTS_MAX: usize = 64;
 
-pub(super) fn join(state: &State, join: &Join, now: Timestamp) -> Admitted {
+pub(super) fn join(state: &State, join: &JoinRequest, now: Timestamp) -> AdmissionResult {
     let role = verify_join_token(state, join)?;
     if role == Role::Manager {
         support::check(state, &join.hostname, &join.description)?;
     }
     root_ca::check(state, &join.hostname, &join.description)?;
-    let moved = network::avoid_node(state, &join.addr, &join.description, now);
+    let moved = network::relocate_default_network(state, &join.addr, &join.description, now);
     let replaced = moved.as_ref().and(state.cluster()).map(|cluster| cluster.default_network);
     check_outside_networks(state, &join.addr, replaced)?;
     let number = state.next_number() + u64::from(moved.is_some());
@@ -80,8 +83,8 @@ pub(super) fn join(state: &State, join: &Join, now: Timestamp) -> Admitted {
 }
 
 /// Verifies a machine's join token and returns the role that it grants.
-pub(super) fn verify_join_token(state: &State, join: &Join) -> Result<Role, Rejection> {
-    let cluster = state.cluster().ok_or_else(no_cluster)?;
+pub(super) fn verify_join_token(state: &State, join: &JoinRequest) -> Result<Role, Rejection> {
+    let cluster = state.cluster().ok_or_else(no_cluster_error)?;
     // Both comparisons always run, so that their timing reveals nothing.
     let is_manager = constant_time_eq(&join.secret, &cluster.tokens.manager);
     let is_worker = constant_time_eq(&join.secret, &cluster.tokens.worker);
@@ -100,7 +103,7 @@ pub(super) fn build(
     id: NodeId,
     number: u64,
     role: Role,
-    join: &Join,
+    join: &JoinRequest,
     now: Timestamp,
 ) -> Result<Node, Rejection> {
     check_hostname(&join.hostname)?;
@@ -119,13 +122,13 @@ pub(super) fn build(
         status_since: now,
         message: String::new(),
         // The node's first session adds what depends on the feature level.
-        description: bounded(&join.description).at_level(crate::level::OLDEST),
+        description: truncate_description(&join.description).downgrade_to_level(crate::level::OLDEST),
         session: 0,
         conditions: Vec::new(),
     })
 }
 
-pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
+pub(super) fn open_session(state: &State, session: &SessionRequest) -> AdmissionResult {
     let id = session.node;
     if let Some(rejected) = removed_node_error(state, id) {
         return Err(rejected);
@@ -144,7 +147,7 @@ pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
     }
     let epoch = node.session + 1;
     let (hostname, addr) = (session.hostname.clone(), session.addr.clone());
-    let description = bounded(&session.description).at_level(state.level());
+    let description = truncate_description(&session.description).downgrade_to_level(state.feature_level());
     Ok((
         vec![Change::OpenSession { node: id, epoch, hostname, addr, description }],
         RequestResult::Session { epoch },
@@ -152,13 +155,13 @@ pub(super) fn open_session(state: &State, session: &Session) -> Admitted {
 }
 
 /// Truncates the routes and shared paths of a description to the limits of the state.
-fn bounded(description: &Description) -> Description {
+fn truncate_description(description: &Description) -> Description {
     const SHARED_PATHS_MAX: usize = 64;
     let is_path = |path: &&String| path.starts_with('/') && path.len() <= 1024;
     let shared_paths =
         description.shared_paths.iter().filter(is_path).take(SHARED_PATHS_MAX).cloned().collect();
     Description {
-        routes: conditions::widest(description.routes.iter().copied()),
+        routes: conditions::widest_routes(description.routes.iter().copied()),
         shared_paths,
         ..description.clone()
     }
@@ -173,7 +176,7 @@ fn removed_node_error(state: &State, id: NodeId) -> Option<Rejection> {
     })
 }
 
-pub(super) fn update(state: &State, update: &NodeUpdate) -> Admitted {
+pub(super) fn update(state: &State, update: &NodeUpdate) -> AdmissionResult {
     let node = find_node(state, &update.node)?;
     if update.version.is_some_and(|version| version != node.meta.version) {
         return Err(out_of_sequence("node", &node.hostname));
@@ -182,7 +185,7 @@ pub(super) fn update(state: &State, update: &NodeUpdate) -> Admitted {
     let mut labels = node.labels.clone();
     labels.retain(|key, _| !update.labels_rm.contains(key));
     labels.extend(update.labels_add.clone());
-    let taints = taints(&node, update)?;
+    let taints = updated_taints(&node, update)?;
     let role = update.role.unwrap_or(node.role);
     let availability = update.availability.unwrap_or(node.availability);
     if role == Role::Worker {
@@ -210,9 +213,9 @@ pub(super) fn update(state: &State, update: &NodeUpdate) -> Admitted {
 }
 
 /// The node's taints after the update, sorted.
-fn taints(node: &Node, update: &NodeUpdate) -> Result<Vec<Taint>, Rejection> {
+fn updated_taints(node: &Node, update: &NodeUpdate) -> Result<Vec<Taint>, Rejection> {
     let mut taints = node.taints.clone();
-    taints.retain(|taint| !update.taints_rm.iter().any(|gone| gone.covers(taint)));
+    taints.retain(|taint| !update.taints_rm.iter().any(|gone| gone.tolerates(taint)));
     for added in &update.taints_add {
         if added.value.len() > 255 || added.value.chars().any(char::is_control) {
             return validate::invalid(format!("taint `{}`: its value is too long or unprintable", added.key));
@@ -227,7 +230,7 @@ fn taints(node: &Node, update: &NodeUpdate) -> Result<Vec<Taint>, Rejection> {
     Ok(taints)
 }
 
-pub(super) fn remove(state: &State, text: &str, force: bool) -> Admitted {
+pub(super) fn remove(state: &State, text: &str, force: bool) -> AdmissionResult {
     let node = find_node(state, text)?;
     let name = &node.hostname;
     if node.role == Role::Manager {
@@ -255,7 +258,7 @@ pub(super) fn remove(state: &State, text: &str, force: bool) -> Admitted {
     Ok((vec![change], RequestResult::Node(node.id)))
 }
 
-pub(super) fn leave(state: &State, id: NodeId, force: bool) -> Admitted {
+pub(super) fn leave(state: &State, id: NodeId, force: bool) -> AdmissionResult {
     let Some(node) = state.node(id) else { return Ok((Vec::new(), RequestResult::Done)) };
     let mut changes = Vec::new();
     if node.role == Role::Manager {
@@ -264,7 +267,7 @@ pub(super) fn leave(state: &State, id: NodeId, force: bool) -> Admitted {
             return Err(Rejection::FailedPrecondition(format!(
                 "this node is one of {} managers, which store the cluster's state; demote it first with \
                  `rswarm node demote {}`, or use --force",
-                state.managers(),
+                state.manager_count(),
                 node.hostname,
             )));
         }
@@ -285,7 +288,7 @@ pub(super) fn leave(state: &State, id: NodeId, force: bool) -> Admitted {
     Ok((changes, RequestResult::Node(id)))
 }
 
-pub(super) fn reseat(state: &State, id: NodeId, lost: Option<RaftId>) -> Admitted {
+pub(super) fn reassign_raft_id(state: &State, id: NodeId, lost: Option<RaftId>) -> AdmissionResult {
     let Some(node) = state.node(id) else {
         return Err(removed_node_error(state, id)
             .unwrap_or_else(|| Rejection::NotFound(format!("unknown node {id}"))));
@@ -298,7 +301,7 @@ pub(super) fn reseat(state: &State, id: NodeId, lost: Option<RaftId>) -> Admitte
 
 /// Rejects removing or demoting the last manager, since the cluster's state would be lost.
 fn check_managers(state: &State, node: &Node, what: &str) -> Result<(), Rejection> {
-    if node.raft.is_some() && state.managers() == 1 {
+    if node.raft.is_some() && state.manager_count() == 1 {
         let name = &node.hostname;
         return Err(Rejection::FailedPrecondition(format!(
             "cannot {what} {name}: it is the last manager, and the cluster's state would be lost; promote another \
@@ -333,7 +336,7 @@ fn check_addr(addr: &str) -> Result<(), Rejection> {
 
 /// Rejects a node address inside a container network, because packets for one would reach the other.
 fn check_outside_networks(state: &State, addr: &str, replaced: Option<NetworkId>) -> Result<(), Rejection> {
-    let Some(host) = allocator::host(addr) else { return Ok(()) };
+    let Some(host) = allocator::host_subnet(addr) else { return Ok(()) };
     let mut networks = state.networks().filter(|network| Some(network.id) != replaced);
     let Some(network) = networks.find(|network| network.subnet.overlaps(host)) else { return Ok(()) };
     validate::invalid(format!(
@@ -346,7 +349,7 @@ fn check_outside_networks(state: &State, addr: &str, replaced: Option<NetworkId>
 }
 
 /// Compares in constant time, so that the duration does not reveal where the secrets differ.
-fn constant_time_eq(a: &Secret, b: &Secret) -> bool {
+fn constant_time_eq(a: &SecretString, b: &SecretString) -> bool {
     let (a, b) = (a.0.as_bytes(), b.0.as_bytes());
     !b.is_empty() && a.len() == b.len() && a.iter().zip(b).fold(0, |differ, (x, y)| differ | (x ^ y)) == 0
 }

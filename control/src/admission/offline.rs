@@ -1,10 +1,10 @@
 //! Validates an apply set without a cluster, by admitting it to an empty one.
 
-use super::{DataPolicy, Init, Rejection, Request, RequestResult, admit, init, set};
+use super::{ClusterInit, DataPolicy, Rejection, Request, RequestResult, admit, init, set};
 use crate::ids::PayloadId;
 use crate::level;
 use crate::model::{Availability, ContentKind, ContentSpec, DeclaredSet, Description, JoinTokens};
-use crate::model::{NetworkSpec, Opaque, Secret, Settings};
+use crate::model::{NetworkSpec, RedactedBytes, SecretString, Settings};
 use crate::state::{Change, Proposal, State};
 use crate::time::Timestamp;
 
@@ -20,8 +20,8 @@ impl EmptyCluster {
     /// # Errors
     /// Never, unless the requirements of `init` have changed.
     pub fn new() -> Result<Self, Rejection> {
-        let secret = |letter: &str| Secret(letter.repeat(16));
-        let request = Init {
+        let secret = |letter: &str| SecretString(letter.repeat(16));
+        let request = ClusterInit {
             name: "offline".into(),
             id_seed: 1,
             ca_cert_pem: "none".into(),
@@ -47,7 +47,7 @@ impl EmptyCluster {
     ///
     /// # Errors
     /// If it is too large.
-    pub fn add_payload(&mut self, bytes: Opaque) -> Result<PayloadId, Rejection> {
+    pub fn add_payload(&mut self, bytes: RedactedBytes) -> Result<PayloadId, Rejection> {
         match self.submit(&Request::AddPayload(bytes))? {
             RequestResult::Payload(id) => Ok(id),
             _ => Ok(PayloadId::default()),
@@ -60,7 +60,7 @@ impl EmptyCluster {
     /// If the name is invalid.
     pub fn add_content(&mut self, kind: ContentKind, name: &str) -> Result<(), Rejection> {
         // The real data is unknown. This placeholder is also valid where a route needs an htpasswd file.
-        let payload = self.add_payload(Opaque(b"external:{SHA}".as_slice().into()))?;
+        let payload = self.add_payload(RedactedBytes(b"external:{SHA}".as_slice().into()))?;
         self.submit(&Request::CreateContent(ContentSpec {
             kind,
             name: name.into(),
@@ -99,7 +99,7 @@ impl EmptyCluster {
     }
 
     fn commit(&mut self, changes: Vec<Change>) -> Result<(), Rejection> {
-        let applied = self.0.apply(self.0.index() + 1, &Proposal { changes, at: NOW });
+        let applied = self.0.apply(self.0.applied_index() + 1, &Proposal { changes, proposed_at: NOW });
         applied.map(drop).map_err(|stale| Rejection::Conflict(stale.to_string()))
     }
 }

@@ -1,6 +1,8 @@
 //! [Pending specs](PendingSpec), which wait for dependencies: how they are activated, and how requests affect them.
 
-use super::{Admitted, DataPolicy, Rejection, RequestResult, addresses, data_guard, find_service, service};
+use super::{
+    AdmissionResult, DataPolicy, Rejection, RequestResult, addresses, data_guard, find_service, service,
+};
 use crate::model::{PendingSpec, Service, ServiceSpec, dependency_order};
 use crate::orchestrator::is_undone;
 use crate::state::{Change, State};
@@ -12,14 +14,14 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// If the cluster has changed since the deployment so that the spec is no longer valid.
-pub(crate) fn activate(
+pub(crate) fn activate_pending_spec(
     state: &State,
     service: &Service,
     pending: &PendingSpec,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
     addresses::check(state, &pending.spec)?;
-    let (mut changes, _) = service::change(state, service, pending.spec.clone())?;
+    let (mut changes, _) = service::update_spec(state, service, pending.spec.clone())?;
     for change in &mut changes {
         if let Change::UpdateService { author, .. } = change {
             author.clone_from(&pending.author);
@@ -33,7 +35,7 @@ pub(crate) fn activate(
 
 /// Extends a manual service update with its effect on pending specs. A pending spec survives scaling and restarts.
 /// Any other update cancels it, because the pending spec would undo that update later.
-pub(super) fn follow(
+pub(super) fn update_pending_specs(
     state: &State,
     (mut changes, response): (Vec<Change>, RequestResult),
 ) -> (Vec<Change>, RequestResult) {
@@ -73,10 +75,12 @@ pub(super) fn cancel_dependents<'a>(
     if !state.services().any(|service| service.pending.is_some() && chosen(service)) {
         return changes;
     }
-    let all =
-        state.services().map(|service| (service.spec.name.as_str(), &service.desired().depends_on)).collect();
-    for service in dependency_order(&all).0.into_iter().filter_map(|name| state.service_named(name)) {
-        if service.desired().depends_on.keys().any(|name| changed.contains(name.as_str())) {
+    let all = state
+        .services()
+        .map(|service| (service.spec.name.as_str(), &service.desired_spec().depends_on))
+        .collect();
+    for service in dependency_order(&all).0.into_iter().filter_map(|name| state.service_by_name(name)) {
+        if service.desired_spec().depends_on.keys().any(|name| changed.contains(name.as_str())) {
             changed.insert(&service.spec.name);
             let cancel = Change::SetPending { service: service.id, version: None, pending: None };
             changes.extend((service.pending.is_some() && chosen(service)).then_some(cancel));
@@ -86,7 +90,7 @@ pub(super) fn cancel_dependents<'a>(
 }
 
 /// Rolls a service back. If its latest change is still pending, canceling that is the whole rollback.
-pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
+pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionResult {
     let service = find_service(state, text)?;
     if service.pending.is_none() {
         return service::rollback(state, text, to);
@@ -98,7 +102,7 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
 
 /// The change that sets or drops a pending spec after the `earlier` changes of the same proposal.
 pub(super) fn set(service: &Service, earlier: &[Change], pending: Option<PendingSpec>) -> Change {
-    let is_changed = earlier.iter().any(|change| change.versioned() == Some(service.id.0));
+    let is_changed = earlier.iter().any(|change| change.versioned_object() == Some(service.id.0));
     let version = Some(service.meta.version).filter(|_| !is_changed);
     Change::SetPending { service: service.id, version, pending: pending.map(Box::new) }
 }

@@ -3,9 +3,10 @@
 use super::Rejection;
 use super::validate::{invalid, is_path};
 use crate::model::{
-    Bounds, Device, LOG_DRIVERS, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns, cdi_name, is_namespaced,
+    Bounds, Device, LOG_DRIVERS, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns, is_namespaced,
+    parse_cdi_name,
 };
-use crate::spelling::shown;
+use crate::spelling::sanitize_for_display;
 
 /// Maximum number of entries in each list of container options.
 const ENTRIES_MAX: usize = 256;
@@ -36,7 +37,7 @@ pub(super) fn check(profile: &RuntimeOptions) -> Result<(), Rejection> {
     if let Some(word) = tokens.chain(domainname).chain(cap_add).chain(cap_drop).find(|word| !is_token(word)) {
         return invalid(format!(
             "`{}`: names of groups, hosts, domains, DNS options and capabilities must not contain spaces",
-            shown(word)
+            sanitize_for_display(word)
         ));
     }
     for (name, value) in sysctls {
@@ -44,7 +45,7 @@ pub(super) fn check(profile: &RuntimeOptions) -> Result<(), Rejection> {
             return invalid(format!(
                 "sysctl `{}` is not namespaced; the allowed sysctls are net.*, fs.mqueue.*, \
                 kernel.shm*, kernel.msg* and kernel.sem",
-                shown(name)
+                sanitize_for_display(name)
             ));
         }
         if value.len() > TEXT_MAX || value.contains(['\0', '\n']) {
@@ -55,7 +56,7 @@ pub(super) fn check(profile: &RuntimeOptions) -> Result<(), Rejection> {
         if !Ulimit::NAMES.contains(&name.as_str()) {
             return invalid(format!(
                 "unknown ulimit `{}`; valid names: {}",
-                shown(name),
+                sanitize_for_display(name),
                 Ulimit::NAMES.join(", ")
             ));
         }
@@ -66,10 +67,10 @@ pub(super) fn check(profile: &RuntimeOptions) -> Result<(), Rejection> {
     for device in devices {
         let Device { source, target, access } = device;
         if device.is_cdi() {
-            if cdi_name(source).is_none() || !target.is_empty() || !access.is_empty() {
+            if parse_cdi_name(source).is_none() || !target.is_empty() || !access.is_empty() {
                 return invalid(format!(
                     "device: `{}` is neither an absolute path nor a CDI name such as vendor.com/class=name",
-                    shown(source)
+                    sanitize_for_display(source)
                 ));
             }
             continue;
@@ -98,7 +99,10 @@ pub(super) fn check(profile: &RuntimeOptions) -> Result<(), Rejection> {
         return invalid(format!("seccomp: the profile must not exceed {} bytes", Seccomp::TEXT_MAX));
     }
     if profile.apparmor.len() > 255 || !profile.apparmor.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return invalid(format!("apparmor: invalid profile name `{}`", shown(&profile.apparmor)));
+        return invalid(format!(
+            "apparmor: invalid profile name `{}`",
+            sanitize_for_display(&profile.apparmor)
+        ));
     }
     if profile.userns == Userns::Auto && (profile.privileged || profile.host_pid || profile.host_ipc) {
         return invalid(
@@ -118,15 +122,15 @@ pub(super) fn check(profile: &RuntimeOptions) -> Result<(), Rejection> {
             ));
         }
     }
-    log(&profile.log)
+    validate_log_driver(&profile.log)
 }
 
-fn log(log: &LogDriver) -> Result<(), Rejection> {
+fn validate_log_driver(log: &LogDriver) -> Result<(), Rejection> {
     let name = log.name.as_deref().unwrap_or("local");
     if !LOG_DRIVERS.contains(&name) {
         return invalid(format!(
             "unknown log driver `{}`; supported drivers: {}",
-            shown(name),
+            sanitize_for_display(name),
             LOG_DRIVERS.join(", ")
         ));
     }
@@ -136,7 +140,7 @@ fn log(log: &LogDriver) -> Result<(), Rejection> {
             let supported = if supported.is_empty() { "none".into() } else { supported.join(", ") };
             return invalid(format!(
                 "unknown log option `{}` for driver {name}; supported options: {supported}",
-                shown(option)
+                sanitize_for_display(option)
             ));
         }
         let good = match option.as_str() {
@@ -149,7 +153,7 @@ fn log(log: &LogDriver) -> Result<(), Rejection> {
             return invalid(format!(
                 "log option {option}: invalid value `{}`; max-size must be at least 64k (such as 10m), max-file 1 to \
                 {LOG_FILES_MAX}, and compress true or false",
-                shown(value)
+                sanitize_for_display(value)
             ));
         }
     }
@@ -187,7 +191,7 @@ pub fn log_bytes(text: &str) -> Option<u64> {
 /// Sizes of huge pages that some machine supports.
 const HUGE_PAGE_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=16 << 30;
 
-pub(super) fn bounds(bounds: &Bounds) -> Result<(), Rejection> {
+pub(super) fn validate_limits(bounds: &Bounds) -> Result<(), Rejection> {
     let Bounds { pids: _, swap: _, io_weight, io, huge_pages, layer_bytes } = bounds;
     if *layer_bytes == Some(0) {
         return invalid("storage: the limit must be greater than 0; omit it for no limit");
@@ -251,7 +255,9 @@ mod tests {
             access: access.into(),
         };
         assert!(rejected(|p| p.devices = vec![device("rx")]).contains("invalid permissions `rx`"));
-        assert!(rejected(|p| p.devices = vec![Device::named("gpu=0")]).contains("vendor.com/class=name"));
+        assert!(
+            rejected(|p| p.devices = vec![Device::from_cdi_name("gpu=0")]).contains("vendor.com/class=name")
+        );
         assert!(rejected(|p| p.groups = vec!["a b".into()]).contains("not contain spaces"));
         assert!(rejected(|p| p.domainname = "a b".into()).contains("not contain spaces"));
         assert!(rejected(|p| p.domainname = "a".repeat(65)).contains("not exceed 64"));
@@ -274,7 +280,7 @@ mod tests {
         let log = log("local", pair("max-size", "1m"));
         check(&RuntimeOptions {
             log,
-            devices: vec![device("rwm"), Device::named("nvidia.com/gpu=0")],
+            devices: vec![device("rwm"), Device::from_cdi_name("nvidia.com/gpu=0")],
             ..RuntimeOptions::default()
         })
         .expect("it does");
@@ -286,7 +292,7 @@ mod tests {
         use crate::testing::{Testbed, init, spec};
 
         let mut testbed = Testbed::new();
-        let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
+        let bootstrap_node = crate::admission::bootstrap_ids(init().id_seed).1;
         let mut mail = spec("mail", 1);
         std::sync::Arc::make_mut(&mut mail.task).containers[0].options.domainname = "example.org".into();
         let create = Request::CreateService { spec: mail, networks: Vec::new() };
@@ -300,7 +306,9 @@ mod tests {
 
     #[test]
     fn huge_pages_are_of_a_size_and_whole() {
-        let of = |size, bytes| bounds(&Bounds { huge_pages: [(size, bytes)].into(), ..Bounds::default() });
+        let of = |size, bytes| {
+            validate_limits(&Bounds { huge_pages: [(size, bytes)].into(), ..Bounds::default() })
+        };
         of(2 << 20, 64 << 20).expect("it makes sense");
         of(1 << 30, 0).expect("none may be used");
         for (size, bytes) in [(3 << 20, 3 << 20), (4096, 4096), (0, 0), (1 << 40, 1 << 40)] {

@@ -1,7 +1,7 @@
 //! Restores a cluster from a backup, on a machine that was not part of it.
 
-use super::node::{self, Join};
-use super::{Rejection, no_cluster};
+use super::node::{self, JoinRequest};
+use super::{Rejection, no_cluster_error};
 use crate::ids::{NodeId, RaftId};
 use crate::membership;
 use crate::model::{Availability, Description, NodeStatus, Role};
@@ -10,7 +10,7 @@ use crate::time::Timestamp;
 
 /// The offset added to the log index and to the next object number. Objects created after the backup are not in it,
 /// but some may still exist on nodes, so their ids and versions must not be reused.
-pub const RESTORE_OFFSET: u64 = 1 << 30;
+pub const RESTORE_INDEX_OFFSET: u64 = 1 << 30;
 
 /// The offset added to the next Raft member ID, for the same reason.
 const RAFT_ID_OFFSET: u64 = 1000;
@@ -19,7 +19,7 @@ const RAFT_ID_OFFSET: u64 = 1000;
 /// nodes may still have tasks from an earlier restore of the same backup.
 pub fn restore_number_offset(backup: &State, now: Timestamp) -> u64 {
     const NUMBERS_PER_MS: u64 = 64;
-    RESTORE_OFFSET + now.0.saturating_sub(backup.clock().0).min(u64::MAX >> 20) * NUMBERS_PER_MS
+    RESTORE_INDEX_OFFSET + now.0.saturating_sub(backup.cluster_time().0).min(u64::MAX >> 20) * NUMBERS_PER_MS
 }
 
 /// The machine on which the cluster is restored.
@@ -37,7 +37,7 @@ pub struct BootstrapNode {
 
 /// The initial state of a restored cluster.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Restored {
+pub struct RestoredCluster {
     /// The complete state. Its index is that of the log's last entry.
     pub state: State,
     /// The bootstrap node. It is a new node, since the former machines may come back.
@@ -56,34 +56,34 @@ pub fn restore(
     bootstrap_node: &BootstrapNode,
     epoch: u64,
     now: Timestamp,
-) -> Result<Restored, Rejection> {
-    let cluster = backup.cluster().ok_or_else(no_cluster)?;
+) -> Result<RestoredCluster, Rejection> {
+    let cluster = backup.cluster().ok_or_else(no_cluster_error)?;
     let mut snapshot = backup.snapshot();
-    snapshot.index += RESTORE_OFFSET;
+    snapshot.index += RESTORE_INDEX_OFFSET;
     snapshot.next_number += restore_number_offset(backup, now);
     snapshot.next_raft += RAFT_ID_OFFSET;
     let mut state = State::restore(snapshot);
 
     let number = state.next_number();
     let node = NodeId::mint(state.id_seed(), number);
-    let join = Join {
+    let join = JoinRequest {
         secret: cluster.tokens.manager.clone(),
         hostname: bootstrap_node.hostname.clone(),
         addr: bootstrap_node.addr.clone(),
         availability: bootstrap_node.availability,
         description: bootstrap_node.description.clone(),
     };
-    let at = now.max(state.clock());
+    let at = now.max(state.cluster_time());
     let creation = node::build(node, number, Role::Manager, &join, at)?;
-    let creation = Proposal { changes: vec![Change::CreateNode(Box::new(creation))], at };
+    let creation = Proposal { changes: vec![Change::CreateNode(Box::new(creation))], proposed_at: at };
     apply(&mut state, &creation)?;
     let new_epoch = membership::start_anew(&state, epoch, node, &bootstrap_node.addr).ok_or_else(|| {
         Rejection::FailedPrecondition("a restored cluster must have a later epoch than its backup".into())
     })?;
     let changes = std::iter::once(new_epoch).chain(mark_former_nodes_suspect(&state)).collect();
-    apply(&mut state, &Proposal { changes, at })?;
-    let raft_id = state.node(node).and_then(|node| node.raft).ok_or_else(no_cluster)?;
-    Ok(Restored { state, node, member_id: raft_id })
+    apply(&mut state, &Proposal { changes, proposed_at: at })?;
+    let raft_id = state.node(node).and_then(|node| node.raft).ok_or_else(no_cluster_error)?;
+    Ok(RestoredCluster { state, node, member_id: raft_id })
 }
 
 /// Marks the former nodes as suspect, because none of them knows the new manager. New connections then go to nodes
@@ -99,14 +99,14 @@ fn mark_former_nodes_suspect(state: &State) -> impl Iterator<Item = Change> {
 }
 
 fn apply(state: &mut State, proposal: &Proposal) -> Result<(), Rejection> {
-    let applied = state.apply(state.index() + 1, proposal);
+    let applied = state.apply(state.applied_index() + 1, proposal);
     applied.map(drop).map_err(|stale| Rejection::Conflict(stale.to_string()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admission::{Request, Session, admit};
+    use crate::admission::{Request, SessionRequest, admit};
     use crate::endpoints;
     use crate::model::PortMode;
     use crate::testing::{Testbed, port, spec};
@@ -128,7 +128,7 @@ mod tests {
         let service = testbed.service(spec("web", 2));
         testbed.tick();
         let before = testbed.state.clone();
-        let Restored { state, node, member_id: raft_id } =
+        let RestoredCluster { state, node, member_id: raft_id } =
             restore(&before, &bootstrap_node(), 1 << 32, testbed.now).expect("a cluster");
 
         assert_eq!(state.service(service), before.service(service));
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(state.nodes().count(), before.nodes().count() + 1);
         let cluster = state.cluster().expect("a cluster");
         assert_eq!((cluster.epoch, &cluster.tokens), (1 << 32, &before.cluster().unwrap().tokens));
-        assert_eq!(state.managers(), 1, "those of before have no seat");
+        assert_eq!(state.manager_count(), 1, "those of before have no seat");
         assert_eq!(state.node(node).map(|node| (node.raft, node.addr.as_str())), {
             Some((Some(raft_id), "192.0.2.77:2377"))
         });
@@ -152,18 +152,18 @@ mod tests {
         web.endpoint.ports.push(port(Some(80), 8080, PortMode::Ingress));
         testbed.service(web);
         testbed.settle();
-        let Restored { mut state, node, .. } =
+        let RestoredCluster { mut state, node, .. } =
             restore(&testbed.state, &bootstrap_node(), 1 << 32, testbed.now).expect("a cluster");
         let backends = |state: &State| {
-            let table = endpoints::of(state, node);
+            let table = endpoints::table_for_node(state, node);
             table.ports[0].backends.iter().map(|backend| backend.node).collect::<Vec<_>>()
         };
         assert_eq!(backends(&state).len(), 2, "better an attempt than a certain refusal");
         let (hostname, addr) = ("w2".into(), "192.0.2.9:2377".into());
-        let session = Session { node: nodes[1], hostname, addr, description: Description::default() };
+        let session = SessionRequest { node: nodes[1], hostname, addr, description: Description::default() };
         let at = testbed.now;
         let (changes, _) = admit(&state, &Request::OpenSession(session), at).expect("a member");
-        apply(&mut state, &Proposal { changes, at }).expect("nothing else has changed");
+        apply(&mut state, &Proposal { changes, proposed_at: at }).expect("nothing else has changed");
         assert_eq!(backends(&state), [nodes[1]]);
     }
 
@@ -175,9 +175,10 @@ mod tests {
         let restored = restore(&backup, &bootstrap_node(), 1 << 32, Timestamp(0)).expect("a cluster");
         assert!(!later.contains(&restored.node));
         assert!(
-            restored.state.index() > testbed.state.index() && restored.state.next_number() > RESTORE_OFFSET
+            restored.state.applied_index() > testbed.state.applied_index()
+                && restored.state.next_number() > RESTORE_INDEX_OFFSET
         );
-        assert!(restored.state.clock() >= backup.clock(), "time does not go back");
+        assert!(restored.state.cluster_time() >= backup.cluster_time(), "time does not go back");
     }
 
     #[test]

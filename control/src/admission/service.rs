@@ -1,8 +1,8 @@
 //! Requests about services.
 
 use super::{
-    Admitted, Rejection, RequestResult, api_socket, content, dependencies, find_service, http, names,
-    no_cluster, out_of_sequence,
+    AdmissionResult, Rejection, RequestResult, api_socket, content, dependencies, find_service, http, names,
+    no_cluster_error, out_of_sequence,
 };
 use super::{addresses, attachment, stop, validate};
 use crate::allocator;
@@ -16,9 +16,14 @@ use crate::support;
 use crate::time::Timestamp;
 use std::sync::Arc;
 
-pub(super) fn create(state: &State, spec: &ServiceSpec, networks: &[String], now: Timestamp) -> Admitted {
-    let spec = complete(state, spec, networks, None)?;
-    if let Some(other) = state.service_named(&spec.name) {
+pub(super) fn create(
+    state: &State,
+    spec: &ServiceSpec,
+    networks: &[String],
+    now: Timestamp,
+) -> AdmissionResult {
+    let spec = complete_spec(state, spec, networks, None)?;
+    if let Some(other) = state.service_by_name(&spec.name) {
         let (name, id) = (&spec.name, other.id);
         return Err(Rejection::AlreadyExists(format!("a service named {name} already exists ({id})")));
     }
@@ -27,7 +32,7 @@ pub(super) fn create(state: &State, spec: &ServiceSpec, networks: &[String], now
     dependencies::check(state, &spec, None)?;
     let number = state.next_number();
     let id = ServiceId::mint(state.id_seed(), number);
-    let endpoint = endpoint(state, id, number, &spec, &Endpoint::default())?;
+    let endpoint = allocate_endpoint(state, id, number, &spec, &Endpoint::default())?;
     let meta = Meta { number, version: 0, created_at: now, updated_at: now };
     let held = !spec.depends_on.is_empty();
     let service = Service {
@@ -46,7 +51,7 @@ pub(super) fn create(state: &State, spec: &ServiceSpec, networks: &[String], now
         rebalance: None,
         declaration: None,
         held,
-        pins_host_paths: state.level() >= crate::level::VOLUME_OBJECTS,
+        pins_host_paths: state.feature_level() >= crate::level::VOLUME_OBJECTS,
         rollout: Rollout::default(),
         pending: None,
     };
@@ -59,7 +64,7 @@ pub(super) fn update(
     version: Option<u64>,
     spec: &ServiceSpec,
     networks: &[String],
-) -> Admitted {
+) -> AdmissionResult {
     let service = find_service(state, text)?;
     if version.is_some_and(|version| version != service.meta.version) {
         return Err(out_of_sequence("service", &service.spec.name));
@@ -80,10 +85,10 @@ pub(super) fn update(
         ));
     }
     dependencies::check(state, spec, Some(&service.spec))?;
-    change(state, &service, complete(state, spec, networks, Some(&service.spec))?)
+    update_spec(state, &service, complete_spec(state, spec, networks, Some(&service.spec))?)
 }
 
-pub(super) fn scale(state: &State, text: &str, replicas: u32) -> Admitted {
+pub(super) fn scale(state: &State, text: &str, replicas: u32) -> AdmissionResult {
     let service = find_service(state, text)?;
     let mut spec = service.spec.clone();
     if !spec.mode.resize(replicas) {
@@ -94,19 +99,19 @@ pub(super) fn scale(state: &State, text: &str, replicas: u32) -> Admitted {
             spec.mode.name()
         ));
     }
-    validate::service(&spec)?;
+    validate::check_service(&spec)?;
     addresses::validate(&spec)?;
-    change(state, &service, spec)
+    update_spec(state, &service, spec)
 }
 
-pub(super) fn remove(state: &State, text: &str) -> Admitted {
+pub(super) fn remove(state: &State, text: &str) -> AdmissionResult {
     let service = find_service(state, text)?;
     let change = Change::RemoveService { service: service.id, version: service.meta.version };
     Ok((vec![change], RequestResult::Service(service.id)))
 }
 
 /// Rolls back to the previous spec, or to revision `to`.
-pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
+pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionResult {
     let service = find_service(state, text)?;
     let name = &service.spec.name;
     let former = match to {
@@ -130,7 +135,7 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
             "network {network}, which revision {number} of service {name} uses, no longer exists"
         )));
     }
-    let (mut changes, response) = change(state, &service, former.spec.clone())?;
+    let (mut changes, response) = update_spec(state, &service, former.spec.clone())?;
     for change in &mut changes {
         if let Change::UpdateService { rollback, .. } = change {
             let message = format!("rollback to revision {} in progress", former.number);
@@ -140,7 +145,7 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> Admitted {
     Ok((changes, response))
 }
 
-pub(super) fn pause(state: &State, text: &str, pause: bool) -> Admitted {
+pub(super) fn pause(state: &State, text: &str, pause: bool) -> AdmissionResult {
     let service = find_service(state, text)?;
     let (name, response) = (&service.spec.name, RequestResult::Service(service.id));
     let rejected = |what: &str| Err(Rejection::FailedPrecondition(format!("service {name} is not {what}")));
@@ -163,15 +168,15 @@ pub(super) fn pause(state: &State, text: &str, pause: bool) -> Admitted {
     Ok((vec![Change::SetUpdateStatus { service, spec_version, was, status }], response))
 }
 
-pub(super) fn change(state: &State, service: &Service, spec: ServiceSpec) -> Admitted {
+pub(super) fn update_spec(state: &State, service: &Service, spec: ServiceSpec) -> AdmissionResult {
     let response = RequestResult::Service(service.id);
     names::check(state, &spec, Some(&service.spec))?;
     http::check(state, &spec, Some(&service.spec))?;
-    let endpoint = endpoint(state, service.id, service.meta.number, &spec, &service.endpoint)?;
+    let endpoint = allocate_endpoint(state, service.id, service.meta.number, &spec, &service.endpoint)?;
     if spec == service.spec && endpoint == service.endpoint {
         return Ok((Vec::new(), response));
     }
-    let shorter_stop = stop::follow(state, service, &spec);
+    let shorter_stop = stop::shorten_stop_grace(state, service, &spec);
     let (id, version, spec) = (service.id, service.meta.version, Box::new(spec));
     let (author, rollback) = (String::new(), None);
     let update = Change::UpdateService { service: id, version, spec, endpoint, author, rollback };
@@ -179,17 +184,17 @@ pub(super) fn change(state: &State, service: &Service, spec: ServiceSpec) -> Adm
 }
 
 /// The spec with its networks filled in and its values validated. `before` is the spec that it replaces.
-fn complete(
+fn complete_spec(
     state: &State,
     spec: &ServiceSpec,
     networks: &[String],
     before: Option<&ServiceSpec>,
 ) -> Result<ServiceSpec, Rejection> {
-    let cluster = state.cluster().ok_or_else(no_cluster)?;
+    let cluster = state.cluster().ok_or_else(no_cluster_error)?;
     let mut spec = spec.clone();
-    hidden::reveal(&mut spec, before)?;
+    hidden::restore_redacted(&mut spec, before)?;
     // Docker's clients must keep working while managers are being upgraded.
-    spec.spelling.take_if(|_| state.level() < crate::level::DOCKER_CLIENTS);
+    spec.spelling.take_if(|_| state.feature_level() < crate::level::DOCKER_CLIENTS);
     if spec.spelling.as_ref().is_some_and(|it| it.differences.len() > Spelling::DIFFERENCES_BYTES_MAX) {
         return validate::invalid(
             "the request is too large: preserving its original form would take more than 256 KiB",
@@ -202,11 +207,11 @@ fn complete(
     }
     let TaskSpec { networks, addresses, .. } = task;
     addresses.retain(|network, _| networks.contains(network));
-    content::complete_files(state, &mut spec)?;
-    api_socket::complete(state, &mut spec, before)?;
-    validate::service(&spec)?;
+    content::resolve_files(state, &mut spec)?;
+    api_socket::assign_api_sockets(state, &mut spec, before)?;
+    validate::check_service(&spec)?;
     addresses::validate(&spec)?;
-    support::admits(state, &spec, before)?;
+    support::check_spec_supported(state, &spec, before)?;
     addresses::check(state, &spec)?;
     let is_standalone = spec.task.containers.iter().any(|container| container.options.standalone);
     for id in &spec.task.networks {
@@ -222,12 +227,12 @@ fn complete(
     Ok(spec)
 }
 
-fn endpoint(
+fn allocate_endpoint(
     state: &State,
     id: ServiceId,
     number: u64,
     spec: &ServiceSpec,
     current: &Endpoint,
 ) -> Result<Endpoint, Rejection> {
-    allocator::endpoint(state, id, number, spec, current).map_err(Rejection::FailedPrecondition)
+    allocator::allocate_endpoint(state, id, number, spec, current).map_err(Rejection::FailedPrecondition)
 }

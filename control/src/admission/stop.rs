@@ -1,6 +1,6 @@
 //! Shortens the stop grace period of tasks, including those that are already stopping.
 
-use super::{Admitted, Rejection, RequestResult, find_service, service};
+use super::{AdmissionResult, Rejection, RequestResult, find_service, service};
 use crate::ids::ServiceId;
 use crate::level;
 use crate::model::{Service, ServiceSpec};
@@ -10,20 +10,20 @@ use std::time::Duration;
 
 /// The change that applies a new spec's shorter grace period to tasks that are already stopping. Tasks that stop
 /// because of the new spec keep their own period, since their process may need it.
-pub(super) fn follow(state: &State, service: &Service, spec: &ServiceSpec) -> Option<Change> {
+pub(super) fn shorten_stop_grace(state: &State, service: &Service, spec: &ServiceSpec) -> Option<Change> {
     let (before, after) = (service.spec.task.stop_grace()?, spec.task.stop_grace()?);
     let is_useful = after < before
-        && state.level() >= level::SHORTER_STOP
+        && state.feature_level() >= level::STOP_GRACE_REDUCTION
         && state.slower_to_stop(service.id, after).next().is_some();
     is_useful.then_some(Change::ShortenStop { service: service.id, stop_grace: after })
 }
 
 /// Removes a service and caps its tasks' grace period at `stop_grace`. If the service was already removed, the cap
 /// still applies to its remaining tasks.
-pub(super) fn remove(state: &State, text: &str, stop_grace: Duration) -> Admitted {
+pub(super) fn remove(state: &State, text: &str, stop_grace: Duration) -> AdmissionResult {
     let (mut changes, services) = match find_service(state, text) {
         Ok(found) => (service::remove(state, text)?.0, BTreeSet::from([found.id])),
-        Err(rejected) => (Vec::new(), removed(state, text, rejected)?),
+        Err(rejected) => (Vec::new(), find_removed_services(state, text, rejected)?),
     };
     changes.extend(services.iter().map(|service| Change::ShortenStop { service: *service, stop_grace }));
     let response = services.last().map_or(RequestResult::Done, |service| RequestResult::Service(*service));
@@ -31,7 +31,11 @@ pub(super) fn remove(state: &State, text: &str, stop_grace: Duration) -> Admitte
 }
 
 /// The removed services with this name or id that still have tasks, or the given error if there are none.
-fn removed(state: &State, text: &str, rejected: Rejection) -> Result<BTreeSet<ServiceId>, Rejection> {
+fn find_removed_services(
+    state: &State,
+    text: &str,
+    rejected: Rejection,
+) -> Result<BTreeSet<ServiceId>, Rejection> {
     let left = state.tasks().filter(|task| task.is_live() && state.service(task.service).is_none());
     let named = left.filter(|task| task.service_name == text || task.service.to_string() == text);
     let services: BTreeSet<ServiceId> = named.map(|task| task.service).collect();

@@ -246,7 +246,13 @@ fn tokens_decide_the_role_and_rotation_refuses_the_old_one() {
     let join = |secret: &str| {
         let (hostname, addr) = ("n".into(), "192.0.2.7:2377".into());
         let (availability, description) = (Availability::Drain, Description::default());
-        Request::Join(Join { secret: Secret(secret.into()), hostname, addr, availability, description })
+        Request::Join(JoinRequest {
+            secret: SecretString(secret.into()),
+            hostname,
+            addr,
+            availability,
+            description,
+        })
     };
     let (worker, manager, new) = ("w".repeat(16), "m".repeat(16), "n".repeat(16));
     for (secret, role) in [(&worker, Role::Worker), (&manager, Role::Manager)] {
@@ -261,7 +267,7 @@ fn tokens_decide_the_role_and_rotation_refuses_the_old_one() {
         assert!(testbed.message(&join(wrong)).starts_with("Denied: the join token is invalid"));
     }
     testbed
-        .ask(&Request::RotateToken { role: Role::Worker, secret: Secret(new.clone()) })
+        .ask(&Request::RotateToken { role: Role::Worker, secret: SecretString(new.clone()) })
         .expect("a good secret");
     assert!(testbed.message(&join(&worker)).starts_with("Denied"));
     assert_eq!(testbed.message(&join(&new)), "done");
@@ -272,7 +278,7 @@ fn tokens_decide_the_role_and_rotation_refuses_the_old_one() {
 fn a_removed_node_cannot_come_back() {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 64);
-    let session = Session {
+    let session = SessionRequest {
         node,
         hostname: "n1".into(),
         addr: "192.0.2.7:2377".into(),
@@ -289,10 +295,10 @@ fn a_node_is_not_reached_at_an_address_of_a_network_and_the_refusal_names_that()
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 64);
     let network = testbed.state.networks().next().expect("the default network").clone();
-    let within = format!("{}:2377", network.subnet.nth(9).expect("it has that many"));
+    let within = format!("{}:2377", network.subnet.nth_address(9).expect("it has that many"));
     let session = |addr: &str| {
         let (hostname, addr) = ("n1".into(), addr.into());
-        Request::OpenSession(Session { node, hostname, addr, description: Description::default() })
+        Request::OpenSession(SessionRequest { node, hostname, addr, description: Description::default() })
     };
     let message = testbed.message(&session(&within));
     assert!(
@@ -306,7 +312,7 @@ fn a_node_is_not_reached_at_an_address_of_a_network_and_the_refusal_names_that()
 #[test]
 fn addresses_that_nobody_could_reach_are_refused() {
     for addr in ["0.0.0.0:2377", "[::]:2377", "192.0.2.1:0", "192.0.2.1", "here:2377", ""] {
-        let init = Init { addr: addr.into(), ..crate::testing::init() };
+        let init = ClusterInit { addr: addr.into(), ..crate::testing::init() };
         let rejected = super::init(&State::default(), &init, Timestamp(0)).expect_err(addr);
         assert!(matches!(rejected, Rejection::Invalid(_)), "{addr}: {rejected}");
     }
@@ -318,7 +324,7 @@ fn networks_get_their_own_subnets_and_are_removed_only_unused() {
     let network = |name: &str| Request::CreateNetwork(NetworkSpec::new(name));
     for (name, subnet) in [("blue", "10.1.0.0/24"), ("green", "10.1.1.0/24")] {
         testbed.ask(&network(name)).expect("a free name");
-        assert_eq!(testbed.state.network_named(name).expect("it exists").subnet.to_string(), subnet);
+        assert_eq!(testbed.state.network_by_name(name).expect("it exists").subnet.to_string(), subnet);
     }
     let wanted = create(spec("web", 1));
     let Request::CreateService { spec, .. } = wanted else { panic!("just made") };
@@ -345,7 +351,7 @@ fn no_network_has_a_nodes_own_address() {
     let node = testbed.node("n1", 64);
     testbed.alter(node, |node| node.addr = "10.1.0.7:2377".into());
     testbed.ask(&Request::CreateNetwork(NetworkSpec::new("blue"))).expect("a free name");
-    assert_eq!(testbed.state.network_named("blue").expect("it exists").subnet.to_string(), "10.1.1.0/24");
+    assert_eq!(testbed.state.network_by_name("blue").expect("it exists").subnet.to_string(), "10.1.1.0/24");
     for (subnet, message) in [
         (
             "10.1.0.0/29",
@@ -371,7 +377,7 @@ fn the_default_network_is_made_beside_the_founders_own_address() {
         ("10.0.3.7:2377", pools(&["10.0.3.0/24"]), None),
     ] {
         let settings = Settings { address_pools, ..Settings::default() };
-        let init = Init { addr: addr.into(), settings, ..init() };
+        let init = ClusterInit { addr: addr.into(), settings, ..init() };
         let made = super::init(&State::default(), &init, Timestamp(0)).ok();
         let default = made.and_then(|(changes, _)| {
             changes.iter().find_map(|change| match change {
@@ -390,7 +396,7 @@ fn a_network_is_made_for_what_the_links_of_all_nodes_carry() {
         testbed
             .ask(&Request::CreateNetwork(NetworkSpec { mtu, ..NetworkSpec::new(name) }))
             .expect("a free name");
-        testbed.state.network_named(name).expect("it exists").mtu
+        testbed.state.network_by_name(name).expect("it exists").mtu
     };
     assert_eq!(mtu(&mut testbed, "unsaid", None), 1400);
     for (hostname, packet_max) in [("jumbo", 8930), ("plain", 1430), ("silent", 0), ("liar", 1)] {
@@ -398,7 +404,7 @@ fn a_network_is_made_for_what_the_links_of_all_nodes_carry() {
         let known = testbed.state.node(node).expect("it joined").as_ref().clone();
         let (hostname, addr) = (known.hostname, known.addr);
         let description = Description { packet_max, ..known.description };
-        let session = Session { node, hostname, addr, description };
+        let session = SessionRequest { node, hostname, addr, description };
         testbed.ask(&Request::OpenSession(session)).expect("a member");
     }
     assert_eq!(mtu(&mut testbed, "smallest", None), 1430);
@@ -423,7 +429,7 @@ fn a_pool_can_run_out_and_a_network_too() {
     let join = |name: &str| Request::CreateService { spec: spec(name, 9), networks: vec!["small".into()] };
     testbed.ask(&join("web")).expect("there is room for its virtual address");
     testbed.tick();
-    let service = testbed.state.service_named("web").expect("it exists").id;
+    let service = testbed.state.service_by_name("web").expect("it exists").id;
     let placed = testbed.tasks(service).iter().filter(|task| task.observed == Observed::Pending).count();
     assert_eq!(placed, 4, "eight addresses: network, router, broadcast, virtual, and four");
     let note = testbed.tasks(service).pop().expect("nine tasks").note.clone();
@@ -479,8 +485,8 @@ fn a_repeated_join_without_a_token_learns_nothing() {
     let mut testbed = Testbed::new();
     testbed.upgrade();
     let join = |secret: &str| {
-        Request::Join(Join {
-            secret: Secret(secret.repeat(16)),
+        Request::Join(JoinRequest {
+            secret: SecretString(secret.repeat(16)),
             hostname: "n2".into(),
             addr: "192.0.2.9:2377".into(),
             availability: Availability::Active,

@@ -3,25 +3,25 @@
 use super::{Request, find_release, find_service};
 use crate::model::{DeclaredSet, Mount, ServiceSpec, Upload};
 use crate::state::State;
-use crate::uploads::{current, newest, of_spec};
+use crate::uploads::{mounted_uploads, newest_upload, spec_uploads};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 /// The set's upload for a volume. The first match wins, because a release also lists older uploads from services that
 /// its deployment omitted.
-fn of_set<'a>(set: &'a DeclaredSet, volume: &str) -> Option<&'a Upload> {
-    let mut all = set.services.iter().flat_map(|service| of_spec(&service.spec.task));
+fn upload_for_volume<'a>(set: &'a DeclaredSet, volume: &str) -> Option<&'a Upload> {
+    let mut all = set.services.iter().flat_map(|service| spec_uploads(&service.spec.task));
     all.find(|(name, _)| *name == volume).map(|(_, upload)| upload)
 }
 
 /// Puts the set's uploads into a service's spec, with sequence numbers that make them the newest for their volumes.
-pub(super) fn order(state: &State, set: &DeclaredSet, spec: &mut ServiceSpec) {
+pub(super) fn assign_uploads(state: &State, set: &DeclaredSet, spec: &mut ServiceSpec) {
     for (volume, upload) in uploads_mut(spec) {
-        if let Some(wanted) = of_set(set, volume).filter(|_| !volume.is_empty()) {
+        if let Some(wanted) = upload_for_volume(set, volume).filter(|_| !volume.is_empty()) {
             let next =
                 |newest: &Upload| newest.sequence.saturating_add((newest.digest != wanted.digest).into());
-            *upload = Upload { sequence: newest(state, volume).map_or(0, next), ..wanted.clone() };
+            *upload = Upload { sequence: newest_upload(state, volume).map_or(0, next), ..wanted.clone() };
         }
     }
 }
@@ -29,8 +29,8 @@ pub(super) fn order(state: &State, set: &DeclaredSet, spec: &mut ServiceSpec) {
 /// The spec for a rollback, with the conflict policy of the deployment that it undoes.
 fn for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
     for (volume, upload) in uploads_mut(&mut spec) {
-        let undone =
-            newest(state, volume).filter(|newest| !volume.is_empty() && newest.digest != upload.digest);
+        let undone = newest_upload(state, volume)
+            .filter(|newest| !volume.is_empty() && newest.digest != upload.digest);
         upload.on_conflict = undone.map_or(upload.on_conflict, |undone| undone.on_conflict);
     }
     spec
@@ -41,7 +41,7 @@ pub(super) fn rollback_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
     for service in &mut set.services {
         service.spec = for_rollback(state, service.spec.clone());
         let present =
-            state.service_named(&service.spec.name).into_iter().flat_map(|it| it.spec.task.mounts());
+            state.service_by_name(&service.spec.name).into_iter().flat_map(|it| it.spec.task.mounts());
         let is_kept = |inner: &&Mount| {
             let former = || service.spec.task.mounts();
             former().any(|outer| is_nested(outer, inner)) && former().all(|it| it.target() != inner.target())
@@ -58,7 +58,9 @@ pub(super) fn rollback_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
 /// Whether `inner` is the volume of a path inside `outer`, mounted at that path. A rollback keeps such a mount, because
 /// the outer volume does not have the files that were written to it.
 fn is_nested(outer: &Mount, inner: &Mount) -> bool {
-    let (Some(around), Some(name)) = (outer.local_volume(), inner.local_volume()) else { return false };
+    let (Some(around), Some(name)) = (outer.local_volume_name(), inner.local_volume_name()) else {
+        return false;
+    };
     let Ok(rest) = Path::new(inner.target()).strip_prefix(outer.target()) else { return false };
     match outer.upload().zip(inner.upload()) {
         Some(((_, outer), (_, inner))) => Path::new(&outer.path).join(rest) == Path::new(&inner.path),
@@ -70,7 +72,7 @@ fn is_nested(outer: &Mount, inner: &Mount) -> bool {
 
 fn uploads_mut(spec: &mut ServiceSpec) -> impl Iterator<Item = (&str, &mut Upload)> {
     // Avoid `Arc::make_mut` on specs without uploads, so that they stay shared.
-    let has_uploads = of_spec(&spec.task).next().is_some();
+    let has_uploads = spec_uploads(&spec.task).next().is_some();
     let task = has_uploads.then_some(&mut spec.task).map(Arc::make_mut);
     let mounts =
         task.into_iter().flat_map(|task| &mut task.containers).flat_map(|container| &mut container.mounts);
@@ -83,15 +85,15 @@ fn uploads_mut(spec: &mut ServiceSpec) -> impl Iterator<Item = (&str, &mut Uploa
 /// The uploads that a request would mount and that no service has yet, each with its volume.
 pub fn introduced(state: &State, request: &Request) -> Vec<(String, Upload)> {
     let of_service = |spec: &ServiceSpec| {
-        let new = of_spec(&spec.task).filter(|own| !current(state).any(|other| other == *own));
+        let new = spec_uploads(&spec.task).filter(|own| !mounted_uploads(state).any(|other| other == *own));
         new.map(|(volume, upload)| (volume.to_owned(), upload.clone())).collect()
     };
     match request {
         Request::By { request, .. } | Request::WithData { request, .. } => introduced(state, request),
         Request::CreateService { spec, .. } | Request::UpdateService { spec, .. } => of_service(spec),
-        Request::ApplySet(set) => introduced_by(state, set),
+        Request::ApplySet(set) => new_uploads_in_set(state, set),
         Request::RollbackSet { owner, to } => find_release(state, owner, *to)
-            .map(|release| introduced_by(state, &rollback_set(state, release.set.clone())))
+            .map(|release| new_uploads_in_set(state, &rollback_set(state, release.set.clone())))
             .unwrap_or_default(),
         Request::RollbackService { service, to } => {
             let service = find_service(state, service).ok().and_then(|service| state.service(service.id));
@@ -105,19 +107,19 @@ pub fn introduced(state: &State, request: &Request) -> Vec<(String, Upload)> {
     }
 }
 
-fn introduced_by(state: &State, set: &DeclaredSet) -> Vec<(String, Upload)> {
+fn new_uploads_in_set(state: &State, set: &DeclaredSet) -> Vec<(String, Upload)> {
     let mut seen = BTreeSet::new();
     let is_new = |(volume, upload): &(&str, &Upload)| match *volume {
         "" => {
             seen.insert(upload.digest.clone())
-                && !current(state).any(|(_, other)| other.digest == upload.digest)
+                && !mounted_uploads(state).any(|(_, other)| other.digest == upload.digest)
         }
         volume => {
             seen.insert(volume.to_owned())
-                && newest(state, volume).is_none_or(|it| it.digest != upload.digest)
+                && newest_upload(state, volume).is_none_or(|it| it.digest != upload.digest)
         }
     };
-    let all = set.services.iter().flat_map(|service| of_spec(&service.spec.task));
+    let all = set.services.iter().flat_map(|service| spec_uploads(&service.spec.task));
     all.filter(is_new).map(|(volume, upload)| (volume.to_owned(), upload.clone())).collect()
 }
 
@@ -126,7 +128,7 @@ mod tests {
     use super::*;
     use crate::model::DeclaredService;
     use crate::testing::{Testbed, spec, with_task};
-    use crate::uploads::{is_assigned, retained, superseded};
+    use crate::uploads::{is_assigned, retained_digests, superseded_volumes};
 
     fn mounting(name: &str, digit: &str) -> ServiceSpec {
         let mut mount = Mount::anonymous("/code");
@@ -157,13 +159,14 @@ mod tests {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
         testbed.upgrade();
-        let followed =
-            |testbed: &Testbed| newest(&testbed.state, "code").expect("an upload").digest[..1].to_owned();
+        let followed = |testbed: &Testbed| {
+            newest_upload(&testbed.state, "code").expect("an upload").digest[..1].to_owned()
+        };
         deploy(&mut testbed, &["web", "worker"], "1");
         testbed.settle();
-        let worker = testbed.state.service_named("worker").expect("a service").clone();
+        let worker = testbed.state.service_by_name("worker").expect("a service").clone();
         let task = testbed.tasks(worker.id).remove(0);
-        assert!(superseded(&testbed.state, &task).is_empty());
+        assert!(superseded_volumes(&testbed.state, &task).is_empty());
         assert_eq!(
             ["1", "2"].map(|digit| is_assigned(&testbed.state, node, &digit.repeat(64))),
             [true, false]
@@ -173,8 +176,8 @@ mod tests {
             deploy(&mut testbed, &["web"], digit);
         }
         testbed.update(with_task(worker.spec.clone(), |task| task.force += 1));
-        assert_eq!(superseded(&testbed.state, &task), BTreeSet::from(["code".to_owned()]));
-        assert_eq!((followed(&testbed), retained(&testbed.state).len()), ("3".to_owned(), 3));
+        assert_eq!(superseded_volumes(&testbed.state, &task), BTreeSet::from(["code".to_owned()]));
+        assert_eq!((followed(&testbed), retained_digests(&testbed.state).len()), ("3".to_owned(), 3));
 
         let rollback = Request::RollbackSet { owner: "shop".into(), to: None };
         assert_eq!(introduced(&testbed.state, &rollback).len(), 1);

@@ -3,14 +3,15 @@
 use super::{Rejection, files, profile};
 use crate::host_network;
 use crate::model::{
-    AffinityRule, FailureAction, Preference, RestartCondition, UpdateConfig, UpdateOrder, Upload, WEIGHT_MAX,
+    AffinityRule, FailureAction, PlacementPreference, RestartCondition, UpdateConfig, UpdateOrder, Upload,
+    WEIGHT_MAX,
 };
 use crate::model::{
     Allow, ContainerSpec, EndpointMode, EndpointSpec, Mount, Placement, PortMode, PortSpec, Protocol,
     Resources, ServiceSpec, TaskSpec,
 };
 use crate::model::{HealthSpec, HealthTest, HttpProbe, Probe, VolumeScope, signal_number};
-use crate::spelling::shown;
+use crate::spelling::sanitize_for_display;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -30,7 +31,7 @@ const ALIASES_MAX: usize = 32;
 /// Maximum length of a string in a spec, in bytes.
 const TEXT_MAX: usize = 64 << 10;
 
-pub(super) fn service(spec: &ServiceSpec) -> Result<(), Rejection> {
+pub(super) fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
     name("service", &spec.name)?;
     labels(spec.labels.keys())?;
     if let Some(replicas) = spec.mode.replicas().filter(|replicas| *replicas > REPLICAS_MAX) {
@@ -69,15 +70,15 @@ pub(super) fn service(spec: &ServiceSpec) -> Result<(), Rejection> {
     if spec.rollback.failure_action == FailureAction::Rollback {
         return invalid("rollback: the failure action must be pause or continue, not rollback");
     }
-    task(&spec.task)?;
-    placement(&spec.task.placement)?;
-    endpoint(&spec.endpoint)?;
+    check_task(&spec.task)?;
+    check_placement(&spec.task.placement)?;
+    check_endpoint(&spec.endpoint)?;
     host_network::check(spec)?;
-    aliases(spec)
+    check_aliases(spec)
 }
 
 /// An alias may contain dots, so that containers find a service under a name that it has elsewhere.
-fn aliases(spec: &ServiceSpec) -> Result<(), Rejection> {
+fn check_aliases(spec: &ServiceSpec) -> Result<(), Rejection> {
     for (network, names) in &spec.endpoint.aliases {
         if !spec.task.networks.contains(network) {
             return invalid(format!("alias: the service is not attached to network {network}"));
@@ -107,7 +108,7 @@ pub(super) fn name(kind: &str, name: &str) -> Result<(), Rejection> {
     invalid(format!(
         "{kind} name `{}` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with \
          a letter or digit",
-        shown(name)
+        sanitize_for_display(name)
     ))
 }
 
@@ -123,15 +124,15 @@ pub(super) fn labels<'a>(keys: impl Iterator<Item = &'a String>) -> Result<(), R
     Ok(())
 }
 
-fn task(spec: &TaskSpec) -> Result<(), Rejection> {
+fn check_task(spec: &TaskSpec) -> Result<(), Rejection> {
     match spec.containers.as_slice() {
         [] => return invalid("a service needs a container image"),
-        [one] => container(one)?,
+        [one] => check_container(one)?,
         [_, _, ..] => return invalid("multiple containers in a task are not supported yet"),
     }
-    resources("limit", spec.resources.limits)?;
-    resources("reservation", spec.resources.reservations)?;
-    profile::bounds(&spec.resources.bounds)?;
+    check_resources("limit", spec.resources.limits)?;
+    check_resources("reservation", spec.resources.reservations)?;
+    profile::validate_limits(&spec.resources.bounds)?;
     if spec.resources.generic.len() > RULES_MAX {
         return invalid(format!("generic resources: too many kinds (maximum {RULES_MAX})"));
     }
@@ -150,7 +151,7 @@ fn task(spec: &TaskSpec) -> Result<(), Rejection> {
     }
 }
 
-fn resources(what: &str, resources: Resources) -> Result<(), Rejection> {
+fn check_resources(what: &str, resources: Resources) -> Result<(), Rejection> {
     if (1..NANO_CPUS_MIN).contains(&resources.nano_cpus) {
         return invalid(format!("{what}: must be at least 0.001 CPUs"));
     }
@@ -160,7 +161,7 @@ fn resources(what: &str, resources: Resources) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn placement(placement: &Placement) -> Result<(), Rejection> {
+fn check_placement(placement: &Placement) -> Result<(), Rejection> {
     let Placement { constraints, platforms, tolerations, affinities, preferences, .. } = placement;
     for (what, count) in [
         ("constraints", constraints.len()),
@@ -174,8 +175,8 @@ fn placement(placement: &Placement) -> Result<(), Rejection> {
         }
     }
     let weights = preferences.iter().filter_map(|preference| match preference {
-        Preference::Weighted { weight, .. } => Some(*weight),
-        Preference::Spread(_) => None,
+        PlacementPreference::Weighted { weight, .. } => Some(*weight),
+        PlacementPreference::Spread(_) => None,
     });
     let weights = weights.chain(affinities.iter().filter_map(|affinity| affinity.weight));
     if let Some(weight) = weights.into_iter().find(|weight| *weight == 0 || weight.abs() > WEIGHT_MAX) {
@@ -184,7 +185,9 @@ fn placement(placement: &Placement) -> Result<(), Rejection> {
     for affinity in affinities {
         name("service", &affinity.service)?;
         let opposite = |other: &&crate::model::Affinity| {
-            other.service == affinity.service && other.over == affinity.over && other.weight.is_none()
+            other.service == affinity.service
+                && other.topology_key == affinity.topology_key
+                && other.weight.is_none()
         };
         let apart = affinities.iter().filter(opposite).any(|other| other.rule == AffinityRule::Apart);
         if affinity.rule == AffinityRule::Together && affinity.weight.is_none() && apart {
@@ -197,7 +200,7 @@ fn placement(placement: &Placement) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn container(spec: &ContainerSpec) -> Result<(), Rejection> {
+fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
     if spec.image.trim().is_empty() || spec.image.len() > 512 {
         return invalid("a service needs a container image of at most 512 characters");
     }
@@ -223,7 +226,7 @@ fn container(spec: &ContainerSpec) -> Result<(), Rejection> {
     if let Some(hostname) = spec.hostname.as_ref().filter(|hostname| !is_hostname(hostname)) {
         return invalid(format!(
             "invalid hostname `{}`: use at most 64 letters, digits, `-`, `_` and `.`",
-            shown(hostname)
+            sanitize_for_display(hostname)
         ));
     }
     if let Some(workdir) = spec.workdir.as_ref().filter(|path| !is_path(path)) {
@@ -238,9 +241,9 @@ fn container(spec: &ContainerSpec) -> Result<(), Rejection> {
             text.escape_debug()
         ));
     }
-    health(spec)?;
+    check_health(spec)?;
     profile::check(&spec.options)?;
-    mounts(&spec.mounts)?;
+    check_mounts(&spec.mounts)?;
     files::check(spec)
 }
 
@@ -253,7 +256,7 @@ fn is_volume(name: &str) -> bool {
     plain || name.contains("{{") && name.len() <= 1024
 }
 
-fn mounts(mounts: &[Mount]) -> Result<(), Rejection> {
+fn check_mounts(mounts: &[Mount]) -> Result<(), Rejection> {
     const UPLOAD_PATH_BYTES_MAX: usize = 4095;
     let mut targets = BTreeSet::new();
     for mount in mounts {
@@ -310,10 +313,10 @@ fn mounts(mounts: &[Mount]) -> Result<(), Rejection> {
 }
 
 /// Range of a probe's durations, except the start period.
-const PROBE_TIMES: std::ops::RangeInclusive<Duration> =
+const PROBE_DURATION_RANGE: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(1)..=Duration::from_secs(24 * 3600);
 
-fn health(spec: &ContainerSpec) -> Result<(), Rejection> {
+fn check_health(spec: &ContainerSpec) -> Result<(), Rejection> {
     let HealthSpec { test, interval, timeout, retries, start_period, start_interval } = &spec.health;
     let ready = spec.readiness.as_ref();
     if *test == HealthTest::None
@@ -328,11 +331,11 @@ fn health(spec: &ContainerSpec) -> Result<(), Rejection> {
         ("readiness interval", ready.map(|ready| ready.interval)),
         ("readiness timeout", ready.map(|ready| ready.timeout)),
     ] {
-        if let Some(time) = time.filter(|time| !PROBE_TIMES.contains(time)) {
+        if let Some(time) = time.filter(|time| !PROBE_DURATION_RANGE.contains(time)) {
             return invalid(format!("{what}: {time:?} is out of range; must be between 1 ms and 24 h"));
         }
     }
-    if start_period.is_some_and(|period| period > *PROBE_TIMES.end()) {
+    if start_period.is_some_and(|period| period > *PROBE_DURATION_RANGE.end()) {
         return invalid("health start period: must not exceed 24 h");
     }
     if *retries == Some(0) || ready.is_some_and(|ready| ready.retries == 0) {
@@ -358,7 +361,7 @@ fn probe(what: &str, probe: &Probe) -> Result<(), Rejection> {
             if !path.starts_with('/') || path.chars().any(|c| c.is_whitespace() || c.is_control()) {
                 return invalid(format!(
                     "{what}: invalid path `{}`; it must begin with `/` and contain no spaces",
-                    shown(path)
+                    sanitize_for_display(path)
                 ));
             }
             std::slice::from_ref(path)
@@ -371,7 +374,7 @@ fn probe(what: &str, probe: &Probe) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn endpoint(spec: &EndpointSpec) -> Result<(), Rejection> {
+fn check_endpoint(spec: &EndpointSpec) -> Result<(), Rejection> {
     let is_spread = |port: &PortSpec| port.mode == PortMode::Ingress;
     if spec.mode == EndpointMode::Dnsrr && spec.ports.iter().any(is_spread) {
         return invalid(
@@ -404,10 +407,10 @@ fn endpoint(spec: &EndpointSpec) -> Result<(), Rejection> {
             return invalid(format!("publish: port {}: the PROXY protocol requires TCP", port.target));
         }
     }
-    allow(&spec.allow)
+    check_allow_list(&spec.allow)
 }
 
-fn allow(entries: &[Allow]) -> Result<(), Rejection> {
+fn check_allow_list(entries: &[Allow]) -> Result<(), Rejection> {
     if entries.len() > ALLOW_MAX {
         return invalid(format!("allow from: too many entries (maximum {ALLOW_MAX})"));
     }

@@ -1,6 +1,6 @@
 //! Requests about volumes.
 
-use super::{Admitted, Rejection, RequestResult, find_node};
+use super::{AdmissionResult, Rejection, RequestResult, find_node};
 use crate::ids::NodeId;
 use crate::level;
 use crate::model::{
@@ -9,7 +9,7 @@ use crate::model::{
 use crate::state::{Change, State, Transaction};
 use crate::support;
 use crate::time::Timestamp;
-use crate::volume_use::{Index, contradiction, list};
+use crate::volume_use::{VolumeIndex, colocation_conflict, list};
 use crate::volumes::{VolumeListing, find, moves};
 use std::time::Duration;
 
@@ -40,11 +40,16 @@ pub enum VolumeAction {
     RemoveStale,
 }
 
-pub(super) fn change(state: &State, name: &str, action: &VolumeAction, now: Timestamp) -> Admitted {
+pub(super) fn apply_action(
+    state: &State,
+    name: &str,
+    action: &VolumeAction,
+    now: Timestamp,
+) -> AdmissionResult {
     support::has_level(state, level::VOLUME_OBJECTS)?;
     let listed = find(state, name)?;
     let volume = listed.volume.as_deref().cloned().unwrap_or_else(|| Volume::new(name, VolumeKind::Named));
-    let index = Index::new(state);
+    let index = VolumeIndex::new(state);
     let is_moving = volume.transfer.is_some();
     let changes = match action {
         VolumeAction::Move { to, downtime_max } => {
@@ -56,18 +61,20 @@ pub(super) fn change(state: &State, name: &str, action: &VolumeAction, now: Time
                 "volume {name} is being moved; wait, or run `rswarm volume move --cancel {name}`"
             )));
         }
-        VolumeAction::Adopt { node, generation } => adopt(state, &index, volume, node, *generation, now)?,
+        VolumeAction::Adopt { node, generation } => {
+            adopt_copy(state, &index, volume, node, *generation, now)?
+        }
         VolumeAction::Reset => {
             check_single(state, &index, &volume)?;
             let generation = volume.next_generation(index.copies(name), now);
             let (scope, notice) = (VolumeScope::Single, String::new());
-            vec![Volume { scope, generation, notice, ..volume.abandoned(state) }.change(true)]
+            vec![Volume { scope, generation, notice, ..volume.into_abandoned(state) }.into_change(true)]
         }
         VolumeAction::Dismiss => {
             let forgotten = listed.copies.iter().filter(|(node, copy)| listed.is_forgotten(*node, copy));
             let stale =
                 volume.stale.iter().cloned().chain(forgotten.map(|copy| stale_copy(copy, false))).collect();
-            vec![Volume { stale, notice: String::new(), failure: String::new(), ..volume }.change(false)]
+            vec![Volume { stale, notice: String::new(), failure: String::new(), ..volume }.into_change(false)]
         }
         VolumeAction::RemoveStale => remove_stale(state, &listed, volume)?,
     };
@@ -76,7 +83,7 @@ pub(super) fn change(state: &State, name: &str, action: &VolumeAction, now: Time
 
 fn begin_move(
     state: &State,
-    index: &Index,
+    index: &VolumeIndex,
     mut volume: Volume,
     to: Option<&str>,
     downtime_max: Duration,
@@ -84,7 +91,7 @@ fn begin_move(
 ) -> Result<Vec<Change>, Rejection> {
     let target = to.map(|to| find_node(state, to)).transpose()?;
     let (name, copies) = (volume.name.clone(), index.copies(&volume.name));
-    let mut transaction = Transaction::new(state.clone(), state.index() + 1, now);
+    let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
     let mut changes = Vec::new();
     // A volume that no service has written to has no home node yet. If it has only one active copy, use that.
     let active: Vec<_> = copies.iter().filter(|(_, copy)| copy.location == CopyLocation::Active).collect();
@@ -93,15 +100,15 @@ fn begin_move(
         && !copy.has_options
         && check_single(state, index, &volume).is_ok()
     {
-        volume = Volume { origin: VolumeOrigin::Existing, ..volume }.placed_on(*node, copies, now);
-        changes.push(volume.clone().change(false));
+        volume = Volume { origin: VolumeOrigin::Existing, ..volume }.with_new_home(*node, copies, now);
+        changes.push(volume.clone().into_change(false));
         transaction.apply(&changes[0]).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
     }
     let is_there = target.as_ref().is_some_and(|target| volume.single_home() == Some(target.id));
-    if let Some(why) = moves::obstacle(state, &volume).filter(|_| !is_there) {
+    if let Some(why) = moves::immovable_reason(state, &volume).filter(|_| !is_there) {
         return Err(Rejection::FailedPrecondition(why));
     }
-    let planned = moves::plan(&transaction.state, index, &name, target.as_ref(), downtime_max, now);
+    let planned = moves::plan_move(&transaction.state, index, &name, target.as_ref(), downtime_max, now);
     changes.extend(planned.map_err(Rejection::FailedPrecondition)?);
     Ok(changes)
 }
@@ -113,12 +120,12 @@ fn cancel_move(state: &State, volume: &Volume) -> Result<Vec<Change>, Rejection>
     let is_same =
         |other: &Volume| other.transfer.as_ref().is_some_and(|it| it.generation == transfer.generation);
     let group = state.cluster_volumes().filter(|other| is_same(other));
-    Ok(group.map(|other| moves::aborted(Volume::clone(other)).change(false)).collect())
+    Ok(group.map(|other| moves::abort_move(Volume::clone(other)).into_change(false)).collect())
 }
 
-fn adopt(
+fn adopt_copy(
     state: &State,
-    index: &Index,
+    index: &VolumeIndex,
     volume: Volume,
     node: &str,
     generation: Option<u64>,
@@ -131,7 +138,7 @@ fn adopt(
     volume.stale.retain(|copy| copy.expires_at.is_none());
     if !volume.kind.is_managed() {
         let volume = Volume { origin: VolumeOrigin::Stored, ..volume };
-        return Ok(vec![volume.placed_on(node.id, copies, now).change(true)]);
+        return Ok(vec![volume.with_new_home(node.id, copies, now).into_change(true)]);
     }
     let is_offered = |(on, copy): &&(NodeId, VolumeCopy)| {
         let is_named = generation.is_none_or(|generation| generation == copy.generation);
@@ -160,20 +167,21 @@ fn adopt(
     };
     volume.stale.retain(|stale| (stale.node, stale.generation) != (node.id, copy.generation));
     // A node below feature level 7 has one copy, and never confirms it.
-    let is_old = level::of(&node.description) < level::VOLUME_OBJECTS;
+    let is_old = level::reported_by_node(&node.description) < level::VOLUME_OBJECTS;
     let origin = if is_old { VolumeOrigin::Existing } else { VolumeOrigin::Copy };
     let volume = Volume { origin, source_generation: copy.generation, ..volume };
-    Ok(vec![volume.placed_on(node.id, copies, now).change(true)])
+    Ok(vec![volume.with_new_home(node.id, copies, now).into_change(true)])
 }
 
 fn remove_stale(state: &State, listed: &VolumeListing, mut volume: Volume) -> Result<Vec<Change>, Rejection> {
     let name = &listed.name;
     if matches!(volume.state, VolumeState::Undecided | VolumeState::Conflicted | VolumeState::Lost) {
-        return Err(Rejection::FailedPrecondition(volume.absence(state)));
+        return Err(Rejection::FailedPrecondition(volume.describe_missing_home(state)));
     }
     let stale: Vec<_> = listed.copies.iter().filter(|(node, copy)| listed.is_stale(*node, copy)).collect();
-    let is_old =
-        |node: &NodeId| state.node(*node).filter(|it| level::of(&it.description) < level::VOLUME_OBJECTS);
+    let is_old = |node: &NodeId| {
+        state.node(*node).filter(|it| level::reported_by_node(&it.description) < level::VOLUME_OBJECTS)
+    };
     if let Some(node) = stale.iter().find_map(|(node, _)| is_old(node)) {
         let host = &node.hostname;
         return Err(Rejection::FailedPrecondition(format!(
@@ -181,7 +189,7 @@ fn remove_stale(state: &State, listed: &VolumeListing, mut volume: Volume) -> Re
         )));
     }
     volume.stale = stale.into_iter().map(|copy| stale_copy(copy, true)).collect();
-    Ok(vec![volume.change(false)])
+    Ok(vec![volume.into_change(false)])
 }
 
 fn stale_copy((node, copy): &(NodeId, VolumeCopy), discard: bool) -> StaleCopy {
@@ -189,12 +197,12 @@ fn stale_copy((node, copy): &(NodeId, VolumeCopy), discard: bool) -> StaleCopy {
 }
 
 /// Checks that all users of the volume can share one current copy.
-fn check_single(state: &State, index: &Index, volume: &Volume) -> Result<(), Rejection> {
+fn check_single(state: &State, index: &VolumeIndex, volume: &Volume) -> Result<(), Rejection> {
     let name = &volume.name;
     let spread = index.users(name).find(|(_, used)| used.per_node).map(|(unit, _)| &unit.service.spec.name);
     let why = spread.map(|service| format!("{service} uses a copy on each of its nodes"));
     match why
-        .or_else(|| contradiction(state, &index.group(state, name).0))
+        .or_else(|| colocation_conflict(state, &index.placement_group(state, name).0))
         .filter(|_| volume.scope != VolumeScope::Single)
     {
         Some(why) => Err(Rejection::FailedPrecondition(format!(

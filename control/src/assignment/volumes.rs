@@ -4,7 +4,7 @@ use crate::ids::{NodeId, PayloadId};
 use crate::model::{Mount, Service, Task, Volume, VolumeKind, VolumeOrigin, VolumeScope, VolumeState};
 use crate::state::State;
 use crate::volume_copies::{AssignedMove, AssignedVolume, MoveImage, VolumeRole};
-use crate::volume_use::{self, Index};
+use crate::volume_use::{self, VolumeIndex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -12,33 +12,35 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskStorage {
     /// The volumes of which the task must have the current copy, even if it only reads.
-    pub current: BTreeSet<String>,
+    pub needs_current_copy: BTreeSet<String>,
     /// The sources of bind mounts that are created if they are missing.
     pub create_paths: BTreeSet<String>,
     /// The name prefix of the slot's anonymous volumes; empty if they are removed with the task.
     pub anonymous_prefix: String,
     /// The volumes for which a later upload than the task's has been deployed.
-    pub superseded: BTreeSet<String>,
+    pub superseded_uploads: BTreeSet<String>,
 }
 
 /// How long after a service is created its missing read-only bind sources are still created. After that, a missing
 /// source means that the node lacks the files.
-const FIRST_START: std::time::Duration = std::time::Duration::from_secs(600);
+const BIND_CREATION_WINDOW: std::time::Duration = std::time::Duration::from_secs(600);
 
 impl TaskStorage {
-    pub(super) fn of(state: &State, task: &Task) -> Self {
+    pub(super) fn from_task(state: &State, task: &Task) -> Self {
         let mut storage = Self::default();
         let Some(service) = state.service(task.service).filter(|_| task.is_live()) else { return storage };
         storage.anonymous_prefix = volume_use::anonymous_prefix(service, task.slot).unwrap_or_default();
-        storage.superseded = crate::uploads::superseded(state, task);
+        storage.superseded_uploads = crate::uploads::superseded_volumes(state, task);
         let compose = service.declaration.as_ref().and_then(|declaration| declaration.compose.as_ref());
-        for used in volume_use::of_task(state, task).into_iter().filter(volume_use::Use::needs_current) {
+        for used in
+            volume_use::task_uses(state, task).into_iter().filter(volume_use::VolumeUse::needs_current)
+        {
             let is_new = state.volume(&used.name).is_some_and(|volume| {
                 // A directory that disappears later may be a disk that is not mounted.
                 volume.scope != VolumeScope::Shared && volume.origin != VolumeOrigin::Stored
             });
             if used.kind.is_managed() {
-                storage.current.insert(used.name);
+                storage.needs_current_copy.insert(used.name);
             } else if is_new
                 && used.kind == VolumeKind::HostPath
                 && compose.is_some_and(|it| it.create_paths.contains(&used.source))
@@ -46,8 +48,8 @@ impl TaskStorage {
                 storage.create_paths.insert(used.source);
             }
         }
-        if task.restarts == 0 && task.meta.created_at <= service.meta.created_at.after(FIRST_START) {
-            let inputs = task.spec.mounts().filter_map(Mount::input_path);
+        if task.restarts == 0 && task.meta.created_at <= service.meta.created_at.after(BIND_CREATION_WINDOW) {
+            let inputs = task.spec.mounts().filter_map(Mount::read_only_data_path);
             let inputs = inputs.filter(|path| compose.is_some_and(|it| it.create_paths.contains(*path)));
             storage.create_paths.extend(inputs.map(str::to_owned));
         }
@@ -56,7 +58,7 @@ impl TaskStorage {
 }
 
 /// The volumes that a node stores, is receiving, or must mount. `credential` looks up an image's registry credentials.
-pub(super) fn of(
+pub(super) fn assigned_volumes(
     state: &State,
     node: NodeId,
     credential: impl Fn(&str) -> Option<PayloadId>,
@@ -64,8 +66,10 @@ pub(super) fn of(
     if state.volume_map().is_empty() {
         return BTreeMap::new();
     }
-    let of_tasks =
-        state.tasks_on(node).filter(|task| task.is_live()).flat_map(|task| volume_use::of_task(state, task));
+    let of_tasks = state
+        .tasks_on(node)
+        .filter(|task| task.is_live())
+        .flat_map(|task| volume_use::task_uses(state, task));
     let known: BTreeSet<String> =
         state.copies_on(node).map(|copy| copy.name).chain(of_tasks.map(|it| it.name)).collect();
     let is_target =
@@ -90,8 +94,8 @@ pub(super) fn of(
                 generation: transfer.generation,
                 peer: peer.id,
                 peer_addr: peer.addr.clone(),
-                finalizing: transfer.finalizing,
-                base: here()
+                is_finalizing: transfer.finalizing,
+                base_generation: here()
                     .filter(|copy| copy.expires_at.is_some())
                     .map(|copy| copy.generation)
                     .max()
@@ -103,21 +107,31 @@ pub(super) fn of(
         let discard = here().filter(|copy| copy.discard).map(|copy| copy.generation).collect();
         (
             name.clone(),
-            AssignedVolume { name, role, generation, origin, source_generation, aborted, discard, transfer },
+            AssignedVolume {
+                name,
+                role,
+                generation,
+                origin,
+                source_generation,
+                aborted_generation: aborted,
+                discarded_generations: discard,
+                active_move: transfer,
+            },
         )
     };
     state.cluster_volumes().filter(concerns).map(assigned).collect()
 }
 
 fn images(state: &State, volume: &Volume, credential: impl Fn(&str) -> Option<PayloadId>) -> Vec<MoveImage> {
-    let index = Index::new(state);
-    let members = index.users(&volume.name).filter(|(unit, used)| used.member && unit.is_active());
+    let index = VolumeIndex::new(state);
+    let members =
+        index.users(&volume.name).filter(|(unit, used)| used.in_placement_group && unit.is_active());
     let services: Vec<&Arc<Service>> = members.map(|(unit, _)| &unit.service).collect();
     let images =
         services.iter().flat_map(|service| &service.spec.task.containers).map(|container| MoveImage {
             image: container.image.clone(),
             digest: container.image_digest.clone(),
-            credential: credential(&container.image),
+            registry_credential: credential(&container.image),
         });
     images.collect::<BTreeSet<_>>().into_iter().collect()
 }

@@ -15,7 +15,7 @@ pub const SERVER_LABEL: &str = "rswarm.dns.server";
 
 /// A DNS-01 challenge solver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Writer {
+pub enum DnsSolver {
     /// A command that runs in a task of a service.
     Command {
         /// The service.
@@ -35,20 +35,20 @@ pub enum Writer {
 }
 
 /// The solver for a host or a wildcard domain: the one with the longest matching domain. A service wins a tie.
-pub fn writer(state: &State, host: &str) -> Option<Writer> {
+pub fn find_solver(state: &State, host: &str) -> Option<DnsSolver> {
     let host = host.strip_prefix("*.").unwrap_or(host);
     let commands = state.services().filter_map(|service| {
         let labels = &service.spec.labels;
         let args: Vec<String> = labels.get(WRITER_LABEL)?.split_whitespace().map(str::to_owned).collect();
         let match_length = match_length(labels, host).filter(|_| !args.is_empty())?;
-        Some((match_length, Writer::Command { service: service.id, words: args }))
+        Some((match_length, DnsSolver::Command { service: service.id, words: args }))
     });
     let secrets = state.contents().filter(|content| content.kind == ContentKind::Secret);
     let providers = secrets.filter_map(|secret| {
         let (name, match_length) =
             (secret.labels.get(WRITER_LABEL)?.clone(), match_length(&secret.labels, host)?);
-        let (token, server) = (secret.current().1.payload, secret.labels.get(SERVER_LABEL).cloned());
-        Some((match_length, Writer::Provider { name, token, server }))
+        let (token, server) = (secret.current_version().1.payload, secret.labels.get(SERVER_LABEL).cloned());
+        Some((match_length, DnsSolver::Provider { name, token, server }))
     });
     let first = commands.chain(providers).min_by_key(|(match_length, _)| Reverse(*match_length));
     first.map(|(_, writer)| writer)
@@ -56,7 +56,7 @@ pub fn writer(state: &State, host: &str) -> Option<Writer> {
 
 /// The task in which a service's command runs, and its node. The node must be ready, because the last report of an
 /// unresponsive node may still list its tasks as running.
-pub fn place(state: &State, service: ServiceId) -> Option<(&Task, &Node)> {
+pub fn solver_task(state: &State, service: ServiceId) -> Option<(&Task, &Node)> {
     let running = state.tasks_of(service).filter(|task| task.observed == Observed::Running);
     let mut places = running.filter_map(|task| Some((&**task, &**state.node(task.node?)?)));
     places.find(|(_, node)| node.status == NodeStatus::Ready)

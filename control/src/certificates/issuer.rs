@@ -57,7 +57,7 @@ pub enum NoIssuer {
 ///
 /// # Errors
 /// If there is none.
-pub fn issuer<'a>(state: &State, settings: &'a Settings, host: &str) -> Result<Issuer<'a>, NoIssuer> {
+pub fn select_issuer<'a>(state: &State, settings: &'a Settings, host: &str) -> Result<Issuer<'a>, NoIssuer> {
     let domain = host.strip_prefix("*.").unwrap_or(host);
     let is_private = PRIVATE_DOMAINS.iter().any(|private| is_within(domain, private));
     // A private ACME server may validate private names, but no server reaches this machine as `localhost`.
@@ -74,7 +74,7 @@ pub fn issuer<'a>(state: &State, settings: &'a Settings, host: &str) -> Result<I
             Err(NoIssuer::InvalidName)
         }
         (None, _) => Err(NoIssuer::Disabled),
-        (Some(_), _) if domain != host && super::dns::writer(state, domain).is_none() => {
+        (Some(_), _) if domain != host && super::dns::find_solver(state, domain).is_none() => {
             Err(NoIssuer::NoDnsProvider)
         }
         (Some(acme), _) => Ok(Issuer::Acme(acme)),
@@ -109,7 +109,7 @@ pub fn internal_ca_after_enable(
 /// The secret of the cluster's own CA, once it exists.
 pub fn internal_ca(state: &State) -> Option<&Arc<Content>> {
     state
-        .content_named(ContentKind::Secret, INTERNAL_CA_SECRET)
+        .content_by_name(ContentKind::Secret, INTERNAL_CA_SECRET)
         .filter(|it| it.labels.contains_key(INTERNAL_CA_SECRET))
 }
 
@@ -117,7 +117,8 @@ pub fn internal_ca(state: &State) -> Option<&Arc<Content>> {
 /// CA or account. Certificates without a recorded CA are attributed to the previous one, so that they are reissued.
 pub(crate) fn follow_settings(state: &State, before: &Settings, after: &Settings) -> Vec<Change> {
     let changed = state.certificates().filter_map(|record| {
-        let (was, is) = (issuer(state, before, &record.host).ok(), issuer(state, after, &record.host).ok());
+        let (was, is) =
+            (select_issuer(state, before, &record.host).ok(), select_issuer(state, after, &record.host).ok());
         let mut next = HostCertificate { failure: None, ..HostCertificate::clone(record) };
         let former = was.map(|it| it.id(state));
         if former != is.map(|it| it.id(state)) {
@@ -126,8 +127,8 @@ pub(crate) fn follow_settings(state: &State, before: &Settings, after: &Settings
                 next.issuer = former.unwrap_or_default();
             }
         }
-        let next = next.at_level(state.level());
-        (was != is && next != **record).then(|| next.change())
+        let next = next.downgrade_to_level(state.feature_level());
+        (was != is && next != **record).then(|| next.into_change())
     });
     changed.collect()
 }

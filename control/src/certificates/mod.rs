@@ -12,9 +12,10 @@ mod tests;
 
 pub(crate) use issuer::follow_settings;
 pub use issuer::{
-    INTERNAL_CA_SECRET, Issuer, NoIssuer, PRIVATE_DOMAINS, internal_ca, internal_ca_after_enable, issuer,
+    INTERNAL_CA_SECRET, Issuer, NoIssuer, PRIVATE_DOMAINS, internal_ca, internal_ca_after_enable,
+    select_issuer,
 };
-pub use progress::{OrderError, renewal};
+pub use progress::{OrderError, renewal_time};
 pub use renew::{request_renewal, to_renew};
 
 use crate::http;
@@ -39,71 +40,71 @@ const REQUESTED_ORDERS_MAX: usize = 30;
 /// Maximum number of orders in three hours. Let's Encrypt allows 300.
 pub const ORDERS_MAX: usize = 250;
 /// The time window of [`ORDERS_MAX`].
-const ORDERS_WINDOW: Duration = Duration::from_secs(3 * 3600);
+const ORDER_LIMIT_WINDOW: Duration = Duration::from_secs(3 * 3600);
 
 /// The prefix of a wildcard name.
-const WILDCARD: &str = "*.";
+const WILDCARD_PREFIX: &str = "*.";
 
 /// Maximum number of host characters that fit in a secret's name.
-const HOST_CHARS: usize = 50;
+const MAX_HOST_CHARS: usize = 50;
 
 /// The work on certificates that is due.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Due {
+pub struct DueWork {
     /// The hosts whose orders start or continue now. Those with the fewest failures come first, so that misconfigured
     /// hosts do not exhaust the rate limit, and then those without a certificate.
-    pub hosts: Vec<String>,
+    pub hosts_to_order: Vec<String>,
     /// The hosts that have had no route for a long time, and whose certificate is deleted.
-    pub gone: Vec<String>,
+    pub hosts_to_delete: Vec<String>,
     /// When the next work is due.
     pub next: Option<Timestamp>,
 }
 
 /// The work that is due now. `covered` has the names in user-provided certificates, such as `a.test` and
 /// `*.a.test`. `lag` is how far the cluster's time is behind the wall clock, by which certificates expire.
-pub fn due(state: &State, covered: &BTreeSet<String>, now: Timestamp, lag: Duration) -> Due {
-    let wanted = hosts(state, covered);
+pub fn due_work(state: &State, covered: &BTreeSet<String>, now: Timestamp, lag: Duration) -> DueWork {
+    let wanted = tls_hosts(state, covered);
     let next_order_at = next_order_at(state);
-    let mut due = Due::default();
+    let mut due = DueWork::default();
     let mut ready = Vec::new();
     for host in &wanted {
         let record: Option<&HostCertificate> = state.certificate(host).map(AsRef::as_ref);
-        let next_order_at = if issuer_of(state, host) == Some(Issuer::Internal) {
+        let next_order_at = if issuer_for_host(state, host) == Some(Issuer::Internal) {
             Timestamp::default()
         } else {
             next_order_at
         };
-        let at = record.map_or(next_order_at, |record| ready_at(state, record, next_order_at, lag));
+        let at = record.map_or(next_order_at, |record| next_attempt_at(state, record, next_order_at, lag));
         if at <= now {
             let failures =
                 record.and_then(|record| record.failure.as_ref()).map_or(0, |failure| failure.count);
             let expires_at = record.filter(|record| is_there(state, record)).map(|record| record.expires_at);
             ready.push((failures, expires_at, host));
         } else {
-            due.expect(at);
+            due.schedule_wakeup(at);
         }
     }
     ready.sort();
-    due.hosts = ready.into_iter().map(|(.., host)| host.clone()).collect();
+    due.hosts_to_order = ready.into_iter().map(|(.., host)| host.clone()).collect();
     for record in state.certificates().filter(|record| !wanted.contains(&record.host)) {
         let at = removable_at(record);
         if at <= now {
-            due.gone.push(record.host.clone());
+            due.hosts_to_delete.push(record.host.clone());
         } else {
-            due.expect(at);
+            due.schedule_wakeup(at);
         }
     }
     due
 }
 
-impl Due {
-    fn expect(&mut self, at: Timestamp) {
+impl DueWork {
+    fn schedule_wakeup(&mut self, at: Timestamp) {
         self.next = Some(self.next.map_or(at, |next| next.min(at)));
     }
 }
 
 /// The hosts for which the cluster obtains certificates: those of its TLS routes.
-fn hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
+fn tls_hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
     if !state.cluster().is_some_and(|it| it.settings.acme.is_some() || it.settings.http.internal_ca.is_some())
     {
         return BTreeSet::new();
@@ -112,48 +113,50 @@ fn hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
         let domain = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
         covered.contains(host) || domain.is_some_and(|domain| covered.contains(&domain))
     };
-    let all = http::all(state);
+    let all = http::routed_services(state);
     let routes = all.iter().flat_map(|routed| &routed.routes).filter(|route| is_published_with_tls(route));
     let hosts = routes.flat_map(|route| {
-        let name = name_of(route);
+        let name = certificate_name(route);
         // `tls.domains` requests wildcards, and lists the hosts for a rule that has only a pattern.
         let domains = route.router.iter().flat_map(|router| &router.domains);
         let is_wanted = |domain: &&String| {
             let is_valid = domain
                 .parse::<Rule>()
                 .is_ok_and(|rule| rule.to_string() == **domain && !domain.contains('/'));
-            is_valid && cluster_reads_domains(state) && (name.is_none() || domain.starts_with(WILDCARD))
+            is_valid
+                && cluster_reads_domains(state)
+                && (name.is_none() || domain.starts_with(WILDCARD_PREFIX))
         };
         domains.filter(is_wanted).cloned().chain(name.clone()).collect::<Vec<_>>()
     });
     let mut hosts: BTreeSet<String> =
-        hosts.filter(|host| !is_covered(host) && issuer_of(state, host).is_some()).collect();
+        hosts.filter(|host| !is_covered(host) && issuer_for_host(state, host).is_some()).collect();
     // An existing wildcard certificate keeps being renewed as long as a route uses one of its hosts.
     let domains = hosts.iter().filter_map(|host| host.split_once('.')).map(|(_, domain)| domain);
-    let domains: BTreeSet<String> = domains.map(|domain| format!("{WILDCARD}{domain}")).collect();
+    let domains: BTreeSet<String> = domains.map(|domain| format!("{WILDCARD_PREFIX}{domain}")).collect();
     let is_kept = |domain: &String| {
         state.certificate(domain).is_some_and(|record| is_there(state, record))
-            && issuer_of(state, domain).is_some()
+            && issuer_for_host(state, domain).is_some()
     };
     hosts.extend(domains.into_iter().filter(is_kept));
     let enough: BTreeSet<String> = hosts
         .iter()
-        .filter(|host| host.starts_with(WILDCARD) && covers_all_hosts(state, host))
+        .filter(|host| host.starts_with(WILDCARD_PREFIX) && covers_all_hosts(state, host))
         .cloned()
         .collect();
     hosts.retain(|host| {
-        let domain = host.split_once('.').map(|(_, domain)| format!("{WILDCARD}{domain}"));
-        host.starts_with(WILDCARD) || domain.is_none_or(|domain| !enough.contains(&domain))
+        let domain = host.split_once('.').map(|(_, domain)| format!("{WILDCARD_PREFIX}{domain}"));
+        host.starts_with(WILDCARD_PREFIX) || domain.is_none_or(|domain| !enough.contains(&domain))
     });
     hosts
 }
 
 /// The host of a route with TLS, or `*.` and its domain.
-pub fn name_of(route: &Route) -> Option<String> {
+pub fn certificate_name(route: &Route) -> Option<String> {
     match &route.rule.host {
         _ if !is_published_with_tls(route) => None,
         HostRule::Name(host) => Some(host.clone()),
-        HostRule::Wildcard(domain) => Some(format!("{WILDCARD}{domain}")),
+        HostRule::Wildcard(domain) => Some(format!("{WILDCARD_PREFIX}{domain}")),
         HostRule::Pattern(_) | HostRule::Any => None,
     }
 }
@@ -168,23 +171,25 @@ fn cluster_reads_domains(state: &State) -> bool {
 }
 
 /// The CA for a host under the cluster's settings.
-pub fn issuer_of<'a>(state: &'a State, host: &str) -> Option<Issuer<'a>> {
-    issuer(state, &state.cluster()?.settings, host).ok()
+pub fn issuer_for_host<'a>(state: &'a State, host: &str) -> Option<Issuer<'a>> {
+    select_issuer(state, &state.cluster()?.settings, host).ok()
 }
 
 /// Whether the certificate exists, is from the host's current CA, and no renewal was requested.
 fn is_current(state: &State, record: &HostCertificate) -> bool {
     let is_from = |issuer: Issuer<'_>| record.issuer.is_empty() || record.issuer == issuer.id(state);
-    is_there(state, record) && !record.is_requested && issuer_of(state, &record.host).is_none_or(is_from)
+    is_there(state, record)
+        && !record.is_requested
+        && issuer_for_host(state, &record.host).is_none_or(is_from)
 }
 
 /// The rate limit that delays the order for a host that has not failed itself, if any.
-pub fn waits_for(state: &State, host: &str, now: Timestamp) -> Option<String> {
+pub fn blocking_rate_limit(state: &State, host: &str, now: Timestamp) -> Option<String> {
     let failures = state.certificates().filter_map(|record| record.failure.as_ref());
     let closing = failures.filter(|it| it.for_all && it.retry_at > now).max_by_key(|it| it.retry_at);
     let own = state.certificate(host).map(|record| free_at(&record.ordered, HOST_ORDERS_MAX, DAY));
     match closing {
-        _ if issuer_of(state, host) == Some(Issuer::Internal) => None,
+        _ if issuer_for_host(state, host) == Some(Issuer::Internal) => None,
         Some(failure) => Some(format!("the CA has paused all orders: {}", failure.message)),
         None if next_order_at(state) > now => {
             Some(format!("the cluster has placed {ORDERS_MAX} orders in 3 hours"))
@@ -197,13 +202,18 @@ pub fn waits_for(state: &State, host: &str, now: Timestamp) -> Option<String> {
 }
 
 /// The certificates that these changes would store, each with the name of its secret and whether the cluster renews it.
-pub fn stored_by<'a>(state: &'a State, changes: &'a [Change]) -> Vec<(&'a str, &'a [u8], bool)> {
+pub fn certificates_in_changes<'a>(
+    state: &'a State,
+    changes: &'a [Change],
+) -> Vec<(&'a str, &'a [u8], bool)> {
     let stored = changes.iter().filter_map(|change| {
         let (content, labels, payload) = match change {
-            Change::CreateContent(content) => (&**content, &content.labels, content.current().1.payload),
+            Change::CreateContent(content) => {
+                (&**content, &content.labels, content.current_version().1.payload)
+            }
             Change::UpdateContent { content, labels, payload, .. } => {
                 let content = &**state.content(*content)?;
-                let unchanged = (!content.is_certificate()).then(|| content.current().1.payload);
+                let unchanged = (!content.is_certificate()).then(|| content.current_version().1.payload);
                 (content, labels, payload.or(unchanged)?)
             }
             _ => return None,
@@ -218,14 +228,14 @@ pub fn stored_by<'a>(state: &'a State, changes: &'a [Change]) -> Vec<(&'a str, &
 /// Whether a wildcard certificate suffices for all its hosts: it exists, or its order has not failed yet.
 fn covers_all_hosts(state: &State, domain: &str) -> bool {
     state.certificate(domain).is_none_or(|record| {
-        record.failure.as_ref().is_none_or(|failure| is_there(state, record) && !failure.lasts())
+        record.failure.as_ref().is_none_or(|failure| is_there(state, record) && !failure.is_persistent())
     })
 }
 
 /// The name of the secret with the certificate of a host or of a domain.
 pub fn secret_name(host: &str) -> String {
-    let host = host.replace(WILDCARD, "all.");
-    let surplus = host.chars().count().saturating_sub(HOST_CHARS);
+    let host = host.replace(WILDCARD_PREFIX, "all.");
+    let surplus = host.chars().count().saturating_sub(MAX_HOST_CHARS);
     format!("acme-{}", host.chars().skip(surplus).collect::<String>())
 }
 
@@ -243,7 +253,7 @@ pub(crate) fn is_there(state: &State, record: &HostCertificate) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChallengeMethod {
     /// DNS-01: a TXT record.
-    Dns(dns::Writer),
+    Dns(dns::DnsSolver),
     /// HTTP-01: a response on port 80.
     Http,
     /// TLS-ALPN-01: a certificate in a TLS handshake on port 443.
@@ -254,8 +264,8 @@ pub enum ChallengeMethod {
 /// failure: a firewall may allow only one of the ports, and a domain may be hosted by another DNS provider. Gateways do
 /// not listen on a port that a service publishes.
 pub fn challenge_method(state: &State, host: &str) -> Option<ChallengeMethod> {
-    let by_dns = dns::writer(state, host).map(ChallengeMethod::Dns);
-    if host.starts_with(WILDCARD) {
+    let by_dns = dns::find_solver(state, host).map(ChallengeMethod::Dns);
+    if host.starts_with(WILDCARD_PREFIX) {
         return by_dns;
     }
     let has_port = |service: &Service, port: u16| {
@@ -283,7 +293,7 @@ fn next_order_at(state: &State) -> Timestamp {
     let mut ordered: Vec<Timestamp> =
         state.certificates().flat_map(|record| record.ordered.clone()).collect();
     ordered.sort();
-    free_at(&ordered, ORDERS_MAX, ORDERS_WINDOW).max(rate_limited_until(state))
+    free_at(&ordered, ORDERS_MAX, ORDER_LIMIT_WINDOW).max(rate_limited_until(state))
 }
 
 /// Whether the CA is currently rate-limiting all requests.
@@ -303,7 +313,12 @@ fn free_at(ordered: &[Timestamp], max: usize, window: Duration) -> Timestamp {
 }
 
 /// When the order for a host continues, or the next one begins.
-fn ready_at(state: &State, record: &HostCertificate, next_order_at: Timestamp, lag: Duration) -> Timestamp {
+fn next_attempt_at(
+    state: &State,
+    record: &HostCertificate,
+    next_order_at: Timestamp,
+    lag: Duration,
+) -> Timestamp {
     let retry_at = record.failure.as_ref().map_or(Timestamp::default(), OrderFailure::next_at);
     if record.order.as_ref().is_some_and(|order| !order.url.is_empty()) {
         return retry_at.max(rate_limited_until(state));
@@ -335,7 +350,7 @@ fn removable_at(record: &HostCertificate) -> Timestamp {
 /// # Errors
 /// If the directory URL or the email address is invalid, or a manager is too old.
 pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Rejection> {
-    if state.level() < level::CERTIFICATES {
+    if state.feature_level() < level::ACME_CERTIFICATES {
         return Err(Rejection::FailedPrecondition(
             "ACME certificates require all managers to run this version; upgrade the others first".into(),
         ));
@@ -359,7 +374,7 @@ pub(crate) fn check(state: &State, acme: &Acme) -> Result<(), Rejection> {
     if !acme.eab_kid.is_empty() {
         crate::support::has_level(state, level::HTTP_OPTIONS)?;
         let missing = || Rejection::NotFound(format!("no such secret: {}", acme.eab_secret));
-        state.content_named(ContentKind::Secret, &acme.eab_secret).ok_or_else(missing)?;
+        state.content_by_name(ContentKind::Secret, &acme.eab_secret).ok_or_else(missing)?;
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ const COOLDOWN_MAX: Duration = Duration::from_secs(34 * 3600);
 /// Maximum length of a failure message, in characters.
 const REASON_MAX: usize = 1_000;
 /// Certificates with a shorter lifetime are renewed at half of it, as Let's Encrypt recommends.
-const SHORT_LIVED: Duration = Duration::from_secs(10 * 24 * 3600);
+const SHORT_LIFETIME: Duration = Duration::from_secs(10 * 24 * 3600);
 
 /// A failure of an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl HostCertificate {
     }
 
     /// The change that stores this record, conditional on the version that it was derived from.
-    pub fn change(self) -> Change {
+    pub fn into_change(self) -> Change {
         Change::SetCertificate {
             host: self.host.clone(),
             version: self.version,
@@ -75,7 +75,7 @@ impl HostCertificate {
     }
 
     /// The order has failed.
-    pub fn fail(mut self, error: &OrderError, now: Timestamp) -> Self {
+    pub fn with_failure(mut self, error: &OrderError, now: Timestamp) -> Self {
         let (since, count) = self.failure.as_ref().map_or((now, 0), |last| (last.since, last.count));
         let count = count.saturating_add(u32::from(!error.is_transient));
         let retry_after = error.pause.unwrap_or_default().min(RETRY_AFTER_MAX);
@@ -124,7 +124,7 @@ impl HostCertificate {
     }
 
     /// Strips the fields that managers at a lower feature level cannot store.
-    pub fn at_level(mut self, level: u32) -> Self {
+    pub fn downgrade_to_level(mut self, level: u32) -> Self {
         if level < level::HTTP_OPTIONS {
             self.issuer.clear();
             self.order.iter_mut().for_each(|order| order.issuer.clear());
@@ -159,12 +159,12 @@ impl OrderFailure {
 /// When to renew a certificate with this validity (in Unix seconds): within the window that the CA suggests (ARI), or
 /// else after two thirds of its lifetime, or half of a short one. A hash of the host picks the moment in the window, so
 /// that the certificates of a cluster are not all renewed at once.
-pub fn renewal(host: &str, valid: &Range<u64>, advised: Option<&Range<u64>>) -> Timestamp {
+pub fn renewal_time(host: &str, valid: &Range<u64>, advised: Option<&Range<u64>>) -> Timestamp {
     let life = valid.end.saturating_sub(valid.start);
     let share = host.bytes().fold(7, |sum, byte| (sum * 31 + u64::from(byte)) % 1000);
     let at = match advised.filter(|advised| advised.start <= advised.end) {
         Some(advised) => advised.start + (advised.end - advised.start) / 1000 * share,
-        None if life < SHORT_LIVED.as_secs() => valid.start + life / 2,
+        None if life < SHORT_LIFETIME.as_secs() => valid.start + life / 2,
         None => valid.start + life / 3 * 2,
     };
     // Leave time for failed attempts, even if the CA suggests a later renewal.

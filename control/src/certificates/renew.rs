@@ -1,6 +1,8 @@
 //! `rswarm http renew`: orders certificates now, instead of after a backoff or at their renewal time.
 
-use super::{DAY, REQUESTED_ORDERS_MAX, WILDCARD, free_at, hosts, is_current, issuer, next_order_at};
+use super::{
+    DAY, REQUESTED_ORDERS_MAX, WILDCARD_PREFIX, free_at, is_current, next_order_at, select_issuer, tls_hosts,
+};
 use crate::model::HostCertificate;
 use crate::rejection::Rejection;
 use crate::state::{Change, State};
@@ -19,7 +21,7 @@ pub fn to_renew(
     host: Option<&str>,
     now: Timestamp,
 ) -> Result<Vec<String>, Rejection> {
-    let managed = hosts(state, covered);
+    let managed = tls_hosts(state, covered);
     let Some(host) = host else {
         let is_fine =
             |it: &HostCertificate| it.failure.is_none() && is_current(state, it) && it.renew_at > now;
@@ -29,11 +31,11 @@ pub fn to_renew(
             .collect());
     };
     let names =
-        [Some(host.to_owned()), host.split_once('.').map(|(_, domain)| format!("{WILDCARD}{domain}"))];
+        [Some(host.to_owned()), host.split_once('.').map(|(_, domain)| format!("{WILDCARD_PREFIX}{domain}"))];
     if let Some(name) = names.iter().flatten().find(|name| managed.contains(*name)) {
         return Ok(vec![name.clone()]);
     }
-    let reason = match state.cluster().map(|cluster| issuer(state, &cluster.settings, host)) {
+    let reason = match state.cluster().map(|cluster| select_issuer(state, &cluster.settings, host)) {
         _ if names.iter().flatten().any(|name| covered.contains(name)) => {
             "it has a certificate that you added; replace that with `rswarm secret update`".to_owned()
         }
@@ -67,5 +69,5 @@ pub fn request_renewal(state: &State, host: &str, now: Timestamp) -> Result<Chan
         );
         return Err(Rejection::FailedPrecondition(reason));
     }
-    Ok(HostCertificate { is_requested: true, failure: None, ..record }.change())
+    Ok(HostCertificate { is_requested: true, failure: None, ..record }.into_change())
 }

@@ -2,8 +2,8 @@ use super::*;
 use crate::admission::{Request, RequestResult};
 use crate::endpoints;
 use crate::ids::{ContentId, NodeId, PayloadId};
-use crate::model::{ChallengeResponse, NodeStatus, Opaque, PortMode, Settings};
-use crate::problems::problems;
+use crate::model::{ChallengeResponse, NodeStatus, PortMode, RedactedBytes, Settings};
+use crate::problems::collect_problems;
 use crate::testing::{Testbed, port, spec};
 
 const STAGING: &str = "https://staging.test/directory";
@@ -25,15 +25,15 @@ fn cluster(routes: &[&str]) -> Testbed {
     testbed
 }
 
-fn look(testbed: &Testbed) -> Due {
-    due(&testbed.state, &BTreeSet::new(), testbed.now, Duration::ZERO)
+fn look(testbed: &Testbed) -> DueWork {
+    due_work(&testbed.state, &BTreeSet::new(), testbed.now, Duration::ZERO)
 }
 
 /// Records the next step of a host's order.
 fn record(testbed: &mut Testbed, host: &str, step: impl FnOnce(HostCertificate) -> HostCertificate) {
     let record = testbed.state.certificate(host).map(|record| HostCertificate::clone(record));
     let next = step(record.unwrap_or_else(|| HostCertificate::new(host)));
-    testbed.commit(vec![next.change()]).expect("nobody else writes");
+    testbed.commit(vec![next.into_change()]).expect("nobody else writes");
 }
 
 fn answer(host: &str) -> ChallengeResponse {
@@ -42,24 +42,25 @@ fn answer(host: &str) -> ChallengeResponse {
 
 /// The challenge responses on a node that has applied the deltas since `before`.
 fn followed(before: &State, after: &State, node: NodeId) -> Vec<ChallengeResponse> {
-    let mut directory = endpoints::Directory::default();
-    let record = endpoints::parts([], true).into_iter().map(|part| endpoints::whole(before, part));
-    for chunk in record.chain(endpoints::between(before, after).into_values()) {
-        directory.follow(chunk).expect("it fits");
+    let mut directory = endpoints::EndpointDirectory::default();
+    let record =
+        endpoints::required_parts([], true).into_iter().map(|part| endpoints::full_snapshot(before, part));
+    for chunk in record.chain(endpoints::deltas_between(before, after).into_values()) {
+        directory.apply_delta(chunk).expect("it fits");
     }
-    directory.table(node).challenge_responses
+    directory.table_for_node(node).challenge_responses
 }
 
 #[test]
 fn hosts_of_routes_need_certificates_unless_users_have_brought_them() {
     let routes = ["b.test", "a.test/x", "a.test/y", "*.c.test", "*", "10.0.0.1", "wiki", "d.e.test"];
     let mut testbed = cluster(&routes);
-    assert_eq!(look(&testbed).hosts, ["a.test", "b.test", "d.e.test"]);
+    assert_eq!(look(&testbed).hosts_to_order, ["a.test", "b.test", "d.e.test"]);
     let covered = ["b.test", "*.e.test", "x.a.test", "*.a.test"].map(str::to_owned).into();
-    assert_eq!(due(&testbed.state, &covered, testbed.now, Duration::ZERO).hosts, ["a.test"]);
+    assert_eq!(due_work(&testbed.state, &covered, testbed.now, Duration::ZERO).hosts_to_order, ["a.test"]);
     let none = Request::UpdateSettings { version: None, settings: Settings::default() };
     testbed.ask(&none).expect("a setting");
-    assert_eq!(look(&testbed), Due::default());
+    assert_eq!(look(&testbed), DueWork::default());
 }
 
 #[test]
@@ -68,7 +69,7 @@ fn orders_that_always_fail_stay_below_the_limits_of_authorities() {
     let (began, mut ordered) = (testbed.now, Vec::new());
     while testbed.now.since(began) < 3 * DAY {
         let due = look(&testbed);
-        if due.hosts.is_empty() {
+        if due.hosts_to_order.is_empty() {
             testbed.now = due.next.expect("there is another attempt");
             continue;
         }
@@ -76,7 +77,7 @@ fn orders_that_always_fail_stay_below_the_limits_of_authorities() {
         ordered.push(now);
         record(&mut testbed, "a.test", |known| known.begin(PayloadId(1), now));
         let error = OrderError { is_final: true, ..OrderError::default() };
-        record(&mut testbed, "a.test", |known| known.fail(&error, now));
+        record(&mut testbed, "a.test", |known| known.with_failure(&error, now));
     }
     let max = |window: Duration| {
         let from =
@@ -96,15 +97,17 @@ fn an_authority_that_wants_a_pause_gets_it_from_every_leader() {
         for_all: true,
         ..OrderError::default()
     };
-    record(&mut testbed, "a.test", |known| known.begin(PayloadId(1), now).fail(&busy(10), now));
-    assert_eq!(look(&testbed), Due { next: Some(now.after(10 * MINUTE)), ..Due::default() });
+    record(&mut testbed, "a.test", |known| known.begin(PayloadId(1), now).with_failure(&busy(10), now));
+    assert_eq!(look(&testbed), DueWork { next: Some(now.after(10 * MINUTE)), ..DueWork::default() });
     assert!(is_closed(&testbed.state, testbed.now), "advice about renewals has to wait, too");
     testbed.pass(10 * MINUTE);
     assert!(!is_closed(&testbed.state, testbed.now));
-    assert_eq!(look(&testbed).hosts, ["b.test", "a.test"], "those that fail do not hold others up");
+    assert_eq!(look(&testbed).hosts_to_order, ["b.test", "a.test"], "those that fail do not hold others up");
     let now = testbed.now;
-    record(&mut testbed, "a.test", |known| known.fail(&OrderError { for_all: false, ..busy(10) }, now));
-    assert_eq!(look(&testbed).hosts, ["b.test"], "the limit of one domain holds up no other");
+    record(&mut testbed, "a.test", |known| {
+        known.with_failure(&OrderError { for_all: false, ..busy(10) }, now)
+    });
+    assert_eq!(look(&testbed).hosts_to_order, ["b.test"], "the limit of one domain holds up no other");
     let renew = Request::RenewCertificates { hosts: vec!["a.test".into()] };
     assert!(testbed.message(&renew).contains("allows the next order in 10 min"));
 }
@@ -114,14 +117,14 @@ fn a_host_that_has_often_failed_holds_up_no_other_when_the_authority_is_busy() {
     let mut testbed = cluster(&["a.test", "b.test"]);
     let now = testbed.now;
     for _ in 0..8 {
-        record(&mut testbed, "a.test", |known| known.fail(&OrderError::default(), now));
+        record(&mut testbed, "a.test", |known| known.with_failure(&OrderError::default(), now));
     }
     let busy = OrderError { pause: Some(MINUTE), for_all: true, ..OrderError::default() };
-    record(&mut testbed, "a.test", |known| known.fail(&busy, now));
-    assert_eq!(look(&testbed), Due { next: Some(now.after(MINUTE)), ..Due::default() });
+    record(&mut testbed, "a.test", |known| known.with_failure(&busy, now));
+    assert_eq!(look(&testbed), DueWork { next: Some(now.after(MINUTE)), ..DueWork::default() });
     testbed.pass(MINUTE);
     let next = Some(now.after(6 * 60 * MINUTE));
-    assert_eq!(look(&testbed), Due { hosts: vec!["b.test".into()], next, ..Due::default() });
+    assert_eq!(look(&testbed), DueWork { hosts_to_order: vec!["b.test".into()], next, ..DueWork::default() });
 }
 
 #[test]
@@ -129,7 +132,7 @@ fn a_host_is_checked_at_a_port_that_gateways_have() {
     let mut testbed = cluster(&["a.test"]);
     assert_eq!(challenge_method(&testbed.state, "a.test"), Some(ChallengeMethod::Http));
     let now = testbed.now;
-    record(&mut testbed, "a.test", |known| known.fail(&OrderError::default(), now));
+    record(&mut testbed, "a.test", |known| known.with_failure(&OrderError::default(), now));
     assert_eq!(
         challenge_method(&testbed.state, "a.test"),
         Some(ChallengeMethod::Tls),
@@ -146,7 +149,8 @@ fn a_host_is_checked_at_a_port_that_gateways_have() {
 #[test]
 fn another_leader_goes_on_with_an_order() {
     let mut testbed = cluster(&["a.test"]);
-    let Ok(RequestResult::Payload(key)) = testbed.ask(&Request::AddPayload(Opaque(b"key".as_slice().into())))
+    let Ok(RequestResult::Payload(key)) =
+        testbed.ask(&Request::AddPayload(RedactedBytes(b"key".as_slice().into())))
     else {
         panic!("no payload");
     };
@@ -154,37 +158,37 @@ fn another_leader_goes_on_with_an_order() {
     record(&mut testbed, "a.test", |known| known.begin(key, now));
     let before = testbed.state.clone();
     record(&mut testbed, "a.test", |known| known.accept("https://ca.test/1", vec![answer("a.test")]));
-    assert_eq!(look(&testbed).hosts, ["a.test"]);
+    assert_eq!(look(&testbed).hosts_to_order, ["a.test"]);
 
     let node = testbed.state.nodes().find(|node| node.hostname == "n1").expect("a node").id;
-    assert_eq!(endpoints::of(&testbed.state, node).challenge_responses, [answer("a.test")]);
+    assert_eq!(endpoints::table_for_node(&testbed.state, node).challenge_responses, [answer("a.test")]);
     assert_eq!(followed(&before, &testbed.state, node), [answer("a.test")]);
 
-    let stale = HostCertificate::new("a.test").begin(PayloadId(1), now).change();
+    let stale = HostCertificate::new("a.test").begin(PayloadId(1), now).into_change();
     testbed.commit(vec![stale]).expect_err("the former leader is late");
     testbed.pass(DAY);
     testbed.tick();
     assert!(testbed.state.payload(key).is_some(), "the certificate will need its key");
     let (now, error) = (testbed.now, OrderError { is_final: true, ..OrderError::default() });
     let before = testbed.state.clone();
-    record(&mut testbed, "a.test", |known| known.fail(&error, now));
+    record(&mut testbed, "a.test", |known| known.with_failure(&error, now));
     assert!(followed(&before, &testbed.state, node).is_empty());
     testbed.tick();
     assert!(testbed.state.payload(key).is_none());
-    assert!(endpoints::of(&testbed.state, node).challenge_responses.is_empty());
+    assert!(endpoints::table_for_node(&testbed.state, node).challenge_responses.is_empty());
 }
 
 #[test]
 fn a_certificate_is_renewed_when_the_authority_advises_or_after_two_thirds_of_its_life() {
     let day = DAY.as_secs();
     let at = |days: u64| Timestamp(days * day * 1000);
-    assert_eq!(renewal("a.test", &(10 * day..16 * day), None), at(13), "it is short-lived");
-    assert_eq!(renewal("a.test", &(0..90 * day), None), at(60));
-    let advised = renewal("a.test", &(0..90 * day), Some(&(50 * day..52 * day)));
+    assert_eq!(renewal_time("a.test", &(10 * day..16 * day), None), at(13), "it is short-lived");
+    assert_eq!(renewal_time("a.test", &(0..90 * day), None), at(60));
+    let advised = renewal_time("a.test", &(0..90 * day), Some(&(50 * day..52 * day)));
     assert!((at(50)..at(52)).contains(&advised), "{advised:?}");
-    assert_ne!(advised, renewal("b.test", &(0..90 * day), Some(&(50 * day..52 * day))));
+    assert_ne!(advised, renewal_time("b.test", &(0..90 * day), Some(&(50 * day..52 * day))));
     assert_eq!(
-        renewal("a.test", &(0..90 * day), Some(&(95 * day..96 * day))),
+        renewal_time("a.test", &(0..90 * day), Some(&(95 * day..96 * day))),
         at(87),
         "it would be too late"
     );
@@ -197,7 +201,7 @@ fn certified() -> (Testbed, ContentId) {
     record(&mut testbed, "a.test", |it| {
         it.begin(PayloadId(1), now).issue(id, now.after(90 * DAY), now.after(60 * DAY), now)
     });
-    assert_eq!(look(&testbed).hosts, [""; 0]);
+    assert_eq!(look(&testbed).hosts_to_order, [""; 0]);
     (testbed, id)
 }
 
@@ -209,23 +213,23 @@ fn a_certificate_is_ordered_at_once_when_it_is_removed_or_requested_or_the_ca_ch
         let (mut testbed, _) = certified();
         let now = testbed.now;
         for _ in 0..5 {
-            record(&mut testbed, "a.test", |known| known.fail(&OrderError::default(), now));
+            record(&mut testbed, "a.test", |known| known.with_failure(&OrderError::default(), now));
         }
         if matches!(request, Request::RemoveContent { .. }) {
             record(&mut testbed, "a.test", |known| HostCertificate { failure: None, ..known });
         }
         testbed.ask(&request).expect("a valid request");
-        assert_eq!(look(&testbed).hosts, ["a.test"], "{request:?}");
+        assert_eq!(look(&testbed).hosts_to_order, ["a.test"], "{request:?}");
     }
 }
 
 #[test]
 fn renewal_follows_the_wall_clock_and_the_cas_advice_without_a_loop() {
     let (mut testbed, id) = certified();
-    assert_eq!(due(&testbed.state, &BTreeSet::new(), testbed.now, 62 * DAY).hosts, ["a.test"]);
+    assert_eq!(due_work(&testbed.state, &BTreeSet::new(), testbed.now, 62 * DAY).hosts_to_order, ["a.test"]);
     record(&mut testbed, "a.test", |known| HostCertificate { renew_at: Timestamp(1), ..known });
     let (began, mut orders) = (testbed.now, 0);
-    assert_eq!(look(&testbed).hosts, ["a.test"], "the window is in the past");
+    assert_eq!(look(&testbed).hosts_to_order, ["a.test"], "the window is in the past");
     while testbed.now.since(began) < DAY / 2 {
         let now = testbed.now;
         record(&mut testbed, "a.test", |it| {
@@ -242,7 +246,7 @@ fn a_ca_that_cannot_be_reached_is_tried_again_within_seconds_in_the_same_way() {
     let mut testbed = cluster(&["a.test"]);
     let now = testbed.now;
     record(&mut testbed, "a.test", |known| {
-        known.fail(&OrderError { is_transient: true, ..OrderError::default() }, now)
+        known.with_failure(&OrderError { is_transient: true, ..OrderError::default() }, now)
     });
     assert_eq!(look(&testbed).next, Some(now.after(Duration::from_secs(5))));
     assert_eq!(challenge_method(&testbed.state, "a.test"), Some(ChallengeMethod::Http));
@@ -253,7 +257,9 @@ fn a_failed_host_takes_an_import_and_a_requested_retry_uses_the_next_challenge()
     let mut testbed = cluster(&["a.test"]);
     let now = testbed.now;
     let error = OrderError { is_final: true, ..OrderError::default() };
-    record(&mut testbed, "a.test", |known| HostCertificate { ordered: vec![now], ..known }.fail(&error, now));
+    record(&mut testbed, "a.test", |known| {
+        HostCertificate { ordered: vec![now], ..known }.with_failure(&error, now)
+    });
     assert!(accepts_import(&testbed.state, "a.test"));
     let request = request_renewal(&testbed.state, "a.test", now).expect("no limit applies");
     testbed.commit(vec![request]).expect("a request");
@@ -285,7 +291,7 @@ fn private_names_get_certificates_from_the_clusters_own_ca() {
             http: HttpSettings { internal_ca, ..HttpSettings::default() },
             ..Settings::default()
         };
-        let is_internal = issuer(&testbed.state, &settings, host).map(|it| it == Issuer::Internal);
+        let is_internal = select_issuer(&testbed.state, &settings, host).map(|it| it == Issuer::Internal);
         assert_eq!(is_internal, expected, "{server:?} {internal_ca:?} {host}");
     }
 }
@@ -296,9 +302,12 @@ fn a_host_without_a_route_is_forgotten_when_its_certificate_has_expired() {
     let now = testbed.now;
     let expires_at = now.after(90 * DAY);
     record(&mut testbed, "b.test", |known| known.issue(ContentId(1), expires_at, expires_at, now));
-    assert_eq!(look(&testbed), Due { hosts: vec!["a.test".into()], gone: vec![], next: Some(expires_at) });
+    assert_eq!(
+        look(&testbed),
+        DueWork { hosts_to_order: vec!["a.test".into()], hosts_to_delete: vec![], next: Some(expires_at) }
+    );
     testbed.pass(90 * DAY);
-    assert_eq!(look(&testbed).gone, ["b.test"]);
+    assert_eq!(look(&testbed).hosts_to_delete, ["b.test"]);
 }
 
 #[test]
@@ -306,21 +315,21 @@ fn failures_are_shown_at_once_without_a_certificate_and_after_days_with_one() {
     let mut testbed = cluster(&["a.test"]);
     let error = OrderError { message: "no address".into(), ..OrderError::default() };
     let output = |testbed: &Testbed| -> Vec<String> {
-        let all = problems(&testbed.state, testbed.now).into_iter();
+        let all = collect_problems(&testbed.state, testbed.now).into_iter();
         all.filter(|problem| problem.command == "rswarm http ls").map(|problem| problem.message).collect()
     };
     let now = testbed.now;
-    record(&mut testbed, "a.test", |known| known.fail(&error, now));
+    record(&mut testbed, "a.test", |known| known.with_failure(&error, now));
     assert_eq!(output(&testbed), ["a.test has no certificate: no address; retrying in 2 min"]);
     let (expires_at, renew_at) = (now.after(9 * DAY), now);
     let (id, _) = secret(&mut testbed, Default::default());
     record(&mut testbed, "a.test", |known| known.issue(id, expires_at, renew_at, now));
-    record(&mut testbed, "a.test", |known| known.fail(&error, now));
+    record(&mut testbed, "a.test", |known| known.with_failure(&error, now));
     assert_eq!(output(&testbed), [""; 0]);
     let events = testbed.state.events().count();
     testbed.pass(3 * DAY);
     let now = testbed.now;
-    record(&mut testbed, "a.test", |known| known.fail(&error, now));
+    record(&mut testbed, "a.test", |known| known.with_failure(&error, now));
     let message =
         "the certificate for a.test expires in 6 days and cannot be renewed: no address; retrying in 4 min";
     assert_eq!(output(&testbed), [message]);
@@ -361,13 +370,17 @@ fn dns_service(name: &str, domains: &str) -> crate::model::ServiceSpec {
 #[test]
 fn a_whole_domain_is_certified_once_something_writes_its_records() {
     let mut testbed = cluster(&["*.a.test", "x.a.test", "b.test", "*.test"]);
-    assert_eq!(look(&testbed).hosts, ["b.test", "x.a.test"]);
+    assert_eq!(look(&testbed).hosts_to_order, ["b.test", "x.a.test"]);
     assert_eq!(challenge_method(&testbed.state, "*.a.test"), None);
     testbed.service(dns_service("dns", "c.test, A.test"));
-    assert_eq!(look(&testbed).hosts, ["*.a.test", "b.test"], "one certificate will do for the domain");
+    assert_eq!(
+        look(&testbed).hosts_to_order,
+        ["*.a.test", "b.test"],
+        "one certificate will do for the domain"
+    );
     let now = testbed.now;
-    record(&mut testbed, "*.a.test", |known| known.fail(&OrderError::default(), now));
-    assert_eq!(look(&testbed).hosts, ["b.test", "x.a.test"], "hosts do not wait for what fails");
+    record(&mut testbed, "*.a.test", |known| known.with_failure(&OrderError::default(), now));
+    assert_eq!(look(&testbed).hosts_to_order, ["b.test", "x.a.test"], "hosts do not wait for what fails");
     assert!(
         matches!(challenge_method(&testbed.state, "*.a.test"), Some(ChallengeMethod::Dns(_))),
         "there is no other way"
@@ -380,7 +393,7 @@ fn records_are_written_by_the_writer_with_the_closest_domain() {
     let far = testbed.service(dns_service("far", "test"));
     let near = testbed.service(dns_service("near", "b.a.test,a.test"));
     let args = vec!["/hook".to_owned(), "now".to_owned()];
-    let by = |service| Some(dns::Writer::Command { service, words: args.clone() });
+    let by = |service| Some(dns::DnsSolver::Command { service, words: args.clone() });
     for (host, expected) in [
         ("a.test", by(near)),
         ("*.b.a.test", by(near)),
@@ -388,13 +401,13 @@ fn records_are_written_by_the_writer_with_the_closest_domain() {
         ("test", by(far)),
         ("a.example", None),
     ] {
-        assert_eq!(dns::writer(&testbed.state, host), expected, "{host}");
+        assert_eq!(dns::find_solver(&testbed.state, host), expected, "{host}");
     }
     let now = testbed.now;
     let mut tried = Vec::new();
     for _ in 0..4 {
         tried.extend(challenge_method(&testbed.state, "a.test"));
-        record(&mut testbed, "a.test", |known| known.fail(&OrderError::default(), now));
+        record(&mut testbed, "a.test", |known| known.with_failure(&OrderError::default(), now));
     }
     assert!(
         matches!(
@@ -412,7 +425,7 @@ fn a_command_runs_on_a_node_that_is_heard() {
     testbed.node("n2", 64);
     let service = testbed.service(spec("dns", 2));
     testbed.tick();
-    let place = |testbed: &Testbed| dns::place(&testbed.state, service).map(|(_, node)| node.id);
+    let place = |testbed: &Testbed| dns::solver_task(&testbed.state, service).map(|(_, node)| node.id);
     assert_eq!(place(&testbed), None, "no task runs yet");
     testbed.all_run();
     let first = place(&testbed).expect("both nodes are heard");
@@ -425,7 +438,7 @@ fn a_command_runs_on_a_node_that_is_heard() {
 
 fn secret(testbed: &mut Testbed, labels: crate::model::Labels) -> (ContentId, PayloadId) {
     let Ok(RequestResult::Payload(payload)) =
-        testbed.ask(&Request::AddPayload(Opaque(b"x".as_slice().into())))
+        testbed.ask(&Request::AddPayload(RedactedBytes(b"x".as_slice().into())))
     else {
         panic!("no payload");
     };
@@ -444,11 +457,11 @@ fn a_domains_certificate_that_was_imported_is_renewed_for_its_hosts() {
     let now = testbed.now;
     let (expires_at, renew_at) = (now.after(90 * DAY), now.after(60 * DAY));
     record(&mut testbed, "*.a.test", |known| known.issue(id, expires_at, renew_at, now));
-    assert_eq!(look(&testbed).hosts, ["x.a.test", "y.a.test"], "it cannot be renewed");
+    assert_eq!(look(&testbed).hosts_to_order, ["x.a.test", "y.a.test"], "it cannot be renewed");
     testbed.service(dns_service("dns", "a.test"));
-    assert_eq!(look(&testbed), Due { next: Some(renew_at), ..Due::default() });
+    assert_eq!(look(&testbed), DueWork { next: Some(renew_at), ..DueWork::default() });
     testbed.pass(60 * DAY);
-    assert_eq!(look(&testbed).hosts, ["*.a.test"]);
+    assert_eq!(look(&testbed).hosts_to_order, ["*.a.test"]);
 }
 
 #[test]
@@ -456,8 +469,8 @@ fn a_secret_with_a_token_writes_records_by_its_providers_api() {
     let mut testbed = cluster(&["a.test"]);
     let labels = [(dns::WRITER_LABEL.to_owned(), "cloudflare".to_owned())].into();
     let (_, token) = secret(&mut testbed, labels);
-    let expected = dns::Writer::Provider { name: "cloudflare".into(), token, server: None };
-    assert_eq!(dns::writer(&testbed.state, "a.test"), Some(expected));
+    let expected = dns::DnsSolver::Provider { name: "cloudflare".into(), token, server: None };
+    assert_eq!(dns::find_solver(&testbed.state, "a.test"), Some(expected));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 use super::*;
 use crate::model::{Mount, Observed, VolumeSpec};
-use crate::problems::problems;
+use crate::problems::collect_problems;
 use crate::testing::{MIB, Testbed, spec, with_task};
 
 fn upgraded() -> (Testbed, NodeId, NodeId) {
@@ -12,12 +12,12 @@ fn upgraded() -> (Testbed, NodeId, NodeId) {
 
 /// Returns whether the report was written to the log.
 fn report(testbed: &mut Testbed, node: NodeId, conditions: &[NodeCondition]) -> bool {
-    let change = note(&testbed.state, node, &[], conditions, testbed.now);
+    let change = record_report(&testbed.state, node, &[], conditions, testbed.now);
     change.map(|change| testbed.commit(vec![change]).expect("reports are never stale")).is_some()
 }
 
 fn listed(testbed: &Testbed) -> Vec<String> {
-    let found = problems(&testbed.state, testbed.now).into_iter();
+    let found = collect_problems(&testbed.state, testbed.now).into_iter();
     let of_hosts = found.filter(|problem| problem.kind >= Kind::Disk);
     of_hosts
         .map(|problem| format!("{} {}: {}", problem.kind, problem.subject.name(), problem.message))
@@ -134,26 +134,29 @@ fn limits_that_a_node_cannot_enforce_cause_a_warning() {
     let mut limited = spec("limited", 1);
     std::sync::Arc::make_mut(&mut limited.task).resources.limits.memory_bytes = 64 * MIB;
     let limited = testbed.service(limited);
-    assert!(warnings(&testbed.state, unlimited).is_empty());
-    assert_eq!(warnings(&testbed.state, limited), ["on node w1, memory limits are not enforced"]);
+    assert!(unenforced_limit_warnings(&testbed.state, unlimited).is_empty());
+    assert_eq!(
+        unenforced_limit_warnings(&testbed.state, limited),
+        ["on node w1, memory limits are not enforced"]
+    );
 }
 
 #[test]
 fn only_the_widest_routes_are_kept() {
     let routes = ["10.0.1.0/24", "0.0.0.0/1", "10.0.0.0/16", "10.0.0.0/24", "192.0.2.7/32", "10.0.0.0/16"];
-    let kept = widest(routes.iter().map(|route| route.parse().expect("a subnet")));
+    let kept = widest_routes(routes.iter().map(|route| route.parse().expect("a subnet")));
     assert_eq!(format!("{kept:?}"), "[10.0.0.0/16, 192.0.2.7/32]");
     let hosts = (0..1000u32).map(|host| Subnet::new((0x0a00_0000 + host).into(), 32).expect("a subnet"));
     let private = "192.168.0.0/16".parse().expect("a subnet");
-    let kept = widest(hosts.chain([private]));
+    let kept = widest_routes(hosts.chain([private]));
     assert!(kept.len() == ROUTES_MAX && kept.contains(&private));
 }
 
 #[test]
 fn a_clock_is_a_problem_from_a_difference_of_one_minute() {
-    let message = |seconds: i64| clock_skew(seconds * 1000).map(|condition| condition.message);
+    let message = |seconds: i64| clock_skew_condition(seconds * 1000).map(|condition| condition.message);
     assert_eq!((message(59), message(-59)), (None, None));
     assert!(message(3 * 3600 - 60).is_some_and(|text| text.contains("about 3 hours ahead of")));
     assert!(message(-45 * 60).is_some_and(|text| text.contains("about 50 minutes behind")));
-    assert!(clock_skew(i64::MIN).is_some());
+    assert!(clock_skew_condition(i64::MIN).is_some());
 }

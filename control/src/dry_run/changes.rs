@@ -1,6 +1,6 @@
 //! The human-readable diff of a dry run: by object, under Compose's keys, and without defaults or secret values.
 
-use super::compose_keys::{self, Entry};
+use super::compose_keys::{self, SettingEntry};
 use super::difference::Difference;
 use crate::model::{ContainerSpec, Network, RestartCondition, Service, ServiceSpec};
 use crate::state::State;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// The kind of a change to an object or a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
-pub enum Action {
+pub enum ChangeKind {
     Add,
     Change,
     Remove,
@@ -22,7 +22,7 @@ pub struct ObjectChange {
     /// The object: `service web`.
     pub object: String,
     /// The kind of the change.
-    pub action: Action,
+    pub action: ChangeKind,
     /// Its changed values; none if it is removed.
     pub values: Vec<ValueChange>,
 }
@@ -33,7 +33,7 @@ pub struct ValueChange {
     /// The key: `deploy.replicas`.
     pub key: String,
     /// The kind of the change.
-    pub action: Action,
+    pub action: ChangeKind,
     /// The old value. It is the same as the new one if the change is to something that is not shown.
     pub before: String,
     /// The new value.
@@ -41,7 +41,7 @@ pub struct ValueChange {
 }
 
 /// The human-readable changes between two states. `differences` is the complete raw diff.
-pub(super) fn between(before: &State, after: &State, differences: &[Difference]) -> Vec<ObjectChange> {
+pub(super) fn object_changes(before: &State, after: &State, differences: &[Difference]) -> Vec<ObjectChange> {
     let mut by_object: BTreeMap<&str, Vec<&Difference>> = BTreeMap::new();
     for difference in differences {
         by_object.entry(&difference.of).or_default().push(difference);
@@ -49,44 +49,52 @@ pub(super) fn between(before: &State, after: &State, differences: &[Difference])
     let change = |(object, differences): (&str, Vec<&Difference>)| {
         let (kind, name) = object.split_once(' ').unwrap_or((object, ""));
         let (action, values) = match kind {
-            "service" => service(before, after, name),
+            "service" => service_changes(before, after, name),
             "network" => {
-                let [old, new] = [before, after].map(|state| state.network_named(name).map(|it| network(it)));
-                (action(old.is_some(), new.is_some()), new.map(|new| compare(&old.unwrap_or_default(), &new)))
+                let [old, new] =
+                    [before, after].map(|state| state.network_by_name(name).map(|it| network_entries(it)));
+                (
+                    change_kind(old.is_some(), new.is_some()),
+                    new.map(|new| compare(&old.unwrap_or_default(), &new)),
+                )
             }
-            "node" => (Action::Change, Some(differences.into_iter().map(plain).collect())),
-            _ => content(&differences),
+            "node" => (ChangeKind::Change, Some(differences.into_iter().map(to_value_change).collect())),
+            _ => content_changes(&differences),
         };
         ObjectChange { object: object.to_owned(), action, values: values.unwrap_or_default() }
     };
     by_object.into_iter().map(change).collect()
 }
 
-fn action(was_there: bool, is_there: bool) -> Action {
+fn change_kind(was_there: bool, is_there: bool) -> ChangeKind {
     match (was_there, is_there) {
-        (false, _) => Action::Add,
-        (true, true) => Action::Change,
-        (true, false) => Action::Remove,
+        (false, _) => ChangeKind::Add,
+        (true, true) => ChangeKind::Change,
+        (true, false) => ChangeKind::Remove,
     }
 }
 
-fn service(before: &State, after: &State, name: &str) -> (Action, Option<Vec<ValueChange>>) {
-    let Some(new) = after.service_named(name) else { return (Action::Remove, None) };
-    let old = before.service_named(name);
+fn service_changes(before: &State, after: &State, name: &str) -> (ChangeKind, Option<Vec<ValueChange>>) {
+    let Some(new) = after.service_by_name(name) else { return (ChangeKind::Remove, None) };
+    let old = before.service_by_name(name);
     let owner = new.declaration.as_ref().map_or("", |declaration| &declaration.owner);
-    let secrets = compose_keys::secrets(old.iter().map(|old| old.desired()).chain([new.desired()]));
-    let entries = |state, spec: &ServiceSpec| compose_keys::entries(state, spec, owner, &secrets);
+    let secrets =
+        compose_keys::secret_values(old.iter().map(|old| old.desired_spec()).chain([new.desired_spec()]));
+    let entries = |state, spec: &ServiceSpec| compose_keys::service_entries(state, spec, owner, &secrets);
     let Some(old) = old else {
-        let mut values = compare(&entries(after, &defaults(new)), &entries(after, &new.spec));
-        values.retain(|value| value.action != Action::Remove);
-        values.iter_mut().for_each(|value| (value.action, value.before) = (Action::Add, String::new()));
-        return (Action::Add, Some(values));
+        let mut values = compare(&entries(after, &default_spec(new)), &entries(after, &new.spec));
+        values.retain(|value| value.action != ChangeKind::Remove);
+        values.iter_mut().for_each(|value| (value.action, value.before) = (ChangeKind::Add, String::new()));
+        return (ChangeKind::Add, Some(values));
     };
-    (Action::Change, Some(compare(&entries(before, old.desired()), &entries(after, new.desired()))))
+    (
+        ChangeKind::Change,
+        Some(compare(&entries(before, old.desired_spec()), &entries(after, new.desired_spec()))),
+    )
 }
 
 /// The default spec of a service.
-fn defaults(service: &Service) -> ServiceSpec {
+fn default_spec(service: &Service) -> ServiceSpec {
     let mut spec = ServiceSpec::new(&service.spec.name, 1, ContainerSpec::new(""));
     if service.declaration.as_ref().is_some_and(|declaration| declaration.compose.is_some()) {
         let task = Arc::make_mut(&mut spec.task);
@@ -96,47 +104,56 @@ fn defaults(service: &Service) -> ServiceSpec {
     spec
 }
 
-fn network(network: &Network) -> Vec<Entry> {
+fn network_entries(network: &Network) -> Vec<SettingEntry> {
     let flags =
         [("attachable", network.attachable), ("internal", network.internal), ("isolated", network.isolated)];
-    let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(key, _)| Entry::new(key, true));
+    let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(key, _)| SettingEntry::new(key, true));
     let labels = compose_keys::labels(&network.labels)
-        .map(|(name, value)| Entry::new(&format!("labels.{name}"), value));
-    let range = network.ip_range.map(|range| Entry::new("ip_range", range));
-    [Entry::new("subnet", network.subnet)].into_iter().chain(range).chain(flags).chain(labels).collect()
+        .map(|(name, value)| SettingEntry::new(&format!("labels.{name}"), value));
+    let range = network.ip_range.map(|range| SettingEntry::new("ip_range", range));
+    [SettingEntry::new("subnet", network.subnet)]
+        .into_iter()
+        .chain(range)
+        .chain(flags)
+        .chain(labels)
+        .collect()
 }
 
 /// The change of a secret or a config, whose differences never contain its data.
-fn content(differences: &[&Difference]) -> (Action, Option<Vec<ValueChange>>) {
+fn content_changes(differences: &[&Difference]) -> (ChangeKind, Option<Vec<ValueChange>>) {
     let version = differences.iter().find(|difference| difference.path == "version");
-    let action = version.map_or(Action::Change, |it| action(!it.before.is_empty(), !it.after.is_empty()));
-    (action, (action == Action::Change).then(|| differences.iter().copied().map(plain).collect()))
+    let action =
+        version.map_or(ChangeKind::Change, |it| change_kind(!it.before.is_empty(), !it.after.is_empty()));
+    (
+        action,
+        (action == ChangeKind::Change).then(|| differences.iter().copied().map(to_value_change).collect()),
+    )
 }
 
-fn plain(difference: &Difference) -> ValueChange {
+fn to_value_change(difference: &Difference) -> ValueChange {
     let [before, after] =
         [&difference.before, &difference.after].map(|text| text.trim_matches('"').to_owned());
-    let action = action(!difference.before.is_empty(), !difference.after.is_empty());
+    let action = change_kind(!difference.before.is_empty(), !difference.after.is_empty());
     ValueChange { key: difference.path.clone(), action, before, after }
 }
 
 /// The changes from one list of entries to another, in the order of the keys.
-fn compare(old: &[Entry], new: &[Entry]) -> Vec<ValueChange> {
-    let existing: BTreeMap<_, &Entry> = old.iter().map(|entry| (entry.identity(), entry)).collect();
-    let kept: BTreeSet<_> = new.iter().map(Entry::identity).collect();
+fn compare(old: &[SettingEntry], new: &[SettingEntry]) -> Vec<ValueChange> {
+    let existing: BTreeMap<_, &SettingEntry> = old.iter().map(|entry| (entry.match_key(), entry)).collect();
+    let kept: BTreeSet<_> = new.iter().map(SettingEntry::match_key).collect();
     let change = |key: &str, action, before: &str, after: &str| ValueChange {
         key: key.to_owned(),
         action,
         before: before.to_owned(),
         after: after.to_owned(),
     };
-    let removed = old.iter().filter(|entry| !kept.contains(&entry.identity()));
+    let removed = old.iter().filter(|entry| !kept.contains(&entry.match_key()));
     let mut values: Vec<_> =
-        removed.map(|entry| change(&entry.key, Action::Remove, &entry.text, "")).collect();
-    values.extend(new.iter().filter_map(|entry| match existing.get(&entry.identity()) {
-        None => Some(change(&entry.key, Action::Add, "", &entry.text)),
+        removed.map(|entry| change(&entry.key, ChangeKind::Remove, &entry.text, "")).collect();
+    values.extend(new.iter().filter_map(|entry| match existing.get(&entry.match_key()) {
+        None => Some(change(&entry.key, ChangeKind::Add, "", &entry.text)),
         Some(former) => {
-            (*former != entry).then(|| change(&entry.key, Action::Change, &former.text, &entry.text))
+            (*former != entry).then(|| change(&entry.key, ChangeKind::Change, &former.text, &entry.text))
         }
     }));
     values.sort_by(|one, other| (one.key != "image", &one.key).cmp(&(other.key != "image", &other.key)));

@@ -2,9 +2,9 @@
 //!
 //! Structs are destructured without `..`, so a new field does not compile until plans show it.
 
-use crate::hidden::{HIDDEN, is_secret};
+use crate::hidden::{REDACTED, is_secret};
 use crate::model::*;
-use crate::scheduler::{Bytes, Cpus};
+use crate::scheduler::{DisplayBytes, DisplayCpus};
 use crate::state::State;
 use std::fmt::{Debug, Display};
 use std::time::Duration;
@@ -14,27 +14,27 @@ const SECRET_CHARS_MIN: usize = 4;
 
 /// One value, or one item of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct SettingEntry {
     pub(super) key: String,
     pub(super) text: String,
     /// The part that is compared but not shown.
-    detail: String,
+    hidden_detail: String,
     is_item: bool,
 }
 
-impl Entry {
+impl SettingEntry {
     pub(super) fn new(key: &str, value: impl Display) -> Self {
-        Self { key: key.to_owned(), text: value.to_string(), detail: String::new(), is_item: false }
+        Self { key: key.to_owned(), text: value.to_string(), hidden_detail: String::new(), is_item: false }
     }
 
     /// The key by which an old and a new entry are matched.
-    pub(super) fn identity(&self) -> (&str, &str) {
+    pub(super) fn match_key(&self) -> (&str, &str) {
         (&self.key, if self.is_item { &self.text } else { "" })
     }
 }
 
 /// The values of variables that look like secrets, longest first. They are hidden wherever else they appear.
-pub(super) fn secrets<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> Vec<&'a str> {
+pub(super) fn secret_values<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> Vec<&'a str> {
     let variables = specs.flat_map(|spec| &spec.task.containers).flat_map(|container| &container.env);
     let secret = variables.filter(|it| is_secret(&it.name, &it.value) && it.value.len() >= SECRET_CHARS_MIN);
     let plain = ["true", "false", "none", "default", "postgres", "password"];
@@ -50,8 +50,13 @@ pub(super) fn labels(labels: &Labels) -> impl Iterator<Item = (&String, &String)
 }
 
 /// All settings of a service of the set `owner`.
-pub(super) fn entries(state: &State, spec: &ServiceSpec, owner: &str, secrets: &[&str]) -> Vec<Entry> {
-    let mut out = Entries { all: Vec::new(), secrets };
+pub(super) fn service_entries(
+    state: &State,
+    spec: &ServiceSpec,
+    owner: &str,
+    secrets: &[&str],
+) -> Vec<SettingEntry> {
+    let mut out = EntryBuilder { entries: Vec::new(), secrets };
     let ServiceSpec {
         name,
         labels: own,
@@ -67,13 +72,13 @@ pub(super) fn entries(state: &State, spec: &ServiceSpec, owner: &str, secrets: &
     let short = |name: &'_ str| {
         name.strip_prefix(owner).and_then(|it| it.strip_prefix('_')).unwrap_or(name).to_owned()
     };
-    out.variables("deploy.labels", labels(own));
+    out.add_variables("deploy.labels", labels(own));
     out.set("deploy.mode", mode.name());
-    out.maybe("deploy.replicas", mode.replicas());
+    out.add_optional("deploy.replicas", mode.replicas());
     if let Mode::ReplicatedJob { max_concurrent: limit @ 1.., .. } = mode {
         out.set("max-concurrent", limit);
     }
-    out.time("deadline", Some(mode.deadline()).filter(|it| !it.is_zero()));
+    out.add_duration("deadline", Some(mode.deadline()).filter(|it| !it.is_zero()));
     out.update("deploy.update_config", update);
     out.update("deploy.rollback_config", rollback);
     for (other, condition) in depends_on {
@@ -83,22 +88,22 @@ pub(super) fn entries(state: &State, spec: &ServiceSpec, owner: &str, secrets: &
         }
     }
     let EndpointSpec { mode, ports, client_affinity, allow, aliases, http } = endpoint;
-    out.set("deploy.endpoint_mode", dashed(mode));
-    out.items("ports", ports.iter().map(port));
+    out.set("deploy.endpoint_mode", kebab_case_name(mode));
+    out.add_items("ports", ports.iter().map(port));
     out.set("client-affinity", client_affinity);
-    out.items("allow-from", allow);
-    out.items("x-http", http);
+    out.add_items("allow-from", allow);
+    out.add_items("x-http", http);
     let TaskSpec { containers, resources, restart, placement, networks, force, on_node_loss, addresses } =
         &**task;
     for network in networks.iter().filter_map(|id| state.network(*id)) {
         let key = short(&network.name);
-        out.items("networks", (key != "default" || networks.len() > 1).then_some(&key));
+        out.add_items("networks", (key != "default" || networks.len() > 1).then_some(&key));
         let names = aliases.get(&network.id).into_iter().flatten().filter(|alias| **alias != short(name));
-        out.items(&format!("networks.{key}.aliases"), names);
-        out.maybe(&format!("networks.{key}.ipv4_address"), addresses.get(&network.id));
+        out.add_items(&format!("networks.{key}.aliases"), names);
+        out.add_optional(&format!("networks.{key}.ipv4_address"), addresses.get(&network.id));
     }
-    out.resources(resources);
-    out.placement(placement);
+    out.add_resources(resources);
+    out.add_placement(placement);
     let RestartPolicy { condition, delay, max_attempts, window } = restart;
     out.set(
         "restart",
@@ -108,53 +113,56 @@ pub(super) fn entries(state: &State, spec: &ServiceSpec, owner: &str, secrets: &
             RestartCondition::None => "no",
         },
     );
-    out.time("deploy.restart_policy.delay", Some(*delay));
-    out.maybe("deploy.restart_policy.max_attempts", *max_attempts);
-    out.time("deploy.restart_policy.window", Some(*window));
+    out.add_duration("deploy.restart_policy.delay", Some(*delay));
+    out.add_optional("deploy.restart_policy.max_attempts", *max_attempts);
+    out.add_duration("deploy.restart_policy.window", Some(*window));
     out.set("restarts by request", force);
-    out.maybe("x-on-node-loss", on_node_loss.as_ref().map(dashed));
-    containers.iter().for_each(|container| out.container(container, &placement.platforms));
-    out.all
+    out.add_optional("x-on-node-loss", on_node_loss.as_ref().map(kebab_case_name));
+    containers.iter().for_each(|container| out.add_container(container, &placement.platforms));
+    out.entries
 }
 
-struct Entries<'a> {
-    all: Vec<Entry>,
+struct EntryBuilder<'a> {
+    entries: Vec<SettingEntry>,
     secrets: &'a [&'a str],
 }
 
-impl Entries<'_> {
+impl EntryBuilder<'_> {
     fn set(&mut self, key: &str, value: impl Display) {
-        self.all.push(Entry::new(key, value));
+        self.entries.push(SettingEntry::new(key, value));
     }
 
-    fn maybe(&mut self, key: &str, value: Option<impl Display>) {
-        self.all.extend(value.map(|value| Entry::new(key, value)));
+    fn add_optional(&mut self, key: &str, value: Option<impl Display>) {
+        self.entries.extend(value.map(|value| SettingEntry::new(key, value)));
     }
 
-    fn time(&mut self, key: &str, value: Option<Duration>) {
-        self.maybe(key, value.map(|time| format!("{}s", time.as_secs_f64())));
+    fn add_duration(&mut self, key: &str, value: Option<Duration>) {
+        self.add_optional(key, value.map(|time| format!("{}s", time.as_secs_f64())));
     }
 
-    fn items(&mut self, key: &str, items: impl IntoIterator<Item = impl Display>) {
-        self.all.extend(items.into_iter().map(|item| Entry { is_item: true, ..Entry::new(key, item) }));
+    fn add_items(&mut self, key: &str, items: impl IntoIterator<Item = impl Display>) {
+        self.entries.extend(
+            items.into_iter().map(|item| SettingEntry { is_item: true, ..SettingEntry::new(key, item) }),
+        );
     }
 
     /// Adds a text that may contain secrets.
-    fn private(&mut self, key: &str, redacted: &str, full: &str) {
-        let text = self.secrets.iter().fold(redacted.to_owned(), |text, secret| text.replace(secret, HIDDEN));
-        self.all.push(Entry { detail: full.to_owned(), ..Entry::new(key, text) });
+    fn add_redacted(&mut self, key: &str, redacted: &str, full: &str) {
+        let text =
+            self.secrets.iter().fold(redacted.to_owned(), |text, secret| text.replace(secret, REDACTED));
+        self.entries.push(SettingEntry { hidden_detail: full.to_owned(), ..SettingEntry::new(key, text) });
     }
 
-    fn variables<'v>(&mut self, key: &str, all: impl Iterator<Item = (&'v String, &'v String)>) {
+    fn add_variables<'v>(&mut self, key: &str, all: impl Iterator<Item = (&'v String, &'v String)>) {
         for (name, value) in all {
-            let text = if is_secret(name, value) { HIDDEN.to_owned() } else { without_passwords(value) };
-            self.private(&format!("{key}.{name}"), &text, value);
+            let text = if is_secret(name, value) { REDACTED.to_owned() } else { redact_passwords(value) };
+            self.add_redacted(&format!("{key}.{name}"), &text, value);
         }
     }
 
     fn command(&mut self, key: &str, args: &[String]) {
         if !args.is_empty() {
-            self.private(key, &without_passwords(&args.join(" ")), &format!("{args:?}"));
+            self.add_redacted(key, &redact_passwords(&args.join(" ")), &format!("{args:?}"));
         }
     }
 
@@ -170,53 +178,55 @@ impl Entries<'_> {
             healthy_time,
         } = config;
         self.set(&format!("{key}.parallelism"), parallelism);
-        self.set(&format!("{key}.failure_action"), dashed(failure_action));
+        self.set(&format!("{key}.failure_action"), kebab_case_name(failure_action));
         self.set(&format!("{key}.max_failure_ratio"), f64::from(*max_failure_permille) / 1000.0);
-        self.set(&format!("{key}.order"), dashed(order));
+        self.set(&format!("{key}.order"), kebab_case_name(order));
         let times = [("delay", delay), ("monitor", monitor), ("progress_deadline", progress_deadline)];
         for (name, time) in times.into_iter().chain([("healthy_time", healthy_time)]) {
-            self.time(&format!("{key}.{name}"), Some(*time));
+            self.add_duration(&format!("{key}.{name}"), Some(*time));
         }
     }
 
-    fn resources(&mut self, TaskResources { limits, reservations, generic, bounds }: &TaskResources) {
+    fn add_resources(&mut self, TaskResources { limits, reservations, generic, bounds }: &TaskResources) {
         for (key, Resources { nano_cpus, memory_bytes }) in
             [("limits", limits), ("reservations", reservations)]
         {
-            self.maybe(
+            self.add_optional(
                 &format!("deploy.resources.{key}.cpus"),
-                (*nano_cpus != 0).then_some(Cpus(*nano_cpus)),
+                (*nano_cpus != 0).then_some(DisplayCpus(*nano_cpus)),
             );
-            self.maybe(
+            self.add_optional(
                 &format!("deploy.resources.{key}.memory"),
-                (*memory_bytes != 0).then_some(Bytes(*memory_bytes)),
+                (*memory_bytes != 0).then_some(DisplayBytes(*memory_bytes)),
             );
         }
         let generic = generic.iter().map(|(kind, count)| format!("{kind}={count}"));
-        self.items("deploy.resources.reservations.generic_resources", generic);
+        self.add_items("deploy.resources.reservations.generic_resources", generic);
         let Bounds { pids, swap, io_weight, io, huge_pages, layer_bytes } = bounds;
-        self.maybe("pids_limit", *pids);
+        self.add_optional("pids_limit", *pids);
         self.set(
             "swap",
             match swap {
-                Swap::Bytes(bytes) => Bytes(*bytes).to_string(),
-                other => dashed(other),
+                Swap::Bytes(bytes) => DisplayBytes(*bytes).to_string(),
+                other => kebab_case_name(other),
             },
         );
         self.set("blkio_config.weight", io_weight);
         for IoBound { device, read_bps, write_bps } in io {
-            let rate = |bytes: u64| (bytes != 0).then(|| format!("{device}:{}", Bytes(bytes)));
-            self.items("blkio_config.device_read_bps", rate(*read_bps));
-            self.items("blkio_config.device_write_bps", rate(*write_bps));
+            let rate = |bytes: u64| (bytes != 0).then(|| format!("{device}:{}", DisplayBytes(bytes)));
+            self.add_items("blkio_config.device_read_bps", rate(*read_bps));
+            self.add_items("blkio_config.device_write_bps", rate(*write_bps));
         }
-        self.items(
+        self.add_items(
             "huge-pages",
-            huge_pages.iter().map(|(size, bytes)| format!("{}={}", Bytes(*size), Bytes(*bytes))),
+            huge_pages
+                .iter()
+                .map(|(size, bytes)| format!("{}={}", DisplayBytes(*size), DisplayBytes(*bytes))),
         );
-        self.maybe("storage_opt.size", layer_bytes.map(Bytes));
+        self.add_optional("storage_opt.size", layer_bytes.map(DisplayBytes));
     }
 
-    fn placement(&mut self, placement: &Placement) {
+    fn add_placement(&mut self, placement: &Placement) {
         // The platforms are a part of the image.
         let Placement {
             constraints,
@@ -227,15 +237,18 @@ impl Entries<'_> {
             tolerations,
             strategy,
         } = placement;
-        self.items("deploy.placement.constraints", constraints);
-        self.items("deploy.placement.preferences", preferences);
+        self.add_items("deploy.placement.constraints", constraints);
+        self.add_items("deploy.placement.preferences", preferences);
         self.set("deploy.placement.max_replicas_per_node", max_per_node);
-        self.items("affinities", affinities.iter().map(|it| format!("{} {it}", dashed(&it.rule))));
-        self.items("tolerations", tolerations);
-        self.maybe("filling", strategy.as_ref().map(dashed));
+        self.add_items(
+            "affinities",
+            affinities.iter().map(|it| format!("{} {it}", kebab_case_name(&it.rule))),
+        );
+        self.add_items("tolerations", tolerations);
+        self.add_optional("filling", strategy.as_ref().map(kebab_case_name));
     }
 
-    fn container(&mut self, container: &ContainerSpec, platforms: &[Platform]) {
+    fn add_container(&mut self, container: &ContainerSpec, platforms: &[Platform]) {
         let ContainerSpec {
             name: _,
             image,
@@ -258,20 +271,22 @@ impl Entries<'_> {
             readiness,
             options: profile,
         } = container;
-        self.all
-            .push(Entry { detail: format!("{image_digest:?} {platforms:?}"), ..Entry::new("image", image) });
-        self.variables("labels", labels(own));
+        self.entries.push(SettingEntry {
+            hidden_detail: format!("{image_digest:?} {platforms:?}"),
+            ..SettingEntry::new("image", image)
+        });
+        self.add_variables("labels", labels(own));
         self.command("entrypoint", command);
         self.command("command", args);
-        self.variables("environment", env.iter().map(|it| (&it.name, &it.value)));
+        self.add_variables("environment", env.iter().map(|it| (&it.name, &it.value)));
         let texts =
             [("hostname", hostname), ("working_dir", workdir), ("user", user), ("stop_signal", stop_signal)];
-        texts.into_iter().for_each(|(key, text)| self.maybe(key, text.as_ref()));
+        texts.into_iter().for_each(|(key, text)| self.add_optional(key, text.as_ref()));
         [("init", init), ("tty", tty), ("read_only", read_only)]
             .into_iter()
             .for_each(|(key, is)| self.set(key, is));
-        self.all.extend(mounts.iter().map(mount));
-        self.time("stop_grace_period", Some(*stop_grace));
+        self.entries.extend(mounts.iter().map(mount));
+        self.add_duration("stop_grace_period", Some(*stop_grace));
         let HealthSpec { test, interval, timeout, start_period, start_interval, retries } = health;
         match test {
             HealthTest::Image => {}
@@ -281,21 +296,21 @@ impl Entries<'_> {
         }
         let times = [("interval", interval), ("timeout", timeout), ("start_period", start_period)];
         for (key, time) in times.into_iter().chain([("start_interval", start_interval)]) {
-            self.time(&format!("healthcheck.{key}"), *time);
+            self.add_duration(&format!("healthcheck.{key}"), *time);
         }
-        self.maybe("healthcheck.retries", *retries);
+        self.add_optional("healthcheck.retries", *retries);
         self.set("x-on-unhealthy", if *keeps_unhealthy { "keep" } else { "replace" });
         if let Some(readiness) = readiness {
-            self.private(
+            self.add_redacted(
                 "readiness",
-                &without_passwords(&readiness.probe.to_string()),
+                &redact_passwords(&readiness.probe.to_string()),
                 &format!("{readiness:?}"),
             );
         }
-        self.options(profile);
+        self.add_runtime_options(profile);
     }
 
-    fn options(&mut self, profile: &RuntimeOptions) {
+    fn add_runtime_options(&mut self, profile: &RuntimeOptions) {
         // The API socket role is shown as the label that requests it.
         let RuntimeOptions {
             replaces_any_socket: _,
@@ -332,39 +347,45 @@ impl Entries<'_> {
             ("cap_drop", cap_drop),
             ("dns_search", &dns.search),
         ];
-        lists.into_iter().chain([("dns_opt", &dns.options)]).for_each(|(key, list)| self.items(key, list));
-        self.items("dns", &dns.servers);
+        lists
+            .into_iter()
+            .chain([("dns_opt", &dns.options)])
+            .for_each(|(key, list)| self.add_items(key, list));
+        self.add_items("dns", &dns.servers);
         let address = |at: &std::net::IpAddr| {
             if *at == HOST_GATEWAY_ADDR { "host-gateway".into() } else { at.to_string() }
         };
-        self.items("extra_hosts", hosts.iter().map(|(name, at)| format!("{name}={}", address(at))));
+        self.add_items("extra_hosts", hosts.iter().map(|(name, at)| format!("{name}={}", address(at))));
         sysctls.iter().for_each(|(name, value)| self.set(&format!("sysctls.{name}"), value));
         let limit = |value: u64| if value == Ulimit::UNLIMITED { "-1".into() } else { value.to_string() };
         for (name, Ulimit { soft, hard }) in ulimits {
             self.set(&format!("ulimits.{name}"), format!("{}:{}", limit(*soft), limit(*hard)));
         }
         let device = |it: &Device| [&it.source, &it.target, &it.access].map(String::as_str).join(":");
-        self.items("devices", devices.iter().map(|it| device(it).trim_end_matches(':').to_owned()));
-        self.maybe("shm_size", shm_bytes.map(Bytes));
+        self.add_items("devices", devices.iter().map(|it| device(it).trim_end_matches(':').to_owned()));
+        self.add_optional("shm_size", shm_bytes.map(DisplayBytes));
         self.set("oom_score_adj", oom_score_adj);
-        self.set("userns_mode", dashed(userns));
+        self.set("userns_mode", kebab_case_name(userns));
         self.set("stdin_open", stdin);
         self.set("privileged", privileged);
-        self.maybe("domainname", Some(domainname).filter(|name| !name.is_empty()));
+        self.add_optional("domainname", Some(domainname).filter(|name| !name.is_empty()));
         for (key, is_shared) in [("network_mode", host_network), ("pid", host_pid), ("ipc", host_ipc)] {
-            self.maybe(key, is_shared.then_some("host"));
+            self.add_optional(key, is_shared.then_some("host"));
         }
         match seccomp {
             Seccomp::Default => {}
             Seccomp::Unconfined => self.set("security_opt.seccomp", "unconfined"),
-            Seccomp::Custom(text) => self.private("security_opt.seccomp", "custom", text),
+            Seccomp::Custom(text) => self.add_redacted("security_opt.seccomp", "custom", text),
         }
         self.set("security_opt.no-new-privileges", !new_privileges);
-        self.maybe("security_opt.apparmor", Some(apparmor).filter(|name| !name.is_empty()));
-        self.all.extend(
-            secrets.iter().map(|it| file("secrets", it)).chain(configs.iter().map(|it| file("configs", it))),
+        self.add_optional("security_opt.apparmor", Some(apparmor).filter(|name| !name.is_empty()));
+        self.entries.extend(
+            secrets
+                .iter()
+                .map(|it| file_entry("secrets", it))
+                .chain(configs.iter().map(|it| file_entry("configs", it))),
         );
-        self.maybe("logging.driver", log.name.as_ref());
+        self.add_optional("logging.driver", log.name.as_ref());
         log.options.iter().for_each(|(name, value)| self.set(&format!("logging.options.{name}"), value));
     }
 }
@@ -387,7 +408,7 @@ fn port(PortSpec { protocol, target, published, mode, proxy_protocol, host_ip }:
 }
 
 /// `[SOURCE:]TARGET[:ro]`; other options are only compared.
-fn mount(mount: &Mount) -> Entry {
+fn mount(mount: &Mount) -> SettingEntry {
     let (key, source, read_only) = match mount {
         Mount::Volume { upload: Some(upload), read_only, .. } => {
             ("volumes", upload.path.as_str(), *read_only)
@@ -399,18 +420,18 @@ fn mount(mount: &Mount) -> Entry {
     };
     let parts = [source, mount.target(), if read_only { "ro" } else { "" }];
     let text = parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(":");
-    Entry { detail: format!("{mount:?}"), is_item: true, ..Entry::new(key, text) }
+    SettingEntry { hidden_detail: format!("{mount:?}"), is_item: true, ..SettingEntry::new(key, text) }
 }
 
-fn file(key: &str, file: &ContentFile) -> Entry {
+fn file_entry(key: &str, file: &ContentFile) -> SettingEntry {
     let text =
         if file.target.is_empty() { file.name.clone() } else { format!("{}:{}", file.name, file.target) };
     let detail = format!("{:?}", (file.version, file.uid, file.gid, file.mode, &file.on_change));
-    Entry { detail, is_item: true, ..Entry::new(key, text) }
+    SettingEntry { hidden_detail: detail, is_item: true, ..SettingEntry::new(key, text) }
 }
 
 /// The name of a variant as users write it: `stop-first`.
-fn dashed(variant: &impl Debug) -> String {
+fn kebab_case_name(variant: &impl Debug) -> String {
     let mut name = String::new();
     for letter in format!("{variant:?}").chars() {
         name.extend((letter.is_uppercase() && !name.is_empty()).then_some('-'));
@@ -420,7 +441,7 @@ fn dashed(variant: &impl Debug) -> String {
 }
 
 /// A command line without the values of options and assignments that look like secrets.
-fn without_passwords(line: &str) -> String {
+fn redact_passwords(line: &str) -> String {
     let mut follows_option = false;
     let word = |word: &str| {
         let is_value = std::mem::replace(
@@ -428,10 +449,10 @@ fn without_passwords(line: &str) -> String {
             word.starts_with("--") && !word.contains('=') && is_secret(word, ""),
         );
         match word.split_once('=') {
-            _ if is_value && !word.starts_with("--") => HIDDEN.to_owned(),
-            Some((name, _)) if is_secret("", name) => HIDDEN.to_owned(),
-            Some((name, value)) if is_secret(name, value) => format!("{name}={HIDDEN}"),
-            _ if is_secret("", word) => HIDDEN.to_owned(),
+            _ if is_value && !word.starts_with("--") => REDACTED.to_owned(),
+            Some((name, _)) if is_secret("", name) => REDACTED.to_owned(),
+            Some((name, value)) if is_secret(name, value) => format!("{name}={REDACTED}"),
+            _ if is_secret("", word) => REDACTED.to_owned(),
             _ => word.to_owned(),
         }
     };

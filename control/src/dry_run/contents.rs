@@ -17,23 +17,23 @@ struct ContentSummary<'a> {
 }
 
 impl<'a> ContentSummary<'a> {
-    fn of(content: &'a Arc<Content>) -> Self {
-        let (version, _) = content.current();
+    fn from_content(content: &'a Arc<Content>) -> Self {
+        let (version, _) = content.current_version();
         Self { version, labels: &content.labels, template: content.template.then_some(true) }
     }
 }
 
-pub(super) fn differences(before: &State, requested: &State) -> Vec<Difference> {
+pub(super) fn content_differences(before: &State, requested: &State) -> Vec<Difference> {
     let ids: BTreeSet<ContentId> =
         before.contents().chain(requested.contents()).map(|existing| existing.id).collect();
     let mut all = Vec::new();
     for id in ids {
         let (old, new) = (before.content(id), requested.content(id));
         let Some(existing) = new.or(old) else { continue };
-        let (old, new) = (old.map(ContentSummary::of), new.map(ContentSummary::of));
+        let (old, new) = (old.map(ContentSummary::from_content), new.map(ContentSummary::from_content));
         if old != new {
             let of = format!("{} {}", existing.kind, existing.name);
-            all.extend(difference::between(&of, old.as_ref(), new.as_ref()));
+            all.extend(difference::diff_values(&of, old.as_ref(), new.as_ref()));
         }
     }
     all

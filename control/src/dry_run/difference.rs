@@ -30,8 +30,9 @@ impl fmt::Display for Difference {
 }
 
 /// All differences, in the order of the newer value's fields.
-pub fn between<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T>) -> Vec<Difference> {
-    let leaves = |value: Option<&T>| value.map_or(Vec::new(), |value| leaves(&format!("{value:#?}")));
+pub fn diff_values<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T>) -> Vec<Difference> {
+    let leaves =
+        |value: Option<&T>| value.map_or(Vec::new(), |value| parse_debug_leaves(&format!("{value:#?}")));
     let (old, new) = (leaves(before), leaves(after));
     let was: BTreeMap<&str, &str> = old.iter().map(|(path, value)| (path.as_str(), value.as_str())).collect();
     let is: BTreeMap<&str, &str> = new.iter().map(|(path, value)| (path.as_str(), value.as_str())).collect();
@@ -59,12 +60,12 @@ pub fn between<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T>) -
 /// An open bracket: the path to its contents, and the number of elements read so far.
 struct OpenBracket {
     path: String,
-    round: bool,
+    is_parenthesis: bool,
     count: usize,
 }
 
 /// Extracts each leaf value with its path from pretty-printed `Debug` output.
-fn leaves(text: &str) -> Vec<(String, String)> {
+fn parse_debug_leaves(text: &str) -> Vec<(String, String)> {
     let mut leaves = Vec::new();
     let mut open: Vec<OpenBracket> = Vec::new();
     for line in text.lines() {
@@ -84,14 +85,14 @@ fn leaves(text: &str) -> Vec<(String, String)> {
                     Some(key) if outer.path.is_empty() => key.to_owned(),
                     Some(key) => format!("{}.{key}", outer.path),
                     // The content of a tuple struct with one field has the path of the struct itself.
-                    None if outer.round && at == 0 => outer.path.clone(),
+                    None if outer.is_parenthesis && at == 0 => outer.path.clone(),
                     None => format!("{}[{at}]", outer.path),
                 }
             }
         };
         match value.chars().last() {
-            Some('{' | '[') => open.push(OpenBracket { path, round: false, count: 0 }),
-            Some('(') => open.push(OpenBracket { path, round: true, count: 0 }),
+            Some('{' | '[') => open.push(OpenBracket { path, is_parenthesis: false, count: 0 }),
+            Some('(') => open.push(OpenBracket { path, is_parenthesis: true, count: 0 }),
             _ => leaves.push((path, value.to_owned())),
         }
     }

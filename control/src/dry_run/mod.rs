@@ -11,7 +11,7 @@ mod new_names;
 mod simulation;
 mod warnings;
 
-pub use warnings::warnings;
+pub use warnings::request_warnings;
 
 use crate::admission::{Rejection, Request, RequestResult, admit};
 use crate::convergence;
@@ -27,19 +27,19 @@ use std::time::Duration;
 
 /// The result of a request.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Outcome {
+pub struct DryRunOutcome {
     /// The differences in specs, path by path.
     pub differences: Vec<Difference>,
     /// The same differences in human-readable form, object by object.
     pub changes: Vec<changes::ObjectChange>,
     /// The nodes of all tasks of the affected services, slot by slot.
-    pub places: Vec<SlotPlacement>,
+    pub placements: Vec<SlotPlacement>,
     /// The highest reservations during the change, for each node on which they change.
-    pub peaks: Vec<PeakReservation>,
+    pub peak_reservations: Vec<PeakReservation>,
     /// Minimum duration: only the configured delays, as the simulated nodes need no time.
-    pub took: Duration,
+    pub min_duration: Duration,
     /// Whether all affected services converge.
-    pub settled: bool,
+    pub converges: bool,
 }
 
 /// The node of a slot before and after the request.
@@ -48,13 +48,13 @@ pub struct SlotPlacement {
     /// The slot's name: `web.1`.
     pub name: String,
     /// The node before; empty if there was none.
-    pub before: String,
+    pub node_before: String,
     /// The node after; empty if there is none.
-    pub after: String,
+    pub node_after: String,
     /// The change of the slot.
-    pub fate: SlotChange,
+    pub change: SlotChange,
     /// Why the slot has no node, if it waits for one.
-    pub note: String,
+    pub pending_reason: String,
 }
 
 /// The change of a slot.
@@ -77,7 +77,7 @@ pub struct PeakReservation {
     pub node: String,
     pub before: Resources,
     /// The maximum of each resource, not necessarily at the same time.
-    pub most: Resources,
+    pub peak: Resources,
     pub after: Resources,
     pub capacity: Resources,
 }
@@ -87,7 +87,7 @@ pub fn simulate(
     state: &State,
     request: &Request,
     now: Timestamp,
-) -> Result<(Outcome, RequestResult), Rejection> {
+) -> Result<(DryRunOutcome, RequestResult), Rejection> {
     let (changes, response) = admit(state, request, now)?;
     let mut simulation = Simulation::new(state, now);
     if !changes.is_empty() {
@@ -98,71 +98,73 @@ pub fn simulate(
     let requested = simulation.state().clone();
     let finished = simulation.run_to_completion();
     let end = simulation.state();
-    let mut affected = affected(state, &requested, end, simulation.moved());
+    let mut affected = affected_services(state, &requested, end, simulation.changed_services());
     // Changes that would happen without the request are left out.
-    let is_requested = |id: &ServiceId| spec(state, *id) != spec(&requested, *id);
+    let is_requested = |id: &ServiceId| comparable_spec(state, *id) != comparable_spec(&requested, *id);
     if !affected.iter().all(is_requested) {
         let mut without = Simulation::new(state, now);
         without.run_to_completion();
-        affected
-            .retain(|id| is_requested(id) || places(state, without.state(), *id) != places(state, end, *id));
+        affected.retain(|id| {
+            is_requested(id)
+                || slot_placements(state, without.state(), *id) != slot_placements(state, end, *id)
+        });
     }
     let settled = finished && affected.iter().all(|service| is_settled(end, *service));
-    let differences = new_names::instead_of_ids(state, &requested, differences(state, &requested));
-    let outcome = Outcome {
-        changes: changes::between(state, &requested, &differences),
+    let differences = new_names::instead_of_ids(state, &requested, spec_differences(state, &requested));
+    let outcome = DryRunOutcome {
+        changes: changes::object_changes(state, &requested, &differences),
         differences,
-        places: affected.iter().flat_map(|service| places(state, end, *service)).collect(),
-        peaks: simulation.peaks(),
-        took: simulation.took(),
-        settled,
+        placements: affected.iter().flat_map(|service| slot_placements(state, end, *service)).collect(),
+        peak_reservations: simulation.peak_reservations(),
+        min_duration: simulation.elapsed(),
+        converges: settled,
     };
     Ok((outcome, response))
 }
 
-impl Outcome {
+impl DryRunOutcome {
     /// Describes how a new outcome of the same request differs from this one; `None` if there is no relevant
     /// difference. Reservations and durations are ignored.
-    pub fn moved(&self, now: &Self) -> Option<String> {
-        if let Some(other) = other(&self.differences, &now.differences) {
+    pub fn describe_drift(&self, now: &Self) -> Option<String> {
+        if let Some(other) = describe_mismatch(&self.differences, &now.differences) {
             return Some(format!("its changes are no longer the same: {other}"));
         }
         let then: BTreeMap<&str, &SlotPlacement> =
-            self.places.iter().map(|placement| (placement.name.as_str(), placement)).collect();
-        for placement in &now.places {
+            self.placements.iter().map(|placement| (placement.name.as_str(), placement)).collect();
+        for placement in &now.placements {
             let name = &placement.name;
             let on = |node: &str| if node.is_empty() { "no node".to_owned() } else { node.to_owned() };
             let Some(planned) = then.get(name.as_str()) else {
                 return Some(format!("{name} would be affected, but is not in the plan"));
             };
-            if planned.after != placement.after {
+            if planned.node_after != placement.node_after {
                 return Some(format!(
                     "{name} would be placed on {} instead of {}",
-                    on(&placement.after),
-                    on(&planned.after)
+                    on(&placement.node_after),
+                    on(&planned.node_after)
                 ));
             }
-            if planned.before != placement.before {
+            if planned.node_before != placement.node_before {
                 return Some(format!(
                     "{name} is on {} now, not on {}",
-                    on(&placement.before),
-                    on(&planned.before)
+                    on(&placement.node_before),
+                    on(&planned.node_before)
                 ));
             }
-            if planned.fate != placement.fate {
+            if planned.change != placement.change {
                 return Some(format!(
                     "{name}: the planned change is {:?}, but it would now be {:?}",
-                    planned.fate, placement.fate
+                    planned.change, placement.change
                 ));
             }
         }
-        let names: BTreeSet<&str> = now.places.iter().map(|placement| placement.name.as_str()).collect();
-        let gone = self.places.iter().find(|placement| !names.contains(placement.name.as_str()))?;
+        let names: BTreeSet<&str> = now.placements.iter().map(|placement| placement.name.as_str()).collect();
+        let gone = self.placements.iter().find(|placement| !names.contains(placement.name.as_str()))?;
         Some(format!("{} would no longer be affected", gone.name))
     }
 }
 
-fn other(then: &[Difference], now: &[Difference]) -> Option<String> {
+fn describe_mismatch(then: &[Difference], now: &[Difference]) -> Option<String> {
     let fresh = now.iter().find(|difference| !then.contains(difference));
     fresh.or_else(|| then.iter().find(|difference| !now.contains(difference))).map(ToString::to_string)
 }
@@ -174,7 +176,7 @@ fn is_settled(state: &State, id: ServiceId) -> bool {
     match service.spec.mode {
         _ if service.pending.is_some() => false,
         Mode::Replicated { .. } | Mode::Global => {
-            convergence::progress(state, id).is_none_or(|progress| progress.is_settled())
+            convergence::service_progress(state, id).is_none_or(|progress| progress.is_settled())
         }
         Mode::ReplicatedJob { .. } | Mode::GlobalJob { .. } => {
             state.tasks_of(id).all(|task| !task.is_wanted() || task.node.is_some())
@@ -183,15 +185,20 @@ fn is_settled(state: &State, id: ServiceId) -> bool {
 }
 
 /// A service's desired spec without its `spelling`, which has no effect on tasks and may contain secrets.
-fn spec(state: &State, id: ServiceId) -> Option<ServiceSpec> {
-    state.service(id).map(|service| ServiceSpec { spelling: None, ..service.desired().clone() })
+fn comparable_spec(state: &State, id: ServiceId) -> Option<ServiceSpec> {
+    state.service(id).map(|service| ServiceSpec { spelling: None, ..service.desired_spec().clone() })
 }
 
 /// The services whose spec or tasks were changed.
-fn affected(before: &State, requested: &State, after: &State, moved: &BTreeSet<ServiceId>) -> Vec<ServiceId> {
+fn affected_services(
+    before: &State,
+    requested: &State,
+    after: &State,
+    moved: &BTreeSet<ServiceId>,
+) -> Vec<ServiceId> {
     let mut ids: BTreeSet<ServiceId> = before.service_ids();
     ids.extend(after.service_ids());
-    let changed = |id: &ServiceId| spec(before, *id) != spec(requested, *id);
+    let changed = |id: &ServiceId| comparable_spec(before, *id) != comparable_spec(requested, *id);
     let mut ids: Vec<ServiceId> = ids.into_iter().filter(|id| changed(id) || moved.contains(id)).collect();
     let name = |id: &ServiceId| {
         let existing = after.service(*id).or_else(|| before.service(*id));
@@ -202,16 +209,16 @@ fn affected(before: &State, requested: &State, after: &State, moved: &BTreeSet<S
 }
 
 /// The differences in the specs of services, networks, contents and nodes.
-fn differences(before: &State, requested: &State) -> Vec<Difference> {
+fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
     let mut all = Vec::new();
     let mut services = before.service_ids();
     services.extend(requested.service_ids());
     for id in services {
-        let (old, new) = (spec(before, id), spec(requested, id));
+        let (old, new) = (comparable_spec(before, id), comparable_spec(requested, id));
         if old != new {
             let name =
                 new.as_ref().or(old.as_ref()).map_or(String::new(), |spec: &ServiceSpec| spec.name.clone());
-            let found = difference::between(&format!("service {name}"), old.as_ref(), new.as_ref());
+            let found = difference::diff_values(&format!("service {name}"), old.as_ref(), new.as_ref());
             all.extend(found.into_iter().filter(|difference| !contents::is_payload(&difference.path)));
         }
     }
@@ -228,24 +235,24 @@ fn differences(before: &State, requested: &State) -> Vec<Difference> {
         };
         let (old, new) = (old.map(plain), new.map(plain));
         if old != new {
-            all.extend(difference::between(&format!("network {name}"), old.as_ref(), new.as_ref()));
+            all.extend(difference::diff_values(&format!("network {name}"), old.as_ref(), new.as_ref()));
         }
     }
-    all.extend(contents::differences(before, requested));
+    all.extend(contents::content_differences(before, requested));
     for new in requested.nodes() {
         let Some(old) = before.node(new.id) else { continue };
         let desired = |node: &Node| (node.role, node.availability, node.labels.clone(), node.taints.clone());
         if desired(old) != desired(new) {
             // The machine's description of itself is not part of the request.
             let new = Node { meta: old.meta, raft: old.raft, ..Node::clone(new) };
-            all.extend(difference::between(&format!("node {}", new.hostname), Some(&**old), Some(&new)));
+            all.extend(difference::diff_values(&format!("node {}", new.hostname), Some(&**old), Some(&new)));
         }
     }
     all
 }
 
 /// The node of each slot of a service before and after.
-fn places(before: &State, after: &State, service: ServiceId) -> Vec<SlotPlacement> {
+fn slot_placements(before: &State, after: &State, service: ServiceId) -> Vec<SlotPlacement> {
     let (old, new) = (slot_tasks(before, service), slot_tasks(after, service));
     let mut slots: BTreeSet<_> = old.keys().collect();
     slots.extend(new.keys());
@@ -266,7 +273,13 @@ fn places(before: &State, after: &State, service: ServiceId) -> Vec<SlotPlacemen
         };
         let name = is.or(was).map_or(String::new(), |task| task.name());
         let note = is.filter(|task| task.node.is_none()).map_or(String::new(), |task| task.note.clone());
-        SlotPlacement { name, before: host(before, was), after: host(after, is), fate, note }
+        SlotPlacement {
+            name,
+            node_before: host(before, was),
+            node_after: host(after, is),
+            change: fate,
+            pending_reason: note,
+        }
     };
     let mut places: Vec<(_, SlotPlacement)> =
         slots.into_iter().map(|slot| (*slot, placement(slot))).collect();
@@ -288,7 +301,7 @@ fn slot_tasks(state: &State, service: ServiceId) -> BTreeMap<crate::model::Slot,
     slot_tasks
 }
 
-fn reserved(state: &State, node: NodeId) -> Resources {
+fn node_reservations(state: &State, node: NodeId) -> Resources {
     let live = state.tasks_on(node).filter(|task| task.is_live());
     live.fold(Resources::default(), |sum, task| {
         let more = task.spec.resources.reservations;

@@ -55,7 +55,7 @@ mod tests {
         let (planned, _) = simulate(&testbed.state, &request, testbed.now).expect("it is admitted");
         testbed.service(spec("other", 0));
         let (now, _) = simulate(&testbed.state, &request, testbed.now).expect("it is admitted");
-        assert_eq!(planned.moved(&now), None);
+        assert_eq!(planned.describe_drift(&now), None);
         let report = now.differences.iter().find(|difference| difference.path == "task.networks[0]");
         assert_eq!(report.map(|report| report.after.as_str()), Some("back"));
     }

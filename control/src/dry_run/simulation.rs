@@ -1,12 +1,12 @@
 //! A copy of the cluster, in which simulated nodes carry out everything at once and successfully.
 
-use super::{PeakReservation, reserved};
+use super::{PeakReservation, node_reservations};
 use crate::affected_nodes::{self, AffectedNodes};
 use crate::control_loop::ControlLoop;
 use crate::ids::{NodeId, ServiceId};
 use crate::liveness::Heartbeats;
 use crate::model::{Desired, Health, NodeStatus, Observed, Resources, Service};
-use crate::state::{Change, Proposal, Report, Stale, State};
+use crate::state::{Change, Proposal, Report, StaleProposal, State};
 use crate::time::Timestamp;
 use crate::{admission, orchestrator};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,16 +26,16 @@ pub(super) struct Simulation {
     state: State,
     heartbeats: Heartbeats,
     now: Timestamp,
-    began: Timestamp,
+    started_at: Timestamp,
     /// When a service was last changed.
-    worked: Timestamp,
+    last_change_at: Timestamp,
     control_loop: ControlLoop,
     /// Number of rounds in which services waiting for dependencies were unblocked.
-    waves: usize,
+    dependency_rounds: usize,
     /// Services whose tasks have changed.
-    moved: BTreeSet<ServiceId>,
+    changed_services: BTreeSet<ServiceId>,
     /// The initial and the highest reservations on nodes that were affected.
-    peaks: BTreeMap<NodeId, (Resources, Resources)>,
+    peak_reservations: BTreeMap<NodeId, (Resources, Resources)>,
 }
 
 impl Simulation {
@@ -45,18 +45,18 @@ impl Simulation {
         for node in
             state.nodes().filter(|node| matches!(node.status, NodeStatus::Ready | NodeStatus::Suspect))
         {
-            heartbeats.beat(node.id, now.after(SIMULATED_TIME_MAX * 1000));
+            heartbeats.record_heartbeat(node.id, now.after(SIMULATED_TIME_MAX * 1000));
         }
         Self {
             state: state.clone(),
             heartbeats,
             now,
-            began: now,
-            worked: now,
+            started_at: now,
+            last_change_at: now,
             control_loop: ControlLoop::default(),
-            waves: 0,
-            moved: BTreeSet::new(),
-            peaks: BTreeMap::new(),
+            dependency_rounds: 0,
+            changed_services: BTreeSet::new(),
+            peak_reservations: BTreeMap::new(),
         }
     }
 
@@ -65,20 +65,20 @@ impl Simulation {
     }
 
     /// The simulated time that the cluster took to converge.
-    pub(super) fn took(&self) -> Duration {
-        self.worked.since(self.began)
+    pub(super) fn elapsed(&self) -> Duration {
+        self.last_change_at.since(self.started_at)
     }
 
-    pub(super) fn moved(&self) -> &BTreeSet<ServiceId> {
-        &self.moved
+    pub(super) fn changed_services(&self) -> &BTreeSet<ServiceId> {
+        &self.changed_services
     }
 
-    pub(super) fn commit(&mut self, mut changes: Vec<Change>) -> Result<(), Stale> {
+    pub(super) fn commit(&mut self, mut changes: Vec<Change>) -> Result<(), StaleProposal> {
         // The outcome of a release would be examined in each reconcile pass, and is not shown.
         changes.retain(|change| !matches!(change, Change::AddRelease(_)));
         let opens =
             |change: &Change| matches!(change, Change::StartService { .. } | Change::SetPending { .. });
-        self.waves += usize::from(changes.iter().any(opens));
+        self.dependency_rounds += usize::from(changes.iter().any(opens));
         for change in &changes {
             let task = match change {
                 Change::CreateTask(new) => Some(new.service),
@@ -88,17 +88,17 @@ impl Simulation {
                 _ => None,
             };
             if task.is_some() || matches!(change, Change::SetUpdateStatus { .. } | Change::Report(_)) {
-                self.worked = self.now;
+                self.last_change_at = self.now;
             }
-            self.moved.extend(task);
+            self.changed_services.extend(task);
         }
         let before = self.state.clone();
-        let proposal = Proposal { changes, at: self.now };
-        self.state.apply(self.state.index() + 1, &proposal)?;
-        for node in self.touched_since(&before) {
-            let now = reserved(&self.state, node);
-            let (_, max) = self.peaks.entry(node).or_insert_with(|| {
-                let first = reserved(&before, node);
+        let proposal = Proposal { changes, proposed_at: self.now };
+        self.state.apply(self.state.applied_index() + 1, &proposal)?;
+        for node in self.nodes_changed_since(&before) {
+            let now = node_reservations(&self.state, node);
+            let (_, max) = self.peak_reservations.entry(node).or_insert_with(|| {
+                let first = node_reservations(&before, node);
                 (first, first)
             });
             max.nano_cpus = max.nano_cpus.max(now.nano_cpus);
@@ -107,8 +107,8 @@ impl Simulation {
         Ok(())
     }
 
-    fn touched_since(&self, before: &State) -> BTreeSet<NodeId> {
-        match affected_nodes::between(before, &self.state) {
+    fn nodes_changed_since(&self, before: &State) -> BTreeSet<NodeId> {
+        match affected_nodes::affected_between(before, &self.state) {
             AffectedNodes::These(nodes) => nodes,
             AffectedNodes::All => self.state.nodes().map(|node| node.id).collect(),
         }
@@ -116,12 +116,12 @@ impl Simulation {
 
     /// Runs reconcile passes until nothing is left to do. Returns whether that point was reached.
     pub(super) fn run_to_completion(&mut self) -> bool {
-        let end = self.began.after(SIMULATED_TIME_MAX);
+        let end = self.started_at.after(SIMULATED_TIME_MAX);
         for _ in 0..RECONCILE_PASSES_MAX {
-            if self.waves > WAVES_MAX {
+            if self.dependency_rounds > WAVES_MAX {
                 self.open_gates(|_, _| true);
             }
-            let plan = self.control_loop.turn(&self.state, &self.heartbeats, self.now);
+            let plan = self.control_loop.reconcile(&self.state, &self.heartbeats, self.now);
             let work = if plan.changes.is_empty() { self.simulate_reports() } else { plan.changes };
             if !work.is_empty() {
                 if self.commit(work).is_err() {
@@ -145,15 +145,17 @@ impl Simulation {
     fn open_gates(&mut self, may_proceed: fn(&State, &Service) -> bool) -> bool {
         let gated = self.state.services().filter(|it| it.is_gated() && may_proceed(&self.state, it));
         let (gated, waves, mut has_opened): (Vec<Arc<Service>>, _, _) =
-            (gated.cloned().collect(), self.waves, false);
+            (gated.cloned().collect(), self.dependency_rounds, false);
         for service in gated {
             let changes = match &service.pending {
-                Some(pending) => admission::activate(&self.state, &service, pending, self.now).ok(),
+                Some(pending) => {
+                    admission::activate_pending_spec(&self.state, &service, pending, self.now).ok()
+                }
                 None => Some(vec![Change::StartService { service: service.id }]),
             };
             has_opened |= changes.is_some_and(|changes| self.commit(changes).is_ok());
         }
-        self.waves = waves + usize::from(has_opened);
+        self.dependency_rounds = waves + usize::from(has_opened);
         has_opened
     }
 
@@ -167,7 +169,8 @@ impl Simulation {
                 Desired::Shutdown | Desired::Remove => Observed::Shutdown,
             };
             if task.observed < observed
-                && let Some(node) = self.state.home(task).filter(|node| node.status == NodeStatus::Ready)
+                && let Some(node) =
+                    self.state.node_of_task(task).filter(|node| node.status == NodeStatus::Ready)
             {
                 let (message, error) = (String::new(), String::new());
                 let (health, ready) = (Health::Unchecked, (observed == Observed::Running).then_some(true));
@@ -192,15 +195,15 @@ impl Simulation {
     }
 
     /// The reservations on each node on which they changed.
-    pub(super) fn peaks(&self) -> Vec<PeakReservation> {
+    pub(super) fn peak_reservations(&self) -> Vec<PeakReservation> {
         let peak = |(id, (before, max)): (&NodeId, &(Resources, Resources))| {
             let node = self.state.node(*id)?;
-            let (before, max, after) = (*before, *max, reserved(&self.state, *id));
+            let (before, max, after) = (*before, *max, node_reservations(&self.state, *id));
             let capacity = node.description.capacity;
-            let peak = PeakReservation { node: node.hostname.clone(), before, most: max, after, capacity };
+            let peak = PeakReservation { node: node.hostname.clone(), before, peak: max, after, capacity };
             (before != max || before != after).then_some(peak)
         };
-        let mut peaks: Vec<PeakReservation> = self.peaks.iter().filter_map(peak).collect();
+        let mut peaks: Vec<PeakReservation> = self.peak_reservations.iter().filter_map(peak).collect();
         peaks.sort_by(|one, other| one.node.cmp(&other.node));
         peaks
     }

@@ -3,12 +3,15 @@ use crate::admission::NodeUpdate;
 use crate::model::{Availability, Mode, UpdateOrder};
 use crate::testing::{MIB, Testbed, port, spec, with_task};
 
-fn message(outcome: &Outcome) -> Vec<String> {
+fn message(outcome: &DryRunOutcome) -> Vec<String> {
     outcome
-        .places
+        .placements
         .iter()
         .map(|placement| {
-            format!("{} {}→{} {:?}", placement.name, placement.before, placement.after, placement.fate)
+            format!(
+                "{} {}→{} {:?}",
+                placement.name, placement.node_before, placement.node_after, placement.change
+            )
         })
         .collect()
 }
@@ -44,7 +47,7 @@ fn every_changed_field_is_reported_by_its_path() {
     new.labels.insert("a \"b\": c".into(), "2".into());
     new.endpoint.ports.push(port(Some(80), 8080, crate::model::PortMode::Ingress));
     new.update.order = UpdateOrder::StartFirst;
-    let differences = difference::between("service web", Some(&old), Some(&new));
+    let differences = difference::diff_values("service web", Some(&old), Some(&new));
     let output: Vec<String> = differences.iter().map(ToString::to_string).collect();
     for expected in [
         "~ service web: mode.replicas 2 → 5",
@@ -61,7 +64,7 @@ fn every_changed_field_is_reported_by_its_path() {
         output.iter().any(|line| line.contains("labels.") && line.ends_with("\"1\" → \"2\"")),
         "{output:#?}"
     );
-    assert_eq!(difference::between("service web", Some(&old), Some(&old)), []);
+    assert_eq!(difference::diff_values("service web", Some(&old), Some(&old)), []);
 }
 
 #[test]
@@ -91,9 +94,9 @@ fn a_dry_run_changes_nothing_and_repeats_its_result() {
     let (again, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
     assert_eq!(once, again);
     assert_eq!(testbed.state, before);
-    assert_eq!(once.places.iter().filter(|placement| placement.fate == SlotChange::Stops).count(), 2);
-    assert!(once.settled);
-    assert_eq!(once.moved(&again), None);
+    assert_eq!(once.placements.iter().filter(|placement| placement.change == SlotChange::Stops).count(), 2);
+    assert!(once.converges);
+    assert_eq!(once.describe_drift(&again), None);
 }
 
 #[test]
@@ -110,15 +113,16 @@ fn a_drain_lists_the_new_places_of_its_tasks_and_the_reservations_meanwhile() {
     let (outcome, _) = simulate(&testbed.state, &drain, testbed.now).expect("valid");
     let moves = message(&outcome).into_iter().filter(|line| line.contains("n1→n2 Replaced")).count();
     assert_eq!(moves, 1, "{outcome:#?}");
-    assert!(outcome.settled);
-    let peak = |name: &str| outcome.peaks.iter().find(|peak| peak.node == name).expect("it is touched");
+    assert!(outcome.converges);
+    let peak =
+        |name: &str| outcome.peak_reservations.iter().find(|peak| peak.node == name).expect("it is touched");
     let memory = |resources: Resources| resources.memory_bytes / MIB;
     let n2 = peak("n2");
     assert_eq!(
-        (memory(n2.before), memory(n2.most), memory(n2.after), memory(n2.capacity)),
+        (memory(n2.before), memory(n2.peak), memory(n2.after), memory(n2.capacity)),
         (40, 80, 80, 100)
     );
-    assert_eq!((memory(peak("n1").most), memory(peak("n1").after)), (40, 0));
+    assert_eq!((memory(peak("n1").peak), memory(peak("n1").after)), (40, 0));
     assert_eq!(outcome.differences[0].to_string(), "~ node n1: availability Active → Drain");
 }
 
@@ -129,9 +133,9 @@ fn a_task_without_room_is_reported() {
     let request = Request::CreateService { spec: big, networks: vec![] };
     run(&mut testbed);
     let (outcome, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
-    assert!(!outcome.settled);
+    assert!(!outcome.converges);
     assert_eq!(message(&outcome), ["big.1 →n1 Starts", "big.2 → Starts"]);
-    assert!(outcome.places[1].note.contains("insufficient memory on 1 node"), "{outcome:?}");
+    assert!(outcome.placements[1].pending_reason.contains("insufficient memory on 1 node"), "{outcome:?}");
 }
 
 #[test]
@@ -147,21 +151,21 @@ fn a_plan_names_changes_made_since() {
         .ask(&Request::UpdateNode(NodeUpdate { node: "n1".into(), labels_add, ..NodeUpdate::default() }))
         .expect("a member");
     let (now, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
-    assert_eq!(planned.moved(&now), None);
+    assert_eq!(planned.describe_drift(&now), None);
     // The node on which the task would have been placed is paused.
     let goes = planned
-        .places
+        .placements
         .iter()
-        .find(|placement| placement.fate == SlotChange::Starts)
+        .find(|placement| placement.change == SlotChange::Starts)
         .expect("one more")
-        .after
+        .node_after
         .clone();
     let availability = Some(Availability::Pause);
     testbed
         .ask(&Request::UpdateNode(NodeUpdate { node: goes.clone(), availability, ..NodeUpdate::default() }))
         .expect("a member");
     let (now, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
-    let moved = planned.moved(&now).expect("it matters");
+    let moved = planned.describe_drift(&now).expect("it matters");
     assert!(
         moved.starts_with("web.3 would be placed on n") && moved.ends_with(&format!("instead of {goes}")),
         "{moved}"
@@ -169,6 +173,6 @@ fn a_plan_names_changes_made_since() {
     // Another user has scaled the service.
     testbed.scale("web", 4);
     let (now, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
-    let moved = planned.moved(&now).expect("it matters");
+    let moved = planned.describe_drift(&now).expect("it matters");
     assert!(moved.starts_with("its changes are no longer the same"), "{moved}");
 }

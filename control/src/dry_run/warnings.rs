@@ -6,13 +6,13 @@ use crate::state::{Proposal, State};
 use crate::time::Timestamp;
 
 /// Warnings about the services that a request creates or changes. A rejected request has none.
-pub fn warnings(state: &State, request: &Request, now: Timestamp) -> Vec<String> {
+pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec<String> {
     let Ok((changes, _)) = admit(state, request, now) else { return Vec::new() };
     let mut requested = state.clone();
-    if requested.apply(state.index() + 1, &Proposal { changes, at: now }).is_err() {
+    if requested.apply(state.applied_index() + 1, &Proposal { changes, proposed_at: now }).is_err() {
         return Vec::new();
     }
-    let is_changed = |id: &_| super::spec(state, *id) != super::spec(&requested, *id);
+    let is_changed = |id: &_| super::comparable_spec(state, *id) != super::comparable_spec(&requested, *id);
     let of_services = requested
         .service_ids()
         .into_iter()
@@ -57,10 +57,10 @@ mod tests {
         testbed.service(with_data("db"));
         testbed.tick();
         let create = |spec| Request::CreateService { spec, networks: Vec::new() };
-        let report = |spec| warnings(&testbed.state, &create(spec), testbed.now);
+        let report = |spec| request_warnings(&testbed.state, &create(spec), testbed.now);
         assert_eq!(report(with_data("backup")), ["service db also writes to volume data"]);
         assert_eq!(report(spec("web", 1)), [""; 0]);
         assert_eq!(report(with_data("db")), [""; 0], "the name is taken");
-        assert!(testbed.state.service_named("backup").is_none(), "nothing has changed");
+        assert!(testbed.state.service_by_name("backup").is_none(), "nothing has changed");
     }
 }

@@ -1,12 +1,12 @@
-//! Deltas of the [`Directory`] between two states, part by part. If one state was derived from the
+//! Deltas of the [`EndpointDirectory`] between two states, part by part. If one state was derived from the
 //! other, the cost depends on the number of changes and not on the size of the state.
 
 use super::directory::{
-    Directory, GATEWAYS, Mismatch, NetworkAddress, NodeEntry, Part, Section, ServiceAccess, TaskEntry,
-    TrafficState,
+    DeltaMismatch, DirectoryPart, EndpointDirectory, GATEWAY_SERVICE_ID, NetworkAddress, NodeEntry, Section,
+    ServiceAccess, TaskEntry, TrafficState,
 };
-use super::names::{self, Discovery};
-use crate::diff::sides;
+use super::names::{self, DiscoverySettings};
+use crate::diff::before_and_after;
 use crate::http::{self, HttpSource};
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{
@@ -21,28 +21,28 @@ use std::sync::Arc;
 /// The delta of one part.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PartDelta {
-    /// The delta of [`Part::Nodes`].
+    /// The delta of [`DirectoryPart::Nodes`].
     Nodes(NodesDelta),
     /// The delta of any other part.
-    Section(Part, SectionDelta),
+    Section(DirectoryPart, SectionDelta),
 }
 
 /// The delta of the nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodesDelta {
     /// Whether this is a full snapshot that replaces all previous entries.
-    pub whole: bool,
+    pub is_snapshot: bool,
     /// New and changed nodes.
-    pub places: Vec<(u64, NodeEntry)>,
+    pub upserted: Vec<(u64, NodeEntry)>,
     /// Removed nodes.
-    pub gone: Vec<u64>,
+    pub removed: Vec<u64>,
 }
 
 /// The delta of a part that holds services and tasks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SectionDelta {
     /// Whether this is a full snapshot that replaces all previous entries.
-    pub whole: bool,
+    pub is_snapshot: bool,
     /// The network that the part describes, if any. Set only in a full snapshot, or if the network has changed.
     pub network: Option<Arc<Network>>,
     /// New and changed services.
@@ -50,9 +50,9 @@ pub struct SectionDelta {
     /// Services that were removed, or no longer belong to this part.
     pub services_gone: Vec<ServiceId>,
     /// New and changed tasks.
-    pub rows: Vec<(NetworkAddress, TaskEntry)>,
+    pub upserted_tasks: Vec<(NetworkAddress, TaskEntry)>,
     /// Tasks whose only change is their traffic state.
-    pub turned: Vec<(NetworkAddress, TrafficState)>,
+    pub traffic_changes: Vec<(NetworkAddress, TrafficState)>,
     /// Removed tasks.
     pub rows_gone: Vec<NetworkAddress>,
     /// New ACME HTTP-01 challenge responses.
@@ -61,40 +61,40 @@ pub struct SectionDelta {
     pub answers_gone: Vec<String>,
 }
 
-impl Directory {
+impl EndpointDirectory {
     /// Applies the delta of one part.
     ///
     /// # Errors
     /// If the delta refers to an unknown entry. The directory is then unusable until it has been sent in full again.
-    pub fn follow(&mut self, chunk: PartDelta) -> Result<(), Mismatch> {
+    pub fn apply_delta(&mut self, chunk: PartDelta) -> Result<(), DeltaMismatch> {
         match chunk {
             PartDelta::Nodes(delta) => {
-                if delta.whole {
+                if delta.is_snapshot {
                     self.nodes.clear();
                 }
-                for number in &delta.gone {
+                for number in &delta.removed {
                     self.nodes.remove(number);
                 }
-                self.nodes.extend(delta.places);
+                self.nodes.extend(delta.upserted);
                 Ok(())
             }
             PartDelta::Section(part, delta) => {
-                if delta.whole {
+                if delta.is_snapshot {
                     self.sections.insert(part, Section::default());
                 }
-                self.sections.get_mut(&part).ok_or(Mismatch)?.follow(delta)
+                self.sections.get_mut(&part).ok_or(DeltaMismatch)?.apply_delta(delta)
             }
         }
     }
 
     /// Drops a part.
-    pub fn leave(&mut self, part: Part) {
+    pub fn leave(&mut self, part: DirectoryPart) {
         self.sections.remove(&part);
     }
 }
 
 impl Section {
-    fn follow(&mut self, delta: SectionDelta) -> Result<(), Mismatch> {
+    fn apply_delta(&mut self, delta: SectionDelta) -> Result<(), DeltaMismatch> {
         if let Some(network) = delta.network {
             self.network = Some(network);
         }
@@ -103,16 +103,16 @@ impl Section {
         }
         self.services.extend(delta.services);
         for key in &delta.rows_gone {
-            self.rows.remove(key);
+            self.tasks.remove(key);
         }
-        self.rows.extend(delta.rows);
+        self.tasks.extend(delta.upserted_tasks);
         for token in &delta.answers_gone {
             self.challenge_responses.remove(token);
         }
         self.challenge_responses
             .extend(delta.challenge_responses.into_iter().map(|response| (response.token.clone(), response)));
-        for (key, standing) in delta.turned {
-            self.rows.get_mut(&key).ok_or(Mismatch)?.standing = standing;
+        for (key, standing) in delta.traffic_changes {
+            self.tasks.get_mut(&key).ok_or(DeltaMismatch)?.traffic_state = standing;
         }
         Ok(())
     }
@@ -120,13 +120,16 @@ impl Section {
 
 /// The parts that a node with these `networks` needs: the networks, published ports if there are any, and,
 /// with either of them, the nodes. [`is_published`] gives the same result for all nodes.
-pub fn parts(networks: impl IntoIterator<Item = NetworkId>, is_published: bool) -> BTreeSet<Part> {
-    let mut parts: BTreeSet<Part> = networks.into_iter().map(Part::Network).collect();
+pub fn required_parts(
+    networks: impl IntoIterator<Item = NetworkId>,
+    is_published: bool,
+) -> BTreeSet<DirectoryPart> {
+    let mut parts: BTreeSet<DirectoryPart> = networks.into_iter().map(DirectoryPart::Network).collect();
     if is_published {
-        parts.insert(Part::Published);
+        parts.insert(DirectoryPart::Published);
     }
     if !parts.is_empty() {
-        parts.insert(Part::Nodes);
+        parts.insert(DirectoryPart::Nodes);
     }
     parts
 }
@@ -137,7 +140,7 @@ pub fn is_published(state: &State) -> bool {
 }
 
 /// Whether identical services have identical HTTP routes in both states.
-fn routes_alike(before: &State, after: &State) -> bool {
+fn has_same_routing(before: &State, after: &State) -> bool {
     let same_settings = before.cluster().zip(after.cluster()).is_some_and(|(before, after)| {
         let (before, after) = (&before.settings, &after.settings);
         (before.http_labels, &before.http) == (after.http_labels, &after.http)
@@ -146,8 +149,8 @@ fn routes_alike(before: &State, after: &State) -> bool {
 }
 
 /// Whether nodes need the exposed ports of a service's tasks.
-fn reads_labels(state: &State, service: &Service) -> bool {
-    state.cluster().is_some_and(|cluster| http::reads_labels(&cluster.settings, &service.spec))
+fn needs_exposed_ports(state: &State, service: &Service) -> bool {
+    state.cluster().is_some_and(|cluster| http::has_traefik_labels(&cluster.settings, &service.spec))
 }
 
 /// Whether a service is reachable from outside the cluster's networks, or has routing labels.
@@ -161,44 +164,46 @@ pub(crate) fn is_routed(state: &State, service: &Service) -> bool {
 }
 
 /// A full snapshot of one part.
-pub fn whole(state: &State, part: Part) -> PartDelta {
+pub fn full_snapshot(state: &State, part: DirectoryPart) -> PartDelta {
     let id = match part {
-        Part::Nodes => {
+        DirectoryPart::Nodes => {
             let places = state.nodes().map(|node| (node.meta.number, node_entry(node))).collect();
-            return PartDelta::Nodes(NodesDelta { whole: true, places, gone: Vec::new() });
+            return PartDelta::Nodes(NodesDelta { is_snapshot: true, upserted: places, removed: Vec::new() });
         }
-        Part::Published => None,
-        Part::Network(network) => Some(network),
+        DirectoryPart::Published => None,
+        DirectoryPart::Network(network) => Some(network),
     };
-    let services = state.services().filter_map(|service| Some((service.id, reached(state, service, part)?)));
+    let services =
+        state.services().filter_map(|service| Some((service.id, service_access(state, service, part)?)));
     let mut delta = SectionDelta {
-        whole: true,
+        is_snapshot: true,
         network: id.and_then(|id| state.network(id)).cloned(),
         services: services.collect(),
         ..SectionDelta::default()
     };
-    if part == Part::Published {
+    if part == DirectoryPart::Published {
         delta.challenge_responses = challenge_responses(state).into_values().cloned().collect();
     }
     for network in state.networks().filter(|network| id.is_none_or(|id| id == network.id)) {
-        for (address, _) in state.owners_in(network.id) {
-            let row = row(state, network.id, address).filter(|row| part != Part::Published || row.published);
-            delta.rows.extend(row.map(|found| ((network.vni, address), found.of(part))));
+        for (address, _) in state.address_owners(network.id) {
+            let row = address_owner(state, network.id, address)
+                .filter(|row| part != DirectoryPart::Published || row.is_published);
+            delta.upserted_tasks.extend(row.map(|found| ((network.vni, address), found.into_entry(part))));
         }
     }
     PartDelta::Section(part, delta)
 }
 
 /// The deltas between two states. Unchanged parts are omitted.
-pub fn between(before: &State, after: &State) -> BTreeMap<Part, PartDelta> {
+pub fn deltas_between(before: &State, after: &State) -> BTreeMap<DirectoryPart, PartDelta> {
     let mut nodes = NodesDelta::default();
-    let mut sections = Sections::default();
+    let mut sections = SectionDeltas::default();
     // Addresses whose task entries may have changed.
     let mut addresses: BTreeSet<(NetworkId, Ipv4Addr)> = BTreeSet::new();
     let addresses_of = |task: &Arc<Task>| task.addresses.clone();
 
     for change in before.node_map().diff(after.node_map()) {
-        let (old, new) = sides(change);
+        let (old, new) = before_and_after(change);
         let (old_entry, new_entry) = (old.map(|node| node_entry(node)), new.map(|node| node_entry(node)));
         if old_entry == new_entry {
             continue;
@@ -207,39 +212,40 @@ pub fn between(before: &State, after: &State) -> BTreeMap<Part, PartDelta> {
             addresses.extend(before.tasks_on(id).chain(after.tasks_on(id)).flat_map(addresses_of));
         }
         match new.zip(new_entry) {
-            Some((node, node_entry)) => nodes.places.push((node.meta.number, node_entry)),
-            None => nodes.gone.extend(old.map(|node| node.meta.number)),
+            Some((node, node_entry)) => nodes.upserted.push((node.meta.number, node_entry)),
+            None => nodes.removed.extend(old.map(|node| node.meta.number)),
         }
     }
     for change in before.network_map().diff(after.network_map()) {
-        if let (Some(old), Some(new)) = sides(change)
+        if let (Some(old), Some(new)) = before_and_after(change)
             && old != new
         {
-            sections.of(Part::Network(new.id)).network = Some(new.clone());
+            sections.delta_mut(DirectoryPart::Network(new.id)).network = Some(new.clone());
         }
     }
-    let mut services: Vec<_> = before.service_map().diff(after.service_map()).map(sides).collect();
-    if !routes_alike(before, after) {
+    let mut services: Vec<_> = before.service_map().diff(after.service_map()).map(before_and_after).collect();
+    if !has_same_routing(before, after) {
         let unchanged = after.services().filter(|service| before.service(service.id) == Some(*service));
         services.extend(unchanged.map(|service| (Some(service), Some(service))));
     }
     for (old, new) in services {
         let publishes = |state, service: Option<&Arc<Service>>| {
-            service.map_or((false, false), |it| (has_clients(state, it), reads_labels(state, it)))
+            service.map_or((false, false), |it| (has_clients(state, it), needs_exposed_ports(state, it)))
         };
         let Some(id) = old.or(new).map(|service| service.id) else { continue };
         if publishes(before, old) != publishes(after, new) {
             addresses.extend(before.tasks_of(id).chain(after.tasks_of(id)).flat_map(addresses_of));
         }
-        let networks = || old.into_iter().chain(new).flat_map(|service| service.named_on());
-        let parts: BTreeSet<Part> = networks().map(Part::Network).chain([Part::Published]).collect();
+        let networks = || old.into_iter().chain(new).flat_map(|service| service.discoverable_networks());
+        let parts: BTreeSet<DirectoryPart> =
+            networks().map(DirectoryPart::Network).chain([DirectoryPart::Published]).collect();
         for part in parts {
-            let was = old.and_then(|service| reached(before, service, part));
-            let is = new.and_then(|service| reached(after, service, part));
+            let was = old.and_then(|service| service_access(before, service, part));
+            let is = new.and_then(|service| service_access(after, service, part));
             match is {
                 _ if is == was => {}
-                Some(is) => sections.of(part).services.push((id, is)),
-                None => sections.of(part).services_gone.push(id),
+                Some(is) => sections.delta_mut(part).services.push((id, is)),
+                None => sections.delta_mut(part).services_gone.push(id),
             }
         }
     }
@@ -247,8 +253,8 @@ pub fn between(before: &State, after: &State) -> BTreeMap<Part, PartDelta> {
         sections.note_answers(&challenge_responses(before), &challenge_responses(after));
     }
     for change in before.all_tasks().diff(after.all_tasks()) {
-        let (old, new) = sides(change);
-        let is_same = |(old, new): (&Arc<Task>, &Arc<Task>)| row_fields(old) == row_fields(new);
+        let (old, new) = before_and_after(change);
+        let is_same = |(old, new): (&Arc<Task>, &Arc<Task>)| task_entry_fields(old) == task_entry_fields(new);
         if !old.zip(new).is_some_and(is_same) {
             addresses.extend(old.into_iter().chain(new).flat_map(addresses_of));
         }
@@ -257,19 +263,24 @@ pub fn between(before: &State, after: &State) -> BTreeMap<Part, PartDelta> {
     for (id, address) in addresses {
         // A network exists as long as any task has an address on it.
         let Some(network) = after.network(id).or_else(|| before.network(id)) else { continue };
-        let (was, is) = (row(before, id, address), row(after, id, address));
+        let (was, is) = (address_owner(before, id, address), address_owner(after, id, address));
         let key = (network.vni, address);
-        sections.note(Part::Network(id), key, was.map(|found| found.row), is.map(|found| found.row));
-        let published = |found: Option<Found>| {
-            found.filter(|found| found.published).map(|found| found.of(Part::Published))
+        sections.record_change(
+            DirectoryPart::Network(id),
+            key,
+            was.map(|found| found.entry),
+            is.map(|found| found.entry),
+        );
+        let published = |found: Option<AddressOwner>| {
+            found.filter(|found| found.is_published).map(|found| found.into_entry(DirectoryPart::Published))
         };
-        sections.note(Part::Published, key, published(was), published(is));
+        sections.record_change(DirectoryPart::Published, key, published(was), published(is));
     }
 
-    let mut deltas: BTreeMap<Part, PartDelta> =
+    let mut deltas: BTreeMap<DirectoryPart, PartDelta> =
         sections.0.into_iter().map(|(part, delta)| (part, PartDelta::Section(part, delta))).collect();
     if nodes != NodesDelta::default() {
-        deltas.insert(Part::Nodes, PartDelta::Nodes(nodes));
+        deltas.insert(DirectoryPart::Nodes, PartDelta::Nodes(nodes));
     }
     deltas
 }
@@ -304,28 +315,28 @@ fn changed_gateway_addresses(before: &State, after: &State) -> Vec<(NetworkId, I
 pub fn removes_backends(before: &State, after: &State) -> bool {
     let is_ready = |node: &Arc<Node>| node.status == NodeStatus::Ready;
     let lost = before.node_map().diff(after.node_map()).any(|change| {
-        let (old, new) = sides(change);
+        let (old, new) = before_and_after(change);
         old.is_some_and(is_ready) && !new.is_some_and(is_ready)
     });
     let gone = || {
         before.service_map().diff(after.service_map()).any(|change| {
-            let (old, new) = sides(change);
+            let (old, new) = before_and_after(change);
             old.is_some() && old.map(|service| &service.endpoint) != new.map(|service| &service.endpoint)
         })
     };
-    let serves = |task: &Arc<Task>| standing(task) == TrafficState::Serving;
+    let serves = |task: &Arc<Task>| traffic_state(task) == TrafficState::Serving;
     lost || gone()
         || before.all_tasks().diff(after.all_tasks()).any(|change| {
-            let (old, new) = sides(change);
+            let (old, new) = before_and_after(change);
             old.is_some_and(serves) && !new.is_some_and(serves)
         })
 }
 
 #[derive(Default)]
-struct Sections(BTreeMap<Part, SectionDelta>);
+struct SectionDeltas(BTreeMap<DirectoryPart, SectionDelta>);
 
-impl Sections {
-    fn of(&mut self, part: Part) -> &mut SectionDelta {
+impl SectionDeltas {
+    fn delta_mut(&mut self, part: DirectoryPart) -> &mut SectionDelta {
         self.0.entry(part).or_default()
     }
 
@@ -335,7 +346,7 @@ impl Sections {
         is: &BTreeMap<&str, &ChallengeResponse>,
     ) {
         if was != is {
-            let section = self.of(Part::Published);
+            let section = self.delta_mut(DirectoryPart::Published);
             let new = is.iter().filter(|(token, response)| was.get(*token) != Some(*response));
             section.challenge_responses =
                 new.map(|(_, response)| ChallengeResponse::clone(response)).collect();
@@ -344,53 +355,61 @@ impl Sections {
         }
     }
 
-    fn note(&mut self, part: Part, key: NetworkAddress, was: Option<TaskEntry>, is: Option<TaskEntry>) {
+    fn record_change(
+        &mut self,
+        part: DirectoryPart,
+        key: NetworkAddress,
+        was: Option<TaskEntry>,
+        is: Option<TaskEntry>,
+    ) {
         match (was, is) {
             _ if was == is => {}
-            (_, None) => self.of(part).rows_gone.push(key),
-            (Some(was), Some(is)) if was == (TaskEntry { standing: was.standing, ..is }) => {
-                self.of(part).turned.push((key, is.standing));
+            (_, None) => self.delta_mut(part).rows_gone.push(key),
+            (Some(was), Some(is)) if was == (TaskEntry { traffic_state: was.traffic_state, ..is }) => {
+                self.delta_mut(part).traffic_changes.push((key, is.traffic_state));
             }
-            (_, Some(is)) => self.of(part).rows.push((key, is)),
+            (_, Some(is)) => self.delta_mut(part).upserted_tasks.push((key, is)),
         }
     }
 }
 
 #[derive(Clone, Copy)]
-struct Found {
-    row: TaskEntry,
+struct AddressOwner {
+    entry: TaskEntry,
     /// Whether the service's published ports lead to this address: only the address on the task's first
     /// network is used.
-    published: bool,
+    is_published: bool,
     exposed_port: u16,
 }
 
-impl Found {
-    fn of(self, part: Part) -> TaskEntry {
+impl AddressOwner {
+    fn into_entry(self, part: DirectoryPart) -> TaskEntry {
         match part {
-            Part::Published => TaskEntry { task: TaskId(0), exposed_port: self.exposed_port, ..self.row },
-            _ => self.row,
+            DirectoryPart::Published => {
+                TaskEntry { task: TaskId(0), exposed_port: self.exposed_port, ..self.entry }
+            }
+            _ => self.entry,
         }
     }
 }
 
 /// The task or the gateway at an address. Only live tasks have one.
-fn row(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<Found> {
-    let task = match state.owner_of(network, address)? {
+fn address_owner(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<AddressOwner> {
+    let task = match state.address_owner(network, address)? {
         Owner::Task(task) => state.task(task)?,
         Owner::Gateway(node) => {
             let (slot, node) = (Slot::Node(node), state.node(node)?.meta.number);
             let row = TaskEntry {
-                service: GATEWAYS,
+                service: GATEWAY_SERVICE_ID,
                 slot,
                 node,
-                standing: TrafficState::Routed,
+                traffic_state: TrafficState::Routed,
                 spec_version: 0,
                 fails_startup_probe: false,
                 task: TaskId(0),
                 exposed_port: 0,
             };
-            return Some(Found { row, published: false, exposed_port: 0 });
+            return Some(AddressOwner { entry: row, is_published: false, exposed_port: 0 });
         }
         Owner::Service(_) => return None,
     };
@@ -399,7 +418,7 @@ fn row(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<Found> {
         service: task.service,
         slot: task.slot,
         node,
-        standing: standing(task),
+        traffic_state: traffic_state(task),
         spec_version: task.spec_version,
         fails_startup_probe: fails_startup_probe(task),
         task: names::id(task),
@@ -408,16 +427,16 @@ fn row(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<Found> {
     let service = state.service(task.service);
     let publishes = service.is_some_and(|service| has_clients(state, service));
     let exposed_port =
-        if service.is_some_and(|it| reads_labels(state, it)) { task.status.exposed_port } else { 0 };
-    Some(Found {
-        row,
-        published: publishes && task.addresses.first() == Some(&(network, address)),
+        if service.is_some_and(|it| needs_exposed_ports(state, it)) { task.status.exposed_port } else { 0 };
+    Some(AddressOwner {
+        entry: row,
+        is_published: publishes && task.addresses.first() == Some(&(network, address)),
         exposed_port,
     })
 }
 
-fn standing(task: &Task) -> TrafficState {
-    match task.is_wanted() && task.serves() {
+fn traffic_state(task: &Task) -> TrafficState {
+    match task.is_wanted() && task.is_serving() {
         true => TrafficState::Serving,
         false if task.observed == Observed::Running => TrafficState::Draining,
         false => TrafficState::Routed,
@@ -430,10 +449,10 @@ fn fails_startup_probe(task: &Task) -> bool {
 }
 
 /// The properties of a task that appear in its row, or decide whether it has one.
-fn row_fields(task: &Task) -> impl PartialEq {
+fn task_entry_fields(task: &Task) -> impl PartialEq {
     (
         task.node,
-        standing(task),
+        traffic_state(task),
         fails_startup_probe(task),
         task.is_live(),
         task.addresses.clone(),
@@ -453,7 +472,7 @@ fn node_entry(node: &Node) -> NodeEntry {
     }
 }
 
-fn reached(state: &State, service: &Service, part: Part) -> Option<ServiceAccess> {
+fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Option<ServiceAccess> {
     let (endpoint, spec) = (&service.endpoint, &service.spec.endpoint);
     let reached = ServiceAccess {
         name: service.spec.name.clone(),
@@ -468,37 +487,40 @@ fn reached(state: &State, service: &Service, part: Part) -> Option<ServiceAccess
             .containers
             .iter()
             .any(|it| it.keeps_unhealthy && it.readiness.is_none()),
-        discovery: Discovery::default(),
-        allow: Vec::new(),
-        http: Vec::new(),
+        discovery: DiscoverySettings::default(),
+        allow_list: Vec::new(),
+        legacy_http_routes: Vec::new(),
         http_labels: Labels::new(),
         http_source: None,
     };
     match part {
-        Part::Nodes => None,
-        Part::Published => has_clients(state, service).then(|| {
-            let http_source = state.cluster().and_then(|it| HttpSource::of(state, &it.settings, service));
+        DirectoryPart::Nodes => None,
+        DirectoryPart::Published => has_clients(state, service).then(|| {
+            let http_source =
+                state.cluster().and_then(|it| HttpSource::from_service(state, &it.settings, service));
             let (http, http_labels) = http_source.as_ref().map(HttpSource::for_released).unwrap_or_default();
             ServiceAccess {
                 ports: endpoint.ports.iter().filter(|port| port.host_ip.is_none()).copied().collect(),
                 bound_ports: endpoint.ports.iter().filter(|port| port.host_ip.is_some()).copied().collect(),
-                http,
+                legacy_http_routes: http,
                 http_labels,
                 http_source,
                 ..reached
             }
         }),
-        Part::Network(network) => service.named_on().contains(&network).then(|| ServiceAccess {
-            aliases: spec.aliases.get(&network).cloned().unwrap_or_default(),
-            // The name of a service with a static address resolves to that.
-            vip: endpoint
-                .vips
-                .get(&network)
-                .copied()
-                .filter(|_| !service.spec.task.addresses.contains_key(&network)),
-            discovery: Discovery::of(service),
-            allow: spec.allow.clone(),
-            ..reached
-        }),
+        DirectoryPart::Network(network) => {
+            service.discoverable_networks().contains(&network).then(|| ServiceAccess {
+                aliases: spec.aliases.get(&network).cloned().unwrap_or_default(),
+                // The name of a service with a static address resolves to that.
+                vip: endpoint
+                    .vips
+                    .get(&network)
+                    .copied()
+                    .filter(|_| !service.spec.task.addresses.contains_key(&network)),
+                discovery: DiscoverySettings::from_service(service),
+                allow_list: spec.allow.clone(),
+                ..reached
+            })
+        }
     }
 }

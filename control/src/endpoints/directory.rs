@@ -1,9 +1,9 @@
 //! The directory: the information about endpoints that is the same for all nodes, in parts. Each node
-//! subscribes to the parts that it needs and derives its own [`Table`] from them. So a change is computed and
+//! subscribes to the parts that it needs and derives its own [`EndpointTable`] from them. So a change is computed and
 //! encoded once for all nodes.
 
-use super::names::{self, Discovery};
-use super::{Backend, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry, Table};
+use super::names::{self, DiscoverySettings};
+use super::{Backend, EndpointTable, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry};
 use crate::http::HttpSource;
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::{self, Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Slot};
@@ -12,11 +12,11 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// The placeholder service ID in gateway entries. No real service has this ID.
-pub const GATEWAYS: ServiceId = ServiceId(0);
+pub const GATEWAY_SERVICE_ID: ServiceId = ServiceId(0);
 
 /// A part of the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum DirectoryPart {
     /// The nodes' addresses and status.
     Nodes,
     /// The services that publish ports or have routes, with their tasks.
@@ -27,11 +27,11 @@ pub enum Part {
 
 /// The parts of the directory that a node holds.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Directory {
+pub struct EndpointDirectory {
     /// Nodes by [number](crate::model::Meta::number). All other parts refer to nodes by that number.
     pub nodes: BTreeMap<u64, NodeEntry>,
-    /// All parts but [`Part::Nodes`].
-    pub sections: BTreeMap<Part, Section>,
+    /// All parts but [`DirectoryPart::Nodes`].
+    pub sections: BTreeMap<DirectoryPart, Section>,
 }
 
 /// A node's address and status.
@@ -57,8 +57,8 @@ pub struct Section {
     /// How each service is reached.
     pub services: BTreeMap<ServiceId, ServiceAccess>,
     /// Live tasks, by network and address. In a network's part also the gateways, as if they were tasks of
-    /// [`GATEWAYS`].
-    pub rows: BTreeMap<NetworkAddress, TaskEntry>,
+    /// [`GATEWAY_SERVICE_ID`].
+    pub tasks: BTreeMap<NetworkAddress, TaskEntry>,
     /// The ACME HTTP-01 challenge responses, by token; only in the part for published ports.
     pub challenge_responses: BTreeMap<String, ChallengeResponse>,
 }
@@ -74,18 +74,18 @@ pub struct ServiceAccess {
     pub vip: Option<Ipv4Addr>,
     /// Whether all connections of a client go to the same task.
     pub client_affinity: bool,
-    /// Its published ports; only in [`Part::Published`].
+    /// Its published ports; only in [`DirectoryPart::Published`].
     pub ports: Vec<model::PublishedPort>,
     /// Its ports that are bound to one host IP. Older nodes must not see them, since they would bind to all addresses.
     pub bound_ports: Vec<model::PublishedPort>,
     /// Whether unhealthy tasks receive connections when no healthy task is available.
     pub fails_open: bool,
     /// The settings that determine the DNS names of its tasks; only in a network's part.
-    pub discovery: Discovery,
+    pub discovery: DiscoverySettings,
     /// The allow list: services whose tasks may connect to it; only in a network's part.
-    pub allow: Vec<Allow>,
-    /// Its HTTP routes, in the form for nodes below feature level 7; only in [`Part::Published`].
-    pub http: Vec<HttpRoute>,
+    pub allow_list: Vec<Allow>,
+    /// Its HTTP routes, in the form for nodes below feature level 7; only in [`DirectoryPart::Published`].
+    pub legacy_http_routes: Vec<HttpRoute>,
     /// Its routing labels, in the same form.
     pub http_labels: Labels,
     /// The source of its routes, which supersedes `http` and `http_labels`. Leaders below feature level 7 omit it.
@@ -100,12 +100,12 @@ impl ServiceAccess {
     }
 
     fn is_routed(&self) -> bool {
-        self.http_source.is_some() || !self.http.is_empty() || !self.http_labels.is_empty()
+        self.http_source.is_some() || !self.legacy_http_routes.is_empty() || !self.http_labels.is_empty()
     }
 }
 
 /// A service that is reachable from outside the cluster's networks.
-struct Reached<'a> {
+struct ExposedService<'a> {
     service: ServiceId,
     access: &'a ServiceAccess,
     /// The network of all backends; 0 if there are none.
@@ -128,7 +128,7 @@ pub struct TaskEntry {
     /// The number of the task's node.
     pub node: u64,
     /// The traffic that the task may get.
-    pub standing: TrafficState,
+    pub traffic_state: TrafficState,
     /// The version of the task spec that the task runs, for gateway metrics.
     pub spec_version: u64,
     /// Whether the task is wanted and its container runs, but it is not healthy or not ready.
@@ -153,11 +153,11 @@ pub enum TrafficState {
 /// A delta that does not match the directory it is applied to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a directory delta refers to an unknown entry")]
-pub struct Mismatch;
+pub struct DeltaMismatch;
 
-impl Directory {
+impl EndpointDirectory {
     /// The table that node `me` derives from the directory.
-    pub fn table(&self, me: NodeId) -> Table {
+    pub fn table_for_node(&self, me: NodeId) -> EndpointTable {
         let home = |row: &TaskEntry| self.nodes.get(&row.node);
         let networks: BTreeMap<NetworkId, NetworkTable> = self
             .sections
@@ -165,20 +165,22 @@ impl Directory {
             .filter_map(|section| Some((section.network.clone()?, section)))
             .map(|(network, section)| {
                 let is_here = |row: &TaskEntry| home(row).is_some_and(|node_entry| node_entry.id == me);
-                let has_tasks = section.rows.values().any(|row| row.service != GATEWAYS && is_here(row));
+                let has_tasks =
+                    section.tasks.values().any(|row| row.service != GATEWAY_SERVICE_ID && is_here(row));
                 // Gateways do not connect to one another, so nodes without a task need no route to other gateways.
-                let is_needed = |row: &TaskEntry| has_tasks || row.service != GATEWAYS || is_here(row);
+                let is_needed =
+                    |row: &TaskEntry| has_tasks || row.service != GATEWAY_SERVICE_ID || is_here(row);
                 let route = |((_, address), row): (&NetworkAddress, &TaskEntry)| {
                     let node = home(row).filter(|_| is_needed(row))?.id;
-                    Some((*address, Route { node, service: Some(row.service), names: Vec::new() }))
+                    Some((*address, Route { node, service: Some(row.service), dns_names: Vec::new() }))
                 };
-                let mut routes = section.rows.iter().filter_map(route).collect();
+                let mut routes = section.tasks.iter().filter_map(route).collect();
                 names::add(&self.nodes, section, me, &mut routes);
                 (network.id, NetworkTable { routes, services: self.services(section, me), network })
             })
             .collect();
-        let reached = self.reached(me);
-        let (ports, routed) = (ports(&reached, me), routed(&reached));
+        let reached = self.exposed_services(me);
+        let (ports, routed) = (published_ports(&reached, me), routed_services(&reached));
         let named: BTreeSet<NodeId> = networks
             .values()
             .flat_map(|table| table.routes.values().map(|route| route.node))
@@ -193,26 +195,31 @@ impl Directory {
             .filter(|node_entry| named.contains(&node_entry.id) || called && !node_entry.status.is_lost())
             .map(|node_entry| (node_entry.id, node_entry.addr.clone()))
             .collect();
-        let challenge_responses =
-            self.sections.get(&Part::Published).map(|section| section.challenge_responses.values().cloned());
+        let challenge_responses = self
+            .sections
+            .get(&DirectoryPart::Published)
+            .map(|section| section.challenge_responses.values().cloned());
         let challenge_responses = challenge_responses.into_iter().flatten().collect();
         let without_http =
             self.nodes.values().any(|node_entry| node_entry.id == me && node_entry.without_http);
-        Table { peers, networks, ports, routed, challenge_responses, without_http }
+        EndpointTable { peers, networks, ports, routed_services: routed, challenge_responses, without_http }
     }
 
     fn services(&self, section: &Section, me: NodeId) -> Vec<ServiceEntry> {
-        let mut rows = by_service(section);
+        let mut rows = group_by_service(section);
         let entry = |(service, reached): (&ServiceId, &ServiceAccess)| {
             let rows = rows.remove(service).unwrap_or_default();
             let is_lost = |row: &TaskEntry| {
                 self.nodes.get(&row.node).is_none_or(|node_entry| node_entry.status.is_lost())
             };
-            let backends: Vec<Backend> =
-                self.usable(&rows, reached.fails_open, me).into_iter().map(|(_, backend)| backend).collect();
+            let backends: Vec<Backend> = self
+                .usable_backends(&rows, reached.fails_open, me)
+                .into_iter()
+                .map(|(_, backend)| backend)
+                .collect();
             // A task on a suspect node gets no new connections but keeps existing ones: its node may be back soon.
             let is_used = |address| backends.iter().any(|backend| backend.address == address);
-            let keeps = |((_, address), row): &&(NetworkAddress, TaskEntry)| match row.standing {
+            let keeps = |((_, address), row): &&(NetworkAddress, TaskEntry)| match row.traffic_state {
                 TrafficState::Draining => !is_lost(row) && !is_used(*address),
                 TrafficState::Serving => !is_lost(row) && !is_used(*address),
                 TrafficState::Routed => false,
@@ -226,7 +233,7 @@ impl Directory {
                 client_affinity: reached.client_affinity,
                 backends,
                 draining,
-                allow: reached.allow.clone(),
+                allow_list: reached.allow_list.clone(),
                 stack: reached.discovery.stack.clone(),
             }
         };
@@ -235,21 +242,23 @@ impl Directory {
 
     /// The tasks to which `me` may send new connections. A node's own tasks stay usable when the managers lose contact
     /// with it. If all tasks are on suspect nodes, trying one is better than refusing the connection.
-    fn usable(
+    fn usable_backends(
         &self,
         rows: &[(NetworkAddress, TaskEntry)],
         fails_open: bool,
         me: NodeId,
     ) -> Vec<(u32, Backend)> {
-        match self.reachable(rows.iter().filter(|(_, row)| row.standing == TrafficState::Serving), me) {
+        match self
+            .reachable_backends(rows.iter().filter(|(_, row)| row.traffic_state == TrafficState::Serving), me)
+        {
             none if none.is_empty() && fails_open => {
-                self.reachable(rows.iter().filter(|(_, row)| row.fails_startup_probe), me)
+                self.reachable_backends(rows.iter().filter(|(_, row)| row.fails_startup_probe), me)
             }
             serving => serving,
         }
     }
 
-    fn reachable<'a>(
+    fn reachable_backends<'a>(
         &self,
         rows: impl Iterator<Item = &'a (NetworkAddress, TaskEntry)>,
         me: NodeId,
@@ -276,18 +285,18 @@ impl Directory {
         if seen.is_empty() { suspect } else { seen }
     }
 
-    fn reached<'a>(&'a self, me: NodeId) -> Vec<Reached<'a>> {
-        let Some(section) = self.sections.get(&Part::Published) else { return Vec::new() };
-        let mut rows = by_service(section);
+    fn exposed_services<'a>(&'a self, me: NodeId) -> Vec<ExposedService<'a>> {
+        let Some(section) = self.sections.get(&DirectoryPart::Published) else { return Vec::new() };
+        let mut rows = group_by_service(section);
         let reached = |(service, access): (&ServiceId, &'a ServiceAccess)| {
             let rows = rows.remove(service).unwrap_or_default();
-            let usable = self.usable(&rows, access.fails_open, me);
+            let usable = self.usable_backends(&rows, access.fails_open, me);
             let exposing = rows.iter().filter(|(_, row)| row.exposed_port != 0);
             let exposed_ports = exposing.map(|((_, address), row)| (*address, row.exposed_port)).collect();
             // All backends are on one network.
             let vni = usable.first().map_or(0, |(vni, _)| *vni);
             let backends = usable.into_iter().filter(|(on, _)| *on == vni).map(|(_, backend)| backend);
-            Reached { service: *service, access, vni, backends: backends.collect(), exposed_ports }
+            ExposedService { service: *service, access, vni, backends: backends.collect(), exposed_ports }
         };
         section.services.iter().map(reached).collect()
     }
@@ -296,17 +305,17 @@ impl Directory {
     /// published in ingress mode and forwards them to a task's node, which takes connections only from its
     /// peers.
     fn is_called(&self, me: NodeId) -> bool {
-        let Some(section) = self.sections.get(&Part::Published) else { return false };
+        let Some(section) = self.sections.get(&DirectoryPart::Published) else { return false };
         let number = self.nodes.iter().find(|(_, node_entry)| node_entry.id == me).map(|(number, _)| *number);
         let on_every_node =
             |service: &ServiceId| section.services.get(service).is_some_and(ServiceAccess::is_on_every_node);
-        section.rows.values().any(|row| Some(row.node) == number && on_every_node(&row.service))
+        section.tasks.values().any(|row| Some(row.node) == number && on_every_node(&row.service))
     }
 }
 
-fn ports(reached: &[Reached<'_>], me: NodeId) -> Vec<PublishedPort> {
+fn published_ports(reached: &[ExposedService<'_>], me: NodeId) -> Vec<PublishedPort> {
     let mut ports = Vec::new();
-    for Reached { service, access, vni, backends, .. } in reached {
+    for ExposedService { service, access, vni, backends, .. } in reached {
         for port in access.ports.iter().chain(&access.bound_ports) {
             let mut backends = backends.clone();
             if port.mode == PortMode::Host {
@@ -316,7 +325,7 @@ fn ports(reached: &[Reached<'_>], me: NodeId) -> Vec<PublishedPort> {
                 }
             }
             ports.push(PublishedPort {
-                published: port.published,
+                published_port: port.published,
                 protocol: port.protocol,
                 target: port.target,
                 mode: port.mode,
@@ -334,8 +343,8 @@ fn ports(reached: &[Reached<'_>], me: NodeId) -> Vec<PublishedPort> {
     ports
 }
 
-fn routed(reached: &[Reached<'_>]) -> Vec<RoutedService> {
-    let service = |of: &Reached<'_>| {
+fn routed_services(reached: &[ExposedService<'_>]) -> Vec<RoutedService> {
+    let service = |of: &ExposedService<'_>| {
         let port_of = |backend: &Backend| of.exposed_ports.get(&backend.address).copied().unwrap_or_default();
         let newest = of.backends.iter().map(|backend| (backend.spec_version, port_of(backend))).max();
         let exposed_port = newest.map_or(0, |(_, port)| port);
@@ -348,7 +357,7 @@ fn routed(reached: &[Reached<'_>]) -> Vec<RoutedService> {
         RoutedService {
             service: of.service,
             name: of.access.name.clone(),
-            http: of.access.http.clone(),
+            legacy_http_routes: of.access.legacy_http_routes.clone(),
             labels: of.access.http_labels.clone(),
             source,
             exposed_port,
@@ -359,9 +368,9 @@ fn routed(reached: &[Reached<'_>]) -> Vec<RoutedService> {
     reached.iter().filter(|of| of.access.is_routed()).map(service).collect()
 }
 
-fn by_service(section: &Section) -> BTreeMap<ServiceId, Vec<(NetworkAddress, TaskEntry)>> {
+fn group_by_service(section: &Section) -> BTreeMap<ServiceId, Vec<(NetworkAddress, TaskEntry)>> {
     let mut services: BTreeMap<ServiceId, Vec<(NetworkAddress, TaskEntry)>> = BTreeMap::new();
-    for (key, row) in &section.rows {
+    for (key, row) in &section.tasks {
         services.entry(row.service).or_default().push((*key, *row));
     }
     services

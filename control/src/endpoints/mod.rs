@@ -1,23 +1,26 @@
 //! The data that a node needs to reach services: addresses, virtual IPs, names and published ports.
 //!
 //! A node learns only of published ports and of the networks that its gateway or its own live tasks join. It
-//! receives parts of a [`Directory`], which are the same for all nodes, first in full and then as deltas, and
-//! derives its [`Table`] from them.
+//! receives parts of a [`EndpointDirectory`], which are the same for all nodes, first in full and then as deltas, and
+//! derives its [`EndpointTable`] from them.
 
 mod delta;
 mod directory;
 mod names;
 
 pub(crate) use delta::is_routed;
-pub use delta::{NodesDelta, PartDelta, SectionDelta, between, is_published, parts, removes_backends, whole};
-pub use directory::{
-    Directory, GATEWAYS, Mismatch, NetworkAddress, NodeEntry, Part, Section, ServiceAccess, TaskEntry,
-    TrafficState,
+pub use delta::{
+    NodesDelta, PartDelta, SectionDelta, deltas_between, full_snapshot, is_published, removes_backends,
+    required_parts,
 };
-pub use names::Discovery;
+pub use directory::{
+    DeltaMismatch, DirectoryPart, EndpointDirectory, GATEWAY_SERVICE_ID, NetworkAddress, NodeEntry, Section,
+    ServiceAccess, TaskEntry, TrafficState,
+};
+pub use names::DiscoverySettings;
 
 use crate::assignment;
-use crate::http::{self, Candidate, HttpSource};
+use crate::http::{self, HttpSource, RouteCandidate};
 use crate::ids::{NetworkId, NodeId, ServiceId};
 use crate::model::{
     Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Protocol, Service, Slot, Task,
@@ -30,7 +33,7 @@ use std::sync::Arc;
 
 /// The table of one node.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Table {
+pub struct EndpointTable {
     /// Whether this node has no gateway.
     pub without_http: bool,
     /// Addresses of the other nodes named below, `ip:port`.
@@ -40,7 +43,7 @@ pub struct Table {
     /// The ports that this node listens on, sorted.
     pub ports: Vec<PublishedPort>,
     /// The services that gateways route to, by id.
-    pub routed: Vec<RoutedService>,
+    pub routed_services: Vec<RoutedService>,
     /// The ACME HTTP-01 challenge responses, by token.
     pub challenge_responses: Vec<ChallengeResponse>,
 }
@@ -65,7 +68,7 @@ pub struct Route {
     /// not know it.
     pub service: Option<ServiceId>,
     /// The DNS names of the task.
-    pub names: Vec<String>,
+    pub dns_names: Vec<String>,
 }
 
 /// A service, as seen on one network. Its name resolves to `vip`, or to the backends if there is none;
@@ -88,7 +91,7 @@ pub struct ServiceEntry {
     /// but keep their existing ones.
     pub draining: Vec<Ipv4Addr>,
     /// The allow list: services whose tasks may connect to it.
-    pub allow: Vec<Allow>,
+    pub allow_list: Vec<Allow>,
     /// Its stack; may be empty.
     pub stack: String,
 }
@@ -110,7 +113,7 @@ pub struct Backend {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct PublishedPort {
-    pub published: u16,
+    pub published_port: u16,
     pub protocol: Protocol,
     pub target: u16,
     /// Whether every node listens on the port; if not, all backends are on this one.
@@ -138,7 +141,7 @@ pub struct RoutedService {
     /// Its name.
     pub name: String,
     /// Its routes, in the format that release b9d63a4a uses.
-    pub http: Vec<HttpRoute>,
+    pub legacy_http_routes: Vec<HttpRoute>,
     /// Its routing labels, in the same format.
     pub labels: Labels,
     /// The source of its routes, which supersedes `http` and `labels`.
@@ -152,35 +155,40 @@ pub struct RoutedService {
 }
 
 /// The routes of each of these services, in the same order.
-pub fn routes_of(services: &[RoutedService]) -> Vec<Vec<rswarm_routes::Route>> {
-    let released = |it: &RoutedService| HttpSource::from_released(&it.http, &it.labels);
+pub fn compile_routes(services: &[RoutedService]) -> Vec<Vec<rswarm_routes::Route>> {
+    let released = |it: &RoutedService| HttpSource::from_released(&it.legacy_http_routes, &it.labels);
     let sources: Vec<Cow<'_, HttpSource>> = services
         .iter()
         .map(|it| it.source.as_ref().map_or_else(|| Cow::Owned(released(it)), Cow::Borrowed))
         .collect();
     let candidates = services.iter().zip(&sources);
-    let candidates =
-        candidates.map(|(it, source)| Candidate { name: &it.name, source, exposed_port: it.exposed_port });
-    http::compile(&candidates.collect::<Vec<_>>()).into_iter().map(|reading| reading.routes).collect()
+    let candidates = candidates.map(|(it, source)| RouteCandidate {
+        name: &it.name,
+        source,
+        exposed_port: it.exposed_port,
+    });
+    http::compile_routes(&candidates.collect::<Vec<_>>()).into_iter().map(|reading| reading.routes).collect()
 }
 
 /// The table of `node`.
-pub fn of(state: &State, node: NodeId) -> Table {
-    let mut directory = Directory::default();
-    for part in parts(assignment::of(state, node).networks.into_keys(), is_published(state)) {
-        directory.follow(whole(state, part)).expect("a full snapshot applies to an empty directory");
+pub fn table_for_node(state: &State, node: NodeId) -> EndpointTable {
+    let mut directory = EndpointDirectory::default();
+    for part in required_parts(assignment::for_node(state, node).networks.into_keys(), is_published(state)) {
+        directory
+            .apply_delta(full_snapshot(state, part))
+            .expect("a full snapshot applies to an empty directory");
     }
-    directory.table(node)
+    directory.table_for_node(node)
 }
 
 /// The tasks of a service to which node `from` may send new connections, sorted by ID. A node's own tasks stay usable
 /// when the managers lose contact with it. If all tasks are on suspect nodes, trying one is better than refusing the
 /// connection.
-pub fn routable<'a>(state: &'a State, service: &Service, from: NodeId) -> Vec<&'a Arc<Task>> {
+pub fn routable_tasks<'a>(state: &'a State, service: &Service, from: NodeId) -> Vec<&'a Arc<Task>> {
     let (mut seen, mut suspect) = (Vec::new(), Vec::new());
     for task in state.tasks_of(service.id) {
         let Some(node) = task.node.and_then(|node| state.node(node)) else { continue };
-        if !task.serves() || !task.is_wanted() {
+        if !task.is_serving() || !task.is_wanted() {
             continue;
         }
         match node.status {
@@ -224,12 +232,15 @@ mod tests {
             .iter()
             .find(|node| !homes(&testbed, service).contains(node))
             .expect("two tasks, three nodes");
-        let table = of(&testbed.state, *idle);
+        let table = table_for_node(&testbed.state, *idle);
         assert_eq!(table.ports[0].backends.len(), 2);
         assert_eq!(table.networks.len(), 0, "it has no task, so it learns of no network");
         assert_eq!(table.peers.len(), 2, "but it must reach the nodes that have");
         for home in homes(&testbed, service) {
-            assert!(of(&testbed.state, home).peers.contains_key(idle), "and they must know who calls");
+            assert!(
+                table_for_node(&testbed.state, home).peers.contains_key(idle),
+                "and they must know who calls"
+            );
         }
     }
 
@@ -249,26 +260,26 @@ mod tests {
         testbed.settle();
         let home = homes(&testbed, service)[0];
         for node in nodes {
-            let table = of(&testbed.state, node);
-            let [routed] = &table.routed[..] else { panic!("{:?}", table.routed) };
-            assert_eq!((&routed.name, &routed.http), (&wanted.name, &wanted.endpoint.http));
+            let table = table_for_node(&testbed.state, node);
+            let [routed] = &table.routed_services[..] else { panic!("{:?}", table.routed_services) };
+            assert_eq!((&routed.name, &routed.legacy_http_routes), (&wanted.name, &wanted.endpoint.http));
             assert_eq!(routed.backends.iter().map(|backend| backend.node).collect::<Vec<_>>(), [home]);
             assert!(table.ports.is_empty() && (node == home || table.peers.contains_key(&home)));
         }
         let before = testbed.state.clone();
         let settings = crate::model::Settings { http_labels: true, ..Default::default() };
         testbed.ask(&Request::UpdateSettings { version: None, settings }).expect("a setting");
-        let table = of(&testbed.state, nodes[0]);
-        let old = table.routed.iter().find(|routed| routed.name == "old").expect("its labels count");
+        let table = table_for_node(&testbed.state, nodes[0]);
+        let old = table.routed_services.iter().find(|routed| routed.name == "old").expect("its labels count");
         assert_eq!(old.labels.keys().collect::<Vec<_>>(), ["traefik.enable"]);
-        assert!(!between(&before, &testbed.state).is_empty(), "nodes are told");
+        assert!(!deltas_between(&before, &testbed.state).is_empty(), "nodes are told");
     }
 
     #[test]
     fn a_host_port_answers_where_a_task_runs() {
         let (testbed, service, nodes) = published(PortMode::Host);
         for node in nodes {
-            let backends: Vec<NodeId> = of(&testbed.state, node)
+            let backends: Vec<NodeId> = table_for_node(&testbed.state, node)
                 .ports
                 .iter()
                 .flat_map(|port| &port.backends)
@@ -282,7 +293,7 @@ mod tests {
     #[test]
     fn members_of_a_network_learn_its_names_and_routes() {
         let (testbed, service, _) = published(PortMode::Ingress);
-        let table = of(&testbed.state, homes(&testbed, service)[0]);
+        let table = table_for_node(&testbed.state, homes(&testbed, service)[0]);
         let network = table.networks.values().next().expect("the default network");
         assert_eq!(network.routes.len(), 2);
         let entry = &network.services[0];
@@ -296,11 +307,11 @@ mod tests {
         let homes = homes(&testbed, service);
         let idle = *nodes.iter().find(|node| !homes.contains(node)).expect("two tasks, three nodes");
         let backends = |testbed: &Testbed, from| {
-            let table = of(&testbed.state, from);
+            let table = table_for_node(&testbed.state, from);
             table.ports[0].backends.iter().map(|backend| backend.node).collect::<Vec<_>>()
         };
         let draining = |testbed: &Testbed, from| {
-            let table = of(&testbed.state, from);
+            let table = table_for_node(&testbed.state, from);
             table.networks.values().next().expect("the default network").services[0].draining.len()
         };
         testbed.alter(homes[0], |node| node.status = NodeStatus::Suspect);
@@ -320,7 +331,7 @@ mod tests {
         let change =
             crate::state::Change::SetDesired { task: task.id, desired: crate::model::Desired::Shutdown };
         testbed.commit(vec![change]).expect("in time");
-        let table = of(&testbed.state, task.node.expect("it has a node"));
+        let table = table_for_node(&testbed.state, task.node.expect("it has a node"));
         assert_eq!(table.ports[0].backends.len(), 1);
         let network = table.networks.values().next().expect("the default network");
         assert_eq!(network.routes.len(), 2, "open connections go on");
@@ -337,12 +348,13 @@ mod tests {
             let report =
                 crate::state::Report { health, ready, ..testbed.report_of(one.id, Observed::Running) };
             testbed.commit(vec![crate::state::Change::Report(report)]).expect("reports are never stale");
-            let tables = |state: &State| nodes.iter().map(|node| of(state, *node)).collect::<Vec<_>>();
+            let tables =
+                |state: &State| nodes.iter().map(|node| table_for_node(state, *node)).collect::<Vec<_>>();
             assert_eq!(
                 tables(&before) != tables(&testbed.state),
-                !between(&before, &testbed.state).is_empty()
+                !deltas_between(&before, &testbed.state).is_empty()
             );
-            let table = of(&testbed.state, one.node.expect("it has a node"));
+            let table = table_for_node(&testbed.state, one.node.expect("it has a node"));
             let entry = &table.networks[&network].services[0];
             assert_eq!(entry.backends, table.ports[0].backends);
             let backends: Vec<Ipv4Addr> = entry.backends.iter().map(|backend| backend.address).collect();
@@ -371,7 +383,7 @@ mod tests {
             let report =
                 testbed.message(&Request::UpdateService { service: name, version: None, spec, networks });
             testbed.tick();
-            let table = of(&testbed.state, tasks[0].node.expect("it has a node"));
+            let table = table_for_node(&testbed.state, tasks[0].node.expect("it has a node"));
             let aliases: Vec<String> = table.networks[&network].services[0].aliases.iter().cloned().collect();
             (report, aliases.join(" "))
         };
@@ -395,15 +407,15 @@ mod tests {
         spec.endpoint.allow.push("front:8080".parse().expect("an entry"));
         testbed.update(spec.clone());
         let [(_, PartDelta::Section(_, update))] =
-            &between(&before, &testbed.state).into_iter().collect::<Vec<_>>()[..]
+            &deltas_between(&before, &testbed.state).into_iter().collect::<Vec<_>>()[..]
         else {
             panic!("news of the network, and of nothing else")
         };
-        assert!(!update.whole && update.rows.is_empty() && update.services.len() == 1);
+        assert!(!update.is_snapshot && update.upserted_tasks.is_empty() && update.services.len() == 1);
         for home in homes(&testbed, service) {
-            let table = of(&testbed.state, home);
+            let table = table_for_node(&testbed.state, home);
             let network = table.networks.values().next().expect("the default network");
-            assert_eq!(network.services[0].allow, spec.endpoint.allow);
+            assert_eq!(network.services[0].allow_list, spec.endpoint.allow);
             assert!(network.routes.values().all(|route| route.service == Some(service)));
         }
         testbed.tick();
@@ -423,19 +435,19 @@ mod tests {
             assert_eq!((event.action.word(), &*event.name), ("update", "default"));
             assert!(event.attributes.contains(&("isolated.new".into(), isolated.to_string())));
             assert_eq!(testbed.message(&isolate(isolated)), "done", "and nothing has changed");
-            let mut report = Directory::default();
-            let joined = assignment::of(&before, homes(&testbed, service)[0]).networks;
-            for part in parts(joined.into_keys(), true) {
-                report.follow(whole(&before, part)).expect("a whole part follows from nothing");
+            let mut report = EndpointDirectory::default();
+            let joined = assignment::for_node(&before, homes(&testbed, service)[0]).networks;
+            for part in required_parts(joined.into_keys(), true) {
+                report.apply_delta(full_snapshot(&before, part)).expect("a whole part follows from nothing");
             }
-            for chunk in between(&before, &testbed.state).into_values() {
-                report.follow(chunk).expect("it follows");
+            for chunk in deltas_between(&before, &testbed.state).into_values() {
+                report.apply_delta(chunk).expect("it follows");
             }
-            let table = report.table(homes(&testbed, service)[0]);
-            assert_eq!(table, of(&testbed.state, homes(&testbed, service)[0]));
+            let table = report.table_for_node(homes(&testbed, service)[0]);
+            assert_eq!(table, table_for_node(&testbed.state, homes(&testbed, service)[0]));
             assert!(table.networks.values().all(|table| table.network.isolated == isolated));
-            let affected = crate::affected_nodes::between(&before, &testbed.state);
-            assert!(nodes.iter().all(|node| affected.has(*node) == members.contains(node)));
+            let affected = crate::affected_nodes::affected_between(&before, &testbed.state);
+            assert!(nodes.iter().all(|node| affected.contains(*node) == members.contains(node)));
             testbed.tick();
             assert!(testbed.tasks(service).iter().all(|task| task.spec_version == 1 && task.is_wanted()));
         }
@@ -450,7 +462,7 @@ mod tests {
         let network = testbed.tasks(service)[0].addresses[0].0;
         let home = homes(&testbed, service)[0];
         let report = |testbed: &Testbed| {
-            let table = of(&testbed.state, home);
+            let table = table_for_node(&testbed.state, home);
             let [entry] = &table.networks[&network].services[..] else { panic!("one service") };
             (entry.vip.is_some(), entry.backends.len())
         };
@@ -462,9 +474,9 @@ mod tests {
             spec.endpoint.mode = mode;
             testbed.update(spec);
             assert_eq!(report(&testbed), (has_vip, 2));
-            assert!(between(&before, &testbed.state).contains_key(&Part::Network(network)));
+            assert!(deltas_between(&before, &testbed.state).contains_key(&DirectoryPart::Network(network)));
             assert_eq!(
-                testbed.state.owner_of(network, vip).is_some(),
+                testbed.state.address_owner(network, vip).is_some(),
                 has_vip,
                 "its address is free for others"
             );
@@ -476,13 +488,15 @@ mod tests {
     #[test]
     fn nothing_new_means_an_equal_table() {
         let (mut testbed, service, nodes) = published(PortMode::Ingress);
-        let before: Vec<Table> = nodes.iter().map(|node| of(&testbed.state, *node)).collect();
+        let before: Vec<EndpointTable> =
+            nodes.iter().map(|node| table_for_node(&testbed.state, *node)).collect();
         testbed.pass(Duration::from_millis(250));
         let task = testbed.tasks(service)[0].id;
         let mut report = testbed.report_of(task, Observed::Running);
         report.message = "still well".into();
         testbed.commit(vec![crate::state::Change::Report(report)]).expect("reports are never stale");
-        let after: Vec<Table> = nodes.iter().map(|node| of(&testbed.state, *node)).collect();
+        let after: Vec<EndpointTable> =
+            nodes.iter().map(|node| table_for_node(&testbed.state, *node)).collect();
         assert_eq!(before, after);
     }
 }

@@ -17,7 +17,7 @@ const DEFAULT_HOSTNAME_CHARS: usize = 12;
 
 /// The service settings that determine the DNS names of its tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Discovery {
+pub struct DiscoverySettings {
     /// Its stack; may be empty. Its tasks resolve names within this stack first.
     pub stack: String,
     /// The hostname of its containers, with placeholders; empty for the default.
@@ -26,8 +26,8 @@ pub struct Discovery {
     pub domainname: String,
 }
 
-impl Discovery {
-    pub(super) fn of(service: &Service) -> Self {
+impl DiscoverySettings {
+    pub(super) fn from_service(service: &Service) -> Self {
         let container = service.spec.task.containers.first();
         Self {
             stack: service.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
@@ -53,34 +53,34 @@ pub(super) fn add(
     routes: &mut BTreeMap<Ipv4Addr, Route>,
 ) {
     let home = |row: &TaskEntry| nodes.get(&row.node).filter(|node| node.id == me || !node.status.is_lost());
-    let serves = |row: &TaskEntry| row.standing == TrafficState::Serving && home(row).is_some();
+    let serves = |row: &TaskEntry| row.traffic_state == TrafficState::Serving && home(row).is_some();
     // While one task replaces another, the slot's names stay with the one that serves.
     let ailing: BTreeSet<_> =
-        section.rows.values().filter(|it| it.fails_startup_probe).map(|it| (it.service, it.slot)).collect();
-    let served = section.rows.values().filter(|row| serves(row)).map(|row| (row.service, row.slot));
+        section.tasks.values().filter(|it| it.fails_startup_probe).map(|it| (it.service, it.slot)).collect();
+    let served = section.tasks.values().filter(|row| serves(row)).map(|row| (row.service, row.slot));
     let served: BTreeSet<_> = served.filter(|slot| ailing.contains(slot)).collect();
-    for ((_, address), row) in &section.rows {
+    for ((_, address), row) in &section.tasks {
         let (Some(service), Some(node)) = (section.services.get(&row.service), home(row)) else { continue };
         let Some(route) = routes.get_mut(address) else { continue };
         let fills_slot = serves(row) || row.fails_startup_probe && !served.contains(&(row.service, row.slot));
         if fills_slot {
-            route.names = of_slot(service, row.slot);
+            route.dns_names = slot_dns_names(service, row.slot);
         }
         let hostname =
             hostname(service, row, node).filter(|_| fills_slot || service.discovery.hostname.is_empty());
         let domain = &service.discovery.domainname;
         let qualified =
             hostname.as_ref().filter(|_| !domain.is_empty()).map(|name| format!("{name}.{domain}"));
-        route.names.extend(hostname.into_iter().chain(qualified));
+        route.dns_names.extend(hostname.into_iter().chain(qualified));
         // Under Compose, a process can bind to its service's name. Other tasks still resolve that name to the service.
         if service.fails_open && node.id == me {
-            route.names.extend(std::iter::once(&service.name).chain(&service.aliases).cloned());
+            route.dns_names.extend(std::iter::once(&service.name).chain(&service.aliases).cloned());
         }
     }
 }
 
 /// `web.1` and `1.web` for the service's name and each alias, and Compose's container name `shop-web-1`.
-fn of_slot(service: &ServiceAccess, slot: Slot) -> Vec<String> {
+fn slot_dns_names(service: &ServiceAccess, slot: Slot) -> Vec<String> {
     let all = std::iter::once(&service.name).chain(&service.aliases);
     let stack = &service.discovery.stack;
     let short = service.name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_'));
@@ -95,7 +95,8 @@ fn hostname(service: &ServiceAccess, row: &TaskEntry, node: &NodeEntry) -> Optio
         "" => row.task.to_string().chars().take(DEFAULT_HOSTNAME_CHARS).collect(),
         template => {
             let place = (&*node.id.to_string(), node.hostname.as_str());
-            Placeholders::with((row.service, &service.name), (row.slot, row.task), place).fill(template)
+            Placeholders::from_parts((row.service, &service.name), (row.slot, row.task), place)
+                .expand(template)
         }
     };
     (!name.eq_ignore_ascii_case(&node.hostname) && !name.eq_ignore_ascii_case("localhost")).then_some(name)

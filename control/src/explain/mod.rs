@@ -13,8 +13,8 @@ pub use crate::lookup::ObjectRef;
 use crate::control_loop;
 use crate::ids::NodeId;
 use crate::liveness::{self, Heartbeats};
-use crate::plan::{Hold, HoldReason, HoldSubject};
-pub use crate::scheduler::{Choice, Criterion};
+use crate::plan::{HoldReason, HoldSubject, RecordedWait};
+pub use crate::scheduler::{Criterion, PlacementRank};
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -32,22 +32,22 @@ pub struct Explanation {
     /// What the object is waiting for, and what it is blocking.
     pub waits: Vec<Wait>,
     /// The reasons why nodes cannot take the task, each with the number of nodes.
-    pub refusals: Vec<(String, u32)>,
+    pub node_rejections: Vec<(String, u32)>,
     /// The node that comes closest to taking the task, and what it lacks; may be empty.
-    pub nearest: String,
+    pub closest_node: String,
     /// Why the task is on its node.
-    pub choice: Option<Choice>,
+    pub placement: Option<PlacementRank>,
     /// Its history, oldest first.
-    pub past: Vec<Past>,
+    pub history: Vec<HistoryEntry>,
 }
 
 /// Something that is not done yet, and what it waits for.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Wait {
     /// The name of the waiting object.
-    pub who: String,
+    pub subject: String,
     /// The condition for which it waits.
-    pub what: String,
+    pub condition: String,
     /// When the wait began, if known.
     pub since: Option<Timestamp>,
     /// When the wait ends, or the latest time of the next attempt; `None` if it does not depend on time.
@@ -56,7 +56,7 @@ pub struct Wait {
 
 /// A past event of an object.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Past {
+pub struct HistoryEntry {
     /// The time.
     pub at: Timestamp,
     /// The index of the log entry that caused it; 0 if no longer known.
@@ -64,11 +64,11 @@ pub struct Past {
     /// The object: a task's id, or a service's name.
     pub subject: String,
     /// The event.
-    pub what: String,
+    pub event: String,
     /// The author of the change, or the observer.
-    pub by: String,
+    pub author: String,
     /// The reason, or the details.
-    pub why: String,
+    pub reason: String,
 }
 
 /// Maximum number of waits listed; a last line gives the number of the others.
@@ -81,11 +81,18 @@ pub fn explain(
     now: Timestamp,
     about: ObjectRef,
 ) -> Option<Explanation> {
-    let explainer = Explainer { state, heartbeats, now, holds: control_loop::holds(state, heartbeats, now) };
+    let explainer = Explainer {
+        state,
+        heartbeats,
+        now,
+        pending_waits: control_loop::pending_waits(state, heartbeats, now),
+    };
     match about {
-        ObjectRef::Task(task) => state.task(task).map(|task| explainer.task(task)),
-        ObjectRef::Service(service) => state.service(service).map(|service| explainer.service(service)),
-        ObjectRef::Node(node) => state.node(node).map(|node| explainer.node(node)),
+        ObjectRef::Task(task) => state.task(task).map(|task| explainer.explain_task(task)),
+        ObjectRef::Service(service) => {
+            state.service(service).map(|service| explainer.explain_service(service))
+        }
+        ObjectRef::Node(node) => state.node(node).map(|node| explainer.explain_node(node)),
     }
 }
 
@@ -93,13 +100,13 @@ struct Explainer<'a> {
     state: &'a State,
     heartbeats: &'a Heartbeats,
     now: Timestamp,
-    holds: Vec<Hold>,
+    pending_waits: Vec<RecordedWait>,
 }
 
 impl Explainer<'_> {
     /// The waits that the next reconcile pass would record for an object.
-    fn holds(&self, subject: HoldSubject) -> impl Iterator<Item = &Hold> {
-        self.holds.iter().filter(move |hold| hold.subject == subject)
+    fn waits_for_subject(&self, subject: HoldSubject) -> impl Iterator<Item = &RecordedWait> {
+        self.pending_waits.iter().filter(move |hold| hold.subject == subject)
     }
 
     fn hostname(&self, node: NodeId) -> String {
@@ -108,9 +115,9 @@ impl Explainer<'_> {
 
     /// Why unresponsive nodes are not marked down yet: so many are unresponsive that a failure of the leader's own
     /// network is more likely.
-    fn rescheduling_pause(&self) -> Option<String> {
+    fn rescheduling_pause_reason(&self) -> Option<String> {
         let rescheduling_pause = liveness::rescheduling_pause(self.state, self.heartbeats, self.now)?;
-        let (silent, nodes) = (rescheduling_pause.silent, rescheduling_pause.nodes);
+        let (silent, nodes) = (rescheduling_pause.unresponsive_nodes, rescheduling_pause.nodes);
         Some(match rescheduling_pause.until {
             None => format!(
                 "{silent} of {nodes} nodes stopped responding at the same time, so rescheduling is paused"
@@ -124,7 +131,7 @@ impl Explainer<'_> {
     }
 }
 
-fn hold_reason(why: HoldReason) -> &'static str {
+fn describe_wait_reason(why: HoldReason) -> &'static str {
     match why {
         HoldReason::Restart => "the restart delay",
         HoldReason::UpdateDelay => "the update delay after this slot",
@@ -142,8 +149,8 @@ fn truncate_waits(mut waits: Vec<Wait>) -> Vec<Wait> {
     if more > 1 {
         waits.truncate(WAITS_MAX);
         waits.push(Wait {
-            who: format!("{more} more"),
-            what: "conditions not listed here".into(),
+            subject: format!("{more} more"),
+            condition: "conditions not listed here".into(),
             since: None,
             next: None,
         });

@@ -1,61 +1,61 @@
 //! Explains a node's state: whether it responds, what runs on it, why tasks are not scheduled on it, and what
 //! blocks its drain.
 
-use super::{Explainer, Explanation, Past, Wait, hold_reason, truncate_waits};
+use super::{Explainer, Explanation, HistoryEntry, Wait, describe_wait_reason, truncate_waits};
 use crate::conditions;
 use crate::model::{Availability, Effect, Node, NodeStatus, Task};
 use crate::plan::HoldSubject;
 use crate::problems::{self, Subject};
-use crate::scheduler::{Bytes, Cpus};
+use crate::scheduler::{DisplayBytes, DisplayCpus};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Explainer<'_> {
-    pub(super) fn node(&self, node: &Arc<Node>) -> Explanation {
+    pub(super) fn explain_node(&self, node: &Arc<Node>) -> Explanation {
         let (name, id) = (node.hostname.clone(), node.id.to_string());
         let live: Vec<&Arc<Task>> = self.state.tasks_on(node.id).filter(|task| task.is_live()).collect();
         let mut explanation =
             Explanation { id, name, summary: summarize(node, live.len()), ..Explanation::default() };
         if node.status == NodeStatus::Down && !node.description.shutting_down {
-            explanation.summary = self.loss(&live);
+            explanation.summary = self.describe_node_loss(&live);
         }
         let status = format!("{:?}", node.status).to_lowercase();
         let message = if node.message.is_empty() { String::new() } else { format!(": {}", node.message) };
         explanation.facts.push(("Status", format!("{status}{message}")));
         explanation.facts.push(("Availability", format!("{:?}", node.availability).to_lowercase()));
-        if let Some(last) = self.heartbeats.last(node.id) {
+        if let Some(last) = self.heartbeats.last_heartbeat_at(node.id) {
             explanation.facts.push(("Heard", format!("{:.1} s ago", self.now.since(last).as_secs_f32())));
         }
-        explanation.facts.push(("Reserved", reserved(node, &live)));
+        explanation.facts.push(("Reserved", format_reservations(node, &live)));
         let mut services: BTreeMap<&str, u32> = BTreeMap::new();
         for task in live.iter().filter(|task| task.is_wanted()) {
             *services.entry(&task.service_name).or_default() += 1;
         }
         let runs: Vec<String> = services.iter().map(|(name, count)| format!("{name} ×{count}")).collect();
         explanation.facts.push(("Tasks", if runs.is_empty() { "none".into() } else { runs.join(", ") }));
-        for condition in conditions::current(self.state, node) {
-            let problem = problems::of_condition(Some(self.state), Subject::Cluster, condition);
+        for condition in conditions::active_conditions(self.state, node) {
+            let problem = problems::condition_problem(Some(self.state), Subject::Cluster, condition);
             explanation.facts.push(("Problem", problem.message));
         }
-        explanation
-            .facts
-            .extend(live.iter().find_map(|task| self.decision(task)).map(|advice| ("What to do", advice)));
-        for reason in closed(node) {
-            explanation.refusals.push((reason, 1));
+        explanation.facts.extend(
+            live.iter().find_map(|task| self.lost_node_advice(task)).map(|advice| ("What to do", advice)),
+        );
+        for reason in unschedulable_reasons(node) {
+            explanation.node_rejections.push((reason, 1));
         }
         explanation.waits = truncate_waits(self.waits_of_node(node, &live));
-        explanation.past = vec![
-            past(node, node.meta.created_at, 0, "joined".into(), ""),
-            past(node, node.status_since, 0, status, &node.message),
+        explanation.history = vec![
+            history_entry(node, node.meta.created_at, 0, "joined".into(), ""),
+            history_entry(node, node.status_since, 0, status, &node.message),
         ];
         explanation
     }
 
     /// Summarizes what happens to the tasks of a node that is down.
-    fn loss(&self, live: &[&Arc<Task>]) -> String {
+    fn describe_node_loss(&self, live: &[&Arc<Task>]) -> String {
         let (own, others): (Vec<&Arc<Task>>, Vec<_>) =
             live.iter().partition(|task| task.slot.node().is_some());
-        let waiting = others.iter().filter(|task| self.decision(task).is_some()).count();
+        let waiting = others.iter().filter(|task| self.lost_node_advice(task).is_some()).count();
         let parts = [
             (waiting, "waiting for it"),
             (others.len() - waiting, "rescheduled or about to be"),
@@ -72,40 +72,45 @@ impl Explainer<'_> {
         let mut waits = Vec::new();
         let who = node.hostname.clone();
         if node.status == NodeStatus::Suspect {
-            let until = self.holds(HoldSubject::Node(node.id)).find_map(|hold| hold.until);
+            let until = self.waits_for_subject(HoldSubject::Node(node.id)).find_map(|hold| hold.until);
             let why = self
-                .rescheduling_pause()
+                .rescheduling_pause_reason()
                 .map_or(String::new(), |rescheduling_pause| format!("; {rescheduling_pause}"));
             let what = format!("a heartbeat, or its tasks will be rescheduled{why}");
-            waits.push(Wait { who: who.clone(), what, since: Some(node.status_since), next: until });
+            waits.push(Wait {
+                subject: who.clone(),
+                condition: what,
+                since: Some(node.status_since),
+                next: until,
+            });
         }
         if node.availability != Availability::Drain && !node.status.is_lost() {
             return waits;
         }
         // Tasks that are still there although the node should be empty.
         let mut live = live.to_vec();
-        live.sort_by_key(|task| self.decision(task).is_none());
+        live.sort_by_key(|task| self.lost_node_advice(task).is_none());
         for task in live {
-            let mut found = if task.is_wanted() && self.decision(task).is_none() {
+            let mut found = if task.is_wanted() && self.lost_node_advice(task).is_none() {
                 Vec::new()
             } else {
-                self.waits_of(task)
+                self.task_waits(task)
             };
             let successor = self.state.tasks_of(task.service).find(|other| {
                 other.slot == task.slot && other.meta.number > task.meta.number && other.is_live()
             });
             if let Some(successor) = successor {
-                let mut of = self.waits_of(successor);
+                let mut of = self.task_waits(successor);
                 of.iter_mut().for_each(|wait| {
-                    wait.what = format!("its replacement, which is waiting for {}", wait.what)
+                    wait.condition = format!("its replacement, which is waiting for {}", wait.condition)
                 });
                 found.extend(of);
             }
             if found.is_empty() {
                 let subject = HoldSubject::Slot(task.service, task.slot);
-                found.extend(self.holds(subject).map(|hold| Wait {
-                    who: task.name(),
-                    what: hold_reason(hold.why).into(),
+                found.extend(self.waits_for_subject(subject).map(|hold| Wait {
+                    subject: task.name(),
+                    condition: describe_wait_reason(hold.reason).into(),
                     since: Some(node.meta.updated_at),
                     next: hold.until,
                 }));
@@ -141,7 +146,7 @@ fn summarize(node: &Node, live: usize) -> String {
 }
 
 /// The reasons why all or most tasks cannot be scheduled on the node.
-fn closed(node: &Node) -> Vec<String> {
+fn unschedulable_reasons(node: &Node) -> Vec<String> {
     let mut reasons = Vec::new();
     if node.status != NodeStatus::Ready {
         reasons.push("it is not ready".into());
@@ -163,20 +168,33 @@ fn closed(node: &Node) -> Vec<String> {
     reasons
 }
 
-fn reserved(node: &Node, live: &[&Arc<Task>]) -> String {
+fn format_reservations(node: &Node, live: &[&Arc<Task>]) -> String {
     let sum = |of: fn(&Task) -> u64| live.iter().map(|task| of(task)).fold(0u64, u64::saturating_add);
     let cpus = sum(|task| task.spec.resources.reservations.nano_cpus);
     let memory = sum(|task| task.spec.resources.reservations.memory_bytes);
     let capacity = node.description.capacity;
     format!(
         "{} of {} CPUs, {} of {}",
-        Cpus(cpus),
-        Cpus(capacity.nano_cpus),
-        Bytes(memory),
-        Bytes(capacity.memory_bytes)
+        DisplayCpus(cpus),
+        DisplayCpus(capacity.nano_cpus),
+        DisplayBytes(memory),
+        DisplayBytes(capacity.memory_bytes)
     )
 }
 
-fn past(node: &Node, at: crate::time::Timestamp, index: u64, what: String, why: &str) -> Past {
-    Past { at, index, subject: node.hostname.clone(), what, by: "managers".into(), why: why.to_owned() }
+fn history_entry(
+    node: &Node,
+    at: crate::time::Timestamp,
+    index: u64,
+    what: String,
+    why: &str,
+) -> HistoryEntry {
+    HistoryEntry {
+        at,
+        index,
+        subject: node.hostname.clone(),
+        event: what,
+        author: "managers".into(),
+        reason: why.to_owned(),
+    }
 }

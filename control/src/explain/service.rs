@@ -1,21 +1,21 @@
 //! Explains a service's state: the progress of its update, and what its slots wait for.
 
-use super::{Explainer, Explanation, Past, Wait, hold_reason, truncate_waits};
+use super::{Explainer, Explanation, HistoryEntry, Wait, describe_wait_reason, truncate_waits};
 use crate::convergence;
 use crate::model::{Service, UpdateStatus};
-use crate::orchestrator::{awaited, slots};
+use crate::orchestrator::{describe_unmet, open_slots};
 use crate::plan::{HoldReason, HoldSubject};
 use crate::rollout;
 use crate::unschedulable;
 use std::sync::Arc;
 
 impl Explainer<'_> {
-    pub(super) fn service(&self, service: &Arc<Service>) -> Explanation {
+    pub(super) fn explain_service(&self, service: &Arc<Service>) -> Explanation {
         let (name, id) = (service.spec.name.clone(), service.id.to_string());
         let mut explanation = Explanation { id, name, ..Explanation::default() };
-        if let Some(progress) = convergence::progress(self.state, service.id) {
-            let (running, replicas, current) = (progress.running, progress.replicas, progress.current);
-            explanation.summary = match convergence::held(self.state, service) {
+        if let Some(progress) = convergence::service_progress(self.state, service.id) {
+            let (running, replicas, current) = (progress.running, progress.replicas, progress.up_to_date);
+            explanation.summary = match convergence::blocked_reason(self.state, service) {
                 Some(held) if service.held => held,
                 Some(held) => format!("is running {running}/{replicas} tasks, and its update {held}"),
                 None if progress.is_settled() && running == 0 && progress.completed > 0 => {
@@ -29,12 +29,12 @@ impl Explainer<'_> {
                 }
                 None => format!("is running {running}/{replicas} tasks"),
             };
-            if let Some(problem) = progress.problem {
+            if let Some(problem) = progress.stuck_task {
                 explanation.facts.push(("Trouble", format!("{}: {}", problem.name, problem.message)));
             }
         }
-        let blocked = rollout::blocked(self.state, service, self.now);
-        for why in blocked.into_iter().chain(unschedulable::reasons(self.state, service.id)) {
+        let blocked = rollout::dependency_failure(self.state, service, self.now);
+        for why in blocked.into_iter().chain(unschedulable::global_service_reasons(self.state, service.id)) {
             explanation.facts.push(("Trouble", why));
         }
         let mut tasks = self.state.tasks_of(service.id);
@@ -46,53 +46,64 @@ impl Explainer<'_> {
         if let Some(status) = &service.update_status {
             explanation.facts.push(("Update", update(status)));
         }
-        let decision = self.state.tasks_of(service.id).find_map(|task| self.decision(task));
+        let decision = self.state.tasks_of(service.id).find_map(|task| self.lost_node_advice(task));
         explanation.facts.extend(decision.map(|advice| ("What to do", advice)));
         let replaced = self.state.tasks_of(service.id).filter(|task| self.is_replaced(task));
-        explanation.facts.extend(self.replaced(replaced));
+        explanation.facts.extend(self.describe_replaced_tasks(replaced));
         explanation.waits = truncate_waits(self.waits_of_service(service));
-        explanation.past = self.past_of_service(service);
+        explanation.history = self.past_of_service(service);
         explanation
     }
 
     fn waits_of_service(&self, service: &Arc<Service>) -> Vec<Wait> {
         let mut waits = Vec::new();
         let until = rollout::deadline(service).filter(|until| *until > self.now);
-        for what in awaited(self.state, service) {
+        for what in describe_unmet(self.state, service) {
             let (who, since) = match service.held {
                 true => (service.spec.name.clone(), Some(service.meta.created_at)),
                 false => ("the update".into(), Some(service.rollout.at)),
             };
-            waits.push(Wait { who, what, since, next: until });
+            waits.push(Wait { subject: who, condition: what, since, next: until });
         }
         let status = service.update_status.as_ref();
         if let Some(status) = status.filter(|status| status.state.is_paused()) {
             let what = "`rswarm service resume`, `rswarm service rollback` or another update".to_owned();
             let since = self.past_of_service(service).last().map_or(status.started_at, |past| past.at);
-            waits.push(Wait { who: "the update".into(), what, since: Some(since), next: None });
+            waits.push(Wait {
+                subject: "the update".into(),
+                condition: what,
+                since: Some(since),
+                next: None,
+            });
         }
-        for hold in self.holds(HoldSubject::Service(service.id)) {
-            let who = if hold.why == HoldReason::Deadline { "the update (deadline)" } else { "the update" };
+        for hold in self.waits_for_subject(HoldSubject::Service(service.id)) {
+            let who =
+                if hold.reason == HoldReason::Deadline { "the update (deadline)" } else { "the update" };
             let since = status.map(|status| status.since);
-            waits.push(Wait { who: who.into(), what: hold_reason(hold.why).into(), since, next: hold.until });
+            waits.push(Wait {
+                subject: who.into(),
+                condition: describe_wait_reason(hold.reason).into(),
+                since,
+                next: hold.until,
+            });
         }
-        let mut slots: Vec<_> = slots(self.state, service.id).into_iter().collect();
+        let mut slots: Vec<_> = open_slots(self.state, service.id).into_iter().collect();
         // Slots that need a decision come first.
         slots.sort_by_key(|(_, tasks)| {
             !tasks.iter().any(|task| task.is_live() && self.state.keeps_slot(task))
         });
         for (slot, tasks) in slots {
             let found = match tasks.iter().rfind(|task| task.is_live() && task.is_wanted()).or(tasks.last()) {
-                Some(task) => self.waits_of(task),
+                Some(task) => self.task_waits(task),
                 None => Vec::new(),
             };
             if found.is_empty() {
                 let who = format!("{}.{slot}", service.spec.name);
-                let holds = self.holds(HoldSubject::Slot(service.id, slot));
+                let holds = self.waits_for_subject(HoldSubject::Slot(service.id, slot));
                 let since = status.map(|status| status.since);
                 waits.extend(holds.map(|hold| Wait {
-                    who: who.clone(),
-                    what: hold_reason(hold.why).into(),
+                    subject: who.clone(),
+                    condition: describe_wait_reason(hold.reason).into(),
                     since,
                     next: hold.until,
                 }));
@@ -102,33 +113,33 @@ impl Explainer<'_> {
             for task in
                 tasks.iter().filter(|task| task.is_live() && !self.is_replaced(task) && !task.is_wanted())
             {
-                waits.extend(self.waits_of(task));
+                waits.extend(self.task_waits(task));
             }
         }
         waits
     }
 
-    fn past_of_service(&self, service: &Arc<Service>) -> Vec<Past> {
-        let revision = |number: u64, at, by: &str| Past {
+    fn past_of_service(&self, service: &Arc<Service>) -> Vec<HistoryEntry> {
+        let revision = |number: u64, at, by: &str| HistoryEntry {
             at,
             index: 0,
             subject: service.spec.name.clone(),
-            what: format!("revision {number}"),
-            by: if by.is_empty() { "somebody".into() } else { by.into() },
-            why: String::new(),
+            event: format!("revision {number}"),
+            author: if by.is_empty() { "somebody".into() } else { by.into() },
+            reason: String::new(),
         };
         let former =
             service.previous.iter().map(|former| revision(former.number, former.since, &former.author));
-        let mut past: Vec<Past> = former.collect();
+        let mut past: Vec<HistoryEntry> = former.collect();
         past.push(revision(service.revision, service.spec_since, &service.author));
         if let Some(status) = &service.update_status {
-            let latest = Past {
+            let latest = HistoryEntry {
                 at: status.completed_at.unwrap_or(service.meta.updated_at),
                 index: service.meta.version,
                 subject: service.spec.name.clone(),
-                what: status.state.word().into(),
-                by: "managers".into(),
-                why: status.message.clone(),
+                event: status.state.word().into(),
+                author: "managers".into(),
+                reason: status.message.clone(),
             };
             past.push(latest);
         }

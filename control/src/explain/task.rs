@@ -1,6 +1,6 @@
 //! Explains a task's state.
 
-use super::{Explainer, Explanation, Past, Wait, hold_reason};
+use super::{Explainer, Explanation, HistoryEntry, Wait, describe_wait_reason};
 use crate::model::{
     Actor, Desired, NodeStatus, Observed, OnNodeLoss, Service, Step, Task, TaskReason, UpdateOrder,
 };
@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Explainer<'_> {
-    pub(super) fn task(&self, task: &Arc<Task>) -> Explanation {
+    pub(super) fn explain_task(&self, task: &Arc<Task>) -> Explanation {
         let mut explanation = Explanation {
             id: task.id.to_string(),
             name: task.name(),
-            summary: self.summarize(task),
-            waits: self.waits_of(task),
-            past: self.past(task),
+            summary: self.summarize_task(task),
+            waits: self.task_waits(task),
+            history: self.task_history(task),
             ..Explanation::default()
         };
         explanation.facts.push(("Service", task.service_name.clone()));
@@ -27,28 +27,28 @@ impl Explainer<'_> {
         }
         explanation.facts.push(("Wanted", task.desired.to_string()));
         if let Some(next) = self
-            .others(task)
+            .slot_siblings(task)
             .filter(|other| other.meta.number > task.meta.number)
             .min_by_key(|t| t.meta.number)
         {
             explanation.facts.push(("Followed by", format!("{} ({})", next.id, next.observed)));
         }
-        explanation.facts.extend(self.decision(task).map(|advice| ("What to do", advice)));
+        explanation.facts.extend(self.lost_node_advice(task).map(|advice| ("What to do", advice)));
         if waits_for_a_node(task) {
-            let refusals = scheduler::refusals(self.state, self.now, task);
+            let refusals = scheduler::filter_failures(self.state, self.now, task);
             if let Some(refusals) = refusals {
-                explanation.refusals = refusals.reasons();
-                explanation.nearest = refusals.nearest().to_owned();
+                explanation.node_rejections = refusals.reason_counts();
+                explanation.closest_node = refusals.describe_closest_node().to_owned();
             }
         }
         if let Some(node) = task.node.filter(|_| task.is_live()) {
-            explanation.choice = Some(scheduler::choice(self.state, self.now, task, node));
+            explanation.placement = Some(scheduler::placement_rank(self.state, self.now, task, node));
         }
         explanation
     }
 
     /// The other tasks of a task's slot.
-    fn others<'a>(&'a self, task: &'a Task) -> impl Iterator<Item = &'a Arc<Task>> {
+    fn slot_siblings<'a>(&'a self, task: &'a Task) -> impl Iterator<Item = &'a Arc<Task>> {
         self.state.tasks_of(task.service).filter(|other| other.slot == task.slot && other.id != task.id)
     }
 
@@ -56,11 +56,12 @@ impl Explainer<'_> {
     pub(super) fn is_replaced(&self, task: &Task) -> bool {
         task.is_live()
             && self.state.is_lost(task)
-            && (!task.is_wanted() || self.others(task).any(|other| other.meta.number > task.meta.number))
+            && (!task.is_wanted()
+                || self.slot_siblings(task).any(|other| other.meta.number > task.meta.number))
     }
 
     /// One line for all tasks that were replaced on lost nodes.
-    pub(super) fn replaced<'t>(
+    pub(super) fn describe_replaced_tasks<'t>(
         &self,
         tasks: impl Iterator<Item = &'t Arc<Task>>,
     ) -> Option<(&'static str, String)> {
@@ -78,9 +79,10 @@ impl Explainer<'_> {
     }
 
     /// The user's options for a task that keeps its slot on a lost node.
-    pub(super) fn decision(&self, task: &Task) -> Option<String> {
-        let waits = task.is_live() && task.is_wanted() && self.state.node_loss(task) == OnNodeLoss::Wait;
-        let node = &self.state.home(task).filter(|_| waits && self.state.keeps_slot(task))?.hostname;
+    pub(super) fn lost_node_advice(&self, task: &Task) -> Option<String> {
+        let waits =
+            task.is_live() && task.is_wanted() && self.state.node_loss_policy(task) == OnNodeLoss::Wait;
+        let node = &self.state.node_of_task(task).filter(|_| waits && self.state.keeps_slot(task))?.hostname;
         let result = if self.volumes(task).is_empty() { "" } else { " without its data" };
         Some(format!(
             "bring {node} back, or run `rswarm node rm --force {node}` to start {} elsewhere{result}",
@@ -89,13 +91,14 @@ impl Explainer<'_> {
     }
 
     fn volumes(&self, task: &Task) -> String {
-        let written = volume_use::of_task(self.state, task).into_iter().filter(|used| used.member);
+        let written =
+            volume_use::task_uses(self.state, task).into_iter().filter(|used| used.in_placement_group);
         let names: Vec<_> =
             written.map(|used| if used.source.is_empty() { used.name } else { used.source }).collect();
         if names.is_empty() { task.spec.volumes().collect::<Vec<_>>().join(", ") } else { names.join(", ") }
     }
 
-    fn summarize(&self, task: &Task) -> String {
+    fn summarize_task(&self, task: &Task) -> String {
         let node = task.node.map(|node| self.hostname(node)).unwrap_or_default();
         if !task.is_live() {
             let status_text = task.status_text();
@@ -122,30 +125,30 @@ impl Explainer<'_> {
     }
 
     /// What a task is currently waiting for.
-    pub(super) fn waits_of(&self, task: &Arc<Task>) -> Vec<Wait> {
+    pub(super) fn task_waits(&self, task: &Arc<Task>) -> Vec<Wait> {
         let wait = |what: String, since: Timestamp, next: Option<Timestamp>| Wait {
-            who: task.name(),
-            what,
+            subject: task.name(),
+            condition: what,
             since: Some(since),
             next,
         };
         let mut waits = Vec::new();
         let since = task.status.at;
-        let node = self.state.home(task);
+        let node = self.state.node_of_task(task);
         if !task.is_live() {
-            return self.after(task);
+            return self.waits_after_exit(task);
         }
         if self.is_replaced(task) {
             return waits;
         }
         if let Some(node) = node.filter(|node| node.status != NodeStatus::Ready) {
-            let held = self.holds(HoldSubject::Node(node.id)).find_map(|hold| hold.until);
+            let held = self.waits_for_subject(HoldSubject::Node(node.id)).find_map(|hold| hold.until);
             let why = self
-                .rescheduling_pause()
+                .rescheduling_pause_reason()
                 .map_or(String::new(), |rescheduling_pause| format!("; {rescheduling_pause}"));
             let what = match node.status {
                 NodeStatus::Suspect => format!("a heartbeat from {}{why}", node.hostname),
-                _ if self.decision(task).is_none() => format!("{} to come back", node.hostname),
+                _ if self.lost_node_advice(task).is_none() => format!("{} to come back", node.hostname),
                 _ => match self.volumes(task).as_str() {
                     "" => format!("{} to come back; the task is not rescheduled", node.hostname),
                     volumes => format!("{} to come back, which has its volume {volumes}", node.hostname),
@@ -172,14 +175,14 @@ impl Explainer<'_> {
             Observed::Accepted | Observed::Preparing => {
                 let what = match task.status.message.as_str() {
                     "" => "its image and file systems".to_owned(),
-                    message => task.detail(TaskReason::Blocked).unwrap_or(message).to_owned(),
+                    message => task.reason_detail(TaskReason::Blocked).unwrap_or(message).to_owned(),
                 };
                 waits.push(wait(what, since, None));
             }
             Observed::Starting => {
                 let what = match task.status.message.as_str() {
                     "" => "its container to start and pass its health check, if it has one".to_owned(),
-                    message => task.detail(TaskReason::Blocked).unwrap_or(message).to_owned(),
+                    message => task.reason_detail(TaskReason::Blocked).unwrap_or(message).to_owned(),
                 };
                 waits.push(wait(what, since, None));
             }
@@ -191,14 +194,14 @@ impl Explainer<'_> {
         if task.desired == Desired::Ready {
             waits.extend(self.start_delay(task));
         }
-        for hold in self.holds(HoldSubject::Slot(task.service, task.slot)) {
+        for hold in self.waits_for_subject(HoldSubject::Slot(task.service, task.slot)) {
             // The task's own restart delay is already listed.
             if task.desired != Desired::Ready || hold.until != Some(task.start_at) {
                 let update =
                     self.state.service(task.service).and_then(|service| service.update_status.as_ref());
                 let requested_at =
-                    update.filter(|_| hold.why == HoldReason::Turn).map_or(since, |status| status.since);
-                waits.push(wait(hold_reason(hold.why).into(), requested_at, hold.until));
+                    update.filter(|_| hold.reason == HoldReason::Turn).map_or(since, |status| status.since);
+                waits.push(wait(describe_wait_reason(hold.reason).into(), requested_at, hold.until));
             }
         }
         waits
@@ -206,7 +209,12 @@ impl Explainer<'_> {
 
     /// The reason why a prepared task does not start yet.
     fn start_delay(&self, task: &Arc<Task>) -> Option<Wait> {
-        let wait = |what, next| Wait { who: task.name(), what, since: Some(task.meta.created_at), next };
+        let wait = |what, next| Wait {
+            subject: task.name(),
+            condition: what,
+            since: Some(task.meta.created_at),
+            next,
+        };
         if task.start_at > self.now {
             let failures = match task.failures {
                 0 => String::new(),
@@ -218,7 +226,7 @@ impl Explainer<'_> {
         let start_first =
             |service: &Arc<Service>| service.active_update_config().order == UpdateOrder::StartFirst;
         let overlaps = self.state.service(task.service).is_some_and(start_first);
-        let holder = self.others(task).find(|other| {
+        let holder = self.slot_siblings(task).find(|other| {
             other.is_live()
                 && other.desired != Desired::Ready
                 && other.node.is_some()
@@ -230,12 +238,17 @@ impl Explainer<'_> {
     }
 
     /// What a slot is waiting for after its last task has exited.
-    fn after(&self, task: &Arc<Task>) -> Vec<Wait> {
-        let mut slot: Vec<_> = self.others(task).cloned().collect();
+    fn waits_after_exit(&self, task: &Arc<Task>) -> Vec<Wait> {
+        let mut slot: Vec<_> = self.slot_siblings(task).cloned().collect();
         if slot.iter().any(|other| other.meta.number > task.meta.number) {
             return Vec::new();
         }
-        let wait = |what: String, next| Wait { who: task.name(), what, since: Some(task.status.at), next };
+        let wait = |what: String, next| Wait {
+            subject: task.name(),
+            condition: what,
+            since: Some(task.status.at),
+            next,
+        };
         slot.push(task.clone());
         slot.sort_by_key(|task| task.meta.number);
         let service = self.state.service(task.service);
@@ -243,22 +256,22 @@ impl Explainer<'_> {
             let what = "a service update: its restart policy allows no more attempts";
             return vec![wait(what.into(), None)];
         }
-        let holds = self.holds(HoldSubject::Slot(task.service, task.slot));
-        holds.map(|hold| wait(hold_reason(hold.why).into(), hold.until)).collect()
+        let holds = self.waits_for_subject(HoldSubject::Slot(task.service, task.slot));
+        holds.map(|hold| wait(describe_wait_reason(hold.reason).into(), hold.until)).collect()
     }
 
-    fn past(&self, task: &Task) -> Vec<Past> {
+    fn task_history(&self, task: &Task) -> Vec<HistoryEntry> {
         let mut past = Vec::new();
-        let before = self.others(task).filter(|other| other.meta.number < task.meta.number);
+        let before = self.slot_siblings(task).filter(|other| other.meta.number < task.meta.number);
         if let Some(before) = before.max_by_key(|other| other.meta.number) {
             let last = before.history.iter().rev().find(|step| matches!(step.to, Step::Observed(_)));
-            past.extend(last.map(|last| self.step(before, last)));
+            past.extend(last.map(|last| self.transition_entry(before, last)));
         }
-        past.extend(task.history.iter().map(|step| self.step(task, step)));
+        past.extend(task.history.iter().map(|step| self.transition_entry(task, step)));
         past
     }
 
-    fn step(&self, task: &Task, step: &crate::model::Transition) -> Past {
+    fn transition_entry(&self, task: &Task, step: &crate::model::Transition) -> HistoryEntry {
         let what = match step.to {
             Step::Observed(Observed::New) => "created".into(),
             Step::Observed(Observed::Assigned) => {
@@ -274,7 +287,7 @@ impl Explainer<'_> {
             (Actor::Node, None) | (Actor::Managers, _) => "managers".into(),
         };
         let (at, index, subject, why) = (step.at, step.index, task.id.to_string(), step.why.to_string());
-        Past { at, index, subject, what, by, why }
+        HistoryEntry { at, index, subject, event: what, author: by, reason: why }
     }
 }
 

@@ -24,10 +24,10 @@ fn the_scheduler_chooses_the_node_ranked_first() {
             testbed.tick();
             // The newest task was placed last, so its node is still the best for it.
             let last = testbed.state.tasks().max_by_key(|task| task.meta.number).expect("a task").id;
-            let choice = told(&testbed, last).choice.expect("it has a node");
-            assert!(choice.rank == 1 && choice.of >= 2, "{choice:?}");
+            let choice = told(&testbed, last).placement.expect("it has a node");
+            assert!(choice.rank == 1 && choice.eligible_nodes >= 2, "{choice:?}");
             let decides = choice.criteria.last().expect("nodes differ by their ids at least");
-            assert!(decides.decides && choice.criteria.iter().filter(|c| c.decides).count() == 1);
+            assert!(decides.is_decisive && choice.criteria.iter().filter(|c| c.is_decisive).count() == 1);
         }
     }
 }
@@ -43,9 +43,9 @@ fn a_node_that_no_longer_fits_is_reported() {
     let other = nodes.iter().find(|other| **other != node).and_then(|other| testbed.state.node(*other));
     let other = other.expect("a member").hostname.clone();
     testbed.alter(node, |node| node.availability = crate::model::Availability::Pause);
-    let choice = told(&testbed, task.id).choice.expect("it has a node");
-    assert_eq!((choice.rank, choice.other.as_deref()), (0, Some(other.as_str())));
-    assert_eq!(choice.refused, "1 node is paused");
+    let choice = told(&testbed, task.id).placement.expect("it has a node");
+    assert_eq!((choice.rank, choice.best_alternative.as_deref()), (0, Some(other.as_str())));
+    assert_eq!(choice.rejection_reason, "1 node is paused");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn a_tasks_history_is_kept_in_order_and_bounded() {
     assert_eq!(&*history[8].why, "not needed any more: 0 are asked for");
     assert!(history.windows(2).all(|pair| pair[0].at <= pair[1].at && pair[0].index <= pair[1].index));
     // Every possible sequence of states fits.
-    const { assert!(13 + 4 <= crate::model::Transition::MAX) };
+    const { assert!(13 + 4 <= crate::model::Transition::MAX_PER_TASK) };
     // The histories of 30,000 tasks stay below 20 MiB, with nine steps each until they run.
     let bytes: usize = history[..8].iter().map(|step| size_of_val(step) + step.why.len()).sum();
     assert!(bytes * 30_000 < 20 * 1024 * 1024, "{bytes} a task");
@@ -95,7 +95,7 @@ fn a_task_waits_for_its_addresses_where_a_network_has_none_left() {
     let task =
         testbed.state.tasks().find(|task| task.observed == Observed::New).expect("not all have one").id;
     let waits = told(&testbed, task).waits;
-    assert_eq!(waits[0].what, "IP addresses: network small has no free address left in 10.9.0.0/29");
+    assert_eq!(waits[0].condition, "IP addresses: network small has no free address left in 10.9.0.0/29");
 }
 
 #[test]
@@ -105,13 +105,13 @@ fn the_brake_is_named() {
     testbed.service(spec("web", 6));
     testbed.settle();
     testbed.pass(Duration::from_secs(3));
-    testbed.heartbeats.beat(nodes[0], testbed.now);
+    testbed.heartbeats.record_heartbeat(nodes[0], testbed.now);
     testbed.tick();
     let silent = explain(&testbed.state, &testbed.heartbeats, testbed.now, ObjectRef::Node(nodes[1]))
         .expect("a member");
     let wait = &silent.waits[0];
     assert!(
-        wait.what.contains("5 of 7 nodes stopped responding") || wait.what.contains("5 of 6"),
+        wait.condition.contains("5 of 7 nodes stopped responding") || wait.condition.contains("5 of 6"),
         "{wait:?}"
     );
     assert!(wait.next.is_some_and(|next| next > testbed.now.after(Duration::from_secs(20))), "{wait:?}");
@@ -135,6 +135,6 @@ fn events_are_bounded_and_survive_a_snapshot() {
     }
     assert_eq!(testbed.state.events().count(), crate::state::events::EVENTS_MAX);
     let oldest = testbed.state.events().next().expect("there are some").index;
-    assert!(testbed.state.forgotten() > 0 && testbed.state.forgotten() < oldest);
+    assert!(testbed.state.last_evicted_index() > 0 && testbed.state.last_evicted_index() < oldest);
     assert_eq!(State::restore(testbed.state.snapshot()), testbed.state);
 }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::admission::Request;
-use crate::endpoints::{self, GATEWAYS, Route};
+use crate::endpoints::{self, GATEWAY_SERVICE_ID, Route};
 use crate::model::{HTTP_LABEL, NetworkSpec, Observed, ServiceSpec};
 use crate::testing::{Testbed, spec};
 
@@ -12,7 +12,7 @@ fn routed(name: &str, replicas: u32) -> ServiceSpec {
 
 /// The nodes whose gateways have an address on a network.
 fn holders(testbed: &Testbed, network: NetworkId) -> Vec<NodeId> {
-    let all = testbed.state.gateways().filter(|(_, on, _)| *on == network);
+    let all = testbed.state.gateway_addresses().filter(|(_, on, _)| *on == network);
     all.map(|(node, _, _)| node).collect()
 }
 
@@ -27,7 +27,7 @@ fn each_gateway_has_an_address_where_a_service_has_routes() {
     testbed.upgrade();
     testbed.service(spec("db", 1));
     settle(&mut testbed);
-    assert_eq!(testbed.state.gateways().count(), 0, "nothing is routed");
+    assert_eq!(testbed.state.gateway_addresses().count(), 0, "nothing is routed");
     let service = testbed.service(routed("web", 1));
     settle(&mut testbed);
     let task = testbed.tasks(service)[0].clone();
@@ -38,21 +38,21 @@ fn each_gateway_has_an_address_where_a_service_has_routes() {
     assert_eq!(holders(&testbed, network), nodes);
 
     let restored = State::restore(testbed.state.snapshot());
-    assert!(restored.gateways().eq(testbed.state.gateways()));
+    assert!(restored.gateway_addresses().eq(testbed.state.gateway_addresses()));
     // Each node can use its own address, and the tasks' nodes know its owner. Other nodes need no route to it.
     for node in &nodes {
         let address = testbed.state.gateway_address(*node, network).expect("it has one");
-        assert_eq!(restored.owner_of(network, address), Some(Owner::Gateway(*node)));
+        assert_eq!(restored.address_owner(network, address), Some(Owner::Gateway(*node)));
         for other in [*node, home] {
-            let table = endpoints::of(&testbed.state, other);
-            let expected = Route { node: *node, service: Some(GATEWAYS), names: Vec::new() };
+            let table = endpoints::table_for_node(&testbed.state, other);
+            let expected = Route { node: *node, service: Some(GATEWAY_SERVICE_ID), dns_names: Vec::new() };
             assert_eq!(table.networks[&network].routes[&address], expected);
         }
     }
 
-    let table = endpoints::of(&testbed.state, idle);
+    let table = endpoints::table_for_node(&testbed.state, idle);
     let routes = table.networks[&network].routes.values();
-    assert_eq!(routes.filter(|route| route.service == Some(GATEWAYS)).count(), 1);
+    assert_eq!(routes.filter(|route| route.service == Some(GATEWAY_SERVICE_ID)).count(), 1);
 
     let before = testbed.state.clone();
     testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it is there");
@@ -60,10 +60,14 @@ fn each_gateway_has_an_address_where_a_service_has_routes() {
     assert_eq!(holders(&testbed, network), nodes, "a task may still answer");
     testbed.report(task.id, Observed::Shutdown);
     settle(&mut testbed);
-    assert_eq!(testbed.state.gateways().count(), 0);
-    assert!(nodes.iter().all(|node| crate::affected_nodes::between(&before, &testbed.state).has(*node)));
-    let part = endpoints::Part::Network(network);
-    assert!(endpoints::between(&before, &testbed.state).contains_key(&part), "its members are told");
+    assert_eq!(testbed.state.gateway_addresses().count(), 0);
+    assert!(
+        nodes
+            .iter()
+            .all(|node| crate::affected_nodes::affected_between(&before, &testbed.state).contains(*node))
+    );
+    let part = endpoints::DirectoryPart::Network(network);
+    assert!(endpoints::deltas_between(&before, &testbed.state).contains_key(&part), "its members are told");
 }
 
 #[test]
@@ -79,9 +83,11 @@ fn a_node_that_is_left_out_has_neither_a_gateway_nor_an_address() {
     settle(&mut testbed);
     let held = holders(&testbed, network);
     assert!(!held.contains(&one) && held.contains(&other));
-    assert!(endpoints::of(&testbed.state, one).without_http);
-    assert!(!endpoints::of(&testbed.state, other).without_http);
-    assert!(endpoints::between(&before, &testbed.state).contains_key(&endpoints::Part::Nodes));
+    assert!(endpoints::table_for_node(&testbed.state, one).without_http);
+    assert!(!endpoints::table_for_node(&testbed.state, other).without_http);
+    assert!(
+        endpoints::deltas_between(&before, &testbed.state).contains_key(&endpoints::DirectoryPart::Nodes)
+    );
     testbed.alter(one, |node| node.labels.clear());
     settle(&mut testbed);
     assert!(holders(&testbed, network).contains(&one));
@@ -97,7 +103,7 @@ fn gateways_leave_a_small_network_to_its_tasks() {
     let subnet = "10.77.0.0/29".parse().expect("a subnet");
     let network = NetworkSpec { subnet: Some(subnet), ..NetworkSpec::new("small") };
     testbed.ask(&Request::CreateNetwork(network)).expect("a network");
-    let network = testbed.state.network_named("small").expect("it is there").id;
+    let network = testbed.state.network_by_name("small").expect("it is there").id;
     let create = |name: &str, replicas| Request::CreateService {
         spec: routed(name, replicas),
         networks: vec!["small".into()],
@@ -108,7 +114,7 @@ fn gateways_leave_a_small_network_to_its_tasks() {
     // Six addresses: one for the default gateway, one for the service, and four for tasks.
     testbed.scale("web", 4);
     settle(&mut testbed);
-    let service = testbed.state.service_named("web").expect("it is there").id;
+    let service = testbed.state.service_by_name("web").expect("it is there").id;
     assert!(testbed.tasks(service).iter().all(|task| task.node.is_some()), "they take the gateway's");
     assert_eq!(holders(&testbed, network), []);
     assert!(testbed.message(&create("other", 0)).contains("no free address"));

@@ -2,13 +2,13 @@
 
 use super::HttpSource;
 use crate::model::auth_host;
-use rswarm_routes::labels::{self, Context, Definitions, Reading};
+use rswarm_routes::labels::{self, Context, Definitions, LabelRoutes};
 use rswarm_routes::{ForwardAuth, Middleware, Protocol, Request, Route, Router, Target, address};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A service that may have routes.
 #[derive(Clone, Copy, Debug)]
-pub struct Candidate<'a> {
+pub struct RouteCandidate<'a> {
     /// Its name.
     pub name: &'a str,
     /// Its source.
@@ -18,11 +18,12 @@ pub struct Candidate<'a> {
 }
 
 /// The routes of each service, in the same order.
-pub fn compile(all: &[Candidate<'_>]) -> Vec<Reading> {
-    let shared = labels::shared(all.iter().map(|candidate| &candidate.source.labels));
-    let mut readings: Vec<Reading> = all.iter().map(|candidate| read(candidate, &shared)).collect();
-    let steps =
-        |reading: &Reading| reading.routes.iter().flat_map(|route| &route.middlewares).any(is_forward_auth);
+pub fn compile_routes(all: &[RouteCandidate<'_>]) -> Vec<LabelRoutes> {
+    let shared = labels::shared_middlewares(all.iter().map(|candidate| &candidate.source.labels));
+    let mut readings: Vec<LabelRoutes> = all.iter().map(|candidate| read(candidate, &shared)).collect();
+    let steps = |reading: &LabelRoutes| {
+        reading.routes.iter().flat_map(|route| &route.middlewares).any(is_forward_auth)
+    };
     if !readings.iter().any(steps) {
         return readings;
     }
@@ -63,7 +64,7 @@ pub fn target_ports<'a>(
     ports
 }
 
-fn read(candidate: &Candidate<'_>, shared: &Definitions) -> Reading {
+fn read(candidate: &RouteCandidate<'_>, shared: &Definitions) -> LabelRoutes {
     let HttpSource { routes, labels, settings, port, .. } = candidate.source;
     let known = [*port, candidate.exposed_port].into_iter().filter(|port| *port != 0);
     let default_port = known.min_by_key(|port| (*port != 80, *port)).unwrap_or_default();
@@ -93,8 +94,8 @@ fn passes_requests_on(route: &Route) -> bool {
 /// on the networks of `user` or of the service that defines the middleware, or the host of a route.
 fn resolve<'a>(
     auth: &ForwardAuth,
-    user: &Candidate<'a>,
-    all: &[Candidate<'a>],
+    user: &RouteCandidate<'a>,
+    all: &[RouteCandidate<'a>],
     public: &Router<(&'a str, Target)>,
 ) -> Result<(&'a str, Target), String> {
     let unresolved = || format!("{} is neither a service on its networks nor a route", auth.address);
@@ -102,10 +103,11 @@ fn resolve<'a>(
     let is_tls = auth.address.starts_with("https://");
     let default = if is_tls { (443, Protocol::Https) } else { (80, Protocol::Http1) };
     let port = authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(default.0);
-    let defines =
-        |it: &&Candidate<'_>| labels::forward_auth_urls(&it.source.labels).any(|url| url == auth.address);
+    let defines = |it: &&RouteCandidate<'_>| {
+        labels::forward_auth_urls(&it.source.labels).any(|url| url == auth.address)
+    };
     for client in std::iter::once(user).chain(all.iter().filter(defines)) {
-        match look_up(&host, client, all)[..] {
+        match resolve_service_name(&host, client, all)[..] {
             [] => {}
             [name] => return Ok((name, Target { port, protocol: default.1, keeps_host: true })),
             [one, other, ..] => return Err(format!("{host} is a name of both {one} and {other}")),
@@ -114,28 +116,34 @@ fn resolve<'a>(
     let path = address::path(path.split('?').next().unwrap_or(path)).map_err(|_| unresolved())?;
     let route = [is_tls, true].into_iter().find_map(|tls| public.find(&Request::get(tls, &host, &path)));
     // A catch-all route must not authorize requests in place of a service that is missing.
-    let is_named = |name: &str| all.iter().any(|it| it.name == name && names_host(it.source, &host));
+    let is_named = |name: &str| all.iter().any(|it| it.name == name && has_route_for_host(it.source, &host));
     route.copied().filter(|(name, _)| port == default.0 && is_named(name)).ok_or_else(unresolved)
 }
 
 /// The services that a name resolves to for `client`.
-fn look_up<'a>(host: &str, client: &Candidate<'_>, all: &[Candidate<'a>]) -> Vec<&'a str> {
+fn resolve_service_name<'a>(
+    host: &str,
+    client: &RouteCandidate<'_>,
+    all: &[RouteCandidate<'a>],
+) -> Vec<&'a str> {
     let in_stack = client.name.split_once('_').map(|(stack, _)| format!("{stack}_{host}"));
     let named = |name: &str| all.iter().find(|it| it.name.eq_ignore_ascii_case(name));
     if let Some(found) = in_stack.and_then(|name| named(&name)).or_else(|| named(host)) {
         return vec![found.name];
     }
-    let has_alias = |it: &&Candidate<'_>| {
-        let mut networks = it.source.names.iter();
-        networks.any(|(network, names)| names.contains(host) && client.source.names.contains_key(network))
+    let has_alias = |it: &&RouteCandidate<'_>| {
+        let mut networks = it.source.names_by_network.iter();
+        networks.any(|(network, names)| {
+            names.contains(host) && client.source.names_by_network.contains_key(network)
+        })
     };
     all.iter().filter(has_alias).map(|it| it.name).collect()
 }
 
 /// Whether one of a service's routes is for exactly this host.
-fn names_host(source: &HttpSource, host: &str) -> bool {
+fn has_route_for_host(source: &HttpSource, host: &str) -> bool {
     let context = Context { settings: source.settings.labels.as_ref(), ..Context::default() };
     let labeled = labels::read(&source.labels, &context, &Definitions::new()).routes;
-    let mut routes = source.routes.iter().filter_map(|route| route.route().ok()).chain(labeled);
+    let mut routes = source.routes.iter().filter_map(|route| route.to_gateway_route().ok()).chain(labeled);
     routes.any(|route| matches!(&route.rule.host, rswarm_routes::HostRule::Name(name) if name == host))
 }

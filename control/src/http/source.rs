@@ -20,19 +20,19 @@ pub struct HttpSource {
     /// The lowest port that it exposes or publishes; 0 without one.
     pub port: u16,
     /// The networks that it joins, with the names under which forward authentication refers to it there.
-    pub names: BTreeMap<NetworkId, BTreeSet<String>>,
+    pub names_by_network: BTreeMap<NetworkId, BTreeSet<String>>,
 }
 
 impl HttpSource {
     /// The source of a service; `None` if gateways do not need the service.
-    pub fn of(state: &State, settings: &Settings, service: &Service) -> Option<Self> {
+    pub fn from_service(state: &State, settings: &Settings, service: &Service) -> Option<Self> {
         if !is_routed(state, settings, service) {
             return None;
         }
         let spec = &service.spec;
         let published = spec.endpoint.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
         let exposed = spec.labels.get(EXPOSE_LABEL).and_then(|port| port.parse::<u16>().ok());
-        let names = service.named_on().into_iter().map(|network| {
+        let names = service.discoverable_networks().into_iter().map(|network| {
             let aliases = spec.endpoint.aliases.get(&network).into_iter().flatten().map(String::as_str);
             let referenced =
                 aliases.chain(hostname(spec)).filter(|name| is_referenced(state, settings, name));
@@ -40,10 +40,10 @@ impl HttpSource {
         });
         Some(Self {
             routes: spec.endpoint.http.clone(),
-            labels: labels::only(&labels_of(settings, spec)),
+            labels: labels::traefik_labels(&exposed_labels(settings, spec)),
             settings: settings.http.clone(),
             port: published.map(|port| port.target).chain(exposed).min().unwrap_or_default(),
-            names: names.collect(),
+            names_by_network: names.collect(),
         })
     }
 
@@ -73,20 +73,20 @@ pub fn is_routed(state: &State, settings: &Settings, service: &Service) -> bool 
         names.any(|name| is_referenced(state, settings, name))
     };
     !spec.endpoint.http.is_empty()
-        || reads_labels(settings, spec)
+        || has_traefik_labels(settings, spec)
         || state.http_references().next().is_some() && is_auth_server()
 }
 
 /// Whether a service has labels for Traefik in a place where the cluster reads them.
-pub fn reads_labels(settings: &Settings, spec: &ServiceSpec) -> bool {
+pub fn has_traefik_labels(settings: &Settings, spec: &ServiceSpec) -> bool {
     let on_container = || spec.task.containers.first().is_some_and(|it| labels::has_any(&it.labels));
     settings.http_labels
         && (labels::has_any(&spec.labels) || settings.http.labels.is_some() && on_container())
 }
 
 /// All labels of a service and of its container, or none if the settings do not expose the service.
-pub fn labels_of(settings: &Settings, spec: &ServiceSpec) -> Labels {
-    if !reads_labels(settings, spec) {
+pub fn exposed_labels(settings: &Settings, spec: &ServiceSpec) -> Labels {
+    if !has_traefik_labels(settings, spec) {
         return Labels::new();
     }
     let Some(filter) = &settings.http.labels else { return spec.labels.clone() };

@@ -1,7 +1,7 @@
 //! Allow lists: which services may open connections to the tasks of a service.
 
 use super::Protocol;
-use crate::spelling::shown;
+use crate::spelling::sanitize_for_display;
 use std::fmt;
 use std::str::FromStr;
 
@@ -23,7 +23,7 @@ pub struct ParseAllowError(String);
 
 impl Allow {
     /// Whether the entry allows connections to this port.
-    pub fn covers(&self, port: u16, protocol: Protocol) -> bool {
+    pub fn allows_port(&self, port: u16, protocol: Protocol) -> bool {
         self.port.is_none_or(|meant| meant == (port, protocol))
     }
 }
@@ -32,7 +32,7 @@ impl FromStr for Allow {
     type Err = ParseAllowError;
 
     fn from_str(text: &str) -> Result<Self, ParseAllowError> {
-        let wrong = || ParseAllowError(shown(text));
+        let wrong = || ParseAllowError(sanitize_for_display(text));
         let (from, port) = match text.split_once(':') {
             None => (text, None),
             Some((from, port)) => (from, Some(parse_port(port).ok_or_else(wrong)?)),

@@ -38,12 +38,12 @@ impl ApiSocket {
     }
 
     /// The kind with this name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
     /// The role name in the labels of a service or one of its containers. The service's label takes precedence.
-    pub fn label<'a>(service: &'a Labels, container: &'a Labels) -> Option<&'a str> {
+    pub fn role_from_labels<'a>(service: &'a Labels, container: &'a Labels) -> Option<&'a str> {
         service.get(API_LABEL).or_else(|| container.get(API_LABEL)).map(String::as_str)
     }
 }
@@ -56,22 +56,22 @@ impl Mount {
 
     /// Whether this mounts the host socket on which rswarm serves the Docker API.
     pub fn is_rswarm_socket(&self) -> bool {
-        self.host_path().is_some_and(|path| path == ["run", "rswarm", SOCKET_NAME])
+        self.host_path_components().is_some_and(|path| path == ["run", "rswarm", SOCKET_NAME])
     }
 
     /// Whether this mounts a file named `docker.sock`.
     pub fn is_any_socket(&self) -> bool {
-        self.host_path().is_some_and(|path| path.last() == Some(&SOCKET_NAME))
+        self.host_path_components().is_some_and(|path| path.last() == Some(&SOCKET_NAME))
     }
 
     /// Whether this mounts the daemon's gRPC socket or a directory that contains it. No role can restrict that.
     pub fn exposes_daemon(&self) -> bool {
-        self.host_path()
+        self.host_path_components()
             .is_some_and(|path| ["run", "rswarm"].starts_with(&path) || path.last() == Some(&"rswarm.sock"))
     }
 
     /// The components of a bind mount's source, with `.`, `..` and the link `/var/run` resolved.
-    pub(crate) fn host_path(&self) -> Option<Vec<&str>> {
+    pub(crate) fn host_path_components(&self) -> Option<Vec<&str>> {
         let Self::Bind { source, .. } = self else { return None };
         let mut path = Vec::new();
         for name in source.split('/') {
@@ -88,7 +88,7 @@ impl Mount {
 
 impl ContainerSpec {
     /// Whether the container gets a socket of its own in place of this mount.
-    pub fn replaces(&self, mount: &Mount) -> bool {
+    pub fn replaces_socket_mount(&self, mount: &Mount) -> bool {
         self.options.api != ApiSocket::Node
             && (mount.is_docker_socket() || self.options.replaces_any_socket && mount.is_any_socket())
     }

@@ -109,10 +109,10 @@ declare! {
 
 impl OrderFailure {
     /// How long a renewal may keep failing before it needs an administrator's attention.
-    const LASTING: Duration = Duration::from_secs(2 * 24 * 3600);
+    const PERSISTENT_AFTER: Duration = Duration::from_secs(2 * 24 * 3600);
 
     /// Whether orders have failed for days.
-    pub fn lasts(&self) -> bool {
-        self.at.since(self.since) >= Self::LASTING
+    pub fn is_persistent(&self) -> bool {
+        self.at.since(self.since) >= Self::PERSISTENT_AFTER
     }
 }

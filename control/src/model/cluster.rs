@@ -26,7 +26,7 @@ declare! {
         pub ca_cert_pem: String,
         /// The key of the root certificate. It signs nodes' certificates until a rotation hands that over to the
         /// next root. Only on managers.
-        pub ca_key_pem: Secret,
+        pub ca_key_pem: SecretString,
         /// The join tokens.
         pub tokens: JoinTokens,
         /// Settings that administrators may change.
@@ -52,7 +52,7 @@ declare! {
         /// The next root.
         pub cert_pem: String,
         /// The next root's key. Only on managers.
-        pub key_pem: Secret,
+        pub key_pem: SecretString,
         /// The digest of the next root's certificate, by which nodes identify it.
         pub digest: String,
         /// The next root, cross-signed by the current one, so that nodes that only know the current root trust it.
@@ -75,9 +75,9 @@ declare! {
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct JoinTokens [level 1] [wire store::JoinTokens] {
         /// The secret for joining as a worker.
-        pub worker: Secret,
+        pub worker: SecretString,
         /// The secret for joining as a manager.
-        pub manager: Secret,
+        pub manager: SecretString,
     }
 }
 
@@ -128,9 +128,9 @@ impl Default for Settings {
 
 /// A string that is redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret(pub String);
+pub struct SecretString(pub String);
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for SecretString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret(…)")
     }

@@ -86,7 +86,7 @@ impl Volume {
     }
 
     /// The home, and the target of a move.
-    pub fn ends(&self) -> impl Iterator<Item = NodeId> {
+    pub fn home_and_target(&self) -> impl Iterator<Item = NodeId> {
         self.home.into_iter().chain(self.transfer.as_ref().map(|transfer| transfer.target))
     }
 

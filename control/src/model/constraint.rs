@@ -74,7 +74,7 @@ impl FromStr for ConstraintKey {
             "node.role" => Self::Role,
             "node.platform.os" => Self::PlatformOs,
             "node.platform.arch" => Self::PlatformArch,
-            _ => match (after(LABELS), after(ENGINE_LABELS)) {
+            _ => match (after(NODE_LABEL_PREFIX), after(ENGINE_LABEL_PREFIX)) {
                 (Some(label), _) => Self::Label(label),
                 (None, Some(label)) => Self::EngineLabel(label),
                 (None, None) => return Err(ParseConstraintError::UnknownKey(lower)),
@@ -120,8 +120,8 @@ impl FromStr for Constraint {
     }
 }
 
-const LABELS: &str = "node.labels.";
-const ENGINE_LABELS: &str = "engine.labels.";
+const NODE_LABEL_PREFIX: &str = "node.labels.";
+const ENGINE_LABEL_PREFIX: &str = "engine.labels.";
 
 impl fmt::Display for Constraint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -141,8 +141,8 @@ impl fmt::Display for ConstraintKey {
             Self::NodeId => f.write_str("node.id"),
             Self::Hostname => f.write_str("node.hostname"),
             Self::Role => f.write_str("node.role"),
-            Self::Label(key) => write!(f, "{LABELS}{key}"),
-            Self::EngineLabel(key) => write!(f, "{ENGINE_LABELS}{key}"),
+            Self::Label(key) => write!(f, "{NODE_LABEL_PREFIX}{key}"),
+            Self::EngineLabel(key) => write!(f, "{ENGINE_LABEL_PREFIX}{key}"),
             Self::PlatformOs => f.write_str("node.platform.os"),
             Self::PlatformArch => f.write_str("node.platform.arch"),
         }

@@ -12,7 +12,7 @@ declare! {
     pub struct TaskSpec [level 1] [wire TaskSpec] [json "TaskSpec"] {
         /// The containers, in the order in which they start; exactly one for now.
         pub containers: Vec<ContainerSpec>
-            [json always "ContainerSpec" by main_container, "Sidecars" by sidecars],
+            [json always "ContainerSpec" by main_container, "Sidecars" by render_sidecars],
         /// The resources of the task as a whole.
         pub resources: TaskResources [json "Resources"],
         /// Whether and when a task that has exited is replaced.
@@ -24,7 +24,7 @@ declare! {
         pub networks: Vec<NetworkId> [json "Networks" from networks],
         /// A counter that is incremented to replace all tasks although nothing else has changed.
         pub force: u64 [json always "ForceUpdate"],
-        /// What happens to the task's slot when its node is lost; for `None`, [`TaskSpec::node_loss`] decides.
+        /// What happens to the task's slot when its node is lost; for `None`, [`TaskSpec::node_loss_policy`] decides.
         pub on_node_loss: Option<OnNodeLoss> [json "OnNodeLoss"],
         /// The task's static addresses. On other networks, it gets any free one.
         pub addresses: BTreeMap<NetworkId, Ipv4Addr> [level 7] [json elsewhere],
@@ -48,7 +48,7 @@ declare! {
 impl TaskSpec {
     /// What happens to the task's slot when its node is lost. By default, a task with a local volume waits
     /// for its node, since its data is nowhere else.
-    pub fn node_loss(&self) -> OnNodeLoss {
+    pub fn node_loss_policy(&self) -> OnNodeLoss {
         let local = self.volumes().next().is_some();
         self.on_node_loss.unwrap_or(if local { OnNodeLoss::Wait } else { OnNodeLoss::Replace })
     }
@@ -60,13 +60,13 @@ impl TaskSpec {
 
     /// The names, as the user wrote them, of volumes whose files exist only on the task's node.
     pub fn volumes(&self) -> impl Iterator<Item = &str> {
-        self.mounts().filter_map(Mount::local_volume)
+        self.mounts().filter_map(Mount::local_volume_name)
     }
 
     /// Whether a new task must run on the node where its predecessor left its data: it has local volumes, and
     /// waits for its node if that is lost.
-    pub fn follows_data(&self) -> bool {
-        self.node_loss() == OnNodeLoss::Wait && self.volumes().next().is_some()
+    pub fn is_pinned_to_data(&self) -> bool {
+        self.node_loss_policy() == OnNodeLoss::Wait && self.volumes().next().is_some()
     }
 
     /// Whether a running task with this spec can be updated in place to `other`: they differ only in resource
@@ -87,14 +87,14 @@ impl TaskSpec {
     }
 
     /// The payloads of the task's secrets and configs.
-    pub fn payloads(&self) -> impl Iterator<Item = PayloadId> {
-        let files = self.containers.iter().flat_map(|container| container.options.files());
+    pub fn payload_ids(&self) -> impl Iterator<Item = PayloadId> {
+        let files = self.containers.iter().flat_map(|container| container.options.content_files());
         files.map(|(_, file)| file.payload)
     }
 
     /// Whether the task is fenced: its node stops it when it cannot reach the managers.
     pub fn is_fenced(&self) -> bool {
-        self.node_loss() == OnNodeLoss::Fence
+        self.node_loss_policy() == OnNodeLoss::Fence
     }
 
     /// Whether the task uses host networking instead of cluster networks.
@@ -152,7 +152,7 @@ declare! {
         /// connections only while the service has no healthy task.
         pub keeps_unhealthy: bool [level 7] [json "KeepUnhealthy"],
         /// The readiness probe, which decides whether the container gets connections.
-        pub readiness: Option<Readiness> [json "Readiness" by readiness],
+        pub readiness: Option<Readiness> [json "Readiness" by render_readiness],
         /// All other container options.
         pub options: RuntimeOptions [json flat],
     }
@@ -279,7 +279,7 @@ impl Propagation {
 
     /// Parses a mode name. In Docker, the names without `r` are not recursive; here they are synonyms of the
     /// recursive ones.
-    pub fn named(text: &str) -> Option<Self> {
+    pub fn from_name(text: &str) -> Option<Self> {
         let all = [Self::Private, Self::Slave, Self::Shared];
         all.into_iter().find(|mode| mode.name() == text || mode.name()[1..] == *text)
     }
@@ -302,7 +302,7 @@ impl Mount {
 
     /// The name, as the user wrote it, of a volume whose files exist only on the task's node. The files of an
     /// anonymous volume outlive the task only if a directory or a disk backs it; its `device` option is returned then.
-    pub fn local_volume(&self) -> Option<&str> {
+    pub fn local_volume_name(&self) -> Option<&str> {
         let Self::Volume { source, spec, .. } = self else { return None };
         let name = if source.is_empty() { spec.options.get("device")? } else { source };
         (!spec.is_anywhere()).then_some(name.as_str())
@@ -323,16 +323,16 @@ impl Mount {
     }
 
     /// The source of a writable bind mount, unless it is a system path that never holds application data.
-    pub fn data_path(&self) -> Option<&str> {
-        self.application_path(false)
+    pub fn writable_data_path(&self) -> Option<&str> {
+        self.application_bind_source(false)
     }
 
-    /// As [`data_path`](Self::data_path), for a read-only bind mount.
-    pub fn input_path(&self) -> Option<&str> {
-        self.application_path(true)
+    /// As [`data_path`](Self::writable_data_path), for a read-only bind mount.
+    pub fn read_only_data_path(&self) -> Option<&str> {
+        self.application_bind_source(true)
     }
 
-    fn application_path(&self, is_read_only: bool) -> Option<&str> {
+    fn application_bind_source(&self, is_read_only: bool) -> Option<&str> {
         const NO_DATA: [&str; 7] =
             ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/var/run"];
         let Self::Bind { source, read_only, .. } = self else { return None };
@@ -369,9 +369,9 @@ declare! {
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct TaskResources [level 1] [wire TaskResources, or default] [json "ResourceRequirements"] {
         /// The maximum that the task may use.
-        pub limits: Resources [json "Limits" from limits],
+        pub limits: Resources [json "Limits" from render_limits],
         /// The amount that the scheduler reserves for the task.
-        pub reservations: Resources [json "Reservations" from reservations],
+        pub reservations: Resources [json "Reservations" from render_reservations],
         /// Generic resources that the task needs, by kind, with their number.
         pub generic: BTreeMap<String, u64> [json elsewhere],
         /// Further limits.
@@ -392,7 +392,7 @@ declare! {
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Bounds [level 3] [wire Bounds, unless default] [json "Bounds"] {
         /// Maximum number of processes and threads; zero means unlimited, `None` the node's default.
-        pub pids: Option<u64> [json "Pids" by pids],
+        pub pids: Option<u64> [json "Pids" by render_pids_limit],
         /// Swap space that the task may use in addition to its memory limit.
         pub swap: Swap [wire swap_bytes] [json "SwapBytes"],
         /// Share of a contended disk, from 10 to 1000; the default of other tasks is 100. Zero leaves it unset.
@@ -498,8 +498,8 @@ mod tests {
             };
             let task = with_task(spec("web", 1), |task| task.containers[0].mounts.push(mount)).task;
             assert_eq!(task.volumes().next(), expected);
-            assert_eq!(task.node_loss() == OnNodeLoss::Wait, expected.is_some(), "{expected:?}");
-            assert_eq!(level::of_task(&task), needed, "{expected:?}");
+            assert_eq!(task.node_loss_policy() == OnNodeLoss::Wait, expected.is_some(), "{expected:?}");
+            assert_eq!(level::required_by_task(&task), needed, "{expected:?}");
         }
     }
 }

@@ -26,7 +26,7 @@ declare! {
 
 impl ContentKind {
     /// Maximum number of bytes. The limits are those of Docker Swarm, which are exclusive.
-    pub fn bytes_max(self) -> usize {
+    pub fn max_bytes(self) -> usize {
         match self {
             Self::Config => 1_000 * 1_024 - 1,
             Self::Secret | Self::Credential => 500 * 1_024 - 1,
@@ -65,7 +65,7 @@ impl Content {
     }
 
     /// The current version with its number.
-    pub fn current(&self) -> (u64, ContentVersion) {
+    pub fn current_version(&self) -> (u64, ContentVersion) {
         let last = self.versions.last_key_value();
         last.map_or_else(Default::default, |(number, version)| (*number, *version))
     }
@@ -95,15 +95,15 @@ declare! {
         /// When the payload was added.
         pub added_at: Timestamp [wire added_at_ms],
         /// The bytes.
-        pub bytes: Opaque,
+        pub bytes: RedactedBytes,
     }
 }
 
 /// Bytes that are redacted in `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Opaque(pub Arc<[u8]>);
+pub struct RedactedBytes(pub Arc<[u8]>);
 
-impl fmt::Debug for Opaque {
+impl fmt::Debug for RedactedBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Opaque(…)")
     }
@@ -151,7 +151,7 @@ declare! {
 
 impl ContentFile {
     /// The default file mode: world-readable.
-    pub const MODE: u32 = 0o444;
+    pub const DEFAULT_MODE: u32 = 0o444;
 
     /// The target as a user would write it: the content's name if there is no other.
     pub fn display_target(&self) -> &str {
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn bytes_are_never_printed() {
-        let bytes = Opaque(Arc::from(&b"hunter2"[..]));
+        let bytes = RedactedBytes(Arc::from(&b"hunter2"[..]));
         assert_eq!(format!("{bytes:?}"), "Opaque(…)");
     }
 }

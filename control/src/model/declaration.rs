@@ -39,7 +39,7 @@ declare! {
 
 impl Declaration {
     /// Whether the object belongs to `owner`, and is still named by its set.
-    pub fn is_of(&self, owner: &str) -> bool {
+    pub fn is_owned_by(&self, owner: &str) -> bool {
         self.owner == owner && !self.abandoned
     }
 }

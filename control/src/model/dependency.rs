@@ -21,7 +21,7 @@ declare! {
 }
 
 /// The shortest dependency cycle through a service: `a → b → a`.
-pub fn cycle_through<'a>(
+pub fn find_cycle_through<'a>(
     start: &str,
     dependencies: impl Fn(&str) -> Option<&'a Dependencies>,
 ) -> Option<String> {

@@ -32,7 +32,7 @@ impl GenericResource {
 pub type GenericResources = BTreeMap<String, GenericResource>;
 
 /// The named generic resources that a task was given, by kind.
-pub type Claims = BTreeMap<String, BTreeSet<String>>;
+pub type ResourceClaims = BTreeMap<String, BTreeSet<String>>;
 
 /// The error for an invalid generic resource.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,7 +64,9 @@ fn split(text: &str) -> Result<(String, &str), ParseGenericResourceError> {
 }
 
 /// Parses a node's generic resources, each written as `gpu=4` or `nic=eth1`.
-pub fn stocks<T: AsRef<str>>(texts: &[T]) -> Result<GenericResources, ParseGenericResourceError> {
+pub fn parse_node_resources<T: AsRef<str>>(
+    texts: &[T],
+) -> Result<GenericResources, ParseGenericResourceError> {
     let mut stocks = GenericResources::new();
     for text in texts {
         let (kind, value) = split(text.as_ref())?;
@@ -85,7 +87,7 @@ pub fn stocks<T: AsRef<str>>(texts: &[T]) -> Result<GenericResources, ParseGener
     Ok(stocks)
 }
 
-/// Formats generic resources as the strings that [`stocks`] parses, sorted.
+/// Formats generic resources as the strings that [`parse_node_resources`] parses, sorted.
 pub fn format_generic_resources(stocks: &GenericResources) -> Vec<String> {
     let texts = stocks.iter().flat_map(|(kind, stock)| match stock {
         GenericResource::Count(count) => vec![format!("{kind}={count}")],
@@ -129,7 +131,7 @@ mod tests {
     #[test]
     fn stocks_are_counted_or_named() {
         let texts = ["gpu=4", "nic=eth1", "nic=eth2"];
-        let read = stocks(&texts).expect("all make sense");
+        let read = parse_node_resources(&texts).expect("all make sense");
         assert_eq!(read["gpu"].len(), 4);
         assert_eq!(read["nic"].len(), 2);
         assert_eq!(format_generic_resources(&read), texts);
@@ -137,7 +139,7 @@ mod tests {
 
     #[test]
     fn nonsense_is_named() {
-        let why = |texts: &[&str]| stocks(texts).expect_err("it is refused").to_string();
+        let why = |texts: &[&str]| parse_node_resources(texts).expect_err("it is refused").to_string();
         assert!(why(&["gpu"]).contains("KIND=NUMBER"));
         assert!(why(&["gpu=1", "gpu=2"]).contains("counted twice"));
         assert!(why(&["gpu=1", "gpu=a"]).contains("both counted and named"));

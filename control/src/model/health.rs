@@ -135,7 +135,7 @@ impl HealthCheck {
 
 impl HealthSpec {
     /// The health check of a container whose image specifies `image`; `None` without a check.
-    pub fn over(&self, image: &Self) -> Option<HealthCheck> {
+    pub fn merge_with_image(&self, image: &Self) -> Option<HealthCheck> {
         let test = if self.test == HealthTest::Image { &image.test } else { &self.test };
         let HealthTest::Probe(probe) = test else { return None };
         // As in Docker, the image's timings also apply to a check that the service defines.
@@ -220,22 +220,22 @@ mod tests {
             retries: Some(9),
             ..HealthSpec::default()
         };
-        let check = HealthSpec::default().over(&image).expect("the image has one");
+        let check = HealthSpec::default().merge_with_image(&image).expect("the image has one");
         assert_eq!(check.probe, Probe::Shell("image".into()));
         let times = |check: &HealthCheck| (check.interval.as_secs(), check.timeout.as_secs(), check.retries);
         assert_eq!(times(&check), (7, 30, 9));
         let own = HealthSpec { test: test("own"), timeout: Some(seconds(1)), ..HealthSpec::default() };
-        let check = own.over(&image).expect("the service has one");
+        let check = own.merge_with_image(&image).expect("the service has one");
         assert_eq!((check.probe.to_string().as_str(), times(&check)), ("own", (7, 1, 9)));
         assert_eq!(
-            own.over(&HealthSpec::default()),
+            own.merge_with_image(&HealthSpec::default()),
             Some(HealthCheck { timeout: seconds(1), ..HealthCheck::new(check.probe) })
         );
-        assert_eq!(HealthSpec { test: HealthTest::None, ..own.clone() }.over(&image), None);
+        assert_eq!(HealthSpec { test: HealthTest::None, ..own.clone() }.merge_with_image(&image), None);
         assert_eq!(
-            own.over(&HealthSpec { test: HealthTest::None, ..image }).map(|check| check.interval),
+            own.merge_with_image(&HealthSpec { test: HealthTest::None, ..image }).map(|check| check.interval),
             Some(seconds(7))
         );
-        assert_eq!(HealthSpec::default().over(&HealthSpec::default()), None);
+        assert_eq!(HealthSpec::default().merge_with_image(&HealthSpec::default()), None);
     }
 }

@@ -14,9 +14,9 @@ use std::time::Duration;
 pub const EXPOSE_LABEL: &str = "rswarm.expose";
 
 /// The scheme of addresses that require TLS. Other clients are redirected.
-const HTTPS: &str = "https://";
+const HTTPS_SCHEME: &str = "https://";
 /// The scheme of addresses at which tasks speak HTTP/2 without TLS.
-const GRPC: &str = "grpc://";
+const GRPC_SCHEME: &str = "grpc://";
 
 declare! {
     /// Requests that a service handles: `example.com`, `example.com/api=8080`, `grpc://example.com=50051`,
@@ -81,28 +81,28 @@ pub struct ParseHttpRouteError(String);
 
 impl HttpRoute {
     /// The port of a route that names none.
-    pub const PORT: u16 = 80;
+    pub const DEFAULT_PORT: u16 = 80;
 
     /// The address without its scheme, which identifies the route.
-    pub fn place(&self) -> &str {
+    pub fn host_and_path(&self) -> &str {
         self.address.strip_prefix(self.scheme()).unwrap_or(&self.address)
     }
 
     /// The route for gateways.
-    pub fn route(&self) -> Result<Route, ParseHttpRouteError> {
-        let mut route = self.without_options()?;
-        let invalid = |reason| ParseHttpRouteError(format!("route {}: {reason}", self.place()));
+    pub fn to_gateway_route(&self) -> Result<Route, ParseHttpRouteError> {
+        let mut route = self.route_without_options()?;
+        let invalid = |reason| ParseHttpRouteError(format!("route {}: {reason}", self.host_and_path()));
         options::apply(&self.options, &mut route).map_err(invalid)?;
         Ok(route)
     }
 
     /// The route for gateways. It is blocked if it has options that only a later version supports.
     pub fn route_or_blocked(&self) -> Option<Route> {
-        self.route().map_or_else(
+        self.to_gateway_route().map_or_else(
             |error| {
                 Some(Route {
                     middlewares: vec![Middleware::Blocked(error.0)],
-                    ..self.without_options().ok()?
+                    ..self.route_without_options().ok()?
                 })
             },
             Some,
@@ -110,7 +110,7 @@ impl HttpRoute {
     }
 
     /// The secret or config that an option names.
-    pub fn file_of(option: &str) -> Option<(ContentKind, &str)> {
+    pub fn referenced_content(option: &str) -> Option<(ContentKind, &str)> {
         match options::split(option) {
             ("basic-auth", secret) => Some((ContentKind::Secret, secret)),
             ("maintenance", config) if !["", "true", "false"].contains(&config) => {
@@ -121,15 +121,19 @@ impl HttpRoute {
     }
 
     fn scheme(&self) -> &'static str {
-        [HTTPS, GRPC].into_iter().find(|scheme| self.address.starts_with(scheme)).unwrap_or_default()
+        [HTTPS_SCHEME, GRPC_SCHEME]
+            .into_iter()
+            .find(|scheme| self.address.starts_with(scheme))
+            .unwrap_or_default()
     }
 
-    fn without_options(&self) -> Result<Route, ParseHttpRouteError> {
-        let rule = self.place().parse::<Rule>().map_err(|error| ParseHttpRouteError(error.to_string()))?;
+    fn route_without_options(&self) -> Result<Route, ParseHttpRouteError> {
+        let rule =
+            self.host_and_path().parse::<Rule>().map_err(|error| ParseHttpRouteError(error.to_string()))?;
         let mut route = Route::new(rule, self.port);
         match self.scheme() {
-            HTTPS => route.middlewares.push(Middleware::https_redirect()),
-            GRPC => route.target.protocol = Protocol::Http2,
+            HTTPS_SCHEME => route.middlewares.push(Middleware::https_redirect()),
+            GRPC_SCHEME => route.target.protocol = Protocol::Http2,
             _ => {}
         }
         Ok(route)
@@ -144,7 +148,8 @@ impl ServiceSpec {
             ("forward-auth", url) => {
                 Some(HttpReference::AuthHost { name: auth_host(url)?, in_labels: false })
             }
-            _ => HttpRoute::file_of(option).map(|(kind, name)| HttpReference::File(kind, name.to_owned())),
+            _ => HttpRoute::referenced_content(option)
+                .map(|(kind, name)| HttpReference::File(kind, name.to_owned())),
         });
         let all_labels = self.task.containers.iter().map(|it| &it.labels).chain([&self.labels]);
         let hosts = all_labels.flat_map(labels::forward_auth_urls).filter_map(auth_host);
@@ -155,7 +160,7 @@ impl ServiceSpec {
 /// The name that a forward auth URL refers to. `tasks.NAME` is the same service as `NAME`.
 pub fn auth_host(url: &str) -> Option<String> {
     let auth = ForwardAuth { address: url.to_owned(), ..ForwardAuth::default() };
-    let host = address::host(auth.split()?.0).ok()?;
+    let host = address::parse_host(auth.split()?.0).ok()?;
     Some(host.strip_prefix("tasks.").filter(|name| !name.contains('.')).unwrap_or(&host).to_owned())
 }
 
@@ -163,14 +168,14 @@ impl FromStr for HttpRoute {
     type Err = ParseHttpRouteError;
 
     fn from_str(text: &str) -> Result<Self, ParseHttpRouteError> {
-        let (target, options) = match text.match_indices(',').find(|(at, _)| begins_options(&text[at + 1..]))
+        let (target, options) = match text.match_indices(',').find(|(at, _)| is_option_list(&text[at + 1..]))
         {
-            Some((at, _)) => (&text[..at], csv::fields(&text[at + 1..]).map_err(ParseHttpRouteError)?),
+            Some((at, _)) => (&text[..at], csv::split_fields(&text[at + 1..]).map_err(ParseHttpRouteError)?),
             None => (text, Vec::new()),
         };
         // A path may contain a `=` of its own.
         let (address, port) = match target.rsplit_once('=').filter(|(_, port)| is_number(port)) {
-            None => (target, Self::PORT),
+            None => (target, Self::DEFAULT_PORT),
             Some((address, port)) => match port.parse() {
                 Ok(port) if port != 0 => (address, port),
                 _ => {
@@ -180,19 +185,20 @@ impl FromStr for HttpRoute {
         };
         let options = options.iter().map(|option| option.trim().to_owned()).collect();
         let route = Self { address: address.to_owned(), port, options };
-        let rule = route.route()?.rule;
+        let rule = route.to_gateway_route()?.rule;
         Ok(Self { address: format!("{}{rule}", route.scheme()), ..route })
     }
 }
 
 /// Whether the text after a comma is a list of options rather than the rest of a path such as `/a,b=8080`. A misspelled
 /// option must be treated as an option, or the route would silently lose its protection.
-fn begins_options(text: &str) -> bool {
+fn is_option_list(text: &str) -> bool {
     let first = text.trim_start().trim_start_matches('"').split(',').next().unwrap_or_default();
     let (name, value) = options::split(first);
     let is_name = !name.is_empty() && name.bytes().all(|c| c.is_ascii_alphabetic() || b"-_".contains(&c));
-    let is_known =
-        options::NAMES.iter().any(|known| name.len() > 3 && crate::spelling::edits(known, name) <= 2);
+    let is_known = options::OPTION_NAMES
+        .iter()
+        .any(|known| name.len() > 3 && crate::spelling::edit_distance(known, name) <= 2);
     is_name && (is_known || !value.is_empty() && !is_number(value))
 }
 
@@ -204,7 +210,7 @@ impl fmt::Display for HttpRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.address)?;
         // Without a port, the end of a path such as `/x=1` would be read as one.
-        if self.port != Self::PORT || self.address.contains('=') {
+        if self.port != Self::DEFAULT_PORT || self.address.contains('=') {
             write!(f, "={}", self.port)?;
         }
         self.options.iter().try_for_each(|option| write!(f, ",{}", csv::quote(option)))
@@ -251,7 +257,8 @@ mod tests {
 
     #[test]
     fn a_scheme_says_how_clients_come_and_what_tasks_speak() {
-        let route = |text: &str| text.parse::<HttpRoute>().and_then(|route| route.route()).expect(text);
+        let route =
+            |text: &str| text.parse::<HttpRoute>().and_then(|route| route.to_gateway_route()).expect(text);
         assert_eq!(route("grpc://a.test/x").target.protocol, Protocol::Http2);
         assert!(route("https://a.test/x").requires_tls() && !route("a.test/x").requires_tls());
     }
@@ -259,6 +266,6 @@ mod tests {
     #[test]
     fn an_option_of_a_later_version_blocks_the_route() {
         let route = HttpRoute { address: "a.test".into(), port: 80, options: vec!["oidc=x".into()] };
-        assert!(route.route_or_blocked().is_some_and(|route| route.blocked().is_some()));
+        assert!(route.route_or_blocked().is_some_and(|route| route.blocked_reason().is_some()));
     }
 }

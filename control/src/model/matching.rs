@@ -4,8 +4,8 @@ use super::{Constraint, ConstraintKey, ConstraintOp, Effect, Node, Placement, Ta
 use std::borrow::Cow;
 
 /// Whether `node` meets `constraint`. Comparisons ignore case.
-pub fn holds(constraint: &Constraint, node: &Node) -> bool {
-    let value = value(&constraint.key, node);
+pub fn meets_constraint(constraint: &Constraint, node: &Node) -> bool {
+    let value = node_attribute(&constraint.key, node);
     let equal = constraint.values.iter().any(|wanted| match constraint.key {
         ConstraintKey::PlatformArch => value == canonical_arch(wanted),
         _ => value.eq_ignore_ascii_case(wanted),
@@ -17,7 +17,7 @@ pub fn holds(constraint: &Constraint, node: &Node) -> bool {
 }
 
 /// The node's value for this key; empty if it has none.
-pub fn value<'a>(key: &ConstraintKey, node: &'a Node) -> Cow<'a, str> {
+pub fn node_attribute<'a>(key: &ConstraintKey, node: &'a Node) -> Cow<'a, str> {
     let label = |labels: &'a super::Labels, key| labels.get(key).map_or("", String::as_str);
     match key {
         ConstraintKey::NodeId => node.id.to_string().into(),
@@ -37,13 +37,14 @@ pub fn is_built_for(placement: &Placement, node: &Node) -> bool {
 }
 
 /// Whether a task with these rules may stay on a node, judged by the node's labels and taints.
-pub fn may_stay(placement: &Placement, node: &Node) -> bool {
-    let expelled = untolerated(placement, node).any(|taint| taint.effect == Effect::NoExecute);
-    !expelled && placement.constraints.iter().all(|constraint| holds(constraint, node))
+pub fn may_stay_on_node(placement: &Placement, node: &Node) -> bool {
+    let expelled = untolerated_taints(placement, node).any(|taint| taint.effect == Effect::NoExecute);
+    !expelled && placement.constraints.iter().all(|constraint| meets_constraint(constraint, node))
 }
 
 /// The taints of a node that a task with these rules does not tolerate.
-pub fn untolerated<'a>(placement: &'a Placement, node: &'a Node) -> impl Iterator<Item = &'a Taint> {
-    let tolerated = |taint: &&Taint| placement.tolerations.iter().any(|toleration| toleration.covers(taint));
+pub fn untolerated_taints<'a>(placement: &'a Placement, node: &'a Node) -> impl Iterator<Item = &'a Taint> {
+    let tolerated =
+        |taint: &&Taint| placement.tolerations.iter().any(|toleration| toleration.tolerates(taint));
     node.taints.iter().filter(move |taint| !tolerated(taint))
 }

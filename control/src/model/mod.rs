@@ -38,7 +38,7 @@ mod volume;
 pub use access::{Allow, ParseAllowError};
 pub use api_socket::{API_LABEL, ApiSocket};
 pub use certificate::{ACME_LABEL, Acme, CertificateOrder, ChallengeResponse, HostCertificate, OrderFailure};
-pub use cluster::{Cluster, JoinTokens, Rotation, Secret, Settings};
+pub use cluster::{Cluster, JoinTokens, Rotation, SecretString, Settings};
 pub use cluster_volume::{
     CopyLocation, MoveStage, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeMove, VolumeOrigin,
     VolumeReport, VolumeScope, VolumeState,
@@ -49,14 +49,14 @@ pub use container::{
 };
 pub use container::{OnNodeLoss, RestartPolicy, TaskResources, TaskSpec};
 pub use content::{
-    CERTIFICATE_LABEL, Content, ContentFile, ContentKind, ContentVersion, OnChange, Opaque, Payload,
+    CERTIFICATE_LABEL, Content, ContentFile, ContentKind, ContentVersion, OnChange, Payload, RedactedBytes,
 };
 pub use declaration::{ComposeProject, Declaration, STACK_LABEL};
-pub use dependency::{Condition, Dependencies, cycle_through, dependency_order};
+pub use dependency::{Condition, Dependencies, dependency_order, find_cycle_through};
 pub use endpoint::{Endpoint, EndpointMode, EndpointSpec, PortMode, PortSpec, Protocol, PublishedPort};
 pub use generic::{
-    Claims, GenericResource, GenericResourceRequest, GenericResources, ParseGenericResourceError,
-    format_generic_resources, stocks,
+    GenericResource, GenericResourceRequest, GenericResources, ParseGenericResourceError, ResourceClaims,
+    format_generic_resources, parse_node_resources,
 };
 pub use health::{Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
 pub use http::{
@@ -67,12 +67,13 @@ pub use network::{HOST_NETWORK, Network};
 pub use node::{Availability, Description, HTTP_LABEL, Node, NodeCondition, NodeStatus, Role};
 pub(crate) use placement::canonical_arch;
 pub use placement::{
-    Affinity, AffinityRule, Effect, ParsePlacementError, Placement, PlacementStrategy, Platform, Preference,
+    Affinity, AffinityRule, Effect, ParsePlacementError, Placement, PlacementPreference, PlacementStrategy,
+    Platform,
 };
 pub use placement::{Taint, Toleration, WEIGHT_MAX};
 pub use profile::{
     Device, DnsConfig, HOST_GATEWAY_ADDR, LOG_DRIVERS, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns,
-    cdi_name, is_namespaced,
+    is_namespaced, parse_cdi_name,
 };
 pub use rollout::{PendingSpec, ReleaseOutcome, Rollout};
 pub use rswarm_routes::{AddressBlock, GatewaySettings, LabelSettings};
@@ -115,7 +116,17 @@ macro_rules! each_declared {
 }
 
 // Protobuf messages store most of these as one string, which a daemon rejects unless it can parse all of it.
-values!(Affinity, Constraint, Opaque, Preference, Secret, GenericResource, Subnet, Taint, Toleration);
+values!(
+    Affinity,
+    Constraint,
+    RedactedBytes,
+    PlacementPreference,
+    SecretString,
+    GenericResource,
+    Subnet,
+    Taint,
+    Toleration
+);
 values!(with default: GatewaySettings);
 values!(LabelSettings);
 

@@ -181,9 +181,9 @@ impl Description {
     }
 
     /// Strips the fields that managers at a lower feature level cannot store.
-    pub(crate) fn at_level(mut self, level: u32) -> Self {
-        self.shutting_down &= level >= crate::level::SHUTDOWN;
-        self.restarting &= level >= crate::level::SHUTDOWN;
+    pub(crate) fn downgrade_to_level(mut self, level: u32) -> Self {
+        self.shutting_down &= level >= crate::level::NODE_SHUTDOWN;
+        self.restarting &= level >= crate::level::NODE_SHUTDOWN;
         if level < crate::level::REASON_CODES {
             self.panic_warning.clear();
         }

@@ -11,13 +11,13 @@ declare! {
         /// Constraints, all of which must hold.
         pub constraints: Vec<Constraint> [json "Constraints"],
         /// Preferences that rank the remaining nodes. Spread preferences are applied hierarchically, in this order.
-        pub preferences: Vec<Preference> [json "Preferences"],
+        pub preferences: Vec<PlacementPreference> [json "Preferences"],
         /// Maximum number of the service's tasks on one node; 0 means unlimited.
         pub max_per_node: u32 [json "MaxReplicas"],
         /// The platforms that the task's image was built for; empty means any.
         pub platforms: Vec<Platform> [json "Platforms"],
         /// Affinity and anti-affinity rules.
-        pub affinities: Vec<Affinity> [json "Affinities" by together, "AntiAffinities" by apart],
+        pub affinities: Vec<Affinity> [json "Affinities" by affinity_services, "AntiAffinities" by anti_affinity_services],
         /// Taints that the task tolerates.
         pub tolerations: Vec<Toleration> [json "Tolerations"],
         /// The placement strategy among equally good nodes; `None` uses the cluster's setting.
@@ -73,7 +73,7 @@ declare! {
 
 /// A rule that makes one node better than another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Preference {
+pub enum PlacementPreference {
     /// Spreads the service's tasks evenly over the values of this property. Nodes without the label form a group of
     /// their own.
     Spread(ConstraintKey),
@@ -109,14 +109,14 @@ pub enum ParsePlacementError {
     Affinity(String),
 }
 
-fn weight(text: &str) -> Result<i32, ParsePlacementError> {
+fn parse_weight(text: &str) -> Result<i32, ParsePlacementError> {
     let number = text.trim().parse::<i32>().ok();
     number
         .filter(|weight| *weight != 0 && weight.abs() <= WEIGHT_MAX)
         .ok_or_else(|| ParsePlacementError::Weight(text.into()))
 }
 
-impl FromStr for Preference {
+impl FromStr for PlacementPreference {
     type Err = ParsePlacementError;
 
     fn from_str(text: &str) -> Result<Self, ParsePlacementError> {
@@ -124,7 +124,7 @@ impl FromStr for Preference {
             Some((kind, key)) if kind.trim().eq_ignore_ascii_case("spread") => Ok(Self::Spread(key.parse()?)),
             Some((kind, rest)) if kind.trim().eq_ignore_ascii_case("prefer") => {
                 let (when, weight) = match rest.rsplit_once(",weight=") {
-                    Some((when, number)) => (when, weight(number)?),
+                    Some((when, number)) => (when, parse_weight(number)?),
                     None => (rest, 1),
                 };
                 Ok(Self::Weighted { when: when.parse()?, weight })
@@ -134,7 +134,7 @@ impl FromStr for Preference {
     }
 }
 
-impl fmt::Display for Preference {
+impl fmt::Display for PlacementPreference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Spread(key) => write!(f, "spread={key}"),
@@ -152,7 +152,7 @@ pub struct Affinity {
     /// Near the service's tasks, or far from them.
     pub rule: AffinityRule,
     /// The topology key: nodes with equal values count as near. `None` means the same node.
-    pub over: Option<ConstraintKey>,
+    pub topology_key: Option<ConstraintKey>,
     /// The weight of the preference, 1 to 100; `None` makes the rule mandatory.
     pub weight: Option<i32>,
 }
@@ -177,13 +177,13 @@ impl Affinity {
         if service.is_empty() || service.contains('=') {
             return Err(ParsePlacementError::Affinity(text.into()));
         }
-        let mut affinity = Self { service: service.into(), rule, over: None, weight: None };
+        let mut affinity = Self { service: service.into(), rule, topology_key: None, weight: None };
         for part in parts {
             match part.split_once('=') {
-                Some(("over", "node" | "node.id")) => affinity.over = None,
-                Some(("over", key)) => affinity.over = Some(key.parse()?),
+                Some(("over", "node" | "node.id")) => affinity.topology_key = None,
+                Some(("over", key)) => affinity.topology_key = Some(key.parse()?),
                 Some(("weight", number)) => {
-                    let weight = weight(number)?;
+                    let weight = parse_weight(number)?;
                     if weight < 0 {
                         return Err(ParsePlacementError::Weight(number.into()));
                     }
@@ -199,7 +199,7 @@ impl Affinity {
 impl fmt::Display for Affinity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.service)?;
-        if let Some(over) = &self.over {
+        if let Some(over) = &self.topology_key {
             write!(f, ",over={over}")?;
         }
         match self.weight {
@@ -246,7 +246,7 @@ impl FromStr for Effect {
 }
 
 /// Checks a taint's key: it has no spaces and none of the characters that separate its parts.
-fn taint_key(key: &str, whole: &str) -> Result<String, ParsePlacementError> {
+fn parse_taint_key(key: &str, whole: &str) -> Result<String, ParsePlacementError> {
     let is_valid = !key.is_empty()
         && key.len() <= 255
         && key.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
@@ -259,7 +259,7 @@ impl FromStr for Taint {
     fn from_str(text: &str) -> Result<Self, ParsePlacementError> {
         let (what, effect) = text.rsplit_once(':').ok_or_else(|| ParsePlacementError::Taint(text.into()))?;
         let (key, value) = what.split_once('=').unwrap_or((what, ""));
-        Ok(Self { key: taint_key(key, text)?, value: value.into(), effect: effect.parse()? })
+        Ok(Self { key: parse_taint_key(key, text)?, value: value.into(), effect: effect.parse()? })
     }
 }
 
@@ -286,7 +286,7 @@ pub struct Toleration {
 
 impl Toleration {
     /// Whether the toleration matches this taint.
-    pub fn covers(&self, taint: &Taint) -> bool {
+    pub fn tolerates(&self, taint: &Taint) -> bool {
         self.key.as_ref().is_none_or(|key| *key == taint.key)
             && self.value.as_ref().is_none_or(|value| *value == taint.value)
             && self.effect.is_none_or(|effect| effect == taint.effect)
@@ -305,7 +305,7 @@ impl FromStr for Toleration {
             Some((key, value)) => (key, Some(value.to_owned())),
             None => (what, None),
         };
-        let key = if key == "*" && value.is_none() { None } else { Some(taint_key(key, text)?) };
+        let key = if key == "*" && value.is_none() { None } else { Some(parse_taint_key(key, text)?) };
         Ok(Self { key, value, effect })
     }
 }
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn placement_rules_parse_and_print() {
         for text in ["spread=node.labels.zone", "prefer=node.labels.disk==ssd,weight=50"] {
-            assert_eq!(text.parse::<Preference>().expect(text).to_string(), text);
+            assert_eq!(text.parse::<PlacementPreference>().expect(text).to_string(), text);
         }
         for text in ["gpu:no-schedule", "gpu=big:prefer-no-schedule", "a/b=c:d:no-execute"] {
             assert_eq!(text.parse::<Taint>().expect(text).to_string(), text);
@@ -342,16 +342,18 @@ mod tests {
             assert_eq!(Affinity::parse(AffinityRule::Apart, text).expect(text).to_string(), text);
         }
         assert_eq!("gpu:NoSchedule".parse::<Taint>().map(|taint| taint.effect), Ok(Effect::NoSchedule));
-        let listed = "prefer=node.hostname in (n1, n2)".parse::<Preference>().expect("a preference");
+        let listed = "prefer=node.hostname in (n1, n2)".parse::<PlacementPreference>().expect("a preference");
         assert_eq!(listed.to_string(), "prefer=node.hostname in (n1, n2),weight=1");
     }
 
     #[test]
     fn an_invalid_placement_rule_is_explained() {
         let why = |error: Option<ParsePlacementError>| error.expect("it is refused").to_string();
-        assert!(why("zone".parse::<Preference>().err()).contains("expected spread="));
-        assert!(why("spread=zone".parse::<Preference>().err()).contains("unknown constraint key `zone`"));
-        assert!(why("prefer=node.id==a,weight=0".parse::<Preference>().err()).contains("1 to 100"));
+        assert!(why("zone".parse::<PlacementPreference>().err()).contains("expected spread="));
+        assert!(
+            why("spread=zone".parse::<PlacementPreference>().err()).contains("unknown constraint key `zone`")
+        );
+        assert!(why("prefer=node.id==a,weight=0".parse::<PlacementPreference>().err()).contains("1 to 100"));
         assert!(why("gpu".parse::<Taint>().err()).contains("KEY[=VALUE]:no-schedule"));
         assert!(why("gpu:never".parse::<Taint>().err()).contains("`never`"));
         assert!(why("=:no-execute".parse::<Toleration>().err()).contains("invalid taint"));
@@ -365,7 +367,7 @@ mod tests {
         for (text, covers) in
             [("*", true), ("gpu", true), ("gpu=small", false), ("gpu:no-execute", false), ("cpu", false)]
         {
-            assert_eq!(text.parse::<Toleration>().expect(text).covers(&taint), covers, "{text}");
+            assert_eq!(text.parse::<Toleration>().expect(text).tolerates(&taint), covers, "{text}");
         }
     }
 

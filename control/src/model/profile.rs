@@ -18,17 +18,17 @@ declare! {
         pub stdin: bool [json "OpenStdin"],
         /// Entries for `/etc/hosts`: a name and its address, which may be
         /// [`HOST_GATEWAY_ADDR`](crate::model::HOST_GATEWAY_ADDR).
-        pub hosts: Vec<(String, IpAddr)> [json "Hosts" by hosts],
+        pub hosts: Vec<(String, IpAddr)> [json "Hosts" by render_hosts],
         /// How names outside the cluster are resolved.
         pub dns: DnsConfig [wire dns_servers, dns_search, dns_options] [json "DNSConfig"],
         /// Namespaced sysctls, by name.
         pub sysctls: BTreeMap<String, String> [json "Sysctls"],
         /// Capabilities in addition to the default ones, without `CAP_`; `ALL` means all.
-        pub cap_add: Vec<String> [json "CapabilityAdd" by capabilities],
+        pub cap_add: Vec<String> [json "CapabilityAdd" by render_capabilities],
         /// Capabilities to remove, without `CAP_`; `ALL` means all except the added ones.
-        pub cap_drop: Vec<String> [json "CapabilityDrop" by capabilities],
+        pub cap_drop: Vec<String> [json "CapabilityDrop" by render_capabilities],
         /// Limits of the container's processes, by the names of `ulimit`: `nofile`, `core`, …
-        pub ulimits: BTreeMap<String, Ulimit> [json "Ulimits" by ulimits],
+        pub ulimits: BTreeMap<String, Ulimit> [json "Ulimits" by render_ulimits],
         /// Devices of the node that the container may use.
         pub devices: Vec<Device> [json "Devices"],
         /// Size of `/dev/shm`; 64 MiB by default.
@@ -40,7 +40,7 @@ declare! {
         /// Domain that completes the container's hostname; empty for none.
         pub domainname: String [level 6] [json "Domainname"],
         /// The container's seccomp filter.
-        pub seccomp: Seccomp [level 6] [json "Privileges" from privileges],
+        pub seccomp: Seccomp [level 6] [json "Privileges" from render_privileges],
         /// Whether processes in the container may gain privileges on exec, as `sudo` does.
         pub new_privileges: bool [level 6] [json "NewPrivileges"],
         /// The container's AppArmor profile: empty for the default, `unconfined`, or one that is loaded on the node.
@@ -77,13 +77,13 @@ impl RuntimeOptions {
     pub const UNCONFINED: &str = "unconfined";
 
     /// All secrets and configs, with their kinds.
-    pub fn files(&self) -> impl Iterator<Item = (ContentKind, &ContentFile)> {
+    pub fn content_files(&self) -> impl Iterator<Item = (ContentKind, &ContentFile)> {
         let secrets = self.secrets.iter().map(|file| (ContentKind::Secret, file));
         secrets.chain(self.configs.iter().map(|file| (ContentKind::Config, file)))
     }
 
     /// All secrets and configs, as mutable references.
-    pub fn files_mut(&mut self) -> impl Iterator<Item = (ContentKind, &mut ContentFile)> {
+    pub fn content_files_mut(&mut self) -> impl Iterator<Item = (ContentKind, &mut ContentFile)> {
         let secrets = self.secrets.iter_mut().map(|file| (ContentKind::Secret, file));
         secrets.chain(self.configs.iter_mut().map(|file| (ContentKind::Config, file)))
     }
@@ -205,13 +205,13 @@ impl Device {
     }
 
     /// A device specified by its CDI name.
-    pub fn named(name: impl Into<String>) -> Self {
+    pub fn from_cdi_name(name: impl Into<String>) -> Self {
         Self { source: name.into(), target: String::new(), access: String::new() }
     }
 }
 
 /// The kind and name in `vendor.com/class=name`, by the rules of the Container Device Interface.
-pub fn cdi_name(text: &str) -> Option<(&str, &str)> {
+pub fn parse_cdi_name(text: &str) -> Option<(&str, &str)> {
     let (kind, name) = text.split_once('=')?;
     let (vendor, class) = kind.split_once('/')?;
     let is_valid = |text: &str, more: &str, begins: fn(&char) -> bool| {
@@ -240,7 +240,7 @@ pub const LOG_DRIVERS: [&str; 4] = ["local", "json-file", "journald", "none"];
 
 /// Whether a sysctl is namespaced, so that changing it affects only the container.
 pub fn is_namespaced(sysctl: &str) -> bool {
-    const OWN: [&str; 9] = [
+    const NAMESPACED_SYSCTLS: [&str; 9] = [
         "kernel.domainname",
         "kernel.msgmax",
         "kernel.msgmnb",
@@ -253,7 +253,9 @@ pub fn is_namespaced(sysctl: &str) -> bool {
     ];
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
     let has_empty_component = sysctl.split(['.', '/']).any(str::is_empty);
-    let own = OWN.contains(&sysctl) || sysctl.starts_with("net.") || sysctl.starts_with("fs.mqueue.");
+    let own = NAMESPACED_SYSCTLS.contains(&sysctl)
+        || sysctl.starts_with("net.")
+        || sysctl.starts_with("fs.mqueue.");
     own && !has_empty_component && sysctl.chars().all(plain)
 }
 
@@ -279,14 +281,14 @@ impl super::ContainerSpec {
 
 #[cfg(test)]
 mod tests {
-    use super::{cdi_name, is_namespaced};
+    use super::{is_namespaced, parse_cdi_name};
 
     #[test]
     fn a_device_has_a_vendor_a_class_and_a_name() {
-        assert_eq!(cdi_name("nvidia.com/gpu=0"), Some(("nvidia.com/gpu", "0")));
-        assert_eq!(cdi_name("vendor/a-class=GPU-8932f9:1"), Some(("vendor/a-class", "GPU-8932f9:1")));
+        assert_eq!(parse_cdi_name("nvidia.com/gpu=0"), Some(("nvidia.com/gpu", "0")));
+        assert_eq!(parse_cdi_name("vendor/a-class=GPU-8932f9:1"), Some(("vendor/a-class", "GPU-8932f9:1")));
         for bad in ["", "/dev/null", "nvidia.com=0", "a/b/c=0", "a/b=", "a/b=/x", "1a/b=x", "a/b=x y"] {
-            assert_eq!(cdi_name(bad), None, "{bad}");
+            assert_eq!(parse_cdi_name(bad), None, "{bad}");
         }
     }
 

@@ -75,7 +75,7 @@ declare! {
 
 impl Service {
     /// The spec that was submitted last: the pending one, or else the current one.
-    pub fn desired(&self) -> &ServiceSpec {
+    pub fn desired_spec(&self) -> &ServiceSpec {
         self.pending.as_ref().map_or(&self.spec, |pending| &pending.spec)
     }
 
@@ -90,7 +90,7 @@ impl Service {
     }
 
     /// The earliest retained revision that has this version of the task spec.
-    pub fn revision_of(&self, spec_version: u64) -> Option<u64> {
+    pub fn revision_for_version(&self, spec_version: u64) -> Option<u64> {
         let (mut version, mut first, mut task) = (self.spec_version, self.revision, &self.spec.task);
         for earlier in self.previous.iter().rev() {
             if earlier.spec.task != *task {
@@ -105,7 +105,7 @@ impl Service {
     }
 
     /// Why a task is being moved to a better node, if it is.
-    pub fn moved(&self, task: TaskId) -> Option<&str> {
+    pub fn move_reason(&self, task: TaskId) -> Option<&str> {
         self.rebalance.as_ref()?.moving.get(&task).map(String::as_str)
     }
 
@@ -121,13 +121,13 @@ impl Service {
     }
 
     /// When the current run of a job is stopped, if it has begun and has a deadline.
-    pub fn job_due(&self) -> Option<Timestamp> {
+    pub fn job_deadline_at(&self) -> Option<Timestamp> {
         let deadline = self.spec.mode.deadline();
         (!deadline.is_zero() && !self.held).then(|| self.version_since.after(deadline))
     }
 
     /// The networks on which other services can resolve its name.
-    pub fn named_on(&self) -> Vec<NetworkId> {
+    pub fn discoverable_networks(&self) -> Vec<NetworkId> {
         match self.spec.endpoint.mode {
             EndpointMode::Vip => self.endpoint.vips.keys().copied().collect(),
             EndpointMode::Dnsrr => self.spec.task.networks.clone(),
@@ -140,7 +140,7 @@ impl Service {
     }
 
     /// The spec to which a failed update returns: the last one that was rolled out completely.
-    pub fn last_good(&self) -> Option<&Revision> {
+    pub fn last_good_revision(&self) -> Option<&Revision> {
         let other = |revision: &&Revision| revision.spec.task != self.spec.task;
         let good = self.previous.iter().rev().filter(other).find(|revision| revision.settled);
         good.or_else(|| self.previous.iter().rev().find(other))
@@ -196,8 +196,8 @@ declare! {
 
 impl ServiceSpec {
     /// Whether a container of the service mounts this secret or config.
-    pub fn uses(&self, content: ContentId) -> bool {
-        let mut files = self.task.containers.iter().flat_map(|container| container.options.files());
+    pub fn uses_content(&self, content: ContentId) -> bool {
+        let mut files = self.task.containers.iter().flat_map(|container| container.options.content_files());
         files.any(|(_, file)| file.content == content)
     }
 
@@ -276,7 +276,7 @@ impl Mode {
     }
 
     /// Maximum number of tasks that may run at the same time.
-    pub fn concurrency(&self) -> u32 {
+    pub fn max_concurrency(&self) -> u32 {
         match self {
             Self::ReplicatedJob { completions, max_concurrent: 0, .. } => *completions,
             Self::ReplicatedJob { completions, max_concurrent, .. } => *max_concurrent.min(completions),
@@ -326,7 +326,7 @@ mod tests {
         testbed.update(other);
         testbed.scale("web", 3);
         let service = testbed.state.service(id).expect("a service");
-        let revisions = [1, 2, 3].map(|version| service.revision_of(version));
+        let revisions = [1, 2, 3].map(|version| service.revision_for_version(version));
         assert_eq!((service.revision, revisions), (4, [Some(1), Some(3), None]));
     }
 }

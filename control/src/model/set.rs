@@ -154,8 +154,8 @@ impl Release {
     pub const KEPT_MAX: usize = 10;
 
     /// The payloads that a rollback to this release needs.
-    pub fn payloads(&self) -> impl Iterator<Item = PayloadId> {
-        let of_services = self.set.services.iter().flat_map(|service| service.spec.task.payloads());
+    pub fn payload_ids(&self) -> impl Iterator<Item = PayloadId> {
+        let of_services = self.set.services.iter().flat_map(|service| service.spec.task.payload_ids());
         of_services.chain(self.set.contents.iter().map(|content| content.payload))
     }
 }

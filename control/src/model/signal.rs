@@ -9,17 +9,17 @@ const NAMES: [&str; 31] = [
 /// Other names of some of them.
 const ALIASES: [(&str, i32); 4] = [("IOT", 6), ("CLD", 17), ("POLL", 29), ("UNUSED", 31)];
 /// The first and the last real-time signal. The C library reserves 32 and 33.
-const REAL_TIME: (i32, i32) = (34, 64);
+const REAL_TIME_RANGE: (i32, i32) = (34, 64);
 
 /// Parses a signal as Docker does: `SIGTERM`, `term`, `15`, `SIGRTMIN+3`, `RTMAX-1`. Returns `None` for an unknown
 /// signal.
 pub fn signal_number(text: &str) -> Option<i32> {
     if let Ok(number) = text.parse::<i32>() {
-        return (1..=REAL_TIME.1).contains(&number).then_some(number);
+        return (1..=REAL_TIME_RANGE.1).contains(&number).then_some(number);
     }
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-    let (first, last) = REAL_TIME;
+    let (first, last) = REAL_TIME_RANGE;
     let distance = |text: &str, sign: char| match text {
         "" => Some(0),
         text => text.strip_prefix(sign)?.parse::<u8>().ok().map(i32::from),

@@ -10,7 +10,7 @@ impl TaskSpec {
     }
 
     /// The same spec with grace periods of `grace` at most.
-    pub(crate) fn stopping_within(&self, grace: Duration) -> Self {
+    pub(crate) fn with_max_stop_grace(&self, grace: Duration) -> Self {
         let mut spec = self.clone();
         for container in &mut spec.containers {
             container.stop_grace = container.stop_grace.min(grace);

@@ -30,7 +30,7 @@ impl Subnet {
     }
 
     /// Number of leading bits that all addresses share, 0 to 32.
-    pub fn prefix(self) -> u8 {
+    pub fn prefix_len(self) -> u8 {
         self.prefix
     }
 
@@ -40,7 +40,7 @@ impl Subnet {
     }
 
     /// The address at `offset` from the base, if the block is that large.
-    pub fn nth(self, offset: u64) -> Option<Ipv4Addr> {
+    pub fn nth_address(self, offset: u64) -> Option<Ipv4Addr> {
         let sum = u64::from(u32::from(self.base)) + offset;
         (offset < self.size())
             .then(|| Ipv4Addr::from(u32::try_from(sum).expect("an aligned block ends below 2^32")))
@@ -96,8 +96,8 @@ mod tests {
     #[test]
     fn the_last_block_of_all_has_an_end() {
         let last: Subnet = "255.255.255.0/24".parse().expect("a subnet");
-        assert_eq!(last.nth(255), Some(Ipv4Addr::BROADCAST));
-        assert_eq!(last.nth(256), None);
+        assert_eq!(last.nth_address(255), Some(Ipv4Addr::BROADCAST));
+        assert_eq!(last.nth_address(256), None);
         assert!(last.contains(Ipv4Addr::BROADCAST));
     }
 

@@ -1,6 +1,6 @@
 //! Tasks: single attempts to run one slot of a service.
 
-use super::{Claims, Health, Meta, PendingReason, TaskReason, TaskSpec, Transition};
+use super::{Health, Meta, PendingReason, ResourceClaims, TaskReason, TaskSpec, Transition};
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::legacy;
 use crate::time::Timestamp;
@@ -33,7 +33,7 @@ declare! {
         pub status: TaskStatus,
         pub addresses: Vec<(NetworkId, Ipv4Addr)>,
         /// The named generic resources of its node that the task was given.
-        pub claims: Claims,
+        pub claims: ResourceClaims,
         /// Why the task is waiting; empty if nothing blocks it.
         pub note: String,
         /// The earliest time at which a task held at [`Desired::Ready`] may run.
@@ -66,13 +66,13 @@ impl Task {
 
     /// The cause behind the task's error or, if it has none, behind its message.
     pub fn reason(&self) -> Option<TaskReason> {
-        self.status.reason.or_else(|| legacy::task_reason(self.status.error_or_message()))
+        self.status.reason.or_else(|| legacy::parse_task_reason(self.status.error_or_message()))
     }
 
     /// If the task has this reason, the rest of its message, such as the output of the probe.
-    pub fn detail(&self, reason: TaskReason) -> Option<&str> {
+    pub fn reason_detail(&self, reason: TaskReason) -> Option<&str> {
         let text = self.status.error_or_message();
-        (self.reason() == Some(reason)).then(|| text.strip_prefix(reason.prefix()).unwrap_or(text))
+        (self.reason() == Some(reason)).then(|| text.strip_prefix(reason.message_prefix()).unwrap_or(text))
     }
 
     /// Whether the task may be running, or start later.
@@ -89,7 +89,7 @@ impl Task {
     }
 
     /// Whether the task's own state allows new connections to it.
-    pub fn serves(&self) -> bool {
+    pub fn is_serving(&self) -> bool {
         self.observed == Observed::Running
             && !self.status.unready
             && matches!(self.status.health, Health::Unchecked | Health::Healthy)
@@ -106,7 +106,7 @@ impl Task {
     /// A problem that does not stop the task from serving, such as a limit that it has hit.
     pub fn warning(&self) -> Option<&str> {
         Some(self.status.message.as_str())
-            .filter(|message| !message.is_empty() && self.is_wanted() && self.serves())
+            .filter(|message| !message.is_empty() && self.is_wanted() && self.is_serving())
     }
 
     /// The task's name: `web.1`. In a global service, the node's id replaces the number.

@@ -24,7 +24,7 @@ impl TaskReason {
     pub const PROBE_FAILURES: [Self; 3] = [Self::StartupProbeFailed, Self::Unhealthy, Self::NotReady];
 
     /// The beginning of this reason's messages. It cannot change while [feature level 6](crate::legacy) is supported.
-    pub fn prefix(self) -> &'static str {
+    pub fn message_prefix(self) -> &'static str {
         match self {
             Self::Blocked => "waiting for ",
             Self::StartupProbeFailed => "not healthy yet: ",

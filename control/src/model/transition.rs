@@ -4,7 +4,7 @@ use super::{Desired, Observed};
 use crate::time::Timestamp;
 
 declare! {
-    /// One change of a task's state. A task only moves forward, so it has few; see [`Transition::MAX`].
+    /// One change of a task's state. A task only moves forward, so it has few; see [`Transition::MAX_PER_TASK`].
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Transition [level 1] [wire Transition] {
         /// The new state.
@@ -22,7 +22,7 @@ declare! {
 
 impl Transition {
     /// Maximum number of transitions stored per task. No task can reach it.
-    pub const MAX: usize = 24;
+    pub const MAX_PER_TASK: usize = 24;
     /// Maximum length of a reason. [`TaskStatus`](super::TaskStatus) has the whole error.
     pub const WHY_MAX: usize = 200;
 }

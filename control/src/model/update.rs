@@ -18,7 +18,7 @@ declare! {
         /// before it replaces any others, and its last slots before it completes.
         pub monitor: Duration [wire monitor_ns] [json always "Monitor"],
         /// Share of the replaced slots, in thousandths, that may fail before the failure action.
-        pub max_failure_permille: u16 [max 1000] [json always "MaxFailureRatio" by ratio],
+        pub max_failure_permille: u16 [max 1000] [json always "MaxFailureRatio" by render_ratio],
         /// Whether the old or the new task comes first.
         pub order: UpdateOrder [json always "Order"],
         /// If no slot starts running for this long, the update is paused, or rolled back if that is its failure
@@ -46,7 +46,7 @@ impl Default for UpdateConfig {
 
 impl UpdateConfig {
     /// Time after a new task has started to run before the next slot is replaced.
-    pub fn rest(&self) -> Duration {
+    pub fn delay_between_slots(&self) -> Duration {
         self.delay.max(self.healthy_time)
     }
 }

@@ -10,7 +10,7 @@ declare! {
         pub digest: String,
         /// The size of the files, without placeholders such as `.gitkeep`.
         pub bytes: u64,
-        /// Whether the mount is a single file, which the manifest lists as [`Upload::FILE`].
+        /// Whether the mount is a single file, which the manifest lists as [`Upload::SINGLE_FILE_NAME`].
         pub is_file: bool,
         /// What happens to files that have changed both in the project and in the volume.
         pub on_conflict: OnConflict,
@@ -21,7 +21,7 @@ declare! {
 
 impl Upload {
     /// The name of a single file in its manifest and in its volume.
-    pub const FILE: &str = "file";
+    pub const SINGLE_FILE_NAME: &str = "file";
 
     /// Whether a volume's name marks it as backing a relative bind mount.
     pub fn is_volume(name: &str) -> bool {

@@ -3,7 +3,7 @@
 //! either wait is recorded in the log, so restarts, node failures and leader changes never make a service wait again.
 
 use super::global;
-use super::slots::{has_finished, slots};
+use super::slots::{has_finished, open_slots};
 use super::update::is_settled_on;
 use crate::ids::ServiceId;
 use crate::model::{Condition, FailureAction, NodeStatus, Observed, Service, ServiceSpec, Task};
@@ -15,7 +15,8 @@ use std::sync::Arc;
 /// Starts the services that have nothing left to wait for, and returns them.
 pub(crate) fn start(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     let state = builder.state();
-    let may_start = |service: &&Arc<Service>| service.held && unmet(state, service).next().is_none();
+    let may_start =
+        |service: &&Arc<Service>| service.held && unmet_dependencies(state, service).next().is_none();
     let started: Vec<ServiceId> = state.services().filter(may_start).map(|service| service.id).collect();
     for service in &started {
         builder.propose(Change::StartService { service: *service });
@@ -24,22 +25,22 @@ pub(crate) fn start(builder: &mut PlanBuilder) -> Vec<ServiceId> {
 }
 
 /// Describes the conditions for which a gated service still waits: `db to be healthy`.
-pub(crate) fn awaited(state: &State, service: &Service) -> Vec<String> {
+pub(crate) fn describe_unmet(state: &State, service: &Service) -> Vec<String> {
     let describe = |(name, condition): (&str, Condition)| match condition {
-        _ if state.service_named(name).is_none() => format!("{name}, which was removed"),
+        _ if state.service_by_name(name).is_none() => format!("{name}, which was removed"),
         Condition::Started => format!("{name} to start"),
         Condition::Healthy => format!("{name} to be healthy"),
         Condition::Completed => format!("{name} to complete"),
     };
-    unmet(state, service).map(describe).collect()
+    unmet_dependencies(state, service).map(describe).collect()
 }
 
 /// The services for which a gated service waits, directly or through others that are gated, each with its condition.
-pub(crate) fn blockers<'a>(state: &'a State, service: &'a Service) -> Vec<(&'a Service, Condition)> {
+pub(crate) fn blocking_services<'a>(state: &'a State, service: &'a Service) -> Vec<(&'a Service, Condition)> {
     let (mut next, mut seen, mut found) = (vec![service], BTreeSet::from([service.id]), Vec::new());
     while let Some(waiting) = next.pop() {
-        for (name, condition) in unmet(state, waiting) {
-            let Some(other) = state.service_named(name) else { continue };
+        for (name, condition) in unmet_dependencies(state, waiting) {
+            let Some(other) = state.service_by_name(name) else { continue };
             found.push((&**other, condition));
             if seen.insert(other.id) {
                 next.push(other);
@@ -58,27 +59,33 @@ pub(crate) fn is_undone(dependency: &Service, waiting: &Service) -> bool {
 
 /// Whether a gated service would proceed if each task that it waits for completed successfully.
 pub(crate) fn waits_only_for_jobs(state: &State, service: &Service) -> bool {
-    let has_begun = |name| state.service_named(name).is_some_and(|it| is_met(state, it, Condition::Started));
-    unmet(state, service).all(|(name, condition)| condition == Condition::Completed && has_begun(name))
+    let has_begun =
+        |name| state.service_by_name(name).is_some_and(|it| is_met(state, it, Condition::Started));
+    unmet_dependencies(state, service)
+        .all(|(name, condition)| condition == Condition::Completed && has_begun(name))
 }
 
 /// The dependencies for which a gated service still waits.
-pub(crate) fn unmet<'a>(
+pub(crate) fn unmet_dependencies<'a>(
     state: &'a State,
     service: &'a Service,
 ) -> impl Iterator<Item = (&'a str, Condition)> {
-    service.is_gated().then(|| missing(state, service, service.desired())).into_iter().flatten()
+    service.is_gated().then(|| unmet_for_spec(state, service, service.desired_spec())).into_iter().flatten()
 }
 
 /// Whether the dependencies of a service's current spec are met.
-pub(crate) fn are_met(state: &State, service: &Service) -> bool {
-    missing(state, service, &service.spec).is_empty()
+pub(crate) fn are_dependencies_met(state: &State, service: &Service) -> bool {
+    unmet_for_spec(state, service, &service.spec).is_empty()
 }
 
 /// The unmet dependencies of one of a service's specs. If all direct dependencies are met, returns the unmet transitive
 /// ones that the same deployment changed, because the unchanged services in between do not wait for them.
-fn missing<'a>(state: &'a State, service: &'a Service, spec: &'a ServiceSpec) -> Vec<(&'a str, Condition)> {
-    let holds = |of: &ServiceSpec, name: &str, condition| match state.service_named(name) {
+fn unmet_for_spec<'a>(
+    state: &'a State,
+    service: &'a Service,
+    spec: &'a ServiceSpec,
+) -> Vec<(&'a str, Condition)> {
+    let holds = |of: &ServiceSpec, name: &str, condition| match state.service_by_name(name) {
         Some(other) if !is_undone(other, service) && is_met(state, other, condition) => true,
         other => {
             of.optional_dependencies.contains(name) && other.is_none_or(|it| has_failed(state, it, service))
@@ -90,7 +97,9 @@ fn missing<'a>(state: &'a State, service: &'a Service, spec: &'a ServiceSpec) ->
     let (mut next, mut seen): (Vec<_>, _) =
         (edges(spec).filter(|_| found.is_empty()).collect(), BTreeSet::new());
     while let Some(edge @ (_, name, _)) = next.pop() {
-        let Some(other) = state.service_named(name).filter(|other| other.id != service.id) else { continue };
+        let Some(other) = state.service_by_name(name).filter(|other| other.id != service.id) else {
+            continue;
+        };
         if other.rollout.index >= service.rollout.index {
             found.extend(unmet(edge));
         } else if seen.insert(other.id) {
@@ -121,7 +130,7 @@ fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
     if service.pending.is_some() || may_be_undone {
         return false;
     }
-    let slots = slots(state, service.id);
+    let slots = open_slots(state, service.id);
     let (satisfied, left): (Vec<_>, Vec<_>) =
         slots.iter().partition(|(_, tasks)| slot_satisfies(state, service, tasks, condition));
     match service.spec.mode.replicas() {
@@ -151,12 +160,12 @@ fn slot_satisfies(state: &State, service: &Service, tasks: &[Arc<Task>], conditi
     let is_present = |task: &&Arc<Task>| {
         task.is_wanted()
             && is_settled_on(state, service, task)
-            && state.home(task).is_some_and(|node| node.status == NodeStatus::Ready)
+            && state.node_of_task(task).is_some_and(|node| node.status == NodeStatus::Ready)
     };
     let mut present = tasks.iter().filter(is_present);
     match condition {
         Condition::Started => present.any(|task| has_process(task)) || is_over(),
-        Condition::Healthy => present.any(|task| task.serves()) || is_over(),
+        Condition::Healthy => present.any(|task| task.is_serving()) || is_over(),
         Condition::Completed => is_done(),
     }
 }

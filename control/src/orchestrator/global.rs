@@ -2,82 +2,88 @@
 
 use super::job;
 use super::pass_budget::SLOTS_PER_PASS_MAX;
-use super::slots::slots;
+use super::slots::open_slots;
 use crate::model::matching;
 use crate::model::{Availability, Desired, Effect, Mode, Node, NodeStatus, Service, Slot, TaskSpec};
-use crate::plan::{PlanBuilder, Start};
+use crate::plan::{PlanBuilder, StartSchedule};
 use crate::state::State;
 
 /// Creates a slot on each eligible node that has none, and removes the slots of nodes that left the cluster. A task on
 /// a drained node, or on one that the placement rules now exclude, is stopped: its slot cannot move to another node.
 pub(super) fn scale(builder: &mut PlanBuilder, service: &Service) {
-    let slots = slots(builder.state(), service.id);
+    let slots = open_slots(builder.state(), service.id);
     for (slot, tasks) in &slots {
         let node =
             slot.node().and_then(|node| builder.state().node(node)).filter(|n| n.status != NodeStatus::Left);
         let stays = node.map(|node| {
-            node.availability != Availability::Drain && matching::may_stay(&service.spec.task.placement, node)
+            node.availability != Availability::Drain
+                && matching::may_stay_on_node(&service.spec.task.placement, node)
         });
         match stays {
-            None => tasks.iter().for_each(|task| builder.want(task.id, Desired::Remove)),
+            None => tasks.iter().for_each(|task| builder.set_desired_state(task.id, Desired::Remove)),
             Some(false) => {
                 for task in tasks.iter().filter(|task| task.is_live() && task.is_wanted()) {
-                    builder.want(task.id, Desired::Shutdown);
+                    builder.set_desired_state(task.id, Desired::Shutdown);
                 }
             }
             Some(true) => {}
         }
     }
-    let open = builder.state().nodes().filter(|node| may_begin(node, &service.spec.task));
+    let open = builder.state().nodes().filter(|node| is_eligible_node(node, &service.spec.task));
     let new = open.map(|node| Slot::Node(node.id)).filter(|slot| !slots.contains_key(slot));
     let new: Vec<Slot> = new.take(SLOTS_PER_PASS_MAX).collect();
-    let occupied = builder.state().occupied(service.id);
+    let occupied = builder.state().occupied_slots(service.id);
     for slot in new {
-        builder.create_task(service.id, slot, Start { at: builder.now, ..Start::default() }, &occupied);
+        builder.create_task(
+            service.id,
+            slot,
+            StartSchedule { not_before: builder.now, ..StartSchedule::default() },
+            &occupied,
+        );
     }
 }
 
 /// Whether a slot may get a task, which is true unless it is bound to an ineligible node.
 pub(crate) fn is_open(state: &State, service: &Service, slot: Slot) -> bool {
     let Some(node) = slot.node() else { return true };
-    state.node(node).is_some_and(|node| may_begin(node, &service.spec.task))
+    state.node(node).is_some_and(|node| is_eligible_node(node, &service.spec.task))
 }
 
 /// Whether a node may get new tasks of this spec. The scheduler checks its free capacity.
-fn may_begin(node: &Node, spec: &TaskSpec) -> bool {
+fn is_eligible_node(node: &Node, spec: &TaskSpec) -> bool {
     let placement = &spec.placement;
     let tainted =
-        matching::untolerated(placement, node).any(|taint| taint.effect != Effect::PreferNoSchedule);
+        matching::untolerated_taints(placement, node).any(|taint| taint.effect != Effect::PreferNoSchedule);
     node.accepts_tasks()
         && !tainted
-        && placement.constraints.iter().all(|constraint| matching::holds(constraint, node))
+        && placement.constraints.iter().all(|constraint| matching::meets_constraint(constraint, node))
         && matching::is_built_for(placement, node)
 }
 
 /// Number of nodes that have a task of a global service, or may get one. For a job, nodes on which it has
 /// completed count as well. Tasks on lost nodes do not count unless they have completed.
-pub(crate) fn holders(state: &State, service: &Service) -> u32 {
-    let slots = slots(state, service.id);
-    let late = job::is_late(service, state.clock());
+pub(crate) fn eligible_node_count(state: &State, service: &Service) -> u32 {
+    let slots = open_slots(state, service.id);
+    let late = job::is_late(service, state.cluster_time());
     let holds = |node: &Node| {
         slots.get(&Slot::Node(node.id)).is_some_and(|tasks| {
             let there = !node.status.is_lost() && tasks.iter().any(|task| task.is_live() && task.is_wanted());
             there || service.spec.mode.is_job() && (job::is_done(tasks) || service.expired_at.is_some())
         })
     };
-    let may = |node: &Node| !late && may_begin(node, &service.spec.task);
+    let may = |node: &Node| !late && is_eligible_node(node, &service.spec.task);
     u32::try_from(state.nodes().filter(|node| may(node) || holds(node)).count()).unwrap_or(u32::MAX)
 }
 
-pub(crate) fn wanted(state: &State, service: &Service) -> u32 {
+pub(crate) fn desired_task_count(state: &State, service: &Service) -> u32 {
     let left = |total: u32| match service.expired_at {
-        None => total.saturating_sub(job::completed(state, service)),
+        None => total.saturating_sub(job::completed_slot_count(state, service)),
         Some(_) => 0,
     };
     match service.spec.mode {
         Mode::Replicated { replicas } => replicas,
-        Mode::Global => holders(state, service),
-        Mode::ReplicatedJob { completions, .. } => left(completions).min(service.spec.mode.concurrency()),
-        Mode::GlobalJob { .. } => left(holders(state, service)),
+        Mode::Global => eligible_node_count(state, service),
+        Mode::ReplicatedJob { completions, .. } => left(completions).min(service.spec.mode.max_concurrency()),
+        Mode::GlobalJob { .. } => left(eligible_node_count(state, service)),
     }
 }

@@ -1,10 +1,10 @@
 //! Jobs: tasks that run to completion, once for each version of the task spec.
 
 use super::pass_budget::SLOTS_PER_PASS_MAX;
-use super::slots::{Slots, is_given_up, slots};
+use super::slots::{Slots, is_given_up, open_slots};
 use super::{global, update};
 use crate::model::{Desired, Mode, Observed, Service, Slot, Task};
-use crate::plan::{PlanBuilder, Start};
+use crate::plan::{PlanBuilder, StartSchedule};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::sync::Arc;
@@ -14,21 +14,21 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
     let former =
         |task: &&Arc<Task>| task.spec_version != service.spec_version && task.desired != Desired::Remove;
     for task in builder.state().tasks_of(service.id).filter(former).cloned().collect::<Vec<_>>() {
-        builder.want(task.id, Desired::Remove);
+        builder.set_desired_state(task.id, Desired::Remove);
     }
     if is_over_time(builder, service) {
         let live = |task: &&Arc<Task>| task.is_live() && task.is_wanted();
         for task in builder.state().tasks_of(service.id).filter(live).cloned().collect::<Vec<_>>() {
-            builder.dismiss(&task);
+            builder.stop_or_remove_task(&task);
         }
         return false;
     }
-    for tasks in slots(builder.state(), service.id).values() {
+    for tasks in open_slots(builder.state(), service.id).values() {
         let done = is_done(tasks);
         for task in tasks.iter().filter(|task| task.is_live() && task.is_wanted()) {
             // A task whose node seemed lost may have completed in the meantime.
             if done || update::is_drained(builder.state(), task) {
-                builder.dismiss(task);
+                builder.stop_or_remove_task(task);
             }
         }
     }
@@ -44,26 +44,31 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
 /// requires.
 fn open(builder: &mut PlanBuilder, service: &Service) {
     let (completions, concurrency) =
-        (service.spec.mode.replicas().unwrap_or(0), service.spec.mode.concurrency());
-    let mut slots = slots(builder.state(), service.id);
+        (service.spec.mode.replicas().unwrap_or(0), service.spec.mode.max_concurrency());
+    let mut slots = open_slots(builder.state(), service.id);
     let surplus = slots.split_off(&Slot::Replica(completions.saturating_add(1)));
     for task in surplus.values().flatten() {
-        builder.want(task.id, Desired::Remove);
+        builder.set_desired_state(task.id, Desired::Remove);
     }
-    let at_work = at_work(builder.state(), service, &slots);
+    let at_work = active_slot_count(builder.state(), service, &slots);
     let budget = (concurrency as usize).saturating_sub(at_work).min(SLOTS_PER_PASS_MAX);
     let free = (1..=completions).map(Slot::Replica).filter(|slot| !slots.contains_key(slot));
     let free: Vec<Slot> = free.take(budget).collect();
-    let occupied = builder.state().occupied(service.id);
+    let occupied = builder.state().occupied_slots(service.id);
     for slot in free {
-        builder.create_task(service.id, slot, Start { at: builder.now, ..Start::default() }, &occupied);
+        builder.create_task(
+            service.id,
+            slot,
+            StartSchedule { not_before: builder.now, ..StartSchedule::default() },
+            &occupied,
+        );
     }
 }
 
 /// The number of slots that have neither completed nor exhausted their restart policy, plus the tasks of earlier runs
 /// that have not stopped yet.
-fn at_work(state: &State, service: &Service, slots: &Slots) -> usize {
-    let leaving = state.occupying(service.id).filter(|task| task.desired == Desired::Remove);
+fn active_slot_count(state: &State, service: &Service, slots: &Slots) -> usize {
+    let leaving = state.possibly_running_tasks(service.id).filter(|task| task.desired == Desired::Remove);
     let open = slots.values().filter(|tasks| !is_done(tasks) && !is_given_up(service, tasks));
     leaving.count() + open.count()
 }
@@ -73,7 +78,7 @@ pub(crate) fn is_done(tasks: &[Arc<Task>]) -> bool {
     tasks.iter().any(|task| task.observed == Observed::Completed)
 }
 
-pub(crate) fn completed(state: &State, service: &Service) -> u32 {
+pub(crate) fn completed_slot_count(state: &State, service: &Service) -> u32 {
     let done = state
         .tasks_of(service.id)
         .filter(|task| task.observed == Observed::Completed && task.spec_version == service.spec_version)
@@ -88,10 +93,10 @@ fn is_over_time(builder: &mut PlanBuilder, service: &Service) -> bool {
     if service.expired_at.is_some() {
         return true;
     }
-    let Some(due) = service.job_due() else { return false };
-    let slots = slots(builder.state(), service.id);
+    let Some(due) = service.job_deadline_at() else { return false };
+    let slots = open_slots(builder.state(), service.id);
     let over = match service.spec.mode.replicas() {
-        Some(completions) => completed(builder.state(), service) >= completions,
+        Some(completions) => completed_slot_count(builder.state(), service) >= completions,
         None => slots.values().all(|tasks| is_done(tasks)),
     };
     if over {
@@ -107,5 +112,5 @@ fn is_over_time(builder: &mut PlanBuilder, service: &Service) -> bool {
 
 /// Whether a run's deadline has passed, so that no further nodes take part.
 pub(crate) fn is_late(service: &Service, now: Timestamp) -> bool {
-    service.expired_at.is_some() || service.job_due().is_some_and(|due| due <= now)
+    service.expired_at.is_some() || service.job_deadline_at().is_some_and(|due| due <= now)
 }

@@ -16,8 +16,8 @@ impl State {
     pub(crate) fn keeps_slot(&self, task: &Task) -> bool {
         let keeps_it = |node: &Arc<Node>| node.status == NodeStatus::Down && !self.is_sent_away(task, node);
         task.has_begun()
-            && self.home(task).is_some_and(keeps_it)
-            && self.node_loss(task) != OnNodeLoss::Replace
+            && self.node_of_task(task).is_some_and(keeps_it)
+            && self.node_loss_policy(task) != OnNodeLoss::Replace
     }
 
     /// Whether an unfenced task must leave its node: the current copy of its volume is now elsewhere, or the service's
@@ -26,34 +26,34 @@ impl State {
         let Some(service) = self.service(task.service) else { return false };
         let constraints = &service.spec.task.placement.constraints;
         let is_excluded = *constraints != task.spec.placement.constraints
-            && !constraints.iter().all(|constraint| matching::holds(constraint, node));
+            && !constraints.iter().all(|constraint| matching::meets_constraint(constraint, node));
         !task.spec.is_fenced()
-            && self.node_loss(task) == OnNodeLoss::Wait
+            && self.node_loss_policy(task) == OnNodeLoss::Wait
             && (is_excluded || volume_use::is_outdated(self, task))
     }
 }
 
 /// Records why tasks keep their slots, and removes the note when their nodes are back.
-pub(super) fn explain(builder: &mut PlanBuilder, id: ServiceId) {
-    let mut placed = builder.leaving(id);
+pub(super) fn record_retention_reasons(builder: &mut PlanBuilder, id: ServiceId) {
+    let mut placed = builder.tasks_to_remove(id);
     if let Some(service) = builder.state().service(id).cloned() {
-        placed.extend(builder.unsettled(&service).values().flatten().cloned());
+        placed.extend(builder.unsettled_slots(&service).values().flatten().cloned());
     }
     let says = |task: &Task| !task.note.is_empty() || builder.state().keeps_slot(task);
     placed.retain(|task| task.is_live() && task.node.is_some() && says(task));
     placed.sort_by_key(|task| task.id);
     for task in placed {
         let note = match builder.state().keeps_slot(&task) && task.is_wanted() && task.slot.node().is_none() {
-            true => why(builder.state(), &task),
+            true => retention_reason(builder.state(), &task),
             false => String::new(),
         };
-        builder.note(&task, &note, None);
+        builder.record_pending_reason(&task, &note, None);
     }
 }
 
-fn why(state: &State, task: &Task) -> String {
-    let host = state.home(task).map_or("", |node| node.hostname.as_str());
-    match state.node_loss(task) {
+fn retention_reason(state: &State, task: &Task) -> String {
+    let host = state.node_of_task(task).map_or("", |node| node.hostname.as_str());
+    match state.node_loss_policy(task) {
         OnNodeLoss::Fence if task.spec.is_fenced() => {
             format!("{host} is lost; another task takes its place when it has certainly stopped there")
         }

@@ -13,15 +13,20 @@ mod slots;
 mod stall;
 mod update;
 
-pub(crate) use data::moving;
-pub(crate) use dependencies::{are_met, awaited, blockers, is_undone, start, unmet, waits_only_for_jobs};
-pub(crate) use global::{holders, is_open, wanted};
-pub(crate) use job::{completed, is_done};
-pub(crate) use pass_budget::{PassBudget, SLOTS_PER_PASS_MAX, lacks};
+pub(crate) use data::moving_volume;
+pub(crate) use dependencies::{
+    are_dependencies_met, blocking_services, describe_unmet, is_undone, start, unmet_dependencies,
+    waits_only_for_jobs,
+};
+pub(crate) use global::{desired_task_count, eligible_node_count, is_open};
+pub(crate) use job::{completed_slot_count, is_done};
+pub(crate) use pass_budget::{PassBudget, SLOTS_PER_PASS_MAX, replica_gap};
 pub(crate) use slot_cache::SlotCache;
-pub(crate) use slots::{has_finished, has_quit_early, is_given_up, slots};
-pub(crate) use stall::waiting;
-pub(crate) use update::{AUTHOR, is_settled_on, runs_spec_of, seconds, unblock};
+pub(crate) use slots::{has_finished, has_quit_early, is_given_up, open_slots};
+pub(crate) use stall::unschedulable_services;
+pub(crate) use update::{
+    AUTO_ROLLBACK_AUTHOR, format_seconds, is_settled_on, resolve_deadlocks, runs_spec_of,
+};
 
 use crate::ids::ServiceId;
 use crate::model::Mode;
@@ -49,11 +54,11 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
             break;
         }
         slots::keep_one(builder, &service);
-        slots::refill(builder, &service);
-        if service.spec.mode.is_job() || !update::roll(builder, id) {
+        slots::reconcile_slots(builder, &service);
+        if service.spec.mode.is_job() || !update::advance_update(builder, id) {
             break;
         }
     }
     slots::release(builder, id);
-    loss::explain(builder, id);
+    loss::record_retention_reasons(builder, id);
 }

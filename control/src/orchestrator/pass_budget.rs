@@ -21,9 +21,9 @@ pub(crate) struct PassBudget(BTreeMap<ServiceId, usize>);
 
 impl PassBudget {
     /// Distributes `slots` slots. The service that needs the fewest comes first; ties go to the older one.
-    pub(crate) fn of(builder: &mut PlanBuilder, services: &[Arc<Service>], slots: usize) -> Self {
+    pub(crate) fn distribute(builder: &mut PlanBuilder, services: &[Arc<Service>], slots: usize) -> Self {
         let lacking = services.iter().filter_map(|service| {
-            let lacks = lacks(builder, service);
+            let lacks = replica_gap(builder, service);
             (lacks > 0).then_some((lacks, service.meta.number, service.id))
         });
         let mut lacking: Vec<_> = lacking.collect();
@@ -41,13 +41,13 @@ impl PassBudget {
     }
 
     /// The number of slots that a service may add or remove.
-    pub(super) fn share(&self, service: ServiceId) -> usize {
+    pub(super) fn slots_for(&self, service: ServiceId) -> usize {
         self.0.get(&service).copied().unwrap_or(SLOTS_PER_PASS_MAX)
     }
 }
 
 /// The difference between a service's slot count and its replica count, in either direction.
-pub(crate) fn lacks(builder: &mut PlanBuilder, service: &Service) -> usize {
+pub(crate) fn replica_gap(builder: &mut PlanBuilder, service: &Service) -> usize {
     match service.spec.mode {
         _ if service.held => 0,
         Mode::Replicated { replicas } => builder.slots(service.id).len().abs_diff(replicas as usize),

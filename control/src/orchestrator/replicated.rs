@@ -4,7 +4,7 @@ use super::pass_budget::PassBudget;
 use super::slots::Slots;
 use crate::ids::NodeId;
 use crate::model::{Desired, Observed, Service, Slot, Task};
-use crate::plan::{PlanBuilder, Start};
+use crate::plan::{PlanBuilder, StartSchedule};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// Adds slots, lowest free number first, or removes the least useful ones.
 pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32) {
     let slots = builder.slots(service.id);
-    let share = builder.cached_state::<PassBudget>().0.share(service.id);
+    let share = builder.cache_and_state::<PassBudget>().0.slots_for(service.id);
     let open = u32::try_from(slots.len()).unwrap_or(u32::MAX);
     let missing = (replicas.saturating_sub(open) as usize).min(share);
     // If the numbers have no gap, the next ones are free.
@@ -21,16 +21,21 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32)
         (first..).map(Slot::Replica).filter(|slot| !slots.contains_key(slot)).take(missing).collect();
     if !free.is_empty() {
         // Tasks in slots that are not open are about to be removed.
-        let mut leaving = builder.leaving(service.id);
-        leaving.retain(|task| builder.state().may_run(task));
+        let mut leaving = builder.tasks_to_remove(service.id);
+        leaving.retain(|task| builder.state().may_be_running(task));
         let occupied = leaving.iter().map(|task| task.slot).collect();
         for slot in free {
-            builder.create_task(service.id, slot, Start { at: builder.now, ..Start::default() }, &occupied);
+            builder.create_task(
+                service.id,
+                slot,
+                StartSchedule { not_before: builder.now, ..StartSchedule::default() },
+                &occupied,
+            );
         }
     }
-    for slot in surplus(builder, &slots, (open.saturating_sub(replicas) as usize).min(share)) {
+    for slot in surplus_slots(builder, &slots, (open.saturating_sub(replicas) as usize).min(share)) {
         for task in &slots[&slot] {
-            builder.want(task.id, Desired::Remove);
+            builder.set_desired_state(task.id, Desired::Remove);
         }
     }
 }
@@ -38,12 +43,12 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32)
 /// A slot's priority during scale-down; the slot with the lowest value is removed first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SlotValue {
-    runs: bool,
+    is_running: bool,
     others_on_node: Reverse<usize>,
     slot: Reverse<Slot>,
 }
 
-fn surplus(builder: &PlanBuilder, slots: &Slots, count: usize) -> Vec<Slot> {
+fn surplus_slots(builder: &PlanBuilder, slots: &Slots, count: usize) -> Vec<Slot> {
     if count == 0 {
         return Vec::new();
     }
@@ -51,7 +56,7 @@ fn surplus(builder: &PlanBuilder, slots: &Slots, count: usize) -> Vec<Slot> {
     let mut kinds: BTreeMap<(bool, Option<NodeId>), Vec<Slot>> = BTreeMap::new();
     let mut on_node: BTreeMap<Option<NodeId>, usize> = BTreeMap::new();
     for (slot, tasks) in slots {
-        let task = filler(builder, tasks);
+        let task = current_task(builder, tasks);
         let runs = task.is_some_and(|task| task.observed == Observed::Running);
         let node = task.and_then(|task| task.node);
         kinds.entry((runs, node)).or_default().push(*slot);
@@ -61,10 +66,12 @@ fn surplus(builder: &PlanBuilder, slots: &Slots, count: usize) -> Vec<Slot> {
     for _ in 0..count {
         let missed = |((runs, node), slots): (&(bool, Option<NodeId>), &Vec<Slot>)| {
             let others_on_node = Reverse(node.map_or(0, |_| on_node[node]));
-            slots.last().map(|slot| (SlotValue { runs: *runs, others_on_node, slot: Reverse(*slot) }, *node))
+            slots
+                .last()
+                .map(|slot| (SlotValue { is_running: *runs, others_on_node, slot: Reverse(*slot) }, *node))
         };
         let Some((least, node)) = kinds.iter().filter_map(missed).min() else { break };
-        kinds.entry((least.runs, node)).or_default().pop();
+        kinds.entry((least.is_running, node)).or_default().pop();
         *on_node.entry(node).or_default() -= 1;
         chosen.push(least.slot.0);
     }
@@ -72,7 +79,7 @@ fn surplus(builder: &PlanBuilder, slots: &Slots, count: usize) -> Vec<Slot> {
 }
 
 /// The task that fills a slot, or will fill it.
-fn filler<'a>(builder: &PlanBuilder, tasks: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
+fn current_task<'a>(builder: &PlanBuilder, tasks: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
     tasks
         .iter()
         .filter(|task| task.is_live() && task.is_wanted() && !builder.state().is_lost(task))

@@ -1,8 +1,8 @@
 //! Decides whether and when an empty slot gets another task.
 
-use super::slots::successor;
+use super::slots::inherit_restart_counters;
 use crate::model::{Observed, RestartCondition, RestartPolicy, Service, Task};
-use crate::plan::Start;
+use crate::plan::StartSchedule;
 use crate::time::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,14 @@ pub const DELAY_MAX: Duration = Duration::from_secs(300);
 /// longer than the preceding restart delay.
 pub const HEALTHY_AFTER: Duration = Duration::from_secs(60);
 /// Minimum ratio of the uptime to the preceding restart delay.
-const HEALTHY_TIMES: u32 = 10;
+const HEALTHY_UPTIME_RATIO: u32 = 10;
 /// Uptime after which a task counts as healthy regardless of the preceding delay.
 const HEALTHY_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Restart {
+pub(super) enum RestartDecision {
     /// Create a task now. If it may only start later, it is prepared in the meantime.
-    At(Start),
+    At(StartSchedule),
     /// Create no task before this time: the last one could not be prepared or started, and another would fail just as
     /// quickly.
     Wait(Timestamp),
@@ -29,34 +29,40 @@ pub(super) enum Restart {
 }
 
 /// Decides whether to restart one slot. `tasks` are its tasks, oldest first; none of them fills the slot.
-pub(super) fn decide(service: &Service, tasks: &[Arc<Task>], now: Timestamp) -> Restart {
+pub(super) fn decide_restart(service: &Service, tasks: &[Arc<Task>], now: Timestamp) -> RestartDecision {
     let policy = &service.spec.task.restart;
-    let Some(last) = tasks.last() else { return Restart::At(Start { at: now, ..Start::default() }) };
+    let Some(last) = tasks.last() else {
+        return RestartDecision::At(StartSchedule { not_before: now, ..StartSchedule::default() });
+    };
     if !ended_by_itself(last) {
-        return Restart::At(successor(last, service.spec_version, Start { at: now, ..Start::default() }));
+        return RestartDecision::At(inherit_restart_counters(
+            last,
+            service.spec_version,
+            StartSchedule { not_before: now, ..StartSchedule::default() },
+        ));
     }
     if last.spec_version != service.spec_version {
         // Failures of an earlier spec do not delay a spec that the slot has not tried yet.
-        return Restart::At(Start { at: now, ..Start::default() });
+        return RestartDecision::At(StartSchedule { not_before: now, ..StartSchedule::default() });
     }
     let clean = last.observed == Observed::Completed;
     match policy.condition {
         RestartCondition::Any => {}
         RestartCondition::OnFailure if !clean => {}
-        RestartCondition::OnFailure | RestartCondition::None => return Restart::Never,
+        RestartCondition::OnFailure | RestartCondition::None => return RestartDecision::Never,
     }
     let is_first = was_healthy(policy, last) || was_first_to_run(tasks);
     let failures = if is_first { 1 } else { last.failures.saturating_add(1) };
     // An exit time in the future was recorded by a leader whose clock was wrong, so it causes no delay.
-    let due = if last.status.at > now { now } else { last.status.at.after(delay(policy, failures)) };
+    let due = if last.status.at > now { now } else { last.status.at.after(restart_delay(policy, failures)) };
     let Some(free) = attempt_free_at(policy, tasks, service.spec_version, last.restarts) else {
-        return Restart::Never;
+        return RestartDecision::Never;
     };
     let at = due.max(free);
     if last.status.running_at.is_none() && at > now {
-        return Restart::Wait(at);
+        return RestartDecision::Wait(at);
     }
-    Restart::At(Start { at, restarts: last.restarts.saturating_add(1), failures })
+    RestartDecision::At(StartSchedule { not_before: at, restarts: last.restarts.saturating_add(1), failures })
 }
 
 /// Whether the node reported that the task exited although it was not asked to stop.
@@ -69,8 +75,8 @@ fn ended_by_itself(task: &Task) -> bool {
 }
 
 fn was_healthy(policy: &RestartPolicy, task: &Task) -> bool {
-    let waited = if task.failures == 0 { Duration::ZERO } else { delay(policy, task.failures) };
-    let enough = waited.saturating_mul(HEALTHY_TIMES).clamp(HEALTHY_AFTER, HEALTHY_MAX);
+    let waited = if task.failures == 0 { Duration::ZERO } else { restart_delay(policy, task.failures) };
+    let enough = waited.saturating_mul(HEALTHY_UPTIME_RATIO).clamp(HEALTHY_AFTER, HEALTHY_MAX);
     task.status.running_at.is_some_and(|began| task.status.at.since(began) >= enough)
 }
 
@@ -80,7 +86,7 @@ fn was_first_to_run(tasks: &[Arc<Task>]) -> bool {
     matches!(tasks, [.., before, last] if before.observed == Observed::Rejected && last.status.running_at.is_some())
 }
 
-fn delay(policy: &RestartPolicy, failures: u32) -> Duration {
+fn restart_delay(policy: &RestartPolicy, failures: u32) -> Duration {
     let doubled = policy.delay.saturating_mul(1u32 << failures.saturating_sub(1).min(16));
     doubled.min(DELAY_MAX.max(policy.delay))
 }
@@ -122,7 +128,7 @@ mod tests {
         let service = testbed.service(with_task(spec("web", 1), change));
         for _ in 0..times {
             testbed.pass(DELAY_MAX);
-            testbed.heartbeats.beat(node, testbed.now);
+            testbed.heartbeats.record_heartbeat(node, testbed.now);
             testbed.tick();
             let task = testbed.tasks(service).pop().expect("one is wanted");
             testbed.report(task.id, Observed::Running);
@@ -132,14 +138,18 @@ mod tests {
         (testbed, service)
     }
 
-    fn decided(testbed: &Testbed, service: crate::ServiceId) -> Restart {
-        decide(testbed.state.service(service).expect("it exists"), &testbed.tasks(service), testbed.now)
+    fn decided(testbed: &Testbed, service: crate::ServiceId) -> RestartDecision {
+        decide_restart(
+            testbed.state.service(service).expect("it exists"),
+            &testbed.tasks(service),
+            testbed.now,
+        )
     }
 
     fn waits(testbed: &Testbed, service: crate::ServiceId) -> Option<Duration> {
         match decided(testbed, service) {
-            Restart::At(start) => Some(start.at.since(testbed.now)),
-            Restart::Wait(_) | Restart::Never => None,
+            RestartDecision::At(start) => Some(start.not_before.since(testbed.now)),
+            RestartDecision::Wait(_) | RestartDecision::Never => None,
         }
     }
 
@@ -173,7 +183,7 @@ mod tests {
         let service = testbed.service(spec("web", 1));
         for ends in [Observed::Rejected, Observed::Rejected, Observed::Rejected, Observed::Failed] {
             testbed.pass(DELAY_MAX);
-            testbed.heartbeats.beat(node, testbed.now);
+            testbed.heartbeats.record_heartbeat(node, testbed.now);
             testbed.tick();
             let task = testbed.tasks(service).pop().expect("one is wanted");
             if ends == Observed::Failed {
@@ -195,7 +205,7 @@ mod tests {
     fn no_attempts_means_none() {
         let (testbed, service) =
             failed(|task| task.restart.max_attempts = Some(0), 1, Duration::from_secs(1));
-        assert_eq!(decided(&testbed, service), Restart::Never);
+        assert_eq!(decided(&testbed, service), RestartDecision::Never);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Caches the slots of services between reconcile passes, so that a pass only examines what has changed.
 
 use super::slots::Slots;
-use crate::diff::sides;
+use crate::diff::before_and_after;
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::matching;
 use crate::model::{Availability, Desired, Node, Observed, Service, Slot, Task};
@@ -25,28 +25,28 @@ const FILTER_SLOTS_MIN: usize = if cfg!(debug_assertions) { 1 } else { 64 };
 pub(crate) struct SlotCache {
     services: BTreeMap<ServiceId, CachedService>,
     /// Whether every slot is returned each time, for comparison in tests.
-    thorough: bool,
+    is_disabled: bool,
 }
 
 impl PlanBuilder {
     pub(crate) fn slots(&mut self, service: ServiceId) -> Arc<Slots> {
-        let (cache, state) = self.cached_state::<SlotCache>();
+        let (cache, state) = self.cache_and_state::<SlotCache>();
         cache.slots(state, service)
     }
 
     /// The open slots of a service that may need changes; all of them during an update.
-    pub(crate) fn unsettled(&mut self, service: &Arc<Service>) -> Arc<Slots> {
+    pub(crate) fn unsettled_slots(&mut self, service: &Arc<Service>) -> Arc<Slots> {
         if service.update_status.as_ref().is_some_and(|status| status.state.is_moving()) {
             return self.slots(service.id);
         }
         let now = self.now;
-        let (cache, state) = self.cached_state::<SlotCache>();
-        cache.unsettled(state, service, now)
+        let (cache, state) = self.cache_and_state::<SlotCache>();
+        cache.unsettled_slots(state, service, now)
     }
 
-    pub(crate) fn leaving(&mut self, service: ServiceId) -> Vec<Arc<Task>> {
-        let (cache, state) = self.cached_state::<SlotCache>();
-        cache.leaving(state, service)
+    pub(crate) fn tasks_to_remove(&mut self, service: ServiceId) -> Vec<Arc<Task>> {
+        let (cache, state) = self.cache_and_state::<SlotCache>();
+        cache.tasks_to_remove(state, service)
     }
 }
 
@@ -56,66 +56,71 @@ struct CachedService {
     tasks: TaskMap,
     slots: Arc<Slots>,
     /// Tasks that are to be removed; they no longer belong to a slot.
-    leaving: BTreeSet<TaskId>,
-    rest: Option<SettledSlots>,
+    tasks_to_remove: BTreeSet<TaskId>,
+    settled_slots: Option<SettledSlots>,
 }
 
 /// Tracks which slots of a service can be skipped because their tasks are running as desired.
 #[derive(Debug)]
 struct SettledSlots {
     service: Arc<Service>,
-    history: usize,
+    history_limit: usize,
     /// When this was last checked. If the clock has been set back since, the result is discarded.
-    at: Timestamp,
+    checked_at: Timestamp,
     /// The unsettled slots that have not changed since the last check.
     unsettled: Arc<Slots>,
     /// Slots that have changed since the last check.
-    affected: BTreeSet<Slot>,
+    changed_slots: BTreeSet<Slot>,
     nodes: OrdMap<NodeId, Arc<Node>>,
     /// Nodes on which the service's tasks may not stay.
-    closed: Vec<NodeId>,
+    ineligible_nodes: Vec<NodeId>,
 }
 
 impl SlotCache {
     /// A cache that leaves out no slots.
     #[cfg(test)]
     pub(crate) fn thorough() -> Self {
-        Self { thorough: true, ..Self::default() }
+        Self { is_disabled: true, ..Self::default() }
     }
 
     pub(crate) fn slots(&mut self, state: &State, service: ServiceId) -> Arc<Slots> {
-        self.seen(state, service).slots.clone()
+        self.refreshed_entry(state, service).slots.clone()
     }
 
     /// The open slots of a service that may need changes at `now`, provided that it is not being updated.
-    pub(crate) fn unsettled(&mut self, state: &State, service: &Arc<Service>, now: Timestamp) -> Arc<Slots> {
-        let thorough = self.thorough;
-        let seen = self.seen(state, service.id);
+    pub(crate) fn unsettled_slots(
+        &mut self,
+        state: &State,
+        service: &Arc<Service>,
+        now: Timestamp,
+    ) -> Arc<Slots> {
+        let thorough = self.is_disabled;
+        let seen = self.refreshed_entry(state, service.id);
         if thorough || seen.slots.len() < FILTER_SLOTS_MIN || service.rebalance.is_some() {
-            seen.rest = None;
+            seen.settled_slots = None;
             return seen.slots.clone();
         }
         let history = state.cluster().map_or(0, |cluster| cluster.settings.task_history_limit as usize);
         let is_same = |rest: &SettledSlots| {
-            Arc::ptr_eq(&rest.service, service) && rest.history == history && rest.at <= now
+            Arc::ptr_eq(&rest.service, service) && rest.history_limit == history && rest.checked_at <= now
         };
-        let mut rest = seen.rest.take().filter(is_same).unwrap_or_else(|| SettledSlots {
+        let mut rest = seen.settled_slots.take().filter(is_same).unwrap_or_else(|| SettledSlots {
             service: service.clone(),
-            history,
-            at: now,
+            history_limit: history,
+            checked_at: now,
             unsettled: Arc::default(),
-            affected: seen.slots.keys().copied().collect(),
+            changed_slots: seen.slots.keys().copied().collect(),
             nodes: OrdMap::new(),
-            closed: Vec::new(),
+            ineligible_nodes: Vec::new(),
         });
-        rest.at = now;
+        rest.checked_at = now;
         // A slot with a single task only becomes settled through a change, not with time.
         let comes_to_rest =
             |tasks: &Vec<Arc<Task>>| tasks.len() > 1 && is_settled(service, history, tasks, now);
-        if !rest.affected.is_empty() || rest.unsettled.values().any(comes_to_rest) {
+        if !rest.changed_slots.is_empty() || rest.unsettled.values().any(comes_to_rest) {
             let unsettled = Arc::make_mut(&mut rest.unsettled);
             unsettled.retain(|_, tasks| !comes_to_rest(tasks));
-            for slot in std::mem::take(&mut rest.affected) {
+            for slot in std::mem::take(&mut rest.changed_slots) {
                 match seen.slots.get(&slot).filter(|tasks| !is_settled(service, history, tasks, now)) {
                     Some(tasks) => drop(unsettled.insert(slot, tasks.clone())),
                     None => drop(unsettled.remove(&slot)),
@@ -124,9 +129,10 @@ impl SlotCache {
         }
         if !rest.nodes.ptr_eq(state.node_map()) {
             rest.nodes = state.node_map().clone();
-            rest.closed = state.nodes().filter(|node| is_closed(service, node)).map(|node| node.id).collect();
+            rest.ineligible_nodes =
+                state.nodes().filter(|node| is_closed(service, node)).map(|node| node.id).collect();
         }
-        let there = rest.closed.iter().flat_map(|node| state.tasks_on(*node));
+        let there = rest.ineligible_nodes.iter().flat_map(|node| state.tasks_on(*node));
         let expelled = there.filter(|task| task.service == service.id).map(|task| task.slot);
         let expelled = expelled.filter(|slot| !rest.unsettled.contains_key(slot));
         let expelled: Slots =
@@ -135,35 +141,35 @@ impl SlotCache {
         if !expelled.is_empty() {
             Arc::make_mut(&mut found).extend(expelled);
         }
-        seen.rest = Some(rest);
+        seen.settled_slots = Some(rest);
         found
     }
 
-    pub(crate) fn leaving(&mut self, state: &State, service: ServiceId) -> Vec<Arc<Task>> {
-        let leaving = &self.seen(state, service).leaving;
+    pub(crate) fn tasks_to_remove(&mut self, state: &State, service: ServiceId) -> Vec<Arc<Task>> {
+        let leaving = &self.refreshed_entry(state, service).tasks_to_remove;
         leaving.iter().filter_map(|task| state.task(*task)).cloned().collect()
     }
 
     /// Drops services that no longer exist.
-    pub(crate) fn keep(&mut self, is_there: impl Fn(ServiceId) -> bool) {
+    pub(crate) fn retain_services(&mut self, is_there: impl Fn(ServiceId) -> bool) {
         self.services.retain(|service, _| is_there(*service));
     }
 
-    fn seen(&mut self, state: &State, service: ServiceId) -> &mut CachedService {
+    fn refreshed_entry(&mut self, state: &State, service: ServiceId) -> &mut CachedService {
         let seen = self.services.entry(service).or_default();
         let now = state.task_map(service);
         if !seen.tasks.ptr_eq(&now) {
-            seen.catch_up(now);
+            seen.sync_tasks(now);
         }
         seen
     }
 }
 
 impl CachedService {
-    fn catch_up(&mut self, now: TaskMap) {
+    fn sync_tasks(&mut self, now: TaskMap) {
         let slots = Arc::make_mut(&mut self.slots);
         for change in self.tasks.diff(&now) {
-            let (old, new) = sides(change);
+            let (old, new) = before_and_after(change);
             if let Some(old) = old
                 && let Entry::Occupied(mut tasks) = slots.entry(old.slot)
             {
@@ -173,11 +179,11 @@ impl CachedService {
                 }
             }
             if let Some(task) = old.or(new) {
-                self.leaving.remove(&task.id);
+                self.tasks_to_remove.remove(&task.id);
             }
             match new {
                 Some(new) if new.desired == Desired::Remove => {
-                    self.leaving.insert(new.id);
+                    self.tasks_to_remove.insert(new.id);
                 }
                 Some(new) => {
                     let tasks = slots.entry(new.slot).or_default();
@@ -186,8 +192,8 @@ impl CachedService {
                 }
                 None => {}
             }
-            if let (Some(rest), Some(task)) = (&mut self.rest, new.or(old)) {
-                rest.affected.insert(task.slot);
+            if let (Some(rest), Some(task)) = (&mut self.settled_slots, new.or(old)) {
+                rest.changed_slots.insert(task.slot);
             }
         }
         self.tasks = now;
@@ -199,7 +205,7 @@ impl CachedService {
 fn is_settled(service: &Service, history: usize, tasks: &[Arc<Task>], now: Timestamp) -> bool {
     let mut live = tasks.iter().filter(|task| task.is_live());
     let (Some(task), None) = (live.next(), live.next()) else { return false };
-    let proved = |at: Timestamp| at.after(service.active_update_config().rest()) <= now;
+    let proved = |at: Timestamp| at.after(service.active_update_config().delay_between_slots()) <= now;
     (task.observed, task.desired) == (Observed::Running, Desired::Running)
         && task.node.is_some()
         && task.note.is_empty()
@@ -213,5 +219,5 @@ fn is_closed(service: &Service, node: &Node) -> bool {
     node.status.is_lost()
         || node.availability == Availability::Drain
         || node.description.shutting_down
-        || !matching::may_stay(&service.spec.task.placement, node)
+        || !matching::may_stay_on_node(&service.spec.task.placement, node)
 }

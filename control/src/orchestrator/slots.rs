@@ -1,12 +1,12 @@
 //! Keeps exactly one task in each slot. A slot never has two running tasks, and stays empty only if the restart policy
 //! requires it.
 
-use super::restart::{self, Restart};
+use super::restart::{self, RestartDecision};
 use super::{data, global, job, update};
 use crate::ids::ServiceId;
 use crate::model::matching;
 use crate::model::{Condition, Desired, Observed, Service, Slot, Task, UpdateOrder};
-use crate::plan::{HoldReason, HoldSubject, PlanBuilder, Start};
+use crate::plan::{HoldReason, HoldSubject, PlanBuilder, StartSchedule};
 use crate::shutdown;
 use crate::state::State;
 use crate::time::Timestamp;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// restarted, until its tasks are marked for removal.
 pub(crate) type Slots = BTreeMap<Slot, Vec<Arc<Task>>>;
 
-pub(crate) fn slots(state: &State, service: ServiceId) -> Slots {
+pub(crate) fn open_slots(state: &State, service: ServiceId) -> Slots {
     let mut slots = Slots::new();
     for task in state.tasks_of(service).filter(|task| task.desired != Desired::Remove) {
         slots.entry(task.slot).or_default().push(task.clone());
@@ -32,13 +32,13 @@ pub(crate) fn slots(state: &State, service: ServiceId) -> Slots {
 /// before the replacement runs, the original task is kept. It also has two while a new task is being prepared
 /// alongside the one that it replaces.
 pub(super) fn keep_one(builder: &mut PlanBuilder, service: &Arc<Service>) {
-    for tasks in builder.unsettled(service).values().filter(|tasks| tasks.len() > 1) {
+    for tasks in builder.unsettled_slots(service).values().filter(|tasks| tasks.len() > 1) {
         let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
         let (absent, present): (Vec<_>, Vec<_>) = wanted().cloned().partition(|t| builder.state().is_lost(t));
         let runs = |task: &Arc<Task>| task.observed == Observed::Running;
-        let kept = match overlap(builder, service, &present) {
+        let kept = match start_first_pair(builder, service, &present) {
             Some(kept) => kept,
-            None => match best(&present) {
+            None => match preferred_task(&present) {
                 Some(best) => vec![best.clone()],
                 None => continue,
             },
@@ -47,14 +47,14 @@ pub(super) fn keep_one(builder: &mut PlanBuilder, service: &Arc<Service>) {
         let surplus = present.iter().filter(|task| kept.iter().all(|kept| kept.id != task.id));
         // A lost task is stopped only once its replacement is running.
         for task in surplus.chain(absent.iter().filter(|_| ready)) {
-            builder.dismiss(task);
+            builder.stop_or_remove_task(task);
         }
     }
 }
 
 /// The newest running task, since clients may already be connected to it; without one, the task that has
 /// progressed furthest.
-fn best(tasks: &[Arc<Task>]) -> Option<&Arc<Task>> {
+fn preferred_task(tasks: &[Arc<Task>]) -> Option<&Arc<Task>> {
     let running = tasks.iter().filter(|task| task.observed == Observed::Running);
     let furthest = || tasks.iter().max_by_key(|task| (task.observed, std::cmp::Reverse(task.meta.number)));
     running.max_by_key(|task| task.meta.number).or_else(furthest)
@@ -63,17 +63,21 @@ fn best(tasks: &[Arc<Task>]) -> Option<&Arc<Task>> {
 /// The old and the new task of a slot if both should exist for now: the update order is start-first, and the
 /// new task has not run for long enough. If both would write to the same volume, the new task is only
 /// prepared, and the old one then stops first.
-fn overlap(builder: &mut PlanBuilder, service: &Service, present: &[Arc<Task>]) -> Option<Vec<Arc<Task>>> {
+fn start_first_pair(
+    builder: &mut PlanBuilder,
+    service: &Service,
+    present: &[Arc<Task>],
+) -> Option<Vec<Arc<Task>>> {
     if service.active_update_config().order != UpdateOrder::StartFirst {
         return None;
     }
     let outgoing = |task: &Arc<Task>| update::is_outgoing(builder.state(), service, task);
     let (old, new): (Vec<_>, Vec<_>) = present.iter().cloned().partition(outgoing);
-    let old = best(&old).filter(|task| task.observed == Observed::Running)?.clone();
-    let new = best(&new)?.clone();
-    if data::collides(builder.state(), &old, &new.spec) {
+    let old = preferred_task(&old).filter(|task| task.observed == Observed::Running)?.clone();
+    let new = preferred_task(&new)?.clone();
+    if data::has_write_conflict(builder.state(), &old, &new.spec) {
         if new.start_at > builder.now {
-            builder.hold(HoldSubject::Slot(service.id, new.slot), new.start_at, HoldReason::Restart);
+            builder.defer_until(HoldSubject::Slot(service.id, new.slot), new.start_at, HoldReason::Restart);
         }
         let may_begin = new.observed >= Observed::Ready && new.start_at <= builder.now;
         return Some(if may_begin { vec![new] } else { vec![old, new] });
@@ -82,7 +86,7 @@ fn overlap(builder: &mut PlanBuilder, service: &Service, present: &[Arc<Task>]) 
     match running_at.map(|at| at.after(service.active_update_config().healthy_time)) {
         Some(due) if due <= builder.now => None,
         Some(due) => {
-            builder.hold(HoldSubject::Slot(service.id, new.slot), due, HoldReason::HealthyTime);
+            builder.defer_until(HoldSubject::Slot(service.id, new.slot), due, HoldReason::HealthyTime);
             Some(vec![old, new])
         }
         None => Some(vec![old, new]),
@@ -90,9 +94,9 @@ fn overlap(builder: &mut PlanBuilder, service: &Service, present: &[Arc<Task>]) 
 }
 
 /// Stops tasks whose nodes may no longer run them, and gives each empty slot a new task if one is due.
-pub(super) fn refill(builder: &mut PlanBuilder, service: &Arc<Service>) {
+pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>) {
     let mut occupied = None;
-    for (slot, tasks) in &*builder.unsettled(service) {
+    for (slot, tasks) in &*builder.unsettled_slots(service) {
         let slot = *slot;
         let mut filled = false;
         for task in tasks.iter().filter(|task| task.is_live() && task.is_wanted()) {
@@ -100,28 +104,28 @@ pub(super) fn refill(builder: &mut PlanBuilder, service: &Arc<Service>) {
                 filled |= builder.state().keeps_slot(task);
                 continue;
             }
-            if may_stay(builder.state(), task) {
+            if may_stay_on_node(builder.state(), task) {
                 filled = true;
             } else {
-                let occupied = occupied.get_or_insert_with(|| builder.state().occupied(service.id));
+                let occupied = occupied.get_or_insert_with(|| builder.state().occupied_slots(service.id));
                 occupied.extend(task.node.map(|_| slot));
-                builder.want(task.id, Desired::Shutdown);
+                builder.set_desired_state(task.id, Desired::Shutdown);
             }
         }
         let done = service.spec.mode.is_job() && job::is_done(tasks);
         if filled || done || !global::is_open(builder.state(), service, slot) {
             continue;
         }
-        match restart::decide(service, tasks, builder.now) {
-            Restart::Never => {}
-            Restart::Wait(until) => {
-                builder.hold(HoldSubject::Slot(service.id, slot), until, HoldReason::Restart)
+        match restart::decide_restart(service, tasks, builder.now) {
+            RestartDecision::Never => {}
+            RestartDecision::Wait(until) => {
+                builder.defer_until(HoldSubject::Slot(service.id, slot), until, HoldReason::Restart)
             }
-            Restart::At(start) => {
-                let occupied = occupied.get_or_insert_with(|| builder.state().occupied(service.id));
+            RestartDecision::At(start) => {
+                let occupied = occupied.get_or_insert_with(|| builder.state().occupied_slots(service.id));
                 builder.create_task(service.id, slot, start, occupied);
                 for ended in tasks.iter().filter(|task| !task.is_live() && task.is_wanted()) {
-                    builder.want(ended.id, Desired::Shutdown);
+                    builder.set_desired_state(ended.id, Desired::Shutdown);
                 }
             }
         }
@@ -132,7 +136,7 @@ pub(super) fn refill(builder: &mut PlanBuilder, service: &Arc<Service>) {
 pub(crate) fn is_given_up(service: &Service, tasks: &[Arc<Task>]) -> bool {
     let ended = tasks.iter().all(|task| !task.is_live());
     let done = service.spec.mode.is_job() && job::is_done(tasks);
-    ended && !done && restart::decide(service, tasks, Timestamp::default()) == Restart::Never
+    ended && !done && restart::decide_restart(service, tasks, Timestamp::default()) == RestartDecision::Never
 }
 
 /// Whether a slot's last task has exited with 0 and is not run again. Earlier tasks on lost nodes do not matter.
@@ -160,9 +164,9 @@ pub(crate) fn has_quit_early(state: &State, service: &Service, task: &Task) -> b
     let before = older().filter(|other| other.slot == task.slot).max_by_key(|other| other.meta.number);
     let was_stopped = before.is_some_and(|it| it.observed == Observed::Shutdown && ran(it).is_some());
     let is_awaited = |other: &Arc<Service>| {
-        other.desired().depends_on.get(&service.spec.name) == Some(&Condition::Completed)
+        other.desired_spec().depends_on.get(&service.spec.name) == Some(&Condition::Completed)
     };
-    (was_stopped || older().any(|other| other.is_wanted() && other.serves()))
+    (was_stopped || older().any(|other| other.is_wanted() && other.is_serving()))
         && !state.services().any(is_awaited)
 }
 
@@ -170,44 +174,48 @@ pub(crate) fn has_quit_early(state: &State, service: &Service, task: &Task) -> b
 /// may overlap. A task on a lost node waits until the node returns or the slot has another task.
 pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
     let Some(service) = builder.state().service(id).cloned() else { return };
-    let mut held: Vec<_> = builder.unsettled(&service).values().flatten().cloned().collect();
+    let mut held: Vec<_> = builder.unsettled_slots(&service).values().flatten().cloned().collect();
     held.retain(|task| task.desired == Desired::Ready && task.is_live() && !builder.state().is_lost(task));
     held.sort_by_key(|task| task.id);
     if held.is_empty() {
         return;
     }
-    let mut occupied = builder.state().occupied(id);
+    let mut occupied = builder.state().occupied_slots(id);
     if service.active_update_config().order == UpdateOrder::StartFirst {
         let state = builder.state();
         let collides = |task: &Task| {
             let next = |new: &Arc<Task>| new.slot == task.slot && new.id != task.id;
-            held.iter().any(|new| next(new) && data::collides(state, task, &new.spec))
+            held.iter().any(|new| next(new) && data::has_write_conflict(state, task, &new.spec))
         };
         let stays = |task: &&Arc<Task>| !update::is_outgoing(state, &service, task) || collides(task);
-        occupied = state.occupying(id).filter(stays).map(|task| task.slot).collect();
+        occupied = state.possibly_running_tasks(id).filter(stays).map(|task| task.slot).collect();
     }
     for task in held {
         if task.start_at > builder.now {
-            builder.hold(HoldSubject::Slot(id, task.slot), task.start_at, HoldReason::Restart);
+            builder.defer_until(HoldSubject::Slot(id, task.slot), task.start_at, HoldReason::Restart);
         } else if occupied.insert(task.slot) {
-            builder.want(task.id, Desired::Running);
+            builder.set_desired_state(task.id, Desired::Running);
         }
     }
 }
 
 /// Whether the task's node is still permitted after changes of labels or taints, and at its shutdown. Drained
 /// nodes are permitted here: their tasks move according to the service's update config.
-fn may_stay(state: &State, task: &Task) -> bool {
-    let Some(node) = state.home(task) else { return true };
-    let is_permitted =
-        matching::may_stay(&task.spec.placement, node) || data::awaits_move(state, task, false);
+fn may_stay_on_node(state: &State, task: &Task) -> bool {
+    let Some(node) = state.node_of_task(task) else { return true };
+    let is_permitted = matching::may_stay_on_node(&task.spec.placement, node)
+        || data::awaits_volume_move(state, task, false);
     is_permitted && !shutdown::is_evicted(node, task)
 }
 
 /// The restart counters that a successor of `last` inherits.
-pub(super) fn successor(last: &Task, spec_version: u64, start: Start) -> Start {
+pub(super) fn inherit_restart_counters(
+    last: &Task,
+    spec_version: u64,
+    start: StartSchedule,
+) -> StartSchedule {
     if last.spec_version == spec_version {
-        Start { restarts: last.restarts, failures: last.failures, ..start }
+        StartSchedule { restarts: last.restarts, failures: last.failures, ..start }
     } else {
         start
     }
@@ -242,7 +250,7 @@ mod tests {
         let lost = held(&testbed)[0].1.expect("it has a node");
         let since = testbed.now;
         testbed.alter(lost, |node| (node.status, node.status_since) = (NodeStatus::Down, since));
-        testbed.heartbeats.forget(lost);
+        testbed.heartbeats.remove_node(lost);
         testbed.tick();
         let there: Vec<_> = held(&testbed).into_iter().filter(|(_, node)| *node == Some(lost)).collect();
         assert!(!there.is_empty());

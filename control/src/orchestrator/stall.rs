@@ -13,13 +13,13 @@ use std::sync::Arc;
 
 /// The pending slots that would also be unschedulable with the last good spec, so the update is not the cause.
 /// Resources held by a task that is being stopped count as available.
-pub(super) fn stalled(builder: &mut PlanBuilder, service: &Service, slots: &Slots) -> BTreeSet<Slot> {
+pub(super) fn stalled_slots(builder: &mut PlanBuilder, service: &Service, slots: &Slots) -> BTreeSet<Slot> {
     let state = builder.state();
     let waiting = slots.iter().filter_map(|(slot, tasks)| {
         let live = |task: &&Arc<Task>| task.is_live() && !state.is_lost(task);
         let mut live = tasks.iter().filter(live);
         match (live.next(), live.next()) {
-            (Some(only), None) if waits(only) => Some((*slot, only.clone())),
+            (Some(only), None) if is_unschedulable(only) => Some((*slot, only.clone())),
             _ => None,
         }
     });
@@ -28,10 +28,12 @@ pub(super) fn stalled(builder: &mut PlanBuilder, service: &Service, slots: &Slot
         // A spec that was rolled out completely is never the cause.
         return waiting.into_iter().map(|(slot, _)| slot).collect();
     }
-    let Some(good) = service.last_good().filter(|_| !waiting.is_empty()) else { return BTreeSet::new() };
+    let Some(good) = service.last_good_revision().filter(|_| !waiting.is_empty()) else {
+        return BTreeSet::new();
+    };
     let ports = good.spec.endpoint.ports.iter().filter(|port| port.mode == PortMode::Host);
     let ports: Vec<_> = ports.filter_map(|port| Some((port.published?, port.protocol))).collect();
-    let mut node_set = NodeSet::cached_state(builder);
+    let mut node_set = NodeSet::from_cache(builder);
     let state = builder.state();
     // Slots that may use the same nodes share one result. Slots bound to a node or to local data do not.
     let mut cache: BTreeMap<Option<Slot>, bool> = BTreeMap::new();
@@ -42,25 +44,25 @@ pub(super) fn stalled(builder: &mut PlanBuilder, service: &Service, slots: &Slot
         let former = Task { spec: good.spec.task.clone(), spec_version: 0, ..Task::clone(&task) };
         let fits = cache
             .entry(differ.then_some(slot))
-            .or_insert_with(|| node_set.has_place(state, &former, ports.clone()));
+            .or_insert_with(|| node_set.can_place(state, &former, ports.clone()));
         (!*fits).then_some(slot)
     };
     waiting.into_iter().filter_map(unschedulable).collect()
 }
 
 /// Whether the scheduler found no node for the task.
-fn waits(task: &Task) -> bool {
+fn is_unschedulable(task: &Task) -> bool {
     task.observed == Observed::Pending && task.node.is_none() && task.is_wanted() && !task.note.is_empty()
 }
 
 /// Services with slots that wait for a node, if they are being updated or were updated before.
-pub(crate) fn waiting(state: &State) -> BTreeSet<ServiceId> {
+pub(crate) fn unschedulable_services(state: &State) -> BTreeSet<ServiceId> {
     let is_active = |id: &ServiceId| {
         let service = state.service(*id).filter(|service| !service.spec.mode.is_job());
         service.and_then(|service| service.update_status.as_ref()).is_some_and(|s| !s.state.is_paused())
     };
     let mut services: BTreeSet<ServiceId> =
-        state.unplaced().filter(|task| waits(task)).map(|task| task.service).collect();
+        state.unscheduled_tasks().filter(|task| is_unschedulable(task)).map(|task| task.service).collect();
     services.retain(is_active);
     services
 }

@@ -2,9 +2,9 @@
 //! any time. The service's settings decide how many are replaced at once, whether the old or the new task
 //! comes first, and what happens on failures.
 
-use super::restart::{self, Restart};
-use super::slots::{Slots, has_quit_early, successor};
-use super::stall::stalled;
+use super::restart::{self, RestartDecision};
+use super::slots::{Slots, has_quit_early, inherit_restart_counters};
+use super::stall::stalled_slots;
 use super::{data, global};
 use crate::allocator;
 use crate::ids::{ServiceId, TaskId};
@@ -13,7 +13,7 @@ use crate::model::{
     Availability, FailureAction, Node, Observed, OnNodeLoss, Service, Slot, Step, Task, TaskSpec, Transition,
 };
 use crate::model::{UpdateOrder, UpdateState, UpdateStatus, matching};
-use crate::plan::{HoldReason, HoldSubject, Occupied, PlanBuilder, Start};
+use crate::plan::{HoldReason, HoldSubject, OccupiedSlots, PlanBuilder, StartSchedule};
 use crate::scheduler;
 use crate::state::{Change, Rollback, State};
 use crate::time::Timestamp;
@@ -23,20 +23,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The author of an automatic rollback.
-pub const AUTHOR: &str = "rswarm";
+pub const AUTO_ROLLBACK_AUTHOR: &str = "rswarm";
 
 /// Takes the next step of an update. Returns whether it has changed the service itself, so that all slots
 /// must be examined again.
-pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
+pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     let Some(service) = builder.state().service(id).cloned() else { return false };
     update_in_place(builder, &service);
-    let all = builder.unsettled(&service);
-    let stalled = stalled(builder, &service, &all);
+    let all = builder.unsettled_slots(&service);
+    let stalled = stalled_slots(builder, &service, &all);
     let status = service.update_status.clone().filter(|status| status.state.is_moving());
     if let Some(status) = &status
-        && let Some(problem) = problem(builder, &service, status, &all, &stalled)
+        && let Some(problem) = detect_failure(builder, &service, status, &all, &stalled)
     {
-        give_up(builder, &service, status.clone(), problem);
+        pause_or_roll_back(builder, &service, status.clone(), problem);
         return true;
     }
     let busy: Vec<Slot> =
@@ -44,24 +44,26 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     // Unschedulable slots also count against the tasks that leave a drained node, which might be unschedulable too.
     let waiting = busy.iter().filter(|slot| stalled.contains(slot)).count();
     let busy = busy.len() - waiting;
-    let mut leaving: Vec<Leaving> =
-        all.iter().filter_map(|(slot, tasks)| Leaving::of(builder.state(), &service, *slot, tasks)).collect();
+    let mut leaving: Vec<OutdatedSlot> = all
+        .iter()
+        .filter_map(|(slot, tasks)| OutdatedSlot::from_slot(builder.state(), &service, *slot, tasks))
+        .collect();
     // A task with the current spec that leaves a drained node has nothing to do with the update.
     let is_old = |task: &Arc<Task>| !is_current(builder.state(), &service, task);
     let replaced = !leaving.iter().flat_map(|slot| &slot.tasks).any(is_old);
     let over = replaced && busy == 0 && !is_awaited(builder.state(), &all, &stalled);
     if let Some(status) = status.filter(|_| over)
-        && end(builder, &service, status, &all, &stalled)
+        && complete_update(builder, &service, status, &all, &stalled)
     {
         return !leaving.is_empty();
     }
     leaving.retain(|slot| !slot.has_successor);
     if is_updating(&service) && is_in_monitor_period(builder, &service, &all) {
-        leaving.retain(|slot| slot.drained);
+        leaving.retain(|slot| slot.must_move);
     }
     // Slots without a running task, or with an unhealthy one, come first.
     leaving.sort_by_key(|slot| {
-        (slot.runs() && !slot.tasks.iter().any(|task| task.is_kept_unhealthy()), slot.slot)
+        (slot.is_running() && !slot.tasks.iter().any(|task| task.is_kept_unhealthy()), slot.slot)
     });
     let width = match service.active_update_config().parallelism {
         0 => usize::MAX,
@@ -71,7 +73,7 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     for slot in leaving {
         // A slot whose tasks never ran is replaced regardless of the limit, since that interrupts nothing.
         let counts = slot.tasks.iter().any(|task| task.status.running_at.is_some());
-        let budget_left = if slot.drained { budget.saturating_sub(waiting) } else { budget };
+        let budget_left = if slot.must_move { budget.saturating_sub(waiting) } else { budget };
         if budget_left > 0 || !counts {
             let holds_up = replace(builder, &service, &slot, &all[&slot.slot]);
             // After a release that never became healthy, the next one is tried in that slot before it reaches others.
@@ -79,7 +81,7 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
             let is_trial = has_run && slot.tasks.iter().any(|task| task.observed == Observed::Starting);
             budget = budget.saturating_sub(usize::from(holds_up && (counts || is_trial)));
         } else {
-            builder.hold_back(HoldSubject::Slot(id, slot.slot), HoldReason::Turn);
+            builder.record_wait(HoldSubject::Slot(id, slot.slot), HoldReason::Turn);
         }
     }
     false
@@ -89,12 +91,12 @@ pub(super) fn roll(builder: &mut PlanBuilder, id: ServiceId) -> bool {
 /// their spec has changed. All are updated at once, as no task has to restart. A task is replaced as usual if its
 /// node lacks the capacity.
 fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
-    if builder.state().level() < level::PROFILES || !replaces_outdated(service) {
+    if builder.state().feature_level() < level::RUNTIME_OPTIONS || !replaces_outdated(service) {
         return;
     }
     // A node may still be writing the files of a task that does not run yet, so such a task is replaced.
     let has_files = |task: &Task| {
-        task.observed == Observed::Running || task.spec.payloads().eq(service.spec.task.payloads())
+        task.observed == Observed::Running || task.spec.payload_ids().eq(service.spec.task.payload_ids())
     };
     let fits = |task: &Task| {
         task.is_live()
@@ -104,7 +106,7 @@ fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
             && task.spec != service.spec.task
             && task.spec.can_become(&service.spec.task)
     };
-    let tasks = builder.unsettled(service);
+    let tasks = builder.unsettled_slots(service);
     for task in tasks.values().flatten().filter(|task| fits(task)) {
         let state = builder.state();
         if !state.is_lost(task) && !is_drained(state, task) && has_capacity(state, service, task) {
@@ -115,14 +117,14 @@ fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
 
 /// Whether a task's node has capacity for the service's new reservations, besides those of its other tasks.
 fn has_capacity(state: &State, service: &Service, task: &Task) -> bool {
-    let Some(node) = state.home(task) else { return false };
+    let Some(node) = state.node_of_task(task) else { return false };
     let (wanted, had) = (service.spec.task.resources.reservations, task.spec.resources.reservations);
     let others = state.tasks_on(node.id).filter(|other| other.is_live() && other.id != task.id);
     let (cpus, memory) = others.fold((0_u64, 0_u64), |(cpus, memory), other| {
         let reserved = other.spec.resources.reservations;
         (cpus.saturating_add(reserved.nano_cpus), memory.saturating_add(reserved.memory_bytes))
     });
-    if !level::knows(node, &service.spec.task) {
+    if !level::node_supports(node, &service.spec.task) {
         return false;
     }
     let capacity = node.description.capacity;
@@ -144,17 +146,17 @@ fn replaces_outdated(service: &Service) -> bool {
 }
 
 /// A slot with tasks that must be replaced.
-struct Leaving {
+struct OutdatedSlot {
     slot: Slot,
     tasks: Vec<Arc<Task>>,
     /// Whether the tasks must move regardless of their spec: their node is drained, or they are being rebalanced.
-    drained: bool,
+    must_move: bool,
     /// Whether the slot already has the new task.
     has_successor: bool,
 }
 
-impl Leaving {
-    fn of(state: &State, service: &Service, slot: Slot, tasks: &[Arc<Task>]) -> Option<Self> {
+impl OutdatedSlot {
+    fn from_slot(state: &State, service: &Service, slot: Slot, tasks: &[Arc<Task>]) -> Option<Self> {
         let moving = replaces_outdated(service) && global::is_open(state, service, slot);
         let present = tasks.iter().filter(|task| task.is_live() && task.is_wanted() && !state.is_lost(task));
         let (mut leaving, mut drained, mut has_successor) = (Vec::new(), false, false);
@@ -168,22 +170,22 @@ impl Leaving {
             }
         }
         let tasks = leaving;
-        (!tasks.is_empty()).then_some(Self { slot, tasks, drained, has_successor })
+        (!tasks.is_empty()).then_some(Self { slot, tasks, must_move: drained, has_successor })
     }
 
-    fn runs(&self) -> bool {
+    fn is_running(&self) -> bool {
         self.tasks.iter().any(|task| task.observed == Observed::Running)
     }
 }
 
 /// Whether a task's node is drained.
 pub(super) fn is_drained(state: &State, task: &Task) -> bool {
-    state.home(task).is_some_and(|node| node.availability == Availability::Drain)
+    state.node_of_task(task).is_some_and(|node| node.availability == Availability::Drain)
 }
 
 /// Whether a task must leave its node: the node is drained, or the task is being rebalanced.
 fn must_leave_node(state: &State, service: &Service, task: &Task) -> bool {
-    is_drained(state, task) || service.moved(task.id).is_some()
+    is_drained(state, task) || service.move_reason(task.id).is_some()
 }
 
 /// Whether a task will be replaced sooner or later, though not while an update is paused.
@@ -196,7 +198,7 @@ pub(super) fn is_outgoing(state: &State, service: &Service, task: &Task) -> bool
 pub(super) fn is_current(state: &State, service: &Service, task: &Task) -> bool {
     // Most tasks need no search for their node.
     task.spec_version == service.spec_version
-        || runs_spec_of(service, task, state.home(task).map(|node| &**node))
+        || runs_spec_of(service, task, state.node_of_task(task).map(|node| &**node))
 }
 
 /// As [`is_current`], for clients without the cluster's state. `node` is the task's node.
@@ -210,8 +212,8 @@ pub(crate) fn runs_spec_of(service: &Service, task: &Task, node: Option<&Node>) 
     }
     let (placement, restart) = (service.spec.task.placement.clone(), service.spec.task.restart.clone());
     let on_node_loss = service.spec.task.on_node_loss;
-    let placed_well =
-        placement == task.spec.placement || node.is_some_and(|node| matching::may_stay(&placement, node));
+    let placed_well = placement == task.spec.placement
+        || node.is_some_and(|node| matching::may_stay_on_node(&placement, node));
     placed_well
         && TaskSpec { placement, restart, on_node_loss, ..TaskSpec::clone(&task.spec) } == *service.spec.task
 }
@@ -224,8 +226,13 @@ pub(crate) fn is_settled_on(state: &State, service: &Service, task: &Task) -> bo
 /// Gives a slot its next task, and stops the old one: now, or once the new one runs. If the new spec has
 /// failed in this slot before, the restart policy decides on another attempt. Returns whether other slots
 /// must wait for this one; they need not wait for one that failed.
-fn replace(builder: &mut PlanBuilder, service: &Service, leaving: &Leaving, tasks: &[Arc<Task>]) -> bool {
-    if leaving.tasks.iter().any(|task| data::awaits_move(builder.state(), task, true)) {
+fn replace(
+    builder: &mut PlanBuilder,
+    service: &Service,
+    leaving: &OutdatedSlot,
+    tasks: &[Arc<Task>],
+) -> bool {
+    if leaving.tasks.iter().any(|task| data::awaits_volume_move(builder.state(), task, true)) {
         return true;
     }
     let gone = |task: &Task| leaving.tasks.iter().any(|old| old.id == task.id);
@@ -234,40 +241,42 @@ fn replace(builder: &mut PlanBuilder, service: &Service, leaving: &Leaving, task
         .filter(|task| task.spec_version == service.spec_version && !gone(task))
         .cloned()
         .collect();
-    let now = Start { at: builder.now, ..Start::default() };
+    let now = StartSchedule { not_before: builder.now, ..StartSchedule::default() };
     let start = match (tried.is_empty(), leaving.tasks.last()) {
-        (true, Some(old)) => successor(old, service.spec_version, now),
-        _ => match restart::decide(service, &tried, builder.now) {
-            Restart::At(start) => start,
-            Restart::Wait(until) => {
-                builder.hold(HoldSubject::Slot(service.id, leaving.slot), until, HoldReason::Restart);
+        (true, Some(old)) => inherit_restart_counters(old, service.spec_version, now),
+        _ => match restart::decide_restart(service, &tried, builder.now) {
+            RestartDecision::At(start) => start,
+            RestartDecision::Wait(until) => {
+                builder.defer_until(HoldSubject::Slot(service.id, leaving.slot), until, HoldReason::Restart);
                 return false;
             }
-            Restart::Never => return false,
+            RestartDecision::Never => return false,
         },
     };
     // A task that is pinned by its volume can only be replaced on the drained node, so it stops without waiting for
     // its replacement.
     let state = builder.state();
-    let is_bound =
-        |task: &Arc<Task>| state.node_loss(task) == OnNodeLoss::Wait && volume_use::is_pinned(state, task);
-    let stays = leaving.drained && leaving.tasks.iter().any(is_bound);
+    let is_bound = |task: &Arc<Task>| {
+        state.node_loss_policy(task) == OnNodeLoss::Wait && volume_use::is_pinned(state, task)
+    };
+    let stays = leaving.must_move && leaving.tasks.iter().any(is_bound);
     let overlaps =
-        service.active_update_config().order == UpdateOrder::StartFirst && leaving.runs() && !stays;
+        service.active_update_config().order == UpdateOrder::StartFirst && leaving.is_running() && !stays;
     for task in &leaving.tasks {
         if !(overlaps && task.observed == Observed::Running) {
-            builder.dismiss(task);
+            builder.stop_or_remove_task(task);
         }
     }
-    let collides = leaving.tasks.iter().any(|old| data::collides(builder.state(), old, &service.spec.task));
+    let collides =
+        leaving.tasks.iter().any(|old| data::has_write_conflict(builder.state(), old, &service.spec.task));
     let occupied = match overlaps && !collides {
-        true => Occupied::new(),
-        false => builder.state().occupied(service.id),
+        true => OccupiedSlots::new(),
+        false => builder.state().occupied_slots(service.id),
     };
     builder.create_task(service.id, leaving.slot, start, &occupied);
     let first_try = start.failures == 0;
     for ended in tried.iter().filter(|task| !task.is_live() && task.is_wanted()) {
-        builder.want(ended.id, crate::model::Desired::Shutdown);
+        builder.set_desired_state(ended.id, crate::model::Desired::Shutdown);
     }
     first_try
 }
@@ -290,9 +299,9 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
     }
     let running_at = new.status.running_at.filter(|_| new.observed == Observed::Running);
     let Some(running_at) = running_at else { return true };
-    let due = running_at.after(service.active_update_config().rest());
+    let due = running_at.after(service.active_update_config().delay_between_slots());
     if due > builder.now {
-        builder.hold(HoldSubject::Slot(service.id, new.slot), due, HoldReason::UpdateDelay);
+        builder.defer_until(HoldSubject::Slot(service.id, new.slot), due, HoldReason::UpdateDelay);
     }
     due > builder.now
 }
@@ -342,7 +351,7 @@ fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, all: &Slot
     let first = all.values().flatten().filter(runs).filter_map(|task| task.status.running_at).min();
     match first.map(|first| first.after(update_config.monitor)).filter(|due| *due > builder.now) {
         Some(due) => {
-            builder.hold(HoldSubject::Service(service.id), due, HoldReason::MonitorPeriod);
+            builder.defer_until(HoldSubject::Service(service.id), due, HoldReason::MonitorPeriod);
             true
         }
         None => false,
@@ -350,27 +359,27 @@ fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, all: &Slot
 }
 
 /// The reason why an update cannot continue.
-struct Problem {
+struct UpdateFailure {
     /// `due to …`
-    why: String,
+    reason: String,
     failed_task: Option<TaskId>,
     /// Whether the deadline passed without a failed task.
     timed_out: bool,
 }
 
-fn problem(
+fn detect_failure(
     builder: &mut PlanBuilder,
     service: &Service,
     status: &UpdateStatus,
     all: &Slots,
     stalled: &BTreeSet<Slot>,
-) -> Option<Problem> {
+) -> Option<UpdateFailure> {
     if let Some(failed) = too_many_failures(builder.state(), service, status, all) {
         let (name, why) = (failed.name(), exit_reason(failed));
         let why = format!("due to failure or early termination of task {name} ({}): {why}", failed.id);
-        return Some(Problem { why, failed_task: Some(failed.id), timed_out: false });
+        return Some(UpdateFailure { reason: why, failed_task: Some(failed.id), timed_out: false });
     }
-    let due = due(builder.state(), service, status, all)?;
+    let due = progress_deadline(builder.state(), service, status, all)?;
     let outdated = |task: &Arc<Task>| {
         task.is_live()
             && task.is_wanted()
@@ -383,7 +392,7 @@ fn problem(
         return None;
     }
     if due > builder.now {
-        builder.hold(HoldSubject::Service(service.id), due, HoldReason::Deadline);
+        builder.defer_until(HoldSubject::Service(service.id), due, HoldReason::Deadline);
         return None;
     }
     let deadline = service.active_update_config().progress_deadline;
@@ -392,39 +401,46 @@ fn problem(
     let waiting = waiting.min_by_key(|task| task.meta.number);
     let whose =
         waiting.map_or(String::new(), |task| format!("; task {} waits: {}", task.name(), task.status_text()));
-    let why = format!("since no task came to run within {}{whose}", seconds(deadline));
-    Some(Problem { why, failed_task: waiting.map(|task| task.id), timed_out: true })
+    let why = format!("since no task came to run within {}{whose}", format_seconds(deadline));
+    Some(UpdateFailure { reason: why, failed_task: waiting.map(|task| task.id), timed_out: true })
 }
 
 /// When the update fails unless a task starts first; `None` without a progress deadline.
-fn due(state: &State, service: &Service, status: &UpdateStatus, all: &Slots) -> Option<Timestamp> {
+fn progress_deadline(
+    state: &State,
+    service: &Service,
+    status: &UpdateStatus,
+    all: &Slots,
+) -> Option<Timestamp> {
     let update_config = service.active_update_config();
     let firsts = || all.values().filter_map(|tasks| tasks.first());
     if update_config.progress_deadline.is_zero()
-        || firsts().any(|task| data::moving(state, service, task).is_some())
+        || firsts().any(|task| data::moving_volume(state, service, task).is_some())
     {
         return None;
     }
     let current = all.values().flatten().filter(|task| task.spec_version == service.spec_version);
     let ran = current.filter_map(|task| task.status.running_at);
     let present = all.values().flatten().filter(|task| task.is_live() && task.is_wanted());
-    let moved = firsts().filter_map(|task| data::placed_at(state, service, task));
+    let moved = firsts().filter_map(|task| data::last_volume_move_at(state, service, task));
     let last = ran.chain(present.filter_map(|task| node_available_since(state, task))).chain(moved).max();
-    let last =
-        status.since.max(last.unwrap_or_default()).after(update_config.rest().max(update_config.monitor));
+    let last = status
+        .since
+        .max(last.unwrap_or_default())
+        .after(update_config.delay_between_slots().max(update_config.monitor));
     Some(last.after(update_config.progress_deadline))
 }
 
 /// The time since which a task has had an available node; before that, it could neither start nor be replaced. A retry
 /// in the same slot does not reset this time.
 fn node_available_since(state: &State, task: &Task) -> Option<Timestamp> {
-    let node = state.home(task).filter(|node| !node.status.is_lost())?;
+    let node = state.node_of_task(task).filter(|node| !node.status.is_lost())?;
     let assigned = |step: &&Transition| step.to == Step::Observed(Observed::Assigned);
     let assigned = task.history.iter().find(assigned).filter(|_| task.failures == 0).map(|step| step.at);
     Some(node.status_since.max(assigned.unwrap_or_default()))
 }
 
-pub(crate) fn seconds(time: Duration) -> String {
+pub(crate) fn format_seconds(time: Duration) -> String {
     match time.as_secs() {
         whole if whole >= 120 && whole % 60 == 0 => format!("{} min", whole / 60),
         _ => format!("{} s", time.as_secs_f64()),
@@ -453,7 +469,7 @@ fn too_many_failures<'a>(
     }
     let made =
         |task: &Task| task.spec_version == service.spec_version && task.meta.created_at >= status.since;
-    let failed = |task: &&Arc<Task>| made(task) && failed_early(state, service, task);
+    let failed = |task: &&Arc<Task>| made(task) && has_failed_early(state, service, task);
     let failures: Vec<_> = all.values().filter_map(|tasks| tasks.iter().find(failed)).collect();
     let affected = |tasks: &&Vec<Arc<Task>>| {
         tasks.iter().any(|task| made(task) || task.is_live() && !is_current(state, service, task))
@@ -464,7 +480,7 @@ fn too_many_failures<'a>(
 }
 
 /// Whether a task exited within the monitor period, or keeps running although it has never become healthy.
-fn failed_early(state: &State, service: &Service, task: &Task) -> bool {
+fn has_failed_early(state: &State, service: &Service, task: &Task) -> bool {
     let monitor = service.active_update_config().monitor;
     let early = task.status.running_at.is_none_or(|began| task.status.at.since(began) < monitor);
     match task.observed {
@@ -477,8 +493,13 @@ fn failed_early(state: &State, service: &Service, task: &Task) -> bool {
 
 /// Pauses an update that cannot continue, or rolls it back to the last good spec if the service asks for
 /// that. A failed rollback is only paused.
-fn give_up(builder: &mut PlanBuilder, service: &Service, status: UpdateStatus, problem: Problem) {
-    let Problem { why, failed_task, timed_out } = problem;
+fn pause_or_roll_back(
+    builder: &mut PlanBuilder,
+    service: &Service,
+    status: UpdateStatus,
+    problem: UpdateFailure,
+) {
+    let UpdateFailure { reason: why, failed_task, timed_out } = problem;
     let back = status.state == UpdateState::Updating
         && service.spec.update.failure_action == FailureAction::Rollback;
     let mut but = String::new();
@@ -487,7 +508,8 @@ fn give_up(builder: &mut PlanBuilder, service: &Service, status: UpdateStatus, p
             Ok((spec, endpoint)) => {
                 let message = format!("update rolled back {why}");
                 let rollback = Some(Rollback { message, failed_task, automatic: true });
-                let (id, version, author) = (service.id, service.meta.version, AUTHOR.to_owned());
+                let (id, version, author) =
+                    (service.id, service.meta.version, AUTO_ROLLBACK_AUTHOR.to_owned());
                 let spec = Box::new(spec);
                 builder.propose(Change::UpdateService {
                     service: id,
@@ -515,18 +537,18 @@ fn rollback_target(
     state: &State,
     service: &Service,
 ) -> Result<(crate::model::ServiceSpec, crate::model::Endpoint), String> {
-    let good = service.last_good().ok_or("there is no other spec to go back to")?;
+    let good = service.last_good_revision().ok_or("there is no other spec to go back to")?;
     if let Some(network) = good.spec.task.networks.iter().find(|network| state.network(**network).is_none()) {
         return Err(format!("its network {network} is gone"));
     }
     let endpoint =
-        allocator::endpoint(state, service.id, service.meta.number, &good.spec, &service.endpoint)?;
+        allocator::allocate_endpoint(state, service.id, service.meta.number, &good.spec, &service.endpoint)?;
     Ok((good.spec.clone(), endpoint))
 }
 
 /// Completes an update that has nothing left to replace, after the monitor period of the last new tasks.
 /// Returns whether it has ended.
-fn end(
+fn complete_update(
     builder: &mut PlanBuilder,
     service: &Service,
     status: UpdateStatus,
@@ -537,10 +559,10 @@ fn end(
     // so that its first tasks are still monitored if a node becomes available.
     let waits = !stalled.is_empty() || is_away(builder.state(), service, all);
     if waits && !has_ever_run(builder.state(), service, all) {
-        match due(builder.state(), service, &status, all) {
+        match progress_deadline(builder.state(), service, &status, all) {
             Some(due) if due <= builder.now => {}
             Some(due) => {
-                builder.hold(HoldSubject::Service(service.id), due, HoldReason::Deadline);
+                builder.defer_until(HoldSubject::Service(service.id), due, HoldReason::Deadline);
                 return false;
             }
             None => return false,
@@ -555,7 +577,7 @@ fn end(
     if let Some(due) =
         newest.map(|at| at.after(service.active_update_config().monitor)).filter(|due| *due > builder.now)
     {
-        builder.hold(HoldSubject::Service(service.id), due, HoldReason::MonitorPeriod);
+        builder.defer_until(HoldSubject::Service(service.id), due, HoldReason::MonitorPeriod);
         return false;
     }
     let (state, message) = match status.state {
@@ -579,12 +601,12 @@ fn put(builder: &mut PlanBuilder, service: &Service, status: UpdateStatus) {
 
 /// Resolves deadlocks in start-first updates: if a new task is unschedulable because the old one holds what it needs
 /// (a host port, or the last free memory), the old task is stopped first. Returns the affected services.
-pub(crate) fn unblock(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
+pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
     let mut unblocked = BTreeSet::new();
     let mut stuck = Vec::new();
     let waits =
         |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted() && !task.note.is_empty();
-    for new in builder.state().unplaced().filter(waits) {
+    for new in builder.state().unscheduled_tasks().filter(waits) {
         let service = builder.state().service(new.service);
         let Some(service) = service.filter(|s| s.active_update_config().order == UpdateOrder::StartFirst)
         else {
@@ -607,20 +629,20 @@ pub(crate) fn unblock(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
         trial.propose(Change::EndTask { task: old.id, observed, message });
         scheduler::schedule(&mut trial);
         if trial.state().task(new).is_some_and(|new| new.node.is_some()) {
-            builder.dismiss(&old);
+            builder.stop_or_remove_task(&old);
             unblocked.insert(old.service);
         } else if for_others.is_none() {
             // The freed capacity may also go to another slot of the service that has waited longer because its node
             // is offline.
             let gets_it = |task: &Arc<Task>| task.service == old.service && waits(&task);
-            let mut waiting = builder.state().unplaced().filter(|task| gets_it(task));
+            let mut waiting = builder.state().unscheduled_tasks().filter(|task| gets_it(task));
             let is_placed = |task: &Arc<Task>| trial.state().task(task.id).is_some_and(|t| t.node.is_some());
             for_others = waiting.any(is_placed).then_some(old);
         }
     }
     // At most one such task is stopped per pass, since the capacity that it frees changes the situation.
     if let Some(old) = for_others.filter(|_| unblocked.is_empty()) {
-        builder.dismiss(&old);
+        builder.stop_or_remove_task(&old);
         unblocked.insert(old.service);
     }
     unblocked

@@ -15,7 +15,7 @@ const EXPIRY_WARNING_PERCENT: u64 = 15;
 const EXPIRY_WARNING_SECS_MAX: u64 = 90 * 24 * 3600;
 
 /// Reports the root certificate or a node certificate if it is about to expire. `valid` is in seconds since the epoch.
-pub fn certificate(subject: Subject, valid: &Range<u64>, now: Timestamp) -> Option<Problem> {
+pub fn expiry_problem(subject: Subject, valid: &Range<u64>, now: Timestamp) -> Option<Problem> {
     let life = valid.end.saturating_sub(valid.start);
     let near = valid.end.saturating_sub((life / 100 * EXPIRY_WARNING_PERCENT).min(EXPIRY_WARNING_SECS_MAX));
     let seconds = now.0 / 1000;
@@ -47,14 +47,14 @@ pub fn certificate(subject: Subject, valid: &Range<u64>, now: Timestamp) -> Opti
 const USER_CERT_WARNING_SECS_MAX: u64 = 30 * 24 * 3600;
 
 /// Reports certificates that users must renew themselves, unless a later-expiring one covers each of their hosts.
-pub fn own_certificates(all: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
+pub fn user_certificate_problems(all: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
     let seconds = now.0 / 1000;
     let problem = |own: &HostsCertificate| {
-        let Range { start, end } = own.valid;
+        let Range { start, end } = own.validity;
         let near = end.saturating_sub(
             (end.saturating_sub(start) / 100 * EXPIRY_WARNING_PERCENT).min(USER_CERT_WARNING_SECS_MAX),
         );
-        let has_other = |host| all.iter().any(|other| other.valid.end > end && other.hosts.contains(host));
+        let has_other = |host| all.iter().any(|other| other.validity.end > end && other.hosts.contains(host));
         if own.is_renewed || seconds < near || own.hosts.iter().all(has_other) {
             return None;
         }
@@ -76,7 +76,7 @@ pub fn own_certificates(all: &[HostsCertificate], now: Timestamp) -> Vec<Problem
 }
 
 /// Reports a certificate that gateways cannot use. Earlier versions could store such certificates.
-pub fn unusable_certificate(secret: &str, reason: &str) -> Problem {
+pub fn unusable_certificate_problem(secret: &str, reason: &str) -> Problem {
     Problem {
         severity: Severity::Degraded,
         kind: Kind::Certificate,
@@ -91,15 +91,15 @@ pub fn unusable_certificate(secret: &str, reason: &str) -> Problem {
 const FAILURE_RETENTION: Duration = Duration::from_secs(3600);
 
 /// Reports ACME certificates that could not be obtained or renewed.
-pub(super) fn ordered(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
+pub(super) fn acme_problems(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
     let is_ordering = state.cluster().is_some_and(|cluster| cluster.settings.acme.is_some());
     state
         .certificates()
         .filter(move |_| is_ordering)
-        .filter_map(move |certificate| failed(state, certificate, now))
+        .filter_map(move |certificate| order_failure_problem(state, certificate, now))
 }
 
-fn failed(state: &State, certificate: &HostCertificate, now: Timestamp) -> Option<Problem> {
+fn order_failure_problem(state: &State, certificate: &HostCertificate, now: Timestamp) -> Option<Problem> {
     let failure = certificate.failure.as_ref()?;
     let wildcard =
         certificate.host.split_once('.').and_then(|(_, domain)| state.certificate(&format!("*.{domain}")));
@@ -117,7 +117,7 @@ fn failed(state: &State, certificate: &HostCertificate, now: Timestamp) -> Optio
             (Severity::Warning, format!("the certificate for {host} cannot be replaced"))
         }
         // A short-lived certificate would expire before renewal has been failing for days, so report it earlier.
-        _ if !failure.lasts() && left > 3 * 86_400 => return None,
+        _ if !failure.is_persistent() && left > 3 * 86_400 => return None,
         _ => {
             let text = format!(
                 "the certificate for {host} expires in {} and cannot be renewed",

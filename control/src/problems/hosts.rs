@@ -9,21 +9,22 @@ use std::collections::BTreeMap;
 /// Maximum number of node names in a message.
 const NAMES_MAX: usize = 3;
 
-pub(super) fn problems(state: &State) -> Vec<Problem> {
+pub(super) fn condition_problems(state: &State) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in state.nodes() {
         let subject = || Subject::Node(node.hostname.clone(), node.id);
         found.extend(
-            conditions::current(state, node).map(|condition| of_condition(Some(state), subject(), condition)),
+            conditions::active_conditions(state, node)
+                .map(|condition| condition_problem(Some(state), subject(), condition)),
         );
     }
     let overlaps = subnet_overlaps(state, state.nodes().map(AsRef::as_ref));
-    found.extend(overlaps.iter().map(|condition| of_condition(None, Subject::Cluster, condition)));
+    found.extend(overlaps.iter().map(|condition| condition_problem(None, Subject::Cluster, condition)));
     found
 }
 
 /// Converts a condition to the problem that `status` lists. If `state` is given, a peer is named by its hostname.
-pub fn of_condition(state: Option<&State>, subject: Subject, condition: &NodeCondition) -> Problem {
+pub fn condition_problem(state: Option<&State>, subject: Subject, condition: &NodeCondition) -> Problem {
     let kind = condition.kind();
     let severity = match kind {
         Kind::Disk | Kind::Overlay | Kind::Port | Kind::Network | Kind::Egress | Kind::Kernel => {
@@ -43,7 +44,7 @@ pub fn of_condition(state: Option<&State>, subject: Subject, condition: &NodeCon
         }
         None => condition.to_string(),
     };
-    Problem { severity, kind, subject, since, message: message, command: command.into() }
+    Problem { severity, kind, subject, since, message, command: command.into() }
 }
 
 /// One condition for each network whose subnet overlaps a route of one of these nodes.

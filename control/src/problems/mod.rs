@@ -18,9 +18,9 @@ pub use crate::model::problem_kind::Kind;
 pub use crate::route_status::HostsCertificate;
 use crate::state::State;
 use crate::time::Timestamp;
-pub use certificates::{certificate, own_certificates, unusable_certificate};
-pub use hosts::{of_condition, subnet_overlaps};
-pub use routes::routes;
+pub use certificates::{expiry_problem, unusable_certificate_problem, user_certificate_problems};
+pub use hosts::{condition_problem, subnet_overlaps};
+pub use routes::route_problems;
 use std::collections::BTreeMap;
 
 /// Maximum number of listed problems; the worst come first, and the others are only counted.
@@ -68,7 +68,7 @@ pub enum Subject {
 
 impl Subject {
     /// `cluster`, `node` or `service`.
-    pub fn what(&self) -> &'static str {
+    pub fn kind_name(&self) -> &'static str {
         match self {
             Self::Cluster => "cluster",
             Self::Node(..) => "node",
@@ -105,7 +105,7 @@ pub struct Problems {
 
 impl Problems {
     /// Sorts and counts the problems, and limits the list.
-    pub fn of(mut all: Vec<Problem>) -> Self {
+    pub fn from_unsorted(mut all: Vec<Problem>) -> Self {
         all.sort();
         let mut counts = BTreeMap::new();
         for problem in &all {
@@ -116,18 +116,18 @@ impl Problems {
     }
 }
 
-/// The problems that the replicated state shows, unsorted; see [`Problems::of`].
-pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
-    let mut found = nodes::problems(state, now);
-    found.extend(hosts::problems(state));
-    found.extend(services::problems(state, now));
-    found.extend(state.services().filter_map(|service| updates::problem(state, service, now)));
-    found.extend(volumes::problems(state));
-    found.extend(certificates::ordered(state, now));
+/// The problems that the replicated state shows, unsorted; see [`Problems::from_unsorted`].
+pub fn collect_problems(state: &State, now: Timestamp) -> Vec<Problem> {
+    let mut found = nodes::node_problems(state, now);
+    found.extend(hosts::condition_problems(state));
+    found.extend(services::all_service_problems(state, now));
+    found.extend(state.services().filter_map(|service| updates::update_problem(state, service, now)));
+    found.extend(volumes::all_volume_problems(state));
+    found.extend(certificates::acme_problems(state, now));
     found.extend(state.services().filter_map(|service| {
         let name = &service.spec.name;
         Some(Problem {
-            message: crate::api_programs::unenforced_role(&service.spec)?,
+            message: crate::api_programs::unenforced_role_warning(&service.spec)?,
             severity: Severity::Warning,
             kind: Kind::Access,
             subject: Subject::Service(name.clone(), service.id),
@@ -139,7 +139,7 @@ pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
 }
 
 /// Number of tasks that are running and should be. Tasks on lost nodes are excluded.
-pub fn running(state: &State) -> u32 {
+pub fn running_task_count(state: &State) -> u32 {
     let runs = state
         .tasks()
         .filter(|task| task.observed == Observed::Running && task.is_wanted() && !state.is_lost(task));

@@ -12,17 +12,17 @@ const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of names in a message.
 const NAMES_MAX: usize = 5;
 
-pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
+pub(super) fn node_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let mut found: Vec<Problem> =
         state.nodes().filter_map(|node| liveness_problem(state, node, now)).collect();
     found.extend(state.nodes().filter_map(|node| membership_problem(node)));
     found.extend(state.nodes().filter_map(|node| drain_problem(state, node)));
-    found.extend(rescheduling_pause(state, now));
-    found.extend(rotation(state));
+    found.extend(rescheduling_pause_problem(state, now));
+    found.extend(ca_rotation_problem(state));
     found
 }
 
-fn of(node: &Node, severity: Severity, kind: Kind, since: Timestamp, text: String) -> Problem {
+fn new_problem(node: &Node, severity: Severity, kind: Kind, since: Timestamp, text: String) -> Problem {
     let subject = Subject::Node(node.hostname.clone(), node.id);
     let command = format!("rswarm why {}", node.hostname);
     Problem { severity, kind, subject, since: Some(since), message: text, command }
@@ -33,11 +33,11 @@ fn liveness_problem(state: &State, node: &Node, now: Timestamp) -> Option<Proble
     match node.status {
         NodeStatus::Ready if node.description.shutting_down => {
             let text = "is shutting down; it accepts tasks again after a reboot or a daemon restart".into();
-            Some(of(node, Severity::Warning, Kind::Drain, node.meta.updated_at, text))
+            Some(new_problem(node, Severity::Warning, Kind::Drain, node.meta.updated_at, text))
         }
         NodeStatus::Down if node.description.shutting_down => {
             let text = "has shut down; tasks with local volumes wait for it to boot".into();
-            Some(of(node, Severity::Degraded, Kind::NodeLost, since, text))
+            Some(new_problem(node, Severity::Degraded, Kind::NodeLost, since, text))
         }
         NodeStatus::Down => {
             let waiting = state.tasks_on(node.id).filter(|task| {
@@ -48,19 +48,19 @@ fn liveness_problem(state: &State, node: &Node, now: Timestamp) -> Option<Proble
                 1 => "is not responding; 1 task is waiting for it to return".into(),
                 waiting => format!("is not responding; {waiting} tasks are waiting for it to return"),
             };
-            Some(of(node, Severity::Degraded, Kind::NodeLost, since, text))
+            Some(new_problem(node, Severity::Degraded, Kind::NodeLost, since, text))
         }
         NodeStatus::Suspect if node.description.restarting => {
             let text = "its daemon has stopped; its tasks will be rescheduled unless it restarts soon".into();
-            Some(of(node, Severity::Warning, Kind::NodeSilent, since, text))
+            Some(new_problem(node, Severity::Warning, Kind::NodeSilent, since, text))
         }
         NodeStatus::Suspect => {
             let text = "is missing heartbeats and will be marked down if they do not resume".into();
-            Some(of(node, Severity::Warning, Kind::NodeSilent, since, text))
+            Some(new_problem(node, Severity::Warning, Kind::NodeSilent, since, text))
         }
         NodeStatus::Unknown if node.meta.created_at.after(FIRST_HEARTBEAT_TIMEOUT) <= now => {
             let text = "has joined but has never sent a heartbeat".into();
-            Some(of(node, Severity::Warning, Kind::NodeSilent, node.meta.created_at, text))
+            Some(new_problem(node, Severity::Warning, Kind::NodeSilent, node.meta.created_at, text))
         }
         NodeStatus::Unknown | NodeStatus::Ready | NodeStatus::Left => None,
     }
@@ -76,7 +76,7 @@ fn membership_problem(node: &Node) -> Option<Problem> {
         return None;
     }
     let text = "was offline when the cluster was re-created and is no longer a Raft member: run `rswarm rejoin` on it";
-    Some(of(node, Severity::Degraded, Kind::NoVote, node.meta.updated_at, text.into()))
+    Some(new_problem(node, Severity::Degraded, Kind::NoVote, node.meta.updated_at, text.into()))
 }
 
 /// The remaining tasks of a drained node.
@@ -84,21 +84,24 @@ fn drain_problem(state: &State, node: &Node) -> Option<Problem> {
     if node.availability != Availability::Drain {
         return None;
     }
-    let left = drain::remaining(state, node.id);
+    let left = drain::remaining_tasks(state, node.id);
     let first = left.first()?;
     let more = match left.len() - 1 {
         0 => String::new(),
         more => format!("; and {more} more"),
     };
     let text = format!("is drained but still has {}: {}{more}", first.name, first.message);
-    Some(of(node, Severity::Warning, Kind::Drain, node.meta.updated_at, text))
+    Some(new_problem(node, Severity::Warning, Kind::Drain, node.meta.updated_at, text))
 }
 
-fn rescheduling_pause(state: &State, now: Timestamp) -> Option<Problem> {
+fn rescheduling_pause_problem(state: &State, now: Timestamp) -> Option<Problem> {
     let rescheduling_pause = liveness::rescheduling_pause_from_state(state, now)
         .filter(|rescheduling_pause| rescheduling_pause.until.is_none())?;
-    let (silent, nodes, hold) =
-        (rescheduling_pause.silent, rescheduling_pause.nodes, liveness::RESCHEDULING_PAUSE.as_secs());
+    let (silent, nodes, hold) = (
+        rescheduling_pause.unresponsive_nodes,
+        rescheduling_pause.nodes,
+        liveness::RESCHEDULING_PAUSE.as_secs(),
+    );
     let suspects = || state.nodes().filter(|node| node.status == NodeStatus::Suspect);
     // After a restore, nodes only return if an administrator rejoins them.
     let (text, command) = match suspects().any(|node| is_dropped_from_raft(node)) {
@@ -128,9 +131,9 @@ fn rescheduling_pause(state: &State, now: Timestamp) -> Option<Problem> {
 }
 
 /// Reports a CA rotation that is blocked by unreachable nodes until an administrator deals with them.
-fn rotation(state: &State) -> Option<Problem> {
-    let rotation = root_ca::progress(state)?;
-    let awaited = rotation.awaited.iter().filter_map(|node| state.node(*node));
+fn ca_rotation_problem(state: &State) -> Option<Problem> {
+    let rotation = root_ca::rotation_progress(state)?;
+    let awaited = rotation.pending_nodes.iter().filter_map(|node| state.node(*node));
     let unreachable: Vec<&str> =
         awaited.filter(|node| node.status != NodeStatus::Ready).map(|node| node.hostname.as_str()).collect();
     let named = unreachable.iter().take(NAMES_MAX).copied().collect::<Vec<_>>().join(", ");

@@ -2,17 +2,17 @@
 
 use super::{Kind, Problem, Severity, Subject};
 use crate::http;
-use crate::route_status::{HostsCertificate, Inspector, RouteProblem, unread_labels};
+use crate::route_status::{HostsCertificate, RouteInspector, RouteProblem, ignored_labels_reason};
 use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
 
 /// The problems of routes, given the usable certificates and the wall-clock time. Routes of a service that share a
 /// problem are listed once.
-pub fn routes(state: &State, certificates: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
+pub fn route_problems(state: &State, certificates: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
     let Some(settings) = state.cluster().map(|cluster| &cluster.settings) else { return Vec::new() };
-    let all = http::all(state);
-    let inspector = Inspector::new(state, settings, &all, certificates, now);
+    let all = http::routed_services(state);
+    let inspector = RouteInspector::new(state, settings, &all, certificates, now);
     let mut found = Vec::new();
     let mut add = |service: &crate::model::Service, severity, kind, text| {
         let subject = Subject::Service(service.spec.name.clone(), service.id);
@@ -28,9 +28,10 @@ pub fn routes(state: &State, certificates: &[HostsCertificate], now: Timestamp) 
     for routed in &all {
         let mut rules: BTreeMap<RouteProblem, Vec<String>> = BTreeMap::new();
         for route in &routed.routes {
-            let has_failed_order =
-                || inspector.route_certificate(route).and_then(|it| it.managed?.failure.as_ref()).is_some();
-            match inspector.problem(routed.service, route) {
+            let has_failed_order = || {
+                inspector.route_certificate(route).and_then(|it| it.order_record?.failure.as_ref()).is_some()
+            };
+            match inspector.route_problem(routed.service, route) {
                 // These are already reported for the service or for the ACME order.
                 None | Some(RouteProblem::NoReadyTask(_)) => {}
                 Some(RouteProblem::Certificate(_)) if has_failed_order() => {}
@@ -51,7 +52,7 @@ pub fn routes(state: &State, certificates: &[HostsCertificate], now: Timestamp) 
         }
     }
     for service in state.services() {
-        if let Some(warning) = unread_labels(settings, service) {
+        if let Some(warning) = ignored_labels_reason(settings, service) {
             add(service, Severity::Warning, Kind::Route, warning.to_owned());
         }
     }

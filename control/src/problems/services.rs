@@ -4,7 +4,7 @@ use super::slots::{SlotInspector, SlotProblem};
 use super::{Kind, Problem, Severity, Subject};
 use crate::convergence;
 use crate::model::{Service, UpdateConfig};
-use crate::orchestrator::slots;
+use crate::orchestrator::open_slots;
 use crate::rollout;
 use crate::state::State;
 use crate::time::Timestamp;
@@ -14,37 +14,37 @@ use std::time::Duration;
 /// Time within which the managers should have created a task for each slot.
 const TASK_CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
+pub(super) fn all_service_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let inspector = SlotInspector::new(state, now);
-    state.services().flat_map(|service| of(&inspector, service)).collect()
+    state.services().flat_map(|service| service_problems(&inspector, service)).collect()
 }
 
 /// The problems of a service, one for each kind of problem among its slots.
-fn of(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Problem> {
-    let slots = slots(inspector.state, service.id);
+fn service_problems(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Problem> {
+    let slots = open_slots(inspector.state, service.id);
     let mut by_kind: BTreeMap<Kind, Vec<SlotProblem>> = BTreeMap::new();
     let mut down = 0;
     for tasks in slots.values() {
-        if let Some(problem) = inspector.problem(service, tasks) {
+        if let Some(problem) = inspector.slot_problem(service, tasks) {
             down += usize::from(problem.is_down);
             by_kind.entry(problem.kind).or_default().push(problem);
         }
     }
-    let wanted = convergence::wanted(inspector.state, service) as usize;
+    let wanted = convergence::desired_task_count(inspector.state, service) as usize;
     let is_job = service.spec.mode.is_job();
     let missing = wanted.saturating_sub(slots.len());
     let without_tasks = match service.held {
-        true => held(inspector, service, missing),
-        false => missing_tasks(inspector, service, missing),
+        true => dependency_problem(inspector, service, missing),
+        false => missing_tasks_problem(inspector, service, missing),
     };
     down += usize::from(service.held);
     if let Some(problem) = without_tasks {
         by_kind.entry(problem.kind).or_default().push(problem);
     }
-    if let Some(problem) = expired(inspector.state, service) {
+    if let Some(problem) = job_deadline_problem(inspector.state, service) {
         by_kind = BTreeMap::from([(problem.kind, vec![problem])]);
     }
-    let progress = convergence::progress(inspector.state, service.id);
+    let progress = convergence::service_progress(inspector.state, service.id);
     let running = progress.map_or(0, |progress| progress.running as usize);
     let severity = if running == 0 && down > 0 && !is_job { Severity::Outage } else { Severity::Degraded };
     let name = &service.spec.name;
@@ -73,7 +73,11 @@ fn of(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Problem> {
 }
 
 /// Reports slots for which the managers have not created a task in time.
-fn missing_tasks(inspector: &SlotInspector<'_>, service: &Service, missing: usize) -> Option<SlotProblem> {
+fn missing_tasks_problem(
+    inspector: &SlotInspector<'_>,
+    service: &Service,
+    missing: usize,
+) -> Option<SlotProblem> {
     let since = service.spec_since.max(service.version_since);
     if missing == 0 || service.spec.mode.is_job() || since.after(TASK_CREATION_TIMEOUT) > inspector.now {
         return None;
@@ -83,20 +87,25 @@ fn missing_tasks(inspector: &SlotInspector<'_>, service: &Service, missing: usiz
 }
 
 /// Reports a service whose dependencies have failed or, if it has no deadline, take longer than the default one.
-fn held(inspector: &SlotInspector<'_>, service: &Service, missing: usize) -> Option<SlotProblem> {
+fn dependency_problem(
+    inspector: &SlotInspector<'_>,
+    service: &Service,
+    missing: usize,
+) -> Option<SlotProblem> {
     if missing == 0 {
         return None;
     }
     let default_deadline = service.spec_since.after(UpdateConfig::default().progress_deadline);
     let is_long = rollout::deadline(service).is_none() && default_deadline <= inspector.now;
-    let text = rollout::blocked(inspector.state, service, inspector.now)
-        .or_else(|| convergence::held(inspector.state, service).filter(|_| is_long))?;
+    let text = rollout::dependency_failure(inspector.state, service, inspector.now)
+        .or_else(|| convergence::blocked_reason(inspector.state, service).filter(|_| is_long))?;
     Some(SlotProblem { kind: Kind::Slow, since: Some(service.spec_since), message: text, is_down: true })
 }
 
-fn expired(state: &State, service: &Service) -> Option<SlotProblem> {
+fn job_deadline_problem(state: &State, service: &Service) -> Option<SlotProblem> {
     let since = service.expired_at?;
-    let (done, all) = (convergence::completed(state, service), convergence::total(state, service));
+    let (done, all) =
+        (convergence::completed_slot_count(state, service), convergence::total_task_count(state, service));
     if done >= all {
         return None;
     }

@@ -43,9 +43,9 @@ pub(super) struct SlotInspector<'a> {
 
 /// Consecutive tasks of a slot that exited without being asked to.
 struct FailureStreak<'a> {
-    times: usize,
+    count: usize,
     since: Timestamp,
-    last: &'a Arc<Task>,
+    last_task: &'a Arc<Task>,
 }
 
 impl<'a> SlotInspector<'a> {
@@ -54,7 +54,7 @@ impl<'a> SlotInspector<'a> {
     }
 
     /// The problem of one slot. `tasks` are its tasks, oldest first.
-    pub(super) fn problem(&self, service: &Service, tasks: &[Arc<Task>]) -> Option<SlotProblem> {
+    pub(super) fn slot_problem(&self, service: &Service, tasks: &[Arc<Task>]) -> Option<SlotProblem> {
         let is_finished = has_finished(self.state, service, tasks);
         if let Some(last) = tasks.last().filter(|_| is_finished && service.spec.endpoint.has_clients()) {
             let text = format!(
@@ -74,21 +74,21 @@ impl<'a> SlotInspector<'a> {
         }
         let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
         let present = || wanted().filter(|task| !self.state.is_lost(task));
-        let serving = present().rfind(|task| task.serves());
+        let serving = present().rfind(|task| task.is_serving());
         let streak = self.failure_streak(service, tasks);
         if let Some(serving) = serving {
             // A task that failed after the working one started was meant to replace it.
-            let newer = |streak: &FailureStreak<'_>| streak.last.meta.number > serving.meta.number;
+            let newer = |streak: &FailureStreak<'_>| streak.last_task.meta.number > serving.meta.number;
             return streak
                 .filter(|streak| newer(streak) || self.is_crash_loop(streak, serving))
-                .map(|streak| self.failing(&streak, false))
+                .map(|streak| self.crash_loop_problem(&streak, false))
                 .or_else(|| {
                     let text = format!("{} {}", self.display_name(serving), serving.warning()?);
                     Some(SlotProblem { kind: Kind::Limit, since: None, message: text, is_down: false })
                 });
         }
         let next = present().next_back();
-        if let Some(problem) = next.and_then(|task| self.unschedulable(task)) {
+        if let Some(problem) = next.and_then(|task| self.unschedulable_problem(task)) {
             return Some(problem);
         }
         if let Some(pinned) = wanted().rfind(|task| next.is_none() && self.state.keeps_slot(task)) {
@@ -109,7 +109,7 @@ impl<'a> SlotInspector<'a> {
             });
         }
         if let Some(streak) = streak {
-            return Some(self.failing(&streak, true));
+            return Some(self.crash_loop_problem(&streak, true));
         }
         next.and_then(|task| self.starting_problem(task))
     }
@@ -121,7 +121,7 @@ impl<'a> SlotInspector<'a> {
             !node.status.is_lost()
                 && node.availability != Availability::Drain
                 && !node.description.shutting_down
-                && matching::may_stay(&service.spec.task.placement, node)
+                && matching::may_stay_on_node(&service.spec.task.placement, node)
         })
     }
 
@@ -138,24 +138,24 @@ impl<'a> SlotInspector<'a> {
             |task: &Task| task.status.running_at.is_some_and(|at| task.status.at.since(at) >= STABLE_UPTIME);
         let mut ended = tasks.iter().rev().filter(of_now).filter(|task| !task.is_live());
         let last = ended.next().filter(failed)?;
-        let mut streak = FailureStreak { times: 1, since: last.status.at, last };
+        let mut streak = FailureStreak { count: 1, since: last.status.at, last_task: last };
         let mut ran_well = steady(last);
         for task in ended.take_while(failed) {
             if ran_well {
                 break;
             }
-            (streak.times, streak.since, ran_well) = (streak.times + 1, task.status.at, steady(task));
+            (streak.count, streak.since, ran_well) = (streak.count + 1, task.status.at, steady(task));
         }
         // The slot has had more failures than the remaining tasks show.
         let total_failures =
             tasks.last().map_or(0, |task| task.failures as usize + usize::from(!task.is_live()));
-        if total_failures > streak.times && !ran_well {
+        if total_failures > streak.count && !ran_well {
             let name = last.name();
             let exit_times =
                 self.exit_times().get(&(last.service, name.as_str())).map_or(&[][..], Vec::as_slice);
             let first = exit_times.len().saturating_sub(total_failures);
             streak.since = exit_times.get(first).map_or(streak.since, |first| streak.since.min(*first));
-            streak.times = total_failures;
+            streak.count = total_failures;
         }
         Some(streak)
     }
@@ -177,12 +177,12 @@ impl<'a> SlotInspector<'a> {
     /// Whether the running task is probably just the next one in a crash loop.
     fn is_crash_loop(&self, streak: &FailureStreak<'_>, serving: &Task) -> bool {
         let ran = serving.status.running_at.map_or(Duration::ZERO, |at| self.now.since(at));
-        let lately = streak.last.status.at.after(CRASH_LOOP_THRESHOLD.1) > self.now;
-        ran < STABLE_UPTIME && lately && streak.times >= CRASH_LOOP_THRESHOLD.0
+        let lately = streak.last_task.status.at.after(CRASH_LOOP_THRESHOLD.1) > self.now;
+        ran < STABLE_UPTIME && lately && streak.count >= CRASH_LOOP_THRESHOLD.0
     }
 
-    fn failing(&self, streak: &FailureStreak<'_>, is_down: bool) -> SlotProblem {
-        let FailureStreak { times, since, last } = streak;
+    fn crash_loop_problem(&self, streak: &FailureStreak<'_>, is_down: bool) -> SlotProblem {
+        let FailureStreak { count: times, since, last_task: last } = streak;
         let kind = if last.observed == Observed::Rejected { Kind::Rejected } else { Kind::CrashLoop };
         let what = match (last.observed, times) {
             (Observed::Completed, 1) => "exited unexpectedly".to_owned(),
@@ -203,14 +203,14 @@ impl<'a> SlotInspector<'a> {
     }
 
     /// The problem of an unschedulable task.
-    fn unschedulable(&self, task: &Task) -> Option<SlotProblem> {
+    fn unschedulable_problem(&self, task: &Task) -> Option<SlotProblem> {
         if task.node.is_some() || task.note.is_empty() {
             return None;
         }
         let (name, since) = (self.display_name(task), Some(task.status.at));
         let (kind, text) = match self.unreachable_volume_node(task) {
             Some(node) => {
-                let volumes = self.data(task);
+                let volumes = self.describe_local_data(task);
                 (
                     Kind::VolumeAway,
                     format!("{name} is waiting for {}, which has its volume {volumes}", node.hostname),
@@ -224,24 +224,24 @@ impl<'a> SlotInspector<'a> {
     /// The unreachable node that has the data of a slot's earlier tasks, if the task is waiting for it.
     fn unreachable_volume_node(&self, task: &Task) -> Option<&'a Arc<Node>> {
         let is_away = |node: &&Arc<Node>| matches!(node.status, NodeStatus::Suspect | NodeStatus::Down);
-        let required = crate::volume_use::required(self.state, task);
+        let required = crate::volume_use::required_volumes(self.state, task);
         if !required.is_empty() {
             return required.iter().filter_map(|volume| self.state.node(volume.home?)).find(is_away);
         }
-        let its: Vec<&str> = task.spec.volumes().filter(|_| task.spec.follows_data()).collect();
+        let its: Vec<&str> = task.spec.volumes().filter(|_| task.spec.is_pinned_to_data()).collect();
         let before = self.state.tasks_of(task.service).filter(|other| {
             other.slot == task.slot
                 && other.meta.number < task.meta.number
                 && other.status.running_at.is_some()
                 && other.spec.volumes().any(|name| its.contains(&name))
         });
-        let node = self.state.home(before.max_by_key(|other| other.meta.number)?)?;
+        let node = self.state.node_of_task(before.max_by_key(|other| other.meta.number)?)?;
         Some(node).filter(is_away)
     }
 
     /// The volumes and host paths that keep a task on its node.
-    fn data(&self, task: &Task) -> String {
-        let uses = crate::volume_use::of_task(self.state, task).into_iter();
+    fn describe_local_data(&self, task: &Task) -> String {
+        let uses = crate::volume_use::task_uses(self.state, task).into_iter();
         let others = uses.filter(|used| !task.spec.volumes().any(|source| source == used.source));
         let others = others.map(|used| if used.source.is_empty() { used.name } else { used.source });
         task.spec.volumes().map(str::to_owned).chain(others).collect::<Vec<_>>().join(", ")
@@ -249,9 +249,9 @@ impl<'a> SlotInspector<'a> {
 
     /// The problem of a task on a lost node that keeps its slot.
     fn pinned_to_lost_node(&self, task: &Task) -> Option<SlotProblem> {
-        let node = self.state.home(task)?;
+        let node = self.state.node_of_task(task)?;
         let (name, host) = (self.display_name(task), &node.hostname);
-        let volumes = self.data(task);
+        let volumes = self.describe_local_data(task);
         let (kind, text) = match volumes.as_str() {
             "" => (
                 Kind::PlaceKept,
@@ -270,12 +270,15 @@ impl<'a> SlotInspector<'a> {
         let (name, status) = (self.display_name(task), &task.status);
         if task.observed == Observed::Running || status.health == Health::Unhealthy {
             let why = task.status_text();
-            let text =
-                match task.detail(TaskReason::NotReady).filter(|_| task.note.is_empty()).unwrap_or(&why) {
-                    why if task.is_kept_unhealthy() => format!("{name} keeps running: {why}"),
-                    why if why == task.observed.to_string() => format!("{name} is running but not ready"),
-                    why => format!("{name} is running but not ready: {why}"),
-                };
+            let text = match task
+                .reason_detail(TaskReason::NotReady)
+                .filter(|_| task.note.is_empty())
+                .unwrap_or(&why)
+            {
+                why if task.is_kept_unhealthy() => format!("{name} keeps running: {why}"),
+                why if why == task.observed.to_string() => format!("{name} is running but not ready"),
+                why => format!("{name} is running but not ready: {why}"),
+            };
             // The status of a task that was ready before does not say when it ceased to be.
             let since = Some(status.at).filter(|_| status.running_at.is_none());
             return Some(SlotProblem {

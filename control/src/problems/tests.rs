@@ -14,7 +14,7 @@ fn a_certificate_is_reported_when_its_renewal_is_overdue_and_when_it_has_expired
     let output = |subject, life: u64, left: i64| {
         let (start, days) = (1_000 * DAY, life);
         let now = (start + days * DAY).saturating_add_signed(-left);
-        let problem = certificate(subject, &(start..start + days * DAY), Timestamp(now * 1000))?;
+        let problem = expiry_problem(subject, &(start..start + days * DAY), Timestamp(now * 1000))?;
         let since = problem.since.map(|at| now - at.0 / 1000)?;
         Some(format!("{} for {since} s: {}", problem.severity.word(), problem.message))
     };
@@ -51,7 +51,7 @@ fn a_certificate_of_users_is_reported_before_it_ends_unless_another_follows_it()
     let certificate = |secret: &str, hosts: &[&str], days: Range<u64>, is_renewed| HostsCertificate {
         secret: secret.into(),
         hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
-        valid: days.start * DAY..days.end * DAY,
+        validity: days.start * DAY..days.end * DAY,
         is_renewed,
     };
     let mut all = vec![
@@ -59,7 +59,7 @@ fn a_certificate_of_users_is_reported_before_it_ends_unless_another_follows_it()
         certificate("ordered", &["c.test"], 100..200, true),
     ];
     let output = |all: &[HostsCertificate], day: u64| -> Vec<String> {
-        let found = own_certificates(all, Timestamp(day * DAY * 1000)).into_iter();
+        let found = user_certificate_problems(all, Timestamp(day * DAY * 1000)).into_iter();
         found.map(|problem| format!("{}: {}", problem.severity.word(), problem.message)).collect()
     };
     let message = |severity: &str, state: &str| {
@@ -92,7 +92,7 @@ fn of_many_problems_the_worst_are_listed_and_all_are_counted() {
     {
         testbed.report(task, Observed::Failed);
     }
-    let found = Problems::of(problems(&testbed.state, testbed.now));
+    let found = Problems::from_unsorted(collect_problems(&testbed.state, testbed.now));
     assert_eq!(found.listed.len(), LISTED_MAX);
     assert!(found.listed.is_sorted());
     assert_eq!(found.counts, BTreeMap::from([(Kind::CrashLoop, 60), (Kind::NoPlace, 60)]));
@@ -106,7 +106,7 @@ fn a_new_task_is_no_problem_and_a_slow_one_is() {
     testbed.tick();
     let task = testbed.tasks(service)[0].id;
     let output = |testbed: &Testbed| {
-        let found = problems(&testbed.state, testbed.now)
+        let found = collect_problems(&testbed.state, testbed.now)
             .into_iter()
             .filter(|problem| problem.kind != Kind::NodeSilent);
         found.map(|problem| problem.message).collect::<Vec<_>>()
@@ -135,7 +135,7 @@ fn after_a_restore_silent_nodes_are_not_blamed_on_the_network() {
         testbed.alter(*node, |node| node.status = NodeStatus::Suspect);
     }
     let output = |testbed: &Testbed| {
-        let mut found = problems(&testbed.state, testbed.now).into_iter();
+        let mut found = collect_problems(&testbed.state, testbed.now).into_iter();
         found.find(|problem| problem.kind == Kind::ManySilent).expect("four of five are silent").message
     };
     assert!(output(&testbed).contains("suggests a network failure"), "{}", output(&testbed));

@@ -10,11 +10,11 @@ use std::time::Duration;
 /// Time for which a completed automatic rollback is reported.
 const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
-pub(super) fn problem(state: &State, service: &Service, now: Timestamp) -> Option<Problem> {
-    let blocked = service.pending.as_ref().and_then(|_| rollout::blocked(state, service, now));
+pub(super) fn update_problem(state: &State, service: &Service, now: Timestamp) -> Option<Problem> {
+    let blocked = service.pending.as_ref().and_then(|_| rollout::dependency_failure(state, service, now));
     let blocked =
         blocked.map(|why| (Kind::UpdatePaused, service.rollout.at, format!("update not started: {why}")));
-    let (kind, since, text) = blocked.or_else(|| of_update(state, service, now))?;
+    let (kind, since, text) = blocked.or_else(|| classify_update(state, service, now))?;
     let name = &service.spec.name;
     Some(Problem {
         severity: Severity::Warning,
@@ -26,10 +26,10 @@ pub(super) fn problem(state: &State, service: &Service, now: Timestamp) -> Optio
     })
 }
 
-fn of_update(state: &State, service: &Service, now: Timestamp) -> Option<(Kind, Timestamp, String)> {
+fn classify_update(state: &State, service: &Service, now: Timestamp) -> Option<(Kind, Timestamp, String)> {
     let status = service.update_status.as_ref()?;
     let has_completed = || {
-        let progress = convergence::progress(state, service.id);
+        let progress = convergence::service_progress(state, service.id);
         progress.is_some_and(|progress| progress.is_settled() && progress.completed > 0)
     };
     let (kind, since) = match status.state {

@@ -5,20 +5,20 @@ use crate::level;
 use crate::model::{Mount, Service, VolumeScope, VolumeState};
 use crate::state::State;
 use crate::volume_use::{is_standalone, list, runs_on_one_node};
-use crate::volumes::{VolumeListing, inventory};
+use crate::volumes::{VolumeListing, list_volumes};
 use std::collections::BTreeSet;
 
-const LIST: &str = "rswarm volume ls --cluster";
+const LIST_COMMAND: &str = "rswarm volume ls --cluster";
 
-pub(super) fn problems(state: &State) -> Vec<Problem> {
-    if state.level() < level::VOLUME_OBJECTS {
+pub(super) fn all_volume_problems(state: &State) -> Vec<Problem> {
+    if state.feature_level() < level::VOLUME_OBJECTS {
         return Vec::new();
     }
-    let of_volumes = inventory(state).into_iter().flat_map(|listed| of_volume(state, &listed));
-    of_volumes.chain(state.services().filter_map(|service| unpinned(state, service))).collect()
+    let of_volumes = list_volumes(state).into_iter().flat_map(|listed| volume_problems(state, &listed));
+    of_volumes.chain(state.services().filter_map(|service| unpinned_path_problem(state, service))).collect()
 }
 
-fn of_volume(state: &State, listed: &VolumeListing) -> Vec<Problem> {
+fn volume_problems(state: &State, listed: &VolumeListing) -> Vec<Problem> {
     let Some(volume) = &listed.volume else { return Vec::new() };
     let (what, name) = (volume.describe(), &volume.name);
     let host = |node| state.node(node).map(|node| node.hostname.as_str());
@@ -30,7 +30,7 @@ fn of_volume(state: &State, listed: &VolumeListing) -> Vec<Problem> {
             subject: Subject::Cluster,
             since,
             message: text,
-            command: LIST.into(),
+            command: LIST_COMMAND.into(),
         });
     };
     if !volume.notice.is_empty() {
@@ -49,7 +49,7 @@ fn of_volume(state: &State, listed: &VolumeListing) -> Vec<Problem> {
     let forgotten: BTreeSet<&str> = forgotten.filter_map(|(node, _)| host(*node)).collect();
     if matches!(volume.state, VolumeState::Undecided | VolumeState::Conflicted) && !listed.services.is_empty()
     {
-        add(Severity::Degraded, None, volume.absence(state));
+        add(Severity::Degraded, None, volume.describe_missing_home(state));
     } else if !forgotten.is_empty() && volume.state != VolumeState::Conflicted {
         let text = format!(
             "{what} has a stale copy on {}; `rswarm volume rm --stale-copies {name}` deletes it with its snapshots, \
@@ -58,7 +58,7 @@ fn of_volume(state: &State, listed: &VolumeListing) -> Vec<Problem> {
         );
         add(Severity::Warning, None, text);
     }
-    let users = || listed.services.iter().filter_map(|name| state.service_named(name));
+    let users = || listed.services.iter().filter_map(|name| state.service_by_name(name));
     let is_intended = |service: &Service| {
         let placement = &service.spec.task.placement;
         !runs_on_one_node(service)
@@ -87,17 +87,18 @@ fn of_volume(state: &State, listed: &VolumeListing) -> Vec<Problem> {
 }
 
 /// A service created before feature level 7 that may fail over to a node without the files of its host path.
-fn unpinned(state: &State, service: &Service) -> Option<Problem> {
+fn unpinned_path_problem(state: &State, service: &Service) -> Option<Problem> {
     let spec = &service.spec;
     let is_exempt = spec.mode.is_global() || is_standalone(service) || spec.task.on_node_loss.is_some();
     if service.pins_host_paths || is_exempt || spec.task.volumes().next().is_some() {
         return None;
     }
-    let allows =
-        |node: &&std::sync::Arc<crate::model::Node>| crate::scheduler::may_hold(&spec.task.placement, node);
-    let is_local = |path: &&str| state.nodes().filter(allows).any(|node| !node.shares(path));
+    let allows = |node: &&std::sync::Arc<crate::model::Node>| {
+        crate::scheduler::satisfies_constraints(&spec.task.placement, node)
+    };
+    let is_local = |path: &&str| state.nodes().filter(allows).any(|node| !node.has_shared_path(path));
     let undeclared = spec.task.mounts().filter(|mount| mount.scope() == VolumeScope::Auto);
-    let path = undeclared.filter_map(Mount::data_path).find(is_local)?;
+    let path = undeclared.filter_map(Mount::writable_data_path).find(is_local)?;
     state.nodes().filter(allows).nth(1)?;
     let text = format!(
         "may restart on a node without the files in {path}; add `scope=node` to the mount to keep it on its node, or \

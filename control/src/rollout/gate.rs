@@ -1,11 +1,11 @@
 //! Services that wait for their dependencies: when a pending spec takes effect, and when the wait has failed.
 
-use super::{Awaited, Stage, is_working, own_status};
+use super::{AwaitedChange, Stage, is_working, isolated_status};
 use crate::admission;
 use crate::convergence;
 use crate::ids::ServiceId;
 use crate::model::{Condition, PendingSpec, Service};
-use crate::orchestrator::{blockers, is_undone, seconds, unmet};
+use crate::orchestrator::{blocking_services, format_seconds, is_undone, unmet_dependencies};
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -14,7 +14,7 @@ use crate::time::Timestamp;
 const DEPENDENCY_FAILED: &str = "dependency failed to start";
 
 /// Why the wait for dependencies has failed. The service still proceeds if they are met later.
-pub(super) enum Blocked {
+pub(super) enum DependencyFailure {
     /// A dependency has failed.
     Failed(String),
     /// The progress deadline has passed.
@@ -22,15 +22,15 @@ pub(super) enum Blocked {
 }
 
 /// Activates the pending specs whose dependencies are met, and returns the affected services.
-pub(crate) fn activate(builder: &mut PlanBuilder) -> Vec<ServiceId> {
+pub(crate) fn activate_pending_specs(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     let pending = builder.state().services().filter(|service| service.pending.is_some());
     let mut activated = Vec::new();
     for service in pending.cloned().collect::<Vec<_>>() {
         let Some(pending) = &service.pending else { continue };
-        if unmet(builder.state(), &service).next().is_some() {
+        if unmet_dependencies(builder.state(), &service).next().is_some() {
             continue;
         }
-        match admission::activate(builder.state(), &service, pending, builder.now) {
+        match admission::activate_pending_spec(builder.state(), &service, pending, builder.now) {
             Ok(changes) => {
                 changes.into_iter().for_each(|change| builder.propose(change));
                 activated.push(service.id);
@@ -47,16 +47,17 @@ pub(crate) fn activate(builder: &mut PlanBuilder) -> Vec<ServiceId> {
 }
 
 /// Why a service's wait for its dependencies has failed, if it has.
-pub(crate) fn blocked(state: &State, service: &Service, now: Timestamp) -> Option<String> {
+pub(crate) fn dependency_failure(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let rejection = service.pending.as_ref().map(|it| it.rejection.clone()).filter(|it| !it.is_empty());
-    let (Blocked::Failed(why) | Blocked::Overdue(why)) =
-        rejection.map(Blocked::Failed).or_else(|| check(state, service, gated_since(service), now))?;
+    let (DependencyFailure::Failed(why) | DependencyFailure::Overdue(why)) = rejection
+        .map(DependencyFailure::Failed)
+        .or_else(|| check(state, service, gated_since(service), now))?;
     Some(why)
 }
 
 /// When a gated service's wait times out, if it has a deadline.
 pub(crate) fn deadline(service: &Service) -> Option<Timestamp> {
-    let deadline = service.desired().update.progress_deadline;
+    let deadline = service.desired_spec().update.progress_deadline;
     (service.is_gated() && !deadline.is_zero()).then(|| gated_since(service).after(deadline))
 }
 
@@ -65,33 +66,45 @@ fn gated_since(service: &Service) -> Timestamp {
 }
 
 /// Checks the dependencies of a gated service that started waiting at `since`.
-pub(super) fn check(state: &State, service: &Service, since: Timestamp, now: Timestamp) -> Option<Blocked> {
-    let blockers = blockers(state, service);
+pub(super) fn check(
+    state: &State,
+    service: &Service,
+    since: Timestamp,
+    now: Timestamp,
+) -> Option<DependencyFailure> {
+    let blockers = blocking_services(state, service);
     let failure = |(other, condition): &(&Service, Condition)| {
         let name = &other.spec.name;
         if is_undone(other, service) {
             return Some(format!("{name} was rolled back"));
         }
         let must_complete = *condition == Condition::Completed && other.may_complete();
-        let status = own_status(state, other, Awaited { since, ..Awaited::default() }, must_complete, now)?;
-        match (status.stage, status.progress.problem) {
+        let status = isolated_status(
+            state,
+            other,
+            AwaitedChange { started_at: since, ..AwaitedChange::default() },
+            must_complete,
+            now,
+        )?;
+        match (status.stage, status.progress.stuck_task) {
             (Stage::Failed, Some(task)) => Some(format!("{} has failed: {}", task.name, task.message)),
             (Stage::Failed | Stage::Paused, _) => Some(format!("{name}: {}", status.reason)),
             _ => None,
         }
     };
     if let Some(why) = blockers.iter().find_map(failure) {
-        return Some(Blocked::Failed(format!("{DEPENDENCY_FAILED}: {why}")));
+        return Some(DependencyFailure::Failed(format!("{DEPENDENCY_FAILED}: {why}")));
     }
     // A migration can take arbitrarily long.
     let is_busy = |(other, condition): &(&Service, Condition)| {
         *condition == Condition::Completed && !other.is_gated() && is_working(state, other)
     };
-    let timeout = service.desired().update.progress_deadline;
+    let timeout = service.desired_spec().update.progress_deadline;
     let is_late = deadline(service).is_some_and(|due| due.max(since.after(timeout)) <= now);
-    let waits = convergence::held(state, service).filter(|_| is_late && !blockers.iter().any(is_busy))?;
-    Some(Blocked::Overdue(format!(
+    let waits =
+        convergence::blocked_reason(state, service).filter(|_| is_late && !blockers.iter().any(is_busy))?;
+    Some(DependencyFailure::Overdue(format!(
         "{DEPENDENCY_FAILED}: after {} the service still {waits}",
-        seconds(timeout)
+        format_seconds(timeout)
     )))
 }

@@ -4,15 +4,15 @@
 mod gate;
 mod outcomes;
 
-pub(crate) use gate::{activate, blocked, deadline};
+pub(crate) use gate::{activate_pending_specs, deadline, dependency_failure};
 pub(crate) use outcomes::record_outcomes;
 
-use crate::convergence::{self, Progress, STABLE, StuckTask, Verdict};
+use crate::convergence::{self, ConvergenceStatus, STABILITY_PERIOD, ServiceProgress, StuckTask};
 use crate::ids::ServiceId;
 use crate::model::{Condition, Observed, Release, Service, UpdateStatus};
 use crate::state::State;
 use crate::time::Timestamp;
-use gate::Blocked;
+use gate::DependencyFailure;
 use std::time::Duration;
 
 /// How long a task may stay pending or keep failing before a rollout fails.
@@ -22,14 +22,14 @@ const ATTEMPTS_MAX: u32 = 3;
 
 /// The log entry of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Commit {
+pub enum RequestCommit {
     /// Its index.
     Index(u64),
     /// Its timestamp, which is all that the state retains for a retried request.
     At(Timestamp),
 }
 
-impl Commit {
+impl RequestCommit {
     /// The version of a service for which the request's client waits. If another change has arrived since, this is
     /// older than its rollout.
     pub fn version(self, service: &Service) -> u64 {
@@ -51,13 +51,13 @@ impl Commit {
 
 /// The change for which a command waits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Awaited {
-    /// The [version](Commit::version) of the service after the change; 0 accepts any.
+pub struct AwaitedChange {
+    /// The [version](RequestCommit::version) of the service after the change; 0 accepts any.
     pub version: u64,
     /// Its revision after the change; 0 accepts any.
     pub revision: u64,
     /// When the wait began.
-    pub since: Timestamp,
+    pub started_at: Timestamp,
     /// Whether the change is to the current spec, so that a pending one does not matter.
     pub ignores_pending: bool,
 }
@@ -91,7 +91,7 @@ pub struct Status {
     /// Its stage.
     pub stage: Stage,
     /// The progress of the service's tasks.
-    pub progress: Progress,
+    pub progress: ServiceProgress,
     /// Why it has failed, or what it waits for; may be empty.
     pub reason: String,
     /// When the stage may change although the state does not.
@@ -99,42 +99,43 @@ pub struct Status {
 }
 
 /// The status of a change to a service; `None` if the service is gone.
-pub fn status(state: &State, id: ServiceId, awaited: Awaited, now: Timestamp) -> Option<Status> {
+pub fn status(state: &State, id: ServiceId, awaited: AwaitedChange, now: Timestamp) -> Option<Status> {
     let service = state.service(id)?;
     let must_complete = service.may_complete()
         && state
             .services()
-            .any(|it| it.desired().depends_on.get(&service.spec.name) == Some(&Condition::Completed));
-    let status = own_status(state, service, awaited, must_complete, now)?;
+            .any(|it| it.desired_spec().depends_on.get(&service.spec.name) == Some(&Condition::Completed));
+    let status = isolated_status(state, service, awaited, must_complete, now)?;
     if status.stage != Stage::Converging || !is_gated(service, awaited) {
         return Some(status);
     }
-    Some(match gate::check(state, service, awaited.since, now) {
-        Some(Blocked::Failed(reason)) => Status { stage: Stage::Failed, reason, ..status },
-        Some(Blocked::Overdue(reason)) => Status { stage: Stage::TimedOut, reason, ..status },
+    Some(match gate::check(state, service, awaited.started_at, now) {
+        Some(DependencyFailure::Failed(reason)) => Status { stage: Stage::Failed, reason, ..status },
+        Some(DependencyFailure::Overdue(reason)) => Status { stage: Stage::TimedOut, reason, ..status },
         None => status,
     })
 }
 
-fn is_gated(service: &Service, awaited: Awaited) -> bool {
+fn is_gated(service: &Service, awaited: AwaitedChange) -> bool {
     service.held && service.spec.mode.replicas() != Some(0)
         || service.pending.is_some() && !awaited.ignores_pending
 }
 
 /// The status of a change, ignoring failures of other services. With `must_complete`, the change succeeds only when
 /// the service's tasks have exited.
-fn own_status(
+fn isolated_status(
     state: &State,
     service: &Service,
-    awaited: Awaited,
+    awaited: AwaitedChange,
     must_complete: bool,
     now: Timestamp,
 ) -> Option<Status> {
-    let mut progress = convergence::progress(state, service.id)?;
+    let mut progress = convergence::service_progress(state, service.id)?;
     let end = |stage, progress, reason| Some(Status { stage, progress, reason, next: None });
     if let Some(rollback) = automatic_rollback(service, awaited) {
         let failed = rollback.failed_task.and_then(|task| state.task(task));
-        progress.problem = failed.map(|task| convergence::problem(task)).or(progress.problem);
+        progress.stuck_task =
+            failed.map(|task| convergence::describe_stuck_task(task)).or(progress.stuck_task);
         let stage = match rollback.state {
             state if state.is_complete() => Stage::RolledBack,
             state if state.is_paused() && rollback.timed_out => Stage::TimedOut,
@@ -144,45 +145,57 @@ fn own_status(
         return end(stage, progress, rollback.message.clone());
     }
     if is_superseded(service, awaited) {
-        return end(Stage::Superseded, Progress { problem: None, ..progress }, successor(state, service));
+        return end(
+            Stage::Superseded,
+            ServiceProgress { stuck_task: None, ..progress },
+            describe_superseding_change(state, service),
+        );
     }
     if is_gated(service, awaited) {
-        let replicas = service.desired().mode.replicas().unwrap_or(progress.replicas);
-        let progress = Progress { replicas, current: 0, completed: 0, problem: None, ..progress };
+        let replicas = service.desired_spec().mode.replicas().unwrap_or(progress.replicas);
+        let progress =
+            ServiceProgress { replicas, up_to_date: 0, completed: 0, stuck_task: None, ..progress };
         return match service.pending.as_ref().filter(|pending| !pending.rejection.is_empty()) {
             Some(pending) => end(Stage::Failed, progress, pending.rejection.clone()),
-            None => end(Stage::Converging, progress, convergence::held(state, service).unwrap_or_default()),
+            None => end(
+                Stage::Converging,
+                progress,
+                convergence::blocked_reason(state, service).unwrap_or_default(),
+            ),
         };
     }
     let update = service.update_status.as_ref();
-    let stable_at = progress.since.filter(|_| !progress.job).map(|since| since.after(STABLE));
-    let failed_at = awaited.since.max(service.version_since).after(FAILURE_TIMEOUT);
-    let overdue = convergence::overdue(state, service.id, now);
+    let stable_at =
+        progress.last_started_at.filter(|_| !progress.is_job).map(|since| since.after(STABILITY_PERIOD));
+    let failed_at = awaited.started_at.max(service.version_since).after(FAILURE_TIMEOUT);
+    let overdue = convergence::deadline_exceeded_message(state, service.id, now);
     let is_working = must_complete && is_working(state, service);
-    let stage = match progress.verdict {
-        Verdict::Settled if must_complete && progress.completed < progress.replicas => Stage::Converging,
-        Verdict::Settled if stable_at.is_some_and(|at| at > now) => Stage::Stabilizing,
-        Verdict::Settled => Stage::Succeeded,
-        Verdict::GivenUp => Stage::Failed,
+    let stage = match progress.status {
+        ConvergenceStatus::Settled if must_complete && progress.completed < progress.replicas => {
+            Stage::Converging
+        }
+        ConvergenceStatus::Settled if stable_at.is_some_and(|at| at > now) => Stage::Stabilizing,
+        ConvergenceStatus::Settled => Stage::Succeeded,
+        ConvergenceStatus::GivenUp => Stage::Failed,
         _ if is_working => Stage::Converging,
         _ if must_complete && has_failed_often(state, service) => Stage::Failed,
-        Verdict::Paused if update.is_some_and(|status| status.timed_out) => Stage::TimedOut,
-        Verdict::Paused if !must_complete => Stage::Paused,
+        ConvergenceStatus::Paused if update.is_some_and(|status| status.timed_out) => Stage::TimedOut,
+        ConvergenceStatus::Paused if !must_complete => Stage::Paused,
         _ if overdue.is_some() => Stage::TimedOut,
         // A job may run for a long time, and its failed tasks are retried.
-        Verdict::Converging if progress.job => Stage::Converging,
-        _ if progress.problem.is_some() && failed_at <= now => Stage::Failed,
+        ConvergenceStatus::Converging if progress.is_job => Stage::Converging,
+        _ if progress.stuck_task.is_some() && failed_at <= now => Stage::Failed,
         _ => Stage::Converging,
     };
     if is_working {
-        progress.problem = None;
+        progress.stuck_task = None;
     }
     // A pause has its own reason, which names the task.
     let paused = matches!(stage, Stage::Paused | Stage::TimedOut);
     let reason = update.map(|status| status.message.clone()).or(overdue).filter(|_| paused);
-    let problem = progress.problem.as_ref().map(|StuckTask { message, .. }| message.clone());
-    let reason = reason.or(problem).or_else(|| progress.held.clone()).unwrap_or_default();
-    let due = [stable_at, Some(failed_at), convergence::due(state, service)];
+    let problem = progress.stuck_task.as_ref().map(|StuckTask { message, .. }| message.clone());
+    let reason = reason.or(problem).or_else(|| progress.blocked_reason.clone()).unwrap_or_default();
+    let due = [stable_at, Some(failed_at), convergence::progress_deadline(state, service)];
     let next = due.into_iter().flatten().filter(|at| *at > now).min();
     Some(Status { stage, progress, reason, next })
 }
@@ -213,7 +226,7 @@ fn has_failed_often(state: &State, service: &Service) -> bool {
 }
 
 /// The status of the automatic rollback that reverted the awaited change, if any.
-fn automatic_rollback(service: &Service, awaited: Awaited) -> Option<&UpdateStatus> {
+fn automatic_rollback(service: &Service, awaited: AwaitedChange) -> Option<&UpdateStatus> {
     let is_later = match service.rollout.index {
         0 => awaited.revision != 0 && service.revision > awaited.revision,
         index => awaited.version != 0 && index > awaited.version && service.pending.is_none(),
@@ -222,7 +235,7 @@ fn automatic_rollback(service: &Service, awaited: Awaited) -> Option<&UpdateStat
 }
 
 /// Whether a later change has modified the tasks. A scale-only change is also superseded by another replica count.
-fn is_superseded(service: &Service, awaited: Awaited) -> bool {
+fn is_superseded(service: &Service, awaited: AwaitedChange) -> bool {
     let revision = |number: u64| service.previous.iter().find(|it| it.number == number).map(|it| &it.spec);
     let own = revision(awaited.revision).zip(revision(awaited.revision.saturating_sub(1)));
     let is_rescaled = own.is_some_and(|(own, before)| {
@@ -232,7 +245,7 @@ fn is_superseded(service: &Service, awaited: Awaited) -> bool {
 }
 
 /// The change that has superseded another one: `release 3 of ci@build`.
-fn successor(state: &State, service: &Service) -> String {
+fn describe_superseding_change(state: &State, service: &Service) -> String {
     let releases = service.declaration.as_ref().map(|it| state.releases_of(&it.owner)).unwrap_or_default();
     let (change, author) =
         match releases.into_iter().find(|it| it.index != 0 && it.index == service.rollout.index) {

@@ -1,6 +1,6 @@
 //! Records the outcome of each release, derived from the rollouts of its services.
 
-use super::{Awaited, Stage, own_status};
+use super::{AwaitedChange, Stage, isolated_status};
 use crate::model::{Condition, Release, ReleaseOutcome};
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 const REASON_BYTES_MAX: usize = 512;
 
 /// The outcome of a release so far.
-enum Finding {
+enum ReleaseAssessment {
     /// It is still in progress. The timestamp, if any, is when to reevaluate it even if the state is unchanged.
     Open(Option<Timestamp>),
     /// It has finished, with this outcome and reason.
@@ -30,9 +30,9 @@ pub(crate) fn record_outcomes(builder: &mut PlanBuilder) {
         _ => false,
     };
     for release in state.releases().filter(is_open).cloned().collect::<Vec<_>>() {
-        match examine(builder.state(), &release, builder.now) {
-            Finding::Open(next) => next.into_iter().for_each(|at| builder.wake_at(at)),
-            Finding::Ended(outcome, mut reason) => {
+        match assess_release(builder.state(), &release, builder.now) {
+            ReleaseAssessment::Open(next) => next.into_iter().for_each(|at| builder.wake_at(at)),
+            ReleaseAssessment::Ended(outcome, mut reason) => {
                 if release.outcome == Some(ReleaseOutcome::InProgress) || outcome == ReleaseOutcome::Succeeded
                 {
                     reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
@@ -44,24 +44,25 @@ pub(crate) fn record_outcomes(builder: &mut PlanBuilder) {
     }
 }
 
-fn examine(state: &State, release: &Release, now: Timestamp) -> Finding {
+fn assess_release(state: &State, release: &Release, now: Timestamp) -> ReleaseAssessment {
     let specs = || release.set.services.iter().map(|service| &service.spec);
     let dependencies = specs().flat_map(|spec| &spec.depends_on);
     let completing: BTreeSet<&String> = dependencies
         .filter(|(_, condition)| **condition == Condition::Completed)
         .map(|(name, _)| name)
         .collect();
-    let awaited = Awaited { version: release.index, since: release.at, ..Awaited::default() };
+    let awaited =
+        AwaitedChange { version: release.index, started_at: release.at, ..AwaitedChange::default() };
     let (mut is_open, mut next, mut superseded) = (false, None, None);
     for name in specs().map(|spec| &spec.name).filter(|name| !release.unnamed.contains(*name)) {
-        let status = state.service_named(name).and_then(|service| {
-            own_status(state, service, awaited, service.may_complete() && completing.contains(name), now)
+        let status = state.service_by_name(name).and_then(|service| {
+            isolated_status(state, service, awaited, service.may_complete() && completing.contains(name), now)
         });
         let Some(status) = status else {
             superseded.get_or_insert_with(|| format!("{name} was removed"));
             continue;
         };
-        let ended = |outcome| Finding::Ended(outcome, format!("{name}: {}", status.reason));
+        let ended = |outcome| ReleaseAssessment::Ended(outcome, format!("{name}: {}", status.reason));
         match status.stage {
             Stage::Failed | Stage::Paused | Stage::TimedOut => return ended(ReleaseOutcome::Failed),
             Stage::RollingBack | Stage::RolledBack => return ended(ReleaseOutcome::RolledBack),
@@ -73,8 +74,8 @@ fn examine(state: &State, release: &Release, now: Timestamp) -> Finding {
         }
     }
     match superseded {
-        Some(reason) => Finding::Ended(ReleaseOutcome::Superseded, reason),
-        None if is_open => Finding::Open(next),
-        None => Finding::Ended(ReleaseOutcome::Succeeded, String::new()),
+        Some(reason) => ReleaseAssessment::Ended(ReleaseOutcome::Superseded, reason),
+        None if is_open => ReleaseAssessment::Open(next),
+        None => ReleaseAssessment::Ended(ReleaseOutcome::Succeeded, String::new()),
     }
 }

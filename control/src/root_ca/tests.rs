@@ -8,7 +8,7 @@ use std::time::Duration;
 /// A manager and two workers, all of this version.
 pub(super) fn testbed() -> (Testbed, [NodeId; 3]) {
     let mut testbed = Testbed::new();
-    let bootstrap_node = crate::admission::first_ids(crate::testing::init().id_seed).1;
+    let bootstrap_node = crate::admission::bootstrap_ids(crate::testing::init().id_seed).1;
     let nodes = [bootstrap_node, testbed.node("w1", 64), testbed.node("w2", 64)];
     testbed.alter(bootstrap_node, |node| node.status = NodeStatus::Ready);
     testbed.upgrade();
@@ -17,25 +17,27 @@ pub(super) fn testbed() -> (Testbed, [NodeId; 3]) {
 }
 
 fn hear(testbed: &mut Testbed, nodes: &[NodeId]) {
-    nodes.iter().for_each(|node| testbed.heartbeats.beat(*node, testbed.now));
+    nodes.iter().for_each(|node| testbed.heartbeats.record_heartbeat(*node, testbed.now));
 }
 
 pub(super) fn next(testbed: &Testbed, name: &str) -> Request {
-    let tokens = |kind: &str| Secret(format!("{kind} token that comes with {name}"));
+    let tokens = |kind: &str| SecretString(format!("{kind} token that comes with {name}"));
     Request::RotateRoot(NextRoot {
-        replaces: testbed.state.cluster().expect("a cluster").ca_cert_pem.clone(),
+        replaced_root: testbed.state.cluster().expect("a cluster").ca_cert_pem.clone(),
         cert_pem: format!("{name} cert"),
-        key_pem: Secret(format!("{name} key")),
+        key_pem: SecretString(format!("{name} key")),
         digest: name.into(),
         cross_pem: format!("{name} cross"),
-        tokens: JoinTokens { worker: tokens("worker"), manager: tokens("manager") },
+        join_tokens: JoinTokens { worker: tokens("worker"), manager: tokens("manager") },
     })
 }
 
 fn papers(testbed: &mut Testbed, node: NodeId, digest: &str, trusts: bool, moved: bool) {
     let trusted = ["cert".to_owned(), digest.to_owned()];
     let issuer = if moved { digest } else { "cert" };
-    if let Some(note) = note(&testbed.state, node, if trusts { &trusted } else { &trusted[..1] }, issuer) {
+    if let Some(note) =
+        record_certificate_report(&testbed.state, node, if trusts { &trusted } else { &trusted[..1] }, issuer)
+    {
         testbed.commit(vec![note]).expect("never stale");
     }
     testbed.tick();
@@ -44,9 +46,9 @@ fn papers(testbed: &mut Testbed, node: NodeId, digest: &str, trusts: bool, moved
 /// The signing root, the trusted roots, and the token for workers.
 fn authority(testbed: &Testbed) -> (String, String, String) {
     let cluster = testbed.state.cluster().expect("a cluster");
-    let also: Vec<&str> = cluster.also_trusted().collect();
+    let also: Vec<&str> = cluster.extra_trusted_roots().collect();
     let trusted = format!("{} {also:?}", cluster.ca_cert_pem);
-    (cluster.signer().cert_pem.to_owned(), trusted, cluster.tokens.worker.0.clone())
+    (cluster.signing_ca().cert_pem.to_owned(), trusted, cluster.tokens.worker.0.clone())
 }
 
 fn is(testbed: &Testbed, signer: &str, trusted: &str) -> bool {
@@ -74,12 +76,12 @@ fn no_node_has_a_certificate_that_another_does_not_trust() {
             "the old is trusted until the last has moved"
         );
         assert_eq!(authority(&testbed).2, before.2, "tokens name what everybody can show");
-        assert_eq!(testbed.state.cluster().unwrap().signer().cross_pem, Some("new cross"));
+        assert_eq!(testbed.state.cluster().unwrap().signing_ca().cross_pem, Some("new cross"));
         papers(&mut testbed, node, "new", true, true);
     }
     assert!(is(&testbed, "new cert", "new cert []"));
     assert_eq!(authority(&testbed).2, "worker token that comes with new");
-    assert_eq!(progress(&testbed.state), None);
+    assert_eq!(rotation_progress(&testbed.state), None);
     assert_eq!(testbed.tick().changes, []);
 }
 
@@ -95,9 +97,9 @@ fn an_absent_node_holds_up_the_end_of_a_rotation_and_no_earlier_step() {
     for (node, moved) in [(m1, false), (w1, false), (m1, true)] {
         papers(&mut testbed, node, "new", true, moved);
     }
-    let held = progress(&testbed.state).expect("it goes on");
-    assert_eq!((held.nodes, held.trusting, held.moved, held.signs), (3, 2, 1, true));
-    assert_eq!(BTreeSet::from_iter(held.awaited), BTreeSet::from([w1, w2]));
+    let held = rotation_progress(&testbed.state).expect("it goes on");
+    assert_eq!((held.nodes, held.trusting_nodes, held.reissued_nodes, held.next_root_signs), (3, 2, 1, true));
+    assert_eq!(BTreeSet::from_iter(held.pending_nodes), BTreeSet::from([w1, w2]));
     let message = testbed.message(&Request::EndRotation);
     assert!(message.contains("node w1 is online but has no certificate from the new root"), "{message}");
     papers(&mut testbed, w1, "new", true, true);
@@ -124,7 +126,7 @@ fn a_node_that_is_removed_is_not_waited_for() {
             papers(&mut testbed, node, "new", true, moved && node != w2);
         }
     }
-    assert_eq!(progress(&testbed.state).expect("w2 has not moved").awaited, [w2]);
+    assert_eq!(rotation_progress(&testbed.state).expect("w2 has not moved").pending_nodes, [w2]);
     testbed.ask(&Request::RemoveNode { node: "w2".into(), force: true }).expect("by force");
     testbed.tick();
     assert!(is(&testbed, "new cert", "new cert []"));
@@ -141,13 +143,13 @@ fn the_last_of_several_rotations_counts_and_each_root_that_signed_is_trusted_unt
     testbed.ask(&next(&testbed, "second")).unwrap();
     assert!(is(&testbed, "cert", r#"cert ["second cert", "first cert"]"#));
     papers(&mut testbed, nodes[0], "first", true, true);
-    assert_eq!(progress(&testbed.state).unwrap().trusting, 0, "that was about another root");
+    assert_eq!(rotation_progress(&testbed.state).unwrap().trusting_nodes, 0, "that was about another root");
     for moved in [false, true] {
         nodes.iter().for_each(|node| papers(&mut testbed, *node, "second", true, moved));
     }
     assert!(is(&testbed, "second cert", "second cert []"));
     let late = Request::RotateRoot(match next(&testbed, "late") {
-        Request::RotateRoot(next) => NextRoot { replaces: "cert".into(), ..next },
+        Request::RotateRoot(next) => NextRoot { replaced_root: "cert".into(), ..next },
         other => panic!("{other:?}"),
     });
     assert!(testbed.message(&late).contains("was replaced concurrently"));
@@ -162,14 +164,14 @@ fn a_node_that_goes_back_to_what_it_was_is_waited_for_again() {
     }
     papers(&mut testbed, w1, "new", true, true);
     papers(&mut testbed, w1, "new", true, false);
-    let awaited = BTreeSet::from_iter(progress(&testbed.state).unwrap().awaited);
+    let awaited = BTreeSet::from_iter(rotation_progress(&testbed.state).unwrap().pending_nodes);
     assert_eq!(awaited, BTreeSet::from([m1, w1, w2]), "its disk was put back");
 }
 
 #[test]
 fn a_rotation_is_refused_if_a_node_would_not_follow() {
     let (mut testbed, [_, w1, _]) = testbed();
-    testbed.alter(w1, |node| node.description.level = level::POLICY);
+    testbed.alter(w1, |node| node.description.level = level::NETWORK_POLICY);
     assert!(
         testbed
             .message(&next(&testbed, "new"))
@@ -177,10 +179,10 @@ fn a_rotation_is_refused_if_a_node_would_not_follow() {
     );
     testbed.alter(w1, |node| node.description.level = level::LATEST);
     testbed.ask(&next(&testbed, "new")).unwrap();
-    let old = Description { level: level::POLICY, ..Description::default() };
+    let old = Description { level: level::NETWORK_POLICY, ..Description::default() };
     let message = check(&testbed.state, "w3", &old).expect_err("it would be cut off").to_string();
     assert!(message.contains("version on w3 does not support it"), "{message}");
-    let new = Description { level: level::ROTATION, ..old };
+    let new = Description { level: level::CA_ROTATION, ..old };
     check(&testbed.state, "w3", &new).expect("it follows");
 }
 
@@ -201,8 +203,11 @@ fn a_certificate_is_renewed_in_time_and_at_once_if_it_comes_from_the_future() {
         (5, 1000, 0),
     ];
     for (today, share, days) in table {
-        let due = renewal_due(&valid, share, Timestamp(today * day * 1000));
+        let due = time_until_renewal(&valid, share, Timestamp(today * day * 1000));
         assert_eq!(due.as_secs(), days * day, "on day {today}, share {share}");
     }
-    assert!(renewal_due(&(0..u64::MAX), 1000, Timestamp(u64::MAX)) > Duration::ZERO, "nonsense ends well");
+    assert!(
+        time_until_renewal(&(0..u64::MAX), 1000, Timestamp(u64::MAX)) > Duration::ZERO,
+        "nonsense ends well"
+    );
 }

@@ -1,6 +1,6 @@
 //! The certificate that a client gets for a host, or why there is none.
 
-use super::Inspector;
+use super::RouteInspector;
 use crate::certificates::{self, NoIssuer};
 use crate::model::HostCertificate;
 use crate::time::Timestamp;
@@ -16,7 +16,7 @@ pub struct HostsCertificate {
     /// Its hosts and wildcard domains.
     pub hosts: Vec<String>,
     /// When it is valid, in seconds since the epoch.
-    pub valid: Range<u64>,
+    pub validity: Range<u64>,
     /// Whether the cluster renews it.
     pub is_renewed: bool,
 }
@@ -25,20 +25,20 @@ pub struct HostsCertificate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateStatus<'a> {
     /// The certificate that gateways serve.
-    pub served: Option<&'a HostsCertificate>,
+    pub served_certificate: Option<&'a HostsCertificate>,
     /// The record of its orders, if the cluster manages it.
-    pub managed: Option<&'a HostCertificate>,
+    pub order_record: Option<&'a HostCertificate>,
     /// Why clients cannot use HTTPS.
     pub problem: Option<String>,
 }
 
 /// The latest-expiring certificate for each name, indexed separately for user-provided and managed certificates.
-pub(super) struct Index<'a>(BTreeMap<(bool, &'a str), &'a HostsCertificate>);
+pub(super) struct CertificateIndex<'a>(BTreeMap<(bool, &'a str), &'a HostsCertificate>);
 
-impl<'a> Index<'a> {
+impl<'a> CertificateIndex<'a> {
     pub(super) fn new(all: &'a [HostsCertificate]) -> Self {
         let mut sorted: Vec<&HostsCertificate> = all.iter().collect();
-        sorted.sort_by_key(|certificate| certificate.valid.end);
+        sorted.sort_by_key(|certificate| certificate.validity.end);
         Self(
             sorted
                 .into_iter()
@@ -48,19 +48,19 @@ impl<'a> Index<'a> {
     }
 }
 
-impl<'a> Inspector<'a> {
+impl<'a> RouteInspector<'a> {
     /// The certificate of a host, or of `*.` and a domain.
-    pub fn certificate(&self, host: &str) -> CertificateStatus<'a> {
+    pub fn certificate_status(&self, host: &str) -> CertificateStatus<'a> {
         let seconds = self.now.0 / 1000;
         let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
-        let is_valid = |it: &&HostsCertificate| it.valid.end > seconds;
+        let is_valid = |it: &&HostsCertificate| it.validity.end > seconds;
         let [own, renewed] = [false, true].map(|is_renewed| {
             let [exact, of_domain] =
                 [host, &wildcard].map(|name| self.certificates.0.get(&(is_renewed, name)).copied());
             exact.filter(is_valid).or(of_domain).or(exact)
         });
         let served = own.filter(is_valid).or(renewed).or(own);
-        let issuer = certificates::issuer(self.state, self.settings, host);
+        let issuer = certificates::select_issuer(self.state, self.settings, host);
         let records = [host, &wildcard].into_iter().filter_map(|name| self.state.certificate(name));
         let mut records = records.map(AsRef::as_ref).filter(|_| issuer.is_ok());
         let managed = records
@@ -69,28 +69,30 @@ impl<'a> Inspector<'a> {
             _ if served.is_some_and(|it| !it.is_renewed) => "renew it with `rswarm secret update`".to_owned(),
             (Err(reason), _) => reason.to_string(),
             (_, Some(failure)) => format!("{}; `rswarm http renew` tries again", failure.message),
-            _ => certificates::waits_for(self.state, host, self.state.clock())
+            _ => certificates::blocking_rate_limit(self.state, host, self.state.cluster_time())
                 .unwrap_or("it is being requested".into()),
         };
         let problem = match served {
             None => Some(format!("no certificate: {cause}")),
-            Some(it) if it.valid.end <= seconds => Some(format!("the certificate has expired: {cause}")),
-            Some(it) if it.valid.start > seconds + 60 => Some("the certificate is not valid yet".to_owned()),
+            Some(it) if it.validity.end <= seconds => Some(format!("the certificate has expired: {cause}")),
+            Some(it) if it.validity.start > seconds + 60 => {
+                Some("the certificate is not valid yet".to_owned())
+            }
             Some(_) => None,
         };
-        CertificateStatus { served, managed, problem }
+        CertificateStatus { served_certificate: served, order_record: managed, problem }
     }
 
     /// The certificate of a route; `None` if it takes no HTTPS requests, or is for no particular host.
     pub fn route_certificate(&self, route: &Route) -> Option<CertificateStatus<'a>> {
-        certificates::name_of(route).map(|name| self.certificate(&name))
+        certificates::certificate_name(route).map(|name| self.certificate_status(&name))
     }
 
     /// Why a request for this host on this route cannot use HTTPS. A certificate is only obtained for the route's host.
     pub(super) fn request_certificate_problem(&self, host: &str, route: &Route) -> Option<String> {
-        let problem = self.certificate(host).problem?;
-        Some(match certificates::name_of(route) {
-            Some(name) => self.certificate(&name).problem.unwrap_or(problem),
+        let problem = self.certificate_status(host).problem?;
+        Some(match certificates::certificate_name(route) {
+            Some(name) => self.certificate_status(&name).problem.unwrap_or(problem),
             None => format!("no certificate: no route names {host}, so none is requested"),
         })
     }
@@ -101,25 +103,25 @@ impl<'a> Inspector<'a> {
         let may_be_offloaded =
             route.entry_points == EntryPoints::All && !self.settings.gateways.trusted.is_empty();
         let is_required = route.requires_tls() && !may_be_offloaded;
-        let Some(name) = certificates::name_of(route) else {
+        let Some(name) = certificates::certificate_name(route) else {
             let has_none = self.certificates.0.is_empty()
                 && matches!(route.rule.host, HostRule::Any | HostRule::Pattern(_));
             return (is_required && has_none)
                 .then(|| "no certificate: the route names no host; add your own".into());
         };
-        let status = self.certificate(&name);
-        let is_expected = match certificates::issuer(self.state, self.settings, &name) {
+        let status = self.certificate_status(&name);
+        let is_expected = match certificates::select_issuer(self.state, self.settings, &name) {
             Ok(_) => true,
             Err(NoIssuer::InvalidName) if !name.contains('_') => false,
             Err(_) => self.settings.acme.is_some(),
         };
-        status.problem.filter(|_| is_required || is_expected || status.served.is_some())
+        status.problem.filter(|_| is_required || is_expected || status.served_certificate.is_some())
     }
 }
 
 impl CertificateStatus<'_> {
     /// When the certificate will be renewed, if the cluster does that.
     pub fn renews_at(&self) -> Option<Timestamp> {
-        self.served.and(self.managed).map(|managed| managed.renew_at)
+        self.served_certificate.and(self.order_record).map(|managed| managed.renew_at)
     }
 }

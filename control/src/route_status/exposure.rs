@@ -1,36 +1,41 @@
 //! Warnings about changes that expose a protected route or remove a route.
 
 use super::sample_request;
-use crate::http::{self, Routed};
+use crate::http::{self, ServiceRoutes};
 use crate::model::{Service, Settings};
 use rswarm_routes::labels::{self, Context};
 use rswarm_routes::{HostRule, Middleware, Request, Route, Router};
 use std::collections::BTreeSet;
 
 /// The protections that a service's latest change has removed from requests that are still served.
-pub(super) fn of_update(
+pub(super) fn removed_protections(
     settings: &Settings,
     service: &Service,
-    all: &[Routed<'_>],
+    all: &[ServiceRoutes<'_>],
     router: &Router<(&Service, &Route)>,
 ) -> BTreeSet<String> {
     let Some(previous) = service.previous.last().map(|it| &it.spec) else { return BTreeSet::new() };
     let all_labels: Vec<_> =
-        all.iter().map(|routed| http::labels_of(settings, &routed.service.spec)).collect();
+        all.iter().map(|routed| http::exposed_labels(settings, &routed.service.spec)).collect();
     let context =
         Context { service: &previous.name, settings: settings.http.labels.as_ref(), default_port: 0 };
-    let labeled = labels::read(&http::labels_of(settings, previous), &context, &labels::shared(&all_labels));
-    let native = previous.endpoint.http.iter().filter_map(|route| route.route().ok());
+    let labeled = labels::read(
+        &http::exposed_labels(settings, previous),
+        &context,
+        &labels::shared_middlewares(&all_labels),
+    );
+    let native = previous.endpoint.http.iter().filter_map(|route| route.to_gateway_route().ok());
     let current = all.iter().find(|routed| routed.service.id == service.id).map_or(&[][..], |it| &it.routes);
     let warnings = native.chain(labeled.routes).filter_map(|former| {
         let is_same = |it: &&Route| it.rule == former.rule && router_name(it) == router_name(&former);
         let successor = current.iter().find(is_same).or_else(|| Some(open_route(&former, router)?.1))?;
-        let lost: Vec<&str> = protections(&former).difference(&protections(successor)).copied().collect();
+        let lost: Vec<&str> =
+            access_restrictions(&former).difference(&access_restrictions(successor)).copied().collect();
         (!lost.is_empty() && successor.reaches_tasks()).then(|| {
             format!(
                 "service {}: {} is now served without {}",
                 previous.name,
-                describe(&former),
+                describe_route(&former),
                 lost.join(" and ")
             )
         })
@@ -41,18 +46,19 @@ pub(super) fn of_update(
 /// Finds protected routes that an overlapping unprotected route overrides. Returns the affected services and a warning
 /// for each. A longer native path on the same host is a deliberate exception, and routers from labels rank among
 /// themselves as in Traefik.
-pub(super) fn gaps<'a>(
-    all: &'a [Routed<'_>],
+pub(super) fn protection_gaps<'a>(
+    all: &'a [ServiceRoutes<'_>],
     router: &Router<(&Service, &Route)>,
 ) -> Vec<(Vec<&'a str>, String)> {
     let routes =
         || all.iter().flat_map(|it| it.routes.iter().map(|route| (it.service.spec.name.as_str(), route)));
-    let protected = routes().filter(|(_, route)| route.reaches_tasks() && !protections(route).is_empty());
+    let protected =
+        routes().filter(|(_, route)| route.reaches_tasks() && !access_restrictions(route).is_empty());
     let gaps = protected.filter_map(|(name, guard)| {
         let open: Vec<_> = routes().filter(|(_, open)| is_gap(guard, open, router)).collect();
         let (other, first) = open.first()?;
         let more = if open.len() > 1 { format!(", nor {} more", open.len() - 1) } else { String::new() };
-        let (guard, first) = (describe(guard), describe(first));
+        let (guard, first) = (describe_route(guard), describe_route(first));
         let text = format!("service {name}: {guard} does not protect {first} of service {other}, which takes precedence{more}");
         Some((std::iter::once(name).chain(open.iter().map(|(other, _)| *other)).collect(), text))
     });
@@ -85,7 +91,7 @@ fn is_gap(guard: &Route, open: &Route, router: &Router<(&Service, &Route)>) -> b
 }
 
 /// A route's access restrictions, by the names of the native options.
-fn protections(route: &Route) -> BTreeSet<&'static str> {
+fn access_restrictions(route: &Route) -> BTreeSet<&'static str> {
     let names = route.middlewares.iter().filter_map(|middleware| match middleware {
         Middleware::IpAllowList(_) => Some("allow"),
         Middleware::BasicAuth(_) => Some("basic-auth"),
@@ -100,32 +106,36 @@ fn router_name(route: &Route) -> Option<&str> {
     route.router.as_ref().map(|router| router.name.as_str())
 }
 
-fn describe(route: &Route) -> String {
+fn describe_route(route: &Route) -> String {
     router_name(route).map_or(route.rule.to_string(), |name| format!("{} (router {name})", route.rule))
 }
 
 /// The effects of new settings on the routes that there were before, each with the name of its service.
-pub fn of_settings(before: &[Routed<'_>], after: &[Routed<'_>]) -> Vec<(String, String)> {
-    let (former, router) = (http::router(before), http::router(after));
+pub fn of_settings(before: &[ServiceRoutes<'_>], after: &[ServiceRoutes<'_>]) -> Vec<(String, String)> {
+    let (former, router) = (http::build_router(before), http::build_router(after));
     let routes = before.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
-    let warnings = routes.filter(|(_, route)| route.blocked().is_none()).filter_map(|(service, route)| {
-        let was_protected =
-            route.restricts_access() && (route.condition().is_some() || open_route(route, &former).is_none());
-        let same =
-            after.iter().filter(|routed| routed.service.id == service.id).flat_map(|routed| &routed.routes);
-        let remains = same.into_iter().any(|it| it.rule == route.rule && it.condition() == route.condition());
-        let effect = match open_route(route, &router) {
-            Some((open, _)) if was_protected && !(remains && route.condition().is_some()) => {
-                format!("loses its protection, and is served by {}", open.spec.name)
-            }
-            _ if !remains => "is no longer served".to_owned(),
-            _ => return None,
-        };
-        Some((
-            service.spec.name.clone(),
-            format!("service {}: {} {effect}", service.spec.name, describe(route)),
-        ))
-    });
+    let warnings =
+        routes.filter(|(_, route)| route.blocked_reason().is_none()).filter_map(|(service, route)| {
+            let was_protected = route.restricts_access()
+                && (route.condition().is_some() || open_route(route, &former).is_none());
+            let same = after
+                .iter()
+                .filter(|routed| routed.service.id == service.id)
+                .flat_map(|routed| &routed.routes);
+            let remains =
+                same.into_iter().any(|it| it.rule == route.rule && it.condition() == route.condition());
+            let effect = match open_route(route, &router) {
+                Some((open, _)) if was_protected && !(remains && route.condition().is_some()) => {
+                    format!("loses its protection, and is served by {}", open.spec.name)
+                }
+                _ if !remains => "is no longer served".to_owned(),
+                _ => return None,
+            };
+            Some((
+                service.spec.name.clone(),
+                format!("service {}: {} {effect}", service.spec.name, describe_route(route)),
+            ))
+        });
     warnings.collect()
 }
 

@@ -9,10 +9,10 @@ mod warnings;
 
 pub use certificate::{CertificateStatus, HostsCertificate};
 pub use exposure::of_settings as settings_warnings;
-pub(crate) use warnings::unread_labels;
+pub(crate) use warnings::ignored_labels_reason;
 pub use warnings::{cluster_warnings, service_warnings};
 
-use crate::http::{self, PORTS, Routed};
+use crate::http::{self, GATEWAY_PORTS, ServiceRoutes};
 use crate::model::{ContentKind, Protocol, Service, Settings, Task};
 use crate::state::State;
 use crate::time::Timestamp;
@@ -70,7 +70,7 @@ pub enum RouteProblem {
 
 /// How one request is routed.
 #[derive(Clone, Debug)]
-pub struct Explanation<'a> {
+pub struct RoutingExplanation<'a> {
     /// The service that gets it.
     pub service: &'a Service,
     /// Its route.
@@ -84,38 +84,38 @@ pub struct Explanation<'a> {
 }
 
 /// The routes of a cluster, with everything that their status depends on.
-pub struct Inspector<'a> {
+pub struct RouteInspector<'a> {
     state: &'a State,
     settings: &'a Settings,
     router: Router<(&'a Service, &'a Route)>,
-    certificates: certificate::Index<'a>,
+    certificates: certificate::CertificateIndex<'a>,
     /// The services that publish ports 80 and 443 themselves.
     port_holders: [Option<&'a Service>; 2],
     now: Timestamp,
 }
 
-impl<'a> Inspector<'a> {
+impl<'a> RouteInspector<'a> {
     /// Inspects the routes that [`http::all_with`] has returned for these settings. `now` is the wall clock's time.
     pub fn new(
         state: &'a State,
         settings: &'a Settings,
-        all: &'a [Routed<'a>],
+        all: &'a [ServiceRoutes<'a>],
         certificates: &'a [HostsCertificate],
         now: Timestamp,
     ) -> Self {
-        let port_holders = PORTS.map(|port| {
+        let port_holders = GATEWAY_PORTS.map(|port| {
             let publishes = |it: &&Service| {
                 it.endpoint.ports.iter().any(|it| it.published == port && it.protocol == Protocol::Tcp)
             };
             state.services().map(AsRef::as_ref).find(publishes)
         });
-        let certificates = certificate::Index::new(certificates);
-        Self { state, settings, router: http::router(all), certificates, port_holders, now }
+        let certificates = certificate::CertificateIndex::new(certificates);
+        Self { state, settings, router: http::build_router(all), certificates, port_holders, now }
     }
 
     /// The first problem of a route.
-    pub fn problem(&self, service: &Service, route: &Route) -> Option<RouteProblem> {
-        let outranked = || self.ranking_problem(service, route);
+    pub fn route_problem(&self, service: &Service, route: &Route) -> Option<RouteProblem> {
+        let outranked = || self.shadowing_problem(service, route);
         let certificate = || self.certificate_problem(route).map(RouteProblem::Certificate);
         let ports = [false, true]
             .into_iter()
@@ -130,11 +130,11 @@ impl<'a> Inspector<'a> {
     }
 
     /// The route that a request takes, after a redirect to HTTPS if there is one.
-    pub fn explain(&self, request: &Request<'_>) -> Option<Explanation<'a>> {
+    pub fn explain_request(&self, request: &Request<'_>) -> Option<RoutingExplanation<'a>> {
         let secure = Request { is_tls: true, ..*request };
         let first = self.router.find(request).copied();
         let is_upgraded =
-            |(_, route): (&Service, &Route)| route.blocked().is_none() && route.redirects_to_https();
+            |(_, route): (&Service, &Route)| route.blocked_reason().is_none() && route.redirects_to_https();
         let uses_tls = request.is_tls || first.is_none_or(is_upgraded);
         let last = if uses_tls { self.router.find(&secure).copied() } else { first };
         let (service, route) = last.or(first)?;
@@ -143,21 +143,22 @@ impl<'a> Inspector<'a> {
         let certificate = || self.request_certificate_problem(request.host, route).filter(|_| uses_tls);
         let problem = port.or(dead_end).or_else(|| self.configuration_problem(route));
         let problem = problem.or_else(|| certificate().map(RouteProblem::Certificate));
-        let problem = problem.or_else(|| self.rejection(&Request { is_tls: uses_tls, ..*request }, route));
+        let problem =
+            problem.or_else(|| self.request_rejection(&Request { is_tls: uses_tls, ..*request }, route));
         let problem =
             problem.or_else(|| self.redirect_loop(route)).or_else(|| self.upstream_problem(service, route));
         let is_redirected = uses_tls && !request.is_tls && !route.redirects_to_https();
-        Some(Explanation { service, route, uses_tls, is_redirected, problem })
+        Some(RoutingExplanation { service, route, uses_tls, is_redirected, problem })
     }
 
     /// Why gateways cannot serve the HTTP or HTTPS port, if they cannot.
     fn port_problem(&self, is_tls: bool) -> Option<RouteProblem> {
-        let port = PORTS[usize::from(is_tls)];
+        let port = GATEWAY_PORTS[usize::from(is_tls)];
         self.port_holders[usize::from(is_tls)].map(|it| RouteProblem::PortTaken(it.spec.name.clone(), port))
     }
 
     fn configuration_problem(&self, route: &Route) -> Option<RouteProblem> {
-        match route.blocked().map(str::to_owned) {
+        match route.blocked_reason().map(str::to_owned) {
             Some(reason) if route.entry_points == EntryPoints::None => {
                 return Some(RouteProblem::NotServed(reason));
             }
@@ -168,7 +169,8 @@ impl<'a> Inspector<'a> {
             Middleware::BasicAuth(auth) => auth.secret.as_ref(),
             _ => None,
         });
-        if let Some(name) = secrets.find(|name| self.state.content_named(ContentKind::Secret, name).is_none())
+        if let Some(name) =
+            secrets.find(|name| self.state.content_by_name(ContentKind::Secret, name).is_none())
         {
             return Some(RouteProblem::Blocked(format!("secret {name} does not exist")));
         }
@@ -180,7 +182,7 @@ impl<'a> Inspector<'a> {
     }
 
     /// The problem of a route that loses even its simplest requests to another, on all of its ports.
-    fn ranking_problem(&self, service: &Service, route: &Route) -> Option<RouteProblem> {
+    fn shadowing_problem(&self, service: &Service, route: &Route) -> Option<RouteProblem> {
         let (host, path) = sample_request(route)?;
         let priority =
             |it: &Route| it.router.as_ref().filter(|it| !it.is_legacy).map(|it| it.effective_priority());
@@ -227,7 +229,7 @@ impl<'a> Inspector<'a> {
     }
 
     /// Why the gateway rejects this specific request. A client without an address is not checked.
-    fn rejection(&self, request: &Request<'_>, route: &Route) -> Option<RouteProblem> {
+    fn request_rejection(&self, request: &Request<'_>, route: &Route) -> Option<RouteProblem> {
         let peer = request.peer;
         let rejects = |middleware: &Middleware| match middleware {
             Middleware::IpAllowList(list) if !peer.is_unspecified() => !list
@@ -254,7 +256,7 @@ impl<'a> Inspector<'a> {
             _ => None,
         });
         let of_auth =
-            auth_servers.find_map(|(name, it)| self.task_problem(self.state.service_named(name)?, it.port));
+            auth_servers.find_map(|(name, it)| self.task_problem(self.state.service_by_name(name)?, it.port));
         // A router that only redirects HTTP needs no task.
         let redirects = route.entry_points == EntryPoints::Http
             && route.middlewares.iter().any(|it| matches!(it, Middleware::Redirect { .. }));
@@ -265,7 +267,7 @@ impl<'a> Inspector<'a> {
 
     fn task_problem(&self, service: &Service, port: u16) -> Option<RouteProblem> {
         let name = service.spec.name.clone();
-        let is_ready = |task: &&Task| task.is_wanted() && task.serves() && !self.state.is_lost(task);
+        let is_ready = |task: &&Task| task.is_wanted() && task.is_serving() && !self.state.is_lost(task);
         let ready: Vec<&Task> = self.state.tasks_of(service.id).map(AsRef::as_ref).filter(is_ready).collect();
         if service.spec.task.is_on_host() {
             Some(RouteProblem::HostNetwork(name))

@@ -1,7 +1,7 @@
 use super::*;
 use crate::admission::{ContentSpec, Request as Admit, RequestResult};
 use crate::endpoints;
-use crate::model::{Acme, HttpSettings, Labels, Opaque, ServiceSpec};
+use crate::model::{Acme, HttpSettings, Labels, RedactedBytes, ServiceSpec};
 use crate::testing::{Testbed, spec, testbed};
 use rswarm_routes::LabelSettings;
 use std::sync::Arc;
@@ -38,13 +38,14 @@ fn enabled(labels: Option<LabelSettings>) -> Settings {
 
 /// Each route with its port and its problem.
 fn listed(testbed: &Testbed, certificates: &[HostsCertificate]) -> Vec<String> {
-    let (state, all) = (&testbed.state, http::all(&testbed.state));
+    let (state, all) = (&testbed.state, http::routed_services(&testbed.state));
     let settings = &state.cluster().expect("a cluster").settings;
-    let inspector = Inspector::new(state, settings, &all, certificates, testbed.now);
+    let inspector = RouteInspector::new(state, settings, &all, certificates, testbed.now);
     let routes = all.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
     let mut lines: Vec<String> = routes
         .map(|(service, route)| {
-            let problem = inspector.problem(service, route).map(|it| format!(": {it}")).unwrap_or_default();
+            let problem =
+                inspector.route_problem(service, route).map(|it| format!(": {it}")).unwrap_or_default();
             format!("{}={}{problem}", route.rule, route.target.port)
         })
         .collect();
@@ -59,7 +60,7 @@ fn run(testbed: &mut Testbed) {
 
 /// Makes the node of a service's task report the task's ports.
 fn report_ports(testbed: &mut Testbed, service: &str, exposed_port: u16, closed_ports: &[u16]) {
-    let task = testbed.tasks(testbed.state.service_named(service).expect("a service").id).remove(0);
+    let task = testbed.tasks(testbed.state.service_by_name(service).expect("a service").id).remove(0);
     let status = &task.status;
     let report = crate::Report {
         task: task.id,
@@ -106,7 +107,7 @@ fn an_https_route_needs_a_valid_certificate() {
         [HostsCertificate {
             secret: "own".into(),
             hosts: vec!["example.com".into()],
-            valid: 0..end,
+            validity: 0..end,
             is_renewed: false,
         }]
     };
@@ -143,14 +144,20 @@ fn container_labels_and_the_images_port_apply_once_labels_are_enabled_again() {
 
 /// The routed services on a node that has applied the deltas since `before`.
 fn followed(before: &State, after: &State) -> Vec<endpoints::RoutedService> {
-    let mut directory = endpoints::Directory::default();
-    let known = endpoints::parts([], true).into_iter().map(|part| endpoints::whole(before, part));
-    for chunk in known.chain(endpoints::between(before, after).remove(&endpoints::Part::Published)) {
-        directory.follow(chunk).expect("it fits");
+    let mut directory = endpoints::EndpointDirectory::default();
+    let known =
+        endpoints::required_parts([], true).into_iter().map(|part| endpoints::full_snapshot(before, part));
+    for chunk in
+        known.chain(endpoints::deltas_between(before, after).remove(&endpoints::DirectoryPart::Published))
+    {
+        directory.apply_delta(chunk).expect("it fits");
     }
     let node = after.nodes().next().expect("a node").id;
-    assert_eq!(directory.table(node).routed, endpoints::of(after, node).routed);
-    directory.table(node).routed
+    assert_eq!(
+        directory.table_for_node(node).routed_services,
+        endpoints::table_for_node(after, node).routed_services
+    );
+    directory.table_for_node(node).routed_services
 }
 
 #[test]
@@ -169,7 +176,10 @@ fn forward_auth_reaches_a_service_of_another_stack_that_has_no_route() {
     assert_eq!(listed(&testbed, &[]), ["*=80", "a.test=80", blocked]);
     let routed = followed(&before, &testbed.state);
     assert!(routed.iter().any(|it| it.name == "sso_login" && it.backends.len() == 1), "{routed:?}");
-    assert!(routed.iter().all(|it| it.http.is_empty()), "older nodes would skip the authentication");
+    assert!(
+        routed.iter().all(|it| it.legacy_http_routes.is_empty()),
+        "older nodes would skip the authentication"
+    );
 }
 
 #[test]
@@ -200,7 +210,8 @@ fn protection_that_is_bypassed_or_removed_gets_a_warning() {
     let site = testbed.service(native("site", &["b.test", "b.test/x,allow=::1", "c.test,redirect=/login"]));
     assert!(service_warnings(&testbed.state, site)[0].contains("redirects to itself"));
     let (state, disabled) = (&testbed.state, Settings::default());
-    let warnings = settings_warnings(&http::all(state), &http::all_with(state, &disabled));
+    let warnings =
+        settings_warnings(&http::routed_services(state), &http::routed_services_with(state, &disabled));
     assert!(
         warnings.iter().any(|(_, it)| it.contains("b.test/admin (router admin) loses its protection")),
         "{warnings:?}"
@@ -247,7 +258,7 @@ fn the_passwords_of_a_route_stay_usable_and_reach_gateways() {
         Admit::CreateService { spec: native("web", &["a.test,basic-auth=users"]), networks: Vec::new() };
     assert!(testbed.message(&create).contains("no such secret: users"));
     let [good, bad] = ["ann:{SHA}x=\n", "ann:plain"].map(|text| {
-        match testbed.ask(&Admit::AddPayload(Opaque(text.as_bytes().into()))) {
+        match testbed.ask(&Admit::AddPayload(RedactedBytes(text.as_bytes().into()))) {
             Ok(RequestResult::Payload(id)) => id,
             other => panic!("{other:?}"),
         }
@@ -265,6 +276,7 @@ fn the_passwords_of_a_route_stay_usable_and_reach_gateways() {
     };
     assert!(testbed.message(&update).contains("unknown hash"));
     assert!(testbed.message(&Admit::RemoveContent { kind, content }).contains("in use by service web"));
-    let assignment = crate::assignment::of(&testbed.state, testbed.state.nodes().next().expect("a node").id);
-    assert!(assignment.payloads.contains(&good) && assignment.route_files.passwords["users"] == good);
+    let assignment =
+        crate::assignment::for_node(&testbed.state, testbed.state.nodes().next().expect("a node").id);
+    assert!(assignment.payload_ids.contains(&good) && assignment.route_files.password_files["users"] == good);
 }

@@ -1,8 +1,8 @@
 //! Warnings about routes, for deployments and for `rswarm http enable`.
 
-use super::{Inspector, RouteProblem, exposure};
+use super::{RouteInspector, RouteProblem, exposure};
 use crate::certificates;
-use crate::http::{self, Routed};
+use crate::http::{self, ServiceRoutes};
 use crate::ids::ServiceId;
 use crate::model::{ACME_LABEL, Service, Settings};
 use crate::state::State;
@@ -17,21 +17,21 @@ pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
     let had_routes = service
         .previous
         .last()
-        .is_some_and(|it| !it.spec.endpoint.http.is_empty() || http::reads_labels(settings, &it.spec));
+        .is_some_and(|it| !it.spec.endpoint.http.is_empty() || http::has_traefik_labels(settings, &it.spec));
     if !had_routes && !http::is_routed(state, settings, service) {
         return warnings;
     }
-    let all = http::all(state);
-    let inspector = Inspector::new(state, settings, &all, &[], state.clock());
-    warnings.extend(exposure::of_update(settings, service, &all, &inspector.router));
-    let gaps = exposure::gaps(&all, &inspector.router).into_iter();
+    let all = http::routed_services(state);
+    let inspector = RouteInspector::new(state, settings, &all, &[], state.cluster_time());
+    warnings.extend(exposure::removed_protections(settings, service, &all, &inspector.router));
+    let gaps = exposure::protection_gaps(&all, &inspector.router).into_iter();
     warnings
         .extend(gaps.filter(|(names, _)| names.contains(&service.spec.name.as_str())).map(|(_, text)| text));
     let Some(routed) = all.iter().find(|routed| routed.service.id == id) else { return warnings };
     let has_own = state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ACME_LABEL));
     let uncertified = routed.routes.iter().filter(|it| it.requires_tls() && !has_own).filter_map(|route| {
-        let host = certificates::name_of(route).filter(|host| state.certificate(host).is_none())?;
-        let reason = certificates::issuer(state, settings, &host).err()?;
+        let host = certificates::certificate_name(route).filter(|host| state.certificate(host).is_none())?;
+        let reason = certificates::select_issuer(state, settings, &host).err()?;
         Some(format!("service {}: {host} has no certificate: {reason}", service.spec.name))
     });
     warnings.extend(route_warnings(&inspector, routed).chain(uncertified).collect::<BTreeSet<_>>());
@@ -43,15 +43,15 @@ pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
 pub fn cluster_warnings(
     state: &State,
     settings: &Settings,
-    all: &[Routed<'_>],
+    all: &[ServiceRoutes<'_>],
     on_enable: bool,
 ) -> Vec<(String, String)> {
     let unread =
         state.services().filter_map(|it| Some((it.spec.name.clone(), unread_labels_warning(settings, it)?)));
     let mut warnings: Vec<(String, String)> = unread.collect();
-    let gaps = exposure::gaps(all, &http::router(all)).into_iter();
+    let gaps = exposure::protection_gaps(all, &http::build_router(all)).into_iter();
     warnings.extend(gaps.map(|(names, text)| (names[0].to_owned(), text)));
-    let inspector = on_enable.then(|| Inspector::new(state, settings, all, &[], state.clock()));
+    let inspector = on_enable.then(|| RouteInspector::new(state, settings, all, &[], state.cluster_time()));
     for routed in all {
         let routes: BTreeSet<String> = inspector.iter().flat_map(|it| route_warnings(it, routed)).collect();
         let exposure = inspector.iter().flat_map(|_| exposure_warnings(settings, routed)).chain(routes);
@@ -63,30 +63,31 @@ pub fn cluster_warnings(
 }
 
 fn route_warnings<'a>(
-    inspector: &'a Inspector<'_>,
-    routed: &'a Routed<'_>,
+    inspector: &'a RouteInspector<'_>,
+    routed: &'a ServiceRoutes<'_>,
 ) -> impl Iterator<Item = String> + 'a {
     routed.routes.iter().filter_map(|route| {
         let problem = inspector
             .configuration_problem(route)
-            .or_else(|| inspector.ranking_problem(routed.service, route));
+            .or_else(|| inspector.shadowing_problem(routed.service, route));
         let problem = problem.filter(|problem| *problem != RouteProblem::Maintenance)?;
         Some(format!("service {}: route {}: {problem}", routed.service.spec.name, route.rule))
     })
 }
 
-fn label_warnings<'a>(routed: &'a Routed<'_>) -> impl Iterator<Item = String> + 'a {
+fn label_warnings<'a>(routed: &'a ServiceRoutes<'_>) -> impl Iterator<Item = String> + 'a {
     routed
         .warnings
         .iter()
         .map(|it| format!("service {}: {}: {}", routed.service.spec.name, it.label, it.text))
 }
 
-fn exposure_warnings(settings: &Settings, routed: &Routed<'_>) -> Vec<String> {
+fn exposure_warnings(settings: &Settings, routed: &ServiceRoutes<'_>) -> Vec<String> {
     let name = &routed.service.spec.name;
-    let served = || routed.routes.iter().filter(|route| route.router.is_some() && route.blocked().is_none());
+    let served =
+        || routed.routes.iter().filter(|route| route.router.is_some() && route.blocked_reason().is_none());
     let is_implicit = served().next().is_some()
-        && labels::is_enabled(&http::labels_of(settings, &routed.service.spec)).is_none();
+        && labels::is_enabled(&http::exposed_labels(settings, &routed.service.spec)).is_none();
     let is_plaintext = |route: &&Route| {
         let first = route
             .middlewares
@@ -107,11 +108,11 @@ fn exposure_warnings(settings: &Settings, routed: &Routed<'_>) -> Vec<String> {
 }
 
 fn unread_labels_warning(settings: &Settings, service: &Service) -> Option<String> {
-    Some(format!("service {}: {}", service.spec.name, unread_labels(settings, service)?))
+    Some(format!("service {}: {}", service.spec.name, ignored_labels_reason(settings, service)?))
 }
 
 /// Why a service's labels are not read, although labels are enabled.
-pub(crate) fn unread_labels(settings: &Settings, service: &Service) -> Option<&'static str> {
+pub(crate) fn ignored_labels_reason(settings: &Settings, service: &Service) -> Option<&'static str> {
     let on_container = service.spec.task.containers.first().is_some_and(|it| labels::has_any(&it.labels));
     (settings.http_labels && settings.http.labels.is_none() && on_container)
         .then_some("Traefik labels on the container are not read until you run `rswarm http enable` again")

@@ -9,7 +9,7 @@ use crate::model::{Desired, Mount, Node, NodeStatus, OnNodeLoss, Placement, Slot
 use crate::model::{Volume, VolumeOrigin, VolumeScope, VolumeState};
 use crate::state::State;
 use crate::template::{Placeholders, is_per_task};
-use crate::volume_use::{self, Use, list};
+use crate::volume_use::{self, VolumeUse, list};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -21,53 +21,64 @@ pub(crate) struct BoundNodes {
     /// The reason why other nodes cannot take the task; `None` for a task of a global service.
     reason: Option<String>,
     /// Advice for the user if the task waits.
-    pub(super) fix: String,
+    pub(super) fix_hint: String,
     /// Whether the task stays pending if none of these nodes can take it, instead of falling back to another node.
     pub(super) is_only: bool,
 }
 
 /// Whether a task with these rules may run on a node that has its files: constraints take precedence.
-pub(crate) fn may_hold(placement: &Placement, node: &Node) -> bool {
-    placement.constraints.iter().all(|constraint| matching::holds(constraint, node))
+pub(crate) fn satisfies_constraints(placement: &Placement, node: &Node) -> bool {
+    placement.constraints.iter().all(|constraint| matching::meets_constraint(constraint, node))
 }
 
 /// The nodes to which a task is bound, if there are any.
-pub(crate) fn of(state: &State, task: &Task) -> Option<BoundNodes> {
-    let uses = volume_use::of_task(state, task);
-    let volumes: Vec<(&Use, &Arc<Volume>)> =
+pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
+    let uses = volume_use::task_uses(state, task);
+    let volumes: Vec<(&VolumeUse, &Arc<Volume>)> =
         uses.iter().filter_map(|used| Some((used, state.volume(&used.name)?))).collect();
     let is_stopped = |volume: &Volume| {
-        volume.is_finalizing() && task.slot.node().is_none_or(|it| volume.ends().any(|end| end == it))
+        volume.is_finalizing()
+            && task.slot.node().is_none_or(|it| volume.home_and_target().any(|end| end == it))
     };
     if let Some((_, volume)) = volumes.iter().find(|(_, volume)| is_stopped(volume)) {
-        return Some(BoundNodes::only([], format!("{} is being moved", volume.describe()), String::new()));
+        return Some(BoundNodes::restricted_to(
+            [],
+            format!("{} is being moved", volume.describe()),
+            String::new(),
+        ));
     }
     if let Some(node) = task.slot.node() {
-        return Some(BoundNodes { nodes: [node].into(), reason: None, fix: String::new(), is_only: true });
+        return Some(BoundNodes {
+            nodes: [node].into(),
+            reason: None,
+            fix_hint: String::new(),
+            is_only: true,
+        });
     }
-    let is_single =
-        |(used, volume): &&(&Use, &Arc<Volume>)| used.needs_current() && volume.scope == VolumeScope::Single;
+    let is_single = |(used, volume): &&(&VolumeUse, &Arc<Volume>)| {
+        used.needs_current() && volume.scope == VolumeScope::Single
+    };
     let single: Vec<_> = volumes.iter().filter(is_single).collect();
-    if let Some(bound) = at_home(state, single.iter().map(|(_, volume)| volume.as_ref())) {
+    if let Some(bound) = bind_to_home(state, single.iter().map(|(_, volume)| volume.as_ref())) {
         return Some(bound);
     }
     let others: Vec<&str> =
         task.spec.volumes().filter(|source| single.iter().all(|(used, _)| used.source != *source)).collect();
-    let by_name = by_name(state, task, &others, &volumes);
+    let by_name = bind_by_volume_name(state, task, &others, &volumes);
     if by_name.as_ref().is_some_and(|bound| bound.is_only) {
         return by_name;
     }
-    let first = placement_group::first_homes(state, task);
-    let first = first.map(|(nodes, reason)| BoundNodes::only(nodes, reason, String::new()));
-    first.or_else(|| shared(state, &volumes)).or(by_name)
+    let first = placement_group::initial_home_candidates(state, task);
+    let first = first.map(|(nodes, reason)| BoundNodes::restricted_to(nodes, reason, String::new()));
+    first.or_else(|| bind_to_shared_paths(state, &volumes)).or(by_name)
 }
 
 /// The home node of volumes with a single current copy; `None` if none of them has data yet.
-fn at_home<'a>(state: &State, volumes: impl Iterator<Item = &'a Volume>) -> Option<BoundNodes> {
+fn bind_to_home<'a>(state: &State, volumes: impl Iterator<Item = &'a Volume>) -> Option<BoundNodes> {
     let mut homes: BTreeMap<NodeId, (&Volume, &Arc<Node>)> = BTreeMap::new();
     for volume in volumes.filter(|volume| volume.state != VolumeState::Unplaced) {
         let Some(home) = volume.home.and_then(|home| state.node(home)) else {
-            return Some(BoundNodes::only([], volume.absence(state), String::new()));
+            return Some(BoundNodes::restricted_to([], volume.describe_missing_home(state), String::new()));
         };
         homes.entry(home.id).or_insert((volume, home));
     }
@@ -86,55 +97,65 @@ fn at_home<'a>(state: &State, volumes: impl Iterator<Item = &'a Volume>) -> Opti
         }
         None => String::new(),
     };
-    Some(BoundNodes::only((homes.len() == 1).then_some(home.id), places, fix))
+    Some(BoundNodes::restricted_to((homes.len() == 1).then_some(home.id), places, fix))
 }
 
 /// The nodes that have a task's shared host paths.
-fn shared(state: &State, volumes: &[(&Use, &Arc<Volume>)]) -> Option<BoundNodes> {
+fn bind_to_shared_paths(state: &State, volumes: &[(&VolumeUse, &Arc<Volume>)]) -> Option<BoundNodes> {
     let shared = volumes.iter().filter(|(_, volume)| volume.scope == VolumeScope::Shared);
     let paths: Vec<&str> = shared.filter_map(|(_, volume)| Some(volume.name.split_once(':')?.1)).collect();
     let reason = format!("host path {} is on shared storage", paths.first()?);
-    let nodes = state.nodes().filter(|node| paths.iter().all(|path| node.shares(path))).map(|node| node.id);
-    Some(BoundNodes::only(nodes, reason, String::new()))
+    let nodes =
+        state.nodes().filter(|node| paths.iter().all(|path| node.has_shared_path(path))).map(|node| node.id);
+    Some(BoundNodes::restricted_to(nodes, reason, String::new()))
 }
 
 /// The nodes for volumes of which each node has its own copy. A task continues with the files of its slot's earlier
 /// tasks. The first task of a slot uses files that other tasks have left under the same names.
-fn by_name(
+fn bind_by_volume_name(
     state: &State,
     task: &Task,
     sources: &[&str],
-    volumes: &[(&Use, &Arc<Volume>)],
+    volumes: &[(&VolumeUse, &Arc<Volume>)],
 ) -> Option<BoundNodes> {
     sources.first()?;
     // The service's current policy, since a waiting task is not replaced when it changes.
     let spec = state.service(task.service).map_or(&task.spec, |service| &service.spec.task);
-    let waits = spec.node_loss() == OnNodeLoss::Wait;
+    let waits = spec.node_loss_policy() == OnNodeLoss::Wait;
     let on = |node: &Node, volume: &str| {
-        BoundNodes::only([node.id], format!("volume {volume} is on {}", node.hostname), fix_hint(task))
+        BoundNodes::restricted_to(
+            [node.id],
+            format!("volume {volume} is on {}", node.hostname),
+            fix_hint(task),
+        )
     };
-    let Some(last) = last(state, task, sources) else {
+    let Some(last) = last_task_with_volumes(state, task, sources) else {
         // The copy that was the only current one before other nodes got theirs.
-        let is_heir = |used: &Use| used.member || used.writes && task.slot == Slot::Replica(1);
+        let is_heir =
+            |used: &VolumeUse| used.in_placement_group || used.is_writable && task.slot == Slot::Replica(1);
         let mut homes =
             volumes.iter().filter(|(used, _)| is_heir(used) && sources.contains(&used.source.as_str()));
         let home = homes.find_map(|(_, volume)| Some((state.node(volume.home?)?, &volume.name)));
-        return match home.filter(|(node, _)| may_hold(&task.spec.placement, node)) {
+        return match home.filter(|(node, _)| satisfies_constraints(&task.spec.placement, node)) {
             Some((node, name)) => Some(BoundNodes { is_only: waits, ..on(node, name) }),
-            None => found(state, task, sources, waits),
+            None => bind_to_existing_copies(state, task, sources, waits),
         };
     };
     if !waits {
         return None;
     }
-    match state.home(last).filter(|node| node.status != NodeStatus::Left) {
-        Some(node) => may_hold(&task.spec.placement, node).then(|| {
+    match state.node_of_task(last).filter(|node| node.status != NodeStatus::Left) {
+        Some(node) => satisfies_constraints(&task.spec.placement, node).then(|| {
             let shared = sources.iter().find(|name| last.spec.volumes().any(|its| its == **name));
             let id = node.id.to_string();
-            on(node, &Placeholders::of(task, &id, &node.hostname).fill(shared.copied().unwrap_or_default()))
+            on(
+                node,
+                &Placeholders::for_task(task, &id, &node.hostname)
+                    .expand(shared.copied().unwrap_or_default()),
+            )
         }),
         // The node's disk may have returned as part of another node, as after `restore`.
-        None => found(state, task, sources, false),
+        None => bind_to_existing_copies(state, task, sources, false),
     }
 }
 
@@ -144,13 +165,13 @@ pub(super) fn under_disk_pressure(state: &State, task: &Task) -> BTreeSet<NodeId
         return BTreeSet::new();
     }
     let waiting = state.tasks_of(task.service).filter(|other| other.node.is_none() && other.is_live());
-    let homes = waiting.map(AsRef::as_ref).chain([task]).filter_map(|task| of(state, task));
+    let homes = waiting.map(AsRef::as_ref).chain([task]).filter_map(|task| for_task(state, task));
     let nodes = homes.filter(|home| home.is_only).flat_map(|home| home.nodes);
     nodes.filter(|id| state.node(*id).is_some_and(|node| node.has_disk_pressure())).collect()
 }
 
 /// The last task of this slot that ran with one of this task's volumes.
-fn last<'a>(state: &'a State, task: &Task, sources: &[&str]) -> Option<&'a Arc<Task>> {
+fn last_task_with_volumes<'a>(state: &'a State, task: &Task, sources: &[&str]) -> Option<&'a Arc<Task>> {
     let shares = |other: &Task| other.spec.volumes().any(|name| sources.contains(&name));
     let wrote = |other: &&Arc<Task>| {
         other.slot == task.slot
@@ -163,7 +184,7 @@ fn last<'a>(state: &'a State, task: &Task, sources: &[&str]) -> Option<&'a Arc<T
 
 /// How a task uses a volume, in ascending order of importance. Read-only volumes need not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Claim {
+pub(crate) enum VolumeAffinity {
     Reads,
     /// Writes to a volume that all tasks of the service share by name.
     Shares,
@@ -172,27 +193,27 @@ pub(crate) enum Claim {
 }
 
 /// The nodes that already have volumes with the task's volume names. Selects those with the most volumes of the highest
-/// [`Claim`].
-fn found(state: &State, task: &Task, sources: &[&str], waits: bool) -> Option<BoundNodes> {
-    let mut best: BTreeMap<(Claim, usize), (BTreeSet<NodeId>, String)> = BTreeMap::new();
+/// [`VolumeAffinity`].
+fn bind_to_existing_copies(state: &State, task: &Task, sources: &[&str], waits: bool) -> Option<BoundNodes> {
+    let mut best: BTreeMap<(VolumeAffinity, usize), (BTreeSet<NodeId>, String)> = BTreeMap::new();
     for (node, names) in state.volumes() {
         let Some(node) = state.node(node).filter(|node| node.status != NodeStatus::Left) else { continue };
-        if !may_hold(&task.spec.placement, node) {
+        if !satisfies_constraints(&task.spec.placement, node) {
             continue;
         }
         let id = node.id.to_string();
-        let placeholders = Placeholders::of(task, &id, &node.hostname);
-        let there = claims(&task.spec).filter(|(source, _)| sources.contains(source));
-        let there = there.map(|(source, claim)| (claim, placeholders.fill(source)));
-        let there: Vec<(Claim, String)> = there.filter(|(_, name)| names.contains(name)).collect();
+        let placeholders = Placeholders::for_task(task, &id, &node.hostname);
+        let there = volume_affinities(&task.spec).filter(|(source, _)| sources.contains(source));
+        let there = there.map(|(source, claim)| (claim, placeholders.expand(source)));
+        let there: Vec<(VolumeAffinity, String)> = there.filter(|(_, name)| names.contains(name)).collect();
         let Some(claim) = there.iter().map(|(claim, _)| *claim).max() else { continue };
         let mut of_most = there.into_iter().filter(|(its, _)| *its == claim).map(|(_, name)| name);
         let Some(name) = of_most.next() else { continue };
         best.entry((claim, of_most.count())).or_insert((BTreeSet::new(), name)).0.insert(node.id);
     }
     let ((claim, _), (mut nodes, volume)) = best.pop_last()?;
-    let mut is_only = waits && claim != Claim::Reads;
-    if claim != Claim::Owns {
+    let mut is_only = waits && claim != VolumeAffinity::Reads;
+    if claim != VolumeAffinity::Owns {
         // Replicas are spread, each with the volume of its own node.
         let others = state.tasks_of(task.service).filter(|other| other.slot != task.slot);
         for other in others.filter(|other| other.desired != Desired::Remove) {
@@ -205,29 +226,29 @@ fn found(state: &State, task: &Task, sources: &[&str], waits: bool) -> Option<Bo
     let names: Vec<&str> =
         nodes.iter().filter_map(|node| Some(state.node(*node)?.hostname.as_str())).collect();
     let reason = Some(format!("volume {volume} is on {}", names.join(", ")));
-    (!nodes.is_empty()).then(|| BoundNodes { nodes, reason, fix: fix_hint(task), is_only })
+    (!nodes.is_empty()).then(|| BoundNodes { nodes, reason, fix_hint: fix_hint(task), is_only })
 }
 
 /// The local volumes of a task, with their names as the user wrote them.
-pub(crate) fn claims(spec: &TaskSpec) -> impl Iterator<Item = (&str, Claim)> {
+pub(crate) fn volume_affinities(spec: &TaskSpec) -> impl Iterator<Item = (&str, VolumeAffinity)> {
     let mounts = spec.containers.iter().flat_map(|container| &container.mounts);
     mounts.filter_map(|mount| match mount {
-        Mount::Volume { read_only, .. } => mount.local_volume().map(|name| match read_only {
-            true => (name, Claim::Reads),
-            false if is_per_task(name) => (name, Claim::Owns),
-            false => (name, Claim::Shares),
+        Mount::Volume { read_only, .. } => mount.local_volume_name().map(|name| match read_only {
+            true => (name, VolumeAffinity::Reads),
+            false if is_per_task(name) => (name, VolumeAffinity::Owns),
+            false => (name, VolumeAffinity::Shares),
         }),
         Mount::Bind { .. } | Mount::Tmpfs { .. } => None,
     })
 }
 
 impl BoundNodes {
-    fn only(nodes: impl IntoIterator<Item = NodeId>, reason: String, fix: String) -> Self {
-        Self { nodes: nodes.into_iter().collect(), reason: Some(reason), fix, is_only: true }
+    fn restricted_to(nodes: impl IntoIterator<Item = NodeId>, reason: String, fix: String) -> Self {
+        Self { nodes: nodes.into_iter().collect(), reason: Some(reason), fix_hint: fix, is_only: true }
     }
 
     /// Why a node cannot take the task because of its volumes.
-    pub(super) fn refusal(&self, node: NodeId) -> Option<FilterFailure> {
+    pub(super) fn filter_failure(&self, node: NodeId) -> Option<FilterFailure> {
         let reason = self.reason.clone().filter(|_| self.is_only && !self.nodes.contains(&node))?;
         Some(if self.nodes.is_empty() {
             FilterFailure::NoHome(reason)

@@ -1,9 +1,9 @@
 //! Caches the nodes' free capacity between reconcile passes, and updates only the nodes that have changed.
 
 use super::node_capacity::{HostPorts, NodeCapacity, all_host_ports, has_failed};
-use crate::diff::sides;
+use crate::diff::before_and_after;
 use crate::ids::{NodeId, ServiceId};
-use crate::model::{Claims, Node, Task, TaskResources};
+use crate::model::{Node, ResourceClaims, Task, TaskResources};
 use crate::state::{State, TaskMap};
 use crate::time::Timestamp;
 use imbl::OrdMap;
@@ -20,29 +20,29 @@ pub(crate) struct CapacityCache {
     tasks: TaskMap,
     ports: BTreeMap<ServiceId, HostPorts>,
     /// The time of the last access.
-    at: Timestamp,
+    accessed_at: Timestamp,
 }
 
 impl CapacityCache {
     /// The nodes with their free capacity, sorted by id.
-    pub(super) fn of(&mut self, state: &State, now: Timestamp) -> Vec<NodeCapacity> {
+    pub(super) fn node_capacities(&mut self, state: &State, now: Timestamp) -> Vec<NodeCapacity> {
         let ports = all_host_ports(state);
         // If the clock was set back, failures that had expired count again.
-        if ports != self.ports || now < self.at {
+        if ports != self.ports || now < self.accessed_at {
             *self = Self { ports, ..Self::default() };
         }
-        self.at = now;
+        self.accessed_at = now;
         // Failures expire with time, even if nothing else changes.
         let blamed = self.capacities.values().filter(|capacity| capacity.has_recent_failures());
         let mut stale: BTreeSet<NodeId> = blamed.map(|capacity| capacity.node.id).collect();
         for change in self.nodes.diff(state.node_map()) {
-            let (old, new) = sides(change);
+            let (old, new) = before_and_after(change);
             stale.extend(old.or(new).map(|node| node.id));
         }
         for change in self.tasks.diff(state.all_tasks()) {
-            let (old, new) = sides(change);
-            let was = old.and_then(|task| weight(task));
-            if was == new.and_then(|task| weight(task)) {
+            let (old, new) = before_and_after(change);
+            let was = old.and_then(|task| capacity_footprint(task));
+            if was == new.and_then(|task| capacity_footprint(task)) {
                 continue;
             }
             let node = new.and_then(|task| task.node);
@@ -78,7 +78,7 @@ impl CapacityCache {
 
 /// The properties of a task that affect its node's capacity: the node, whether it is live and wanted, and its
 /// resources.
-fn weight(task: &Task) -> Option<(NodeId, bool, bool, &TaskResources, &Claims)> {
+fn capacity_footprint(task: &Task) -> Option<(NodeId, bool, bool, &TaskResources, &ResourceClaims)> {
     let node = task.node.filter(|_| task.is_live() || has_failed(task))?;
     Some((node, task.is_live(), task.is_wanted(), &task.spec.resources, &task.claims))
 }

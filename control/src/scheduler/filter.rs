@@ -4,7 +4,7 @@
 use super::node_capacity::{HostPorts, NodeCapacity};
 use crate::level;
 use crate::model::matching;
-use crate::model::{Availability, Effect, NodeStatus, PendingReason, TaskSpec, cdi_name};
+use crate::model::{Availability, Effect, NodeStatus, PendingReason, TaskSpec, parse_cdi_name};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -35,7 +35,7 @@ pub(crate) enum FilterFailure {
 }
 
 impl FilterFailure {
-    fn reason(&self) -> PendingReason {
+    fn pending_reason(&self) -> PendingReason {
         match self {
             Self::Unseen | Self::Paused | Self::Drained | Self::ShuttingDown => PendingReason::Node,
             Self::Outdated(_) => PendingReason::Version,
@@ -60,7 +60,11 @@ const LISTED_DEVICES_MAX: usize = 8;
 
 /// Checks the node properties that cannot change during a pass. Disk pressure does not exclude a node to which the task
 /// is bound (`is_bound`), because it could not run anywhere else.
-pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec, is_bound: bool) -> Option<FilterFailure> {
+pub(super) fn check_eligibility(
+    capacity: &NodeCapacity,
+    spec: &TaskSpec,
+    is_bound: bool,
+) -> Option<FilterFailure> {
     let node = &capacity.node;
     if node.status != NodeStatus::Ready {
         return Some(FilterFailure::Unseen);
@@ -73,17 +77,17 @@ pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec, is_bound: bool) -
     if node.description.shutting_down {
         return Some(FilterFailure::ShuttingDown);
     }
-    if !level::knows(node, spec) {
-        return Some(FilterFailure::Outdated(level::of_task(spec)));
+    if !level::node_supports(node, spec) {
+        return Some(FilterFailure::Outdated(level::required_by_task(spec)));
     }
     let placement = &spec.placement;
-    if let Some(unmet) = placement.constraints.iter().find(|c| !matching::holds(c, node)) {
+    if let Some(unmet) = placement.constraints.iter().find(|c| !matching::meets_constraint(c, node)) {
         return Some(FilterFailure::Constraint(unmet.to_string()));
     }
     if !matching::is_built_for(placement, node) {
         return Some(FilterFailure::Platform);
     }
-    let mut taints = matching::untolerated(placement, node);
+    let mut taints = matching::untolerated_taints(placement, node);
     if let Some(taint) = taints.find(|taint| taint.effect != Effect::PreferNoSchedule) {
         return Some(FilterFailure::Taint(taint.to_string()));
     }
@@ -95,7 +99,7 @@ pub(super) fn closed(capacity: &NodeCapacity, spec: &TaskSpec, is_bound: bool) -
 }
 
 /// Checks that the node has enough free resources for a task. `same` is the number of its service's tasks there.
-pub(super) fn full(
+pub(super) fn check_capacity(
     capacity: &NodeCapacity,
     spec: &TaskSpec,
     same: u32,
@@ -106,13 +110,13 @@ pub(super) fn full(
         return Some(FilterFailure::MaxPerNode(max));
     }
     let wanted = spec.resources.reservations;
-    if wanted.nano_cpus > capacity.free.nano_cpus {
+    if wanted.nano_cpus > capacity.free_resources.nano_cpus {
         return Some(FilterFailure::Cpus);
     }
-    if wanted.memory_bytes > capacity.free.memory_bytes {
+    if wanted.memory_bytes > capacity.free_resources.memory_bytes {
         return Some(FilterFailure::Memory);
     }
-    let left = |kind| capacity.generic.get(kind).map_or(0, crate::model::GenericResource::len);
+    let left = |kind| capacity.generic_resources.get(kind).map_or(0, crate::model::GenericResource::len);
     if let Some((kind, _)) = spec.resources.generic.iter().find(|(kind, count)| **count > left(*kind)) {
         return Some(FilterFailure::Generic(kind.clone()));
     }
@@ -121,10 +125,14 @@ pub(super) fn full(
 }
 
 /// How far a rejected node is from fitting. Failing a later filter is closer; ties go to the smaller shortfall.
-type Distance = (std::cmp::Reverse<u8>, u64);
+type FitDistance = (std::cmp::Reverse<u8>, u64);
 
 /// Describes the missing resource, with the distance; `None` for a node that is not available.
-fn miss(refusal: &FilterFailure, capacity: &NodeCapacity, spec: &TaskSpec) -> Option<(Distance, String)> {
+fn describe_shortfall(
+    refusal: &FilterFailure,
+    capacity: &NodeCapacity,
+    spec: &TaskSpec,
+) -> Option<(FitDistance, String)> {
     let (host, description) = (&capacity.node.hostname, &capacity.node.description);
     let wanted = spec.resources.reservations;
     let share = |missing: u64, requested: u64| missing.saturating_mul(1_000_000) / requested.max(1);
@@ -141,14 +149,14 @@ fn miss(refusal: &FilterFailure, capacity: &NodeCapacity, spec: &TaskSpec) -> Op
             let text = format!(
                 "{host} runs rswarm {} of level {}, and this needs {level}",
                 description.engine_version,
-                level::of(description)
+                level::reported_by_node(description)
             );
             (0, 0, text)
         }
         FilterFailure::Constraint(_) => {
             let constraints = &spec.placement.constraints;
-            let unmet = constraints.iter().find(|c| !matching::holds(c, &capacity.node))?;
-            let value = matching::value(&unmet.key, &capacity.node);
+            let unmet = constraints.iter().find(|c| !matching::meets_constraint(c, &capacity.node))?;
+            let value = matching::node_attribute(&unmet.key, &capacity.node);
             let text = match value.as_ref() {
                 "" => format!("{host} has no {}", unmet.key),
                 value => format!("{host} has {}={value}", unmet.key),
@@ -158,8 +166,8 @@ fn miss(refusal: &FilterFailure, capacity: &NodeCapacity, spec: &TaskSpec) -> Op
         FilterFailure::Platform => (2, 0, format!("{host} is {}/{}", description.os, description.arch)),
         FilterFailure::Taint(taint) => (3, 0, format!("{host} is tainted {taint}")),
         FilterFailure::Device(name) => {
-            let kind = cdi_name(name).map_or("", |(kind, _)| kind);
-            let same = |other: &&String| cdi_name(other).is_some_and(|(its, _)| its == kind);
+            let kind = parse_cdi_name(name).map_or("", |(kind, _)| kind);
+            let same = |other: &&String| parse_cdi_name(other).is_some_and(|(its, _)| its == kind);
             let others: Vec<&str> = description
                 .devices
                 .iter()
@@ -177,17 +185,21 @@ fn miss(refusal: &FilterFailure, capacity: &NodeCapacity, spec: &TaskSpec) -> Op
         FilterFailure::Affinity(_) => (4, 0, String::new()),
         FilterFailure::MaxPerNode(_) => (5, 0, String::new()),
         FilterFailure::Cpus => {
-            let missing = wanted.nano_cpus - capacity.free.nano_cpus;
-            (6, share(missing, wanted.nano_cpus), format!("{host} lacks {} CPUs", Cpus(missing)))
+            let missing = wanted.nano_cpus - capacity.free_resources.nano_cpus;
+            (6, share(missing, wanted.nano_cpus), format!("{host} lacks {} CPUs", DisplayCpus(missing)))
         }
         FilterFailure::Memory => {
-            let missing = wanted.memory_bytes - capacity.free.memory_bytes;
-            (7, share(missing, wanted.memory_bytes), format!("{host} lacks {}", Bytes(missing)))
+            let missing = wanted.memory_bytes - capacity.free_resources.memory_bytes;
+            (7, share(missing, wanted.memory_bytes), format!("{host} lacks {}", DisplayBytes(missing)))
         }
         FilterFailure::Generic(kind) => {
             let requested = spec.resources.generic.get(kind).copied().unwrap_or(0);
             let missing = requested
-                - capacity.generic.get(kind).map_or(0, crate::model::GenericResource::len).min(requested);
+                - capacity
+                    .generic_resources
+                    .get(kind)
+                    .map_or(0, crate::model::GenericResource::len)
+                    .min(requested);
             (8, share(missing, requested), format!("{host} lacks {missing} {kind}"))
         }
         FilterFailure::HostPort(port) => (9, 0, format!("{host} has port {port} in use")),
@@ -196,9 +208,9 @@ fn miss(refusal: &FilterFailure, capacity: &NodeCapacity, spec: &TaskSpec) -> Op
 }
 
 /// Nano-CPUs, printed as CPUs.
-pub(crate) struct Cpus(pub(crate) u64);
+pub(crate) struct DisplayCpus(pub(crate) u64);
 
-impl fmt::Display for Cpus {
+impl fmt::Display for DisplayCpus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Rounded up, so that the number shown is sufficient.
         let thousandths = self.0.div_ceil(1_000_000);
@@ -212,9 +224,9 @@ impl fmt::Display for Cpus {
 }
 
 /// A number of bytes, printed rounded up to the unit shown.
-pub(crate) struct Bytes(pub(crate) u64);
+pub(crate) struct DisplayBytes(pub(crate) u64);
 
-impl fmt::Display for Bytes {
+impl fmt::Display for DisplayBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let units = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40)];
         // The largest unit of which there are at least ten, so that at least two digits are exact.
@@ -228,54 +240,54 @@ impl fmt::Display for Bytes {
 #[derive(Default)]
 pub(crate) struct FilterFailures {
     counts: BTreeMap<FilterFailure, u32>,
-    nearest: Option<(Distance, String)>,
+    closest_node: Option<(FitDistance, String)>,
     /// Advice for the user; empty if the reasons are self-explanatory.
     pub(super) fix_hint: String,
 }
 
 impl FilterFailures {
     pub(super) fn add(&mut self, refusal: FilterFailure, capacity: &NodeCapacity, spec: &TaskSpec) {
-        if let Some((distance, text)) = miss(&refusal, capacity, spec)
-            && self.nearest.as_ref().is_none_or(|(nearest, _)| distance < *nearest)
+        if let Some((distance, text)) = describe_shortfall(&refusal, capacity, spec)
+            && self.closest_node.as_ref().is_none_or(|(nearest, _)| distance < *nearest)
         {
-            self.nearest = Some((distance, text));
+            self.closest_node = Some((distance, text));
         }
         *self.counts.entry(refusal).or_default() += 1;
     }
 
     /// The reason code of the nodes that came closest to fitting.
-    pub(super) fn reason(&self) -> PendingReason {
-        self.counts.keys().map(FilterFailure::reason).min().unwrap_or(PendingReason::Other)
+    pub(super) fn pending_reason(&self) -> PendingReason {
+        self.counts.keys().map(FilterFailure::pending_reason).min().unwrap_or(PendingReason::Other)
     }
 
     /// Each reason as a message, with the number of nodes, in the order of the filters.
-    pub(crate) fn reasons(&self) -> Vec<(String, u32)> {
-        self.counts.iter().map(|(refusal, count)| (refused(refusal, *count), *count)).collect()
+    pub(crate) fn reason_counts(&self) -> Vec<(String, u32)> {
+        self.counts.iter().map(|(refusal, count)| (describe_with_count(refusal, *count), *count)).collect()
     }
 
     /// Describes the node that came closest; empty if there is none worth mentioning.
-    pub(crate) fn nearest(&self) -> &str {
-        self.nearest.as_ref().map_or("", |(_, text)| text)
+    pub(crate) fn describe_closest_node(&self) -> &str {
+        self.closest_node.as_ref().map_or("", |(_, text)| text)
     }
 
     /// Each reason as a message, in the order of the filters, then the node that came closest, and the advice.
     pub(crate) fn message(&self) -> Vec<String> {
-        let mut text: Vec<String> = self.reasons().into_iter().map(|(text, _)| text).collect();
-        let more = [self.nearest(), &self.fix_hint].into_iter().filter(|text| !text.is_empty());
+        let mut text: Vec<String> = self.reason_counts().into_iter().map(|(text, _)| text).collect();
+        let more = [self.describe_closest_node(), &self.fix_hint].into_iter().filter(|text| !text.is_empty());
         text.extend(more.map(str::to_owned));
         text
     }
 }
 
-pub(super) fn refused(refusal: &FilterFailure, count: u32) -> String {
+pub(super) fn describe_with_count(refusal: &FilterFailure, count: u32) -> String {
     match count {
-        1 => describe(refusal, "1 node", "is"),
-        count => describe(refusal, &format!("{count} nodes"), "are"),
+        1 => describe_failure(refusal, "1 node", "is"),
+        count => describe_failure(refusal, &format!("{count} nodes"), "are"),
     }
 }
 
 /// Says why `nodes`, which is a hostname or a number of nodes, `are` excluded.
-pub(super) fn describe(refusal: &FilterFailure, nodes: &str, are: &str) -> String {
+pub(super) fn describe_failure(refusal: &FilterFailure, nodes: &str, are: &str) -> String {
     match refusal {
         FilterFailure::Unseen => format!("{nodes} not ready"),
         FilterFailure::Paused => format!("{nodes} {are} paused"),
@@ -337,16 +349,16 @@ mod tests {
             (FilterFailure::Volume("the volume data is on n1".into()), "volume"),
         ] {
             for count in [1, 2] {
-                let text = refused(&refusal, count);
+                let text = describe_with_count(&refusal, count);
                 assert_eq!(
-                    (refusal.reason().word(), legacy::pending_reason(&text).word()),
+                    (refusal.pending_reason().word(), legacy::parse_pending_reason(&text).word()),
                     (word, word),
                     "{text}"
                 );
             }
         }
         let several = "no suitable node (1 node is drained; insufficient memory on 2 nodes; n2 lacks 12 MiB)";
-        assert_eq!(legacy::pending_reason(several), PendingReason::Memory);
+        assert_eq!(legacy::parse_pending_reason(several), PendingReason::Memory);
     }
 
     #[test]
@@ -359,7 +371,7 @@ mod tests {
         testbed.tick();
         let task = testbed.tasks(service).remove(0);
         assert_eq!(
-            (task.status.pending_reason, legacy::pending_reason(&task.note)),
+            (task.status.pending_reason, legacy::parse_pending_reason(&task.note)),
             (None, PendingReason::Memory)
         );
         testbed.upgrade();

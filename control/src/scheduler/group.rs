@@ -12,7 +12,9 @@ use super::node_capacity::{HostPorts, NodeCapacity, host_ports};
 use super::node_set::{NodeSet, TaskChange};
 use crate::ids::{NodeId, ServiceId};
 use crate::model::matching;
-use crate::model::{AffinityRule, ConstraintKey, Effect, PlacementStrategy, Preference, Task, TaskSpec};
+use crate::model::{
+    AffinityRule, ConstraintKey, Effect, PlacementPreference, PlacementStrategy, Task, TaskSpec,
+};
 use crate::state::State;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -25,39 +27,39 @@ const LAST_RESORT_PENALTY: i64 = 1_000_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct NodeScore {
     /// Whether the service keeps failing on the node.
-    faulty: bool,
+    is_faulty: bool,
     /// The sum of the weights in favor of the node.
-    soft: Reverse<i64>,
-    /// The tie-breaker of the placement strategy; see [`tail`].
-    tail: [u64; 3],
+    preference_weight: Reverse<i64>,
+    /// The tie-breaker of the placement strategy; see [`strategy_tie_breaker`].
+    tie_breaker: [u64; 3],
     node: NodeId,
 }
 
-/// A node's score, with the fields in the order of [`Group::compare`]. Lower is better.
+/// A node's score, with the fields in the order of [`CandidateGroup::compare`]. Lower is better.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Score {
-    pub(super) faulty: bool,
-    pub(super) weight: Reverse<i64>,
+    pub(super) is_faulty: bool,
+    pub(super) preference_weight: Reverse<i64>,
     /// Tasks of the service on the node's branch, for each level of spreading.
     pub(super) spread_counts: Vec<u32>,
-    pub(super) tail: [u64; 3],
+    pub(super) tie_breaker: [u64; 3],
     pub(super) node: NodeId,
 }
 
 /// A node in its leaf's heap. The entry is stale if its stamp differs from the node's.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Entry {
-    own: NodeScore,
-    place: u32,
-    stamp: u32,
+struct HeapEntry {
+    node_score: NodeScore,
+    node_index: u32,
+    version: u32,
 }
 
-struct Leaf {
+struct TopologyLeaf {
     /// The topology domain of these nodes in each of the group's columns.
     domains: Vec<u32>,
     /// The leaf's branch on each level of spreading.
     branches: Vec<u32>,
-    heap: BinaryHeap<Reverse<Entry>>,
+    heap: BinaryHeap<Reverse<HeapEntry>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,22 +70,22 @@ enum AffinityKind {
 }
 
 /// An affinity or anti-affinity rule that targets a service's tasks.
-struct Term {
+struct AffinityTerm {
     /// `None` if the service does not exist.
     target: Option<ServiceId>,
     /// The group's column that holds the topology key; `None` means the same node.
-    over: Option<usize>,
-    demand: AffinityKind,
+    topology_column: Option<usize>,
+    affinity_kind: AffinityKind,
     /// The description for users, worded to fit before "on 3 nodes".
     message: String,
     /// Tasks of the target in each domain.
-    near: Vec<u32>,
+    tasks_per_domain: Vec<u32>,
     /// Total number of the target's tasks.
-    total: u32,
+    total_tasks: u32,
 }
 
 /// The possible nodes for tasks of one service and spec, best first.
-pub(super) struct Group {
+pub(super) struct CandidateGroup {
     service: ServiceId,
     spec_version: u64,
     pub(super) spec: Arc<TaskSpec>,
@@ -91,45 +93,45 @@ pub(super) struct Group {
     strategy: PlacementStrategy,
     /// The nodes under disk pressure to which waiting tasks of this group are bound.
     full_homes: BTreeSet<NodeId>,
-    terms: Vec<Term>,
+    affinity_terms: Vec<AffinityTerm>,
     /// The node set's columns that this group uses.
-    columns: Vec<usize>,
+    topology_columns: Vec<usize>,
     /// Number of the service's tasks on each branch, for each level.
-    counts: Vec<Vec<u32>>,
-    leaves: Vec<Leaf>,
+    branch_task_counts: Vec<Vec<u32>>,
+    leaves: Vec<TopologyLeaf>,
     /// For each node: its leaf, the unchanging part of its score, and the current stamp.
     leaf_of: Vec<u32>,
-    fixed: Vec<Fixed>,
-    stamps: Vec<u32>,
+    static_scores: Vec<StaticScore>,
+    node_versions: Vec<u32>,
     /// Number of the node set's changes that are already counted here.
-    seen: usize,
+    applied_changes: usize,
 }
 
 /// The part of a node's score that cannot change during a reconcile pass.
 #[derive(Clone, Copy)]
-struct Fixed {
+struct StaticScore {
     open: bool,
-    faulty: bool,
-    soft: i64,
+    is_faulty: bool,
+    preference_weight: i64,
 }
 
-impl Group {
+impl CandidateGroup {
     pub(super) fn new(node_set: &mut NodeSet, state: &State, task: &Task) -> Self {
         let spec = task.spec.clone();
         let mut columns = Vec::new();
         let mut column = |node_set: &mut NodeSet, key: &ConstraintKey| {
-            let column = node_set.column(key);
+            let column = node_set.ensure_column(key);
             columns.iter().position(|existing| *existing == column).unwrap_or_else(|| {
                 columns.push(column);
                 columns.len() - 1
             })
         };
         let spread = spec.placement.preferences.iter().filter_map(|preference| match preference {
-            Preference::Spread(key) => Some(key),
-            Preference::Weighted { .. } => None,
+            PlacementPreference::Spread(key) => Some(key),
+            PlacementPreference::Weighted { .. } => None,
         });
         let levels: Vec<usize> = spread.map(|key| column(node_set, key)).collect();
-        let terms = terms(node_set, state, task, &mut column);
+        let terms = affinity_terms(node_set, state, task, &mut column);
         let service = state.service(task.service);
         let mut group = Self {
             service: task.service,
@@ -138,23 +140,24 @@ impl Group {
             strategy: spec.placement.strategy.unwrap_or(node_set.strategy),
             full_homes: bound_nodes::under_disk_pressure(state, task),
             spec,
-            terms,
-            columns,
-            counts: Vec::new(),
+            affinity_terms: terms,
+            topology_columns: columns,
+            branch_task_counts: Vec::new(),
             leaves: Vec::new(),
             leaf_of: Vec::new(),
-            fixed: Vec::new(),
-            stamps: vec![0; node_set.capacities.len()],
-            seen: node_set.affected.len(),
+            static_scores: Vec::new(),
+            node_versions: vec![0; node_set.capacities.len()],
+            applied_changes: node_set.change_log.len(),
         };
         group.build_leaves(node_set, &levels);
         group.count_existing(node_set, state);
-        group.fixed = node_set.capacities.iter().map(|capacity| group.fixed(capacity)).collect();
+        group.static_scores =
+            node_set.capacities.iter().map(|capacity| group.static_score(capacity)).collect();
         group.fill_heaps(node_set);
         group
     }
 
-    pub(super) fn is_of(&self, task: &Task) -> bool {
+    pub(super) fn matches_task(&self, task: &Task) -> bool {
         self.service == task.service && self.spec_version == task.spec_version
     }
 
@@ -163,8 +166,11 @@ impl Group {
         let mut leaves: BTreeMap<Vec<u32>, u32> = BTreeMap::new();
         let mut branches: Vec<BTreeMap<Vec<u32>, u32>> = vec![BTreeMap::new(); levels.len()];
         for index in 0..node_set.capacities.len() {
-            let domains: Vec<u32> =
-                self.columns.iter().map(|column| node_set.columns()[*column].of[index]).collect();
+            let domains: Vec<u32> = self
+                .topology_columns
+                .iter()
+                .map(|column| node_set.topology_columns()[*column].domain_by_node[index])
+                .collect();
             if let Some(leaf) = leaves.get(&domains) {
                 self.leaf_of.push(*leaf);
                 continue;
@@ -179,85 +185,93 @@ impl Group {
             let leaf = leaves.len() as u32;
             self.leaf_of.push(leaf);
             leaves.insert(domains.clone(), leaf);
-            self.leaves.push(Leaf { domains, branches: on, heap: BinaryHeap::new() });
+            self.leaves.push(TopologyLeaf { domains, branches: on, heap: BinaryHeap::new() });
         }
-        self.counts = branches.iter().map(|branches| vec![0; branches.len()]).collect();
-        for term in &mut self.terms {
-            let domains = term.over.map_or(0, |over| node_set.columns()[self.columns[over]].domains);
-            term.near = vec![0; domains];
+        self.branch_task_counts = branches.iter().map(|branches| vec![0; branches.len()]).collect();
+        for term in &mut self.affinity_terms {
+            let domains = term
+                .topology_column
+                .map_or(0, |over| node_set.topology_columns()[self.topology_columns[over]].domain_count);
+            term.tasks_per_domain = vec![0; domains];
         }
     }
 
     /// Counts the existing tasks.
     fn count_existing(&mut self, node_set: &NodeSet, state: &State) {
-        let mut targets: Vec<ServiceId> = self.terms.iter().filter_map(|term| term.target).collect();
+        let mut targets: Vec<ServiceId> = self.affinity_terms.iter().filter_map(|term| term.target).collect();
         targets.push(self.service);
         targets.sort_unstable();
         targets.dedup();
         for target in targets {
             for (index, count) in node_set.task_counts_of(state, target) {
-                self.note(index, target, i32::try_from(count).unwrap_or(i32::MAX));
+                self.count_tasks(index, target, i32::try_from(count).unwrap_or(i32::MAX));
             }
         }
         for (index, capacity) in node_set.capacities.iter().enumerate() {
-            let Some(leaving) = capacity.leaving.get(&self.service) else { continue };
+            let Some(leaving) = capacity.pending_replacements.get(&self.service) else { continue };
             let leaf = &self.leaves[self.leaf_of[index] as usize];
-            for (counts, branch) in self.counts.iter_mut().zip(&leaf.branches) {
+            for (counts, branch) in self.branch_task_counts.iter_mut().zip(&leaf.branches) {
                 let count = &mut counts[*branch as usize];
                 *count = count.saturating_sub(*leaving);
             }
         }
     }
 
-    fn note(&mut self, index: u32, service: ServiceId, count: i32) {
+    fn count_tasks(&mut self, index: u32, service: ServiceId, count: i32) {
         let leaf = &self.leaves[self.leaf_of[index as usize] as usize];
         if service == self.service {
-            for (counts, branch) in self.counts.iter_mut().zip(&leaf.branches) {
+            for (counts, branch) in self.branch_task_counts.iter_mut().zip(&leaf.branches) {
                 let count_there = &mut counts[*branch as usize];
                 *count_there = count_there.saturating_add_signed(count);
             }
         }
-        for term in self.terms.iter_mut().filter(|term| term.target == Some(service)) {
-            term.total = term.total.saturating_add_signed(count);
-            if let Some(over) = term.over {
-                let near = &mut term.near[leaf.domains[over] as usize];
+        for term in self.affinity_terms.iter_mut().filter(|term| term.target == Some(service)) {
+            term.total_tasks = term.total_tasks.saturating_add_signed(count);
+            if let Some(over) = term.topology_column {
+                let near = &mut term.tasks_per_domain[leaf.domains[over] as usize];
                 *near = near.saturating_add_signed(count);
             }
         }
     }
 
-    fn closed(&self, capacity: &NodeCapacity) -> Option<FilterFailure> {
-        filter::closed(capacity, &self.spec, self.full_homes.contains(&capacity.node.id))
+    fn check_eligibility(&self, capacity: &NodeCapacity) -> Option<FilterFailure> {
+        filter::check_eligibility(capacity, &self.spec, self.full_homes.contains(&capacity.node.id))
     }
 
-    fn fixed(&self, capacity: &NodeCapacity) -> Fixed {
+    fn static_score(&self, capacity: &NodeCapacity) -> StaticScore {
         let placement = &self.spec.placement;
-        let open = self.closed(capacity).is_none();
-        let avoided = matching::untolerated(placement, &capacity.node)
+        let open = self.check_eligibility(capacity).is_none();
+        let avoided = matching::untolerated_taints(placement, &capacity.node)
             .filter(|taint| taint.effect == Effect::PreferNoSchedule)
             .count();
         let weights = placement.preferences.iter().map(|preference| match preference {
-            Preference::Weighted { when, weight } if matching::holds(when, &capacity.node) => {
+            PlacementPreference::Weighted { when, weight }
+                if matching::meets_constraint(when, &capacity.node) =>
+            {
                 i64::from(*weight)
             }
-            Preference::Weighted { .. } | Preference::Spread(_) => 0,
+            PlacementPreference::Weighted { .. } | PlacementPreference::Spread(_) => 0,
         });
         let avoided = avoided + usize::from(capacity.no_heartbeat);
         let soft = weights.sum::<i64>() - avoided as i64 * LAST_RESORT_PENALTY;
-        Fixed { open, faulty: capacity.is_faulty(self.service, self.spec_version), soft }
+        StaticScore {
+            open,
+            is_faulty: capacity.is_faulty(self.service, self.spec_version),
+            preference_weight: soft,
+        }
     }
 
     fn fill_heaps(&mut self, node_set: &NodeSet) {
-        let mut entries: Vec<Vec<Reverse<Entry>>> = self.leaves.iter().map(|_| Vec::new()).collect();
+        let mut entries: Vec<Vec<Reverse<HeapEntry>>> = self.leaves.iter().map(|_| Vec::new()).collect();
         for (index, capacity) in (0u32..).zip(&node_set.capacities) {
-            let stamp = &mut self.stamps[index as usize];
+            let stamp = &mut self.node_versions[index as usize];
             *stamp += 1;
             let stamp = *stamp;
-            if let Some(own) = self.own(capacity, index) {
-                entries[self.leaf_of[index as usize] as usize].push(Reverse(Entry {
-                    own,
-                    place: index,
-                    stamp,
+            if let Some(own) = self.node_score(capacity, index) {
+                entries[self.leaf_of[index as usize] as usize].push(Reverse(HeapEntry {
+                    node_score: own,
+                    node_index: index,
+                    version: stamp,
                 }));
             }
         }
@@ -267,58 +281,68 @@ impl Group {
     }
 
     /// Counts the placements since the last update, and updates the scores of the affected nodes.
-    pub(super) fn catch_up(&mut self, node_set: &NodeSet) {
-        let changes = &node_set.affected[self.seen..];
-        self.seen = node_set.affected.len();
+    pub(super) fn apply_placements(&mut self, node_set: &NodeSet) {
+        let changes = &node_set.change_log[self.applied_changes..];
+        self.applied_changes = node_set.change_log.len();
         // The first task of a service with self-affinity excludes all nodes outside its topology domain.
-        let began = self.begins_anywhere();
+        let began = self.is_first_self_affine();
         for (index, service, touch) in changes {
-            self.note(*index, *service, if *touch == TaskChange::Given { 1 } else { -1 });
+            self.count_tasks(*index, *service, if *touch == TaskChange::Given { 1 } else { -1 });
         }
-        if changes.len() > node_set.capacities.len() || began != self.begins_anywhere() {
+        if changes.len() > node_set.capacities.len() || began != self.is_first_self_affine() {
             return self.fill_heaps(node_set);
         }
         for (index, ..) in changes {
-            self.stamps[*index as usize] += 1;
-            let stamp = self.stamps[*index as usize];
-            if let Some(own) = self.own(&node_set.capacities[*index as usize], *index) {
+            self.node_versions[*index as usize] += 1;
+            let stamp = self.node_versions[*index as usize];
+            if let Some(own) = self.node_score(&node_set.capacities[*index as usize], *index) {
                 let leaf = &mut self.leaves[self.leaf_of[*index as usize] as usize];
-                leaf.heap.push(Reverse(Entry { own, place: *index, stamp }));
+                leaf.heap.push(Reverse(HeapEntry { node_score: own, node_index: *index, version: stamp }));
             }
         }
     }
 
     /// Whether the service has self-affinity and no tasks yet, so that its first task can go anywhere.
-    fn begins_anywhere(&self) -> bool {
-        self.terms.iter().any(|term| term.demand == AffinityKind::Near && self.is_first(term))
+    fn is_first_self_affine(&self) -> bool {
+        self.affinity_terms.iter().any(|term| term.affinity_kind == AffinityKind::Near && self.is_first(term))
     }
 
-    fn is_first(&self, term: &Term) -> bool {
-        term.target == Some(self.service) && term.total == 0
+    fn is_first(&self, term: &AffinityTerm) -> bool {
+        term.target == Some(self.service) && term.total_tasks == 0
     }
 
     /// The node's own part of the score; `None` if it cannot take a task.
-    fn own(&self, capacity: &NodeCapacity, index: u32) -> Option<NodeScore> {
-        let fixed = self.fixed[index as usize];
-        let same = capacity.of(self.service);
-        if !fixed.open || filter::full(capacity, &self.spec, same, &self.ports).is_some() {
+    fn node_score(&self, capacity: &NodeCapacity, index: u32) -> Option<NodeScore> {
+        let fixed = self.static_scores[index as usize];
+        let same = capacity.service_task_count(self.service);
+        if !fixed.open || filter::check_capacity(capacity, &self.spec, same, &self.ports).is_some() {
             return None;
         }
-        let mut soft = fixed.soft;
-        for term in self.terms.iter().filter(|term| term.over.is_none()) {
-            let near = term.target.is_some_and(|target| capacity.of(target) > 0);
-            match term.demand {
+        let mut soft = fixed.preference_weight;
+        for term in self.affinity_terms.iter().filter(|term| term.topology_column.is_none()) {
+            let near = term.target.is_some_and(|target| capacity.service_task_count(target) > 0);
+            match term.affinity_kind {
                 AffinityKind::Prefer(weight) => soft += if near { weight } else { 0 },
-                demand if self.meets(term, demand, near) => {}
+                demand if self.is_term_satisfied(term, demand, near) => {}
                 AffinityKind::Near | AffinityKind::Far => return None,
             }
         }
-        let tail = tail(self.strategy, capacity, &self.spec, capacity.staying(self.service));
-        Some(NodeScore { faulty: fixed.faulty, soft: Reverse(soft), tail, node: capacity.node.id })
+        let tail = strategy_tie_breaker(
+            self.strategy,
+            capacity,
+            &self.spec,
+            capacity.remaining_task_counts(self.service),
+        );
+        Some(NodeScore {
+            is_faulty: fixed.is_faulty,
+            preference_weight: Reverse(soft),
+            tie_breaker: tail,
+            node: capacity.node.id,
+        })
     }
 
     /// Whether a rule is met, given whether its target is `near`.
-    fn meets(&self, term: &Term, demand: AffinityKind, near: bool) -> bool {
+    fn is_term_satisfied(&self, term: &AffinityTerm, demand: AffinityKind, near: bool) -> bool {
         match demand {
             AffinityKind::Near => near || self.is_first(term),
             AffinityKind::Far => !near,
@@ -327,14 +351,14 @@ impl Group {
     }
 
     /// The sum of the weights shared by all nodes of a leaf, or the rule that excludes them.
-    fn common(&self, leaf: &Leaf) -> Result<i64, &Term> {
+    fn leaf_weight(&self, leaf: &TopologyLeaf) -> Result<i64, &AffinityTerm> {
         let mut soft = 0;
-        for term in &self.terms {
-            let Some(over) = term.over else { continue };
-            let near = term.near[leaf.domains[over] as usize] > 0;
-            match term.demand {
+        for term in &self.affinity_terms {
+            let Some(over) = term.topology_column else { continue };
+            let near = term.tasks_per_domain[leaf.domains[over] as usize] > 0;
+            match term.affinity_kind {
                 AffinityKind::Prefer(weight) => soft += if near { weight } else { 0 },
-                demand if self.meets(term, demand, near) => {}
+                demand if self.is_term_satisfied(term, demand, near) => {}
                 AffinityKind::Near | AffinityKind::Far => return Err(term),
             }
         }
@@ -342,24 +366,24 @@ impl Group {
     }
 
     /// The best node that can take a task, except those to be `avoided`.
-    pub(super) fn best(&mut self, avoided: &BTreeSet<u32>) -> Option<u32> {
+    pub(super) fn best_node(&mut self, avoided: &BTreeSet<u32>) -> Option<u32> {
         let mut best: Option<(NodeScore, u32, usize)> = None;
         for number in 0..self.leaves.len() {
-            let Ok(soft) = self.common(&self.leaves[number]) else { continue };
-            let stamps = &self.stamps;
+            let Ok(soft) = self.leaf_weight(&self.leaves[number]) else { continue };
+            let stamps = &self.node_versions;
             let heap = &mut self.leaves[number].heap;
             let mut passed = Vec::new();
             while let Some(Reverse(top)) = heap.peek() {
-                let is_valid = stamps[top.place as usize] == top.stamp;
-                if is_valid && !avoided.contains(&top.place) {
+                let is_valid = stamps[top.node_index as usize] == top.version;
+                if is_valid && !avoided.contains(&top.node_index) {
                     break;
                 }
                 passed.extend(heap.pop().filter(|_| is_valid));
             }
-            let top = heap.peek().map(|Reverse(top)| (top.own, top.place));
+            let top = heap.peek().map(|Reverse(top)| (top.node_score, top.node_index));
             heap.extend(passed);
             let Some((own, index)) = top else { continue };
-            let own = NodeScore { soft: Reverse(own.soft.0 + soft), ..own };
+            let own = NodeScore { preference_weight: Reverse(own.preference_weight.0 + soft), ..own };
             let better = best.as_ref().is_none_or(|(other, _, leaf)| {
                 self.compare((&own, number), (other, *leaf)) == Ordering::Less
             });
@@ -376,26 +400,30 @@ impl Group {
     fn compare(&self, (one, its): (&NodeScore, usize), (other, others): (&NodeScore, usize)) -> Ordering {
         let spread_counts = |leaf: usize| {
             let branches = self.leaves[leaf].branches.iter();
-            self.counts.iter().zip(branches).map(|(counts, branch)| counts[*branch as usize])
+            self.branch_task_counts.iter().zip(branches).map(|(counts, branch)| counts[*branch as usize])
         };
-        (one.faulty, one.soft)
-            .cmp(&(other.faulty, other.soft))
+        (one.is_faulty, one.preference_weight)
+            .cmp(&(other.is_faulty, other.preference_weight))
             .then_with(|| spread_counts(its).cmp(spread_counts(others)))
-            .then_with(|| (one.tail, one.node).cmp(&(other.tail, other.node)))
+            .then_with(|| (one.tie_breaker, one.node).cmp(&(other.tie_breaker, other.node)))
     }
 
     /// A node's score; `None` if it cannot take a task.
     pub(super) fn score_of(&self, capacity: &NodeCapacity, index: u32) -> Option<Score> {
         let leaf = &self.leaves[self.leaf_of[index as usize] as usize];
-        let common = self.common(leaf).ok()?;
-        let NodeScore { faulty, soft, tail, node } = self.own(capacity, index)?;
-        let spread_counts =
-            self.counts.iter().zip(&leaf.branches).map(|(counts, branch)| counts[*branch as usize]);
+        let common = self.leaf_weight(leaf).ok()?;
+        let NodeScore { is_faulty: faulty, preference_weight: soft, tie_breaker: tail, node } =
+            self.node_score(capacity, index)?;
+        let spread_counts = self
+            .branch_task_counts
+            .iter()
+            .zip(&leaf.branches)
+            .map(|(counts, branch)| counts[*branch as usize]);
         Some(Score {
-            faulty,
-            weight: Reverse(soft.0 + common),
+            is_faulty: faulty,
+            preference_weight: Reverse(soft.0 + common),
             spread_counts: spread_counts.collect(),
-            tail,
+            tie_breaker: tail,
             node,
         })
     }
@@ -405,27 +433,27 @@ impl Group {
     }
 
     /// Why a node cannot take a task; `None` if it can.
-    pub(super) fn refusal(&self, capacity: &NodeCapacity, index: u32) -> Option<FilterFailure> {
-        if let Some(closed) = self.closed(capacity) {
+    pub(super) fn filter_failure(&self, capacity: &NodeCapacity, index: u32) -> Option<FilterFailure> {
+        if let Some(closed) = self.check_eligibility(capacity) {
             return Some(closed);
         }
-        let affinity = |term: &Term| FilterFailure::Affinity(term.message.clone());
-        if let Err(term) = self.common(&self.leaves[self.leaf_of[index as usize] as usize]) {
+        let affinity = |term: &AffinityTerm| FilterFailure::Affinity(term.message.clone());
+        if let Err(term) = self.leaf_weight(&self.leaves[self.leaf_of[index as usize] as usize]) {
             return Some(affinity(term));
         }
-        let unmet = self.terms.iter().filter(|term| term.over.is_none()).find(|term| {
-            let near = term.target.is_some_and(|target| capacity.of(target) > 0);
-            !self.meets(term, term.demand, near)
+        let unmet = self.affinity_terms.iter().filter(|term| term.topology_column.is_none()).find(|term| {
+            let near = term.target.is_some_and(|target| capacity.service_task_count(target) > 0);
+            !self.is_term_satisfied(term, term.affinity_kind, near)
         });
         if let Some(term) = unmet {
             return Some(affinity(term));
         }
-        filter::full(capacity, &self.spec, capacity.of(self.service), &self.ports)
+        filter::check_capacity(capacity, &self.spec, capacity.service_task_count(self.service), &self.ports)
     }
 }
 
 /// The tie-breaker of the placement strategy (spread or bin pack); lower is better.
-fn tail(
+fn strategy_tie_breaker(
     strategy: PlacementStrategy,
     capacity: &NodeCapacity,
     spec: &TaskSpec,
@@ -434,24 +462,30 @@ fn tail(
     let (same, total) = (u64::from(same), u64::from(total));
     match strategy {
         PlacementStrategy::Spread => [same, total, 0],
-        PlacementStrategy::BinPack => [u64::MAX - capacity.fullness(spec), u64::MAX - total, same],
+        PlacementStrategy::BinPack => [u64::MAX - capacity.reserved_share_with(spec), u64::MAX - total, same],
     }
 }
 
 /// The task's affinity rules, plus other services' anti-affinity rules that target its service.
-fn terms(
+fn affinity_terms(
     node_set: &mut NodeSet,
     state: &State,
     task: &Task,
     column: &mut impl FnMut(&mut NodeSet, &ConstraintKey) -> usize,
-) -> Vec<Term> {
+) -> Vec<AffinityTerm> {
     let mut terms = Vec::new();
-    let term =
-        |target, over, demand, text| Term { target, over, demand, message: text, near: Vec::new(), total: 0 };
+    let term = |target, over, demand, text| AffinityTerm {
+        target,
+        topology_column: over,
+        affinity_kind: demand,
+        message: text,
+        tasks_per_domain: Vec::new(),
+        total_tasks: 0,
+    };
     for rule in &task.spec.placement.affinities {
-        let target = state.service_named(&rule.service).map(|service| service.id);
-        let over = rule.over.as_ref().map(|key| column(node_set, key));
-        let place = rule.over.as_ref().map_or(String::new(), |key| format!(" in the same {key}"));
+        let target = state.service_by_name(&rule.service).map(|service| service.id);
+        let over = rule.topology_key.as_ref().map(|key| column(node_set, key));
+        let place = rule.topology_key.as_ref().map_or(String::new(), |key| format!(" in the same {key}"));
         let name = &rule.service;
         let (demand, text) = match (rule.rule, rule.weight) {
             (AffinityRule::Together, None) => (AffinityKind::Near, format!("no task of {name}{place}")),

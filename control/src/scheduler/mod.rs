@@ -17,14 +17,14 @@ pub(crate) mod placement_group;
 
 use crate::model::{AffinityRule, NodeStatus, Observed, Task, TaskSpec};
 use crate::plan::PlanBuilder;
-use crate::plan::Reach;
+use crate::plan::ReachableNodes;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
-pub(crate) use better::movable;
-pub(crate) use bound_nodes::{Claim, claims, may_hold};
-pub(crate) use choice::choice;
-pub use choice::{Choice, Criterion};
-pub(crate) use filter::{Bytes, Cpus};
+pub(crate) use better::movable_tasks;
+pub(crate) use bound_nodes::{VolumeAffinity, satisfies_constraints, volume_affinities};
+pub(crate) use choice::placement_rank;
+pub use choice::{Criterion, PlacementRank};
+pub(crate) use filter::{DisplayBytes, DisplayCpus};
 use node_capacity::NodeCapacity;
 pub(crate) use node_set::NodeSet;
 use std::collections::BTreeMap;
@@ -33,26 +33,26 @@ use std::sync::Arc;
 pub(crate) fn schedule(builder: &mut PlanBuilder) {
     let mut pending: Vec<Arc<Task>> = builder
         .state()
-        .unplaced()
+        .unscheduled_tasks()
         .filter(|task| task.observed == Observed::Pending && task.is_wanted())
         .cloned()
         .collect();
     if pending.is_empty() {
         return;
     }
-    if let Reach::Wait(until) = builder.reach {
+    if let ReachableNodes::Wait(until) = builder.reachable_nodes {
         return builder.wake_at(until);
     }
     pending.sort_by_key(|task| task.meta.number);
-    let mut node_set = NodeSet::cached_state(builder);
-    if let Reach::Without(no_heartbeat) = &builder.reach {
-        node_set.avoid(no_heartbeat);
+    let mut node_set = NodeSet::from_cache(builder);
+    if let ReachableNodes::Without(no_heartbeat) = &builder.reachable_nodes {
+        node_set.avoid_nodes(no_heartbeat);
     }
     let mut assign = |builder: &mut PlanBuilder, task: &Task| {
-        let found = node_set.place(builder.state(), task);
+        let found = node_set.place_task(builder.state(), task);
         let Some((node, claims)) = found else { return false };
         builder.propose(Change::Assign { task: task.id, node, claims });
-        placement_group::claim(builder, task, node);
+        placement_group::assign_volume_homes(builder, task, node);
         true
     };
     let mut waiting = pending;
@@ -68,12 +68,12 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) {
     // The reasons for waiting are determined last, as they depend on all placements.
     let mut notes = BTreeMap::new();
     for task in waiting {
-        let key = (task.service, task.spec_version, bound_nodes::of(builder.state(), &task));
+        let key = (task.service, task.spec_version, bound_nodes::for_task(builder.state(), &task));
         let note = notes.entry(key).or_insert_with(|| {
-            node_set.refusals(builder.state(), &task).map(|no| (no.to_string(), no.reason()))
+            node_set.filter_failures(builder.state(), &task).map(|no| (no.to_string(), no.pending_reason()))
         });
         if let Some((note, reason)) = note {
-            builder.note(&task, note, Some(*reason));
+            builder.record_pending_reason(&task, note, Some(*reason));
         }
     }
 }
@@ -84,17 +84,17 @@ fn has_affinity(task: &Task) -> bool {
 }
 
 /// Why no node can take a task now; `None` if one can.
-pub(crate) fn refusals(state: &State, now: Timestamp, task: &Task) -> Option<filter::FilterFailures> {
-    NodeSet::new(state, now, None).refusals(state, task)
+pub(crate) fn filter_failures(state: &State, now: Timestamp, task: &Task) -> Option<filter::FilterFailures> {
+    NodeSet::new(state, now, None).filter_failures(state, task)
 }
 
 /// Why no node is eligible for this spec, regardless of free capacity; `None` if one is.
-pub(crate) fn closed(state: &State, spec: &TaskSpec) -> Option<filter::FilterFailures> {
+pub(crate) fn eligibility_failures(state: &State, spec: &TaskSpec) -> Option<filter::FilterFailures> {
     let mut refusals = filter::FilterFailures::default();
     for node in state.nodes().filter(|node| node.status != NodeStatus::Left) {
-        let capacity = NodeCapacity::new(state, node, state.clock(), None, &BTreeMap::new());
+        let capacity = NodeCapacity::new(state, node, state.cluster_time(), None, &BTreeMap::new());
         let may_be_bound = spec.volumes().next().is_some();
-        refusals.add(filter::closed(&capacity, spec, may_be_bound)?, &capacity, spec);
+        refusals.add(filter::check_eligibility(&capacity, spec, may_be_bound)?, &capacity, spec);
     }
     Some(refusals)
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The placements of the pending tasks, in the order in which they are decided.
 pub(super) fn assignments(state: &State, now: Timestamp) -> Vec<Change> {
-    let mut turn = Transaction::new(state.clone(), state.index() + 1, now);
+    let mut turn = Transaction::new(state.clone(), state.applied_index() + 1, now);
     let waits =
         |task: &&Arc<Task>| task.observed == Observed::Pending && task.node.is_none() && task.is_wanted();
     let mut pending: Vec<Arc<Task>> = state.tasks().filter(waits).cloned().collect();
@@ -98,7 +98,7 @@ fn free_names(state: &State, node: &Node, kind: &str) -> BTreeSet<String> {
     names
 }
 
-fn claims(state: &State, node: &Node, task: &Task) -> Claims {
+fn claims(state: &State, node: &Node, task: &Task) -> ResourceClaims {
     let named =
         |kind: &&String| matches!(node.description.generic.get(*kind), Some(GenericResource::Named(_)));
     let kinds = task.spec.resources.generic.keys().filter(named);
@@ -126,7 +126,7 @@ fn can(state: &State, node: &Node, task: &Task) -> bool {
             }
         });
     let tainted = node.taints.iter().any(|taint| {
-        taint.effect != Effect::PreferNoSchedule && !placement.tolerations.iter().any(|t| t.covers(taint))
+        taint.effect != Effect::PreferNoSchedule && !placement.tolerations.iter().any(|t| t.tolerates(taint))
     });
     let devices = task.spec.containers.iter().flat_map(|container| &container.options.devices);
     let equipped = devices
@@ -152,8 +152,8 @@ fn can(state: &State, node: &Node, task: &Task) -> bool {
 /// Whether the node satisfies the task's affinity rules, and other services' anti-affinity rules that target it.
 fn related(state: &State, node: &Node, task: &Task) -> bool {
     let own = task.spec.placement.affinities.iter().filter(|rule| rule.weight.is_none()).all(|rule| {
-        let target = state.service_named(&rule.service).map(|service| service.id);
-        let there = target.map_or(0, |target| near(state, node, target, rule.over.as_ref()));
+        let target = state.service_by_name(&rule.service).map(|service| service.id);
+        let there = target.map_or(0, |target| near(state, node, target, rule.topology_key.as_ref()));
         match rule.rule {
             AffinityRule::Apart => there == 0,
             AffinityRule::Together => {
@@ -166,7 +166,7 @@ fn related(state: &State, node: &Node, task: &Task) -> bool {
         let against = |rule: &&Affinity| {
             rule.weight.is_none() && rule.rule == AffinityRule::Apart && rule.service == task.service_name
         };
-        rules.filter(against).all(|rule| near(state, node, service.id, rule.over.as_ref()) == 0)
+        rules.filter(against).all(|rule| near(state, node, service.id, rule.topology_key.as_ref()) == 0)
     });
     own && others
 }
@@ -188,10 +188,10 @@ fn score(state: &State, node: &Node, task: &Task, now: Timestamp) -> Score {
     let mut keys: Vec<&ConstraintKey> = Vec::new();
     for preference in &placement.preferences {
         match preference {
-            Preference::Weighted { when, weight } => {
+            PlacementPreference::Weighted { when, weight } => {
                 soft += i64::from(*weight) * i64::from(meets(node, when))
             }
-            Preference::Spread(key) => {
+            PlacementPreference::Spread(key) => {
                 keys.push(key);
                 let alike = |other: &&Arc<Node>| keys.iter().all(|key| read(other, key) == read(node, key));
                 levels.push(homes(state, task.service).iter().filter(alike).count());
@@ -199,13 +199,13 @@ fn score(state: &State, node: &Node, task: &Task, now: Timestamp) -> Score {
         }
     }
     for rule in &placement.affinities {
-        let target = state.service_named(&rule.service).map(|service| service.id);
-        let there = target.is_some_and(|target| near(state, node, target, rule.over.as_ref()) > 0);
+        let target = state.service_by_name(&rule.service).map(|service| service.id);
+        let there = target.is_some_and(|target| near(state, node, target, rule.topology_key.as_ref()) > 0);
         let sign = if rule.rule == AffinityRule::Apart { -1 } else { 1 };
         soft += sign * i64::from(rule.weight.unwrap_or(0)) * i64::from(there);
     }
     let avoided = node.taints.iter().filter(|taint| {
-        taint.effect == Effect::PreferNoSchedule && !placement.tolerations.iter().any(|t| t.covers(taint))
+        taint.effect == Effect::PreferNoSchedule && !placement.tolerations.iter().any(|t| t.tolerates(taint))
     });
     soft -= 1_000_000 * avoided.count() as i64;
     (faulty, -soft, levels, filled(state, node, task), node.id)

@@ -2,8 +2,8 @@
 
 use crate::ids::{ServiceId, TaskId};
 use crate::model::{
-    Claims, GenericResource, GenericResources, Node, Observed, PortMode, Protocol, Resources, Service, Task,
-    TaskSpec,
+    GenericResource, GenericResources, Node, Observed, PortMode, Protocol, ResourceClaims, Resources,
+    Service, Task, TaskSpec,
 };
 use crate::state::State;
 use crate::time::Timestamp;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of failures of a service's current spec within [`FAULTY_WINDOW`] that makes a node its last choice.
-const FAULTY_FAILURES: u32 = 5;
+const FAULTY_THRESHOLD: u32 = 5;
 /// The period over which failures on a node are counted.
 const FAULTY_WINDOW: Duration = Duration::from_secs(300);
 
@@ -39,19 +39,19 @@ pub(super) fn has_failed(task: &Task) -> bool {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct NodeCapacity {
     pub(super) node: Arc<Node>,
-    pub(super) free: Resources,
+    pub(super) free_resources: Resources,
     /// The reserved resources, which may exceed the node's capacity.
-    used: Resources,
-    pub(super) generic: GenericResources,
+    reserved_resources: Resources,
+    pub(super) generic_resources: GenericResources,
     /// Number of tasks that are not being stopped.
-    pub(super) total: u32,
+    pub(super) task_count: u32,
     pub(super) by_service: BTreeMap<ServiceId, u32>,
     pub(super) host_ports: BTreeSet<(u16, Protocol)>,
     /// Number of these tasks, by service, that are about to be replaced: see [`outlook`](super::outlook).
-    pub(super) leaving: BTreeMap<ServiceId, u32>,
+    pub(super) pending_replacements: BTreeMap<ServiceId, u32>,
     /// Whether the leader has had no heartbeat from the node yet, although it has from others.
     pub(super) no_heartbeat: bool,
-    failures: BTreeMap<(ServiceId, u64), u32>,
+    recent_failures: BTreeMap<(ServiceId, u64), u32>,
 }
 
 impl NodeCapacity {
@@ -78,14 +78,14 @@ impl NodeCapacity {
     pub(super) fn empty(node: &Arc<Node>) -> Self {
         Self {
             node: node.clone(),
-            free: node.description.capacity,
-            used: Resources::default(),
-            generic: node.description.generic.clone(),
-            total: 0,
+            free_resources: node.description.capacity,
+            reserved_resources: Resources::default(),
+            generic_resources: node.description.generic.clone(),
+            task_count: 0,
             by_service: BTreeMap::new(),
-            failures: BTreeMap::new(),
+            recent_failures: BTreeMap::new(),
             host_ports: BTreeSet::new(),
-            leaving: BTreeMap::new(),
+            pending_replacements: BTreeMap::new(),
             no_heartbeat: false,
         }
     }
@@ -93,28 +93,30 @@ impl NodeCapacity {
     pub(super) fn add(&mut self, task: &Task, now: Timestamp, ports: &BTreeMap<ServiceId, HostPorts>) {
         const NONE: &HostPorts = &HostPorts::new();
         if task.is_live() {
-            self.occupy(&task.spec, ports.get(&task.service).unwrap_or(NONE), &task.claims);
+            self.reserve(&task.spec, ports.get(&task.service).unwrap_or(NONE), &task.claims);
             if task.is_wanted() {
                 self.count(task.service);
             }
         } else if has_failed(task) && now.since(task.status.at) < FAULTY_WINDOW {
-            *self.failures.entry((task.service, task.spec_version)).or_default() += 1;
+            *self.recent_failures.entry((task.service, task.spec_version)).or_default() += 1;
         }
     }
 
     /// Whether a task has failed here recently. Failures expire with time.
     pub(super) fn has_recent_failures(&self) -> bool {
-        !self.failures.is_empty()
+        !self.recent_failures.is_empty()
     }
 
     /// Reserves the task's resources. It holds them until it has exited, even while it is being stopped.
-    pub(super) fn occupy(&mut self, spec: &TaskSpec, ports: &HostPorts, claims: &Claims) {
+    pub(super) fn reserve(&mut self, spec: &TaskSpec, ports: &HostPorts, claims: &ResourceClaims) {
         let reserved = spec.resources.reservations;
-        self.used.nano_cpus = self.used.nano_cpus.saturating_add(reserved.nano_cpus);
-        self.used.memory_bytes = self.used.memory_bytes.saturating_add(reserved.memory_bytes);
+        self.reserved_resources.nano_cpus =
+            self.reserved_resources.nano_cpus.saturating_add(reserved.nano_cpus);
+        self.reserved_resources.memory_bytes =
+            self.reserved_resources.memory_bytes.saturating_add(reserved.memory_bytes);
         self.update_free();
         for (kind, count) in &spec.resources.generic {
-            match self.generic.get_mut(kind) {
+            match self.generic_resources.get_mut(kind) {
                 Some(GenericResource::Count(left)) => *left = left.saturating_sub(*count),
                 Some(GenericResource::Named(names)) => {
                     let held = claims.get(kind);
@@ -126,13 +128,15 @@ impl NodeCapacity {
         self.host_ports.extend(ports);
     }
 
-    pub(super) fn vacate(&mut self, spec: &TaskSpec, ports: &HostPorts, claims: &Claims) {
+    pub(super) fn release(&mut self, spec: &TaskSpec, ports: &HostPorts, claims: &ResourceClaims) {
         let reserved = spec.resources.reservations;
-        self.used.nano_cpus = self.used.nano_cpus.saturating_sub(reserved.nano_cpus);
-        self.used.memory_bytes = self.used.memory_bytes.saturating_sub(reserved.memory_bytes);
+        self.reserved_resources.nano_cpus =
+            self.reserved_resources.nano_cpus.saturating_sub(reserved.nano_cpus);
+        self.reserved_resources.memory_bytes =
+            self.reserved_resources.memory_bytes.saturating_sub(reserved.memory_bytes);
         self.update_free();
         for (kind, count) in &spec.resources.generic {
-            match (self.generic.get_mut(kind), self.node.description.generic.get(kind)) {
+            match (self.generic_resources.get_mut(kind), self.node.description.generic.get(kind)) {
                 (Some(GenericResource::Count(left)), Some(GenericResource::Count(all))) => {
                     *left = left.saturating_add(*count).min(*all);
                 }
@@ -150,13 +154,14 @@ impl NodeCapacity {
 
     fn update_free(&mut self) {
         let capacity = self.node.description.capacity;
-        self.free.nano_cpus = capacity.nano_cpus.saturating_sub(self.used.nano_cpus);
-        self.free.memory_bytes = capacity.memory_bytes.saturating_sub(self.used.memory_bytes);
+        self.free_resources.nano_cpus = capacity.nano_cpus.saturating_sub(self.reserved_resources.nano_cpus);
+        self.free_resources.memory_bytes =
+            capacity.memory_bytes.saturating_sub(self.reserved_resources.memory_bytes);
     }
 
     /// Stops counting a task.
-    pub(super) fn discount(&mut self, service: ServiceId) {
-        self.total = self.total.saturating_sub(1);
+    pub(super) fn decrement_task_count(&mut self, service: ServiceId) {
+        self.task_count = self.task_count.saturating_sub(1);
         if let Some(count) = self.by_service.get_mut(&service) {
             *count = count.saturating_sub(1);
         }
@@ -164,13 +169,13 @@ impl NodeCapacity {
 
     /// Counts a task for spreading. Tasks that are being stopped do not count there.
     pub(super) fn count(&mut self, service: ServiceId) {
-        self.total += 1;
+        self.task_count += 1;
         *self.by_service.entry(service).or_default() += 1;
     }
 
     /// The named resources that a task would get: the first free ones.
-    pub(super) fn claims(&self, spec: &TaskSpec) -> Claims {
-        let claim = |(kind, count): (&String, &u64)| match self.generic.get(kind) {
+    pub(super) fn select_free_resources(&self, spec: &TaskSpec) -> ResourceClaims {
+        let claim = |(kind, count): (&String, &u64)| match self.generic_resources.get(kind) {
             Some(GenericResource::Named(names)) => {
                 let count = usize::try_from(*count).unwrap_or(usize::MAX);
                 Some((kind.clone(), names.iter().take(count).cloned().collect()))
@@ -181,31 +186,33 @@ impl NodeCapacity {
     }
 
     /// Number of tasks of a service, and of all services, that remain here after the pending replacements.
-    pub(super) fn staying(&self, service: ServiceId) -> (u32, u32) {
-        let leaving = self.leaving.get(&service).copied().unwrap_or(0);
-        let all: u32 = self.leaving.values().sum();
-        (self.of(service).saturating_sub(leaving), self.total.saturating_sub(all))
+    pub(super) fn remaining_task_counts(&self, service: ServiceId) -> (u32, u32) {
+        let leaving = self.pending_replacements.get(&service).copied().unwrap_or(0);
+        let all: u32 = self.pending_replacements.values().sum();
+        (self.service_task_count(service).saturating_sub(leaving), self.task_count.saturating_sub(all))
     }
 
     /// Number of tasks of a service that are here and not being stopped.
-    pub(super) fn of(&self, service: ServiceId) -> u32 {
+    pub(super) fn service_task_count(&self, service: ServiceId) -> u32 {
         self.by_service.get(&service).copied().unwrap_or(0)
     }
 
     /// Whether a service's spec keeps failing here.
     pub(super) fn is_faulty(&self, service: ServiceId, spec_version: u64) -> bool {
-        self.failures.get(&(service, spec_version)).is_some_and(|failures| *failures >= FAULTY_FAILURES)
+        self.recent_failures
+            .get(&(service, spec_version))
+            .is_some_and(|failures| *failures >= FAULTY_THRESHOLD)
     }
 
     /// The reserved share of the node with a task of this spec added, in millionths: the sum for CPU and memory.
-    pub(super) fn fullness(&self, spec: &TaskSpec) -> u64 {
+    pub(super) fn reserved_share_with(&self, spec: &TaskSpec) -> u64 {
         let (capacity, wanted) = (self.node.description.capacity, spec.resources.reservations);
         let share = |capacity: u64, free: u64, wanted: u64| {
             let used = u128::from(capacity - free.min(capacity)) + u128::from(wanted);
             let share = (used * 1_000_000).checked_div(u128::from(capacity)).unwrap_or(0);
             u64::try_from(share.min(1_000_000)).unwrap_or(1_000_000)
         };
-        share(capacity.nano_cpus, self.free.nano_cpus, wanted.nano_cpus)
-            + share(capacity.memory_bytes, self.free.memory_bytes, wanted.memory_bytes)
+        share(capacity.nano_cpus, self.free_resources.nano_cpus, wanted.nano_cpus)
+            + share(capacity.memory_bytes, self.free_resources.memory_bytes, wanted.memory_bytes)
     }
 }

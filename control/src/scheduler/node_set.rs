@@ -3,12 +3,12 @@
 use super::bound_nodes;
 use super::capacity_cache::CapacityCache;
 use super::filter::{FilterFailure, FilterFailures};
-use super::group::{Group, Score};
+use super::group::{CandidateGroup, Score};
 use super::node_capacity::{HostPorts, NodeCapacity, all_host_ports, host_ports};
 use super::outlook::note_leaving;
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::matching;
-use crate::model::{AffinityRule, Claims, ConstraintKey, Node, PlacementStrategy, Slot, Task};
+use crate::model::{AffinityRule, ConstraintKey, Node, PlacementStrategy, ResourceClaims, Slot, Task};
 use crate::plan::PlanBuilder;
 use crate::state::State;
 use crate::time::Timestamp;
@@ -24,16 +24,16 @@ pub(crate) struct NodeSet {
     pub(super) capacities: Vec<NodeCapacity>,
     pub(super) strategy: PlacementStrategy,
     /// The nodes that got a task or lost one, with the task's service, in order.
-    pub(super) affected: Vec<(u32, ServiceId, TaskChange)>,
-    columns: Vec<Column>,
-    places: BTreeMap<NodeId, u32>,
+    pub(super) change_log: Vec<(u32, ServiceId, TaskChange)>,
+    topology_columns: Vec<TopologyColumn>,
+    node_indexes: BTreeMap<NodeId, u32>,
     /// Slots whose tasks are being moved to another node.
-    movers: BTreeSet<(ServiceId, Slot)>,
+    moving_slots: BTreeSet<(ServiceId, Slot)>,
     /// Nodes that tasks are about to leave. Such a node looks fuller than it soon will be, so no task is moved to it
     /// until they have left.
-    pub(super) left: BTreeSet<u32>,
+    pub(super) vacating_nodes: BTreeSet<u32>,
     keep_apart: BTreeMap<String, Vec<(ServiceId, Option<ConstraintKey>)>>,
-    groups: Vec<Group>,
+    candidate_groups: Vec<CandidateGroup>,
 }
 
 /// A change of a node's tasks.
@@ -45,40 +45,40 @@ pub(super) enum TaskChange {
 
 /// The ranking of all nodes for one task.
 #[derive(Default)]
-pub(super) struct Ranking {
-    pub(super) able: Vec<(Score, Arc<Node>)>,
-    pub(super) unable: Vec<(FilterFailure, NodeId)>,
+pub(super) struct NodeRanking {
+    pub(super) eligible: Vec<(Score, Arc<Node>)>,
+    pub(super) rejected: Vec<(FilterFailure, NodeId)>,
     pub(super) strategy: PlacementStrategy,
 }
 
 /// The nodes grouped by one attribute into topology domains, over which a service can be spread.
-pub(super) struct Column {
+pub(super) struct TopologyColumn {
     key: ConstraintKey,
     /// The domain of each node.
-    pub(super) of: Vec<u32>,
+    pub(super) domain_by_node: Vec<u32>,
     /// Number of domains.
-    pub(super) domains: usize,
+    pub(super) domain_count: usize,
 }
 
 impl NodeSet {
     /// The current nodes, `without` one of the tasks.
     pub(crate) fn new(state: &State, now: Timestamp, without: Option<TaskId>) -> Self {
         let ports = all_host_ports(state);
-        Self::of(
+        Self::from_capacities(
             state,
             state.nodes().map(|node| NodeCapacity::new(state, node, now, without, &ports)).collect(),
         )
     }
 
     /// The current nodes, using the leader's cache.
-    pub(crate) fn cached_state(builder: &mut PlanBuilder) -> Self {
+    pub(crate) fn from_cache(builder: &mut PlanBuilder) -> Self {
         let now = builder.now;
-        let (capacities, state) = builder.cached_state::<CapacityCache>();
-        Self::of(state, capacities.of(state, now))
+        let (capacities, state) = builder.cache_and_state::<CapacityCache>();
+        Self::from_capacities(state, capacities.node_capacities(state, now))
     }
 
     /// A set of these nodes, which are sorted by id.
-    fn of(state: &State, mut capacities: Vec<NodeCapacity>) -> Self {
+    fn from_capacities(state: &State, mut capacities: Vec<NodeCapacity>) -> Self {
         note_leaving(state, &mut capacities);
         let places: BTreeMap<NodeId, u32> =
             (0u32..).zip(&capacities).map(|(index, capacity)| (capacity.node.id, index)).collect();
@@ -86,7 +86,10 @@ impl NodeSet {
         for service in state.services() {
             let rules = service.spec.task.placement.affinities.iter();
             for rule in rules.filter(|rule| rule.rule == AffinityRule::Apart && rule.weight.is_none()) {
-                keep_apart.entry(rule.service.clone()).or_default().push((service.id, rule.over.clone()));
+                keep_apart
+                    .entry(rule.service.clone())
+                    .or_default()
+                    .push((service.id, rule.topology_key.clone()));
             }
         }
         let strategy =
@@ -102,160 +105,168 @@ impl NodeSet {
         Self {
             capacities,
             strategy,
-            affected: Vec::new(),
-            columns: Vec::new(),
-            places,
-            movers,
-            left,
+            change_log: Vec::new(),
+            topology_columns: Vec::new(),
+            node_indexes: places,
+            moving_slots: movers,
+            vacating_nodes: left,
             keep_apart,
-            groups: Vec::new(),
+            candidate_groups: Vec::new(),
         }
     }
 
     /// Places a task on the best node, or on the nodes to which it is bound if one of them can take it.
-    pub(crate) fn place(&mut self, state: &State, task: &Task) -> Option<(NodeId, Claims)> {
-        self.prepare(state, task);
-        let group = self.groups.last_mut()?;
-        let home = bound_nodes::of(state, task);
+    pub(crate) fn place_task(&mut self, state: &State, task: &Task) -> Option<(NodeId, ResourceClaims)> {
+        self.refresh_group(state, task);
+        let group = self.candidate_groups.last_mut()?;
+        let home = bound_nodes::for_task(state, task);
         let at_home = home.iter().flat_map(|home| &home.nodes).filter_map(|node| {
-            let index = *self.places.get(node)?;
+            let index = *self.node_indexes.get(node)?;
             Some((group.score_of(&self.capacities[index as usize], index)?, index))
         });
         let index = match at_home.min() {
             Some((_, index)) => index,
             None if home.is_some_and(|home| home.is_only) => return None,
             None => {
-                let moves = self.movers.contains(&(task.service, task.slot));
-                let elsewhere = if moves { group.best(&self.left) } else { None };
-                elsewhere.or_else(|| group.best(&BTreeSet::new()))?
+                let moves = self.moving_slots.contains(&(task.service, task.slot));
+                let elsewhere = if moves { group.best_node(&self.vacating_nodes) } else { None };
+                elsewhere.or_else(|| group.best_node(&BTreeSet::new()))?
             }
         };
         let capacity = &mut self.capacities[index as usize];
-        let claims = capacity.claims(&group.spec);
-        capacity.occupy(&group.spec, &group.ports, &claims);
+        let claims = capacity.select_free_resources(&group.spec);
+        capacity.reserve(&group.spec, &group.ports, &claims);
         capacity.count(task.service);
-        self.affected.push((index, task.service, TaskChange::Given));
+        self.change_log.push((index, task.service, TaskChange::Given));
         Some((capacity.node.id, claims))
     }
 
     pub(super) fn index_of(&self, node: NodeId) -> Option<u32> {
-        self.places.get(&node).copied()
+        self.node_indexes.get(&node).copied()
     }
 
-    pub(super) fn lift(&mut self, state: &State, task: &Task, index: u32) {
+    pub(super) fn remove_task(&mut self, state: &State, task: &Task, index: u32) {
         let ports = host_ports(state.service(task.service).map(AsRef::as_ref));
         let capacity = &mut self.capacities[index as usize];
-        capacity.vacate(&task.spec, &ports, &task.claims);
-        capacity.discount(task.service);
-        self.affected.push((index, task.service, TaskChange::Taken));
+        capacity.release(&task.spec, &ports, &task.claims);
+        capacity.decrement_task_count(task.service);
+        self.change_log.push((index, task.service, TaskChange::Taken));
     }
 
-    pub(super) fn put(&mut self, state: &State, task: &Task, index: u32, claims: &Claims) {
+    pub(super) fn put(&mut self, state: &State, task: &Task, index: u32, claims: &ResourceClaims) {
         let ports = host_ports(state.service(task.service).map(AsRef::as_ref));
         let capacity = &mut self.capacities[index as usize];
-        capacity.occupy(&task.spec, &ports, claims);
+        capacity.reserve(&task.spec, &ports, claims);
         capacity.count(task.service);
-        self.affected.push((index, task.service, TaskChange::Given));
+        self.change_log.push((index, task.service, TaskChange::Given));
     }
 
     /// Moves a task's slot to another node, as the scheduler will: the task no longer counts on its node, but
     /// keeps its resources until it has ended.
-    pub(super) fn succeed(&mut self, state: &State, task: &Task, from: u32, to: u32) {
-        self.capacities[from as usize].discount(task.service);
-        self.affected.push((from, task.service, TaskChange::Taken));
-        self.left.insert(from);
-        let claims = self.capacities[to as usize].claims(&task.spec);
+    pub(super) fn move_slot(&mut self, state: &State, task: &Task, from: u32, to: u32) {
+        self.capacities[from as usize].decrement_task_count(task.service);
+        self.change_log.push((from, task.service, TaskChange::Taken));
+        self.vacating_nodes.insert(from);
+        let claims = self.capacities[to as usize].select_free_resources(&task.spec);
         self.put(state, task, to, &claims);
     }
 
     /// The scores for tasks of one service and spec, the nodes, and those that tasks are about to leave.
-    pub(super) fn group(
+    pub(super) fn candidate_group(
         &mut self,
         state: &State,
         task: &Task,
-    ) -> (&mut Group, &[NodeCapacity], &BTreeSet<u32>) {
-        self.prepare(state, task);
-        let group = self.groups.last_mut().expect("the group was just prepared");
-        (group, &self.capacities, &self.left)
+    ) -> (&mut CandidateGroup, &[NodeCapacity], &BTreeSet<u32>) {
+        self.refresh_group(state, task);
+        let group = self.candidate_groups.last_mut().expect("the group was just prepared");
+        (group, &self.capacities, &self.vacating_nodes)
     }
 
     /// Why no node can take a task; `None` if one can.
-    pub(crate) fn refusals(&mut self, state: &State, task: &Task) -> Option<FilterFailures> {
-        self.prepare(state, task);
-        let group = self.groups.last()?;
+    pub(crate) fn filter_failures(&mut self, state: &State, task: &Task) -> Option<FilterFailures> {
+        self.refresh_group(state, task);
+        let group = self.candidate_groups.last()?;
         let mut refusals = FilterFailures::default();
         let requested =
             |capacity: &&NodeCapacity| task.slot.node().is_none_or(|node| node == capacity.node.id);
-        let home = bound_nodes::of(state, task);
+        let home = bound_nodes::for_task(state, task);
         for (index, capacity) in (0u32..).zip(&self.capacities).filter(|(_, capacity)| requested(capacity)) {
-            let refusal = elsewhere(home.as_ref(), capacity).or_else(|| group.refusal(capacity, index))?;
+            let refusal = volume_filter_failure(home.as_ref(), capacity)
+                .or_else(|| group.filter_failure(capacity, index))?;
             refusals.add(refusal, capacity, &group.spec);
         }
-        refusals.fix_hint = home.filter(|home| home.is_only).map_or(String::new(), |home| home.fix);
+        refusals.fix_hint = home.filter(|home| home.is_only).map_or(String::new(), |home| home.fix_hint);
         Some(refusals)
     }
 
     /// Whether a node can take a task of a service that publishes these `ports` on the tasks' nodes.
-    pub(crate) fn has_place(&mut self, state: &State, task: &Task, ports: HostPorts) -> bool {
-        self.prepare(state, task);
-        if let Some(group) = self.groups.last_mut() {
+    pub(crate) fn can_place(&mut self, state: &State, task: &Task, ports: HostPorts) -> bool {
+        self.refresh_group(state, task);
+        if let Some(group) = self.candidate_groups.last_mut() {
             group.ports = ports;
         }
-        self.refusals(state, task).is_none()
+        self.filter_failures(state, task).is_none()
     }
 
     /// The nodes ranked for a task, best first, and why the others cannot take it.
-    pub(super) fn rank_nodes(&mut self, state: &State, task: &Task) -> Ranking {
-        self.prepare(state, task);
-        let mut rank_nodes = Ranking::default();
-        let Some(group) = self.groups.last() else { return rank_nodes };
-        let home = bound_nodes::of(state, task);
+    pub(super) fn rank_nodes(&mut self, state: &State, task: &Task) -> NodeRanking {
+        self.refresh_group(state, task);
+        let mut rank_nodes = NodeRanking::default();
+        let Some(group) = self.candidate_groups.last() else { return rank_nodes };
+        let home = bound_nodes::for_task(state, task);
         for (index, capacity) in (0u32..).zip(&self.capacities) {
-            let refusal = elsewhere(home.as_ref(), capacity).or_else(|| group.refusal(capacity, index));
+            let refusal = volume_filter_failure(home.as_ref(), capacity)
+                .or_else(|| group.filter_failure(capacity, index));
             match (group.score_of(capacity, index).filter(|_| refusal.is_none()), refusal) {
-                (Some(score), _) => rank_nodes.able.push((score, capacity.node.clone())),
-                (None, Some(refusal)) => rank_nodes.unable.push((refusal, capacity.node.id)),
+                (Some(score), _) => rank_nodes.eligible.push((score, capacity.node.clone())),
+                (None, Some(refusal)) => rank_nodes.rejected.push((refusal, capacity.node.id)),
                 (None, None) => {}
             }
         }
-        rank_nodes.able.sort_by(|(one, _), (other, _)| one.cmp(other));
+        rank_nodes.eligible.sort_by(|(one, _), (other, _)| one.cmp(other));
         rank_nodes.strategy = group.strategy();
         rank_nodes
     }
 
     /// Moves the group of a task to the end of the list, and updates it.
-    fn prepare(&mut self, state: &State, task: &Task) {
-        let known = self.groups.iter().position(|group| group.is_of(task));
+    fn refresh_group(&mut self, state: &State, task: &Task) {
+        let known = self.candidate_groups.iter().position(|group| group.matches_task(task));
         let mut group = match known {
-            Some(position) => self.groups.remove(position),
+            Some(position) => self.candidate_groups.remove(position),
             None => {
-                if self.groups.len() == GROUPS_MAX {
-                    self.groups.remove(0);
+                if self.candidate_groups.len() == GROUPS_MAX {
+                    self.candidate_groups.remove(0);
                 }
-                Group::new(self, state, task)
+                CandidateGroup::new(self, state, task)
             }
         };
-        group.catch_up(self);
-        self.groups.push(group);
+        group.apply_placements(self);
+        self.candidate_groups.push(group);
     }
 
     /// Groups the nodes by an attribute, and returns the column's number.
-    pub(super) fn column(&mut self, key: &ConstraintKey) -> usize {
-        if let Some(known) = self.columns.iter().position(|column| column.key == *key) {
+    pub(super) fn ensure_column(&mut self, key: &ConstraintKey) -> usize {
+        if let Some(known) = self.topology_columns.iter().position(|column| column.key == *key) {
             return known;
         }
         let mut numbers = BTreeMap::new();
         let mut of = Vec::with_capacity(self.capacities.len());
         for capacity in &self.capacities {
             let next = u32::try_from(numbers.len()).unwrap_or(u32::MAX);
-            of.push(*numbers.entry(matching::value(key, &capacity.node).into_owned()).or_insert(next));
+            of.push(
+                *numbers.entry(matching::node_attribute(key, &capacity.node).into_owned()).or_insert(next),
+            );
         }
-        self.columns.push(Column { key: key.clone(), of, domains: numbers.len() });
-        self.columns.len() - 1
+        self.topology_columns.push(TopologyColumn {
+            key: key.clone(),
+            domain_by_node: of,
+            domain_count: numbers.len(),
+        });
+        self.topology_columns.len() - 1
     }
 
-    pub(super) fn columns(&self) -> &[Column] {
-        &self.columns
+    pub(super) fn topology_columns(&self) -> &[TopologyColumn] {
+        &self.topology_columns
     }
 
     /// The services with a required anti-affinity rule against this service.
@@ -267,19 +278,24 @@ impl NodeSet {
     /// each.
     pub(super) fn task_counts_of(&self, state: &State, service: ServiceId) -> Vec<(u32, u32)> {
         if state.task_map(service).len() > self.capacities.len() {
-            let counted =
-                (0u32..).zip(&self.capacities).map(|(index, capacity)| (index, capacity.of(service)));
+            let counted = (0u32..)
+                .zip(&self.capacities)
+                .map(|(index, capacity)| (index, capacity.service_task_count(service)));
             return counted.filter(|(_, count)| *count > 0).collect();
         }
         let nodes: BTreeSet<NodeId> =
             state.tasks_of(service).filter(|task| task.is_live()).filter_map(|task| task.node).collect();
-        let places = nodes.iter().filter_map(|node| self.places.get(node).copied());
-        let counted = places.map(|index| (index, self.capacities[index as usize].of(service)));
+        let places = nodes.iter().filter_map(|node| self.node_indexes.get(node).copied());
+        let counted =
+            places.map(|index| (index, self.capacities[index as usize].service_task_count(service)));
         counted.filter(|(_, count)| *count > 0).collect()
     }
 }
 
 /// The refusal of a node that does not have the volume for which a task waits.
-fn elsewhere(home: Option<&bound_nodes::BoundNodes>, capacity: &NodeCapacity) -> Option<FilterFailure> {
-    home?.refusal(capacity.node.id)
+fn volume_filter_failure(
+    home: Option<&bound_nodes::BoundNodes>,
+    capacity: &NodeCapacity,
+) -> Option<FilterFailure> {
+    home?.filter_failure(capacity.node.id)
 }

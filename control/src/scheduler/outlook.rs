@@ -13,8 +13,9 @@ use std::sync::Arc;
 /// per-node maximum, but are ignored for spreading.
 pub(super) fn note_leaving(state: &State, capacities: &mut [NodeCapacity]) {
     let waits = |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted();
-    let services: BTreeSet<ServiceId> = state.unplaced().filter(waits).map(|task| task.service).collect();
-    for service in services.into_iter().filter(|service| overlaps(state, *service)) {
+    let services: BTreeSet<ServiceId> =
+        state.unscheduled_tasks().filter(waits).map(|task| task.service).collect();
+    for service in services.into_iter().filter(|service| is_start_first(state, *service)) {
         let mut youngest: BTreeMap<Slot, &Arc<Task>> = BTreeMap::new();
         let mut leaving = Vec::new();
         for task in state.tasks_of(service).filter(|task| task.is_live() && task.is_wanted()) {
@@ -28,20 +29,20 @@ pub(super) fn note_leaving(state: &State, capacities: &mut [NodeCapacity]) {
             if let Ok(at) = capacities.binary_search_by_key(&node, |capacity| capacity.node.id)
                 && !capacities[at].node.status.is_lost()
             {
-                *capacities[at].leaving.entry(service).or_default() += 1;
+                *capacities[at].pending_replacements.entry(service).or_default() += 1;
             }
         }
     }
 }
 
-fn overlaps(state: &State, service: ServiceId) -> bool {
+fn is_start_first(state: &State, service: ServiceId) -> bool {
     state
         .service(service)
         .is_some_and(|service| service.active_update_config().order == UpdateOrder::StartFirst)
 }
 
 impl NodeSet {
-    pub(super) fn avoid(&mut self, nodes: &BTreeSet<NodeId>) {
+    pub(super) fn avoid_nodes(&mut self, nodes: &BTreeSet<NodeId>) {
         for capacity in self.capacities.iter_mut().filter(|capacity| nodes.contains(&capacity.node.id)) {
             capacity.no_heartbeat = true;
         }

@@ -6,12 +6,12 @@ use crate::ids::NodeId;
 use crate::model::{Node, Task, VolumeKind, VolumeState};
 use crate::plan::PlanBuilder;
 use crate::state::State;
-use crate::volume_use::{self, Index, VolumeSlot, list};
+use crate::volume_use::{self, VolumeIndex, VolumeSlot, list};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Why a node cannot run all of these slots, including those that have no task yet.
-pub(crate) fn obstacle(state: &State, units: &[&VolumeSlot], node: &Arc<Node>) -> Option<String> {
+pub(crate) fn rejection_reason(state: &State, units: &[&VolumeSlot], node: &Arc<Node>) -> Option<String> {
     let host = &node.hostname;
     if !node.accepts_tasks() {
         return Some(format!("{host} takes no tasks"));
@@ -21,16 +21,18 @@ pub(crate) fn obstacle(state: &State, units: &[&VolumeSlot], node: &Arc<Node>) -
         |task: &Task| units.iter().any(|unit| (unit.service.id, unit.slot) == (task.service, task.slot));
     let mut capacity = NodeCapacity::empty(node);
     for task in state.tasks_on(node.id).filter(|task| task.is_live() && !is_member(task)) {
-        capacity.add(task, state.clock(), &ports);
+        capacity.add(task, state.cluster_time(), &ports);
     }
     units.iter().find_map(|unit| {
         let (spec, ports) = (&unit.service.spec.task, host_ports(Some(&unit.service)));
-        let refusal = filter::closed(&capacity, spec, false);
-        let refusal = refusal.or_else(|| filter::full(&capacity, spec, capacity.of(unit.service.id), &ports));
-        let refusal = refusal.map(|refusal| filter::describe(&refusal, host, "is"));
+        let refusal = filter::check_eligibility(&capacity, spec, false);
+        let refusal = refusal.or_else(|| {
+            filter::check_capacity(&capacity, spec, capacity.service_task_count(unit.service.id), &ports)
+        });
+        let refusal = refusal.map(|refusal| filter::describe_failure(&refusal, host, "is"));
         if refusal.is_none() {
-            let claims = capacity.claims(spec);
-            capacity.occupy(spec, &ports, &claims);
+            let claims = capacity.select_free_resources(spec);
+            capacity.reserve(spec, &ports, &claims);
             capacity.count(unit.service.id);
         }
         Some(format!("{} cannot run there: {}", unit.service.spec.name, refusal?))
@@ -39,27 +41,28 @@ pub(crate) fn obstacle(state: &State, units: &[&VolumeSlot], node: &Arc<Node>) -
 
 /// The candidate home nodes for a task's volumes, none of which is placed yet, and why other nodes are excluded.
 /// `None` if the volumes do not constrain the task.
-pub(super) fn first_homes(state: &State, task: &Task) -> Option<(BTreeSet<NodeId>, String)> {
-    let volumes = volume_use::required(state, task);
+pub(super) fn initial_home_candidates(state: &State, task: &Task) -> Option<(BTreeSet<NodeId>, String)> {
+    let volumes = volume_use::required_volumes(state, task);
     let first = volumes.first()?;
-    let preferred = preferred(state, task, volumes.iter().any(|volume| volume.kind == VolumeKind::HostPath));
+    let preferred =
+        likely_host_path_node(state, task, volumes.iter().any(|volume| volume.kind == VolumeKind::HostPath));
     if preferred.is_none() && !volumes.iter().any(|volume| volume.has_group) {
         return None;
     }
-    let index = Index::new(state);
-    let (units, names) = index.group(state, &first.name);
+    let index = VolumeIndex::new(state);
+    let (units, names) = index.placement_group(state, &first.name);
     let services = list(units.iter().map(|unit| &unit.service.spec.name).collect::<BTreeSet<_>>());
     let placed =
         names.iter().filter_map(|name| Some((state.volume(name)?, state.node(state.volume(name)?.home?)?)));
     if let Some((volume, home)) =
-        placed.into_iter().find(|(_, home)| units.iter().all(|unit| unit.allows(home)))
+        placed.into_iter().find(|(_, home)| units.iter().all(|unit| unit.allows_node(home)))
     {
         return Some((
             [home.id].into(),
             format!("{services} share {}, which is on {}", volume.describe(), home.hostname),
         ));
     }
-    let fits = |node: &&Arc<Node>| obstacle(state, &units, node).is_none();
+    let fits = |node: &&Arc<Node>| rejection_reason(state, &units, node).is_none();
     let nodes: BTreeSet<NodeId> = match preferred.filter(fits) {
         Some(node) => [node.id].into(),
         None if units.len() < 2 => return None,
@@ -69,24 +72,24 @@ pub(super) fn first_homes(state: &State, task: &Task) -> Option<(BTreeSet<NodeId
 }
 
 /// The node most likely to have a host path: that of the slot's last task, or else the one it was deployed from.
-fn preferred<'a>(state: &'a State, task: &Task, has_host_path: bool) -> Option<&'a Arc<Node>> {
+fn likely_host_path_node<'a>(state: &'a State, task: &Task, has_host_path: bool) -> Option<&'a Arc<Node>> {
     let service = state.service(task.service).filter(|_| has_host_path)?;
     let earlier =
         || state.tasks_of(task.service).filter(|other| other.slot == task.slot && other.node.is_some());
     match earlier().max_by_key(|other| other.meta.number) {
-        Some(last) => state.home(last).filter(|_| volume_use::has_run(last)),
+        Some(last) => state.node_of_task(last).filter(|_| volume_use::has_run(last)),
         None => state.node(service.declaration.as_ref()?.compose.as_ref()?.node?),
     }
 }
 
 /// Makes a task's node the home of those of its volumes that have none.
-pub(super) fn claim(builder: &mut PlanBuilder, task: &Task, node: NodeId) {
+pub(super) fn assign_volume_homes(builder: &mut PlanBuilder, task: &Task, node: NodeId) {
     let state = builder.state();
     let unplaced =
-        volume_use::required(state, task).into_iter().filter(|it| it.state == VolumeState::Unplaced);
+        volume_use::required_volumes(state, task).into_iter().filter(|it| it.state == VolumeState::Unplaced);
     let placed = unplaced.map(|volume| {
-        let copies = Index::copies_of(state, &volume.name);
-        volume.as_ref().clone().placed_on(node, &copies, builder.now).change(false)
+        let copies = VolumeIndex::copies_of(state, &volume.name);
+        volume.as_ref().clone().with_new_home(node, &copies, builder.now).into_change(false)
     });
     for change in placed.collect::<Vec<_>>() {
         builder.propose(change);

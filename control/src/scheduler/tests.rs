@@ -38,7 +38,7 @@ fn case(name: &str, nodes: &str, running: &str, request: &str, outcome: Expect) 
         task.placement.constraints = constraints;
     });
     // If the name is that of an existing service, the new task belongs to it.
-    let id = match testbed.state.service_named(service).cloned() {
+    let id = match testbed.state.service_by_name(service).cloned() {
         Some(existing) => {
             testbed.scale(service, existing.spec.mode.replicas().expect("a number") + 1);
             existing.id
@@ -63,7 +63,7 @@ fn place(testbed: &mut Testbed, service: &str, host: &str) {
         }
     };
     others(testbed, Availability::Pause);
-    match testbed.state.service_named(service).and_then(|found| found.spec.mode.replicas()) {
+    match testbed.state.service_by_name(service).and_then(|found| found.spec.mode.replicas()) {
         Some(replicas) => testbed.scale(service, replicas + 1),
         None => drop(testbed.service(spec(service, 1))),
     }
@@ -104,7 +104,7 @@ fn equip(node: &mut Node, part: &str) {
         (Some(stock), _) => {
             let mut all = format_generic_resources(&node.description.generic);
             all.push(stock.into());
-            node.description.generic = stocks(&all).expect("a stock");
+            node.description.generic = parse_node_resources(&all).expect("a stock");
         }
         (None, _) if part.ends_with('@') => {
             node.description.devices.insert(format!("v.com/{}", part.trim_end_matches('@')));
@@ -133,7 +133,7 @@ fn set(task: &mut TaskSpec, option: &str) {
             let need: GenericResourceRequest = value.parse().expect("a need");
             task.resources.generic.insert(need.kind, need.count);
         }
-        "device" => task.containers[0].options.devices.push(Device::named(value)),
+        "device" => task.containers[0].options.devices.push(Device::from_cdi_name(value)),
         "platform" => {
             let (os, arch) = value.split_once('/').expect("os/arch");
             placement.platforms.push(Platform { os: os.into(), arch: arch.into() });
@@ -205,13 +205,18 @@ fn rules_of_placement() {
 fn an_ended_task_returns_its_resources() {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 1024);
-    testbed.alter(node, |node| node.description.generic = stocks(&["nic=eth1"]).expect("a stock"));
+    testbed
+        .alter(node, |node| node.description.generic = parse_node_resources(&["nic=eth1"]).expect("a stock"));
     let asks = |name: &str| with_task(spec(name, 1), |task| set(task, "generic nic=1"));
     let first = testbed.service(asks("first"));
     testbed.settle();
     let output = |testbed: &Testbed| {
-        let tasks = crate::assignment::of(&testbed.state, node).tasks;
-        tasks.values().filter(|task| task.is_wanted()).flat_map(|task| task.generic_env()).collect::<Vec<_>>()
+        let tasks = crate::assignment::for_node(&testbed.state, node).tasks;
+        tasks
+            .values()
+            .filter(|task| task.is_wanted())
+            .flat_map(|task| task.generic_resource_env())
+            .collect::<Vec<_>>()
     };
     assert_eq!(output(&testbed), [("DOCKER_RESOURCE_NIC".to_owned(), "eth1".to_owned())]);
     testbed.service(asks("second"));
@@ -457,7 +462,7 @@ mod like_the_naive_one {
             for (node, machine) in nodes.iter().zip(&machines) {
                 testbed.alter(*node, |node| node.status = machine.status);
                 if machine.status != NodeStatus::Ready {
-                    testbed.heartbeats.forget(*node);
+                    testbed.heartbeats.remove_node(*node);
                 }
             }
             let half = services.len().div_ceil(2);
@@ -491,7 +496,7 @@ mod like_the_naive_one {
                 testbed.pass(std::time::Duration::from_secs(1));
                 for (node, machine) in nodes.iter().zip(&machines) {
                     if machine.status == NodeStatus::Ready {
-                        testbed.heartbeats.beat(*node, testbed.now);
+                        testbed.heartbeats.record_heartbeat(*node, testbed.now);
                     }
                 }
             }
@@ -503,7 +508,7 @@ mod like_the_naive_one {
 #[test]
 fn a_node_that_would_leave_an_option_out_is_not_asked_to_run_it() {
     let mut testbed = Testbed::new();
-    let bootstrap_node = crate::admission::first_ids(crate::testing::init().id_seed).1;
+    let bootstrap_node = crate::admission::bootstrap_ids(crate::testing::init().id_seed).1;
     let (old, new) = (testbed.node("old", 64), testbed.node("new", 64));
     for (node, level) in [(bootstrap_node, crate::level::LATEST), (old, 1), (new, crate::level::LATEST)] {
         testbed.alter(node, |node| node.description.level = level);

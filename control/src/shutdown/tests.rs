@@ -1,5 +1,5 @@
 use super::*;
-use crate::admission::{Request, Session};
+use crate::admission::{Request, SessionRequest};
 use crate::ids::NodeId;
 use crate::model::{Availability, Description, Desired, Mount, RestartCondition, VolumeSpec};
 use crate::state::{Change, Report};
@@ -9,7 +9,7 @@ fn plan(tasks: &[(&str, &[&str], u64)]) -> (StopPlan, BTreeSet<TaskId>) {
     let settings = tasks.iter().zip(1..).map(|((service, depends_on, seconds), id)| {
         let depends_on = depends_on.iter().map(ToString::to_string).collect();
         let grace = Duration::from_secs(*seconds);
-        (TaskId(id), StopSettings { service: service.to_string(), depends_on, grace })
+        (TaskId(id), StopSettings { service: service.to_string(), depends_on, grace_period: grace })
     });
     let plan = StopPlan(settings.collect());
     let all = plan.0.keys().copied().collect();
@@ -19,23 +19,24 @@ fn plan(tasks: &[(&str, &[&str], u64)]) -> (StopPlan, BTreeSet<TaskId>) {
 #[test]
 fn dependents_stop_first_and_the_bound_covers_every_wave() {
     let (plan, all) = plan(&[("db", &[], 60), ("api", &["db"], 5), ("web", &["api"], 1), ("cron", &[], 3)]);
-    assert_eq!(plan.stoppable(&all), [3, 4].map(TaskId).into());
-    assert_eq!(plan.stoppable(&[1, 2, 4].map(TaskId).into()), [2, 4].map(TaskId).into());
-    assert_eq!(plan.duration_max(all, Duration::from_secs(100)), Duration::from_secs(368));
+    assert_eq!(plan.stoppable_tasks(&all), [3, 4].map(TaskId).into());
+    assert_eq!(plan.stoppable_tasks(&[1, 2, 4].map(TaskId).into()), [2, 4].map(TaskId).into());
+    assert_eq!(plan.max_duration(all, Duration::from_secs(100)), Duration::from_secs(368));
 }
 
 #[test]
 fn a_cycle_or_an_unknown_task_does_not_hold_up_a_shutdown() {
     let (plan, all) = plan(&[("a", &["b"], 1), ("b", &["a"], 2)]);
-    assert_eq!(plan.stoppable(&all), all);
-    assert_eq!(plan.stoppable(&[1, 9].map(TaskId).into()), [1, 9].map(TaskId).into());
-    assert_eq!(plan.grace(TaskId(9)), DEFAULT_GRACE);
+    assert_eq!(plan.stoppable_tasks(&all), all);
+    assert_eq!(plan.stoppable_tasks(&[1, 9].map(TaskId).into()), [1, 9].map(TaskId).into());
+    assert_eq!(plan.grace_period(TaskId(9)), DEFAULT_GRACE_PERIOD);
 }
 
 fn open_session(testbed: &mut Testbed, id: NodeId, shutting_down: bool) {
     let node = testbed.state.node(id).expect("a member").clone();
     let description = Description { shutting_down, ..node.description.clone() };
-    let session = Session { node: id, hostname: node.hostname.clone(), addr: node.addr.clone(), description };
+    let session =
+        SessionRequest { node: id, hostname: node.hostname.clone(), addr: node.addr.clone(), description };
     testbed.ask(&Request::OpenSession(session)).expect("a member");
     testbed.tick();
 }
@@ -106,7 +107,7 @@ fn a_task_with_a_local_volume_waits_until_its_node_has_booted() {
 fn a_cluster_of_an_older_level_stores_nothing_of_a_shutdown() {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 64);
-    assert!(testbed.state.level() < crate::level::SHUTDOWN);
+    assert!(testbed.state.feature_level() < crate::level::NODE_SHUTDOWN);
     open_session(&mut testbed, node, true);
     assert!(!testbed.state.node(node).expect("a member").description.shutting_down);
 }

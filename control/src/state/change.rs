@@ -4,8 +4,8 @@ use super::RequestResult;
 use super::{Object, RequestId};
 use crate::ids::{ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
 use crate::model::{
-    Availability, Claims, Cluster, Declaration, Description, Desired, Endpoint, Health, HostCertificate,
-    JoinTokens, Labels, Rotation, Taint,
+    Availability, Cluster, Declaration, Description, Desired, Endpoint, Health, HostCertificate, JoinTokens,
+    Labels, ResourceClaims, Rotation, Taint,
 };
 use crate::model::{
     Content, Network, Node, NodeStatus, Observed, Payload, Release, Role, Service, ServiceSpec, Settings,
@@ -26,7 +26,7 @@ pub struct Proposal {
     /// [`State::apply`].
     ///
     /// [`State::apply`]: crate::state::State::apply
-    pub at: Timestamp,
+    pub proposed_at: Timestamp,
 }
 
 declare! {
@@ -189,7 +189,7 @@ declare! {
         Allocate { task: TaskId, addresses: Vec<(NetworkId, Ipv4Addr)> },
         /// Assigns a pending task to a node, which must be ready and active. No other task may hold the named
         /// resources that it claims there.
-        Assign { task: TaskId, node: NodeId, claims: Claims },
+        Assign { task: TaskId, node: NodeId, claims: ResourceClaims },
         /// Records why a task is waiting; the note is empty if nothing blocks the task.
         Note { task: TaskId, note: String, reason: Option<PendingReason> [level 7] },
         /// Changes the desired state of a task. Moving backwards is stale.
@@ -210,7 +210,7 @@ values!(Object, RequestId);
 
 impl Change {
     /// Whether the change creates an object, whose number must be the next.
-    pub fn takes_number(&self) -> bool {
+    pub fn creates_object(&self) -> bool {
         matches!(
             self,
             Self::CreateNode(_)
@@ -225,7 +225,7 @@ impl Change {
 
     /// The object whose version the change contains, identified by the number in its id; 0 is the cluster
     /// itself. Of two such changes decided at the same time, one is stale.
-    pub fn versioned(&self) -> Option<u64> {
+    pub fn versioned_object(&self) -> Option<u64> {
         match self {
             Self::UpdateNode { node, .. } | Self::RemoveNode { node, .. } => Some(node.0),
             Self::UpdateService { service, .. }
@@ -309,7 +309,7 @@ declare! {
 
 impl Report {
     /// Strips the fields that managers at a lower feature level cannot store.
-    pub fn at_level(self, level: u32) -> Self {
+    pub fn downgrade_to_level(self, level: u32) -> Self {
         if level >= 7 {
             self
         } else {

@@ -18,7 +18,7 @@ const UNREFERENCED_BYTES_MAX: usize = 64 << 20;
 
 /// Unused versions and payloads.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Unused {
+pub(crate) struct UnusedPayloads {
     /// Earlier versions of secrets, configs and credentials.
     pub(crate) versions: Vec<(ContentId, u64)>,
     /// The payloads of these versions, and payloads that were never referenced.
@@ -27,7 +27,7 @@ pub(crate) struct Unused {
     pub(crate) next: Option<Timestamp>,
 }
 
-impl Unused {
+impl UnusedPayloads {
     pub(crate) fn is_empty(&self) -> bool {
         self.versions.is_empty() && self.payloads.is_empty()
     }
@@ -40,13 +40,13 @@ impl State {
     }
 
     /// The content of this kind and name.
-    pub fn content_named(&self, kind: ContentKind, name: &str) -> Option<&Arc<Content>> {
+    pub fn content_by_name(&self, kind: ContentKind, name: &str) -> Option<&Arc<Content>> {
         // A tuple cannot be looked up by its borrowed parts.
         self.content_names.get(&(kind, name.to_owned())).and_then(|id| self.contents.get(id))
     }
 
     /// The contents of one kind, by name.
-    pub(crate) fn contents_of(&self, kind: ContentKind) -> impl Iterator<Item = &Arc<Content>> {
+    pub(crate) fn contents_by_kind(&self, kind: ContentKind) -> impl Iterator<Item = &Arc<Content>> {
         let from = self.content_names.range((kind, String::new())..);
         from.take_while(move |((of, _), _)| *of == kind).filter_map(|(_, id)| self.contents.get(id))
     }
@@ -57,15 +57,16 @@ impl State {
     }
 
     /// The name of a service that uses a content, if there is one.
-    pub fn content_user(&self, id: ContentId) -> Option<&str> {
+    pub fn service_using_content(&self, id: ContentId) -> Option<&str> {
         let file = self.content(id).map(|content| HttpReference::File(content.kind, content.name.clone()));
         let routes_use =
             |spec: &ServiceSpec| file.as_ref().is_some_and(|file| spec.http_references().contains(file));
         let is_routed = |service: &Service| {
-            let specs = [&service.spec, service.desired()];
+            let specs = [&service.spec, service.desired_spec()];
             specs.into_iter().any(|spec| !spec.endpoint.http.is_empty() && routes_use(spec))
         };
-        let users = self.services().find(|service| service.desired().uses(id) || is_routed(service));
+        let users =
+            self.services().find(|service| service.desired_spec().uses_content(id) || is_routed(service));
         users.map(|service| service.spec.name.as_str())
     }
 
@@ -93,10 +94,10 @@ impl State {
 
     /// The versions and payloads that no service, revision or live task needs. Current versions are always needed. Of
     /// several versions with the same payload, only the last is.
-    pub(crate) fn unused_payloads(&self, now: Timestamp) -> Unused {
-        let mut unused = Unused::default();
+    pub(crate) fn unused_payloads(&self, now: Timestamp) -> UnusedPayloads {
+        let mut unused = UnusedPayloads::default();
         let mut retained: BTreeSet<PayloadId> =
-            self.contents().map(|content| content.current().1.payload).collect();
+            self.contents().map(|content| content.current_version().1.payload).collect();
         let has_one = |content: &Arc<Content>| content.versions.len() == 1;
         if self.contents().all(has_one) && self.payloads.keys().all(|payload| retained.contains(payload)) {
             return unused;
@@ -104,7 +105,7 @@ impl State {
         let needed = self.needed_payloads();
         let mut dropped = BTreeSet::new();
         for content in self.contents() {
-            let mut later = BTreeSet::from([content.current().1.payload]);
+            let mut later = BTreeSet::from([content.current_version().1.payload]);
             for (number, version) in content.versions.iter().rev().skip(1) {
                 if !later.insert(version.payload) || !needed.contains(&version.payload) {
                     unused.versions.push((content.id, *number));
@@ -134,16 +135,16 @@ impl State {
     fn needed_payloads(&self) -> BTreeSet<PayloadId> {
         let mut needed = BTreeSet::new();
         for service in self.services() {
-            needed.extend(service.spec.task.payloads().chain(service.desired().task.payloads()));
-            needed.extend(service.previous.iter().flat_map(|revision| revision.spec.task.payloads()));
+            needed.extend(service.spec.task.payload_ids().chain(service.desired_spec().task.payload_ids()));
+            needed.extend(service.previous.iter().flat_map(|revision| revision.spec.task.payload_ids()));
         }
-        needed.extend(self.releases().flat_map(|release| release.payloads()));
-        needed.extend(self.ordered_keys());
+        needed.extend(self.releases().flat_map(|release| release.payload_ids()));
+        needed.extend(self.pending_order_keys());
         // Most tasks share the spec of the one before them.
         let mut last = None;
         for task in self.tasks().filter(|task| task.is_live()) {
             if last.is_none_or(|last| !Arc::ptr_eq(last, &task.spec)) {
-                needed.extend(task.spec.payloads());
+                needed.extend(task.spec.payload_ids());
                 last = Some(&task.spec);
             }
         }

@@ -6,7 +6,7 @@
 use crate::ids::{ContentId, NetworkId, NodeId, ServiceId, TaskId};
 use crate::level;
 use crate::model::{Content, ContentKind, Desired, Health, Node, Observed, Service, Task};
-use crate::state::{Applied, Object, State};
+use crate::state::{ApplyResult, Object, State};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
 
@@ -108,8 +108,13 @@ impl Event {
 }
 
 /// The events caused by one entry of the log.
-pub(crate) fn between(before: &State, after: &State, applied: &Applied, at: Timestamp) -> Vec<Event> {
-    let reports_health = after.level() >= level::HEALTH_EVENTS;
+pub(crate) fn events_between(
+    before: &State,
+    after: &State,
+    applied: &ApplyResult,
+    at: Timestamp,
+) -> Vec<Event> {
+    let reports_health = after.feature_level() >= level::HEALTH_EVENTS;
     let mut found = EventCollector { index: applied.index, at, reports_health, events: Vec::new() };
     let mut seen = BTreeSet::new();
     for object in applied.events.iter().map(|event| event.object) {
@@ -117,13 +122,15 @@ pub(crate) fn between(before: &State, after: &State, applied: &Applied, at: Time
             continue;
         }
         match object {
-            Object::Cluster => found.swarm(before, after),
-            Object::Node(id) => {
-                found.node(id, before.node(id).map(AsRef::as_ref), after.node(id).map(AsRef::as_ref))
-            }
+            Object::Cluster => found.collect_cluster_events(before, after),
+            Object::Node(id) => found.collect_node_events(
+                id,
+                before.node(id).map(AsRef::as_ref),
+                after.node(id).map(AsRef::as_ref),
+            ),
             Object::Service(id) => {
                 let of = |state: &State| state.service(id).cloned();
-                found.service(id, of(before).as_deref(), of(after).as_deref());
+                found.collect_service_events(id, of(before).as_deref(), of(after).as_deref());
             }
             Object::Network(id) => match (before.network(id), after.network(id)) {
                 (None, Some(network)) => {
@@ -141,7 +148,7 @@ pub(crate) fn between(before: &State, after: &State, applied: &Applied, at: Time
             },
             Object::Content(id) => {
                 let (old, new) = (before.content(id), after.content(id));
-                let visible = |content: &Content| (content.current().0, content.labels.clone());
+                let visible = |content: &Content| (content.current_version().0, content.labels.clone());
                 let action = match (old, new) {
                     (None, Some(_)) => Action::Create,
                     (Some(_), None) => Action::Remove,
@@ -153,9 +160,8 @@ pub(crate) fn between(before: &State, after: &State, applied: &Applied, at: Time
                     found.add(subject, action, name, vec![]);
                 }
             }
-            Object::Task(id) => {
-                found.task(before.task(id).map(AsRef::as_ref), after.task(id).map(AsRef::as_ref))
-            }
+            Object::Task(id) => found
+                .collect_task_events(before.task(id).map(AsRef::as_ref), after.task(id).map(AsRef::as_ref)),
         }
     }
     found.events
@@ -177,13 +183,13 @@ impl EventCollector {
         self.events.push(Event { index, at, subject, action, name, attributes });
     }
 
-    fn swarm(&mut self, before: &State, after: &State) {
+    fn collect_cluster_events(&mut self, before: &State, after: &State) {
         let Some(cluster) = after.cluster() else { return };
         let action = if before.cluster().is_none() { Action::Create } else { Action::Update };
         let mut attributes = Attributes::new();
         if !before.shares_certificates_with(after) {
             let failing = after.certificates().filter_map(|certificate| {
-                let failure = certificate.failure.as_ref().filter(|failure| failure.lasts())?;
+                let failure = certificate.failure.as_ref().filter(|failure| failure.is_persistent())?;
                 let was_known = before.certificate(&certificate.host) == Some(certificate);
                 (!was_known)
                     .then(|| (format!("certificate.{}", certificate.host), truncate_error(&failure.message)))
@@ -193,7 +199,7 @@ impl EventCollector {
         self.add(Subject::Swarm, action, &cluster.name, attributes);
     }
 
-    fn node(&mut self, id: NodeId, before: Option<&Node>, after: Option<&Node>) {
+    fn collect_node_events(&mut self, id: NodeId, before: Option<&Node>, after: Option<&Node>) {
         let subject = Subject::Node(id);
         let (old, new) = match (before, after) {
             (None, Some(node)) => {
@@ -227,7 +233,7 @@ impl EventCollector {
         }
     }
 
-    fn service(&mut self, id: ServiceId, before: Option<&Service>, after: Option<&Service>) {
+    fn collect_service_events(&mut self, id: ServiceId, before: Option<&Service>, after: Option<&Service>) {
         let subject = Subject::Service(id);
         let author = |service: &Service| Some(service.author.clone()).filter(|author| !author.is_empty());
         let by = |service: &Service| author(service).map(|author| ("author".to_owned(), author));
@@ -260,7 +266,7 @@ impl EventCollector {
         self.add(subject, Action::Update, &new.spec.name, changed);
     }
 
-    fn task(&mut self, before: Option<&Task>, after: Option<&Task>) {
+    fn collect_task_events(&mut self, before: Option<&Task>, after: Option<&Task>) {
         let Some(task) = after.or(before) else { return };
         let subject = Subject::Task { task: task.id, service: task.service, node: task.node };
         let name = task.name();

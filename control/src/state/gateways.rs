@@ -18,7 +18,7 @@ impl State {
     }
 
     /// The addresses of all gateways, by node and network.
-    pub fn gateways(&self) -> impl Iterator<Item = (NodeId, NetworkId, Ipv4Addr)> {
+    pub fn gateway_addresses(&self) -> impl Iterator<Item = (NodeId, NetworkId, Ipv4Addr)> {
         self.gateways.iter().map(|((node, network), address)| (*node, *network, *address))
     }
 
@@ -40,7 +40,7 @@ impl State {
 
     /// Whether a service or a task holds an address.
     pub(crate) fn is_taken(&self, network: NetworkId, address: Ipv4Addr) -> bool {
-        match self.owner_of(network, address) {
+        match self.address_owner(network, address) {
             Some(Owner::Service(_) | Owner::Task(_)) => true,
             Some(Owner::Gateway(_)) | None => false,
         }
@@ -62,7 +62,7 @@ impl State {
     /// Releases the address of a node's gateway on a network, if it has one.
     pub(super) fn remove_gateway(&mut self, node: NodeId, network: NetworkId) {
         if let Some(address) = self.gateways.remove(&(node, network))
-            && self.owner_of(network, address) == Some(Owner::Gateway(node))
+            && self.address_owner(network, address) == Some(Owner::Gateway(node))
         {
             self.addresses.remove(&(network, address));
         }
@@ -71,7 +71,7 @@ impl State {
     /// Releases the addresses that `should_remove` selects.
     pub(super) fn remove_gateways(&mut self, should_remove: impl Fn(NodeId, NetworkId) -> bool) {
         let over: Vec<_> =
-            self.gateways().filter(|(node, network, _)| should_remove(*node, *network)).collect();
+            self.gateway_addresses().filter(|(node, network, _)| should_remove(*node, *network)).collect();
         over.into_iter().for_each(|(node, network, _)| self.remove_gateway(node, network));
     }
 }

@@ -72,7 +72,7 @@ impl State {
     /// Releases the addresses of a task that has stopped.
     pub(super) fn release_addresses(&mut self, task: &Task) {
         for (network, address) in &task.addresses {
-            if self.owner_of(*network, *address) == Some(Owner::Task(task.id)) {
+            if self.address_owner(*network, *address) == Some(Owner::Task(task.id)) {
                 self.addresses.remove(&(*network, *address));
             }
         }

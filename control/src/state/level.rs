@@ -6,7 +6,7 @@ use crate::level;
 
 impl Change {
     /// The feature level that a change requires: its own, or that of the newest field that is set in it.
-    pub fn level(&self) -> u32 {
+    pub fn required_level(&self) -> u32 {
         self.needs()
     }
 }
@@ -14,12 +14,12 @@ impl Change {
 impl State {
     /// The level that these changes need, if the cluster has not reached it. An older manager would skip such
     /// changes, and its state would diverge from that of the others.
-    pub fn beyond(&self, changes: &[Change]) -> Option<u32> {
-        let needed = changes.iter().map(Change::level).max().unwrap_or(level::OLDEST);
+    pub fn unmet_feature_level(&self, changes: &[Change]) -> Option<u32> {
+        let needed = changes.iter().map(Change::required_level).max().unwrap_or(level::OLDEST);
         let is_init = matches!(changes.first(), Some(Change::Init(_)));
         // The proposal that raises the level may already use it.
         let raises =
             changes.iter().any(|it| matches!(it, Change::SetLevel { level, .. } if *level >= needed));
-        (!is_init && !raises && needed > self.level()).then_some(needed)
+        (!is_init && !raises && needed > self.feature_level()).then_some(needed)
     }
 }

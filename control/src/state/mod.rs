@@ -20,7 +20,7 @@ mod volumes;
 pub(crate) use apply::Transaction;
 pub use change::{Change, NewTask, Proposal, Report, Rollback};
 pub use contents::UNREFERENCED_PAYLOAD_TTL;
-pub use requests::{ParseRequestIdError, REQUEST_RETENTION, RETAINED_REQUESTS_MAX, RequestId, Requests};
+pub use requests::{ParseRequestIdError, REQUEST_RETENTION, RETAINED_REQUESTS_MAX, RequestCache, RequestId};
 pub use response::RequestResult;
 pub use snapshot::Snapshot;
 
@@ -52,7 +52,7 @@ macro_rules! define {
             removed_nodes: OrdMap<NodeId, Timestamp>,
             volumes: OrdMap<NodeId, Arc<BTreeSet<String>>>,
             gateways: OrdMap<(NodeId, NetworkId), Ipv4Addr>,
-            requests: Requests<RequestResult>,
+            requests: RequestCache<RequestResult>,
             events: Vector<Arc<events::Event>>,
             forgotten: u64,
             // Indexes, which are derived from the fields above.
@@ -92,16 +92,16 @@ pub enum Owner {
 
 /// The effect of a proposal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyResult {
     /// The index of the log entry.
     pub index: u64,
     /// The changed objects, in order.
-    pub events: Vec<Event>,
+    pub events: Vec<ObjectEvent>,
 }
 
 /// The change of one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct ObjectEvent {
     /// The object.
     pub object: Object,
     /// The kind of change.
@@ -140,20 +140,20 @@ pub enum EventKind {
 /// was applied, and the proposer decides again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the proposal is stale: {0}")]
-pub struct Stale(pub String);
+pub struct StaleProposal(pub String);
 
-pub(crate) fn stale<T>(why: impl Into<String>) -> Result<T, Stale> {
-    Err(Stale(why.into()))
+pub(crate) fn stale_error<T>(why: impl Into<String>) -> Result<T, StaleProposal> {
+    Err(StaleProposal(why.into()))
 }
 
 impl State {
     /// The index of the last applied log entry.
-    pub fn index(&self) -> u64 {
+    pub fn applied_index(&self) -> u64 {
         self.index
     }
 
     /// The latest time in any applied proposal.
-    pub fn clock(&self) -> Timestamp {
+    pub fn cluster_time(&self) -> Timestamp {
         self.clock
     }
 
@@ -168,18 +168,18 @@ impl State {
     }
 
     /// The feature level that all managers support. See [`crate::level`].
-    pub fn level(&self) -> u32 {
+    pub fn feature_level(&self) -> u32 {
         self.cluster.as_ref().map_or(crate::level::OLDEST, |cluster| cluster.level)
     }
 
     /// The response to a request, if it was applied and is still stored.
-    pub fn answered(&self, request: RequestId) -> Option<RequestResult> {
-        self.requests.answer(request).copied()
+    pub fn stored_response(&self, request: RequestId) -> Option<RequestResult> {
+        self.requests.stored_response(request).copied()
     }
 
     /// When a request was applied, if it is still stored.
     pub fn request_applied_at(&self, request: RequestId) -> Option<Timestamp> {
-        self.requests.time(request)
+        self.requests.applied_at(request)
     }
 
     /// The seed of all ids; zero before the cluster is initialized.
@@ -208,7 +208,7 @@ impl State {
     }
 
     /// The service with this name.
-    pub fn service_named(&self, name: &str) -> Option<&Arc<Service>> {
+    pub fn service_by_name(&self, name: &str) -> Option<&Arc<Service>> {
         self.service_names.get(name).and_then(|id| self.services.get(id))
     }
 
@@ -228,7 +228,7 @@ impl State {
     }
 
     /// The network with this name.
-    pub fn network_named(&self, name: &str) -> Option<&Arc<Network>> {
+    pub fn network_by_name(&self, name: &str) -> Option<&Arc<Network>> {
         self.network_names.get(name).and_then(|id| self.networks.get(id))
     }
 
@@ -258,7 +258,7 @@ impl State {
     }
 
     /// The live tasks without a node, by id.
-    pub(crate) fn unplaced(&self) -> impl Iterator<Item = &Arc<Task>> {
+    pub(crate) fn unscheduled_tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.unplaced.values()
     }
 
@@ -268,7 +268,7 @@ impl State {
     }
 
     /// The holder of an address on a network.
-    pub fn owner_of(&self, network: NetworkId, address: Ipv4Addr) -> Option<Owner> {
+    pub fn address_owner(&self, network: NetworkId, address: Ipv4Addr) -> Option<Owner> {
         self.addresses.get(&(network, address)).copied()
     }
 
@@ -278,7 +278,7 @@ impl State {
     }
 
     /// The log index of the last evicted event; 0 if none was evicted.
-    pub fn forgotten(&self) -> u64 {
+    pub fn last_evicted_index(&self) -> u64 {
         self.forgotten
     }
 
@@ -290,7 +290,7 @@ impl State {
     }
 
     /// The addresses on a network that are in use, sorted, with their holders.
-    pub(crate) fn owners_in(&self, network: NetworkId) -> impl Iterator<Item = (Ipv4Addr, Owner)> {
+    pub(crate) fn address_owners(&self, network: NetworkId) -> impl Iterator<Item = (Ipv4Addr, Owner)> {
         let all = (network, Ipv4Addr::UNSPECIFIED)..=(network, Ipv4Addr::BROADCAST);
         self.addresses.range(all).map(|((_, address), owner)| (*address, *owner))
     }
@@ -319,7 +319,7 @@ impl State {
     }
 
     /// Number of managers that are Raft members, or are about to be added.
-    pub fn managers(&self) -> usize {
+    pub fn manager_count(&self) -> usize {
         self.nodes().filter(|node| node.role == Role::Manager && node.raft.is_some()).count()
     }
 }

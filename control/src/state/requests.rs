@@ -43,43 +43,43 @@ impl FromStr for RequestId {
 }
 
 /// The most recently applied requests, with their responses. Depends only on the calls of
-/// [`Requests::note`] and their order.
+/// [`RequestCache::note`] and their order.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Requests<A: Clone> {
+pub struct RequestCache<A: Clone> {
     responses: OrdMap<RequestId, A>,
     /// The requests in order, oldest first.
-    order: Vector<(RequestId, Timestamp)>,
+    arrival_order: Vector<(RequestId, Timestamp)>,
 }
 
-impl<A: Clone> Default for Requests<A> {
+impl<A: Clone> Default for RequestCache<A> {
     fn default() -> Self {
-        Self { responses: OrdMap::new(), order: Vector::new() }
+        Self { responses: OrdMap::new(), arrival_order: Vector::new() }
     }
 }
 
-impl<A: Clone> Requests<A> {
+impl<A: Clone> RequestCache<A> {
     /// The response to a request, if it was applied and is still stored.
-    pub fn answer(&self, request: RequestId) -> Option<&A> {
+    pub fn stored_response(&self, request: RequestId) -> Option<&A> {
         self.responses.get(&request)
     }
 
     /// When a request was applied, if it is still stored.
-    pub fn time(&self, request: RequestId) -> Option<Timestamp> {
-        self.order.iter().rev().find(|(existing, _)| *existing == request).map(|(_, at)| *at)
+    pub fn applied_at(&self, request: RequestId) -> Option<Timestamp> {
+        self.arrival_order.iter().rev().find(|(existing, _)| *existing == request).map(|(_, at)| *at)
     }
 
     /// Records a request, and evicts the oldest ones beyond the age and count limits. Returns `false` and changes
     /// nothing if the request is already recorded.
-    pub fn note(&mut self, request: RequestId, at: Timestamp, response: A) -> bool {
+    pub fn record(&mut self, request: RequestId, at: Timestamp, response: A) -> bool {
         if self.responses.contains_key(&request) {
             return false;
         }
         self.responses.insert(request, response);
-        self.order.push_back((request, at));
-        while let Some((oldest, then)) = self.order.front().copied()
-            && (self.order.len() > RETAINED_REQUESTS_MAX || then.after(REQUEST_RETENTION) < at)
+        self.arrival_order.push_back((request, at));
+        while let Some((oldest, then)) = self.arrival_order.front().copied()
+            && (self.arrival_order.len() > RETAINED_REQUESTS_MAX || then.after(REQUEST_RETENTION) < at)
         {
-            self.order.pop_front();
+            self.arrival_order.pop_front();
             self.responses.remove(&oldest);
         }
         true
@@ -87,15 +87,17 @@ impl<A: Clone> Requests<A> {
 
     /// All remembered requests, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = (RequestId, Timestamp, &A)> {
-        self.order.iter().filter_map(|(request, at)| Some((*request, *at, self.responses.get(request)?)))
+        self.arrival_order
+            .iter()
+            .filter_map(|(request, at)| Some((*request, *at, self.responses.get(request)?)))
     }
 }
 
-impl<A: Clone> FromIterator<(RequestId, Timestamp, A)> for Requests<A> {
+impl<A: Clone> FromIterator<(RequestId, Timestamp, A)> for RequestCache<A> {
     fn from_iter<I: IntoIterator<Item = (RequestId, Timestamp, A)>>(noted: I) -> Self {
         let mut requests = Self::default();
         for (request, at, response) in noted {
-            requests.note(request, at, response);
+            requests.record(request, at, response);
         }
         requests
     }
@@ -107,24 +109,27 @@ mod tests {
 
     #[test]
     fn a_request_is_noted_once_and_comes_back_from_a_list() {
-        let mut requests = Requests::default();
-        assert!(requests.note(RequestId(7), Timestamp(1), "first"));
-        assert!(!requests.note(RequestId(7), Timestamp(2), "second"));
-        assert_eq!(requests.answer(RequestId(7)), Some(&"first"));
-        let again: Requests<_> = requests.iter().map(|(id, at, response)| (id, at, *response)).collect();
+        let mut requests = RequestCache::default();
+        assert!(requests.record(RequestId(7), Timestamp(1), "first"));
+        assert!(!requests.record(RequestId(7), Timestamp(2), "second"));
+        assert_eq!(requests.stored_response(RequestId(7)), Some(&"first"));
+        let again: RequestCache<_> = requests.iter().map(|(id, at, response)| (id, at, *response)).collect();
         assert_eq!(again, requests);
     }
 
     #[test]
     fn remembered_requests_are_bounded_in_number_and_time() {
-        let mut requests = Requests::default();
+        let mut requests = RequestCache::default();
         for number in 0..RETAINED_REQUESTS_MAX as u128 + 3 {
-            assert!(requests.note(RequestId(number), Timestamp(1), number));
+            assert!(requests.record(RequestId(number), Timestamp(1), number));
         }
         assert_eq!(requests.iter().count(), RETAINED_REQUESTS_MAX);
-        assert_eq!((requests.answer(RequestId(2)), requests.answer(RequestId(3))), (None, Some(&3)));
+        assert_eq!(
+            (requests.stored_response(RequestId(2)), requests.stored_response(RequestId(3))),
+            (None, Some(&3))
+        );
         let late = Timestamp(2).after(REQUEST_RETENTION);
-        requests.note(RequestId(u128::MAX), late, 0);
+        requests.record(RequestId(u128::MAX), late, 0);
         assert_eq!(requests.iter().count(), 1, "the others are too old");
     }
 

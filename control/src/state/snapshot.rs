@@ -66,7 +66,7 @@ macro_rules! define {
                     $($table: self.$table().cloned().collect(),)+
                     removed_nodes: self.removed_nodes.iter().map(|(id, at)| (*id, *at)).collect(),
                     volumes: self.volumes.iter().map(|(node, names)| (*node, names.clone())).collect(),
-                    gateways: self.gateways().collect(),
+                    gateways: self.gateway_addresses().collect(),
                     requests: self.requests.iter().map(|(id, at, response)| (id, at, *response)).collect(),
                     events: self.events.iter().cloned().collect(),
                     forgotten: self.forgotten,

@@ -1,6 +1,6 @@
 //! The users of each volume, and the resulting placement groups: slots that share a volume run on one node.
 
-use super::{Use, anonymous, anonymous_prefix, is_standalone, of_slot, of_task};
+use super::{VolumeUse, anonymous_prefix, anonymous_volume_use, is_standalone, slot_uses, task_uses};
 use crate::ids::NodeId;
 use crate::model::{
     Affinity, AffinityRule, Desired, Mount, Node, NodeStatus, OnNodeLoss, PortMode, Service, Slot, Task,
@@ -16,7 +16,7 @@ const SLOTS_MAX: u32 = 100;
 const NAMES_MAX: usize = 5;
 
 /// The copies of one volume, with their nodes.
-pub(crate) type Copies = [(NodeId, VolumeCopy)];
+pub(crate) type NodeCopies = [(NodeId, VolumeCopy)];
 
 /// A slot that uses volumes.
 pub(crate) struct VolumeSlot {
@@ -25,7 +25,7 @@ pub(crate) struct VolumeSlot {
     /// The slot's tasks, oldest first.
     pub(crate) tasks: Vec<Arc<Task>>,
     /// The uses of the service's current spec.
-    pub(crate) uses: Vec<Use>,
+    pub(crate) volume_uses: Vec<VolumeUse>,
 }
 
 impl VolumeSlot {
@@ -39,14 +39,14 @@ impl VolumeSlot {
     }
 
     /// Whether the service's constraints permit the node.
-    pub(crate) fn allows(&self, node: &Node) -> bool {
+    pub(crate) fn allows_node(&self, node: &Node) -> bool {
         self.service
             .spec
             .task
             .placement
             .constraints
             .iter()
-            .all(|constraint| matching::holds(constraint, node))
+            .all(|constraint| matching::meets_constraint(constraint, node))
     }
 
     /// Whether the slot has a task that waits for a node.
@@ -67,7 +67,7 @@ impl VolumeSlot {
     ) -> impl Iterator<Item = &'a Arc<Task>> {
         let uses = move |task: &Task| {
             task.spec_version == self.service.spec_version
-                || of_task(state, task).iter().any(|it| it.name == name)
+                || task_uses(state, task).iter().any(|it| it.name == name)
         };
         self.tasks.iter().filter(move |task| task.node.is_some() && uses(task))
     }
@@ -75,14 +75,14 @@ impl VolumeSlot {
 
 /// The users and the copies of all volumes.
 #[derive(Default)]
-pub(crate) struct Index {
-    pub(crate) units: Vec<VolumeSlot>,
+pub(crate) struct VolumeIndex {
+    pub(crate) slots: Vec<VolumeSlot>,
     /// For each volume, the positions of its units and of their uses.
-    users: BTreeMap<String, Vec<(usize, usize)>>,
+    users_by_volume: BTreeMap<String, Vec<(usize, usize)>>,
     copies: BTreeMap<String, Vec<(NodeId, VolumeCopy)>>,
 }
 
-impl Index {
+impl VolumeIndex {
     pub(crate) fn new(state: &State) -> Self {
         let mut index = Self::default();
         let reporting = state.volumes().map(|(node, _)| node).chain(state.volume_reports().map(|it| it.node));
@@ -109,18 +109,21 @@ impl Index {
     }
 
     /// The names of the volumes that some slot uses.
-    pub(crate) fn used(&self) -> impl Iterator<Item = &String> {
-        self.users.keys()
+    pub(crate) fn used_volumes(&self) -> impl Iterator<Item = &String> {
+        self.users_by_volume.keys()
     }
 
     /// The names of the volumes of which some node has a copy.
-    pub(crate) fn copied(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn volumes_with_copies(&self) -> impl Iterator<Item = &String> {
         self.copies.keys()
     }
 
-    pub(crate) fn users(&self, name: &str) -> impl Iterator<Item = (&VolumeSlot, &Use)> + Clone + use<'_> {
-        let users = self.users.get(name).into_iter().flatten();
-        users.map(|(unit, used)| (&self.units[*unit], &self.units[*unit].uses[*used]))
+    pub(crate) fn users(
+        &self,
+        name: &str,
+    ) -> impl Iterator<Item = (&VolumeSlot, &VolumeUse)> + Clone + use<'_> {
+        let users = self.users_by_volume.get(name).into_iter().flatten();
+        users.map(|(unit, used)| (&self.slots[*unit], &self.slots[*unit].volume_uses[*used]))
     }
 
     /// The names of the services that use a volume.
@@ -128,44 +131,47 @@ impl Index {
         self.users(name).map(|(unit, _)| unit.service.spec.name.as_str()).collect()
     }
 
-    pub(crate) fn copies(&self, name: &str) -> &Copies {
+    pub(crate) fn copies(&self, name: &str) -> &NodeCopies {
         self.copies.get(name).map_or(&[], Vec::as_slice)
     }
 
     /// The placement group of a volume: its active members, their other single-copy volumes, the members of those,
     /// and so on transitively.
-    pub(crate) fn group(&self, state: &State, name: &str) -> (Vec<&VolumeSlot>, BTreeSet<String>) {
-        self.group_by(name, |used| state.volume(&used.name).is_some_and(|it| it.scope == VolumeScope::Single))
+    pub(crate) fn placement_group(&self, state: &State, name: &str) -> (Vec<&VolumeSlot>, BTreeSet<String>) {
+        self.placement_group_by(name, |used| {
+            state.volume(&used.name).is_some_and(|it| it.scope == VolumeScope::Single)
+        })
     }
 
-    /// Like [`Self::group`], but follows only the uses for which `links` returns true.
-    pub(crate) fn group_by(
+    /// Like [`Self::placement_group`], but follows only the uses for which `links` returns true.
+    pub(crate) fn placement_group_by(
         &self,
         name: &str,
-        links: impl Fn(&Use) -> bool,
+        links: impl Fn(&VolumeUse) -> bool,
     ) -> (Vec<&VolumeSlot>, BTreeSet<String>) {
         let (mut units, mut names) = (BTreeSet::new(), BTreeSet::from([name.to_owned()]));
         let mut open = vec![name];
         while let Some(name) = open.pop() {
-            for (position, used) in self.users.get(name).into_iter().flatten() {
-                let unit = &self.units[*position];
-                if unit.uses[*used].member && unit.is_active() && units.insert(*position) {
-                    let linked = unit.uses.iter().filter(|used| used.member && links(used));
+            for (position, used) in self.users_by_volume.get(name).into_iter().flatten() {
+                let unit = &self.slots[*position];
+                if unit.volume_uses[*used].in_placement_group && unit.is_active() && units.insert(*position) {
+                    let linked =
+                        unit.volume_uses.iter().filter(|used| used.in_placement_group && links(used));
                     open.extend(
                         linked.filter(|used| names.insert(used.name.clone())).map(|used| used.name.as_str()),
                     );
                 }
             }
         }
-        (units.into_iter().map(|position| &self.units[position]).collect(), names)
+        (units.into_iter().map(|position| &self.slots[position]).collect(), names)
     }
 
     fn add(&mut self, state: &State, service: &Arc<Service>) {
         let may_have_data =
-            |mount: &Mount| mount.local_volume().is_some() || matches!(mount, Mount::Bind { .. });
+            |mount: &Mount| mount.local_volume_name().is_some() || matches!(mount, Mount::Bind { .. });
         let has_anonymous = anonymous_prefix(service, Slot::Replica(0)).is_some_and(|prefix| {
             let of_service = &prefix[..prefix.len() - 8];
-            self.copied_like(of_service).next().is_some()
+            self.copied_with_prefix(of_service).next().is_some()
                 || state.volumes_named_like(of_service).next().is_some()
         });
         if !has_anonymous && !service.spec.task.mounts().any(may_have_data) {
@@ -181,26 +187,26 @@ impl Index {
         }
         for (slot, mut tasks) in slots {
             tasks.sort_by_key(|task| task.meta.number);
-            let mut uses = of_slot(state, service, &service.spec.task, slot);
+            let mut uses = slot_uses(state, service, &service.spec.task, slot);
             if let Some(prefix) = anonymous_prefix(service, slot) {
-                let new = self.copied_like(&prefix).filter(|name| state.volume(name).is_none());
-                uses.extend(new.filter_map(|name| anonymous(name, slot)));
+                let new = self.copied_with_prefix(&prefix).filter(|name| state.volume(name).is_none());
+                uses.extend(new.filter_map(|name| anonymous_volume_use(name, slot)));
             }
             for (position, used) in uses.iter().enumerate() {
-                self.users.entry(used.name.clone()).or_default().push((self.units.len(), position));
+                self.users_by_volume.entry(used.name.clone()).or_default().push((self.slots.len(), position));
             }
-            self.units.push(VolumeSlot { service: service.clone(), slot, tasks, uses });
+            self.slots.push(VolumeSlot { service: service.clone(), slot, tasks, volume_uses: uses });
         }
     }
 
-    fn copied_like<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
+    fn copied_with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
         let from = self.copies.range(prefix.to_owned()..).map(|(name, _)| name);
         from.take_while(move |name| name.starts_with(prefix))
     }
 }
 
 /// Why these slots can never run on one node, although each can run somewhere.
-pub(crate) fn contradiction(state: &State, units: &[&VolumeSlot]) -> Option<String> {
+pub(crate) fn colocation_conflict(state: &State, units: &[&VolumeSlot]) -> Option<String> {
     let services: BTreeMap<&str, &VolumeSlot> =
         units.iter().map(|unit| (unit.service.spec.name.as_str(), *unit)).collect();
     if services.len() < 2 {
@@ -209,9 +215,9 @@ pub(crate) fn contradiction(state: &State, units: &[&VolumeSlot]) -> Option<Stri
     let nodes = || state.nodes().filter(|node| node.status != NodeStatus::Left);
     let mut constrained = services.clone();
     constrained.retain(|_, unit| {
-        !unit.service.spec.task.placement.constraints.is_empty() && nodes().any(|node| unit.allows(node))
+        !unit.service.spec.task.placement.constraints.is_empty() && nodes().any(|node| unit.allows_node(node))
     });
-    if !nodes().any(|node| constrained.values().all(|unit| unit.allows(node))) {
+    if !nodes().any(|node| constrained.values().all(|unit| unit.allows_node(node))) {
         return Some(format!("no node meets the constraints of {}", list(constrained.keys())));
     }
     let mut ports = BTreeMap::new();

@@ -2,7 +2,7 @@
 
 mod index;
 
-pub(crate) use index::{Copies, Index, VolumeSlot, contradiction, list};
+pub(crate) use index::{NodeCopies, VolumeIndex, VolumeSlot, colocation_conflict, list};
 
 use crate::ids::NodeId;
 use crate::level;
@@ -17,71 +17,73 @@ use std::sync::Arc;
 
 /// The use of one volume or host path by one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Use {
+pub(crate) struct VolumeUse {
     /// The name of the [`Volume`].
     pub(crate) name: String,
     /// The source as written in the mount; empty for an anonymous volume.
     pub(crate) source: String,
     pub(crate) kind: VolumeKind,
-    pub(crate) writes: bool,
+    pub(crate) is_writable: bool,
     /// Whether the slot belongs to the volume's placement group, and so runs on its home.
-    pub(crate) member: bool,
+    pub(crate) in_placement_group: bool,
     /// Whether the slot needs every node to have its own copy.
     pub(crate) per_node: bool,
 }
 
-impl Use {
+impl VolumeUse {
     /// Whether the slot must have the current copy, as long as there is only one.
     pub(crate) fn needs_current(&self) -> bool {
-        self.member || self.writes
+        self.in_placement_group || self.is_writable
     }
 }
 
 /// The uses of a slot whose task has this spec. Names that depend on the node or on the task's id are left out,
 /// because no other task can find them.
-pub(crate) fn of_slot(state: &State, service: &Service, spec: &TaskSpec, slot: Slot) -> Vec<Use> {
-    if state.level() < level::VOLUME_OBJECTS {
+pub(crate) fn slot_uses(state: &State, service: &Service, spec: &TaskSpec, slot: Slot) -> Vec<VolumeUse> {
+    if state.feature_level() < level::VOLUME_OBJECTS {
         return Vec::new();
     }
-    let placeholders = Placeholders::of_slot(service, slot);
-    let mut uses: Vec<Use> = Vec::new();
+    let placeholders = Placeholders::for_slot(service, slot);
+    let mut uses: Vec<VolumeUse> = Vec::new();
     for mount in spec.mounts() {
         let found = match mount {
-            Mount::Volume { .. } => named(service, mount, &placeholders),
+            Mount::Volume { .. } => named_volume_use(service, mount, &placeholders),
             // A read-only mount is placed with the files that another service of its stack writes.
             Mount::Bind { source, read_only: true, .. } => {
-                host_path(service, mount, source, slot, &placeholders)
+                host_path_use(service, mount, source, slot, &placeholders)
                     .filter(|used| runs_on_one_node(service) && state.volume(&used.name).is_some())
-                    .map(|used| Use { writes: false, ..used })
+                    .map(|used| VolumeUse { is_writable: false, ..used })
             }
-            Mount::Bind { .. } => {
-                mount.data_path().and_then(|it| host_path(service, mount, it, slot, &placeholders))
-            }
+            Mount::Bind { .. } => mount
+                .writable_data_path()
+                .and_then(|it| host_path_use(service, mount, it, slot, &placeholders)),
             Mount::Tmpfs { .. } => None,
         };
         let Some(found) = found else { continue };
         match uses.iter_mut().find(|existing| existing.name == found.name) {
-            Some(existing) if found.writes && !existing.writes => *existing = found,
+            Some(existing) if found.is_writable && !existing.is_writable => *existing = found,
             Some(_) => {}
             None => uses.push(found),
         }
     }
     if let Some(prefix) = anonymous_prefix(service, slot) {
-        uses.extend(state.volumes_named_like(&prefix).filter_map(|volume| anonymous(&volume.name, slot)));
+        uses.extend(
+            state.volumes_named_like(&prefix).filter_map(|volume| anonymous_volume_use(&volume.name, slot)),
+        );
     }
     uses
 }
 
 /// The uses of a task. Those of a removed service are unknown.
-pub(crate) fn of_task(state: &State, task: &Task) -> Vec<Use> {
+pub(crate) fn task_uses(state: &State, task: &Task) -> Vec<VolumeUse> {
     state
         .service(task.service)
-        .map_or_else(Vec::new, |service| of_slot(state, service, &task.spec, task.slot))
+        .map_or_else(Vec::new, |service| slot_uses(state, service, &task.spec, task.slot))
 }
 
 /// The volumes of which a task must have the one current copy.
-pub(crate) fn required<'a>(state: &'a State, task: &Task) -> Vec<&'a Arc<Volume>> {
-    let needed = of_task(state, task).into_iter().filter(Use::needs_current);
+pub(crate) fn required_volumes<'a>(state: &'a State, task: &Task) -> Vec<&'a Arc<Volume>> {
+    let needed = task_uses(state, task).into_iter().filter(VolumeUse::needs_current);
     let volumes = needed.filter_map(|used| state.volume(&used.name));
     volumes.filter(|volume| volume.scope == VolumeScope::Single).collect()
 }
@@ -108,16 +110,18 @@ pub(crate) fn has_anonymous(state: &State, task: &Task) -> bool {
 
 /// Whether a task's slot waits for its node when that is lost, because it has data there.
 pub(crate) fn is_pinned(state: &State, task: &Task) -> bool {
-    let is_local = |used: &Use| state.volume(&used.name).is_none_or(|it| it.scope != VolumeScope::Shared);
-    task.spec.volumes().next().is_some() || of_task(state, task).iter().any(is_local)
+    let is_local =
+        |used: &VolumeUse| state.volume(&used.name).is_none_or(|it| it.scope != VolumeScope::Shared);
+    task.spec.volumes().next().is_some() || task_uses(state, task).iter().any(is_local)
 }
 
 /// Whether a task was assigned to its node before one of its volumes switched to another copy.
 pub(crate) fn is_outdated(state: &State, task: &Task) -> bool {
     let assigned = task.history.iter().find(|step| step.to == Step::Observed(Observed::Assigned));
     let Some(assigned) = assigned else { return false };
-    let restarts = |used: &Use| state.volume(&used.name).is_some_and(|it| assigned.index < it.restart_before);
-    of_task(state, task).iter().any(restarts)
+    let restarts =
+        |used: &VolumeUse| state.volume(&used.name).is_some_and(|it| assigned.index < it.restart_before);
+    task_uses(state, task).iter().any(restarts)
 }
 
 /// Whether a task's process has started, so that it may have written something.
@@ -130,25 +134,25 @@ pub(crate) fn has_run(task: &Task) -> bool {
 
 impl State {
     /// What happens to a task's slot when its node is lost, according to the service's current spec.
-    pub(crate) fn node_loss(&self, task: &Task) -> OnNodeLoss {
+    pub(crate) fn node_loss_policy(&self, task: &Task) -> OnNodeLoss {
         let spec = self.service(task.service).map_or(&task.spec, |service| &service.spec.task);
         match spec.on_node_loss {
             None if !self.volume_map().is_empty() && is_pinned(self, task) => OnNodeLoss::Wait,
-            _ => spec.node_loss(),
+            _ => spec.node_loss_policy(),
         }
     }
 }
 
 impl Node {
     /// Whether the node has the same files at this path as other nodes.
-    pub(crate) fn shares(&self, path: &str) -> bool {
+    pub(crate) fn has_shared_path(&self, path: &str) -> bool {
         self.description.shared_paths.iter().any(|shared| std::path::Path::new(path).starts_with(shared))
     }
 }
 
 impl Volume {
     /// The change that stores this value. With `restart`, the tasks that have a node are replaced.
-    pub(crate) fn change(self, restart: bool) -> Change {
+    pub(crate) fn into_change(self, restart: bool) -> Change {
         Change::SetVolume {
             name: self.name.clone(),
             version: self.version,
@@ -158,12 +162,12 @@ impl Volume {
     }
 
     /// The change that removes the record.
-    pub(crate) fn removal(&self) -> Change {
+    pub(crate) fn removal_change(&self) -> Change {
         Change::SetVolume { name: self.name.clone(), version: self.version, volume: None, restart: false }
     }
 
     /// Why the volume has no home, and what a user can do about it.
-    pub(crate) fn absence(&self, state: &State) -> String {
+    pub(crate) fn describe_missing_home(&self, state: &State) -> String {
         let (what, name, former) = (self.describe(), &self.name, &self.former_home);
         let has_copy = |node: &&Arc<Node>| state.copies_on(node.id).any(|copy| copy.name == *name);
         let holders = || list(state.nodes().filter(has_copy).map(|node| &node.hostname));
@@ -182,24 +186,24 @@ impl Volume {
     }
 
     /// A generation above all that the volume and its copies have had.
-    pub(crate) fn next_generation(&self, copies: &Copies, now: Timestamp) -> u64 {
+    pub(crate) fn next_generation(&self, copies: &NodeCopies, now: Timestamp) -> u64 {
         let reported = copies.iter().flat_map(|(_, copy)| [copy.generation, copy.sealed_for]);
         reported.chain([self.generation, self.aborted]).max().unwrap_or(0).saturating_add(1).max(now.0)
     }
 
     /// The volume with a new generation on `home`.
-    pub(crate) fn placed_on(self, home: NodeId, copies: &Copies, now: Timestamp) -> Self {
-        Self { generation: self.next_generation(copies, now), ..self.returned_to(home, now) }
+    pub(crate) fn with_new_home(self, home: NodeId, copies: &NodeCopies, now: Timestamp) -> Self {
+        Self { generation: self.next_generation(copies, now), ..self.with_restored_home(home, now) }
     }
 
     /// The volume with its present generation on `home`.
-    pub(crate) fn returned_to(self, home: NodeId, now: Timestamp) -> Self {
+    pub(crate) fn with_restored_home(self, home: NodeId, now: Timestamp) -> Self {
         let (scope, state, former_home) = (VolumeScope::Single, VolumeState::Placed, String::new());
         Self { scope, state, home: Some(home), placed_at: now, former_home, has_group: false, ..self }
     }
 }
 
-fn named(service: &Service, mount: &Mount, placeholders: &Placeholders<'_>) -> Option<Use> {
+fn named_volume_use(service: &Service, mount: &Mount, placeholders: &Placeholders<'_>) -> Option<VolumeUse> {
     let Mount::Volume { source, read_only, spec, scope, .. } = mount else { return None };
     let is_of_slot = source.contains(".Task.Slot");
     let is_global = service.spec.mode.is_global();
@@ -208,23 +212,23 @@ fn named(service: &Service, mount: &Mount, placeholders: &Placeholders<'_>) -> O
     }
     let is_declared = *scope == VolumeScope::Node;
     let member = !is_declared && (is_of_slot || runs_on_one_node(service));
-    Some(Use {
-        name: placeholders.fill(source),
+    Some(VolumeUse {
+        name: placeholders.expand(source),
         source: source.clone(),
         kind: if spec.options.is_empty() { VolumeKind::Named } else { VolumeKind::Device },
-        writes: !read_only,
-        member,
+        is_writable: !read_only,
+        in_placement_group: member,
         per_node: is_declared || !member && !read_only,
     })
 }
 
-fn host_path(
+fn host_path_use(
     service: &Service,
     mount: &Mount,
     source: &str,
     slot: Slot,
     placeholders: &Placeholders<'_>,
-) -> Option<Use> {
+) -> Option<VolumeUse> {
     let pins = match mount.scope() {
         VolumeScope::Auto => service.pins_host_paths,
         scope => scope != VolumeScope::Shared,
@@ -240,19 +244,26 @@ fn host_path(
     }
     let stack = service.declaration.as_ref().map(|declaration| &declaration.owner);
     let owner = stack.or_else(|| service.spec.labels.get(STACK_LABEL)).unwrap_or(&service.spec.name);
-    let path = placeholders.fill(source);
+    let path = placeholders.expand(source);
     let path = if path == "/" { &path } else { path.trim_end_matches('/') };
     // Scaling the service must not change the name that a slot uses.
     let is_own = slot != Slot::Replica(1) && !service.spec.mode.is_job() && !shares_between_replicas(service);
     let name =
         if is_own { format!("{}.{slot}:{path}", service.spec.name) } else { format!("{owner}:{path}") };
     let (source, kind) = (source.to_owned(), VolumeKind::HostPath);
-    Some(Use { name, source, kind, writes: true, member: true, per_node: false })
+    Some(VolumeUse { name, source, kind, is_writable: true, in_placement_group: true, per_node: false })
 }
 
-fn anonymous(name: &str, slot: Slot) -> Option<Use> {
+fn anonymous_volume_use(name: &str, slot: Slot) -> Option<VolumeUse> {
     let (name, source, kind) = (name.to_owned(), String::new(), VolumeKind::Anonymous);
-    slot.node().is_none().then_some(Use { name, source, kind, writes: true, member: true, per_node: false })
+    slot.node().is_none().then_some(VolumeUse {
+        name,
+        source,
+        kind,
+        is_writable: true,
+        in_placement_group: true,
+        per_node: false,
+    })
 }
 
 fn is_unpredictable(source: &str) -> bool {

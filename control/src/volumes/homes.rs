@@ -10,7 +10,7 @@ use crate::model::{
 use crate::plan::PlanBuilder;
 use crate::state::State;
 use crate::time::Timestamp;
-use crate::volume_use::{Copies, Index, VolumeSlot, contradiction, has_run, is_standalone};
+use crate::volume_use::{NodeCopies, VolumeIndex, VolumeSlot, colocation_conflict, has_run, is_standalone};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -18,23 +18,27 @@ use std::sync::Arc;
 const TRANSITIONS_MAX: usize = 6;
 
 /// The known facts about one volume.
-struct Facts<'a> {
+struct VolumeContext<'a> {
     state: &'a State,
-    index: &'a Index,
+    index: &'a VolumeIndex,
     name: &'a str,
-    copies: &'a Copies,
+    copies: &'a NodeCopies,
     now: Timestamp,
 }
 
 /// The next value of a volume, and whether its tasks restart.
-type Transition = (Volume, bool);
+type VolumeTransition = (Volume, bool);
 
-pub(super) fn reconcile(builder: &mut PlanBuilder, index: &Index, name: &str) {
+pub(super) fn reconcile(builder: &mut PlanBuilder, index: &VolumeIndex, name: &str) {
     let state = builder.state();
-    let facts = Facts { state, index, name, copies: index.copies(name), now: builder.now };
+    let facts = VolumeContext { state, index, name, copies: index.copies(name), now: builder.now };
     let before = state.volume(name).cloned();
-    let written =
-        || index.users(name).find(|(_, used)| used.member && used.writes).map(|(_, used)| used.kind);
+    let written = || {
+        index
+            .users(name)
+            .find(|(_, used)| used.in_placement_group && used.is_writable)
+            .map(|(_, used)| used.kind)
+    };
     let Some(mut volume) = before.as_deref().cloned().or_else(|| Some(Volume::new(name, written()?))) else {
         return;
     };
@@ -44,12 +48,12 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, index: &Index, name: &str) {
         let Some((next, restarts)) = facts.next(&volume).filter(|(next, _)| *next != volume) else { break };
         (volume, restart) = (next, restart || restarts);
     }
-    volume.has_group = volume.state == VolumeState::Unplaced && facts.members().nth(1).is_some();
-    let due = facts.expire(&mut volume);
+    volume.has_group = volume.state == VolumeState::Unplaced && facts.member_slots().nth(1).is_some();
+    let due = facts.expire_stale_copies(&mut volume);
     let change = match before {
-        Some(before) if facts.is_unneeded(&volume) => Some(before.removal()),
+        Some(before) if facts.is_unneeded(&volume) => Some(before.removal_change()),
         Some(before) if *before == volume => None,
-        _ => Some(volume.change(restart)),
+        _ => Some(volume.into_change(restart)),
     };
     due.into_iter().for_each(|due| builder.wake_at(due));
     change.into_iter().for_each(|change| builder.propose(change));
@@ -57,52 +61,54 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, index: &Index, name: &str) {
 
 impl Volume {
     /// The volume without a home, so that its next task starts with an empty copy.
-    pub(crate) fn abandoned(self, state: &State) -> Self {
+    pub(crate) fn into_abandoned(self, state: &State) -> Self {
         let former_home = self.home.and_then(|home| state.node(home)).map(|node| node.hostname.clone());
         let former_home = former_home.unwrap_or_else(|| self.former_home.clone());
         let (state, origin, failure) = (VolumeState::Unplaced, VolumeOrigin::Empty, String::new());
         // The copy left behind by a move may now be the best one available.
         let mut stale = self.stale.clone();
         stale.retain(|copy| copy.expires_at.is_none());
-        Self { state, origin, home: None, former_home, failure, stale, ..moves::aborted(self) }
+        Self { state, origin, home: None, former_home, failure, stale, ..moves::abort_move(self) }
     }
 
     /// The volume without a home, so that its tasks wait until its disk is back.
-    pub(crate) fn lost(self, state: &State) -> Self {
-        Self { state: VolumeState::Lost, origin: self.origin, ..self.abandoned(state) }
+    pub(crate) fn into_lost(self, state: &State) -> Self {
+        Self { state: VolumeState::Lost, origin: self.origin, ..self.into_abandoned(state) }
     }
 }
 
-impl Facts<'_> {
-    fn next(&self, volume: &Volume) -> Option<Transition> {
+impl VolumeContext<'_> {
+    fn next(&self, volume: &Volume) -> Option<VolumeTransition> {
         let volume = volume.clone();
         match (volume.scope, volume.state) {
             (VolumeScope::Shared, _) if self.state.nodes().any(|node| self.is_shared_on(node)) => None,
             (VolumeScope::Shared | VolumeScope::Auto, _) => {
                 Some((Volume { scope: VolumeScope::Node, ..volume }, false))
             }
-            (VolumeScope::Node, _) => Some((self.per_node(volume), false)),
+            (VolumeScope::Node, _) => Some((self.convert_to_single_copy(volume), false)),
             (VolumeScope::Single, _) if self.becomes_per_node(&volume) => {
                 let state = if volume.home.is_some() { VolumeState::Placed } else { VolumeState::Unplaced };
                 Some((Volume { scope: VolumeScope::Node, state, ..volume }, false))
             }
-            (VolumeScope::Single, VolumeState::Placed) => self.placed(volume),
+            (VolumeScope::Single, VolumeState::Placed) => self.reconcile_placed(volume),
             (VolumeScope::Single, VolumeState::Conflicted) => self.copies.iter().all(is_removed).then(|| {
                 let (state, origin) = (VolumeState::Unplaced, VolumeOrigin::Unstamped);
                 let notice = "starts empty, because none of its copies is left".to_owned();
                 (Volume { state, origin, notice, ..volume }, false)
             }),
-            (VolumeScope::Single, state) => match self.returned(&volume) {
-                Some(node) => Some((Volume { notice: String::new(), ..self.rehomed(volume, node) }, false)),
+            (VolumeScope::Single, state) => match self.find_returned_disk(&volume) {
+                Some(node) => {
+                    Some((Volume { notice: String::new(), ..self.move_home_to(volume, node) }, false))
+                }
                 None if state == VolumeState::Lost || volume.origin == VolumeOrigin::Empty => None,
-                None => Some((self.by_copies(volume), false)),
+                None => Some((self.choose_home_from_copies(volume), false)),
             },
         }
     }
 
     /// Converts a volume with a copy on each node to a single current copy, once that is safe.
-    fn per_node(&self, mut volume: Volume) -> Volume {
-        let writers = self.writers();
+    fn convert_to_single_copy(&self, mut volume: Volume) -> Volume {
+        let writers = self.writer_slots();
         let tasks = || writers.iter().flat_map(|unit| unit.tasks_with(self.state, self.name));
         let is_writing =
             |task: &&Arc<Task>| task.is_live() && (task.is_wanted() || !self.state.is_lost(task));
@@ -110,27 +116,29 @@ impl Facts<'_> {
         let only = running.first().copied().filter(|_| running.len() == 1);
         let is_service = writers.iter().all(|unit| !is_standalone(&unit.service));
         volume.home =
-            only.filter(|_| is_service).or(volume.home).filter(|home| self.present(*home).is_some());
+            only.filter(|_| is_service).or(volume.home).filter(|home| self.present_node(*home).is_some());
         volume.state = if volume.home.is_some() { VolumeState::Placed } else { VolumeState::Unplaced };
         let is_written = writers.iter().any(|unit| unit.is_active());
         if !is_written || running.len() > 1 || self.needs_per_node(&volume) || self.is_split(&volume) {
             return volume;
         }
-        let allows =
-            |id: &NodeId| self.present(*id).is_some_and(|node| writers.iter().all(|unit| unit.allows(node)));
-        let has_data = |node: &NodeId| self.active_on(*node).is_some() || !self.reports(&volume, *node);
+        let allows = |id: &NodeId| {
+            self.present_node(*id).is_some_and(|node| writers.iter().all(|unit| unit.allows_node(node)))
+        };
+        let has_data =
+            |node: &NodeId| self.active_copy_on(*node).is_some() || !self.would_report_copy(&volume, *node);
         let ran = tasks()
             .filter(|task| has_run(task))
             .max_by_key(|task| task.meta.number)
             .and_then(|task| task.node);
-        let ran = ran.filter(|node| self.present(*node).is_some()).filter(has_data);
+        let ran = ran.filter(|node| self.present_node(*node).is_some()).filter(has_data);
         let preferred = volume.home.filter(allows).filter(has_data);
         let home =
             only.filter(|_| is_service).or(preferred.filter(|_| !is_service)).or(only).or(ran).or(preferred);
         let (scope, origin) = (VolumeScope::Single, VolumeOrigin::Existing);
         let volume = Volume { scope, origin, state: VolumeState::Unplaced, home: None, ..volume };
         match home {
-            Some(home) => volume.placed_on(home, self.copies, self.now),
+            Some(home) => volume.with_new_home(home, self.copies, self.now),
             None => volume,
         }
     }
@@ -149,42 +157,44 @@ impl Facts<'_> {
         };
         is_settled
             && volume.transfer.is_none()
-            && (self.needs_per_node(volume) || self.members().any(is_new) && self.is_split(volume))
+            && (self.needs_per_node(volume) || self.member_slots().any(is_new) && self.is_split(volume))
     }
 
     fn needs_per_node(&self, volume: &Volume) -> bool {
         // A volume that was created manually with driver options is defined by each node's own options.
-        let has_options = volume.kind == VolumeKind::Named && self.active().any(|(_, copy)| copy.has_options);
+        let has_options =
+            volume.kind == VolumeKind::Named && self.active_copies().any(|(_, copy)| copy.has_options);
         has_options || self.index.users(self.name).any(|(_, used)| used.per_node)
     }
 
     /// Whether the members cannot run on one node. A standalone container never moves a service's volume.
     fn is_split(&self, volume: &Volume) -> bool {
         let home = volume.home.and_then(|home| self.state.node(home));
-        let is_away =
-            |unit: &VolumeSlot| is_standalone(&unit.service) && home.is_some_and(|home| !unit.allows(home));
-        self.members().any(is_away)
+        let is_away = |unit: &VolumeSlot| {
+            is_standalone(&unit.service) && home.is_some_and(|home| !unit.allows_node(home))
+        };
+        self.member_slots().any(is_away)
             && self.index.users(self.name).any(|(unit, _)| !is_standalone(&unit.service))
-            || contradiction(self.state, &self.index.group(self.state, self.name).0).is_some()
+            || colocation_conflict(self.state, &self.index.placement_group(self.state, self.name).0).is_some()
     }
 
-    fn placed(&self, volume: Volume) -> Option<Transition> {
-        let Some(home) = volume.home.and_then(|home| self.present(home)) else {
-            return Some((volume.lost(self.state), false));
+    fn reconcile_placed(&self, volume: Volume) -> Option<VolumeTransition> {
+        let Some(home) = volume.home.and_then(|home| self.present_node(home)) else {
+            return Some((volume.into_lost(self.state), false));
         };
         if volume.kind == VolumeKind::HostPath && self.is_shared_on(home) {
             return Some((Volume { scope: VolumeScope::Shared, ..volume }, false));
         }
-        if let Some(node) = self.returned(&volume).filter(|_| home.status == NodeStatus::Down) {
-            return Some((self.rehomed(moves::aborted(volume), node), true));
+        if let Some(node) = self.find_returned_disk(&volume).filter(|_| home.status == NodeStatus::Down) {
+            return Some((self.move_home_to(moves::abort_move(volume), node), true));
         }
-        let at_home = self.active_on(home.id);
+        let at_home = self.active_copy_on(home.id);
         if self.is_contradicted(&volume, at_home) {
             return Some((
                 Volume {
                     state: VolumeState::Conflicted,
                     origin: volume.origin,
-                    ..volume.abandoned(self.state)
+                    ..volume.into_abandoned(self.state)
                 },
                 false,
             ));
@@ -192,15 +202,15 @@ impl Facts<'_> {
         let is_current =
             |(node, copy): &&(NodeId, VolumeCopy)| *node == home.id && copy.generation == volume.generation;
         if self.copies.iter().filter(is_current).any(is_removed) {
-            return Some((self.released(volume, home.id), false));
+            return Some((self.after_copy_removal(volume, home.id), false));
         }
-        if self.fails_over(&volume, home) {
+        if self.should_fail_over(&volume, home) {
             let had_data = at_home.is_some() || volume.origin == VolumeOrigin::Stored;
             let notice = match volume.kind == VolumeKind::Named && had_data {
                 true => format!("started empty, because its services do not wait for {}", home.hostname),
                 false => volume.notice.clone(),
             };
-            return Some((Volume { notice, ..volume.abandoned(self.state) }, true));
+            return Some((Volume { notice, ..volume.into_abandoned(self.state) }, true));
         }
         if volume.origin == VolumeOrigin::Stored {
             return None;
@@ -226,19 +236,19 @@ impl Facts<'_> {
         let is_replaced = !matches!(volume.origin, VolumeOrigin::Stored | VolumeOrigin::Existing);
         volume.kind.is_managed()
             && (at_home.is_some_and(is_sealed) && !is_replaced
-                || self.active().any(|(_, copy)| copy.generation > volume.generation))
+                || self.active_copies().any(|(_, copy)| copy.generation > volume.generation))
     }
 
     /// The volume after a user has removed its current copy.
-    fn released(&self, volume: Volume, home: NodeId) -> Volume {
-        let volume = Volume { origin: VolumeOrigin::Unstamped, ..volume.abandoned(self.state) };
+    fn after_copy_removal(&self, volume: Volume, home: NodeId) -> Volume {
+        let volume = Volume { origin: VolumeOrigin::Unstamped, ..volume.into_abandoned(self.state) };
         let is_rival =
             |(node, copy): &(NodeId, VolumeCopy)| *node != home && copy.generation == 0 && !copy.empty;
         if self.tasks().any(|task| task.is_live() && task.node == Some(home))
-            || self.active_on(home).is_some()
+            || self.active_copy_on(home).is_some()
         {
-            volume.placed_on(home, self.copies, self.now)
-        } else if self.active().any(is_rival) {
+            volume.with_new_home(home, self.copies, self.now)
+        } else if self.active_copies().any(is_rival) {
             Volume { state: VolumeState::Conflicted, ..volume }
         } else {
             volume
@@ -246,33 +256,38 @@ impl Facts<'_> {
     }
 
     /// Whether all writers are configured to fail over with an empty volume, and cannot start otherwise.
-    fn fails_over(&self, volume: &Volume, home: &Node) -> bool {
-        let writers = self.writers();
-        let may_write =
-            |unit: &&VolumeSlot| unit.tasks_with(self.state, self.name).any(|task| self.state.may_run(task));
+    fn should_fail_over(&self, volume: &Volume, home: &Node) -> bool {
+        let writers = self.writer_slots();
+        let may_write = |unit: &&VolumeSlot| {
+            unit.tasks_with(self.state, self.name).any(|task| self.state.may_be_running(task))
+        };
         let is_barred = match home.status {
             NodeStatus::Down => !writers.iter().any(may_write),
-            _ => moves::must_leave(&writers, home) && moves::obstacle(self.state, volume).is_some(),
+            _ => {
+                moves::must_leave_node(&writers, home)
+                    && moves::immovable_reason(self.state, volume).is_some()
+            }
         };
         is_barred
             && writers.iter().any(|unit| unit.is_waiting())
             && writers.iter().all(|unit| unit.fails_over())
-            && self.index.group(self.state, self.name).0.iter().all(|unit| {
+            && self.index.placement_group(self.state, self.name).0.iter().all(|unit| {
                 // The group runs on one node, so a single member that waits for its data blocks all others.
                 unit.fails_over()
-                    || !unit.uses.iter().any(|used| used.member && used.writes)
+                    || !unit.volume_uses.iter().any(|used| used.in_placement_group && used.is_writable)
                     || is_standalone(&unit.service)
             })
     }
 
     /// Chooses the home node based only on the reported copies, ignoring their age.
-    fn by_copies(&self, volume: Volume) -> Volume {
+    fn choose_home_from_copies(&self, volume: Volume) -> Volume {
         let is_eligible =
             |copy: &VolumeCopy| volume.origin != VolumeOrigin::Unstamped || copy.generation == 0;
         let eligible: Vec<_> =
-            self.active().filter(|(_, copy)| is_eligible(copy) && copy.sealed_for == 0).collect();
-        let allows =
-            |id: &NodeId| self.present(*id).is_some_and(|node| self.members().all(|unit| unit.allows(node)));
+            self.active_copies().filter(|(_, copy)| is_eligible(copy) && copy.sealed_for == 0).collect();
+        let allows = |id: &NodeId| {
+            self.present_node(*id).is_some_and(|node| self.member_slots().all(|unit| unit.allows_node(node)))
+        };
         let with_data: Vec<NodeId> =
             eligible.iter().filter(|(_, copy)| !copy.empty).map(|(node, _)| *node).collect();
         let allowed: Vec<NodeId> = with_data.iter().copied().filter(allows).collect();
@@ -288,13 +303,13 @@ impl Facts<'_> {
             _ => return Volume { state: VolumeState::Undecided, ..volume },
         };
         match home {
-            Some(home) => volume.placed_on(home, self.copies, self.now),
+            Some(home) => volume.with_new_home(home, self.copies, self.now),
             None => Volume { state: VolumeState::Unplaced, ..volume },
         }
     }
 
     /// The node on which the disk of the volume's former home has reappeared.
-    fn returned(&self, volume: &Volume) -> Option<NodeId> {
+    fn find_returned_disk(&self, volume: &Volume) -> Option<NodeId> {
         let is_ready = |node: &&Arc<Node>| node.status == NodeStatus::Ready && Some(node.id) != volume.home;
         let is_current = |(node, copy): (&Arc<Node>, &VolumeCopy)| match copy.generation {
             0 => {
@@ -309,20 +324,21 @@ impl Facts<'_> {
                 |node: &&Arc<Node>| volume.state == VolumeState::Lost && node.hostname == volume.former_home;
             return self.state.nodes().filter(is_ready).find(is_former).map(|node| node.id);
         }
-        let copies =
-            self.active().filter_map(|(node, copy)| Some((self.state.node(*node).filter(is_ready)?, copy)));
+        let copies = self
+            .active_copies()
+            .filter_map(|(node, copy)| Some((self.state.node(*node).filter(is_ready)?, copy)));
         copies.into_iter().find(|found| is_current(*found)).map(|(node, _)| node.id)
     }
 
-    fn rehomed(&self, volume: Volume, node: NodeId) -> Volume {
+    fn move_home_to(&self, volume: Volume, node: NodeId) -> Volume {
         let is_unstamped =
-            self.active_on(node).is_some_and(|copy| copy.generation == 0) && volume.kind.is_managed();
+            self.active_copy_on(node).is_some_and(|copy| copy.generation == 0) && volume.kind.is_managed();
         let origin = if is_unstamped { VolumeOrigin::Existing } else { VolumeOrigin::Stored };
-        Volume { origin, ..volume.returned_to(node, self.now) }
+        Volume { origin, ..volume.with_restored_home(node, self.now) }
     }
 
     /// Expires the copies left behind by moves, and forgets those that are gone. Returns the next expiry time.
-    fn expire(&self, volume: &mut Volume) -> Option<Timestamp> {
+    fn expire_stale_copies(&self, volume: &mut Volume) -> Option<Timestamp> {
         let is_there = |node: NodeId, generation: u64| {
             self.copies.iter().any(|it| it.0 == node && it.1.generation == generation && !is_removed(it))
         };
@@ -330,9 +346,11 @@ impl Facts<'_> {
         let is_healthy = || {
             let serves = |unit: &VolumeSlot| {
                 unit.service.spec.mode.is_job()
-                    || unit.tasks.iter().any(|task| task.is_live() && task.serves())
+                    || unit.tasks.iter().any(|task| task.is_live() && task.is_serving())
             };
-            volume.origin == VolumeOrigin::Stored && volume.transfer.is_none() && self.members().all(serves)
+            volume.origin == VolumeOrigin::Stored
+                && volume.transfer.is_none()
+                && self.member_slots().all(serves)
         };
         let is_due = |at: Timestamp| at <= self.now;
         if volume.stale.iter().any(|copy| copy.expires_at.is_some_and(is_due)) && is_healthy() {
@@ -355,17 +373,20 @@ impl Facts<'_> {
                 || has_no_data && volume.notice.is_empty() && self.copies.iter().all(is_removed))
     }
 
-    fn members(&self) -> impl Iterator<Item = &VolumeSlot> {
+    fn member_slots(&self) -> impl Iterator<Item = &VolumeSlot> {
         self.index
             .users(self.name)
-            .filter(|(unit, used)| used.member && unit.is_active())
+            .filter(|(unit, used)| used.in_placement_group && unit.is_active())
             .map(|(unit, _)| unit)
     }
 
     /// The members that write. Standalone containers are included only if no service writes.
-    fn writers(&self) -> Vec<&VolumeSlot> {
-        let all =
-            self.index.users(self.name).filter(|(_, used)| used.member && used.writes).map(|(unit, _)| unit);
+    fn writer_slots(&self) -> Vec<&VolumeSlot> {
+        let all = self
+            .index
+            .users(self.name)
+            .filter(|(_, used)| used.in_placement_group && used.is_writable)
+            .map(|(unit, _)| unit);
         let (standalone, services): (Vec<_>, Vec<_>) = all.partition(|unit| is_standalone(&unit.service));
         if services.is_empty() { standalone } else { services }
     }
@@ -374,28 +395,29 @@ impl Facts<'_> {
         self.index.users(self.name).flat_map(|(unit, _)| unit.tasks_with(self.state, self.name))
     }
 
-    fn active(&self) -> impl Iterator<Item = &(NodeId, VolumeCopy)> {
+    fn active_copies(&self) -> impl Iterator<Item = &(NodeId, VolumeCopy)> {
         self.copies.iter().filter(|(_, copy)| copy.location == CopyLocation::Active)
     }
 
-    fn active_on(&self, node: NodeId) -> Option<&VolumeCopy> {
-        self.active().find(|(on, _)| *on == node).map(|(_, copy)| copy)
+    fn active_copy_on(&self, node: NodeId) -> Option<&VolumeCopy> {
+        self.active_copies().find(|(on, _)| *on == node).map(|(_, copy)| copy)
     }
 
     /// Whether the node would have reported a copy if it had one.
-    fn reports(&self, volume: &Volume, node: NodeId) -> bool {
-        let is_recent = |node: &Arc<Node>| level::of(&node.description) >= level::VOLUME_PLACES;
+    fn would_report_copy(&self, volume: &Volume, node: NodeId) -> bool {
+        let is_recent =
+            |node: &Arc<Node>| level::reported_by_node(&node.description) >= level::VOLUME_LOCATIONS;
         let has_reported =
             self.state.volumes_on(node).is_some() || !self.state.reported_copies(node).is_empty();
         volume.kind != VolumeKind::HostPath && has_reported && self.state.node(node).is_some_and(is_recent)
     }
 
-    fn present(&self, node: NodeId) -> Option<&Arc<Node>> {
+    fn present_node(&self, node: NodeId) -> Option<&Arc<Node>> {
         self.state.node(node).filter(|node| node.status != NodeStatus::Left)
     }
 
     fn is_shared_on(&self, node: &Node) -> bool {
-        node.shares(self.name.split_once(':').map_or("", |(_, path)| path))
+        node.has_shared_path(self.name.split_once(':').map_or("", |(_, path)| path))
     }
 }
 

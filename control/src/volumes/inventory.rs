@@ -3,9 +3,9 @@
 use crate::ids::NodeId;
 use crate::model::{CopyLocation, Node, Volume, VolumeCopy, VolumeOrigin, VolumeScope, VolumeState};
 use crate::rejection::Rejection;
-use crate::spelling::shown;
+use crate::spelling::sanitize_for_display;
 use crate::state::State;
-use crate::volume_use::{Index, list};
+use crate::volume_use::{VolumeIndex, list};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -50,9 +50,9 @@ impl VolumeListing {
 }
 
 /// All volumes that have a record or a copy, by name.
-pub fn inventory(state: &State) -> Vec<VolumeListing> {
-    let index = Index::new(state);
-    let names: BTreeSet<&String> = index.copied().chain(state.volume_map().keys()).collect();
+pub fn list_volumes(state: &State) -> Vec<VolumeListing> {
+    let index = VolumeIndex::new(state);
+    let names: BTreeSet<&String> = index.volumes_with_copies().chain(state.volume_map().keys()).collect();
     let listed = names.into_iter().map(|name| VolumeListing {
         name: name.clone(),
         volume: state.volume(name).cloned(),
@@ -68,11 +68,11 @@ pub fn inventory(state: &State) -> Vec<VolumeListing> {
 }
 
 /// The volumes whose only current copy is on a node, and that a service would wait for.
-pub(crate) fn needed_on(state: &State, node: NodeId) -> Vec<(Arc<Volume>, Vec<String>)> {
-    let index = Index::new(state);
+pub(crate) fn volumes_needed_on(state: &State, node: NodeId) -> Vec<(Arc<Volume>, Vec<String>)> {
+    let index = VolumeIndex::new(state);
     let here = state.cluster_volumes().filter(|volume| volume.single_home() == Some(node));
     let needed = here.filter_map(|volume| {
-        let users = index.users(&volume.name).filter(|(unit, used)| used.writes && !unit.fails_over());
+        let users = index.users(&volume.name).filter(|(unit, used)| used.is_writable && !unit.fails_over());
         let waiting =
             users.filter(|(unit, _)| unit.is_active() || !crate::volume_use::is_standalone(&unit.service));
         let services: BTreeSet<String> = waiting.map(|(unit, _)| unit.service.spec.name.clone()).collect();
@@ -82,7 +82,7 @@ pub(crate) fn needed_on(state: &State, node: NodeId) -> Vec<(Arc<Volume>, Vec<St
 }
 
 /// Describes the data that a node takes with it when it leaves the cluster. `after` is the state without the node.
-pub fn left_behind(before: &State, after: &State, node: NodeId) -> Vec<String> {
+pub fn data_loss_warnings(before: &State, after: &State, node: NodeId) -> Vec<String> {
     let Some(host) = before.node(node).map(|node| &node.hostname) else { return Vec::new() };
     let describe = |listed: VolumeListing| {
         let is_here = |(on, copy): &(NodeId, VolumeCopy)| {
@@ -105,12 +105,12 @@ pub fn left_behind(before: &State, after: &State, node: NodeId) -> Vec<String> {
             }
         })
     };
-    inventory(before).into_iter().filter_map(describe).collect()
+    list_volumes(before).into_iter().filter_map(describe).collect()
 }
 
 /// The volumes of this one's placement group that are being moved.
-pub fn moving_with<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<Volume>> {
-    let (_, names) = Index::new(state).group(state, name);
+pub fn moving_group_volumes<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<Volume>> {
+    let (_, names) = VolumeIndex::new(state).placement_group(state, name);
     names.iter().filter_map(|name| state.volume(name)).filter(|volume| volume.transfer.is_some()).collect()
 }
 
@@ -118,7 +118,7 @@ pub fn moving_with<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<Volume>> {
 ///
 /// # Errors
 /// If there is no such node.
-pub fn holder(state: &State, name: &str) -> Result<Arc<Node>, Rejection> {
+pub fn node_with_copy(state: &State, name: &str) -> Result<Arc<Node>, Rejection> {
     let listed = find(state, name)?;
     let active = listed
         .copies
@@ -137,18 +137,20 @@ pub fn holder(state: &State, name: &str) -> Result<Arc<Node>, Rejection> {
 }
 
 pub(crate) fn find(state: &State, name: &str) -> Result<VolumeListing, Rejection> {
-    inventory(state).into_iter().find(|listed| listed.name == name).ok_or_else(|| {
+    list_volumes(state).into_iter().find(|listed| listed.name == name).ok_or_else(|| {
         Rejection::NotFound(format!(
             "no such volume: {}; `rswarm volume ls --cluster` lists them",
-            shown(name)
+            sanitize_for_display(name)
         ))
     })
 }
 
 /// The volumes referenced by services that do not belong to `owner`, including services without tasks.
-pub fn needed_outside(state: &State, owner: &str) -> Vec<String> {
+pub fn used_by_other_owners(state: &State, owner: &str) -> Vec<String> {
     let is_other = |name: &String| {
-        state.service_named(name).is_some_and(|it| it.declaration.as_ref().is_none_or(|it| it.owner != owner))
+        state
+            .service_by_name(name)
+            .is_some_and(|it| it.declaration.as_ref().is_none_or(|it| it.owner != owner))
     };
-    inventory(state).into_iter().filter(|it| it.services.iter().any(is_other)).map(|it| it.name).collect()
+    list_volumes(state).into_iter().filter(|it| it.services.iter().any(is_other)).map(|it| it.name).collect()
 }

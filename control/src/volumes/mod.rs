@@ -1,6 +1,6 @@
 //! Volumes as objects of the cluster. Each has one current copy, on its home node; tasks start there or wait.
 //!
-//! Nodes [report](note) their copies. From these reports and from the services' specs, the leader decides on each
+//! Nodes [report](record_reported_volumes) their copies. From these reports and from the services' specs, the leader decides on each
 //! volume's home (`homes`), moves it when its services must leave (`moves`), and replaces tasks that have another
 //! copy. See `docs/design/volumes.md`.
 
@@ -10,10 +10,13 @@ pub(crate) mod moves;
 mod warnings;
 
 pub use crate::model::VOLUMES_MAX;
-pub use inventory::{VolumeListing, holder, inventory, left_behind, moving_with, needed_outside};
-pub(crate) use inventory::{find, needed_on};
-pub use warnings::missed;
-pub(crate) use warnings::warnings;
+pub use inventory::{
+    VolumeListing, data_loss_warnings, list_volumes, moving_group_volumes, node_with_copy,
+    used_by_other_owners,
+};
+pub(crate) use inventory::{find, volumes_needed_on};
+pub use warnings::missing_data_warnings;
+pub(crate) use warnings::volume_warnings;
 
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::level;
@@ -22,7 +25,7 @@ use crate::model::{
 };
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
-use crate::volume_use::{self, Index};
+use crate::volume_use::{self, VolumeIndex};
 use std::collections::BTreeSet;
 
 /// Maximum length of a stored move error, in characters.
@@ -32,8 +35,12 @@ pub const COPIES_MAX: usize = 2 * VOLUMES_MAX;
 
 /// The change that records the volumes that a node reports, given as a complete list of names. `None` if the
 /// state already has them, or the cluster's level does not allow it yet.
-pub fn note<'a>(state: &State, node: NodeId, reported: impl IntoIterator<Item = &'a str>) -> Option<Change> {
-    if state.level() < level::VOLUME_PLACES || state.node(node).is_none() {
+pub fn record_reported_volumes<'a>(
+    state: &State,
+    node: NodeId,
+    reported: impl IntoIterator<Item = &'a str>,
+) -> Option<Change> {
+    if state.feature_level() < level::VOLUME_LOCATIONS || state.node(node).is_none() {
         return None;
     }
     let reported: BTreeSet<&str> = reported.into_iter().filter(|name| is_volume_name(name)).collect();
@@ -47,9 +54,9 @@ pub fn note<'a>(state: &State, node: NodeId, reported: impl IntoIterator<Item = 
     (!gained.is_empty() || !lost.is_empty()).then_some(Change::NoteVolumes { node, gained, lost })
 }
 
-/// As [`note`], for the complete list of a node's copies. Both changes belong in one proposal.
+/// As [`record_reported_volumes`], for the complete list of a node's copies. Both changes belong in one proposal.
 pub fn note_copies(state: &State, node: NodeId, mut copies: Vec<VolumeCopy>) -> Option<Change> {
-    if state.level() < level::VOLUME_OBJECTS || state.node(node).is_none() {
+    if state.feature_level() < level::VOLUME_OBJECTS || state.node(node).is_none() {
         return None;
     }
     copies.retain(|copy| is_volume_name(&copy.name));
@@ -65,14 +72,14 @@ pub fn note_copies(state: &State, node: NodeId, mut copies: Vec<VolumeCopy>) -> 
 }
 
 /// Brings the volumes' records up to date. Returns the services whose slots may need changes as a result.
-pub(crate) fn step(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
+pub(crate) fn reconcile_volumes(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
     let mut affected = BTreeSet::new();
-    if builder.state().level() < level::VOLUME_OBJECTS {
+    if builder.state().feature_level() < level::VOLUME_OBJECTS {
         return affected;
     }
-    let index = Index::new(builder.state());
+    let index = VolumeIndex::new(builder.state());
     let before = builder.state().volume_map().clone();
-    let names: BTreeSet<&String> = index.used().chain(before.keys()).collect();
+    let names: BTreeSet<&String> = index.used_volumes().chain(before.keys()).collect();
     for name in &names {
         homes::reconcile(builder, &index, name);
     }
@@ -85,15 +92,15 @@ pub(crate) fn step(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
         let lost = home.into_iter().flat_map(|home| state.tasks_on(home)).filter(|task| state.is_lost(task));
         affected.extend(lost.map(|task| task.service));
     }
-    for (service, task) in evicted(builder.state(), &index) {
-        builder.want(task, Desired::Shutdown);
+    for (service, task) in tasks_to_evict(builder.state(), &index) {
+        builder.set_desired_state(task, Desired::Shutdown);
         affected.insert(service);
     }
     affected
 }
 
 /// The tasks that must stop, because their copy is no longer current or is about to be sealed.
-fn evicted(state: &State, index: &Index) -> BTreeSet<(ServiceId, TaskId)> {
+fn tasks_to_evict(state: &State, index: &VolumeIndex) -> BTreeSet<(ServiceId, TaskId)> {
     let runs = |task: &Task| task.is_live() && task.is_wanted();
     let mut evicted = BTreeSet::new();
     for volume in
@@ -101,13 +108,13 @@ fn evicted(state: &State, index: &Index) -> BTreeSet<(ServiceId, TaskId)> {
     {
         // A task of an earlier spec may use a volume that its service no longer names.
         let is_swapped = volume.is_finalizing() || volume.origin != VolumeOrigin::Stored;
-        let at_home = volume.ends().filter(|_| is_swapped).flat_map(|node| state.tasks_on(node));
+        let at_home = volume.home_and_target().filter(|_| is_swapped).flat_map(|node| state.tasks_on(node));
         let existing = index.users(&volume.name).flat_map(|(unit, _)| &unit.tasks);
         for task in at_home.chain(existing.filter_map(|task| state.task(task.id))).filter(|task| runs(task)) {
             // A reader on the target would keep the empty placeholder that it has mounted.
             let blocks_move = volume.is_finalizing()
-                && volume.ends().any(|node| task.node == Some(node))
-                && volume_use::of_task(state, task).iter().any(|used| used.name == volume.name);
+                && volume.home_and_target().any(|node| task.node == Some(node))
+                && volume_use::task_uses(state, task).iter().any(|used| used.name == volume.name);
             if blocks_move || volume_use::is_outdated(state, task) {
                 evicted.insert((task.service, task.id));
             }

@@ -8,12 +8,12 @@ use crate::model::{
     Availability, CopyLocation, MoveStage, Node, NodeStatus, StaleCopy, Task, Volume, VolumeCopy, VolumeKind,
     VolumeMove, VolumeOrigin, VolumeScope, VolumeState,
 };
-use crate::orchestrator::{is_settled_on, seconds};
+use crate::orchestrator::{format_seconds, is_settled_on};
 use crate::plan::PlanBuilder;
 use crate::scheduler::placement_group;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
-use crate::volume_use::{Index, VolumeSlot, list};
+use crate::volume_use::{VolumeIndex, VolumeSlot, list};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const SOURCE_RETENTION: Duration = Duration::from_secs(24 * 3600);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Advances each move to its next phase.
-pub(super) fn advance(builder: &mut PlanBuilder, index: &Index) {
+pub(super) fn advance(builder: &mut PlanBuilder, index: &VolumeIndex) {
     let mut moves: BTreeMap<(u64, NodeId), Vec<Arc<Volume>>> = BTreeMap::new();
     for volume in builder.state().cluster_volumes() {
         if let Some(transfer) = &volume.transfer {
@@ -35,49 +35,56 @@ pub(super) fn advance(builder: &mut PlanBuilder, index: &Index) {
         let Some(transfer) = volumes[0].transfer.clone() else { continue };
         let now = builder.now;
         let has_reached = |stage| {
-            volumes.iter().all(|volume| incoming(index, volume).is_some_and(|copy| copy.stage == stage))
+            volumes.iter().all(|volume| incoming_copy(index, volume).is_some_and(|copy| copy.stage == stage))
         };
-        let next: Box<dyn Fn(Volume) -> Volume> = match failure(builder.state(), index, &volumes, &transfer) {
-            Some(failure) => {
-                Box::new(move |volume| Volume { failure: failure.clone(), failed_at: now, ..aborted(volume) })
-            }
-            None if transfer.finalizing && has_reached(MoveStage::Complete) => {
-                Box::new(|volume| committed(volume, &transfer, now))
-            }
-            None if !transfer.finalizing && has_reached(MoveStage::CaughtUp) => Box::new(|volume| Volume {
-                transfer: Some(VolumeMove { finalizing: true, ..transfer.clone() }),
-                ..volume
-            }),
-            None => continue,
-        };
+        let next: Box<dyn Fn(Volume) -> Volume> =
+            match move_failure_reason(builder.state(), index, &volumes, &transfer) {
+                Some(failure) => Box::new(move |volume| Volume {
+                    failure: failure.clone(),
+                    failed_at: now,
+                    ..abort_move(volume)
+                }),
+                None if transfer.finalizing && has_reached(MoveStage::Complete) => {
+                    Box::new(|volume| commit_move(volume, &transfer, now))
+                }
+                None if !transfer.finalizing && has_reached(MoveStage::CaughtUp) => Box::new(|volume| {
+                    Volume { transfer: Some(VolumeMove { finalizing: true, ..transfer.clone() }), ..volume }
+                }),
+                None => continue,
+            };
         for volume in &volumes {
-            builder.propose(next(Volume::clone(volume)).change(false));
+            builder.propose(next(Volume::clone(volume)).into_change(false));
         }
     }
 }
 
 /// Moves the groups whose tasks cannot start or be updated where their volumes are.
-pub(super) fn begin(builder: &mut PlanBuilder, index: &Index) {
+pub(super) fn begin(builder: &mut PlanBuilder, index: &VolumeIndex) {
     let mut seen = BTreeSet::new();
-    for unit in index.units.iter().filter(|unit| unit.is_active()) {
+    for unit in index.slots.iter().filter(|unit| unit.is_active()) {
         let state = builder.state();
-        let homes = unit.uses.iter().filter(|used| used.member).filter_map(|used| state.volume(&used.name));
+        let homes = unit
+            .volume_uses
+            .iter()
+            .filter(|used| used.in_placement_group)
+            .filter_map(|used| state.volume(&used.name));
         let homes: Vec<_> =
             homes.filter_map(|volume| Some((volume, state.node(volume.single_home()?)?))).collect();
         let Some((first, home)) = homes.first() else { continue };
-        let is_misplaced = homes.iter().any(|(_, other)| other.id != home.id || must_leave(&[unit], other));
+        let is_misplaced =
+            homes.iter().any(|(_, other)| other.id != home.id || must_leave_node(&[unit], other));
         // A healthy task is left alone, even if the scheduler would now place it elsewhere.
-        if !is_misplaced || !wants_node(state, unit) || seen.contains(&first.name) {
+        if !is_misplaced || !needs_placement(state, unit) || seen.contains(&first.name) {
             continue;
         }
-        let (units, names) = index.group(state, &first.name);
+        let (units, names) = index.placement_group(state, &first.name);
         let volumes: Vec<&Arc<Volume>> = names.iter().filter_map(|name| state.volume(name)).collect();
         let failed = volumes.iter().filter(|volume| !volume.failure.is_empty());
         let retry_at =
             failed.map(|volume| volume.failed_at.after(RETRY_DELAY)).max().filter(|at| *at > builder.now);
-        let is_wanted = homes.iter().any(|(_, other)| other.id != home.id || must_leave(&units, other));
+        let is_wanted = homes.iter().any(|(_, other)| other.id != home.id || must_leave_node(&units, other));
         let planned =
-            is_wanted.then(|| plan(state, index, &first.name, None, Duration::ZERO, builder.now).ok());
+            is_wanted.then(|| plan_move(state, index, &first.name, None, Duration::ZERO, builder.now).ok());
         seen.extend(names);
         match retry_at {
             Some(retry_at) => builder.wake_at(retry_at),
@@ -90,15 +97,15 @@ pub(super) fn begin(builder: &mut PlanBuilder, index: &Index) {
 ///
 /// # Errors
 /// The reason why the group cannot move now.
-pub(crate) fn plan(
+pub(crate) fn plan_move(
     state: &State,
-    index: &Index,
+    index: &VolumeIndex,
     name: &str,
     target: Option<&Arc<Node>>,
     downtime_max: Duration,
     now: Timestamp,
 ) -> Result<Vec<Change>, String> {
-    let (units, names) = index.group(state, name);
+    let (units, names) = index.placement_group(state, name);
     let volumes: Vec<&Arc<Volume>> = names.iter().filter_map(|name| state.volume(name)).collect();
     if let Some(busy) = volumes.iter().find(|volume| volume.transfer.is_some()) {
         return Err(format!("{} is already being moved", busy.describe()));
@@ -110,12 +117,12 @@ pub(crate) fn plan(
         None => choose_target(state, &units, &volumes)?,
     };
     let moved: Vec<_> = volumes.iter().filter(|volume| volume.home != Some(target.id)).collect();
-    if let Some(why) =
-        moved.iter().find_map(|volume| obstacle(state, volume).or_else(|| delay(state, index, volume)))
-    {
+    if let Some(why) = moved.iter().find_map(|volume| {
+        immovable_reason(state, volume).or_else(|| move_delay_reason(state, index, volume))
+    }) {
         return Err(why);
     }
-    if let Some(why) = target_obstacle(state, &units, target).filter(|_| !moved.is_empty()) {
+    if let Some(why) = target_rejection_reason(state, &units, target).filter(|_| !moved.is_empty()) {
         return Err(why);
     }
     let generations = moved.iter().map(|volume| volume.next_generation(index.copies(&volume.name), now));
@@ -125,23 +132,24 @@ pub(crate) fn plan(
     let transfer = Some(VolumeMove { target: target.id, generation, finalizing: false, downtime_max });
     let begun =
         |volume: &Volume| Volume { transfer: transfer.clone(), failure: String::new(), ..volume.clone() };
-    Ok(moved.into_iter().map(|volume| begun(volume).change(false)).collect())
+    Ok(moved.into_iter().map(|volume| begun(volume).into_change(false)).collect())
 }
 
 /// Aborts the volume's move, if it has one. The source then unseals its copy.
-pub(crate) fn aborted(volume: Volume) -> Volume {
+pub(crate) fn abort_move(volume: Volume) -> Volume {
     let aborted = volume.transfer.as_ref().map_or(volume.aborted, |transfer| transfer.generation);
     Volume { transfer: None, aborted, ..volume }
 }
 
 /// Whether these members cannot stay on a node. Those that fail over also leave a drained node by themselves.
-pub(super) fn must_leave(units: &[&VolumeSlot], node: &Node) -> bool {
+pub(super) fn must_leave_node(units: &[&VolumeSlot], node: &Node) -> bool {
     let is_drained = node.availability == Availability::Drain && !units.is_empty();
-    units.iter().any(|unit| !unit.allows(node)) || is_drained && units.iter().all(|unit| unit.fails_over())
+    units.iter().any(|unit| !unit.allows_node(node))
+        || is_drained && units.iter().all(|unit| unit.fails_over())
 }
 
 /// Why a volume can never move from its home.
-pub(crate) fn obstacle(state: &State, volume: &Volume) -> Option<String> {
+pub(crate) fn immovable_reason(state: &State, volume: &Volume) -> Option<String> {
     let what = volume.describe();
     match (volume.kind, volume.home.and_then(|home| state.node(home))) {
         (VolumeKind::HostPath, _) => Some(format!("{what} cannot be moved")),
@@ -149,20 +157,20 @@ pub(crate) fn obstacle(state: &State, volume: &Volume) -> Option<String> {
         _ if volume.scope != VolumeScope::Single => {
             Some(format!("{what} has a copy on each node, and cannot be moved"))
         }
-        (_, Some(home)) => too_old(home),
-        (_, None) => Some(volume.absence(state)),
+        (_, Some(home)) => outdated_node_reason(home),
+        (_, None) => Some(volume.describe_missing_home(state)),
     }
 }
 
-fn too_old(node: &Node) -> Option<String> {
-    let is_old = level::of(&node.description) < level::VOLUME_OBJECTS;
+fn outdated_node_reason(node: &Node) -> Option<String> {
+    let is_old = level::reported_by_node(&node.description) < level::VOLUME_OBJECTS;
     is_old.then(|| {
         format!("{} runs an rswarm version that cannot move volumes; upgrade it first", node.hostname)
     })
 }
 
 /// Why a volume cannot move yet.
-fn delay(state: &State, index: &Index, volume: &Volume) -> Option<String> {
+fn move_delay_reason(state: &State, index: &VolumeIndex, volume: &Volume) -> Option<String> {
     let home = state.node(volume.home?)?;
     let has_copy = index
         .copies(&volume.name)
@@ -175,8 +183,8 @@ fn delay(state: &State, index: &Index, volume: &Volume) -> Option<String> {
     }
 }
 
-fn target_obstacle(state: &State, units: &[&VolumeSlot], target: &Arc<Node>) -> Option<String> {
-    too_old(target).or_else(|| placement_group::obstacle(state, units, target))
+fn target_rejection_reason(state: &State, units: &[&VolumeSlot], target: &Arc<Node>) -> Option<String> {
+    outdated_node_reason(target).or_else(|| placement_group::rejection_reason(state, units, target))
 }
 
 /// The node that has some of the volumes already, or else the one with the fewest tasks.
@@ -189,14 +197,16 @@ fn choose_target<'a>(
     let is_candidate = |node: &&Arc<Node>| homes.len() > 1 || !homes.contains(&node.id);
     let cost = |node: &&Arc<Node>| {
         let moved = || volumes.iter().filter(|volume| volume.home != Some(node.id));
-        let fixed = moved().filter(|volume| obstacle(state, volume).is_some()).count();
+        let fixed = moved().filter(|volume| immovable_reason(state, volume).is_some()).count();
         (fixed, moved().count(), state.tasks_on(node.id).filter(|task| task.is_live()).count())
     };
-    let fitting =
-        state.nodes().filter(is_candidate).filter(|node| target_obstacle(state, units, node).is_none());
+    let fitting = state
+        .nodes()
+        .filter(is_candidate)
+        .filter(|node| target_rejection_reason(state, units, node).is_none());
     fitting.min_by_key(cost).ok_or_else(|| {
         let reasons =
-            state.nodes().filter(is_candidate).filter_map(|node| target_obstacle(state, units, node));
+            state.nodes().filter(is_candidate).filter_map(|node| target_rejection_reason(state, units, node));
         match list(reasons) {
             reasons if reasons.is_empty() => "the cluster has no other node".to_owned(),
             reasons => format!("no other node can take it: {reasons}"),
@@ -205,10 +215,10 @@ fn choose_target<'a>(
 }
 
 /// Whether a slot has a task that waits for a node, or one that is about to be replaced.
-fn wants_node(state: &State, unit: &VolumeSlot) -> bool {
+fn needs_placement(state: &State, unit: &VolumeSlot) -> bool {
     let is_paused = unit.service.update_status.as_ref().is_some_and(|status| status.state.is_paused());
     let leaves = |task: &Arc<Task>| {
-        let is_barred = state.home(task).is_some_and(|node| must_leave(&[unit], node));
+        let is_barred = state.node_of_task(task).is_some_and(|node| must_leave_node(&[unit], node));
         task.is_live()
             && task.is_wanted()
             && !is_paused
@@ -217,7 +227,7 @@ fn wants_node(state: &State, unit: &VolumeSlot) -> bool {
     unit.is_waiting() || unit.tasks.iter().any(leaves)
 }
 
-fn incoming<'a>(index: &'a Index, volume: &Volume) -> Option<&'a VolumeCopy> {
+fn incoming_copy<'a>(index: &'a VolumeIndex, volume: &Volume) -> Option<&'a VolumeCopy> {
     let transfer = volume.transfer.as_ref()?;
     let wanted = (transfer.target, CopyLocation::Incoming, transfer.generation);
     let mut copies = index.copies(&volume.name).iter();
@@ -225,25 +235,31 @@ fn incoming<'a>(index: &'a Index, volume: &Volume) -> Option<&'a VolumeCopy> {
 }
 
 /// Why a move cannot continue.
-fn failure(state: &State, index: &Index, volumes: &[Arc<Volume>], transfer: &VolumeMove) -> Option<String> {
+fn move_failure_reason(
+    state: &State,
+    index: &VolumeIndex,
+    volumes: &[Arc<Volume>],
+    transfer: &VolumeMove,
+) -> Option<String> {
     let Some(target) = state.node(transfer.target).filter(|node| !node.status.is_lost()) else {
         return Some("the target node was lost".into());
     };
     let host = &target.hostname;
-    let copies = || volumes.iter().filter_map(|volume| incoming(index, volume));
+    let copies = || volumes.iter().filter_map(|volume| incoming_copy(index, volume));
     if let Some(failed) = copies().find(|copy| copy.stage == MoveStage::Failed) {
         return Some(format!("{host}: {}", failed.error));
     }
     if target.availability != Availability::Active || target.description.shutting_down {
         return Some(format!("{host} no longer takes tasks"));
     }
-    let (units, _) = index.group(state, &volumes[0].name);
-    if let Some(unit) = units.iter().find(|unit| !unit.allows(target)) {
+    let (units, _) = index.placement_group(state, &volumes[0].name);
+    if let Some(unit) = units.iter().find(|unit| !unit.allows_node(target)) {
         return Some(format!("the constraints of {} exclude {host}", unit.service.spec.name));
     }
     // The source is no longer needed for a complete copy.
-    let is_pending =
-        |volume: &&Arc<Volume>| incoming(index, volume).is_none_or(|copy| copy.stage != MoveStage::Complete);
+    let is_pending = |volume: &&Arc<Volume>| {
+        incoming_copy(index, volume).is_none_or(|copy| copy.stage != MoveStage::Complete)
+    };
     let mut sources = volumes.iter().filter(is_pending).filter_map(|volume| state.node(volume.home?));
     if let Some(source) = sources.find(|source| source.status.is_lost()) {
         return Some(format!("{} was lost", source.hostname));
@@ -251,17 +267,17 @@ fn failure(state: &State, index: &Index, volumes: &[Arc<Volume>], transfer: &Vol
     let estimate = copies().map(|copy| copy.last_round).max().unwrap_or_default();
     let is_limited = !transfer.finalizing && !transfer.downtime_max.is_zero();
     (is_limited && estimate > transfer.downtime_max).then(|| {
-        let (estimate, limit) = (seconds(estimate), seconds(transfer.downtime_max));
+        let (estimate, limit) = (format_seconds(estimate), format_seconds(transfer.downtime_max));
         format!("the last round would take about {estimate}, and the limit is {limit}; nothing was stopped")
     })
 }
 
-fn committed(mut volume: Volume, transfer: &VolumeMove, now: Timestamp) -> Volume {
+fn commit_move(mut volume: Volume, transfer: &VolumeMove, now: Timestamp) -> Volume {
     let expires_at = Some(now.after(SOURCE_RETENTION));
     let left =
         volume.home.map(|node| StaleCopy { node, generation: volume.generation, expires_at, discard: false });
     volume.stale.extend(left);
     let generation = transfer.generation;
-    let volume = volume.returned_to(transfer.target, now);
+    let volume = volume.with_restored_home(transfer.target, now);
     Volume { generation, source_generation: generation, origin: VolumeOrigin::Copy, transfer: None, ..volume }
 }

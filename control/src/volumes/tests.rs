@@ -3,7 +3,7 @@ use crate::model::{Mount, NodeStatus, OnNodeLoss, ServiceSpec, VolumeSpec};
 use crate::testing::{Testbed, spec, with_task};
 
 fn told(testbed: &mut Testbed, node: NodeId, names: &[&str]) -> bool {
-    let note = note(&testbed.state, node, names.iter().copied());
+    let note = record_reported_volumes(&testbed.state, node, names.iter().copied());
     note.map(|change| testbed.commit(vec![change]).expect("it is never stale")).is_some()
 }
 
@@ -29,7 +29,7 @@ fn a_nodes_volumes_are_recorded_once_and_as_differences() {
     testbed.upgrade();
     assert!(told(&mut testbed, node, &["data", "logs", "no name", "x"]));
     assert!(!told(&mut testbed, node, &["logs", "data"]), "nothing periodic enters the log");
-    let change = note(&testbed.state, node, ["data", "more"]).expect("it is news");
+    let change = record_reported_volumes(&testbed.state, node, ["data", "more"]).expect("it is news");
     let (gained, lost) = (vec!["more".to_owned()], vec!["logs".to_owned()]);
     assert_eq!(change, Change::NoteVolumes { node, gained, lost });
     let version = testbed.state.node(node).expect("a member").meta.version;
@@ -62,7 +62,7 @@ fn before_level_7_a_user_is_warned_of_files_that_a_service_will_not_find() {
     let mut testbed = Testbed::new();
     let nodes = ["n1", "n2"].map(|name| testbed.node(name, 1024));
     for node in testbed.state.nodes().map(|node| node.id).collect::<Vec<_>>() {
-        testbed.alter(node, |node| node.description.level = level::VOLUME_PLACES);
+        testbed.alter(node, |node| node.description.level = level::VOLUME_LOCATIONS);
     }
     testbed.tick();
     told(&mut testbed, nodes[1], &["data", "shard-2"]);
@@ -71,24 +71,30 @@ fn before_level_7_a_user_is_warned_of_files_that_a_service_will_not_find() {
             task.placement.constraints.push("node.hostname==n1".parse().expect("a constraint"));
         })
     };
-    assert_eq!(missed(&testbed.state, &mounting("db", 1, "data"), None), [""; 0]);
+    assert_eq!(missing_data_warnings(&testbed.state, &mounting("db", 1, "data"), None), [""; 0]);
     assert_eq!(
-        missed(&testbed.state, &elsewhere(mounting("db", 1, "data")), None),
+        missing_data_warnings(&testbed.state, &elsewhere(mounting("db", 1, "data")), None),
         ["there are files in volume data on n2, which its constraints exclude: db starts with an empty one"]
     );
     let sharded = elsewhere(mounting("db", 2, "shard-{{.Task.Slot}}"));
-    assert!(missed(&testbed.state, &sharded, None)[0].contains("shard-2 on n2"));
-    assert_eq!(missed(&testbed.state, &elsewhere(mounting("db", 1, "shard-{{.Task.Slot}}")), None), [""; 0]);
+    assert!(missing_data_warnings(&testbed.state, &sharded, None)[0].contains("shard-2 on n2"));
+    assert_eq!(
+        missing_data_warnings(&testbed.state, &elsewhere(mounting("db", 1, "shard-{{.Task.Slot}}")), None),
+        [""; 0]
+    );
 
     testbed.alter(nodes[1], |node| node.status = NodeStatus::Down);
-    let waits = missed(&testbed.state, &mounting("db", 1, "data"), None);
+    let waits = missing_data_warnings(&testbed.state, &mounting("db", 1, "data"), None);
     assert_eq!(waits, ["the files of volume data are on n2, which is down: db waits for it"]);
-    assert_eq!(missed(&testbed.state, &mounting("db", 1, "data"), Some(&mounting("db", 1, "data"))), [""; 0]);
+    assert_eq!(
+        missing_data_warnings(&testbed.state, &mounting("db", 1, "data"), Some(&mounting("db", 1, "data"))),
+        [""; 0]
+    );
     let replaced = with_task(mounting("db", 1, "data"), |task| task.on_node_loss = Some(OnNodeLoss::Replace));
-    assert!(missed(&testbed.state, &replaced, None)[0].contains("on n2, which is down"));
+    assert!(missing_data_warnings(&testbed.state, &replaced, None)[0].contains("on n2, which is down"));
     told(&mut testbed, nodes[0], &["data"]);
     assert_eq!(
-        missed(&testbed.state, &elsewhere(mounting("db", 1, "data")), None),
+        missing_data_warnings(&testbed.state, &elsewhere(mounting("db", 1, "data")), None),
         [""; 0],
         "n1 has one, too"
     );

@@ -6,10 +6,10 @@ use crate::model::{
     CopyLocation, Mode, Mount, NodeStatus, Service, ServiceSpec, Slot, VolumeKind, VolumeOrigin, VolumeScope,
     VolumeState,
 };
-use crate::scheduler::{Claim, claims, may_hold};
+use crate::scheduler::{VolumeAffinity, satisfies_constraints, volume_affinities};
 use crate::state::State;
 use crate::template::Placeholders;
-use crate::volume_use::{self, Index, Use, VolumeSlot, contradiction, list};
+use crate::volume_use::{self, VolumeIndex, VolumeSlot, VolumeUse, colocation_conflict, list};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -20,8 +20,8 @@ const WARNINGS_MAX: usize = 5;
 /// Warnings for the user of a service: volumes with files that its tasks will not find, or not soon, because
 /// the files are on nodes that the service may not use, or that are down. Warnings that also applied to the
 /// spec `before` are left out.
-pub fn missed(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Vec<String> {
-    if state.level() >= level::VOLUME_OBJECTS && follows_one_copy(spec) {
+pub fn missing_data_warnings(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Vec<String> {
+    if state.feature_level() >= level::VOLUME_OBJECTS && follows_one_copy(spec) {
         return Vec::new();
     }
     let existing = before.map(|before| unreachable_volumes(state, before)).unwrap_or_default();
@@ -33,17 +33,18 @@ pub fn missed(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -
 }
 
 /// Warnings about the volumes and host paths of a service as it is now.
-pub(crate) fn warnings(state: &State, id: ServiceId) -> Vec<String> {
-    let Some(service) = state.service(id).filter(|_| state.level() >= level::VOLUME_OBJECTS) else {
+pub(crate) fn volume_warnings(state: &State, id: ServiceId) -> Vec<String> {
+    let Some(service) = state.service(id).filter(|_| state.feature_level() >= level::VOLUME_OBJECTS) else {
         return Vec::new();
     };
-    let mut warnings = discarded(state, service);
+    let mut warnings = anonymous_volume_warnings(state, service);
     warnings.extend(around_host_paths(state, service));
     if service.spec.task.mounts().next().is_some() {
-        let index = Index::new(state);
-        let units = index.units.iter().filter(|unit| unit.service.id == id && unit.is_active());
+        let index = VolumeIndex::new(state);
+        let units = index.slots.iter().filter(|unit| unit.service.id == id && unit.is_active());
         for unit in units.take(SLOTS_MAX as usize) {
-            warnings.extend(unit.uses.iter().filter_map(|used| of_use(state, &index, unit, used)));
+            warnings
+                .extend(unit.volume_uses.iter().filter_map(|used| use_warning(state, &index, unit, used)));
         }
     }
     let mut seen = BTreeSet::new();
@@ -63,9 +64,9 @@ fn around_host_paths(state: &State, service: &Service) -> Option<String> {
         Mount::Bind { .. } | Mount::Volume { .. } | Mount::Tmpfs { .. } => None,
     });
     sources.find_map(|outer| {
-        let is_sibling = |other: &Service| other.id != service.id && other.declaration.as_ref().is_some_and(|it| it.is_of(owner));
+        let is_sibling = |other: &Service| other.id != service.id && other.declaration.as_ref().is_some_and(|it| it.is_owned_by(owner));
         state.services().filter(|other| is_sibling(other)).find_map(|other| {
-            let mut paths = other.spec.task.mounts().filter_map(Mount::data_path);
+            let mut paths = other.spec.task.mounts().filter_map(Mount::writable_data_path);
             let inner = paths.find(|inner| Path::new(inner).starts_with(outer) && Path::new(inner) != outer)?;
             let (name, writer) = (&service.spec.name, &other.spec.name);
             Some(format!(
@@ -78,7 +79,7 @@ fn around_host_paths(state: &State, service: &Service) -> Option<String> {
 }
 
 /// The anonymous volumes whose data is lost whenever a task is replaced.
-fn discarded(state: &State, service: &Service) -> Vec<String> {
+fn anonymous_volume_warnings(state: &State, service: &Service) -> Vec<String> {
     if volume_use::anonymous_prefix(service, Slot::Replica(1)).is_some() || volume_use::is_standalone(service)
     {
         return Vec::new();
@@ -99,19 +100,20 @@ fn discarded(state: &State, service: &Service) -> Vec<String> {
     warnings
 }
 
-fn of_use(state: &State, index: &Index, unit: &VolumeSlot, used: &Use) -> Option<String> {
+fn use_warning(state: &State, index: &VolumeIndex, unit: &VolumeSlot, used: &VolumeUse) -> Option<String> {
     let (service, name) = (&unit.service.spec.name, &used.name);
     let volume = state.volume(name);
-    if !used.member {
+    if !used.in_placement_group {
         let is_declared = unit.service.spec.task.mounts().any(|mount| mount.scope() == VolumeScope::Node);
-        let has_single_writer = index.users(name).any(|(_, other)| other.member && other.writes);
+        let has_single_writer =
+            index.users(name).any(|(_, other)| other.in_placement_group && other.is_writable);
         let is_single = volume.is_some_and(|volume| volume.scope == VolumeScope::Single);
         let is_replicated = !unit.service.spec.mode.is_global();
-        return (!is_declared && (has_single_writer || is_single || used.writes && is_replicated))
+        return (!is_declared && (has_single_writer || is_single || used.is_writable && is_replicated))
             .then(|| format!("tasks of {service} on different nodes see different files in volume {name}"));
     }
-    let (members, _) = index.group_by(name, |_| false);
-    if let Some(why) = contradiction(state, &members) {
+    let (members, _) = index.placement_group_by(name, |_| false);
+    if let Some(why) = colocation_conflict(state, &members) {
         return Some(format!("{why}, so they see different files in {}", used.source));
     }
     let volume = volume.filter(|volume| volume.scope == VolumeScope::Single);
@@ -137,14 +139,14 @@ fn of_use(state: &State, index: &Index, unit: &VolumeSlot, used: &Use) -> Option
         });
     };
     let Some(home) = volume.home.and_then(|home| state.node(home)) else {
-        return Some(format!("{service} waits, because {}", volume.absence(state)));
+        return Some(format!("{service} waits, because {}", volume.describe_missing_home(state)));
     };
     let (what, host) = (volume.describe(), &home.hostname);
     if home.status.is_lost() && !unit.fails_over() {
         return Some(format!("{what} is on {host}, which is down: {service} waits for it"));
     }
     let is_moved =
-        !unit.allows(home) && !volume_use::is_standalone(&unit.service) && volume.kind.is_managed();
+        !unit.allows_node(home) && !volume_use::is_standalone(&unit.service) && volume.kind.is_managed();
     is_moved.then(|| {
         let services = list(index.services(name));
         format!("the constraints of {service} exclude {host}, so {what} moves to another node, and {services} with it")
@@ -154,7 +156,8 @@ fn of_use(state: &State, index: &Index, unit: &VolumeSlot, used: &Use) -> Option
 /// Whether the cluster keeps track of the current copy of each of a service's volumes.
 fn follows_one_copy(spec: &ServiceSpec) -> bool {
     let is_alone = spec.mode.is_job() || spec.mode.replicas().is_some_and(|replicas| replicas <= 1);
-    claims(&spec.task).all(|(source, claim)| !source.contains(".Node.") && (is_alone || claim == Claim::Owns))
+    volume_affinities(&spec.task)
+        .all(|(source, claim)| !source.contains(".Node.") && (is_alone || claim == VolumeAffinity::Owns))
 }
 
 fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
@@ -165,21 +168,21 @@ fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
     };
     let is_alone = slots.end() == &1;
     let waits = |claim| match claim {
-        Claim::Owns => spec.task.follows_data(),
-        Claim::Shares => spec.task.follows_data() && is_alone,
-        Claim::Reads => false,
+        VolumeAffinity::Owns => spec.task.is_pinned_to_data(),
+        VolumeAffinity::Shares => spec.task.is_pinned_to_data() && is_alone,
+        VolumeAffinity::Reads => false,
     };
-    let sources: BTreeSet<(&str, Claim)> = claims(&spec.task).collect();
-    let mut volumes: BTreeMap<String, Holders<'_>> = BTreeMap::new();
+    let sources: BTreeSet<(&str, VolumeAffinity)> = volume_affinities(&spec.task).collect();
+    let mut volumes: BTreeMap<String, CopyHosts<'_>> = BTreeMap::new();
     for (node, names) in state.volumes() {
         let Some(node) = state.node(node).filter(|node| node.status != NodeStatus::Left) else { continue };
         let id = node.id.to_string();
         for slot in slots.clone().map(Slot::Replica) {
             let placeholders = Placeholders::to_be(&spec.name, slot, &id, &node.hostname);
-            let found = sources.iter().map(|(source, claim)| (placeholders.fill(source), *claim));
+            let found = sources.iter().map(|(source, claim)| (placeholders.expand(source), *claim));
             for (name, claim) in found.filter(|(name, _)| names.contains(name)) {
                 let holders = volumes.entry(name).or_default();
-                match may_hold(&spec.task.placement, node) {
+                match satisfies_constraints(&spec.task.placement, node) {
                     true => holders.allowed.insert(&node.hostname),
                     false => holders.excluded.insert(&node.hostname),
                 };
@@ -194,7 +197,7 @@ fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
     }
     let missed = volumes.into_iter().filter(|(_, holders)| !holders.is_available);
     let messages = missed.map(|(volume, holders)| {
-        let Holders { allowed, excluded, is_waited_for, .. } = holders;
+        let CopyHosts { allowed, excluded, is_waited_for, .. } = holders;
         let list = |nodes: BTreeSet<&str>| nodes.into_iter().collect::<Vec<_>>().join(", ");
         let name = &spec.name;
         match (allowed.is_empty(), is_waited_for) {
@@ -216,7 +219,7 @@ fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
 
 /// The nodes that have a volume, by hostname.
 #[derive(Default)]
-struct Holders<'a> {
+struct CopyHosts<'a> {
     /// The nodes that the service may use.
     allowed: BTreeSet<&'a str>,
     excluded: BTreeSet<&'a str>,

@@ -1,6 +1,6 @@
 //! The node's part of a [graceful shutdown](crate::shutdown).
 
-use super::{Action, Effect, Effects, LocalTask, PendingRequest, Worker};
+use super::{Action, ActionQueue, LocalTask, PendingRequest, SequencedAction, Worker};
 use crate::ids::{NodeId, TaskId};
 use crate::model::Observed;
 use crate::shutdown::StopPlan;
@@ -17,45 +17,47 @@ pub(super) struct Shutdown {
 impl Worker {
     /// Evicts all tasks, dependents first, and starts none from now on. An evicted task waits up to `drain_timeout`
     /// for the leader to take it out of load balancing.
-    pub fn shut_down(&mut self, plan: StopPlan, drain_timeout: Duration) -> Vec<Effect> {
-        let mut effects = Effects { generation: &mut self.generation, list: Vec::new() };
+    pub fn shut_down(&mut self, plan: StopPlan, drain_timeout: Duration) -> Vec<SequencedAction> {
+        let mut effects = ActionQueue { generation: &mut self.generation, list: Vec::new() };
         let shutdown = self.shutdown.get_or_insert(Shutdown { plan, drain_timeout });
-        shutdown.evict(self.node, &mut self.held, &mut effects);
+        shutdown.evict_stoppable(self.node, &mut self.local_tasks, &mut effects);
         effects.list
     }
 
     /// Whether a shutdown has stopped all tasks.
     pub fn has_shut_down(&self) -> bool {
-        self.shutdown.is_some() && self.held.values().all(|task| task.observed.is_terminal())
+        self.shutdown.is_some() && self.local_tasks.values().all(|task| task.observed_state.is_terminal())
     }
 }
 
 impl Shutdown {
     /// Evicts the tasks that no other running task depends on.
-    pub(super) fn evict(
+    pub(super) fn evict_stoppable(
         &self,
         node: NodeId,
         held: &mut BTreeMap<TaskId, LocalTask>,
-        effects: &mut Effects<'_>,
+        effects: &mut ActionQueue<'_>,
     ) {
-        let runs = |task: &LocalTask| matches!(task.observed, Observed::Starting | Observed::Running);
+        let runs = |task: &LocalTask| matches!(task.observed_state, Observed::Starting | Observed::Running);
         let running: BTreeSet<TaskId> =
             held.iter().filter(|(_, task)| runs(task)).map(|(id, _)| *id).collect();
-        let stoppable = self.plan.stoppable(&running);
+        let stoppable = self.plan.stoppable_tasks(&running);
         for (id, task) in held {
-            let is_stopping = matches!(task.pending, PendingRequest::Stop | PendingRequest::StopSoon);
+            let is_stopping = matches!(task.pending_request, PendingRequest::Stop | PendingRequest::StopSoon);
             let must_wait = running.contains(id) && !stoppable.contains(id);
-            if task.observed.is_terminal() || is_stopping || must_wait {
+            if task.observed_state.is_terminal() || is_stopping || must_wait {
                 continue;
             }
             let (pending, delay) = match runs(task) {
                 true => (PendingRequest::StopSoon, self.drain_timeout),
                 false => (PendingRequest::Stop, Duration::ZERO),
             };
-            (task.pending, task.evicted, task.grace) = (pending, true, self.plan.grace(*id));
-            (task.ready, task.message) = (Some(false), super::Message::plain("its node is shutting down"));
-            effects.push(Action::Evict { task: *id, grace: task.grace, delay });
-            effects.push(Action::Report(task.report(*id, node)));
+            (task.pending_request, task.is_evicted, task.grace_period) =
+                (pending, true, self.plan.grace_period(*id));
+            (task.is_ready, task.message) =
+                (Some(false), super::StatusMessage::without_reason("its node is shutting down"));
+            effects.push(Action::Evict { task: *id, grace: task.grace_period, delay });
+            effects.push(Action::Report(task.build_report(*id, node)));
         }
     }
 }
@@ -79,8 +81,8 @@ mod tests {
         let found = [1, 2].map(|id| (TaskId(id), Observation::Running { pid: 7 }));
         let mut worker = Worker::new(NODE, found.into());
         let assignment = web_and_db(Desired::Running);
-        worker.assign(&assignment);
-        let effects = worker.shut_down(StopPlan::of(&assignment), Duration::from_secs(8));
+        worker.set_assignment(&assignment);
+        let effects = worker.shut_down(StopPlan::from_assignment(&assignment), Duration::from_secs(8));
         check(effects, expect!["evict 1 after 8s within 3s, report 1 running"]);
         worker
     }
@@ -88,9 +90,9 @@ mod tests {
     #[test]
     fn a_task_stops_when_the_leader_has_drained_it_and_its_dependency_follows() {
         let mut worker = shutting_down();
-        check(worker.assign(&web_and_db(Desired::Shutdown)), expect!["stop 1 within 3s"]);
+        check(worker.set_assignment(&web_and_db(Desired::Shutdown)), expect!["stop 1 within 3s"]);
         check(
-            worker.observe(TaskId(1), code(0)),
+            worker.handle_observation(TaskId(1), code(0)),
             expect!["report 1 shutdown, evict 2 after 8s within 3s, report 2 running"],
         );
         assert!(!worker.has_shut_down());
@@ -99,10 +101,10 @@ mod tests {
     #[test]
     fn without_the_leader_a_clean_exit_is_no_completion() {
         let mut worker = shutting_down();
-        worker.observe(TaskId(1), code(0));
-        worker.observe(TaskId(2), code(1));
+        worker.handle_observation(TaskId(1), code(0));
+        worker.handle_observation(TaskId(2), code(1));
         assert!(worker.has_shut_down());
-        assert!(worker.held().all(|(_, observed)| observed == Observed::Orphaned));
+        assert!(worker.local_task_states().all(|(_, observed)| observed == Observed::Orphaned));
     }
 
     #[test]
@@ -110,7 +112,7 @@ mod tests {
         let mut worker = shutting_down();
         let mut assignment = web_and_db(Desired::Running);
         assignment.tasks.insert(TaskId(3), task(3, Desired::Running));
-        assert_eq!(worker.assign(&assignment), []);
-        assert_eq!(worker.observe(TaskId(1), Observation::Ready), []);
+        assert_eq!(worker.set_assignment(&assignment), []);
+        assert_eq!(worker.handle_observation(TaskId(1), Observation::Ready), []);
     }
 }

@@ -3,19 +3,19 @@
 use crate::model::TaskReason;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Message {
+pub(super) struct StatusMessage {
     pub(super) reason: Option<TaskReason>,
     pub(super) text: String,
 }
 
-impl Message {
+impl StatusMessage {
     /// The message for a reason. `detail` continues its text.
     pub(super) fn new(reason: TaskReason, detail: &str) -> Self {
-        Self { reason: Some(reason), text: format!("{}{detail}", reason.prefix()) }
+        Self { reason: Some(reason), text: format!("{}{detail}", reason.message_prefix()) }
     }
 
     /// A message that no code acts on.
-    pub(super) fn plain(text: impl Into<String>) -> Self {
+    pub(super) fn without_reason(text: impl Into<String>) -> Self {
         Self { reason: None, text: text.into() }
     }
 

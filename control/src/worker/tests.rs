@@ -1,26 +1,26 @@
 mod health;
 
 use super::*;
-use crate::model::{Claims, ContainerSpec, ContentFile, Slot};
+use crate::model::{ContainerSpec, ContentFile, ResourceClaims, Slot};
 use expect_test::{Expect, expect};
 use std::sync::Arc;
 
 pub(super) fn task(id: u64, desired: Desired) -> AssignedTask {
     let container = ContainerSpec { stop_grace: Duration::from_secs(3), ..ContainerSpec::new("demo") };
     AssignedTask {
-        credential: None,
+        registry_credential: None,
         depends_on: Vec::new(),
         id: TaskId(id),
         service: crate::ServiceId(9),
         service_name: "web".into(),
         slot: Slot::Replica(1),
         spec: Arc::new(TaskSpec { containers: vec![container], ..TaskSpec::default() }),
-        desired,
-        ended: false,
-        started: false,
-        unhealthy: false,
+        desired_state: desired,
+        is_terminal: false,
+        was_started: false,
+        is_unhealthy: false,
         addresses: Vec::new(),
-        claims: Claims::new(),
+        resource_claims: ResourceClaims::new(),
         storage: Default::default(),
     }
 }
@@ -31,17 +31,17 @@ pub(super) fn assigned(tasks: impl IntoIterator<Item = AssignedTask>) -> Assignm
 }
 
 pub(super) fn started(mut task: AssignedTask) -> AssignedTask {
-    task.started = true;
+    task.was_started = true;
     task
 }
 
 fn ill(mut task: AssignedTask) -> AssignedTask {
-    (task.started, task.unhealthy) = (true, true);
+    (task.was_started, task.is_unhealthy) = (true, true);
     task
 }
 
 pub(super) fn ended(mut task: AssignedTask) -> AssignedTask {
-    task.ended = true;
+    task.is_terminal = true;
     task
 }
 
@@ -59,14 +59,14 @@ fn found(seen: Observation) -> Worker {
 /// A worker whose task 1 is running.
 fn running() -> Worker {
     let mut worker = fresh();
-    worker.assign(&assigned([task(1, Desired::Running)]));
-    worker.observe(T1, Observation::Prepared);
-    worker.observe(T1, Observation::Running { pid: 7 });
+    worker.set_assignment(&assigned([task(1, Desired::Running)]));
+    worker.handle_observation(T1, Observation::Prepared);
+    worker.handle_observation(T1, Observation::Running { pid: 7 });
     worker
 }
 
 #[allow(clippy::needless_pass_by_value)]
-pub(super) fn check(effects: Vec<Effect>, expected: Expect) {
+pub(super) fn check(effects: Vec<SequencedAction>, expected: Expect) {
     let words: Vec<String> =
         effects.iter().map(|effect| effect.to_string().replace("000000000000", "")).collect();
     expected.assert_eq(&words.join(", "));
@@ -101,9 +101,9 @@ fn reports_have_a_reason_code_and_the_text_that_older_managers_match() {
     ] {
         let mut worker = running();
         for observation in observations {
-            worker.observe(T1, observation);
+            worker.handle_observation(T1, observation);
         }
-        let report = worker.reports().remove(0);
+        let report = worker.all_reports().remove(0);
         let text = if report.error.is_empty() { report.message } else { report.error };
         assert_eq!((report.reason, text.as_str()), (reason, expected));
     }
@@ -113,34 +113,34 @@ fn reports_have_a_reason_code_and_the_text_that_older_managers_match() {
 #[test]
 fn a_task_passes_through_its_states_in_order() {
     let mut worker = fresh();
-    check(worker.assign(&assigned([task(1, Desired::Running)])), expect!["report 1 preparing, prepare 1"]);
-    check(worker.observe(T1, Observation::Preparing("the files of ./site".into())), expect!["report 1 preparing"]);
-    check(worker.observe(T1, Observation::Prepared), expect!["report 1 ready, start 1, report 1 starting"]);
-    check(worker.observe(T1, Observation::Running { pid: 7 }), expect!["report 1 running"]);
-    check(worker.observe(T1, code(0)), expect!["report 1 completed"]);
-    check(worker.assign(&assigned([ended(task(1, Desired::Shutdown))])), expect![""]);
-    check(worker.assign(&assigned([])), expect!["remove 1"]);
-    check(worker.observe(T1, Observation::Gone), expect![""]);
-    assert_eq!(worker.held().count(), 0);
+    check(worker.set_assignment(&assigned([task(1, Desired::Running)])), expect!["report 1 preparing, prepare 1"]);
+    check(worker.handle_observation(T1, Observation::Preparing("the files of ./site".into())), expect!["report 1 preparing"]);
+    check(worker.handle_observation(T1, Observation::Prepared), expect!["report 1 ready, start 1, report 1 starting"]);
+    check(worker.handle_observation(T1, Observation::Running { pid: 7 }), expect!["report 1 running"]);
+    check(worker.handle_observation(T1, code(0)), expect!["report 1 completed"]);
+    check(worker.set_assignment(&assigned([ended(task(1, Desired::Shutdown))])), expect![""]);
+    check(worker.set_assignment(&assigned([])), expect!["remove 1"]);
+    check(worker.handle_observation(T1, Observation::Gone), expect![""]);
+    assert_eq!(worker.local_task_states().count(), 0);
 }
 
 #[rustfmt::skip]
 #[test]
 fn a_task_held_back_is_prepared_and_waits() {
     let mut worker = fresh();
-    check(worker.assign(&assigned([task(1, Desired::Ready)])), expect!["report 1 preparing, prepare 1"]);
-    check(worker.observe(T1, Observation::Prepared), expect!["report 1 ready"]);
-    check(worker.assign(&assigned([task(1, Desired::Ready)])), expect![""]);
-    check(worker.assign(&assigned([task(1, Desired::Running)])), expect!["start 1, report 1 starting"]);
+    check(worker.set_assignment(&assigned([task(1, Desired::Ready)])), expect!["report 1 preparing, prepare 1"]);
+    check(worker.handle_observation(T1, Observation::Prepared), expect!["report 1 ready"]);
+    check(worker.set_assignment(&assigned([task(1, Desired::Ready)])), expect![""]);
+    check(worker.set_assignment(&assigned([task(1, Desired::Running)])), expect!["start 1, report 1 starting"]);
 }
 
 #[rustfmt::skip]
 #[test]
 fn an_assignment_that_is_repeated_does_nothing_twice() {
     let mut worker = running();
-    check(worker.assign(&assigned([started(task(1, Desired::Running))])), expect![""]);
-    check(worker.assign(&assigned([started(task(1, Desired::Shutdown))])), expect!["stop 1 within 3s"]);
-    check(worker.assign(&assigned([started(task(1, Desired::Remove))])), expect![""]);
+    check(worker.set_assignment(&assigned([started(task(1, Desired::Running))])), expect![""]);
+    check(worker.set_assignment(&assigned([started(task(1, Desired::Shutdown))])), expect!["stop 1 within 3s"]);
+    check(worker.set_assignment(&assigned([started(task(1, Desired::Remove))])), expect![""]);
 }
 
 #[rustfmt::skip]
@@ -152,90 +152,91 @@ fn only_a_shorter_grace_period_stops_a_task_again() {
         assigned([task])
     };
     let mut worker = running();
-    check(worker.assign(&within(3600)), expect!["stop 1 within 3600s"]);
-    check(worker.assign(&within(7200)), expect![""]);
-    check(worker.assign(&within(1)), expect!["stop 1 within 1s"]);
-    check(worker.assign(&within(1)), expect![""]);
-    check(worker.assign(&within(3600)), expect![""]);
-    check(worker.observe(T1, code(137)), expect!["report 1 shutdown"]);
+    check(worker.set_assignment(&within(3600)), expect!["stop 1 within 3600s"]);
+    check(worker.set_assignment(&within(7200)), expect![""]);
+    check(worker.set_assignment(&within(1)), expect!["stop 1 within 1s"]);
+    check(worker.set_assignment(&within(1)), expect![""]);
+    check(worker.set_assignment(&within(3600)), expect![""]);
+    check(worker.handle_observation(T1, code(137)), expect!["report 1 shutdown"]);
 }
 
 #[rustfmt::skip]
 #[test]
 fn a_task_that_was_asked_to_stop_has_not_failed() {
     let mut worker = running();
-    check(worker.assign(&assigned([started(task(1, Desired::Shutdown))])), expect!["stop 1 within 3s"]);
-    check(worker.observe(T1, code(143)), expect!["report 1 shutdown"]);
+    check(worker.set_assignment(&assigned([started(task(1, Desired::Shutdown))])), expect!["stop 1 within 3s"]);
+    check(worker.handle_observation(T1, code(143)), expect!["report 1 shutdown"]);
 }
 
 #[rustfmt::skip]
 #[test]
 fn failures_and_clean_exits_are_distinguished() {
-    check(running().observe(T1, code(0)), expect!["report 1 completed"]);
-    check(running().observe(T1, code(1)), expect!["report 1 failed"]);
-    check(running().observe(T1, Observation::Ended { exit_code: None, error: "no such file".into() }), expect!["report 1 failed"]);
-    check(running().observe(T1, Observation::Lost("its machine was restarted".into())), expect!["report 1 orphaned"]);
+    check(running().handle_observation(T1, code(0)), expect!["report 1 completed"]);
+    check(running().handle_observation(T1, code(1)), expect!["report 1 failed"]);
+    check(running().handle_observation(T1, Observation::Ended { exit_code: None, error: "no such file".into() }), expect!["report 1 failed"]);
+    check(running().handle_observation(T1, Observation::Lost("its machine was restarted".into())), expect!["report 1 orphaned"]);
     let mut worker = fresh();
-    worker.assign(&assigned([task(1, Desired::Running)]));
-    check(worker.observe(T1, Observation::Unpreparable("no such image".into())), expect!["report 1 rejected"]);
+    worker.set_assignment(&assigned([task(1, Desired::Running)]));
+    check(worker.handle_observation(T1, Observation::Unpreparable("no such image".into())), expect!["report 1 rejected"]);
 }
 
 #[rustfmt::skip]
 #[test]
 fn an_ended_task_stays_ended() {
     let mut worker = running();
-    worker.observe(T1, code(1));
-    check(worker.observe(T1, Observation::Running { pid: 7 }), expect![""]);
-    check(worker.observe(T1, code(0)), expect![""]);
-    check(worker.observe(TaskId(2), code(0)), expect![""]);
+    worker.handle_observation(T1, code(1));
+    check(worker.handle_observation(T1, Observation::Running { pid: 7 }), expect![""]);
+    check(worker.handle_observation(T1, code(0)), expect![""]);
+    check(worker.handle_observation(TaskId(2), code(0)), expect![""]);
 }
 
 #[rustfmt::skip]
 #[test]
 fn a_restarted_daemon_adopts_running_tasks_and_reports_ended_ones() {
     let mut worker = found(Observation::Running { pid: 7 });
-    check(worker.assign(&assigned([started(task(1, Desired::Running))])), expect!["retune 1"]);
-    let reports: Vec<Observed> = worker.reports().iter().map(|report| report.observed).collect();
+    check(worker.set_assignment(&assigned([started(task(1, Desired::Running))])), expect!["retune 1"]);
+    let reports: Vec<Observed> = worker.all_reports().iter().map(|report| report.observed).collect();
     assert_eq!(reports, [Observed::Running]);
 
     let mut worker = found(code(2));
-    check(worker.assign(&assigned([started(task(1, Desired::Running))])), expect!["report 1 failed"]);
+    check(worker.set_assignment(&assigned([started(task(1, Desired::Running))])), expect!["report 1 failed"]);
     let mut worker = found(code(143));
-    check(worker.assign(&assigned([started(task(1, Desired::Shutdown))])), expect!["report 1 shutdown"]);
+    check(worker.set_assignment(&assigned([started(task(1, Desired::Shutdown))])), expect!["report 1 shutdown"]);
     let mut worker = found(Observation::Prepared);
-    check(worker.assign(&assigned([task(1, Desired::Running)])), expect!["start 1, report 1 starting"]);
+    check(worker.set_assignment(&assigned([task(1, Desired::Running)])), expect!["start 1, report 1 starting"]);
     let mut worker = found(Observation::Preparing(String::new()));
-    check(worker.assign(&assigned([task(1, Desired::Running)])), expect!["prepare 1"]);
+    check(worker.set_assignment(&assigned([task(1, Desired::Running)])), expect!["prepare 1"]);
 }
 
 #[rustfmt::skip]
 #[test]
 fn nothing_is_stopped_before_the_first_assignment() {
     let mut worker = found(Observation::Starting { pid: 7 });
-    check(worker.observe(T1, Observation::Running { pid: 7 }), expect!["report 1 running"]);
-    check(worker.assign(&assigned([])), expect!["stop 1 within 10s"]);
-    check(worker.observe(T1, code(143)), expect!["report 1 shutdown, remove 1"]);
+    check(worker.handle_observation(T1, Observation::Running { pid: 7 }), expect!["report 1 running"]);
+    check(worker.set_assignment(&assigned([])), expect!["stop 1 within 10s"]);
+    check(worker.handle_observation(T1, code(143)), expect!["report 1 shutdown, remove 1"]);
 }
 
 #[rustfmt::skip]
 #[test]
 fn a_started_task_is_not_started_again() {
-    check(fresh().assign(&assigned([started(task(1, Desired::Running))])), expect!["report 1 orphaned"]);
-    check(fresh().assign(&assigned([task(1, Desired::Shutdown)])), expect!["report 1 shutdown"]);
-    check(fresh().assign(&assigned([ended(task(1, Desired::Shutdown))])), expect![""]);
+    check(fresh().set_assignment(&assigned([started(task(1, Desired::Running))])), expect!["report 1 orphaned"]);
+    check(fresh().set_assignment(&assigned([task(1, Desired::Shutdown)])), expect!["report 1 shutdown"]);
+    check(fresh().set_assignment(&assigned([ended(task(1, Desired::Shutdown))])), expect![""]);
 }
 
 #[rustfmt::skip]
 #[test]
 fn a_task_that_the_managers_gave_up_is_stopped() {
-    check(running().assign(&assigned([ended(started(task(1, Desired::Running)))])), expect!["stop 1 within 3s"]);
+    check(running().set_assignment(&assigned([ended(started(task(1, Desired::Running)))])), expect!["stop 1 within 3s"]);
 }
 
 #[test]
 fn every_effect_has_a_higher_number_than_the_last() {
     let mut worker = fresh();
-    let mut effects = worker.assign(&assigned([task(1, Desired::Running), task(2, Desired::Running)]));
-    effects.extend(worker.observe(T1, Observation::Prepared));
+    let mut effects =
+        worker.set_assignment(&assigned([task(1, Desired::Running), task(2, Desired::Running)]));
+    effects.extend(worker.handle_observation(T1, Observation::Prepared));
     assert!(effects.is_sorted_by(|one, next| one.generation < next.generation));
 }
 
@@ -246,23 +247,23 @@ fn new_limits_are_sent_once_and_again_to_tasks_of_an_earlier_daemon() {
         Arc::make_mut(&mut task.spec).resources.limits.memory_bytes = memory_bytes;
         assigned([task])
     };
-    let retunes = |effects: Vec<Effect>| {
+    let retunes = |effects: Vec<SequencedAction>| {
         effects.iter().filter(|effect| matches!(effect.action, Action::UpdateInPlace { .. })).count()
     };
     let mut worker = running();
-    assert_eq!(retunes(worker.assign(&with(0))), 0, "it was started with these");
-    assert_eq!(retunes(worker.assign(&with(9))), 1);
-    assert_eq!(retunes(worker.assign(&with(9))), 0);
+    assert_eq!(retunes(worker.set_assignment(&with(0))), 0, "it was started with these");
+    assert_eq!(retunes(worker.set_assignment(&with(9))), 1);
+    assert_eq!(retunes(worker.set_assignment(&with(9))), 0);
     // The limits that an earlier daemon sent are unknown.
     let mut worker = found(Observation::Running { pid: 7 });
-    assert_eq!(retunes(worker.assign(&with(9))), 1);
-    assert_eq!(retunes(worker.assign(&with(9))), 0);
+    assert_eq!(retunes(worker.set_assignment(&with(9))), 1);
+    assert_eq!(retunes(worker.set_assignment(&with(9))), 0);
     // A starting task has the limits with which it was prepared, and gets the new ones once it runs.
     let mut worker = fresh();
-    worker.assign(&assigned([task(1, Desired::Running)]));
-    assert_eq!(retunes(worker.assign(&with(9))), 0);
-    worker.observe(T1, Observation::Prepared);
-    assert_eq!(retunes(worker.observe(T1, Observation::Running { pid: 7 })), 1);
+    worker.set_assignment(&assigned([task(1, Desired::Running)]));
+    assert_eq!(retunes(worker.set_assignment(&with(9))), 0);
+    worker.handle_observation(T1, Observation::Prepared);
+    assert_eq!(retunes(worker.handle_observation(T1, Observation::Running { pid: 7 })), 1);
 }
 
 #[test]
@@ -274,14 +275,16 @@ fn new_versions_of_files_are_sent_to_running_tasks() {
         assigned([task])
     };
     let mut worker = fresh();
-    worker.assign(&assigned(with(1).tasks.into_values().map(|task| AssignedTask { started: false, ..task })));
-    worker.observe(T1, Observation::Prepared);
-    check(worker.observe(T1, Observation::Running { pid: 7 }), expect!["report 1 running"]);
-    check(worker.assign(&with(1)), expect![""]);
-    check(worker.assign(&with(2)), expect!["retune 1"]);
-    check(worker.assign(&with(2)), expect![""]);
-    worker.observe(T1, Observation::UpdateRejected("no memory".into()));
-    assert_eq!(worker.reports()[0].error, "has not been given the limits and files asked for: no memory");
+    worker.set_assignment(&assigned(
+        with(1).tasks.into_values().map(|task| AssignedTask { was_started: false, ..task }),
+    ));
+    worker.handle_observation(T1, Observation::Prepared);
+    check(worker.handle_observation(T1, Observation::Running { pid: 7 }), expect!["report 1 running"]);
+    check(worker.set_assignment(&with(1)), expect![""]);
+    check(worker.set_assignment(&with(2)), expect!["retune 1"]);
+    check(worker.set_assignment(&with(2)), expect![""]);
+    worker.handle_observation(T1, Observation::UpdateRejected("no memory".into()));
+    assert_eq!(worker.all_reports()[0].error, "has not been given the limits and files asked for: no memory");
 }
 
 #[rustfmt::skip]
@@ -293,25 +296,25 @@ fn refused_limits_are_reported_once_and_retried_with_growing_delays() {
         assigned([task])
     };
     let refusal = || Observation::UpdateRejected("too much is in use".into());
-    let error = |worker: &Worker| worker.reports()[0].error.clone();
+    let error = |worker: &Worker| worker.all_reports()[0].error.clone();
     let mut worker = running();
-    check(worker.assign(&with(9)), expect!["retune 1"]);
-    check(worker.observe(T1, refusal()), expect!["report 1 running, retune 1 after 2s"]);
+    check(worker.set_assignment(&with(9)), expect!["retune 1"]);
+    check(worker.handle_observation(T1, refusal()), expect!["report 1 running, retune 1 after 2s"]);
     assert_eq!(error(&worker), "has not been given the limits asked for: too much is in use");
-    check(worker.observe(T1, refusal()), expect!["retune 1 after 4s"]);
+    check(worker.handle_observation(T1, refusal()), expect!["retune 1 after 4s"]);
     for _ in 0..9 {
-        worker.observe(T1, refusal());
+        worker.handle_observation(T1, refusal());
     }
-    check(worker.observe(T1, refusal()), expect!["retune 1 after 60s"]);
+    check(worker.handle_observation(T1, refusal()), expect!["retune 1 after 60s"]);
     // Different limits replace the rejected ones immediately, and a rejection is reported again.
-    check(worker.assign(&with(10)), expect!["retune 1"]);
-    check(worker.observe(T1, Observation::UpdateRejected("no such disk".into())), expect!["report 1 running, retune 1 after 2s"]);
+    check(worker.set_assignment(&with(10)), expect!["retune 1"]);
+    check(worker.handle_observation(T1, Observation::UpdateRejected("no such disk".into())), expect!["report 1 running, retune 1 after 2s"]);
     assert_eq!(error(&worker), "has not been given the limits asked for: no such disk");
-    check(worker.observe(T1, Observation::UpdatedInPlace), expect!["report 1 running"]);
+    check(worker.handle_observation(T1, Observation::UpdatedInPlace), expect!["report 1 running"]);
     assert_eq!(error(&worker), "");
-    check(worker.observe(T1, Observation::UpdatedInPlace), expect![""]);
+    check(worker.handle_observation(T1, Observation::UpdatedInPlace), expect![""]);
     // A task that is no longer wanted gets no new limits.
-    check(worker.assign(&with(11)), expect!["retune 1"]);
-    check(worker.assign(&assigned([started(task(1, Desired::Shutdown))])), expect!["stop 1 within 3s"]);
-    check(worker.observe(T1, refusal()), expect!["report 1 running"]);
+    check(worker.set_assignment(&with(11)), expect!["retune 1"]);
+    check(worker.set_assignment(&assigned([started(task(1, Desired::Shutdown))])), expect!["stop 1 within 3s"]);
+    check(worker.handle_observation(T1, refusal()), expect!["report 1 running"]);
 }

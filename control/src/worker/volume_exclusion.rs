@@ -1,7 +1,7 @@
 //! Ensures that a task never writes to a volume while its predecessor still does, regardless of the assignment: the
 //! managers may have orphaned a task that is still running here, or may run a version without this check.
 
-use super::{Effects, Lease, LocalTask, PendingRequest, step};
+use super::{ActionQueue, Lease, LocalTask, PendingRequest, advance_task};
 use crate::assignment::AssignedTask;
 use crate::ids::{NodeId, TaskId};
 use crate::model::{Mount, Observed, Slot};
@@ -19,12 +19,13 @@ pub(super) struct SlotSpec {
 }
 
 impl SlotSpec {
-    pub(super) fn of(task: &AssignedTask) -> Self {
+    pub(super) fn from_task(task: &AssignedTask) -> Self {
         // All tasks are on this node, so the node placeholders can have dummy values.
         let placeholders = Placeholders::new(task, "{node}", "{hostname}");
         let mut volumes = BTreeSet::new();
         for mount in task.spec.mounts() {
-            if let (Mount::Volume { read_only: false, spec, .. }, Some(name)) = (mount, mount.local_volume())
+            if let (Mount::Volume { read_only: false, spec, .. }, Some(name)) =
+                (mount, mount.local_volume_name())
             {
                 volumes.extend(
                     spec.options
@@ -32,35 +33,35 @@ impl SlotSpec {
                         .into_iter()
                         .map(String::as_str)
                         .chain([name])
-                        .map(|it| placeholders.fill(it)),
+                        .map(|it| placeholders.expand(it)),
                 );
             }
         }
         let is_anonymous = |name: &&String| {
             !task.storage.anonymous_prefix.is_empty() && name.starts_with(&task.storage.anonymous_prefix)
         };
-        volumes.extend(task.storage.current.iter().filter(is_anonymous).cloned());
-        let paths = task.spec.mounts().filter_map(Mount::data_path);
-        let paths = paths.map(|path| placeholders.fill(path).trim_end_matches('/').to_owned()).collect();
+        volumes.extend(task.storage.needs_current_copy.iter().filter(is_anonymous).cloned());
+        let paths = task.spec.mounts().filter_map(Mount::writable_data_path);
+        let paths = paths.map(|path| placeholders.expand(path).trim_end_matches('/').to_owned()).collect();
         Self { service_name: task.service_name.clone(), slot: task.slot, volumes, paths }
     }
 }
 
 /// Whether another task may still write to the files of `task`: any task that is stopping, or another one of the
 /// same slot. A running task that the managers no longer know is stopping, and its files are unknown.
-pub(super) fn must_wait(
+pub(super) fn must_wait_for_writer(
     task: &AssignedTask,
     assigned: &BTreeMap<TaskId, AssignedTask>,
     held: &BTreeMap<TaskId, LocalTask>,
 ) -> bool {
-    if task.spec.mounts().next().is_none() && task.storage.current.is_empty() {
+    if task.spec.mounts().next().is_none() && task.storage.needs_current_copy.is_empty() {
         return false;
     }
-    let own = SlotSpec::of(task);
+    let own = SlotSpec::from_task(task);
     let in_the_way = |id: &TaskId, other: &LocalTask| {
         let Some(slot_spec) = &other.slot_spec else { return true };
-        let is_stopping =
-            !assigned.get(id).is_some_and(AssignedTask::is_wanted) || other.pending == PendingRequest::Stop;
+        let is_stopping = !assigned.get(id).is_some_and(AssignedTask::is_wanted)
+            || other.pending_request == PendingRequest::Stop;
         let is_same_slot = (&slot_spec.service_name, slot_spec.slot) == (&own.service_name, own.slot);
         // Its anonymous volumes did not exist yet when it was assigned.
         let shares_volume = !slot_spec.volumes.is_disjoint(&own.volumes)
@@ -70,7 +71,7 @@ pub(super) fn must_wait(
         shares_volume && (is_stopping || is_same_slot)
             || is_stopping && !slot_spec.paths.is_disjoint(&own.paths)
     };
-    let runs = |other: &LocalTask| matches!(other.observed, Observed::Starting | Observed::Running);
+    let runs = |other: &LocalTask| matches!(other.observed_state, Observed::Starting | Observed::Running);
     let writes = !own.volumes.is_empty() || !own.paths.is_empty();
     writes && held.iter().any(|(id, other)| *id != task.id && runs(other) && in_the_way(id, other))
 }
@@ -81,13 +82,14 @@ pub(super) fn next(
     lease: Lease,
     assigned: &BTreeMap<TaskId, AssignedTask>,
     held: &mut BTreeMap<TaskId, LocalTask>,
-    effects: &mut Effects<'_>,
+    effects: &mut ActionQueue<'_>,
 ) {
-    let is_ready =
-        |held: &LocalTask| held.observed == Observed::Ready && held.pending == PendingRequest::Nothing;
+    let is_ready = |held: &LocalTask| {
+        held.observed_state == Observed::Ready && held.pending_request == PendingRequest::Nothing
+    };
     let ready: Vec<TaskId> = held.iter().filter(|(_, held)| is_ready(held)).map(|(task, _)| *task).collect();
     for task in ready {
-        step(node, lease, assigned, held, task, effects);
+        advance_task(node, lease, assigned, held, task, effects);
     }
 }
 
@@ -130,12 +132,12 @@ mod tests {
         ] {
             let mut worker = Worker::new(NODE, running.clone());
             let both = old.into_iter().chain([writer(1, 1, Desired::Running)]);
-            let effects = worker.assign(&assigned(both));
+            let effects = worker.set_assignment(&assigned(both));
             let of_old: Vec<_> =
                 effects.into_iter().filter(|effect| !effect.to_string().contains(" 0000000000001")).collect();
             check(of_old, then);
-            check(worker.observe(TaskId(1), Observation::Prepared), expect!["report 1 ready"]);
-            let effects = worker.observe(TaskId(2), code(143));
+            check(worker.handle_observation(TaskId(1), Observation::Prepared), expect!["report 1 ready"]);
+            let effects = worker.handle_observation(TaskId(2), code(143));
             assert!(effects.iter().any(|effect| effect.to_string().starts_with("start ")), "{effects:?}");
         }
     }
@@ -144,18 +146,21 @@ mod tests {
     fn a_task_waits_for_a_stopping_writer_of_another_service() {
         let renamed = AssignedTask { service_name: "postgres".into(), ..writer(1, 1, Desired::Running) };
         let mut worker = Worker::new(NODE, BTreeMap::from([(TaskId(2), Observation::Running { pid: 7 })]));
-        worker.assign(&assigned([renamed, started(writer(2, 1, Desired::Remove))]));
-        check(worker.observe(TaskId(1), Observation::Prepared), expect!["report 1 ready"]);
-        let effects = worker.observe(TaskId(2), code(0));
+        worker.set_assignment(&assigned([renamed, started(writer(2, 1, Desired::Remove))]));
+        check(worker.handle_observation(TaskId(1), Observation::Prepared), expect!["report 1 ready"]);
+        let effects = worker.handle_observation(TaskId(2), code(0));
         assert!(effects.iter().any(|effect| effect.to_string().starts_with("start ")), "{effects:?}");
     }
 
     #[test]
     fn replicas_that_share_a_volume_wait_for_none() {
         let mut worker = Worker::new(NODE, BTreeMap::from([(TaskId(2), Observation::Running { pid: 7 })]));
-        worker.assign(&assigned([writer(1, 1, Desired::Running), started(writer(2, 2, Desired::Running))]));
+        worker.set_assignment(&assigned([
+            writer(1, 1, Desired::Running),
+            started(writer(2, 2, Desired::Running)),
+        ]));
         check(
-            worker.observe(TaskId(1), Observation::Prepared),
+            worker.handle_observation(TaskId(1), Observation::Prepared),
             expect!["report 1 ready, start 1, report 1 starting"],
         );
     }

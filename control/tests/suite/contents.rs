@@ -2,17 +2,17 @@
 
 use crate::world::World;
 use rswarm_control::admission::{ContentSpec, Request, RequestResult};
-use rswarm_control::model::{ContentFile, ContentKind, OnChange, Opaque};
+use rswarm_control::model::{ContentFile, ContentKind, OnChange, RedactedBytes};
 use std::fmt::Write;
 
 /// Creates a config with this text, or gives it a new version.
 pub fn put(world: &mut World, name: &str, text: &str) -> Result<(), String> {
     let kind = ContentKind::Config;
-    let added = world.ask(&Request::AddPayload(Opaque(text.as_bytes().into())));
+    let added = world.ask(&Request::AddPayload(RedactedBytes(text.as_bytes().into())));
     let RequestResult::Payload(payload) = added.map_err(|rejected| rejected.to_string())? else {
         panic!("bytes that are added have an id")
     };
-    let request = match world.state.content_named(kind, name) {
+    let request = match world.state.content_by_name(kind, name) {
         None => {
             Request::CreateContent(ContentSpec { kind, name: name.into(), payload, ..ContentSpec::default() })
         }
@@ -30,12 +30,12 @@ pub fn put(world: &mut World, name: &str, text: &str) -> Result<(), String> {
 }
 
 pub fn file(name: &str, on_change: OnChange) -> ContentFile {
-    ContentFile { name: name.into(), mode: ContentFile::MODE, on_change, ..ContentFile::default() }
+    ContentFile { name: name.into(), mode: ContentFile::DEFAULT_MODE, on_change, ..ContentFile::default() }
 }
 
 /// Prints the versions of the configs that each slot of a service has, and the number of its earlier tasks.
 pub fn files(world: &World, service: &str, out: &mut String) {
-    let service = world.state.service_named(service).expect("a service");
+    let service = world.state.service_by_name(service).expect("a service");
     let all: Vec<_> = world.state.tasks_of(service.id).collect();
     let mut tasks: Vec<_> = all.iter().filter(|task| task.is_live() && task.is_wanted()).collect();
     tasks.sort_by_key(|task| task.slot);

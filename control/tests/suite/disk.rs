@@ -2,7 +2,7 @@
 //! all the data that was written before it.
 
 use rswarm_control::model::{CopyLocation, MoveStage, VolumeCopy};
-use rswarm_control::volume_copies::{self, Access, AssignedMove, AssignedVolume, CopyStep, VolumeRole};
+use rswarm_control::volume_copies::{self, AssignedMove, AssignedVolume, CopyStep, MountAccess, VolumeRole};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub type Rows = BTreeSet<u64>;
@@ -68,9 +68,10 @@ impl Disk {
     }
 
     /// Requests access to a volume for a task, and creates the volume if access is granted.
-    pub fn open(&mut self, name: &str, needs_current: bool) -> Access {
-        let access = volume_copies::access(name, self.volume(name), &self.copies_of(name), needs_current);
-        if let (Access::Granted(generation), None) = (&access, self.rows(name)) {
+    pub fn open(&mut self, name: &str, needs_current: bool) -> MountAccess {
+        let access =
+            volume_copies::mount_access(name, self.volume(name), &self.copies_of(name), needs_current);
+        if let (MountAccess::Granted(generation), None) = (&access, self.rows(name)) {
             let copy = VolumeCopy { name: name.into(), generation: *generation, ..VolumeCopy::default() };
             self.copies.push((copy, Rows::new()));
         }
@@ -111,13 +112,13 @@ impl Disk {
     pub fn pulls(&self) -> Vec<(String, AssignedMove)> {
         let volumes = self.assigned.iter().flat_map(BTreeMap::values);
         let targets = volumes.filter(|volume| volume.role != VolumeRole::Home);
-        targets.filter_map(|volume| Some((volume.name.clone(), volume.transfer.clone()?))).collect()
+        targets.filter_map(|volume| Some((volume.name.clone(), volume.active_move.clone()?))).collect()
     }
 
     /// The rows that this machine sends as the source of a move. For the final sync, its copy must be sealed.
     pub fn serve(&self, name: &str, generation: u64, is_last: bool) -> Option<Rows> {
         let volume = self.volume(name).filter(|volume| volume.role == VolumeRole::Home)?;
-        volume.transfer.as_ref().filter(|transfer| transfer.generation == generation)?;
+        volume.active_move.as_ref().filter(|transfer| transfer.generation == generation)?;
         let (copy, rows) =
             &self.copies[self.position(name, CopyLocation::Active, Some(volume.generation))?];
         (!is_last || copy.sealed_for == generation).then(|| rows.clone())
@@ -136,7 +137,7 @@ impl Disk {
     pub fn pull(&mut self, name: &str, transfer: &AssignedMove, served: Result<Option<Rows>, &str>) {
         let (location, generation) = (CopyLocation::Incoming, transfer.generation);
         let Some(at) = self.position(name, location, Some(generation)) else {
-            let base = self.position(name, CopyLocation::Stale, Some(transfer.base));
+            let base = self.position(name, CopyLocation::Stale, Some(transfer.base_generation));
             let rows = base.map(|at| self.copies.remove(at).1).unwrap_or_default();
             let copy = VolumeCopy { name: name.into(), location, generation, ..VolumeCopy::default() };
             return self.copies.push((copy, rows));
@@ -146,7 +147,7 @@ impl Disk {
             (MoveStage::Complete | MoveStage::Failed, _) | (_, Ok(None)) => {}
             (_, Err(error)) => (copy.stage, copy.error) = (MoveStage::Failed, error.into()),
             (_, Ok(Some(served))) => {
-                copy.stage = if transfer.finalizing { MoveStage::Complete } else { MoveStage::CaughtUp };
+                copy.stage = if transfer.is_finalizing { MoveStage::Complete } else { MoveStage::CaughtUp };
                 *rows = served;
             }
         }

@@ -4,7 +4,7 @@ use crate::world::{GIB, World, capacity, spec};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rswarm_control::admission::{NodeUpdate, Request, admit};
-use rswarm_control::dry_run::{Outcome, SlotChange, simulate};
+use rswarm_control::dry_run::{DryRunOutcome, SlotChange, simulate};
 use rswarm_control::model::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,10 +73,10 @@ proptest! {
             let Some(query) = request(&world, act, number) else { continue };
             let Ok((planned, _)) = simulate(&world.state, &query, world.now) else { continue };
             let (again, _) = simulate(&world.state, &query, world.now).expect("it was possible just now");
-            prop_assert_eq!(planned.moved(&again), None);
+            prop_assert_eq!(planned.describe_drift(&again), None);
             world.ask(&query).expect("it was rehearsed");
             world.settle();
-            world.run_coarsely(planned.took + Duration::from_secs(60));
+            world.run_coarsely(planned.min_duration + Duration::from_secs(60));
             prop_assert_eq!(told(&planned), found(&world, &planned), "{:?} came to something else", act);
         }
     }
@@ -109,7 +109,7 @@ proptest! {
         let (planned, _) = simulate(&world.state, &one, world.now).expect("it can be rebalanced");
         world.ask(&one).expect("it was rehearsed");
         world.settle();
-        world.run_coarsely(planned.took + Duration::from_secs(60));
+        world.run_coarsely(planned.min_duration + Duration::from_secs(60));
         prop_assert_eq!(told(&planned), found(&world, &planned));
 
         let all = Request::Rebalance { services: Vec::new() };
@@ -188,7 +188,7 @@ fn request(world: &World, act: &Act, number: usize) -> Option<Request> {
         }
         Act::Update(at) => {
             let service = named(*at)?;
-            let mut spec = world.state.service_named(&service)?.spec.clone();
+            let mut spec = world.state.service_by_name(&service)?.spec.clone();
             Arc::make_mut(&mut spec.task).containers[0].image = format!("v{number}-next");
             Request::UpdateService { service, version: None, spec, networks: vec![] }
         }
@@ -202,15 +202,15 @@ fn request(world: &World, act: &Act, number: usize) -> Option<Request> {
 }
 
 /// The planned node of each task.
-fn told(planned: &Outcome) -> BTreeMap<String, String> {
-    let lasting = planned.places.iter().filter(|place| place.fate != SlotChange::Stops);
-    lasting.map(|place| (place.name.clone(), place.after.clone())).collect()
+fn told(planned: &DryRunOutcome) -> BTreeMap<String, String> {
+    let lasting = planned.placements.iter().filter(|place| place.change != SlotChange::Stops);
+    lasting.map(|place| (place.name.clone(), place.node_after.clone())).collect()
 }
 
 /// The actual node of each task, for the services in the plan.
-fn found(world: &World, planned: &Outcome) -> BTreeMap<String, String> {
+fn found(world: &World, planned: &DryRunOutcome) -> BTreeMap<String, String> {
     let service = |name: &str| name.rsplit_once('.').map(|(service, _)| service.to_owned());
-    let spoken: Vec<_> = planned.places.iter().filter_map(|place| service(&place.name)).collect();
+    let spoken: Vec<_> = planned.placements.iter().filter_map(|place| service(&place.name)).collect();
     let wanted = world.state.tasks().filter(|task| task.is_live() && task.is_wanted());
     wanted
         .filter(|task| spoken.contains(&task.service_name))

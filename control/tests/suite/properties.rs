@@ -68,10 +68,10 @@ proptest! {
         heal(&mut world);
         check(&world);
         for service in world.state.services() {
-            let progress = convergence::progress(&world.state, service.id).expect("it exists");
+            let progress = convergence::service_progress(&world.state, service.id).expect("it exists");
             prop_assert!(progress.is_settled(), "{}: {progress:?}", service.spec.name);
         }
-        let wanted: usize = world.state.services().map(|s| convergence::wanted(&world.state, s) as usize).sum();
+        let wanted: usize = world.state.services().map(|s| convergence::desired_task_count(&world.state, s) as usize).sum();
         let members = world.running().into_iter().filter(|(_, node)| world.state.node(*node).is_some());
         prop_assert_eq!(members.count(), wanted, "belief equals fact");
         replay(&world);
@@ -146,7 +146,7 @@ fn create(world: &mut World, service: u8) {
 
 fn update(world: &mut World, service: u8, image: &str) {
     let name = format!("s{service}");
-    let Some(service) = world.state.service_named(&name) else { return };
+    let Some(service) = world.state.service_by_name(&name) else { return };
     let mut spec = service.spec.clone();
     Arc::make_mut(&mut spec.task).containers[0].image = image.into();
     spec.endpoint.client_affinity = !spec.endpoint.client_affinity;
@@ -213,10 +213,10 @@ fn check(world: &World) {
         assert!(bytes <= capacity, "more is reserved on {node} than it has");
     }
     for node in state.nodes() {
-        let table = endpoints::of(state, node.id);
+        let table = endpoints::table_for_node(state, node.id);
         for port in table.ports.iter().filter(|port| port.mode == PortMode::Ingress) {
             let service = state.service(port.service).expect("a port is a service's");
-            let routable = endpoints::routable(state, service, node.id);
+            let routable = endpoints::routable_tasks(state, service, node.id);
             let places: BTreeSet<_> =
                 routable.iter().filter_map(|task| Some((task.node?, task.addresses.first()?.1))).collect();
             let output: BTreeSet<_> =

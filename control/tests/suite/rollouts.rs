@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rswarm_control::admission::{Request, RequestResult, find_release, set_warnings};
 use rswarm_control::model::*;
-use rswarm_control::rollout::{self, Awaited, Commit, Stage};
+use rswarm_control::rollout::{self, AwaitedChange, RequestCommit, Stage};
 use rswarm_control::worker::Observation;
 use rswarm_control::{NodeId, ServiceId};
 use std::collections::BTreeSet;
@@ -41,7 +41,7 @@ fn project(mark: u32, migration: &str, image: &str) -> DeclaredSet {
 #[derive(Clone, Copy, Debug)]
 struct Wait {
     service: ServiceId,
-    awaited: Awaited,
+    awaited: AwaitedChange,
     mark: u32,
     alternative: Option<u32>,
 }
@@ -68,10 +68,11 @@ impl Shop {
         }
         let (state, since) = (&self.world.state, self.world.now);
         let wait = |name: &&str| {
-            let service = state.service_named(name).expect("it is deployed");
-            let version = Commit::Index(state.index()).version(service);
-            let awaited = Awaited { version, revision: service.revision, since, ignores_pending };
-            let spec = if ignores_pending { &service.spec } else { service.desired() };
+            let service = state.service_by_name(name).expect("it is deployed");
+            let version = RequestCommit::Index(state.applied_index()).version(service);
+            let awaited =
+                AwaitedChange { version, revision: service.revision, started_at: since, ignores_pending };
+            let spec = if ignores_pending { &service.spec } else { service.desired_spec() };
             Wait { service: service.id, awaited, mark: mark_of(&spec.task), alternative: None }
         };
         names.iter().map(wait).collect()
@@ -147,9 +148,9 @@ fn an_update_waits_for_its_migration() {
     assert_eq!(shop.finish(&waits), [Stage::Succeeded; 2]);
     assert_eq!((shop.running("web"), shop.outcomes()), (vec![2, 2], vec!["succeeded"; 2]));
 
-    let index = shop.world.state.index();
+    let index = shop.world.state.applied_index();
     let waits = shop.deploy(project(2, "work", "app"));
-    assert_eq!((shop.finish(&waits), shop.world.state.index()), (vec![Stage::Succeeded; 2], index));
+    assert_eq!((shop.finish(&waits), shop.world.state.applied_index()), (vec![Stage::Succeeded; 2], index));
 }
 
 #[test]
@@ -255,18 +256,19 @@ fn under_compose_a_service_that_exits_with_0_is_done_and_one_that_crashes_is_rep
 #[test]
 fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     let mut shop = Shop::new();
-    let mut payload = |text: &str| match shop.world.ask(&Request::AddPayload(Opaque(text.as_bytes().into())))
-    {
-        Ok(RequestResult::Payload(id)) => id,
-        other => panic!("{other:?}"),
-    };
+    let mut payload =
+        |text: &str| match shop.world.ask(&Request::AddPayload(RedactedBytes(text.as_bytes().into()))) {
+            Ok(RequestResult::Payload(id)) => id,
+            other => panic!("{other:?}"),
+        };
     let [leaked, rotated, edited] = ["leaked", "rotated", "edited"].map(&mut payload);
     let kind = ContentKind::Secret;
     let with = |mark, payload| DeclaredSet {
         contents: vec![ContentSpec { kind, name: "key".into(), payload, ..ContentSpec::default() }],
         ..project(mark, "done", "app")
     };
-    let current = |shop: &Shop| shop.world.state.content_named(kind, "key").map(|it| it.current().1.payload);
+    let current =
+        |shop: &Shop| shop.world.state.content_by_name(kind, "key").map(|it| it.current_version().1.payload);
     shop.deploy(with(1, leaked));
     let rotation = Request::UpdateContent {
         kind,
@@ -338,7 +340,7 @@ fn a_migration_whose_node_is_lost_completes_elsewhere() {
     let mut shop = Shop::deployed();
     let waits = shop.deploy(project(2, "work", "app"));
     shop.world.run_coarsely(Duration::from_secs(3));
-    let task = shop.world.state.tasks_of(waits[0].service).find(|task| task.serves());
+    let task = shop.world.state.tasks_of(waits[0].service).find(|task| task.is_serving());
     shop.world.power_off(task.and_then(|task| task.node).expect("it runs"));
     let began = shop.world.now;
     assert_eq!(shop.finish(&waits), [Stage::Succeeded; 2]);
@@ -378,7 +380,7 @@ fn only_a_deployment_of_both_services_ends_the_wait_for_a_failed_migration() {
         }
         let waits = shop.deploy(bad);
         shop.finish(&waits);
-        let mut spec = shop.world.state.service_named("migrate").expect("it is deployed").spec.clone();
+        let mut spec = shop.world.state.service_by_name("migrate").expect("it is deployed").spec.clone();
         Arc::make_mut(&mut spec.task).force += 1;
         let request = match way {
             "revert" => Request::ApplySet(only_migration.clone()),
@@ -478,7 +480,7 @@ fn a_failed_migration_leaves_the_old_ports_open() {
         let waits = shop.deploy(with(migration, published));
         assert_eq!(shop.finish(&waits), [end; 2]);
         assert_eq!(
-            shop.world.state.service_named("web").map(|web| web.endpoint.ports[0].published),
+            shop.world.state.service_by_name("web").map(|web| web.endpoint.ports[0].published),
             Some(open)
         );
     }
@@ -543,8 +545,10 @@ impl History {
             }
             Event::Again => shop.deploy(self.last.clone()),
             Event::Update(image) => {
-                let mut spec =
-                    marked(shop.world.state.service_named("web").expect("it is deployed").spec.clone(), mark);
+                let mut spec = marked(
+                    shop.world.state.service_by_name("web").expect("it is deployed").spec.clone(),
+                    mark,
+                );
                 Arc::make_mut(&mut spec.task).containers[0].image = image.into();
                 let update = Request::UpdateService {
                     service: "web".into(),
@@ -558,7 +562,8 @@ impl History {
                 let waits =
                     shop.ask(&Request::ScaleService { service: "web".into(), replicas }, &["web"], true);
                 // Scaling is also done if an earlier deployment has taken effect since.
-                let pending = shop.world.state.service_named("web").map(|it| mark_of(&it.desired().task));
+                let pending =
+                    shop.world.state.service_by_name("web").map(|it| mark_of(&it.desired_spec().task));
                 waits.into_iter().map(|wait| Wait { alternative: pending, ..wait }).collect()
             }
             Event::RollbackSet => {

@@ -58,11 +58,11 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
             Request::CreateService { spec: described(words, spec(name, 1, "demo")), networks: vec![] },
         )?,
         "update" => {
-            let old = world.state.service_named(name).ok_or("no such service")?.spec.clone();
+            let old = world.state.service_by_name(name).ok_or("no such service")?.spec.clone();
             let spec = described(words, old);
             let update =
                 Request::UpdateService { service: name.into(), version: None, spec, networks: vec![] };
-            ask(world, update.abandoning_data(words.contains(&"abandon")))?;
+            ask(world, update.with_abandon_data(words.contains(&"abandon")))?;
         }
         "scale" => {
             let replicas = words[2].parse().expect("a number");
@@ -164,7 +164,7 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
         "wait" => world.run(duration(name)),
         "tasks" => tasks(world, out),
         "drains" => {
-            for left in rswarm_control::drain::remaining(&world.state, world.node_named(name)) {
+            for left in rswarm_control::drain::remaining_tasks(&world.state, world.node_named(name)) {
                 say!(out, "  {}: {}", left.name, left.message);
             }
         }
@@ -174,7 +174,12 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
             if let Some(rescheduling_pause) =
                 rswarm_control::liveness::rescheduling_pause_from_state(&world.state, world.now)
             {
-                say!(out, "  {} of {} nodes are silent", rescheduling_pause.silent, rescheduling_pause.nodes);
+                say!(
+                    out,
+                    "  {} of {} nodes are silent",
+                    rescheduling_pause.unresponsive_nodes,
+                    rescheduling_pause.nodes
+                );
             }
         }
         "running" => running(world, out),
@@ -187,15 +192,15 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
 
 /// Prints the tasks that would be unschedulable after the loss of each node.
 fn spare(world: &World, out: &mut String) {
-    let spare = rswarm_control::headroom::headroom(&world.state, world.now);
-    let (examined, of) = (spare.examined, spare.of);
-    if spare.losses.is_empty() {
+    let spare = rswarm_control::headroom::compute_headroom(&world.state, world.now);
+    let (examined, of) = (spare.examined_nodes, spare.candidate_nodes);
+    if spare.intolerable_losses.is_empty() {
         say!(out, "  any of {of} nodes may be lost");
     }
     assert_eq!(examined, of, "a small cluster is looked at as a whole");
-    for loss in &spare.losses {
+    for loss in &spare.intolerable_losses {
         for short in &loss.shortfalls {
-            let (host, tasks, name, why) = (&loss.hostname, short.tasks, &short.name, &short.why);
+            let (host, tasks, name, why) = (&loss.hostname, short.tasks, &short.name, &short.reason);
             say!(out, "  {host}: {tasks} of {name}: {why}");
         }
     }
@@ -359,7 +364,7 @@ fn pace(config: &mut UpdateConfig, key: Option<&str>, value: &str) -> bool {
 }
 
 fn history(world: &World, name: &str, out: &mut String) {
-    let service = world.state.service_named(name).expect("a service");
+    let service = world.state.service_by_name(name).expect("a service");
     let line = |number: u64, spec: &ServiceSpec, settled: bool| {
         let image = &spec.task.containers[0].image;
         let replicas = spec.mode.replicas().map_or(spec.mode.name().into(), |replicas| replicas.to_string());
@@ -427,9 +432,9 @@ fn running(world: &World, out: &mut String) {
 
 /// The tasks of a service that get new connections.
 fn routes(world: &World, name: &str, out: &mut String) {
-    let service = world.state.service_named(name).expect("a service");
+    let service = world.state.service_by_name(name).expect("a service");
     let from = world.node_named(crate::world::FOUNDER);
-    let routable = rswarm_control::endpoints::routable(&world.state, service, from);
+    let routable = rswarm_control::endpoints::routable_tasks(&world.state, service, from);
     let home =
         |task: &Task| task.node.and_then(|node| world.state.node(node)).map(|node| node.hostname.clone());
     let mut names: Vec<_> = routable
@@ -471,19 +476,27 @@ fn nodes(world: &World, out: &mut String) {
 }
 
 fn progress(world: &World, name: &str, out: &mut String) {
-    let service = world.state.service_named(name).expect("a service");
-    let progress = convergence::progress(&world.state, service.id).expect("a service");
-    let convergence::Progress { replicas, running, current, leaving, verdict, .. } = progress;
-    if progress.job {
-        let (completed, wanted) = (progress.completed, convergence::wanted(&world.state, service));
+    let service = world.state.service_by_name(name).expect("a service");
+    let progress = convergence::service_progress(&world.state, service.id).expect("a service");
+    let convergence::ServiceProgress {
+        replicas,
+        running,
+        up_to_date: current,
+        stopping: leaving,
+        status: verdict,
+        ..
+    } = progress;
+    if progress.is_job {
+        let (completed, wanted) =
+            (progress.completed, convergence::desired_task_count(&world.state, service));
         say!(out, "  {verdict:?}: {running}/{wanted} ({completed}/{replicas} completed)");
-        if let Some(problem) = progress.problem {
+        if let Some(problem) = progress.stuck_task {
             say!(out, "  {}: {}", problem.name, problem.message);
         }
         return;
     }
     say!(out, "  {verdict:?}: {running}/{replicas} running, {current} current, {leaving} leaving");
-    if let Some(problem) = progress.problem {
+    if let Some(problem) = progress.stuck_task {
         say!(out, "  {}: {}", problem.name, problem.message);
     }
     if let Some(status) = &service.update_status {

@@ -62,7 +62,7 @@ fn set(form: &Form, texts: [PayloadId; 2]) -> DeclaredSet {
         let mut spec = spec(&format!("shop_{number}"), 2, &format!("v{}", form.image));
         let container = &mut Arc::make_mut(&mut spec.task).containers[0];
         if form.has_config {
-            let (name, mode) = ("shop_conf".into(), ContentFile::MODE);
+            let (name, mode) = ("shop_conf".into(), ContentFile::DEFAULT_MODE);
             container.options.configs.push(ContentFile { name, mode, ..ContentFile::default() });
         }
         let back =
@@ -95,7 +95,7 @@ proptest! {
             let request = match event {
                 Event::Apply(form) => {
                     let texts = ["one", "two"].map(|text| {
-                        match world.ask(&Request::AddPayload(Opaque(text.as_bytes().into()))) {
+                        match world.ask(&Request::AddPayload(RedactedBytes(text.as_bytes().into()))) {
                             Ok(RequestResult::Payload(id)) => id,
                             other => panic!("{other:?}"),
                         }

@@ -31,7 +31,7 @@ fn populated(mut world: World, pace: &UpdateConfig) -> World {
 }
 
 fn update(world: &mut World, image: &str) {
-    let mut spec = world.state.service_named("web").expect("it exists").spec.clone();
+    let mut spec = world.state.service_by_name("web").expect("it exists").spec.clone();
     Arc::make_mut(&mut spec.task).containers[0].image = image.into();
     let service = "web".into();
     world
@@ -53,7 +53,7 @@ fn runs(world: &World) -> Vec<(Slot, String)> {
 }
 
 fn end(world: &World) -> (Vec<(Slot, String)>, Option<UpdateState>) {
-    let status = world.state.service_named("web").and_then(|service| service.update_status.clone());
+    let status = world.state.service_by_name("web").and_then(|service| service.update_status.clone());
     (runs(world), status.map(|status| status.state))
 }
 
@@ -174,7 +174,7 @@ fn a_rollback_that_keeps_tasks_ends_though_one_slot_finds_no_node() {
 }
 
 fn limit(world: &mut World, memory_bytes: u64, reserved: u64) {
-    let mut spec = world.state.service_named("web").expect("it exists").spec.clone();
+    let mut spec = world.state.service_by_name("web").expect("it exists").spec.clone();
     let resources = &mut Arc::make_mut(&mut spec.task).resources;
     (resources.limits.memory_bytes, resources.reservations.memory_bytes) = (memory_bytes, reserved);
     let service = "web".into();
@@ -193,7 +193,7 @@ fn limits(world: &World) -> Vec<(TaskId, u64)> {
 #[test]
 fn other_limits_are_given_to_tasks_where_they_run() {
     let pace = UpdateConfig { monitor: Duration::from_secs(1), ..UpdateConfig::default() };
-    let mut world = populated(World::of_level(rswarm_control::level::PROFILES - 1), &pace);
+    let mut world = populated(World::of_level(rswarm_control::level::RUNTIME_OPTIONS - 1), &pace);
     let before = limits(&world);
     assert_eq!(before.len(), REPLICAS as usize);
     // At an older feature level, managers cannot update limits in place, so they replace the tasks.
@@ -210,7 +210,7 @@ fn other_limits_are_given_to_tasks_where_they_run() {
     let retuned = limits(&world);
     assert_eq!(ids(&retuned), ids(&replaced));
     assert!(retuned.iter().all(|(_, limit)| *limit == 2 << 30));
-    let status = world.state.service_named("web").and_then(|service| service.update_status.clone());
+    let status = world.state.service_by_name("web").and_then(|service| service.update_status.clone());
     assert_eq!(status.map(|status| status.state), Some(UpdateState::Completed));
 
     // A node with 8 GiB has room for one reservation of 5 GiB: the second task moves to another node, or

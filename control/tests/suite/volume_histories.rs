@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rswarm_control::convergence;
 use rswarm_control::model::{VolumeOrigin, VolumeScope, VolumeState};
-use rswarm_control::volume_copies::active;
+use rswarm_control::volume_copies::active_copy;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -224,7 +224,7 @@ impl History {
             self.homes.insert((name.into(), volume.generation));
             let machine = volume.single_home().and_then(|home| self.world.machines.get(&home));
             let is_current =
-                |copies: &[_]| active(copies).is_some_and(|it| it.generation == volume.generation);
+                |copies: &[_]| active_copy(copies).is_some_and(|it| it.generation == volume.generation);
             let users = self.world.machines.iter().filter(|(_, it)| it.volumes_in_use().contains(name));
             let is_settled = volume.origin == VolumeOrigin::Stored
                 && users.map(|(id, _)| *id).all(|id| Some(id) == volume.home)
@@ -263,7 +263,7 @@ impl History {
         for name in VOLUMES {
             let Some(volume) = self.world.state.volume(name) else { continue };
             let home = volume.home.map(|home| &self.world.machines[&home].disk);
-            let generation = |disk: &Disk| active(&disk.copies_of(name)).map(|copy| copy.generation);
+            let generation = |disk: &Disk| active_copy(&disk.copies_of(name)).map(|copy| copy.generation);
             let is_missing = home.is_some_and(|disk| generation(disk) != Some(volume.generation));
             if is_missing || !matches!(volume.state, VolumeState::Placed | VolumeState::Unplaced) {
                 self.run(&format!("reset {name}"));
@@ -274,7 +274,7 @@ impl History {
         self.world.run_coarsely(Duration::from_secs(60));
         self.run("tasks");
         for service in self.world.state.services() {
-            let progress = convergence::progress(&self.world.state, service.id).expect("it exists");
+            let progress = convergence::service_progress(&self.world.state, service.id).expect("it exists");
             assert!(progress.is_settled(), "{}: {progress:?}", service.spec.name);
         }
     }

@@ -58,7 +58,7 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
             world.restore(&world.backup.clone());
             world.settle();
         }
-        "stack" => ask(world, Request::ApplySet(stack(words)).abandoning_data(words.contains(&"abandon")))?,
+        "stack" => ask(world, Request::ApplySet(stack(words)).with_abandon_data(words.contains(&"abandon")))?,
         "stack-rm" => ask(world, Request::RemoveSet { owner: name.into() })?,
         "stack-rollback" => ask(world, Request::RollbackSet { owner: name.into(), to: None })?,
         "node-rm-keep" => {
@@ -66,12 +66,14 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
             ask(world, Request::WithData { policy: DataPolicy::Keep, request })?;
         }
         "warnings" => {
-            let service = world.state.service_named(name).ok_or("no such service")?.id;
+            let service = world.state.service_by_name(name).ok_or("no such service")?.id;
             service_warnings(&world.state, service).iter().for_each(|warning| say!(out, "  {warning}"));
         }
         "missed" => {
             let spec = described(words, spec(name, 1, "demo"));
-            volumes::missed(&world.state, &spec, None).iter().for_each(|line| say!(out, "  {line}"));
+            volumes::missing_data_warnings(&world.state, &spec, None)
+                .iter()
+                .for_each(|line| say!(out, "  {line}"));
         }
         "volumes" => names(world, out),
         "copies" => copies(world, out),
@@ -109,7 +111,7 @@ fn names(world: &World, out: &mut String) {
 
 fn copies(world: &World, out: &mut String) {
     let host = |node| world.state.node(node).map_or("a removed node", |node| node.hostname.as_str());
-    for listed in volumes::inventory(&world.state) {
+    for listed in volumes::list_volumes(&world.state) {
         let summary = listed.volume.as_ref().map_or("unknown".into(), |volume| {
             let place = volume.home.map_or(volume.state.to_string(), |home| format!("on {}", host(home)));
             let moving = volume.transfer.as_ref().map(|it| format!(", moving to {}", host(it.target)));

@@ -23,25 +23,33 @@ fn tell(output: &Explanation, now: Timestamp, out: &mut String) -> std::fmt::Res
         let since = wait.since.map_or(String::new(), |since| format!(", since {}", ago(since)));
         let next =
             wait.next.map_or(String::new(), |next| format!(", for {:.1} s", next.since(now).as_secs_f32()));
-        writeln!(out, "  - {} waits for {}{since}{next}", wait.who, wait.what)?;
+        writeln!(out, "  - {} waits for {}{since}{next}", wait.subject, wait.condition)?;
     }
-    for (reason, nodes) in &output.refusals {
+    for (reason, nodes) in &output.node_rejections {
         writeln!(out, "  refused by {nodes}: {reason}")?;
     }
-    if !output.nearest.is_empty() {
-        writeln!(out, "  nearest: {}", output.nearest)?;
+    if !output.closest_node.is_empty() {
+        writeln!(out, "  nearest: {}", output.closest_node)?;
     }
-    if let Some(choice) = &output.choice {
-        let other = choice.other.as_deref().unwrap_or("nobody");
-        writeln!(out, "  number {} of {}, beside {other}{}", choice.rank, choice.of, choice.refused)?;
+    if let Some(choice) = &output.placement {
+        let other = choice.best_alternative.as_deref().unwrap_or("nobody");
+        writeln!(
+            out,
+            "  number {} of {}, beside {other}{}",
+            choice.rank, choice.eligible_nodes, choice.rejection_reason
+        )?;
         for criterion in &choice.criteria {
-            let decides = if criterion.decides { ", which decides" } else { "" };
-            writeln!(out, "    {}: {} and {}{decides}", criterion.what, criterion.here, criterion.there)?;
+            let decides = if criterion.is_decisive { ", which decides" } else { "" };
+            writeln!(
+                out,
+                "    {}: {} and {}{decides}",
+                criterion.description, criterion.current_value, criterion.alternative_value
+            )?;
         }
     }
-    for past in &output.past {
-        let why = if past.why.is_empty() { String::new() } else { format!(" ({})", past.why) };
-        writeln!(out, "  {}: {} by {}{why}", ago(past.at), past.what, past.by)?;
+    for past in &output.history {
+        let why = if past.reason.is_empty() { String::new() } else { format!(" ({})", past.reason) };
+        writeln!(out, "  {}: {} by {}{why}", ago(past.at), past.event, past.author)?;
     }
     Ok(())
 }
@@ -61,13 +69,13 @@ pub fn events(world: &World, kind: &str, out: &mut String) -> Result<(), String>
 
 /// Prints all problems, worst first.
 pub fn problems(world: &World, out: &mut String) {
-    let found = Problems::of(problems::problems(&world.state, world.now));
+    let found = Problems::from_unsorted(problems::collect_problems(&world.state, world.now));
     out.push_str(if found.listed.is_empty() { "  nothing\n" } else { "" });
     for problem in &found.listed {
         let (severity, kind, message) = (problem.severity.word(), problem.kind, &problem.message);
-        let subject = [problem.subject.what(), problem.subject.name()].join(" ");
+        let subject = [problem.subject.kind_name(), problem.subject.name()].join(" ");
         let since = problem.since.map_or("".into(), |at| format!(" for {} s", world.now.since(at).as_secs()));
         say!(out, "  {severity} {kind}{since}: {}: {message} [{}]", subject.trim_end(), problem.command);
     }
-    say!(out, "  {} tasks run", problems::running(&world.state));
+    say!(out, "  {} tasks run", problems::running_task_count(&world.state));
 }

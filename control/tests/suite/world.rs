@@ -3,9 +3,11 @@
 
 use crate::disk::Disk;
 use crate::world_volumes::{Contents, Mounted};
-use rswarm_control::admission::{self, Init, Join, Rejection, Request, RequestResult, Session};
+use rswarm_control::admission::{
+    self, ClusterInit, JoinRequest, Rejection, Request, RequestResult, SessionRequest,
+};
 use rswarm_control::model::*;
-use rswarm_control::volume_copies::Access;
+use rswarm_control::volume_copies::MountAccess;
 use rswarm_control::worker::{Action, Observation, Worker};
 use rswarm_control::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +53,7 @@ pub struct World {
 struct Follower {
     every: u64,
     seen: State,
-    known: BTreeMap<NodeId, (BTreeSet<endpoints::Part>, endpoints::Directory)>,
+    known: BTreeMap<NodeId, (BTreeSet<endpoints::DirectoryPart>, endpoints::EndpointDirectory)>,
 }
 
 impl Follower {
@@ -60,26 +62,32 @@ impl Follower {
     }
 
     fn look(&mut self, now: &State, nodes: impl Iterator<Item = NodeId>) {
-        use endpoints::{Part, between, is_published, of, parts, whole};
-        let update = between(&self.seen, now);
+        use endpoints::{
+            DirectoryPart, deltas_between, full_snapshot, is_published, required_parts, table_for_node,
+        };
+        let update = deltas_between(&self.seen, now);
         for node in nodes {
-            let joined = assignment::of(now, node).networks;
-            let needed = parts(joined.into_keys(), is_published(now));
+            let joined = assignment::for_node(now, node).networks;
+            let needed = required_parts(joined.into_keys(), is_published(now));
             let (known, directory) = self.known.entry(node).or_default();
             for part in known.difference(&needed).copied() {
                 match part {
-                    Part::Nodes => directory.nodes.clear(),
-                    Part::Published | Part::Network(_) => directory.leave(part),
+                    DirectoryPart::Nodes => directory.nodes.clear(),
+                    DirectoryPart::Published | DirectoryPart::Network(_) => directory.leave(part),
                 }
             }
             for part in &needed {
                 let chunk = match known.contains(part) {
                     true => update.get(part).cloned(),
-                    false => Some(whole(now, *part)),
+                    false => Some(full_snapshot(now, *part)),
                 };
-                chunk.into_iter().for_each(|chunk| directory.follow(chunk).expect("it follows"));
+                chunk.into_iter().for_each(|chunk| directory.apply_delta(chunk).expect("it follows"));
             }
-            assert_eq!(directory.table(node), of(now, node), "what {node} was told, and the whole");
+            assert_eq!(
+                directory.table_for_node(node),
+                table_for_node(now, node),
+                "what {node} was told, and the whole"
+            );
             *known = needed;
         }
         self.seen = now.clone();
@@ -98,7 +106,7 @@ pub struct Machine {
     /// The feature level of the node's binary.
     pub level: u32,
     /// The preparations and starts that wait for a volume.
-    waiting: BTreeMap<TaskId, worker::Effect>,
+    waiting: BTreeMap<TaskId, worker::SequencedAction>,
     reports: Vec<Report>,
 }
 
@@ -117,12 +125,15 @@ impl World {
             followers: [1, 7, 60].map(Follower::new),
             ..Self::default()
         };
-        let init = Init {
+        let init = ClusterInit {
             name: "test".into(),
             id_seed: 42,
             ca_cert_pem: "cert".into(),
-            ca_key_pem: Secret("key".into()),
-            tokens: JoinTokens { worker: Secret("w".repeat(16)), manager: Secret("m".repeat(16)) },
+            ca_key_pem: SecretString("key".into()),
+            tokens: JoinTokens {
+                worker: SecretString("w".repeat(16)),
+                manager: SecretString("m".repeat(16)),
+            },
             settings: Settings::default(),
             hostname: FOUNDER.into(),
             addr: "10.9.0.1:2377".into(),
@@ -137,9 +148,9 @@ impl World {
         world
     }
 
-    pub fn commit(&mut self, changes: Vec<Change>) -> Result<Applied, Stale> {
+    pub fn commit(&mut self, changes: Vec<Change>) -> Result<ApplyResult, StaleProposal> {
         self.index += 1;
-        let proposal = Proposal { changes, at: self.now };
+        let proposal = Proposal { changes, proposed_at: self.now };
         self.log.push((self.index, proposal.clone()));
         let before = self.state.clone();
         let applied = self.state.apply(self.index, &proposal)?;
@@ -149,11 +160,11 @@ impl World {
 
     /// Checks that nodes miss nothing when only the affected ones receive deltas, whether each delta covers one state
     /// change or several.
-    fn check_told(&mut self, before: &State, applied: &Applied) {
-        let affected = affected_nodes::between(before, &self.state);
+    fn check_told(&mut self, before: &State, applied: &ApplyResult) {
+        let affected = affected_nodes::affected_between(before, &self.state);
         for id in self.machines.keys() {
-            let held = assignment::of(before, *id) == assignment::of(&self.state, *id);
-            assert!(held || affected.has(*id), "node {id} is not told: {applied:?}");
+            let held = assignment::for_node(before, *id) == assignment::for_node(&self.state, *id);
+            assert!(held || affected.contains(*id), "node {id} is not told: {applied:?}");
         }
         for follower in &mut self.followers {
             if self.index.is_multiple_of(follower.every) {
@@ -192,7 +203,7 @@ impl World {
         let addr = format!("10.9.0.{}:2377", self.addresses + 2);
         self.addresses += 1;
         let availability = Availability::Active;
-        let join = Join {
+        let join = JoinRequest {
             secret,
             hostname: hostname.into(),
             addr: addr.clone(),
@@ -238,8 +249,9 @@ impl World {
         };
         self.machines.insert(id, machine);
         let (hostname, addr) = (hostname.into(), addr.into());
-        self.ask(&Request::OpenSession(Session { node: id, hostname, addr, description })).expect("a member");
-        self.heartbeats.beat(id, self.now);
+        self.ask(&Request::OpenSession(SessionRequest { node: id, hostname, addr, description }))
+            .expect("a member");
+        self.heartbeats.record_heartbeat(id, self.now);
     }
 
     /// Takes a machine out of the world.
@@ -281,13 +293,13 @@ impl World {
         let node = self.state.node(id).cloned();
         let machine = self.machines.get_mut(&id).expect("a machine");
         if heartbeats && !machine.heartbeats && machine.powered {
-            machine.reports = machine.worker.reports();
+            machine.reports = machine.worker.all_reports();
             if let Some(node) = node {
                 let (hostname, addr) = (node.hostname.clone(), node.addr.clone());
                 let description = Description { level: machine.level, ..node.description.clone() };
-                let session = Session { node: id, hostname, addr, description };
+                let session = SessionRequest { node: id, hostname, addr, description };
                 self.ask(&Request::OpenSession(session)).expect("a member");
-                self.heartbeats.beat(id, self.now);
+                self.heartbeats.record_heartbeat(id, self.now);
             }
         }
         self.machines.get_mut(&id).expect("a machine").heartbeats = heartbeats;
@@ -370,7 +382,7 @@ impl World {
             self.copy_volumes();
             let heartbeats = self.machines.iter().filter(|(_, machine)| machine.heartbeats);
             for id in heartbeats.map(|(id, _)| *id).collect::<Vec<_>>() {
-                self.heartbeats.beat(id, self.now);
+                self.heartbeats.record_heartbeat(id, self.now);
                 let effects = self.machines.get_mut(&id).expect("a machine").worker.renew(self.now, self.now);
                 self.carry_out(id, effects);
                 if self.state.node(id).is_some_and(|node| node.status != NodeStatus::Ready) {
@@ -381,7 +393,7 @@ impl World {
         self.come_to_run();
         self.come_to_end();
         for id in self.machines.keys().copied().collect::<Vec<_>>() {
-            let effects = self.machines.get_mut(&id).expect("a machine").worker.fence(self.now);
+            let effects = self.machines.get_mut(&id).expect("a machine").worker.enforce_lease(self.now);
             self.carry_out(id, effects);
         }
         self.settle();
@@ -439,7 +451,7 @@ impl World {
     }
 
     fn turn(&mut self) {
-        let plan = self.control_loop.turn(&self.state, &self.heartbeats, self.now);
+        let plan = self.control_loop.reconcile(&self.state, &self.heartbeats, self.now);
         let afresh = tick(&self.state, &self.heartbeats, self.now);
         assert_eq!(plan, afresh, "a leader's memory makes no difference");
         self.due = plan.wake_at.unwrap_or(Timestamp(u64::MAX));
@@ -459,8 +471,8 @@ impl World {
             if !machine.heartbeats || self.state.node(id).is_none() {
                 continue;
             }
-            let assignment = assignment::of(&self.state, id);
-            let effects = self.machine(id).worker.assign(&assignment);
+            let assignment = assignment::for_node(&self.state, id);
+            let effects = self.machine(id).worker.set_assignment(&assignment);
             if self.machine(id).level >= level::VOLUME_OBJECTS {
                 self.machine(id).disk.assign(assignment.volumes);
             }
@@ -487,7 +499,10 @@ impl World {
             output.flat_map(|(id, machine)| machine.volume_reports(&self.state, *id)).collect();
         for machine in self.machines.values_mut().filter(|machine| machine.heartbeats) {
             changes.extend(
-                machine.reports.drain(..).map(|report| Change::Report(report.at_level(self.state.level()))),
+                machine
+                    .reports
+                    .drain(..)
+                    .map(|report| Change::Report(report.downgrade_to_level(self.state.feature_level()))),
             );
         }
         let known = |change: &Change| match change {
@@ -523,11 +538,11 @@ impl World {
             | Observation::StartupProbeFailed(_) => {}
             _ => drop(machine.containers.insert(task, seen.clone())),
         }
-        let effects = machine.worker.observe(task, seen);
+        let effects = machine.worker.handle_observation(task, seen);
         self.carry_out(id, effects);
     }
 
-    fn carry_out(&mut self, id: NodeId, effects: Vec<worker::Effect>) {
+    fn carry_out(&mut self, id: NodeId, effects: Vec<worker::SequencedAction>) {
         for effect in effects {
             if !self.has_volumes(id, &effect) {
                 continue;
@@ -573,7 +588,7 @@ impl World {
     }
 
     /// Whether an effect can proceed. If not, it waits for a volume, or its task has failed.
-    fn has_volumes(&mut self, id: NodeId, effect: &worker::Effect) -> bool {
+    fn has_volumes(&mut self, id: NodeId, effect: &worker::SequencedAction) -> bool {
         let machine = self.machine(id);
         let task = match &effect.action {
             Action::Prepare(task) => {
@@ -588,10 +603,14 @@ impl World {
             Action::Report(_) | Action::UpdateInPlace { .. } => return true,
         };
         match (machine.open_volumes(task), &effect.action) {
-            (Access::Granted(_), _) => return true,
-            (Access::Wait, _) => drop(machine.waiting.insert(task, effect.clone())),
-            (Access::Denied(why), Action::Prepare(_)) => self.see(id, task, Observation::Unpreparable(why)),
-            (Access::Denied(error), _) => self.see(id, task, Observation::Ended { exit_code: None, error }),
+            (MountAccess::Granted(_), _) => return true,
+            (MountAccess::Wait, _) => drop(machine.waiting.insert(task, effect.clone())),
+            (MountAccess::Denied(why), Action::Prepare(_)) => {
+                self.see(id, task, Observation::Unpreparable(why))
+            }
+            (MountAccess::Denied(error), _) => {
+                self.see(id, task, Observation::Ended { exit_code: None, error })
+            }
         }
         false
     }
@@ -609,7 +628,7 @@ impl World {
             let writable = |task: &Task| -> Vec<String> {
                 let mounts =
                     task.spec.mounts().filter(|it| !matches!(it, Mount::Volume { read_only: true, .. }));
-                mounts.filter_map(|mount| mount.local_volume().map(str::to_owned)).collect()
+                mounts.filter_map(|mount| mount.local_volume_name().map(str::to_owned)).collect()
             };
             let shared = writable(other).iter().any(|name| writable(started).contains(name));
             let same_slot = (other.service, other.slot) == (started.service, started.slot);

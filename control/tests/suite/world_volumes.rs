@@ -4,7 +4,7 @@
 use crate::disk::Rows;
 use crate::world::{Machine, World};
 use rswarm_control::model::{Mount, Slot};
-use rswarm_control::volume_copies::Access;
+use rswarm_control::volume_copies::MountAccess;
 use rswarm_control::worker::Observation;
 use rswarm_control::{Change, NodeId, State, TaskId, assignment::AssignedTask, level, problems, volumes};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +43,11 @@ impl Mounted {
         let mounted = |mount: &Mount| match mount {
             Mount::Volume { source, read_only, .. } if !source.is_empty() => {
                 let name = source.replace("{{.Task.Slot}}", &slot);
-                Some(Self { needs_current: task.storage.current.contains(&name), writes: !read_only, name })
+                Some(Self {
+                    needs_current: task.storage.needs_current_copy.contains(&name),
+                    writes: !read_only,
+                    name,
+                })
             }
             _ => None,
         };
@@ -63,17 +67,17 @@ impl Machine {
     }
 
     /// Opens the volumes of a task, up to the first one that is not granted.
-    pub fn open_volumes(&mut self, task: TaskId) -> Access {
+    pub fn open_volumes(&mut self, task: TaskId) -> MountAccess {
         let mounts = self.mounts.get(&task).into_iter().flatten();
         let mut opened = mounts.map(|mount| self.disk.open(&mount.name, mount.needs_current));
-        opened.find(|access| !matches!(access, Access::Granted(_))).unwrap_or(Access::Granted(0))
+        opened.find(|access| !matches!(access, MountAccess::Granted(_))).unwrap_or(MountAccess::Granted(0))
     }
 
     pub fn volume_reports(&self, state: &State, id: NodeId) -> impl Iterator<Item = Change> + use<> {
         let copies = self.disk.report(&self.volumes_in_use());
         let copies = volumes::note_copies(state, id, copies).filter(|_| self.level >= level::VOLUME_OBJECTS);
-        let names =
-            volumes::note(state, id, self.disk.names()).filter(|_| self.level >= level::VOLUME_PLACES);
+        let names = volumes::record_reported_volumes(state, id, self.disk.names())
+            .filter(|_| self.level >= level::VOLUME_LOCATIONS);
         names.into_iter().chain(copies)
     }
 }
@@ -87,7 +91,7 @@ impl World {
             for (name, transfer) in target.map(|machine| machine.disk.pulls()).unwrap_or_default() {
                 let source = self.machines.get(&transfer.peer).filter(is_connected);
                 let served =
-                    source.and_then(|it| it.disk.serve(&name, transfer.generation, transfer.finalizing));
+                    source.and_then(|it| it.disk.serve(&name, transfer.generation, transfer.is_finalizing));
                 let is_gone = source.is_some_and(|it| it.disk.lacks_current(&name));
                 let served = if is_gone { Err("the source has no copy") } else { Ok(served) };
                 self.machine(id).disk.pull(&name, &transfer, served);
@@ -113,7 +117,7 @@ impl World {
 
     /// Whether `rswarm status` reports more than a warning about a volume.
     pub fn has_problem(&self, volume: &str) -> bool {
-        problems::problems(&self.state, self.now).iter().any(|problem| {
+        problems::collect_problems(&self.state, self.now).iter().any(|problem| {
             problem.kind == problems::Kind::Volume
                 && problem.severity != problems::Severity::Warning
                 && problem.message.contains(&format!("volume {volume} "))

@@ -17,13 +17,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How much of `/proc/net/tcp` is read. Listeners come first.
 const LIST_BYTES_MAX: u64 = 1 << 20;
 
-const SYN_RECEIVED: &str = "03";
-const LISTENING: &str = "0A";
+const TCP_STATE_SYN_RECV: &str = "03";
+const TCP_STATE_LISTEN: &str = "0A";
 
 /// Waits up to [`DRAIN_TIMEOUT`] until the processes in the network namespace of `pid` have accepted all pending
 /// connections. `settled` resolves when the packets in flight have arrived. Does not wait for processes in the
 /// host network namespace, which is shared.
-pub async fn accepted(pid: i32, settled: impl Future<Output = ()>) {
+pub async fn wait_until_drained(pid: i32, settled: impl Future<Output = ()>) {
     tokio::join!(tokio::time::sleep(IN_FLIGHT_DELAY), settled);
     let wait = async {
         while crate::background::spawn_blocking(move || has_queued_connections(pid))
@@ -66,8 +66,8 @@ fn has_queued_connections(pid: i32) -> io::Result<bool> {
 fn is_waiting(line: &str) -> bool {
     let mut fields = line.split_whitespace().skip(3);
     match (fields.next(), fields.next()) {
-        (Some(SYN_RECEIVED), _) => true,
-        (Some(LISTENING), Some(queues)) => {
+        (Some(TCP_STATE_SYN_RECV), _) => true,
+        (Some(TCP_STATE_LISTEN), Some(queues)) => {
             queues.split_once(':').is_some_and(|(_, queue)| queue.bytes().any(|digit| digit != b'0'))
         }
         _ => false,
@@ -123,10 +123,10 @@ mod tests {
         let thread = thread.await.unwrap();
         assert!(has_queued_connections(thread).unwrap());
         let began = Instant::now();
-        accepted(thread, async {}).await;
+        wait_until_drained(thread, async {}).await;
         assert!(began.elapsed() >= DRAIN_TIMEOUT);
         accept.send(()).unwrap();
-        accepted(thread, async {}).await;
+        wait_until_drained(thread, async {}).await;
         assert!(!has_queued_connections(thread).unwrap(), "all have been accepted");
         assert!(
             !has_queued_connections(std::process::id() as i32).unwrap(),

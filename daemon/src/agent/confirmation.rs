@@ -13,33 +13,33 @@ use tokio::time::{Instant, timeout_at};
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pending acknowledgment of the latest table.
-pub(super) struct Confirmation {
+pub(super) struct PendingTableAck {
     outbox: Outbox,
     /// The generation of the applied table, until it is confirmed.
     open: Option<u64>,
     /// The deadline for a gateway that lacks challenge responses. A lagging gateway does not delay later tables.
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
-impl Confirmation {
+impl PendingTableAck {
     /// Starts with no pending acknowledgment.
     pub(super) fn new(outbox: Outbox) -> Self {
-        Self { outbox, open: None, until: None }
+        Self { outbox, open: None, deadline: None }
     }
 
-    /// Confirms an applied table: immediately if the gateway has its challenge responses, else when [due](Self::due).
+    /// Confirms an applied table: immediately if the gateway has its challenge responses, else when [due](Self::wait_until_due).
     pub(super) fn begin(&mut self, generation: u64, gateway: &RouteSender) {
         self.open = Some(generation);
         if gateway.has_answers() {
             self.finish(gateway);
         } else {
-            self.until.get_or_insert(Instant::now() + GATEWAY_TIMEOUT);
+            self.deadline.get_or_insert(Instant::now() + GATEWAY_TIMEOUT);
         }
     }
 
     /// Resolves when the last table should be confirmed. Never resolves if it already is.
-    pub(super) fn due(&self, gateway: &RouteSender) -> impl Future<Output = ()> + use<> {
-        let open = self.open.and(self.until).map(|until| timeout_at(until, gateway.answering()));
+    pub(super) fn wait_until_due(&self, gateway: &RouteSender) -> impl Future<Output = ()> + use<> {
+        let open = self.open.and(self.deadline).map(|until| timeout_at(until, gateway.wait_for_challenges()));
         async move {
             match open {
                 Some(open) => {
@@ -53,21 +53,21 @@ impl Confirmation {
     /// Confirms the last table.
     pub(super) fn finish(&mut self, gateway: &RouteSender) {
         if gateway.has_answers() {
-            self.until = None;
+            self.deadline = None;
         }
         if let Some(generation) = self.open.take() {
-            self.outbox.taken(generation);
+            self.outbox.ack_table(generation);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tables::{TableSink, Tables};
+    use super::super::tables::{TableManager, TableSink};
     use super::*;
-    use crate::gateway::{Listener, Routes, channel};
+    use crate::gateway::{RouteReceiver, Routes, channel};
     use futures_util::FutureExt as _;
-    use rswarm_control::endpoints::Table;
+    use rswarm_control::endpoints::EndpointTable;
     use rswarm_control::ids::NodeId;
     use rswarm_control::model::ChallengeResponse;
     use rswarm_netoverlay::{Error, table as overlay};
@@ -86,20 +86,21 @@ mod tests {
     }
 
     /// The tables of a daemon whose gateway has not reconnected yet.
-    fn tables() -> (Tables, Outbox, Listener) {
+    fn tables() -> (TableManager, Outbox, RouteReceiver) {
         let (outbox, (teller, listener)) = (Outbox::default(), channel());
         let my_addr = SocketAddr::from(([192, 0, 2, 1], 2377));
         // No test writes the file.
-        (Tables::new(NodeId(1), my_addr, "table.pb".into(), outbox.clone(), teller), outbox, listener)
+        (TableManager::new(NodeId(1), my_addr, "table.pb".into(), outbox.clone(), teller), outbox, listener)
     }
 
     fn challenge_responses(token: &str) -> Vec<ChallengeResponse> {
         vec![ChallengeResponse { host: "a.test".into(), token: token.into(), ..ChallengeResponse::default() }]
     }
 
-    async fn apply_pending(tables: &mut Tables, generation: u64, token: &str) {
-        let table = Table { challenge_responses: challenge_responses(token), ..Table::default() };
-        tables.table(pb::Table { generation, ..(&table).into() });
+    async fn apply_pending(tables: &mut TableManager, generation: u64, token: &str) {
+        let table =
+            EndpointTable { challenge_responses: challenge_responses(token), ..EndpointTable::default() };
+        tables.receive_table(pb::Table { generation, ..(&table).into() });
         tables.apply_pending(&Fake).await;
     }
 
@@ -108,13 +109,15 @@ mod tests {
         let (mut tables, outbox, listener) = tables();
         apply_pending(&mut tables, 3, "t").await;
         assert_eq!(outbox.take(), [], "the authority would look too early");
-        assert!(tables.confirmable().now_or_never().is_none());
-        listener
-            .follows(Arc::new(Routes { challenge_responses: challenge_responses("t"), ..Routes::default() }));
-        tables.confirmable().now_or_never().expect("the gateway has the answers");
-        tables.confirm();
+        assert!(tables.wait_until_ack_due().now_or_never().is_none());
+        listener.acknowledge(Arc::new(Routes {
+            challenge_responses: challenge_responses("t"),
+            ..Routes::default()
+        }));
+        tables.wait_until_ack_due().now_or_never().expect("the gateway has the answers");
+        tables.acknowledge();
         assert_eq!(outbox.take(), [Up::Taken(3)]);
-        assert!(tables.confirmable().now_or_never().is_none(), "it is confirmed once");
+        assert!(tables.wait_until_ack_due().now_or_never().is_none(), "it is confirmed once");
     }
 
     #[tokio::test(start_paused = true)]
@@ -123,8 +126,8 @@ mod tests {
         let began = Instant::now();
         for (generation, token) in [(3, "t"), (4, "u"), (5, "v")] {
             apply_pending(&mut tables, generation, token).await;
-            tables.confirmable().await;
-            tables.confirm();
+            tables.wait_until_ack_due().await;
+            tables.acknowledge();
             assert_eq!(outbox.take(), [Up::Taken(generation)]);
         }
         assert!((GATEWAY_TIMEOUT..GATEWAY_TIMEOUT * 2).contains(&began.elapsed()), "{:?}", began.elapsed());

@@ -8,10 +8,10 @@ use rswarm_proto::v1 as pb;
 /// Lists all containers. `agent` is `None` while the node is not part of a cluster.
 pub fn list(executor: &Executor, agent: Option<&Agent>) -> pb::ListContainersResponse {
     let assignment = agent.map(Agent::assignment).unwrap_or_default();
-    let ports = agent.map(Agent::ports).unwrap_or_default();
+    let ports = agent.map(Agent::published_ports).unwrap_or_default();
     let described = |container: Container| {
-        let task = task_runner::task_of(&container.id)?;
-        let report = agent.and_then(|agent| agent.report(task)).and_then(|report| report.status);
+        let task = task_runner::parse_task_id(&container.id)?;
+        let report = agent.and_then(|agent| agent.latest_report(task)).and_then(|report| report.status);
         let is_paused = executor.is_paused(&container.id);
         let assigned = assignment.tasks.get(&task);
         let service =
@@ -20,7 +20,7 @@ pub fn list(executor: &Executor, agent: Option<&Agent>) -> pb::ListContainersRes
             health: report.map(|status| status.health).unwrap_or_default(),
             assigned: assigned.map(Into::into),
             ports: ports.iter().filter(|(of, _)| Some(*of) == service).map(|(_, port)| port.into()).collect(),
-            ..describe(container, is_paused)
+            ..to_proto(container, is_paused)
         })
     };
     pb::ListContainersResponse {
@@ -33,13 +33,13 @@ pub fn list(executor: &Executor, agent: Option<&Agent>) -> pb::ListContainersRes
 }
 
 /// Converts a container's start or exit to the event that the managers publish later. `None` for other events.
-pub fn event(executor: &Executor, agent: &Agent, event: Event) -> Option<pb::Event> {
+pub fn to_cluster_event(executor: &Executor, agent: &Agent, event: Event) -> Option<pb::Event> {
     let (id, action, exit) = match event {
         Event::Started { id, .. } => (id, "start", None),
         Event::Exited { id, exit } => (id, "die", Some(exit.code)),
         Event::Missed => return None,
     };
-    task_runner::task_of(&id)?;
+    task_runner::parse_task_id(&id)?;
     let exit = exit.map(|code| pb::event::Attribute { name: "exitCode".into(), value: code.to_string() });
     let mut event = pb::Event {
         // Clients deduplicate by Raft log index, and this event is not in the log.
@@ -58,7 +58,9 @@ pub fn event(executor: &Executor, agent: &Agent, event: Event) -> Option<pb::Eve
 
 /// Adds to an event of a container what the node knows about its task.
 pub fn describe_event(agent: &Agent, event: &mut pb::Event) {
-    let Some(task) = task_runner::task_of(&event.id).filter(|_| event.r#type == "container") else { return };
+    let Some(task) = task_runner::parse_task_id(&event.id).filter(|_| event.r#type == "container") else {
+        return;
+    };
     event.node.clone_from(&agent.node);
     if let Some(task) = agent.assignment().tasks.get(&task) {
         event.service = task.service.to_string();
@@ -73,16 +75,17 @@ pub fn add_health_logs(agent: &Agent, containers: &mut [pb::Container]) {
 }
 
 /// Adds the current resource usage of running containers, including pressure stall information if requested.
-pub async fn measure(executor: &Executor, containers: &mut [pb::Container], pressure: bool) {
-    let mut measured = executor.measure(pressure).await;
+pub async fn add_usage(executor: &Executor, containers: &mut [pb::Container], pressure: bool) {
+    let mut measured = executor.measure_containers(pressure).await;
     let machine_bytes = crate::machine::memory_bytes();
     for container in containers {
         let used = measured.remove(&container.task);
-        container.usage = used.map(|(usage, traffic)| node_api::measured(usage, traffic, machine_bytes));
+        container.usage =
+            used.map(|(usage, traffic)| node_api::usage_to_proto(usage, traffic, machine_bytes));
     }
 }
 
-fn describe(container: Container, is_paused: bool) -> pb::Container {
+fn to_proto(container: Container, is_paused: bool) -> pb::Container {
     use pb::container::State as WireState;
     let label = |name: &str| container.labels.get(name).cloned().unwrap_or_default();
     let described = pb::Container {
@@ -114,11 +117,11 @@ fn describe(container: Container, is_paused: bool) -> pb::Container {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_shim::protocol::Exit;
+    use rswarm_shim::protocol::ExitRecord;
 
     #[test]
     fn an_ended_container_says_how_and_when() {
-        let exit = Exit {
+        let exit = ExitRecord {
             code: 137,
             signal: Some(9),
             oom_killed: true,
@@ -132,7 +135,7 @@ mod tests {
         let labels = [(task_runner::NAME_LABEL, "web.1"), (task_runner::CREATED_LABEL, "3")];
         let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let container = Container { id: "00000000000t1".into(), labels, state: State::Exited(exit) };
-        let report = describe(container, false);
+        let report = to_proto(container, false);
         assert_eq!((report.name.as_str(), report.created_at_ms), ("web.1", 3));
         assert_eq!((report.started_at_ns, report.finished_at_ns), (5, 9));
         assert_eq!((report.state(), report.exit_code), (pb::container::State::Exited, 137));

@@ -6,10 +6,12 @@ use super::template;
 use crate::registry_credentials;
 use anyhow::{Context, Result, bail};
 use rswarm_containers::executor::MemoryFile;
-use rswarm_containers::image::{Reference, Registries};
+use rswarm_containers::image::{Reference, RegistrySettings};
 use rswarm_control::assignment::AssignedTask;
 use rswarm_control::ids::PayloadId;
-use rswarm_control::model::{ContainerSpec, ContentFile, ContentKind, OnChange, Opaque, signal_number};
+use rswarm_control::model::{
+    ContainerSpec, ContentFile, ContentKind, OnChange, RedactedBytes, signal_number,
+};
 use rswarm_control::template::Placeholders;
 use std::sync::Arc;
 
@@ -18,8 +20,8 @@ impl TaskRunner {
     ///
     /// # Errors
     /// If a payload has not been received. The message names the file.
-    pub(super) fn payloads_of(&self, task: &AssignedTask) -> Result<OpenPayloads> {
-        let files = task.spec.containers.iter().flat_map(|container| container.options.files());
+    pub(super) fn open_payloads(&self, task: &AssignedTask) -> Result<OpenPayloads> {
+        let files = task.spec.containers.iter().flat_map(|container| container.options.content_files());
         self.payloads.open(files.map(|(kind, file)| (file.payload, format!("{kind} {}", file.name))))
     }
 
@@ -27,13 +29,17 @@ impl TaskRunner {
     ///
     /// # Errors
     /// If a template cannot be rendered. The message names the file.
-    pub(super) fn files(&self, task: &AssignedTask, payloads: &OpenPayloads) -> Result<Vec<MemoryFile>> {
+    pub(super) fn build_memory_files(
+        &self,
+        task: &AssignedTask,
+        payloads: &OpenPayloads,
+    ) -> Result<Vec<MemoryFile>> {
         let machine = crate::machine::hostname();
         let placeholders = Placeholders::new(task, &self.node, &machine);
         let mut all = Vec::new();
         for spec in &task.spec.containers {
-            for (kind, file) in spec.options.files() {
-                let made = make(payloads, spec, (kind, file), &placeholders);
+            for (kind, file) in spec.options.content_files() {
+                let made = build_memory_file(payloads, spec, (kind, file), &placeholders);
                 all.push(made.with_context(|| format!("cannot prepare {kind} {} for the task", file.name))?);
             }
         }
@@ -42,15 +48,19 @@ impl TaskRunner {
 
     /// Updates the secrets and configs in the task's container to their current versions, if it has any.
     pub(super) async fn change_files(&self, task: &AssignedTask) -> Result<()> {
-        if task.spec.payloads().next().is_none() {
+        if task.spec.payload_ids().next().is_none() {
             return Ok(());
         }
-        let files = self.files(task, &self.payloads_of(task)?)?;
+        let files = self.build_memory_files(task, &self.open_payloads(task)?)?;
         Ok(self.executor.change_files(&container_id(task.id), files).await?)
     }
 
     /// The registry settings, with the cluster's credentials for an image.
-    pub(super) fn registries_for(&self, credential: Option<PayloadId>, image: &Reference) -> Arc<Registries> {
+    pub(super) fn registries_for(
+        &self,
+        credential: Option<PayloadId>,
+        image: &Reference,
+    ) -> Arc<RegistrySettings> {
         let read = |payload| {
             let opened = self.payloads.open(std::iter::once((payload, "the credentials".to_owned())))?;
             opened.read(payload)
@@ -68,7 +78,7 @@ impl TaskRunner {
 }
 
 /// Builds a secret or config file for a container, rendering it if it is a template.
-fn make(
+fn build_memory_file(
     payloads: &OpenPayloads,
     spec: &ContainerSpec,
     (kind, file): (ContentKind, &ContentFile),
@@ -76,8 +86,8 @@ fn make(
 ) -> Result<MemoryFile> {
     let mut bytes = payloads.read(file.payload)?;
     if file.template {
-        let value = |expression: &str| value(payloads, spec, expression, placeholders);
-        bytes = template::fill(&text(bytes)?, value)?.into_bytes();
+        let value = |expression: &str| eval_expression(payloads, spec, expression, placeholders);
+        bytes = template::render_template(&decode_utf8(bytes)?, value)?.into_bytes();
     }
     let signal = match &file.on_change {
         OnChange::Signal(name) => {
@@ -85,18 +95,18 @@ fn make(
         }
         OnChange::Restart | OnChange::Nothing => None,
     };
-    let (target, bytes) = (file.path(kind), Opaque(bytes.into()));
+    let (target, bytes) = (file.path(kind), RedactedBytes(bytes.into()));
     Ok(MemoryFile { target, uid: file.uid, gid: file.gid, mode: file.mode, bytes, signal })
 }
 
 /// Evaluates a template expression: a placeholder, or a variable, secret or config of the same container.
-fn value(
+fn eval_expression(
     payloads: &OpenPayloads,
     spec: &ContainerSpec,
     expression: &str,
     placeholders: &Placeholders<'_>,
 ) -> Result<String> {
-    if let Some(word) = placeholders.word(expression) {
+    if let Some(word) = placeholders.lookup(expression) {
         return Ok(word);
     }
     let (function, argument) = template::call(expression)?;
@@ -104,7 +114,7 @@ fn value(
         "env" => {
             let mut variables = spec.env.iter().rev();
             let variable = variables.find(|variable| variable.name == argument);
-            return Ok(variable.map_or_else(String::new, |variable| placeholders.fill(&variable.value)));
+            return Ok(variable.map_or_else(String::new, |variable| placeholders.expand(&variable.value)));
         }
         "secret" => (ContentKind::Secret, &spec.options.secrets),
         "config" => (ContentKind::Config, &spec.options.configs),
@@ -113,10 +123,10 @@ fn value(
     let is_meant = |file: &&ContentFile| file.display_target() == argument || file.path(kind) == argument;
     let file = files.iter().find(is_meant);
     let file = file.with_context(|| format!("the container has no {kind} `{argument}`"))?;
-    text(payloads.read(file.payload)?)
+    decode_utf8(payloads.read(file.payload)?)
 }
 
 /// Decodes the bytes as UTF-8. The error does not reveal them.
-fn text(bytes: Vec<u8>) -> Result<String> {
+fn decode_utf8(bytes: Vec<u8>) -> Result<String> {
     String::from_utf8(bytes).ok().context("a template and the files it includes must be valid UTF-8")
 }

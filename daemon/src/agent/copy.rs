@@ -1,11 +1,11 @@
 //! Copies files out of a task's container, and into it.
 
-use super::enter::{Sink, send_output};
-use super::host_paths::{self, Mounted};
+use super::enter::{OutputSender, send_output};
+use super::host_paths::{self, MountedVolumes};
 use anyhow::{Context as _, Result};
 use rswarm_containers::executor::{BindMount, Executor, State};
 use rswarm_containers::files::{self, Root, Target};
-use rswarm_containers::volume::Volumes;
+use rswarm_containers::volume::VolumeStore;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_output::What as Output;
@@ -26,16 +26,16 @@ const COPIES_MAX: usize = 32;
 /// The timeout for remounting the volumes of an exited container.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 
-static COPIES: Semaphore = Semaphore::const_new(COPIES_MAX);
+static COPY_PERMITS: Semaphore = Semaphore::const_new(COPIES_MAX);
 
 /// Performs the copy and sends the result to the client.
 pub async fn serve(
     executor: Arc<Executor>,
-    volumes: Arc<Volumes>,
+    volumes: Arc<VolumeStore>,
     id: String,
     options: pb::CopyStream,
     input: Streaming<pb::EnterInput>,
-    sink: Sink,
+    sink: OutputSender,
 ) {
     let path = PathBuf::from(&options.path);
     if !path.is_absolute() || options.path.contains('\0') || options.path.len() >= 4096 {
@@ -43,7 +43,7 @@ pub async fn serve(
         let _ = sink.send(Err(Status::invalid_argument(reason))).await;
         return;
     }
-    let Ok(_copy) = COPIES.try_acquire() else {
+    let Ok(_copy) = COPY_PERMITS.try_acquire() else {
         let reason = format!(
             "too many concurrent copy operations on this node (maximum {COPIES_MAX}): try again later"
         );
@@ -63,8 +63,8 @@ pub async fn serve(
         return;
     }
     let done = match options.into {
-        false => out(root, path, options, &sink).await,
-        true => into(root, path, options, input).await,
+        false => copy_from_container(root, path, options, &sink).await,
+        true => copy_into_container(root, path, options, input).await,
     };
     let last = match done {
         Ok(()) => Output::ExitCode(0),
@@ -80,20 +80,24 @@ pub async fn serve(
 /// systems, they are remounted.
 async fn open(
     executor: &Executor,
-    volumes: &Arc<Volumes>,
+    volumes: &Arc<VolumeStore>,
     id: &str,
     path: &Path,
     to_write: bool,
 ) -> Result<Root> {
     /// Two copies from one container would unmount each other's volumes.
-    static MOUNTING: Mutex<()> = Mutex::const_new(());
+    static MOUNT_LOCK: Mutex<()> = Mutex::const_new(());
     let runs = matches!(executor.inspect(id)?.state, State::Running(_));
-    let remote = if runs || to_write { BTreeSet::new() } else { remote(executor.bound(id).await?, id, path) };
+    let remote = if runs || to_write {
+        BTreeSet::new()
+    } else {
+        remote_volume_names(executor.bind_mounts(id).await?, id, path)
+    };
     if remote.is_empty() {
         return Ok(executor.root(id, to_write).await?);
     }
-    let _mounting = MOUNTING.lock().await;
-    let mounted = Mounted::mount(volumes, id, remote, &|_| ()).await?;
+    let _mounting = MOUNT_LOCK.lock().await;
+    let mounted = MountedVolumes::mount(volumes, id, remote, &|_| ()).await?;
     let root = executor.root(id, to_write).await;
     host_paths::unmount(mounted).await;
     Ok(root?)
@@ -101,7 +105,7 @@ async fn open(
 
 /// The names of volumes on other file systems that lie on the path or beneath it. Their mount points are in a
 /// directory named after the container.
-fn remote(bound: Vec<BindMount>, container: &str, path: &Path) -> BTreeSet<String> {
+fn remote_volume_names(bound: Vec<BindMount>, container: &str, path: &Path) -> BTreeSet<String> {
     let is_near = |bound: &BindMount| bound.target.starts_with(path) || path.starts_with(&bound.target);
     let name = |bound: BindMount| {
         let is_own = bound.source.parent()?.file_name()? == container;
@@ -110,7 +114,12 @@ fn remote(bound: Vec<BindMount>, container: &str, path: &Path) -> BTreeSet<Strin
     bound.into_iter().filter(is_near).filter_map(name).collect()
 }
 
-async fn out(root: Root, path: PathBuf, options: pb::CopyStream, sink: &Sink) -> io::Result<()> {
+async fn copy_from_container(
+    root: Root,
+    path: PathBuf,
+    options: pb::CopyStream,
+    sink: &OutputSender,
+) -> io::Result<()> {
     let writer = ClientWriter(sink.clone());
     let work = move || {
         let buffered = io::BufWriter::with_capacity(CHUNK_BYTES, writer);
@@ -122,7 +131,7 @@ async fn out(root: Root, path: PathBuf, options: pb::CopyStream, sink: &Sink) ->
     crate::background::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-async fn into(
+async fn copy_into_container(
     root: Root,
     path: PathBuf,
     options: pb::CopyStream,
@@ -130,10 +139,14 @@ async fn into(
 ) -> io::Result<()> {
     let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let name = Some(options.name).filter(|name| !name.is_empty()).map(Into::into);
-    let target =
-        Target { name, contents: options.contents, archive: options.archive, replace: options.replace };
+    let target = Target {
+        name,
+        contents_only: options.contents,
+        preserves_owners: options.archive,
+        replace: options.replace,
+    };
     let work = crate::background::spawn_blocking(move || {
-        let reader = ClientReader { chunks: receiver, chunk: bytes::Bytes::new(), ended: false };
+        let reader = ClientReader { chunks: receiver, current_chunk: bytes::Bytes::new(), is_eof: false };
         files::unpack(&root, &path, &target, reader)
     });
     // If the sender is dropped before the end of the input, the input counts as incomplete.
@@ -155,7 +168,7 @@ async fn into(
 }
 
 /// A writer that sends its bytes to the client.
-struct ClientWriter(Sink);
+struct ClientWriter(OutputSender);
 
 impl Write for ClientWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -173,21 +186,21 @@ impl Write for ClientWriter {
 /// A reader of the bytes received from the client.
 struct ClientReader {
     chunks: mpsc::Receiver<Option<bytes::Bytes>>,
-    chunk: bytes::Bytes,
-    ended: bool,
+    current_chunk: bytes::Bytes,
+    is_eof: bool,
 }
 
 impl Read for ClientReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.is_empty() && !self.ended {
+        while self.current_chunk.is_empty() && !self.is_eof {
             match self.chunks.blocking_recv() {
-                Some(Some(chunk)) => self.chunk = chunk,
-                Some(None) => self.ended = true,
+                Some(Some(chunk)) => self.current_chunk = chunk,
+                Some(None) => self.is_eof = true,
                 None => return Err(io::ErrorKind::UnexpectedEof.into()),
             }
         }
-        let count = buffer.len().min(self.chunk.len());
-        buffer[..count].copy_from_slice(&self.chunk.split_to(count));
+        let count = buffer.len().min(self.current_chunk.len());
+        buffer[..count].copy_from_slice(&self.current_chunk.split_to(count));
         Ok(count)
     }
 }
@@ -211,7 +224,11 @@ mod tests {
             ("/srv/data", &[]),
             ("/srv/teams", &[]),
         ] {
-            assert_eq!(Vec::from_iter(remote(all.clone(), "0t1", Path::new(path))), names, "{path}");
+            assert_eq!(
+                Vec::from_iter(remote_volume_names(all.clone(), "0t1", Path::new(path))),
+                names,
+                "{path}"
+            );
         }
     }
 }

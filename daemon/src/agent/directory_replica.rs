@@ -1,7 +1,7 @@
 //! This node's replica of the directory: the leader sends a full copy at the start of each session, followed by
 //! deltas.
 
-use rswarm_control::endpoints::{Directory, Part, Table};
+use rswarm_control::endpoints::{DirectoryPart, EndpointDirectory, EndpointTable};
 use rswarm_control::{NetworkId, NodeId};
 use rswarm_proto::convert::{self, Invalid};
 use rswarm_proto::v1 as pb;
@@ -9,7 +9,7 @@ use rswarm_proto::v1 as pb;
 /// The directory, as received so far.
 #[derive(Default)]
 pub struct DirectoryReplica {
-    directory: Directory,
+    directory: EndpointDirectory,
     /// The generation of the directory; 0 if no delta can be applied to it.
     generation: u64,
 }
@@ -27,21 +27,21 @@ pub enum DeltaError {
 
 impl DirectoryReplica {
     /// Applies a delta.
-    pub fn follow(&mut self, delta: &pb::TableUpdate) -> Result<(), DeltaError> {
+    pub fn apply_delta(&mut self, delta: &pb::TableUpdate) -> Result<(), DeltaError> {
         let had = self.generation;
         if delta.follows != 0 && delta.follows != had {
             return Err(DeltaError::Missed { had });
         }
-        let chunks = convert::chunks(delta).map_err(|error| DeltaError::Unreadable { had, error })?;
+        let chunks = convert::decode_parts(delta).map_err(|error| DeltaError::Unreadable { had, error })?;
         if delta.follows == 0 {
-            self.directory = Directory::default();
+            self.directory = EndpointDirectory::default();
         }
         self.generation = 0;
         for chunk in chunks {
-            self.directory.follow(chunk).map_err(|_| DeltaError::Missed { had })?;
+            self.directory.apply_delta(chunk).map_err(|_| DeltaError::Missed { had })?;
         }
         for network in &delta.left {
-            self.directory.leave(Part::Network(NetworkId(*network)));
+            self.directory.leave(DirectoryPart::Network(NetworkId(*network)));
         }
         self.generation = delta.generation;
         Ok(())
@@ -53,8 +53,8 @@ impl DirectoryReplica {
     }
 
     /// The table of node `me`.
-    pub fn table(&self, me: NodeId) -> Table {
-        self.directory.table(me)
+    pub fn table_for_node(&self, me: NodeId) -> EndpointTable {
+        self.directory.table_for_node(me)
     }
 }
 
@@ -73,49 +73,58 @@ mod tests {
             without_http: false,
             hostname: Default::default(),
         };
-        PartDelta::Nodes(NodesDelta { whole, places: vec![(number, place)], gone: vec![] })
+        PartDelta::Nodes(NodesDelta { is_snapshot: whole, upserted: vec![(number, place)], removed: vec![] })
     }
 
     fn update(follows: u64, generation: u64, chunks: &[PartDelta]) -> pb::TableUpdate {
-        let parts = chunks.iter().map(convert::part).collect();
+        let parts = chunks.iter().map(convert::encode_part).collect();
         pb::TableUpdate { follows, generation, parts, left: vec![] }
     }
 
     #[test]
     fn editions_are_applied_in_order_and_a_whole_directory_at_any_time() {
         let mut follower = DirectoryReplica::default();
-        assert_eq!(follower.follow(&update(3, 4, &[])), Err(DeltaError::Missed { had: 0 }));
-        assert_eq!(follower.follow(&update(0, 3, &[nodes(1, true)])), Ok(()));
-        assert_eq!(follower.follow(&update(3, 5, &[nodes(2, false)])), Ok(()));
+        assert_eq!(follower.apply_delta(&update(3, 4, &[])), Err(DeltaError::Missed { had: 0 }));
+        assert_eq!(follower.apply_delta(&update(0, 3, &[nodes(1, true)])), Ok(()));
+        assert_eq!(follower.apply_delta(&update(3, 5, &[nodes(2, false)])), Ok(()));
         assert_eq!(follower.directory.nodes.len(), 2);
         // A delta was lost, so later ones cannot be applied either until the full directory arrives.
-        assert_eq!(follower.follow(&update(7, 9, &[nodes(3, false)])), Err(DeltaError::Missed { had: 5 }));
-        assert_eq!(follower.follow(&update(3, 5, &[nodes(3, false)])), Err(DeltaError::Missed { had: 5 }));
+        assert_eq!(
+            follower.apply_delta(&update(7, 9, &[nodes(3, false)])),
+            Err(DeltaError::Missed { had: 5 })
+        );
+        assert_eq!(
+            follower.apply_delta(&update(3, 5, &[nodes(3, false)])),
+            Err(DeltaError::Missed { had: 5 })
+        );
         assert_eq!(follower.directory.nodes.len(), 2);
-        assert_eq!(follower.follow(&update(0, 9, &[nodes(3, true)])), Ok(()));
+        assert_eq!(follower.apply_delta(&update(0, 9, &[nodes(3, true)])), Ok(()));
         assert_eq!(follower.directory.nodes.keys().collect::<Vec<_>>(), [&3]);
-        assert_eq!(follower.follow(&update(9, 10, &[])), Ok(()));
+        assert_eq!(follower.apply_delta(&update(9, 10, &[])), Ok(()));
     }
 
     #[test]
     fn after_an_edition_about_unknown_endpoints_all_are_refused_until_the_whole_comes() {
         let mut follower = DirectoryReplica::default();
-        assert_eq!(follower.follow(&update(0, 3, &[nodes(1, true)])), Ok(()));
+        assert_eq!(follower.apply_delta(&update(0, 3, &[nodes(1, true)])), Ok(()));
         let turned = vec![((4096, [10, 0, 0, 2].into()), TrafficState::Serving)];
-        let unknown = PartDelta::Section(Part::Published, SectionDelta { turned, ..SectionDelta::default() });
+        let unknown = PartDelta::Section(
+            DirectoryPart::Published,
+            SectionDelta { traffic_changes: turned, ..SectionDelta::default() },
+        );
         assert!(follower.is_consistent());
-        assert_eq!(follower.follow(&update(3, 4, &[unknown])), Err(DeltaError::Missed { had: 3 }));
+        assert_eq!(follower.apply_delta(&update(3, 4, &[unknown])), Err(DeltaError::Missed { had: 3 }));
         assert!(!follower.is_consistent());
-        assert_eq!(follower.follow(&update(3, 4, &[])), Err(DeltaError::Missed { had: 0 }));
-        assert_eq!(follower.follow(&update(0, 5, &[nodes(1, true)])), Ok(()));
+        assert_eq!(follower.apply_delta(&update(3, 4, &[])), Err(DeltaError::Missed { had: 0 }));
+        assert_eq!(follower.apply_delta(&update(0, 5, &[nodes(1, true)])), Ok(()));
     }
 
     #[test]
     fn noise_is_refused_and_changes_nothing() {
         let mut follower = DirectoryReplica::default();
-        assert_eq!(follower.follow(&update(0, 3, &[nodes(1, true)])), Ok(()));
+        assert_eq!(follower.apply_delta(&update(0, 3, &[nodes(1, true)])), Ok(()));
         let noise = pb::TableUpdate { parts: vec![vec![0xff; 9].into()], ..update(3, 4, &[]) };
-        assert!(matches!(follower.follow(&noise), Err(DeltaError::Unreadable { had: 3, .. })));
-        assert_eq!(follower.follow(&update(3, 4, &[])), Ok(()));
+        assert!(matches!(follower.apply_delta(&noise), Err(DeltaError::Unreadable { had: 3, .. })));
+        assert_eq!(follower.apply_delta(&update(3, 4, &[])), Ok(()));
     }
 }

@@ -1,7 +1,7 @@
 //! Streams between a client and a task: attach, exec and port forwarding.
 
-use super::stdin::{InputTarget, Terminal, WINDOW_BYTES, forward_input};
-use rswarm_containers::executor::{AttachEnd, Error, Exec, Execution, Executor, WindowSize};
+use super::stdin::{InputTarget, PtyMaster, WINDOW_BYTES, forward_input};
+use rswarm_containers::executor::{AttachEnd, Error, ExecHandle, ExecOptions, Executor, WindowSize};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_output::What as Output;
@@ -22,9 +22,9 @@ const CHUNK_BYTES: usize = 32 * 1024;
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The stream of output to the client.
-pub type Sink = mpsc::Sender<Result<pb::EnterOutput, Status>>;
+pub type OutputSender = mpsc::Sender<Result<pb::EnterOutput, Status>>;
 
-pub async fn send_output(sink: &Sink, what: Output) -> bool {
+pub async fn send_output(sink: &OutputSender, what: Output) -> bool {
     sink.send(Ok(pb::EnterOutput { what: Some(what) })).await.is_ok()
 }
 
@@ -32,18 +32,18 @@ pub async fn send_output(sink: &Sink, what: Output) -> bool {
 /// Docker, unless it has a terminal, which hangs up.
 pub async fn exec(
     executor: Arc<Executor>,
-    activity: Arc<crate::activity::Activity>,
+    activity: Arc<crate::activity::EventLog>,
     id: String,
     options: pb::ExecStream,
     input: Streaming<pb::EnterInput>,
-    sink: Sink,
+    sink: OutputSender,
 ) {
     let (detach, command) = (options.detach, options.args.join(" "));
-    activity.container(&executor, &id, &format!("exec_create: {command}"), &[]);
+    activity.record_container_event(&executor, &id, &format!("exec_create: {command}"), &[]);
     let (execution, streams) = match begin(&executor, &id, options).await {
         Ok(begun) => begun,
         Err(Error::Start { code, message }) => {
-            send_output(&sink, Output::Failed(pb::EnterFailed { code, message: message })).await;
+            send_output(&sink, Output::Failed(pb::EnterFailed { code, message })).await;
             return;
         }
         Err(error) => {
@@ -51,34 +51,36 @@ pub async fn exec(
             return;
         }
     };
-    activity.container(&executor, &id, &format!("exec_start: {command}"), &[]);
+    activity.record_container_event(&executor, &id, &format!("exec_start: {command}"), &[]);
     if !send_output(&sink, Output::Credit(WINDOW_BYTES as u64)).await
         || !send_output(&sink, Output::Opened(true)).await
         || detach
     {
         return;
     }
-    if let Some(code) = relay(executor.clone(), id.clone(), execution, streams, input, &sink).await {
-        activity.container(&executor, &id, "exec_die", &[("exitCode", &code.to_string())]);
+    if let Some(code) =
+        relay_exec_streams(executor.clone(), id.clone(), execution, streams, input, &sink).await
+    {
+        activity.record_container_event(&executor, &id, "exec_die", &[("exitCode", &code.to_string())]);
         send_output(&sink, Output::ExitCode(code)).await;
     }
 }
 
 /// Builds the output message for one of a process's streams.
-type Kind = fn(bytes::Bytes) -> Output;
+type OutputConstructor = fn(bytes::Bytes) -> Output;
 
 /// Our ends of a process's standard streams.
-struct Streams {
+struct ProcessStreams {
     stdin: Option<pipe::Sender>,
-    outputs: Vec<(pipe::Receiver, Kind)>,
-    terminal: Option<Arc<Terminal>>,
+    outputs: Vec<(pipe::Receiver, OutputConstructor)>,
+    terminal: Option<Arc<PtyMaster>>,
 }
 
 async fn begin(
     executor: &Executor,
     id: &str,
     options: pb::ExecStream,
-) -> Result<(Execution, Streams), Error> {
+) -> Result<(ExecHandle, ProcessStreams), Error> {
     let failed = |error| Error::Io { what: "cannot create the standard streams for exec".into(), error };
     let side = |size: u32| u16::try_from(size).unwrap_or(u16::MAX);
     let tty = options.tty.map(|size| WindowSize { rows: side(size.rows), columns: side(size.columns) });
@@ -88,21 +90,21 @@ async fn begin(
         env.push("TERM=xterm".into());
     }
     let (user, workdir) = (non_empty(options.user), non_empty(options.workdir));
-    let exec = Exec { args: options.args, env, user, workdir, tty, ..Exec::default() };
-    let mut streams = Streams { stdin: None, outputs: Vec::new(), terminal: None };
+    let exec = ExecOptions { args: options.args, env, user, workdir, tty, ..ExecOptions::default() };
+    let mut streams = ProcessStreams { stdin: None, outputs: Vec::new(), terminal: None };
     let stdio = match tty.is_some() || options.detach {
         true => Vec::new(),
-        false => pipes(options.stdin, &mut streams).map_err(failed)?,
+        false => create_stdio_pipes(options.stdin, &mut streams).map_err(failed)?,
     };
     let mut execution = executor.begin(id, exec, stdio).await?;
     if let Some(master) = execution.take_terminal() {
-        streams.terminal = Some(Arc::new(Terminal::new(master).map_err(failed)?));
+        streams.terminal = Some(Arc::new(PtyMaster::new(master).map_err(failed)?));
     }
     Ok((execution, streams))
 }
 
 /// Creates the process's ends of its standard streams: pipes, or `/dev/null` if it has no input.
-fn pipes(stdin: bool, streams: &mut Streams) -> io::Result<Vec<OwnedFd>> {
+fn create_stdio_pipes(stdin: bool, streams: &mut ProcessStreams) -> io::Result<Vec<OwnedFd>> {
     let mut stdio: Vec<OwnedFd> = Vec::new();
     if stdin {
         let (reader, writer) = io::pipe()?;
@@ -111,7 +113,7 @@ fn pipes(stdin: bool, streams: &mut Streams) -> io::Result<Vec<OwnedFd>> {
     } else {
         stdio.push(File::open("/dev/null")?.into());
     }
-    let kinds: [Kind; 2] = [Output::Stdout, Output::Stderr];
+    let kinds: [OutputConstructor; 2] = [Output::Stdout, Output::Stderr];
     for kind in kinds {
         let (reader, writer) = io::pipe()?;
         streams.outputs.push((pipe::Receiver::from_owned_fd(reader.into())?, kind));
@@ -130,13 +132,13 @@ pub async fn attach(
     id: String,
     options: pb::AttachStream,
     input: Streaming<pb::EnterInput>,
-    sink: Sink,
+    sink: OutputSender,
 ) {
-    let mut streams = Streams { stdin: None, outputs: Vec::new(), terminal: None };
+    let mut streams = ProcessStreams { stdin: None, outputs: Vec::new(), terminal: None };
     let begun = async {
         let failed =
             |error| Error::Io { what: "cannot create the standard streams for attach".into(), error };
-        let mut sinks = pipes(false, &mut streams).map_err(failed)?;
+        let mut sinks = create_stdio_pipes(false, &mut streams).map_err(failed)?;
         sinks.remove(0);
         for sink in &sinks {
             // If the kernel refuses the size, a smaller pipe will do.
@@ -145,7 +147,7 @@ pub async fn attach(
         let mut attached = executor.attach(&id, sinks).await?;
         match attached.take_input() {
             Some(fd) if rustix::termios::isatty(&fd) => {
-                let terminal = Terminal::new(fd).map_err(failed)?;
+                let terminal = PtyMaster::new(fd).map_err(failed)?;
                 // Resize twice, because a program redraws its screen only when the size changes.
                 if let Some(size) = &options.size {
                     terminal
@@ -214,7 +216,11 @@ pub async fn attach(
 }
 
 /// Sends the output of pipes to the client.
-fn forward_output(outputs: Vec<(pipe::Receiver, Kind)>, sink: &Sink, readers: &mut JoinSet<()>) {
+fn forward_output(
+    outputs: Vec<(pipe::Receiver, OutputConstructor)>,
+    sink: &OutputSender,
+    readers: &mut JoinSet<()>,
+) {
     for (mut output, kind) in outputs {
         let sink = sink.clone();
         readers.spawn(async move {
@@ -228,13 +234,13 @@ fn forward_output(outputs: Vec<(pipe::Receiver, Kind)>, sink: &Sink, readers: &m
     }
 }
 
-async fn relay(
+async fn relay_exec_streams(
     executor: Arc<Executor>,
     id: String,
-    mut execution: Execution,
-    streams: Streams,
+    mut execution: ExecHandle,
+    streams: ProcessStreams,
     input: Streaming<pb::EnterInput>,
-    sink: &Sink,
+    sink: &OutputSender,
 ) -> Option<i32> {
     // These tasks end when this function returns.
     let (mut readers, mut writers) = (JoinSet::new(), JoinSet::new());
@@ -275,7 +281,7 @@ pub async fn forward(
     id: String,
     options: pb::ForwardStream,
     mut input: Streaming<pb::EnterInput>,
-    sink: Sink,
+    sink: OutputSender,
 ) {
     let Some(port) = u16::try_from(options.port).ok().filter(|port| *port > 0) else {
         let _ = sink.send(Err(Status::invalid_argument(format!("invalid port {}", options.port)))).await;

@@ -2,67 +2,67 @@
 
 use super::task_runner::NetworkAddresses;
 use super::{
-    AgentLoop, AssignedRole, Inbox, MESSAGE_QUEUE_CAPACITY, RETRY_INTERVAL, SessionMessage, ended,
-    route_ports, seen, shutdown, started, task_runner,
+    AgentLoop, AssignedRole, EventReceivers, MESSAGE_QUEUE_CAPACITY, RETRY_INTERVAL, SessionMessage,
+    exit_observation, observe_container, route_ports, shutdown, start_observation, task_runner,
 };
 use crate::supervisor::Supervised;
 use rswarm_containers::executor::{self};
-use rswarm_control::assignment::{AssignedTask, Assignment, Difference};
+use rswarm_control::assignment::{AssignedTask, Assignment, AssignmentDelta};
 use rswarm_control::ids::TaskId;
 use rswarm_control::liveness::LEASE_GRACE;
 use rswarm_control::time::Timestamp;
-use rswarm_control::worker::{Action, Effect, Observation};
+use rswarm_control::worker::{Action, Observation, SequencedAction};
 use rswarm_netoverlay::table::NetworkId;
-use rswarm_shim::protocol::boot_ms;
+use rswarm_shim::protocol::boot_time_ms;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 impl AgentLoop {
-    pub(super) async fn run(mut self, mut inbox: Inbox, stop: CancellationToken) {
+    pub(super) async fn run(mut self, mut inbox: EventReceivers, stop: CancellationToken) {
         let mut part = Supervised::new("agent", &stop);
-        while part.panics(self.listen(&mut inbox, &stop)).await {
+        while part.run_catching_panic(self.listen(&mut inbox, &stop)).await {
             self.restart_after_panic(&mut inbox);
         }
     }
 
-    pub(super) async fn listen(&mut self, inbox: &mut Inbox, stop: &CancellationToken) {
+    pub(super) async fn listen(&mut self, inbox: &mut EventReceivers, stop: &CancellationToken) {
         loop {
-            let lapse = self.worker.leased_until().filter(|_| self.worker.leased().next().is_some());
-            let confirmable = self.tables.confirmable();
+            let lapse = self.worker.lease_expiry().filter(|_| self.worker.leased_tasks().next().is_some());
+            let confirmable = self.tables.wait_until_ack_due();
             tokio::select! {
                 () = stop.cancelled() => return self.tables.finish().await,
-                () = until(lapse) => {
-                    let effects = self.worker.fence(Timestamp(boot_ms()));
+                () = sleep_until_boot_time(lapse) => {
+                    let effects = self.worker.enforce_lease(Timestamp(boot_time_ms()));
                     if !effects.is_empty() {
                         tracing::warn!(tasks = effects.len(), "the managers cannot be reached: stopping fenced tasks");
                     }
                     self.execute_effects(effects);
                 }
-                Some(incoming) = inbox.incoming.recv() => self.handle_queued(incoming, &mut inbox.incoming).await,
+                Some(incoming) = inbox.session_messages.recv() => self.handle_queued(incoming, &mut inbox.session_messages).await,
                 Some(event) = inbox.events.next() => self.handle_event(event),
-                Some((task, generation, seen)) = inbox.done.recv() => {
-                    if self.steps.get(&task).is_some_and(|(current, _)| *current == generation) {
-                        self.steps.remove(&task);
-                        self.observe(task, seen);
+                Some((task, generation, seen)) = inbox.step_results.recv() => {
+                    if self.running_steps.get(&task).is_some_and(|(current, _)| *current == generation) {
+                        self.running_steps.remove(&task);
+                        self.handle_observation(task, seen);
                     }
                 }
-                Some((task, seen)) = inbox.found.recv() => self.observe(task, seen),
-                () = self.tables.due() => self.tables.write(),
-                () = confirmable => self.tables.confirm(),
-                Some(request) = inbox.shutdowns.recv() => {
+                Some((task, seen)) = inbox.observations.recv() => self.handle_observation(task, seen),
+                () = self.tables.wait_for_cache_write() => self.tables.write(),
+                () = confirmable => self.tables.acknowledge(),
+                Some(request) = inbox.shutdown_requests.recv() => {
                     self.shutdown = Some(request);
                     self.evict_tasks();
                 }
-                Some(sender) = inbox.clears.recv() => {
-                    self.clearing = Some(sender);
-                    self.assign(Assignment::default());
+                Some(sender) = inbox.clear_requests.recv() => {
+                    self.pending_clear = Some(sender);
+                    self.apply_assignment(Assignment::default());
                 }
             }
             self.report_shutdown();
-            if self.worker.held().next().is_none()
-                && let Some(cleared) = self.clearing.take()
+            if self.worker.local_task_states().next().is_none()
+                && let Some(cleared) = self.pending_clear.take()
             {
                 let _ = cleared.send(());
                 return;
@@ -74,26 +74,26 @@ impl AgentLoop {
         let (container, seen) = match event {
             executor::Event::Started { id, pid } => {
                 let Ok(container) = self.runner.executor.inspect(&id) else { return };
-                (id, started(&container, pid))
+                (id, start_observation(&container, pid))
             }
             executor::Event::Exited { id, exit } => {
-                self.unroute(&id);
+                self.broadcast_exit(&id);
                 let is_evicted = self.runner.executor.is_evicted(&id);
-                (id, ended(&exit, is_evicted))
+                (id, exit_observation(&exit, is_evicted))
             }
             executor::Event::Missed => {
                 for container in self.runner.executor.list() {
-                    if let Some(task) = task_runner::task_of(&container.id) {
-                        self.observe(task, seen(&self.runner.executor, &container));
+                    if let Some(task) = task_runner::parse_task_id(&container.id) {
+                        self.handle_observation(task, observe_container(&self.runner.executor, &container));
                         self.watch(task);
                     }
-                    self.retire(&container);
+                    self.release_container_resources(&container);
                 }
                 return;
             }
         };
-        if let Some(task) = task_runner::task_of(&container) {
-            self.observe(task, seen);
+        if let Some(task) = task_runner::parse_task_id(&container) {
+            self.handle_observation(task, seen);
             self.watch(task);
         }
     }
@@ -102,41 +102,43 @@ impl AgentLoop {
     pub(super) fn watch(&mut self, task: TaskId) {
         match self.runner.executor.inspect(&task_runner::container_id(task)) {
             Ok(executor::Container { labels, state: executor::State::Running(running), .. }) => {
-                self.checkers.begin(task, &labels, &running);
+                self.health_checkers.begin(task, &labels, &running);
             }
-            Ok(_) | Err(_) => self.checkers.end(task),
+            Ok(_) | Err(_) => self.health_checkers.stop_checks(task),
         }
     }
 
     pub(super) fn watch_all(&mut self) {
-        for task in self.worker.held().map(|(task, _)| task).collect::<Vec<_>>() {
+        for task in self.worker.local_task_states().map(|(task, _)| task).collect::<Vec<_>>() {
             self.watch(task);
         }
     }
 
     /// Immediately notifies all nodes that a container has exited, so that their overlays send it no more
     /// connections. The leader does the same later, when it has the report.
-    pub(super) fn unroute(&self, container: &str) {
+    pub(super) fn broadcast_exit(&self, container: &str) {
         let Ok(ended) = self.runner.executor.inspect(container) else { return };
-        self.retire(&ended);
-        let (overlay, attachments) = (self.runner.overlay.clone(), task_runner::places(&ended.labels));
+        self.release_container_resources(&ended);
+        let (overlay, attachments) =
+            (self.runner.overlay.clone(), task_runner::parse_network_addresses(&ended.labels));
         crate::background::spawn(async move {
-            if let Err(error) = overlay.ended(attachments).await {
+            if let Err(error) = overlay.report_exit(attachments).await {
                 tracing::debug!(%error, "cannot notify other nodes that a task has exited");
             }
         });
     }
 
     /// Removes the network and the socket of an exited container. The container itself stays for inspection.
-    pub(super) fn retire(&self, container: &executor::Container) {
+    pub(super) fn release_container_resources(&self, container: &executor::Container) {
         if !matches!(container.state, executor::State::Exited(_)) {
             return;
         }
-        self.runner.sockets.close(&container.id);
-        let (overlay, attachments) = (self.runner.overlay.clone(), task_runner::places(&container.labels));
+        self.runner.api_sockets.close(&container.id);
+        let (overlay, attachments) =
+            (self.runner.overlay.clone(), task_runner::parse_network_addresses(&container.labels));
         let id = container.id.clone();
         crate::background::spawn(async move {
-            if let Err(error) = overlay.retire(&id, attachments).await {
+            if let Err(error) = overlay.retire_sandbox(&id, attachments).await {
                 tracing::debug!(container = id, %error, "cannot remove the container's network");
             }
         });
@@ -160,23 +162,23 @@ impl AgentLoop {
     }
 
     pub(super) fn handle(&mut self, incoming: SessionMessage) {
-        if self.clearing.is_some() {
+        if self.pending_clear.is_some() {
             return;
         }
         match incoming {
             SessionMessage::Assignment(message) => match Assignment::try_from(message) {
                 Ok(assignment) => {
                     self.is_behind = false;
-                    self.assign(assignment);
+                    self.apply_assignment(assignment);
                 }
                 Err(error) => tracing::error!(%error, "cannot decode the assignment from the leader"),
             },
             SessionMessage::Difference(_) if self.is_behind => {}
-            SessionMessage::Difference(message) => match Difference::try_from(message) {
+            SessionMessage::Difference(message) => match AssignmentDelta::try_from(message) {
                 Ok(difference) => {
                     let mut assignment = std::mem::take(&mut self.assignment);
-                    assignment.follow(difference);
-                    self.assign(assignment);
+                    assignment.apply_delta(difference);
+                    self.apply_assignment(assignment);
                 }
                 Err(error) => tracing::error!(%error, "cannot decode the assignment from the leader"),
             },
@@ -186,71 +188,71 @@ impl AgentLoop {
                     tracing::error!(payload = chunk.payload, error, "cannot store a secret or config");
                 }
             }
-            SessionMessage::Confirmed(sent_at) => self.confirmed(sent_at),
-            SessionMessage::Table(message) => self.tables.table(message),
+            SessionMessage::Confirmed(sent_at) => self.extend_leases(sent_at),
+            SessionMessage::Table(message) => self.tables.receive_table(message),
             SessionMessage::Update(message) => self.tables.update(&message),
             SessionMessage::Managers(list) => {
-                self.orders.send_replace(AssignedRole::Be(list));
+                self.assigned_role.send_replace(AssignedRole::Be(list));
             }
             SessionMessage::Outdated(by) => {
                 // Tasks on this node keep running until an operator intervenes.
-                self.orders.send_replace(AssignedRole::Outdated(by));
+                self.assigned_role.send_replace(AssignedRole::Outdated(by));
             }
             SessionMessage::Rejected { removed, message: reason } => {
                 if removed {
                     // The node's tasks have been replaced elsewhere.
-                    self.assign(Assignment::default());
+                    self.apply_assignment(Assignment::default());
                 }
-                self.orders.send_replace(AssignedRole::Gone(reason));
+                self.assigned_role.send_replace(AssignedRole::Gone(reason));
             }
         }
     }
 
     /// Extends the leases of fenced tasks, both in this daemon and in their shims.
-    pub(super) fn confirmed(&mut self, sent_at: Timestamp) {
-        let effects = self.worker.renew(sent_at, Timestamp(boot_ms()));
+    pub(super) fn extend_leases(&mut self, sent_at: Timestamp) {
+        let effects = self.worker.renew(sent_at, Timestamp(boot_time_ms()));
         self.execute_effects(effects);
-        let Some(until) = self.worker.leased_until() else { return };
+        let Some(until) = self.worker.lease_expiry() else { return };
         let until = until.after(LEASE_GRACE).0;
-        for task in self.worker.leased() {
+        for task in self.worker.leased_tasks() {
             let executor = self.runner.executor.clone();
             crate::background::spawn(async move {
                 // A task that has not started yet, or has exited, needs no lease.
-                if let Err(error) = executor.lease(&task_runner::container_id(task), until).await {
+                if let Err(error) = executor.extend_lease(&task_runner::container_id(task), until).await {
                     tracing::trace!(%task, %error, "lease not renewed");
                 }
             });
         }
     }
 
-    pub(super) fn assign(&mut self, assignment: Assignment) {
-        let effects = self.worker.assign(&assignment);
-        self.outbox.keep(|task| assignment.tasks.contains_key(task));
-        self.runner.payloads.keep(&assignment.payloads);
+    pub(super) fn apply_assignment(&mut self, assignment: Assignment) {
+        let effects = self.worker.set_assignment(&assignment);
+        self.outbox.retain_reports(|task| assignment.tasks.contains_key(task));
+        self.runner.payloads.retain(&assignment.payload_ids);
         self.update_stop_plan(&assignment);
         self.assignment_sender.send_replace(Arc::new(assignment.clone()));
         self.assignment = assignment;
         self.execute_effects(effects);
     }
 
-    pub(super) fn observe(&mut self, task: TaskId, seen: Observation) {
-        let effects = self.worker.observe(task, seen);
+    pub(super) fn handle_observation(&mut self, task: TaskId, seen: Observation) {
+        let effects = self.worker.handle_observation(task, seen);
         self.execute_effects(effects);
     }
 
-    pub(super) fn report(&self, report: rswarm_control::Report) {
-        self.outbox.put(report.task, (&route_ports::complete(&self.runner, report)).into());
+    pub(super) fn send_report(&self, report: rswarm_control::Report) {
+        self.outbox.put(report.task, (&route_ports::add_exposed_port(&self.runner, report)).into());
     }
 
-    pub(super) fn execute_effects(&mut self, effects: Vec<Effect>) {
+    pub(super) fn execute_effects(&mut self, effects: Vec<SequencedAction>) {
         for effect in effects {
             tracing::debug!(%effect, "effect");
             let (runner, generation) = (self.runner.clone(), effect.generation);
             match effect.action {
-                Action::Report(report) => self.report(report),
+                Action::Report(report) => self.send_report(report),
                 Action::Prepare(task) => {
-                    let (attachments, progress) = (self.places(&task), self.progress(task.id));
-                    self.step(task.id, generation, async move {
+                    let (attachments, progress) = (self.network_addresses(&task), self.progress_reporter(task.id));
+                    self.spawn_step(task.id, generation, async move {
                     Some(match runner.prepare(&task, attachments, &progress).await {
                         Ok(()) => Observation::Prepared,
                         Err(error) => {
@@ -261,15 +263,15 @@ impl AgentLoop {
                 })
                 }
                 Action::Start(task) => {
-                    let (assigned, progress) = (self.worker.assigned(task).cloned(), self.progress(task));
-                    self.step(task, generation, async move {
+                    let (assigned, progress) = (self.worker.assigned_task(task).cloned(), self.progress_reporter(task));
+                    self.spawn_step(task, generation, async move {
                         // An event will report that the container is running or has exited.
                         let error = runner.start(task, assigned.as_ref(), &progress).await.err()?;
                         tracing::warn!(%task, error = format!("{error:#}"), "cannot start the task");
                         Some(Observation::Ended { exit_code: error_code(&error), error: format!("{error:#}") })
                     })
                 }
-                Action::UpdateInPlace { task, delay } => self.step(task.id, generation, async move {
+                Action::UpdateInPlace { task, delay } => self.spawn_step(task.id, generation, async move {
                     tokio::time::sleep(delay).await;
                     Some(match runner.update_in_place(&task).await {
                         Ok(()) => {
@@ -284,21 +286,21 @@ impl AgentLoop {
                     })
                 }),
                 Action::Stop { task, grace, delay } => {
-                    self.checkers.end(task);
-                    self.step(task, generation, async move {
+                    self.health_checkers.stop_checks(task);
+                    self.spawn_step(task, generation, async move {
                         tokio::time::sleep(delay).await;
                         runner.stop(task, grace).await
                     })
                 }
                 Action::Evict { task, grace, delay } => {
-                    self.checkers.end(task);
-                    self.step(task, generation, async move {
+                    self.health_checkers.stop_checks(task);
+                    self.spawn_step(task, generation, async move {
                         shutdown::mark_evicted(&runner.executor, task).await;
                         tokio::time::sleep(delay).await;
                         runner.stop(task, grace).await
                     })
                 }
-                Action::Remove(task) => self.step(task, generation, async move {
+                Action::Remove(task) => self.spawn_step(task, generation, async move {
                     while let Err(error) = runner.remove(task).await {
                         tracing::warn!(%task, error = format!("{error:#}"), "cannot remove the task; retrying");
                         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -311,29 +313,29 @@ impl AgentLoop {
 
     /// Runs a step in the background. An earlier step for the same task is aborted, because the later one
     /// replaces it.
-    pub(super) fn step(
+    pub(super) fn spawn_step(
         &mut self,
         task: TaskId,
         generation: u64,
         work: impl Future<Output = Option<Observation>> + Send + 'static,
     ) {
-        if let Some((_, earlier)) = self.steps.remove(&task) {
+        if let Some((_, earlier)) = self.running_steps.remove(&task) {
             earlier.abort();
         }
-        let done = self.done.clone();
+        let done = self.step_result_tx.clone();
         let step = crate::background::spawn(async move {
             if let Some(seen) = work.await {
                 let _ = done.send((task, generation, seen)).await;
             }
         });
-        self.steps.insert(task, (generation, step.abort_handle()));
+        self.running_steps.insert(task, (generation, step.abort_handle()));
     }
 }
 
 impl AgentLoop {
     /// A function that shows in a task's status what a step is waiting for.
-    pub(super) fn progress(&self, task: TaskId) -> impl Fn(String) + Send + Sync + use<> {
-        let found = self.found.clone();
+    pub(super) fn progress_reporter(&self, task: TaskId) -> impl Fn(String) + Send + Sync + use<> {
+        let found = self.observation_tx.clone();
         move |message| {
             let found = found.clone();
             crate::background::spawn(async move {
@@ -343,7 +345,7 @@ impl AgentLoop {
     }
 
     /// A task's addresses, with the VNIs of their networks.
-    pub(super) fn places(&self, task: &AssignedTask) -> NetworkAddresses {
+    pub(super) fn network_addresses(&self, task: &AssignedTask) -> NetworkAddresses {
         let attachment = |(network, address): &(_, _)| {
             Some((NetworkId::new(self.assignment.networks.get(network)?.vni)?, *address))
         };
@@ -354,7 +356,7 @@ impl AgentLoop {
     /// networks.
     pub(super) async fn restore_networks(&self) {
         for container in self.runner.executor.list() {
-            self.retire(&container);
+            self.release_container_resources(&container);
             if matches!(container.state, executor::State::Exited(_)) {
                 continue;
             }
@@ -367,7 +369,7 @@ impl AgentLoop {
             }
             // Containers that are not running get their socket when they start.
             if matches!(container.state, executor::State::Running(_))
-                && let Err(error) = self.runner.sockets.open(&self.runner.executor, &container).await
+                && let Err(error) = self.runner.api_sockets.open(&self.runner.executor, &container).await
             {
                 let error = format!("{error:#}");
                 tracing::warn!(container = container.id, error, "the container cannot reach Docker's API");
@@ -376,11 +378,11 @@ impl AgentLoop {
     }
 }
 
-/// Waits until a [`boot_ms`] timestamp, or forever if there is none.
-pub(super) async fn until(moment: Option<Timestamp>) {
+/// Waits until a [`boot_time_ms`] timestamp, or forever if there is none.
+pub(super) async fn sleep_until_boot_time(moment: Option<Timestamp>) {
     match moment {
         None => std::future::pending().await,
-        Some(at) => tokio::time::sleep(Duration::from_millis(at.0.saturating_sub(boot_ms()))).await,
+        Some(at) => tokio::time::sleep(Duration::from_millis(at.0.saturating_sub(boot_time_ms()))).await,
     }
 }
 

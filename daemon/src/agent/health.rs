@@ -6,11 +6,11 @@ use super::health_log::HealthLogs;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost::Message;
-use rswarm_containers::executor::{Executor, Probe as Ask, Running};
+use rswarm_containers::executor::{Executor, Probe as Ask, RunningRecord};
 use rswarm_containers::image::ImageConfig;
 use rswarm_containers::wall_clock;
 use rswarm_control::Timestamp;
-use rswarm_control::health::{Monitor, ReadinessMonitor, Status};
+use rswarm_control::health::{HealthMonitor, ReadinessMonitor, Status};
 use rswarm_control::ids::TaskId;
 use rswarm_control::model::{ContainerSpec, HealthCheck, HealthSpec, HealthTest, Probe, Readiness};
 use rswarm_control::worker::Observation;
@@ -33,18 +33,21 @@ const MESSAGE_CHARS_MAX: usize = 200;
 const HEALTH_LABEL: &str = "rswarm.health";
 const READINESS_LABEL: &str = "rswarm.readiness";
 /// The shell for `CMD-SHELL` checks, if the image specifies none.
-const SHELL: [&str; 2] = ["/bin/sh", "-c"];
+const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
 /// The labels for a container's checks, from its spec and its image.
 pub fn labels(spec: &ContainerSpec, config: &ImageConfig) -> Vec<(String, String)> {
     let encode = |bytes: Vec<u8>| STANDARD_NO_PAD.encode(bytes);
-    let health = spec.health.over(&of_image(config)).map(|check| {
-        let check =
-            HealthCheck { probe: runnable(check.probe, config), recovers: spec.keeps_unhealthy, ..check };
+    let health = spec.health.merge_with_image(&image_health_spec(config)).map(|check| {
+        let check = HealthCheck {
+            probe: wrap_in_shell(check.probe, config),
+            recovers: spec.keeps_unhealthy,
+            ..check
+        };
         (HEALTH_LABEL.to_owned(), encode(pb::HealthCheck::from(&check).encode_to_vec()))
     });
     let readiness = spec.readiness.clone().map(|readiness| {
-        let readiness = Readiness { probe: runnable(readiness.probe, config), ..readiness };
+        let readiness = Readiness { probe: wrap_in_shell(readiness.probe, config), ..readiness };
         (READINESS_LABEL.to_owned(), encode(pb::Readiness::from(&readiness).encode_to_vec()))
     });
     health.into_iter().chain(readiness).collect()
@@ -56,22 +59,25 @@ pub fn is_checked(labels: &BTreeMap<String, String>) -> bool {
     labels.contains_key(HEALTH_LABEL)
 }
 
-fn label<W: Message + Default, M: TryFrom<W>>(labels: &BTreeMap<String, String>, name: &str) -> Option<M> {
+fn decode_label<W: Message + Default, M: TryFrom<W>>(
+    labels: &BTreeMap<String, String>,
+    name: &str,
+) -> Option<M> {
     let bytes = STANDARD_NO_PAD.decode(labels.get(name)?).ok()?;
     M::try_from(W::decode(bytes.as_slice()).ok()?).ok()
 }
 
 /// Wraps a shell-form probe in the image's shell, which is known when the container is created.
-fn runnable(probe: Probe, config: &ImageConfig) -> Probe {
+fn wrap_in_shell(probe: Probe, config: &ImageConfig) -> Probe {
     let Probe::Shell(line) = probe else { return probe };
     let shell = match config.shell.as_slice() {
-        [] => SHELL.map(str::to_owned).to_vec(),
+        [] => DEFAULT_SHELL.map(str::to_owned).to_vec(),
         shell => shell.to_vec(),
     };
     Probe::Command(shell.into_iter().chain([line]).collect())
 }
 
-fn of_image(config: &ImageConfig) -> HealthSpec {
+fn image_health_spec(config: &ImageConfig) -> HealthSpec {
     let Some(check) = &config.healthcheck else { return HealthSpec::default() };
     let test = match check.test.as_slice() {
         [kind] if kind == "NONE" => HealthTest::None,
@@ -97,7 +103,7 @@ fn of_image(config: &ImageConfig) -> HealthSpec {
 /// The checks of all running containers.
 pub struct HealthCheckers {
     executor: Arc<Executor>,
-    found: mpsc::Sender<(TaskId, Observation)>,
+    observation_tx: mpsc::Sender<(TaskId, Observation)>,
     start_permits: Arc<Semaphore>,
     logs: HealthLogs,
     by_task: BTreeMap<TaskId, JoinSet<()>>,
@@ -111,36 +117,36 @@ impl HealthCheckers {
         logs: HealthLogs,
     ) -> Self {
         let start_permits = Arc::new(Semaphore::new(STARTING_PROBES_MAX));
-        Self { executor, found, start_permits, logs, by_task: BTreeMap::new() }
+        Self { executor, observation_tx: found, start_permits, logs, by_task: BTreeMap::new() }
     }
 
     /// Starts the checks defined in a running container's labels, unless they are already running.
-    pub fn begin(&mut self, task: TaskId, labels: &BTreeMap<String, String>, running: &Running) {
+    pub fn begin(&mut self, task: TaskId, labels: &BTreeMap<String, String>, running: &RunningRecord) {
         if self.by_task.contains_key(&task) {
             return;
         }
-        let watch = || Checker {
+        let watch = || HealthChecker {
             task,
             container: super::task_runner::container_id(task),
             executor: self.executor.clone(),
-            found: self.found.clone(),
+            observation_tx: self.observation_tx.clone(),
             start_permits: self.start_permits.clone(),
             logs: self.logs.clone(),
-            clock: Clock::start(),
+            clock: MonotonicClock::start(),
         };
         let mut checkers = JoinSet::new();
-        if let Some(check) = label::<pb::HealthCheck, HealthCheck>(labels, HEALTH_LABEL) {
+        if let Some(check) = decode_label::<pb::HealthCheck, HealthCheck>(labels, HEALTH_LABEL) {
             let started_at = Timestamp(running.started_unix_ns / 1_000_000);
             self.logs.retain(|container| self.executor.inspect(container).is_ok());
-            checkers.spawn(watch().health(check, started_at));
+            checkers.spawn(watch().run_health_checks(check, started_at));
         } else if is_checked(labels) {
             // A task without a check is better than one that never counts as healthy.
             tracing::error!(%task, "cannot decode the container's health check; treating the task as healthy");
-            let (found, healthy) = (self.found.clone(), Observation::Healthy);
+            let (found, healthy) = (self.observation_tx.clone(), Observation::Healthy);
             checkers.spawn(async move { drop(found.send((task, healthy)).await) });
         }
-        if let Some(readiness) = label::<pb::Readiness, Readiness>(labels, READINESS_LABEL) {
-            checkers.spawn(watch().readiness(readiness));
+        if let Some(readiness) = decode_label::<pb::Readiness, Readiness>(labels, READINESS_LABEL) {
+            checkers.spawn(watch().run_readiness_probes(readiness));
         }
         if !checkers.is_empty() {
             self.by_task.insert(task, checkers);
@@ -148,41 +154,41 @@ impl HealthCheckers {
     }
 
     /// Stops a container's checks. A probe that is still running is killed.
-    pub fn end(&mut self, task: TaskId) {
+    pub fn stop_checks(&mut self, task: TaskId) {
         self.by_task.remove(&task);
     }
 }
 
 /// Timestamps from a monotonic clock.
 #[derive(Clone, Copy)]
-struct Clock {
-    began: Instant,
+struct MonotonicClock {
+    started_at: Instant,
     began_at: Timestamp,
 }
 
-impl Clock {
+impl MonotonicClock {
     fn start() -> Self {
         let unix = wall_clock::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { began: Instant::now(), began_at: Timestamp(u64::try_from(unix.as_millis()).unwrap_or(0)) }
+        Self { started_at: Instant::now(), began_at: Timestamp(u64::try_from(unix.as_millis()).unwrap_or(0)) }
     }
 
     fn now(self) -> Timestamp {
-        self.began_at.after(self.began.elapsed())
+        self.began_at.after(self.started_at.elapsed())
     }
 
-    async fn reach(self, at: Timestamp) {
-        tokio::time::sleep_until(self.began + at.since(self.began_at)).await;
+    async fn sleep_until(self, at: Timestamp) {
+        tokio::time::sleep_until(self.started_at + at.since(self.began_at)).await;
     }
 }
 
-struct Checker {
+struct HealthChecker {
     task: TaskId,
     container: String,
     executor: Arc<Executor>,
-    found: mpsc::Sender<(TaskId, Observation)>,
+    observation_tx: mpsc::Sender<(TaskId, Observation)>,
     start_permits: Arc<Semaphore>,
     logs: HealthLogs,
-    clock: Clock,
+    clock: MonotonicClock,
 }
 
 /// The result of one probe.
@@ -193,16 +199,16 @@ struct ProbeResult {
     probed_at: Timestamp,
 }
 
-impl Checker {
-    async fn health(self, check: HealthCheck, started_at: Timestamp) {
+impl HealthChecker {
+    async fn run_health_checks(self, check: HealthCheck, started_at: Timestamp) {
         let now = self.clock.now();
         // A start time in the future was recorded before the machine's clock was corrected.
-        let mut monitor = Monitor::new(check.clone(), started_at.min(now), now);
+        let mut monitor = HealthMonitor::new(check.clone(), started_at.min(now), now);
         let mut has_startup_failure = false;
         loop {
-            self.clock.reach(monitor.next_at()).await;
+            self.clock.sleep_until(monitor.next_at()).await;
             let Some(probed) = self.run_probe(&check.probe, check.timeout).await else {
-                monitor.resumed(self.clock.now());
+                monitor.record_resume(self.clock.now());
                 continue;
             };
             let before = monitor.status();
@@ -215,45 +221,45 @@ impl Checker {
             let is_starting =
                 before == Status::Starting && probed.probed_at < started_at.after(check.start_period);
             self.logs.record(&self.container, result, is_starting);
-            let after = monitor.answered(probed.passed, probed.probed_at, self.clock.now());
+            let after = monitor.record_probe(probed.passed, probed.probed_at, self.clock.now());
             match after {
                 Status::Starting if !has_startup_failure => {
                     has_startup_failure = true;
-                    self.notify(Observation::StartupProbeFailed(probed.summary)).await;
+                    self.send_observation(Observation::StartupProbeFailed(probed.summary)).await;
                 }
                 Status::Healthy if after != before => {
                     tracing::info!(task = %self.task, "healthy");
-                    self.notify(Observation::Healthy).await;
+                    self.send_observation(Observation::Healthy).await;
                 }
                 Status::Unhealthy if check.recovers => {
                     if after != before {
                         tracing::warn!(task = %self.task, output = probed.summary, "unhealthy");
-                        self.notify(Observation::Degraded(probed.summary)).await;
+                        self.send_observation(Observation::Degraded(probed.summary)).await;
                     }
                 }
                 Status::Unhealthy => {
                     tracing::warn!(task = %self.task, output = probed.summary, "unhealthy");
-                    return self.notify(Observation::Unhealthy(probed.summary)).await;
+                    return self.send_observation(Observation::Unhealthy(probed.summary)).await;
                 }
                 Status::Starting | Status::Healthy => {}
             }
         }
     }
 
-    async fn readiness(self, readiness: Readiness) {
+    async fn run_readiness_probes(self, readiness: Readiness) {
         let mut gate = ReadinessMonitor::new(readiness.clone(), self.clock.now());
         let mut last_ready = None;
         loop {
-            self.clock.reach(gate.next_at()).await;
+            self.clock.sleep_until(gate.next_at()).await;
             let Some(probed) = self.run_probe(&readiness.probe, readiness.timeout).await else {
-                gate.resumed(self.clock.now());
+                gate.record_resume(self.clock.now());
                 continue;
             };
-            let ready = gate.answered(probed.passed, self.clock.now());
+            let ready = gate.record_probe(probed.passed, self.clock.now());
             if ready != last_ready {
                 last_ready = ready;
                 tracing::info!(task = %self.task, ?ready, output = probed.summary, "readiness");
-                self.notify(if probed.passed {
+                self.send_observation(if probed.passed {
                     Observation::Ready
                 } else {
                     Observation::Unready(probed.summary)
@@ -279,20 +285,20 @@ impl Checker {
                 probed.await
             }
         };
-        if !outcome.healthy && self.executor.is_paused(&self.container) {
+        if !outcome.is_healthy && self.executor.is_paused(&self.container) {
             return None;
         }
         Some(ProbeResult {
-            passed: outcome.healthy,
-            summary: summary(&outcome.output),
+            passed: outcome.is_healthy,
+            summary: first_line(&outcome.output),
             output: outcome.output,
             probed_at,
         })
     }
 
-    async fn notify(&self, observation: Observation) {
+    async fn send_observation(&self, observation: Observation) {
         // An error means that the agent has stopped.
-        let _ = self.found.send((self.task, observation)).await;
+        let _ = self.observation_tx.send((self.task, observation)).await;
     }
 }
 
@@ -300,7 +306,7 @@ fn to_executor_probe(probe: &Probe) -> Ask {
     match probe {
         Probe::Command(args) => Ask::Exec { args: args.clone() },
         Probe::Shell(line) => {
-            Ask::Exec { args: SHELL.map(str::to_owned).into_iter().chain([line.clone()]).collect() }
+            Ask::Exec { args: DEFAULT_SHELL.map(str::to_owned).into_iter().chain([line.clone()]).collect() }
         }
         Probe::Http(probe) => Ask::Http { port: probe.port, path: probe.path.clone() },
         Probe::Tcp(port) => Ask::Tcp { port: *port },
@@ -308,7 +314,7 @@ fn to_executor_probe(probe: &Probe) -> Ask {
 }
 
 /// The first non-empty line of the output, since a status message is a single line.
-fn summary(output: &str) -> String {
+fn first_line(output: &str) -> String {
     let line = output.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
     line.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS_MAX).collect()
 }
@@ -329,9 +335,9 @@ mod tests {
         let labels = labels(spec, config).into_iter().collect();
         assert_eq!(
             is_checked(&labels),
-            label::<pb::HealthCheck, HealthCheck>(&labels, HEALTH_LABEL).is_some()
+            decode_label::<pb::HealthCheck, HealthCheck>(&labels, HEALTH_LABEL).is_some()
         );
-        label::<pb::HealthCheck, HealthCheck>(&labels, HEALTH_LABEL)
+        decode_label::<pb::HealthCheck, HealthCheck>(&labels, HEALTH_LABEL)
     }
 
     #[test]
@@ -362,8 +368,8 @@ mod tests {
 
     #[test]
     fn only_the_first_line_of_a_probes_output_is_reported() {
-        assert_eq!(summary("\n  \x1b[31mHTTP 503\x1b[0m \nmore"), "[31mHTTP 503[0m");
-        assert_eq!(summary(&"x".repeat(5000)).len(), MESSAGE_CHARS_MAX);
-        assert_eq!(summary(""), "");
+        assert_eq!(first_line("\n  \x1b[31mHTTP 503\x1b[0m \nmore"), "[31mHTTP 503[0m");
+        assert_eq!(first_line(&"x".repeat(5000)).len(), MESSAGE_CHARS_MAX);
+        assert_eq!(first_line(""), "");
     }
 }

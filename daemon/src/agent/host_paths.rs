@@ -3,16 +3,16 @@
 
 use anyhow::{Context as _, Result};
 use rswarm_containers::host_path;
-use rswarm_containers::volume::Volumes;
+use rswarm_containers::volume::VolumeStore;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Receives what a task is waiting for, and an empty string when the wait is over.
-pub type Progress<'a> = &'a (dyn Fn(String) + Sync);
+pub type ProgressCallback<'a> = &'a (dyn Fn(String) + Sync);
 
 /// Waits until the file systems of these paths respond. A missing path is reported where it is used.
-pub async fn await_paths(paths: Vec<PathBuf>, progress: Progress<'_>) {
+pub async fn await_paths(paths: Vec<PathBuf>, progress: ProgressCallback<'_>) {
     for path in paths {
         let _ = watch(&path.to_string_lossy(), host_path::probe(&path), progress).await;
     }
@@ -25,7 +25,7 @@ pub async fn create(path: String) -> Result<()> {
     host_path::run(&path, create).await.flatten().with_context(|| format!("cannot create {path}"))
 }
 
-async fn watch<T>(path: &str, access: impl Future<Output = T>, progress: Progress<'_>) -> T {
+async fn watch<T>(path: &str, access: impl Future<Output = T>, progress: ProgressCallback<'_>) -> T {
     let mut has_stalled = false;
     let on_stall = || {
         has_stalled = true;
@@ -40,19 +40,19 @@ async fn watch<T>(path: &str, access: impl Future<Output = T>, progress: Progres
 }
 
 /// A container's volumes on other file systems, which are unmounted when this is dropped.
-pub struct Mounted {
-    volumes: Arc<Volumes>,
+pub struct MountedVolumes {
+    volumes: Arc<VolumeStore>,
     /// `None` once the volumes are unmounted.
     container: Option<String>,
 }
 
-impl Mounted {
+impl MountedVolumes {
     /// Mounts those of the named volumes that are on other file systems.
     pub async fn mount(
-        volumes: &Arc<Volumes>,
+        volumes: &Arc<VolumeStore>,
         container: &str,
         names: BTreeSet<String>,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<Option<Arc<Self>>> {
         let store = volumes.clone();
         let found = crate::background::spawn_blocking(move || {
@@ -77,7 +77,7 @@ impl Mounted {
     }
 }
 
-impl Drop for Mounted {
+impl Drop for MountedVolumes {
     fn drop(&mut self) {
         let Some(container) = self.container.take() else { return };
         let volumes = self.volumes.clone();
@@ -90,7 +90,7 @@ impl Drop for Mounted {
 }
 
 /// Unmounts the volumes now, so that the same container's volumes can be mounted again afterwards.
-pub async fn unmount(mounted: Option<Arc<Mounted>>) {
+pub async fn unmount(mounted: Option<Arc<MountedVolumes>>) {
     if let Some(mut mounted) = mounted.and_then(Arc::into_inner) {
         let (volumes, container) = (mounted.volumes.clone(), mounted.container.take());
         let _ = crate::background::spawn_blocking(move || container.map(|id| volumes.unmount(&id))).await;

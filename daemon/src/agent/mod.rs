@@ -32,14 +32,14 @@ mod usage;
 mod volume_reports;
 mod volumes;
 
-use crate::activity::Activity;
+use crate::activity::EventLog;
 use crate::gateway::{self, GatewayReconciler};
 use crate::host::HostServices;
 use crate::identity::tls::Credentials;
 use crate::identity::{Identity, ManagerAddr, ca};
 use crate::rpc::dial::Dialer;
 use health_log::HealthLogs;
-pub use task_runner::image_lease;
+pub use task_runner::image_lease_holder;
 
 use crate::uploads::Fetcher;
 use anyhow::{Context, Result};
@@ -47,10 +47,10 @@ use anyhow::{Context, Result};
 pub(crate) use directory_replica::DirectoryReplica;
 use health::HealthCheckers;
 use node_api::NodeApi;
-use payloads::Payloads;
+use payloads::PayloadStore;
 use rswarm_containers::executor::{self, Executor};
 use rswarm_containers::image::Store;
-use rswarm_containers::volume::Volumes;
+use rswarm_containers::volume::VolumeStore;
 use rswarm_control::assignment::Assignment;
 use rswarm_control::ids::{NodeId, TaskId};
 use rswarm_control::shutdown::StopPlan;
@@ -60,15 +60,15 @@ use rswarm_netoverlay::peer::Underlay;
 use rswarm_netoverlay::{Overlay, Sockets};
 use rswarm_proto::v1 as pb;
 use rswarm_raft::ClusterEpoch;
-use rswarm_shim::protocol::{Exit, ExitReason};
-use session::{Managers, Outbox, Session};
+use rswarm_shim::protocol::{ExitReason, ExitRecord};
+use session::{KnownManagers, Outbox, Session};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use tables::{Ports, Tables};
+use tables::{PublishedPorts, TableManager};
 use task_runner::TaskRunner;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
@@ -76,7 +76,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use usage::UsageCollector;
 use usage::history::History;
-use volumes::{NodeVolumes, Transfers};
+use volumes::{NodeVolumes, TransferService};
 
 /// The delay before retrying a step that must succeed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -125,7 +125,7 @@ pub enum AssignedRole {
 
 /// The services and settings of an agent.
 #[allow(missing_docs, reason = "the names and types say it")]
-pub struct Settings {
+pub struct AgentConfig {
     pub host_services: HostServices,
     pub node: NodeId,
     pub identity: Identity,
@@ -134,56 +134,64 @@ pub struct Settings {
     /// This manager's Raft membership status, which is reported to the leader.
     pub member_status: watch::Receiver<MemberStatus>,
     pub stop: CancellationToken,
-    pub tracker: TaskTracker,
+    pub task_tracker: TaskTracker,
 }
 
 /// A running agent.
 pub struct Agent {
-    activity: Arc<Activity>,
+    event_log: Arc<EventLog>,
     health_logs: HealthLogs,
-    managers: Arc<Mutex<Managers>>,
-    reconnect: Arc<Notify>,
-    contact: watch::Receiver<Option<Instant>>,
-    orders: watch::Receiver<AssignedRole>,
-    roots: watch::Receiver<Option<pb::Roots>>,
+    managers: Arc<Mutex<KnownManagers>>,
+    reconnect_signal: Arc<Notify>,
+    last_leader_contact: watch::Receiver<Option<Instant>>,
+    assigned_role: watch::Receiver<AssignedRole>,
+    trusted_roots: watch::Receiver<Option<pb::Roots>>,
     outbox: Outbox,
     node: String,
     clear: mpsc::Sender<oneshot::Sender<()>>,
-    announcements: Arc<shutdown::Announcements>,
-    shutdowns: mpsc::Sender<shutdown::Request>,
+    announcements: Arc<shutdown::ShutdownFlags>,
+    shutdown_tx: mpsc::Sender<shutdown::EvictionRequest>,
     executor: Arc<Executor>,
     images: Arc<Store>,
-    volumes: Arc<Volumes>,
-    copies: NodeVolumes,
-    uploads: Arc<Fetcher>,
-    history: Arc<History>,
+    volumes: Arc<VolumeStore>,
+    node_volumes: NodeVolumes,
+    upload_fetcher: Arc<Fetcher>,
+    usage_history: Arc<History>,
     overlay: Overlay,
-    session: CancellationToken,
+    session_cancel: CancellationToken,
     assignment: watch::Receiver<Arc<Assignment>>,
-    ports: watch::Receiver<Ports>,
+    ports: watch::Receiver<PublishedPorts>,
     gateway_ports: watch::Receiver<gateway::PortStatus>,
     run_dir: PathBuf,
 }
 
 impl Agent {
     /// Starts the overlay, adopts the existing containers, and begins leader discovery.
-    pub async fn start(settings: Settings) -> Result<Self> {
-        let Settings { host_services, node, identity, credentials, dialer, member_status, stop, tracker } =
-            settings;
+    pub async fn start(settings: AgentConfig) -> Result<Self> {
+        let AgentConfig {
+            host_services,
+            node,
+            identity,
+            credentials,
+            dialer,
+            member_status,
+            stop,
+            task_tracker: tracker,
+        } = settings;
         let my_addr: SocketAddr = identity
             .advertise_addr
             .parse()
             .context("invalid advertise address in the stored node identity")?;
         // Looked up once, so that the cluster and the overlay are given the same value.
-        let underlay = Underlay::of(my_addr.ip()).await;
+        let underlay = Underlay::for_address(my_addr.ip()).await;
         let mut left = crate::handover::receive(&host_services.config.run_dir);
-        let history = Arc::new(History::taken_from(&mut left, crate::clock::now()));
+        let history = Arc::new(History::from_handover(&mut left, crate::clock::now()));
         let overlay = crate::overlay::start(&host_services.config, &identity, underlay, credentials, left)?;
         let dir = host_services.config.state_dir.join("agent");
         let executor = host_services.executor.clone();
         let events = executor.events();
         let found = executor.list().into_iter().filter_map(|container| {
-            Some((task_runner::task_of(&container.id)?, seen(&executor, &container)))
+            Some((task_runner::parse_task_id(&container.id)?, observe_container(&executor, &container)))
         });
         let worker = Worker::new(node, found.collect());
 
@@ -194,31 +202,33 @@ impl Agent {
         let (assignment_sender, assignment) = watch::channel(Arc::default());
         let (clear, clears) = mpsc::channel(1);
         let (shutdown_sender, shutdowns) = mpsc::channel(1);
-        let announcements = Arc::<shutdown::Announcements>::default();
+        let announcements = Arc::<shutdown::ShutdownFlags>::default();
         let announced = announcements.clone();
         let stop_plan = shutdown::load_plan(&host_services.config.run_dir).await;
         let (done_sender, done) = mpsc::channel(256);
         let (found_sender, found) = mpsc::channel(256);
         let health_logs = HealthLogs::default();
         let checkers = HealthCheckers::new(executor.clone(), found_sender.clone(), health_logs.clone());
-        let managers =
-            Arc::new(Mutex::new(Managers { known: identity.managers.clone(), ..Managers::default() }));
+        let managers = Arc::new(Mutex::new(KnownManagers {
+            addresses: identity.managers.clone(),
+            ..KnownManagers::default()
+        }));
         let (outbox, reconnect) = (Outbox::default(), Arc::new(Notify::new()));
         let described = host_services.clone();
         let copies = NodeVolumes::new(host_services.volumes.clone(), executor.clone(), assignment.clone());
         let session = Session {
             dialer: dialer.clone(),
             outbox: outbox.clone(),
-            incoming: incoming_sender,
+            message_tx: incoming_sender,
             managers: managers.clone(),
-            hello: Box::new(move || {
+            build_hello: Box::new(move || {
                 let (described, announced) = (described.clone(), announced.clone());
                 Box::pin(async move {
                     pb::Hello {
                         hostname: crate::machine::hostname(),
                         description: Some(pb::NodeDescription {
                             shutting_down: announced.shutdown.load(Ordering::Relaxed),
-                            restarting: announced.restart.load(Ordering::Relaxed),
+                            restarting: announced.is_restarting.load(Ordering::Relaxed),
                             ..(&crate::machine::describe(&described, underlay).await).into()
                         }),
                         addr: my_addr.to_string(),
@@ -226,16 +236,16 @@ impl Agent {
                     }
                 })
             }),
-            contact: contact_sender,
+            last_leader_contact: contact_sender,
             member_status,
-            roots: roots_sender,
-            reconnect: reconnect.clone(),
+            trusted_roots: roots_sender,
+            reconnect_signal: reconnect.clone(),
         };
         let listed = managers.clone();
         let leader_first = move || {
             let managers = listed.lock().unwrap_or_else(PoisonError::into_inner);
-            let mut known = managers.known.clone();
-            known.sort_by_key(|manager| Some(&manager.node) != managers.leader.as_ref());
+            let mut known = managers.addresses.clone();
+            known.sort_by_key(|manager| Some(&manager.node) != managers.leader_id.as_ref());
             known
         };
         let uploads = Arc::new(Fetcher::new(
@@ -245,19 +255,19 @@ impl Agent {
             leader_first,
         ));
         let runner = TaskRunner {
-            activity: host_services.activity.clone(),
-            uploads: uploads.clone(),
+            event_log: host_services.activity.clone(),
+            upload_fetcher: uploads.clone(),
             executor: executor.clone(),
             images: host_services.images.clone(),
             registries: host_services.registries.clone(),
             volumes: host_services.volumes.clone(),
-            copies: copies.clone(),
+            node_volumes: copies.clone(),
             overlay: overlay.clone(),
             node: node.to_string(),
             address: my_addr.ip(),
             cdi_spec_dirs: host_services.config.cdi_spec_dirs.clone(),
-            payloads: Arc::new(Payloads::new(&host_services.config.run_dir)),
-            sockets: host_services.task_sockets.clone(),
+            payloads: Arc::new(PayloadStore::new(&host_services.config.run_dir)),
+            api_sockets: host_services.task_sockets.clone(),
         };
         let (gateway_sender, listener) = gateway::channel();
         let agent_outbox = outbox.clone();
@@ -265,27 +275,27 @@ impl Agent {
             worker,
             assignment: Assignment::default(),
             assignment_sender,
-            tables: Tables::new(node, my_addr, dir.join("table.pb"), outbox.clone(), gateway_sender),
+            tables: TableManager::new(node, my_addr, dir.join("table.pb"), outbox.clone(), gateway_sender),
             runner,
             outbox,
-            orders: order_sender,
-            steps: BTreeMap::new(),
-            done: done_sender,
-            found: found_sender.clone(),
-            checkers,
-            clearing: None,
+            assigned_role: order_sender,
+            running_steps: BTreeMap::new(),
+            step_result_tx: done_sender,
+            observation_tx: found_sender.clone(),
+            health_checkers: checkers,
+            pending_clear: None,
             stop_plan,
             run_dir: host_services.config.run_dir.clone(),
             shutdown: None,
             node,
-            reconnect: reconnect.clone(),
+            reconnect_signal: reconnect.clone(),
             is_behind: false,
         };
         // Containers may have exited or started while no daemon was running to report it.
-        for report in agent.worker.reports() {
-            agent.report(report);
+        for report in agent.worker.all_reports() {
+            agent.send_report(report);
         }
-        agent.tables.remember(&agent.runner.overlay).await;
+        agent.tables.apply_cached_table(&agent.runner.overlay).await;
         agent.restore_networks().await;
         agent.watch_all();
         agent.finish_evictions();
@@ -299,7 +309,7 @@ impl Agent {
                 );
             }
         });
-        let ports = agent.tables.ports();
+        let ports = agent.tables.published_ports();
         let gateway_supervisor =
             GatewayReconciler::new(&host_services.config.run_dir, &host_services.config.cgroup_parent);
         let gateway_ports = gateway_supervisor.port_status();
@@ -307,43 +317,53 @@ impl Agent {
         let updates = gateway::TableInputs {
             table: listener,
             assignment: assignment.clone(),
-            read: Box::new(move |id| payloads.gateway_file(id)),
+            read: Box::new(move |id| payloads.read_gateway_file(id)),
         };
-        tracker.spawn(gateway_supervisor.keep(overlay.clone(), updates, stop.clone()));
+        tracker.spawn(gateway_supervisor.run(overlay.clone(), updates, stop.clone()));
         let targets = agent.tables.target_ports();
         let port_checks =
             route_ports::watch(executor.clone(), assignment.clone(), targets, agent.outbox.clone());
         tracker.spawn(stop.clone().run_until_cancelled_owned(port_checks));
         let session_stop = stop.child_token();
         let (images, volumes) = (host_services.images.clone(), host_services.volumes.clone());
-        tracker.spawn(session.keep(session_stop.clone()));
-        let maintained = copies.clone().maintain(agent.runner.clone(), dialer, agent_outbox.clone());
+        tracker.spawn(session.maintain(session_stop.clone()));
+        let maintained = copies.clone().reconcile_loop(agent.runner.clone(), dialer, agent_outbox.clone());
         tracker.spawn(stop.clone().run_until_cancelled_owned(maintained));
         tracker
             .spawn(stop.clone().run_until_cancelled_owned(pid_limits::watch(executor.clone(), found_sender)));
-        tracker.spawn(usage::history::keep(executor.clone(), history.clone(), stop.clone()));
-        tracker.spawn(agent.run(Inbox { incoming, events, done, found, clears, shutdowns }, stop));
+        tracker.spawn(usage::history::run_sampler(executor.clone(), history.clone(), stop.clone()));
+        tracker.spawn(agent.run(
+            EventReceivers {
+                session_messages: incoming,
+                events,
+                step_results: done,
+                observations: found,
+                clear_requests: clears,
+                shutdown_requests: shutdowns,
+            },
+            stop,
+        ));
         Ok(Self {
-            activity: host_services.activity.clone(),
+            event_log: host_services.activity.clone(),
             health_logs,
             managers,
-            reconnect,
-            contact,
-            orders,
-            roots,
+            reconnect_signal: reconnect,
+            last_leader_contact: contact,
+            assigned_role: orders,
+            trusted_roots: roots,
             outbox: agent_outbox,
             node: node.to_string(),
             clear,
             announcements,
-            shutdowns: shutdown_sender,
+            shutdown_tx: shutdown_sender,
             executor,
             images,
             volumes,
-            copies,
-            uploads,
-            history,
+            node_volumes: copies,
+            upload_fetcher: uploads,
+            usage_history: history,
             overlay,
-            session: session_stop,
+            session_cancel: session_stop,
             assignment,
             ports,
             gateway_ports,
@@ -352,78 +372,78 @@ impl Agent {
     }
 
     /// The time of the last message from the leader; `None` before the first.
-    pub fn contact(&self) -> watch::Receiver<Option<Instant>> {
-        self.contact.clone()
+    pub fn last_leader_contact(&self) -> watch::Receiver<Option<Instant>> {
+        self.last_leader_contact.clone()
     }
 
     /// The time since the last message from the leader; `None` before the first.
-    pub fn silent_for(&self) -> Option<Duration> {
-        self.contact.borrow().map(|at| at.elapsed())
+    pub fn time_since_contact(&self) -> Option<Duration> {
+        self.last_leader_contact.borrow().map(|at| at.elapsed())
     }
 
     /// The role that the cluster gives this node.
-    pub fn orders(&self) -> watch::Receiver<AssignedRole> {
-        self.orders.clone()
+    pub fn assigned_role(&self) -> watch::Receiver<AssignedRole> {
+        self.assigned_role.clone()
     }
 
     /// The trusted root certificates, as the leader last sent them; `None` before that.
-    pub fn roots(&self) -> watch::Receiver<Option<pb::Roots>> {
-        self.roots.clone()
+    pub fn trusted_roots(&self) -> watch::Receiver<Option<pb::Roots>> {
+        self.trusted_roots.clone()
     }
 
     /// Tells the leader which certificate this node presents, and which roots it trusts.
-    pub fn say(&self, papers: pb::Papers) {
-        self.outbox.papers(papers);
+    pub fn report_certificate(&self, papers: pb::Papers) {
+        self.outbox.queue_certificate_report(papers);
     }
 
     /// Whether no manager known to this node has a certificate that it trusts.
     pub fn is_left_behind(&self) -> bool {
-        self.managers.lock().unwrap_or_else(PoisonError::into_inner).all_untrusted(&self.node)
+        self.managers.lock().unwrap_or_else(PoisonError::into_inner).are_all_untrusted(&self.node)
     }
 
     /// The managers on the last list received.
     pub fn managers(&self) -> Vec<ManagerAddr> {
-        self.managers.lock().unwrap_or_else(PoisonError::into_inner).known.clone()
+        self.managers.lock().unwrap_or_else(PoisonError::into_inner).addresses.clone()
     }
 
     /// A function that returns the managers on the last list received.
-    pub fn known_managers(&self) -> impl Fn() -> Vec<ManagerAddr> + Send + Sync + 'static {
+    pub fn managers_provider(&self) -> impl Fn() -> Vec<ManagerAddr> + Send + Sync + 'static {
         let managers = self.managers.clone();
-        move || managers.lock().unwrap_or_else(PoisonError::into_inner).known.clone()
+        move || managers.lock().unwrap_or_else(PoisonError::into_inner).addresses.clone()
     }
 
     /// From now on, looks for managers at these addresses, `ip[:port]`, until one of them sends the list of
     /// managers.
-    pub fn look_at(&self, addrs: &[String]) -> Result<()> {
+    pub fn set_manager_addresses(&self, addrs: &[String]) -> Result<()> {
         let known = addrs.iter().map(|addr| {
-            let addr = manager_addr(addr)?.to_string();
+            let addr = parse_manager_addr(addr)?.to_string();
             Ok(ManagerAddr { node: ca::ANY_NODE.into(), addr, raft_id: 0 })
         });
         let known = known.collect::<Result<Vec<_>>>()?;
         let mut managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
-        (managers.known, managers.leader, managers.rejection) = (known, None, None);
+        (managers.addresses, managers.leader_id, managers.rejection_reason) = (known, None, None);
         drop(managers);
-        self.reconnect.notify_one();
+        self.reconnect_signal.notify_one();
         Ok(())
     }
 
     /// How long a manager has been unreachable from this node; `None` if the last connection attempt succeeded, or if
     /// none was made.
-    pub fn missing_for(&self, node: &str) -> Option<Duration> {
+    pub fn unreachable_for(&self, node: &str) -> Option<Duration> {
         let managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
-        managers.missing.get(node).copied().flatten().map(|since| since.elapsed())
+        managers.unreachable_since.get(node).copied().flatten().map(|since| since.elapsed())
     }
 
     /// The time since which a manager has accepted no log entries, in milliseconds since the epoch, as the
     /// leader last reported.
-    pub fn behind_since(&self, node: &str) -> Option<u64> {
-        self.managers.lock().unwrap_or_else(PoisonError::into_inner).behind.get(node).copied()
+    pub fn lagging_since(&self, node: &str) -> Option<u64> {
+        self.managers.lock().unwrap_or_else(PoisonError::into_inner).lagging_since.get(node).copied()
     }
 
     /// The last known leader.
     pub fn leader(&self) -> Option<ManagerAddr> {
         let managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
-        managers.known.iter().find(|manager| Some(&manager.node) == managers.leader.as_ref()).cloned()
+        managers.addresses.iter().find(|manager| Some(&manager.node) == managers.leader_id.as_ref()).cloned()
     }
 
     /// The latest assignment: the tasks and networks that this node should have.
@@ -432,28 +452,28 @@ impl Agent {
     }
 
     /// The ports published on this node, with their services.
-    fn ports(&self) -> Ports {
+    fn published_ports(&self) -> PublishedPorts {
         self.ports.borrow().clone()
     }
 
     /// The last report about a task.
-    pub fn report(&self, task: TaskId) -> Option<pb::TaskReport> {
-        self.outbox.latest(task)
+    pub fn latest_report(&self, task: TaskId) -> Option<pb::TaskReport> {
+        self.outbox.latest_report(task)
     }
 
     /// The last report about each task on this node, whether or not a leader has received it.
-    pub fn reports(&self) -> Vec<pb::TaskReport> {
-        self.outbox.all()
+    pub fn latest_reports(&self) -> Vec<pb::TaskReport> {
+        self.outbox.latest_reports()
     }
 
     /// Sends the leader the routes and conditions of this machine.
     pub fn report_host(&self, report: pb::HostReport) {
-        self.outbox.host(report);
+        self.outbox.queue_host_report(report);
     }
 
     /// The reason why a manager rejected this node. Cleared when a manager accepts it.
-    pub fn rejection(&self) -> Option<String> {
-        self.managers.lock().unwrap_or_else(PoisonError::into_inner).rejection.clone()
+    pub fn rejection_reason(&self) -> Option<String> {
+        self.managers.lock().unwrap_or_else(PoisonError::into_inner).rejection_reason.clone()
     }
 
     /// The node's overlay.
@@ -468,7 +488,7 @@ impl Agent {
 
     /// The gRPC service `Agent`.
     pub fn node_api(&self) -> NodeApi {
-        let (executor, history) = (self.executor.clone(), self.history.clone());
+        let (executor, history) = (self.executor.clone(), self.usage_history.clone());
         let (images, volumes) = (self.images.clone(), self.volumes.clone());
         let usage_collector = UsageCollector::new(executor, images, volumes, history, self.run_dir.clone());
         NodeApi::new(
@@ -476,31 +496,31 @@ impl Agent {
             self.images.clone(),
             self.overlay.clone(),
             usage_collector,
-            self.copies.clone(),
-            self.activity.clone(),
+            self.node_volumes.clone(),
+            self.event_log.clone(),
         )
     }
 
     /// The source of uploaded files for this node.
-    pub fn uploads(&self) -> &Fetcher {
-        &self.uploads
+    pub fn upload_fetcher(&self) -> &Fetcher {
+        &self.upload_fetcher
     }
 
     /// The gRPC service `VolumeTransfer`.
-    pub fn transfers(&self) -> Transfers {
-        Transfers(self.copies.clone())
+    pub fn transfer_service(&self) -> TransferService {
+        TransferService(self.node_volumes.clone())
     }
 
     /// Shuts the overlay down. Returns its sockets for the next daemon, along with the resource usage history.
-    pub async fn hand_over(&self) -> Sockets {
+    pub async fn hand_over_sockets(&self) -> Sockets {
         let mut sockets = self.overlay.shutdown().await;
-        self.history.leave(&mut sockets, crate::clock::now());
+        self.usage_history.leave(&mut sockets, crate::clock::now());
         sockets
     }
 
     /// Closes the session, stops and removes all containers, and takes the overlay down.
     pub async fn clear(&self) -> Result<()> {
-        self.session.cancel();
+        self.session_cancel.cancel();
         let (sender, cleared) = oneshot::channel();
         self.clear.send(sender).await.context("the agent has stopped")?;
         tokio::time::timeout(CLEAR_TIMEOUT, cleared)
@@ -512,12 +532,12 @@ impl Agent {
 }
 
 /// Removes the secrets, configs and credentials that the managers have sent this node.
-pub fn forget_payloads(run_dir: &Path) {
-    Payloads::new(run_dir).keep(&BTreeSet::new());
+pub fn remove_payloads(run_dir: &Path) {
+    PayloadStore::new(run_dir).retain(&BTreeSet::new());
 }
 
 /// Parses a manager's address as users write it, with or without its port.
-pub fn manager_addr(text: &str) -> Result<SocketAddr> {
+pub fn parse_manager_addr(text: &str) -> Result<SocketAddr> {
     let with_port = format!("{text}:{}", crate::config::PORT);
     let bare = |_| text.parse().map(|ip| SocketAddr::new(ip, crate::config::PORT));
     let parsed: std::result::Result<SocketAddr, _> =
@@ -527,16 +547,16 @@ pub fn manager_addr(text: &str) -> Result<SocketAddr> {
     })
 }
 
-fn seen(executor: &Executor, container: &executor::Container) -> Observation {
+fn observe_container(executor: &Executor, container: &executor::Container) -> Observation {
     match &container.state {
         executor::State::Created => Observation::Prepared,
-        executor::State::Running(running) => started(container, running.pid),
-        executor::State::Exited(exit) => ended(exit, executor.is_evicted(&container.id)),
+        executor::State::Running(running) => start_observation(container, running.pid),
+        executor::State::Exited(exit) => exit_observation(exit, executor.is_evicted(&container.id)),
     }
 }
 
 /// A container with a health check counts as running once it is healthy.
-fn started(container: &executor::Container, pid: i32) -> Observation {
+fn start_observation(container: &executor::Container, pid: i32) -> Observation {
     let pid = pid.unsigned_abs();
     if health::is_checked(&container.labels) {
         Observation::Starting { pid }
@@ -545,25 +565,27 @@ fn started(container: &executor::Container, pid: i32) -> Observation {
     }
 }
 
-fn ended(exit: &Exit, is_evicted: bool) -> Observation {
+fn exit_observation(exit: &ExitRecord, is_evicted: bool) -> Observation {
     match exit.reason() {
-        Some(ExitReason::ShimLost | ExitReason::LeaseExpired) => Observation::Lost(executor::ending(exit)),
+        Some(ExitReason::ShimLost | ExitReason::LeaseExpired) => {
+            Observation::Lost(executor::describe_exit(exit))
+        }
         reason if is_evicted || reason == Some(ExitReason::NodeShutdown) => {
             Observation::Interrupted(Some(exit.code))
         }
         _ if exit.oom_killed && exit.error.is_none() => Observation::OutOfMemory(exit.code),
-        _ => Observation::Ended { exit_code: Some(exit.code), error: executor::ending(exit) },
+        _ => Observation::Ended { exit_code: Some(exit.code), error: executor::describe_exit(exit) },
     }
 }
 
 /// All events that the agent waits for.
-struct Inbox {
-    incoming: mpsc::Receiver<SessionMessage>,
-    events: executor::Events,
-    done: mpsc::Receiver<(TaskId, u64, Observation)>,
-    found: mpsc::Receiver<(TaskId, Observation)>,
-    clears: mpsc::Receiver<oneshot::Sender<()>>,
-    shutdowns: mpsc::Receiver<shutdown::Request>,
+struct EventReceivers {
+    session_messages: mpsc::Receiver<SessionMessage>,
+    events: executor::EventReceiver,
+    step_results: mpsc::Receiver<(TaskId, u64, Observation)>,
+    observations: mpsc::Receiver<(TaskId, Observation)>,
+    clear_requests: mpsc::Receiver<oneshot::Sender<()>>,
+    shutdown_requests: mpsc::Receiver<shutdown::EvictionRequest>,
 }
 
 struct AgentLoop {
@@ -571,23 +593,23 @@ struct AgentLoop {
     assignment: Assignment,
     /// Publishes the assignment to local clients.
     assignment_sender: watch::Sender<Arc<Assignment>>,
-    tables: Tables,
+    tables: TableManager,
     runner: TaskRunner,
     outbox: Outbox,
-    orders: watch::Sender<AssignedRole>,
+    assigned_role: watch::Sender<AssignedRole>,
     /// The step in progress for each task, with its generation. Results of earlier steps are ignored.
-    steps: BTreeMap<TaskId, (u64, AbortHandle)>,
-    done: mpsc::Sender<(TaskId, u64, Observation)>,
+    running_steps: BTreeMap<TaskId, (u64, AbortHandle)>,
+    step_result_tx: mpsc::Sender<(TaskId, u64, Observation)>,
     /// Observations that are not the result of a step.
-    found: mpsc::Sender<(TaskId, Observation)>,
-    checkers: HealthCheckers,
-    clearing: Option<oneshot::Sender<()>>,
+    observation_tx: mpsc::Sender<(TaskId, Observation)>,
+    health_checkers: HealthCheckers,
+    pending_clear: Option<oneshot::Sender<()>>,
     /// How to stop the tasks at shutdown, as last saved in `run_dir`.
     stop_plan: StopPlan,
     run_dir: PathBuf,
-    shutdown: Option<shutdown::Request>,
+    shutdown: Option<shutdown::EvictionRequest>,
     node: NodeId,
-    reconnect: Arc<Notify>,
+    reconnect_signal: Arc<Notify>,
     /// The agent has lost the assignment, so diffs are ignored until the leader resends it in full.
     is_behind: bool,
 }

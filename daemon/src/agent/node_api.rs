@@ -4,11 +4,13 @@
 use super::usage::UsageCollector;
 use super::volumes::{self, NodeVolumes};
 use super::{copy, enter, set_volumes, task_runner};
-use crate::activity::Activity;
-use crate::rpc::{Reply, Stream, streamed};
-use rswarm_containers::executor::{Error as ExecutorError, Executor, LogQuery, LogStream, Traffic, Usage};
+use crate::activity::EventLog;
+use crate::rpc::{Reply, Stream, stream_from_channel};
+use rswarm_containers::executor::{
+    Error as ExecutorError, Executor, LogQuery, LogStream, NetworkTraffic, Usage,
+};
 use rswarm_containers::image::Store;
-use rswarm_containers::rfc3339::{nanos, stamp};
+use rswarm_containers::rfc3339::{format_millis, parse_nanos};
 use rswarm_containers::wall_clock;
 use rswarm_control::ids::TaskId;
 use rswarm_netoverlay::peer::{Fault, PeerStatus};
@@ -29,14 +31,14 @@ pub struct NodeApi {
     images: Arc<Store>,
     overlay: Overlay,
     usage_collector: UsageCollector,
-    copies: NodeVolumes,
-    activity: Arc<Activity>,
+    node_volumes: NodeVolumes,
+    event_log: Arc<EventLog>,
 }
 
 /// Probes of each overlay peer: how many per round, how many rounds, and how long to wait for a reply. One
 /// reply satisfies all pending probes. QUIC counts the packets lost meanwhile.
 const PROBES_PER_ROUND: u32 = 5;
-const ROUNDS: u32 = 10;
+const PROBE_ROUNDS: u32 = 10;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The default stop grace period, used when an older leader forwards the request without one.
@@ -53,13 +55,13 @@ impl NodeApi {
         overlay: Overlay,
         usage_collector: UsageCollector,
         copies: NodeVolumes,
-        activity: Arc<Activity>,
+        activity: Arc<EventLog>,
     ) -> Self {
-        Self { executor, images, overlay, usage_collector, copies, activity }
+        Self { executor, images, overlay, usage_collector, node_volumes: copies, event_log: activity }
     }
 }
 
-fn container(task: &str) -> Result<String, Status> {
+fn container_id_for_task(task: &str) -> Result<String, Status> {
     let id: TaskId =
         task.parse().map_err(|error| Status::invalid_argument(format!("task `{task}`: {error}")))?;
     Ok(task_runner::container_id(id))
@@ -75,18 +77,19 @@ impl pb::agent_server::Agent for NodeApi {
         let query = LogQuery {
             follow: request.follow,
             tail: usize::try_from(request.tail).ok(),
-            since: (request.since_ms > 0).then(|| stamp(request.since_ms)),
-            until: (request.until_ms > 0).then(|| stamp(request.until_ms)),
+            since: (request.since_ms > 0).then(|| format_millis(request.since_ms)),
+            until: (request.until_ms > 0).then(|| format_millis(request.until_ms)),
             ..LogQuery::default()
         };
-        let mut logs =
-            self.executor.logs(&container(&request.task_id)?, query).map_err(|error| match error {
+        let mut logs = self.executor.logs(&container_id_for_task(&request.task_id)?, query).map_err(
+            |error| match error {
                 ExecutorError::Unreadable { .. } => Status::failed_precondition(error.to_string()),
                 _ => Status::not_found(error.to_string()),
-            })?;
+            },
+        )?;
         let (sender, receiver) = mpsc::channel(256);
         crate::background::spawn(async move {
-            let over = past(request.until_ms);
+            let over = sleep_past_deadline(request.until_ms);
             tokio::pin!(over);
             loop {
                 let entry = tokio::select! {
@@ -96,17 +99,17 @@ impl pb::agent_server::Agent for NodeApi {
                 };
                 let Some(entry) = entry else { return };
                 let line = pb::TaskLogLine {
-                    at_ns: nanos(&entry.timestamp).unwrap_or(0),
+                    at_ns: parse_nanos(&entry.timestamp).unwrap_or(0),
                     stderr: entry.stream == LogStream::Stderr,
                     line: entry.text.into(),
-                    partial: entry.partial,
+                    partial: entry.is_partial,
                 };
                 if sender.send(Ok(line)).await.is_err() {
                     return;
                 }
             }
         });
-        Ok(Response::new(streamed(receiver)))
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 
     async fn enter(&self, request: Request<Streaming<pb::EnterInput>>) -> Reply<Self::EnterStream> {
@@ -114,13 +117,13 @@ impl pb::agent_server::Agent for NodeApi {
         let Some(pb::EnterInput { what: Some(Input::Open(open)) }) = input.message().await? else {
             return Err(Status::invalid_argument("the first message must open the stream"));
         };
-        let id = container(&open.task)?;
+        let id = container_id_for_task(&open.task)?;
         let (sink, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let executor = self.executor.clone();
         match open.stream_kind {
             Some(StreamKind::Exec(options)) => crate::background::spawn(enter::exec(
                 executor,
-                self.activity.clone(),
+                self.event_log.clone(),
                 id,
                 options,
                 input,
@@ -146,12 +149,12 @@ impl pb::agent_server::Agent for NodeApi {
                 ));
             }
         };
-        Ok(Response::new(streamed(receiver)))
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 
     async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
         let query = request.into_inner();
-        let id = container(&query.task)?;
+        let id = container_id_for_task(&query.task)?;
         let what = query.what();
         let mut response = pb::TaskActionResponse { task_id: query.task, ..Default::default() };
         let to_status = |error: ExecutorError| Status::failed_precondition(error.to_string());
@@ -166,17 +169,19 @@ impl pb::agent_server::Agent for NodeApi {
             What::Unpause => self.executor.unpause(&id).await.map_err(to_status)?,
             What::Top => {
                 let processes = self.executor.processes(&id).await.map_err(to_status)?;
-                response.processes = processes.into_iter().map(process).collect();
+                response.processes = processes.into_iter().map(process_to_proto).collect();
             }
             What::Kill => kill(&self.executor, &id, query.signal).await?,
             What::Stop => {
                 let grace = query.grace_ns.map_or(DEFAULT_STOP_GRACE, Duration::from_nanos);
                 self.executor.stop(&id, grace).await.map_err(to_status)?;
             }
-            What::Stats => response.usage = Some(usage(&self.executor, &id).await.map_err(to_status)?),
+            What::Stats => {
+                response.usage = Some(read_task_usage(&self.executor, &id).await.map_err(to_status)?)
+            }
         }
         let record = |action, attributes: &[(&str, &str)]| {
-            self.activity.container(&self.executor, &id, action, attributes)
+            self.event_log.record_container_event(&self.executor, &id, action, attributes)
         };
         match what {
             What::Pause => record("pause", &[]),
@@ -193,15 +198,16 @@ impl pb::agent_server::Agent for NodeApi {
         let connected = status.peers.iter().filter(|peer| peer.connected);
         let requested = connected.map(|peer| async move {
             let (sent, lost) = (peer.packets_sent, peer.packets_lost);
-            let mut counts = ProbeCounts { sent, lost, ..ProbeCounts::default() };
-            for _ in 0..ROUNDS {
+            let mut counts =
+                ProbeCounts { previously_sent: sent, previously_lost: lost, ..ProbeCounts::default() };
+            for _ in 0..PROBE_ROUNDS {
                 let probe = || tokio::time::timeout(PROBE_TIMEOUT, self.overlay.probe(peer.node.clone()));
                 let replies = futures_util::future::join_all((0..PROBES_PER_ROUND).map(|_| probe())).await;
-                counts.asked += PROBES_PER_ROUND;
-                counts.answered +=
+                counts.probes_sent += PROBES_PER_ROUND;
+                counts.replies_received +=
                     replies.iter().map(|response| u32::from(*response == Ok(true))).sum::<u32>();
                 // Stop probing a peer that responds to none of the first probes.
-                if counts.answered == 0 {
+                if counts.replies_received == 0 {
                     break;
                 }
             }
@@ -214,7 +220,7 @@ impl pb::agent_server::Agent for NodeApi {
         let status = self.overlay.status().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let peers = status.peers.into_iter().map(|status| {
             let counts = requested.get(&status.node).copied().unwrap_or_default();
-            peer(status, counts)
+            peer_to_proto(status, counts)
         });
         let at = wall_clock::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (at_ms, restarts) = (at.as_millis() as u64, status.restarts);
@@ -246,7 +252,7 @@ impl pb::agent_server::Agent for NodeApi {
 
     async fn find_image(&self, request: Request<pb::FindImageRequest>) -> Reply<pb::FindImageResponse> {
         let (images, name) = (self.images.clone(), request.into_inner().name);
-        let found = crate::background::spawn_blocking(move || images.known_as(&name)).await;
+        let found = crate::background::spawn_blocking(move || images.find_stored_image(&name)).await;
         let found = found.map_err(|_| Status::internal("the image store has panicked"))?;
         let response = found.map(|known| pb::FindImageResponse {
             digest: known.digest.to_string(),
@@ -261,7 +267,7 @@ impl pb::agent_server::Agent for NodeApi {
         &self,
         request: Request<pb::MeasureVolumesRequest>,
     ) -> Reply<pb::MeasureVolumesResponse> {
-        let copies = volumes::measure(&self.copies, request.into_inner().moves_only).await?;
+        let copies = volumes::measure(&self.node_volumes, request.into_inner().moves_only).await?;
         Ok(Response::new(pb::MeasureVolumesResponse { copies }))
     }
 
@@ -271,7 +277,7 @@ impl pb::agent_server::Agent for NodeApi {
         &self,
         request: Request<pb::ExportVolumeRequest>,
     ) -> Reply<Self::ExportVolumeStream> {
-        volumes::export(&self.copies, &request.into_inner().name).await.map(Response::new)
+        volumes::export(&self.node_volumes, &request.into_inner().name).await.map(Response::new)
     }
 
     async fn remove_volumes(
@@ -293,26 +299,26 @@ impl pb::agent_server::Agent for NodeApi {
 struct ProbeCounts {
     /// Packets sent to the peer before this measurement, and how many of them were lost. Those losses may date from
     /// an old outage.
-    sent: u64,
-    lost: u64,
-    asked: u32,
-    answered: u32,
+    previously_sent: u64,
+    previously_lost: u64,
+    probes_sent: u32,
+    replies_received: u32,
 }
 
-fn peer(status: PeerStatus, counts: ProbeCounts) -> pb::OverlayPeer {
+fn peer_to_proto(status: PeerStatus, counts: ProbeCounts) -> pb::OverlayPeer {
     pb::OverlayPeer {
         node: status.node.to_string(),
         addr: status.underlay.to_string(),
         connected: status.connected,
         suspect: status.suspect,
-        silent_ms: status.silent.as_millis() as u64,
+        silent_ms: status.idle_time.as_millis() as u64,
         rtt_us: status.rtt.map_or(0, |rtt| rtt.as_micros() as u64),
         packet_max: status.packet_max.map_or(0, u32::from),
         // The counters restart from 0 if a new connection was made meanwhile.
-        packets_sent: status.packets_sent.saturating_sub(counts.sent),
-        packets_lost: status.packets_lost.saturating_sub(counts.lost),
-        asked: counts.asked,
-        answered: counts.answered,
+        packets_sent: status.packets_sent.saturating_sub(counts.previously_sent),
+        packets_lost: status.packets_lost.saturating_sub(counts.previously_lost),
+        asked: counts.probes_sent,
+        answered: counts.replies_received,
         certificate_rejected: Some(matches!(status.error, Some(Fault::Certificate(_)))),
         error: status.error.map(|fault| fault.to_string()).unwrap_or_default(),
     }
@@ -320,7 +326,7 @@ fn peer(status: PeerStatus, counts: ProbeCounts) -> pb::OverlayPeer {
 
 /// Resolves shortly after `until_ms`, or never if that is 0. The delay lets output that was written by then
 /// arrive.
-async fn past(until_ms: u64) {
+async fn sleep_past_deadline(until_ms: u64) {
     const FLUSH_DELAY: Duration = Duration::from_millis(200);
     if until_ms == 0 {
         return std::future::pending().await;
@@ -330,7 +336,7 @@ async fn past(until_ms: u64) {
     tokio::time::sleep(left + FLUSH_DELAY).await;
 }
 
-fn process(process: rswarm_containers::executor::Process) -> pb::TaskProcess {
+fn process_to_proto(process: rswarm_containers::executor::Process) -> pb::TaskProcess {
     pb::TaskProcess {
         uid: process.uid,
         pid: process.pid.unsigned_abs(),
@@ -356,13 +362,13 @@ async fn kill(executor: &Executor, id: &str, signal: i32) -> Result<(), Status> 
     Ok(())
 }
 
-async fn usage(executor: &Executor, id: &str) -> Result<pb::TaskUsage, ExecutorError> {
+async fn read_task_usage(executor: &Executor, id: &str) -> Result<pb::TaskUsage, ExecutorError> {
     let traffic = executor.traffic(id).await?;
-    Ok(measured(executor.stats(id).await?, traffic, crate::machine::memory_bytes()))
+    Ok(usage_to_proto(executor.stats(id).await?, traffic, crate::machine::memory_bytes()))
 }
 
 /// A container's current resource usage, on a host with `machine_bytes` of memory.
-pub(super) fn measured(usage: Usage, traffic: Traffic, machine_bytes: u64) -> pb::TaskUsage {
+pub(super) fn usage_to_proto(usage: Usage, traffic: NetworkTraffic, machine_bytes: u64) -> pb::TaskUsage {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     pb::TaskUsage {
         at_ns: now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64,
@@ -405,8 +411,8 @@ mod tests {
             underlay: ([192, 0, 2, 2], 2377).into(),
             connected: true,
             suspect: false,
-            silent: Duration::ZERO,
-            unacknowledged: Duration::ZERO,
+            idle_time: Duration::ZERO,
+            unacknowledged_for: Duration::ZERO,
             rtt: None,
             packet_max: None,
             packets_sent: 1110,
@@ -414,7 +420,10 @@ mod tests {
             error: None,
         };
         let report = |sent, lost| {
-            let report = peer(status.clone(), ProbeCounts { sent, lost, ..ProbeCounts::default() });
+            let report = peer_to_proto(
+                status.clone(),
+                ProbeCounts { previously_sent: sent, previously_lost: lost, ..ProbeCounts::default() },
+            );
             (report.packets_sent, report.packets_lost)
         };
         assert_eq!(report(1000, 200), (110, 12));

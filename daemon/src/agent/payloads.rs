@@ -2,7 +2,7 @@
 //! only in memory, and only as long as the assignment references them.
 
 use anyhow::{Context, Result};
-use rswarm_containers::memory::{Access, MemoryDirectory};
+use rswarm_containers::memory::{FileOwnership, MemoryDirectory};
 use rswarm_control::ids::PayloadId;
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,17 +12,17 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The payloads on this node.
-pub struct Payloads {
+pub struct PayloadStore {
     directory: MemoryDirectory,
-    held: Mutex<BTreeSet<PayloadId>>,
+    stored_ids: Mutex<BTreeSet<PayloadId>>,
 }
 
-impl Payloads {
+impl PayloadStore {
     /// Opens the payload store in the run directory. Payloads from a previous daemon stay until the next assignment.
     pub fn new(run_dir: &Path) -> Self {
         let directory = MemoryDirectory::new(run_dir.join("payloads"));
         let mut held = BTreeSet::new();
-        for name in directory.names().unwrap_or_default() {
+        for name in directory.list_names().unwrap_or_default() {
             match name.parse::<PayloadId>() {
                 Ok(id) => {
                     held.insert(id);
@@ -31,17 +31,17 @@ impl Payloads {
                 Err(_) => remove(&directory, &name),
             }
         }
-        Self { directory, held: Mutex::new(held) }
+        Self { directory, stored_ids: Mutex::new(held) }
     }
 
     /// Stores the next chunk of a payload. A restored cluster may reuse an ID, so the latest data wins.
     pub fn put(&self, chunk: &pb::PayloadChunk) -> Result<()> {
         let id: PayloadId = chunk.payload.parse()?;
-        let new = arriving(id);
-        let mut held = self.held();
+        let new = partial_file_name(id);
+        let mut held = self.lock_stored_ids();
         let written = match chunk.continued {
             true => self.directory.append(&new, &chunk.bytes),
-            false => self.directory.write(&new, &chunk.bytes, Access::ROOT),
+            false => self.directory.write(&new, &chunk.bytes, FileOwnership::ROOT_ONLY),
         };
         written.context("cannot store a payload in memory")?;
         // Track even a partial payload, so that `keep` removes it.
@@ -53,12 +53,12 @@ impl Payloads {
     }
 
     /// Removes all payloads except the `needed` ones.
-    pub fn keep(&self, needed: &BTreeSet<PayloadId>) {
-        self.held().retain(|id| {
+    pub fn retain(&self, needed: &BTreeSet<PayloadId>) {
+        self.lock_stored_ids().retain(|id| {
             let is_needed = needed.contains(id);
             if !is_needed {
                 remove(&self.directory, &id.to_string());
-                remove(&self.directory, &arriving(*id));
+                remove(&self.directory, &partial_file_name(*id));
             }
             is_needed
         });
@@ -75,20 +75,20 @@ impl Payloads {
     }
 
     /// Reads a certificate or another text file for this node's gateway.
-    pub fn gateway_file(&self, id: PayloadId) -> Option<String> {
+    pub fn read_gateway_file(&self, id: PayloadId) -> Option<String> {
         let read =
             self.open(std::iter::once((id, "a gateway file".to_owned()))).and_then(|open| open.read(id));
         let text = read.and_then(|bytes| String::from_utf8(bytes).ok().context("not valid UTF-8"));
         text.inspect_err(|error| tracing::warn!(payload = %id, "cannot read a gateway file: {error:#}")).ok()
     }
 
-    fn held(&self) -> MutexGuard<'_, BTreeSet<PayloadId>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_stored_ids(&self) -> MutexGuard<'_, BTreeSet<PayloadId>> {
+        self.stored_ids.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The name of a payload's file until all chunks have arrived.
-fn arriving(id: PayloadId) -> String {
+fn partial_file_name(id: PayloadId) -> String {
     format!("{id}.new")
 }
 
@@ -128,10 +128,10 @@ mod tests {
             bytes: text.into(),
             ..Default::default()
         };
-        let open = |payloads: &Payloads, id: u64| {
+        let open = |payloads: &PayloadStore, id: u64| {
             payloads.open([(PayloadId(id), format!("secret {id}"))].into_iter())
         };
-        let payloads = Payloads::new(directory.path());
+        let payloads = PayloadStore::new(directory.path());
         payloads.put(&payload(1, "one")).unwrap();
         payloads.put(&payload(2, "two")).unwrap();
         payloads.put(&pb::PayloadChunk { more: true, ..payload(2, "another ") }).unwrap();
@@ -141,14 +141,14 @@ mod tests {
         assert!(open(&payloads, 4).is_err());
         assert!(payloads.put(&pb::PayloadChunk::default()).is_err());
 
-        let payloads = Payloads::new(directory.path());
+        let payloads = PayloadStore::new(directory.path());
         let first = open(&payloads, 1).unwrap();
-        payloads.keep(&[PayloadId(2), PayloadId(3)].into());
+        payloads.retain(&[PayloadId(2), PayloadId(3)].into());
         assert_eq!(first.read(PayloadId(1)).unwrap(), b"one", "a task that is being made needs it");
         assert_eq!(open(&payloads, 2).unwrap().read(PayloadId(2)).unwrap(), b"another two");
         let error = open(&payloads, 1).err().map(|error| format!("{error:#}")).unwrap();
         assert!(error.contains("this node has not received secret 1"), "{error}");
-        payloads.keep(&BTreeSet::new());
+        payloads.retain(&BTreeSet::new());
         assert!(!directory.path().join("payloads").exists(), "the mount is left");
     }
 }

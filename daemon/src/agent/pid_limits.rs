@@ -1,6 +1,6 @@
 //! Reports running tasks that hit their PID limit, which their programs see only as a failed `fork`.
 
-use super::task_runner::task_of;
+use super::task_runner::parse_task_id;
 use rswarm_containers::executor::{Executor, pid_limit_warning};
 use rswarm_control::ids::TaskId;
 use rswarm_control::worker::Observation;
@@ -19,7 +19,7 @@ pub(super) async fn watch(executor: Arc<Executor>, observations: mpsc::Sender<(T
         let current = executor.pid_limit_hits().await;
         for (id, &(hits, limit)) in &current {
             let (known_hits, known_limit) = previous.get(id).copied().unwrap_or((0, limit));
-            let warning = match task_of(id) {
+            let warning = match parse_task_id(id) {
                 Some(task) if limit != known_limit => (task, Observation::Warning(String::new())),
                 Some(task) if hits > known_hits => (task, Observation::Warning(pid_limit_warning(limit))),
                 _ => continue,

@@ -11,9 +11,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 /// The PID limit for a task whose spec sets none, provided that the machine allows at least twice as many.
-const PIDS_DEFAULT: u64 = 32_768;
+const DEFAULT_PIDS_LIMIT: u64 = 32_768;
 /// The address of the embedded DNS server inside containers.
-const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
+const EMBEDDED_DNS_ADDR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
 /// Applies container options to a request. `node` is this node's address, and `resolv_conf` the text of its
 /// `/etc/resolv.conf`.
@@ -27,7 +27,7 @@ pub fn apply(profile: &RuntimeOptions, node: IpAddr, resolv_conf: &str, request:
     request.options.devices.retain(|device| !device.is_cdi());
     if !profile.host_network {
         // The embedded DNS server forwards to the servers that the user specified.
-        request.options.dns.servers = vec![RESOLVER];
+        request.options.dns.servers = vec![EMBEDDED_DNS_ADDR];
         inherit_dns(&mut request.options.dns, resolv_conf);
     }
     if profile.privileged {
@@ -38,7 +38,7 @@ pub fn apply(profile: &RuntimeOptions, node: IpAddr, resolv_conf: &str, request:
             own.apparmor = RuntimeOptions::UNCONFINED.into();
         }
     }
-    request.log = log(&profile.log);
+    request.log_options = log_options(&profile.log);
 }
 
 /// Gives a container the node's search domains and options, unless it has its own, as Docker does.
@@ -70,7 +70,7 @@ fn inherit_dns(dns: &mut DnsConfig, resolv_conf: &str) {
 
 /// A container's log options. The managers have already validated them, though possibly in another version, so
 /// values are only clamped here.
-fn log(spec: &LogDriver) -> LogOptions {
+fn log_options(spec: &LogDriver) -> LogOptions {
     let option = |name: &str| spec.options.get(name);
     let defaults = LogOptions::default();
     LogOptions {
@@ -92,7 +92,7 @@ fn log(spec: &LogDriver) -> LogOptions {
 }
 
 /// The fields that identify a container's journal entries, with Docker's names.
-pub fn journal(task: &AssignedTask, spec: &ContainerSpec, id: &str) -> Vec<(String, String)> {
+pub fn journal_fields(task: &AssignedTask, spec: &ContainerSpec, id: &str) -> Vec<(String, String)> {
     let name = format!("{}.{}", task.service_name, task.slot);
     let tag = spec.options.log.options.get("tag").cloned().unwrap_or_else(|| name.clone());
     let field = |name: &str, value: &str| (name.to_owned(), value.to_owned());
@@ -116,7 +116,7 @@ pub fn journal(task: &AssignedTask, spec: &ContainerSpec, id: &str) -> Vec<(Stri
 ///
 /// # Errors
 /// If a device that the limits name is not on this node.
-pub fn limits(resources: &TaskResources) -> Result<Limits> {
+pub fn resource_limits(resources: &TaskResources) -> Result<Limits> {
     let (limits, bounds) = (&resources.limits, &resources.bounds);
     let some = |amount: u64| Some(amount).filter(|amount| *amount > 0);
     let io = bounds.io.iter().map(|bound| {
@@ -128,7 +128,11 @@ pub fn limits(resources: &TaskResources) -> Result<Limits> {
     Ok(Limits {
         nano_cpus: some(limits.nano_cpus),
         memory_bytes: some(limits.memory_bytes),
-        pids: some(bounds.pids.unwrap_or_else(|| default_pids(crate::machine_load::processes().0))),
+        pids: some(
+            bounds
+                .pids
+                .unwrap_or_else(|| default_pids_limit(crate::machine_load::process_limit_and_count().0)),
+        ),
         swap_bytes: match bounds.swap {
             Swap::None => 0,
             Swap::Unlimited => u64::MAX,
@@ -141,8 +145,8 @@ pub fn limits(resources: &TaskResources) -> Result<Limits> {
 }
 
 /// The default PID limit: at most half of the machine's limit, so that a fork bomb cannot take the machine down.
-fn default_pids(machine_max: u64) -> u64 {
-    if machine_max == 0 { PIDS_DEFAULT } else { PIDS_DEFAULT.min(machine_max / 2) }
+fn default_pids_limit(machine_max: u64) -> u64 {
+    if machine_max == 0 { DEFAULT_PIDS_LIMIT } else { DEFAULT_PIDS_LIMIT.min(machine_max / 2) }
 }
 
 #[cfg(test)]
@@ -170,7 +174,7 @@ mod tests {
 
     #[test]
     fn the_default_pid_limit_is_high_but_spares_the_machine() {
-        assert_eq!([4_194_304, 32_768, 7_000, 0].map(default_pids), [32_768, 16_384, 3_500, 32_768]);
+        assert_eq!([4_194_304, 32_768, 7_000, 0].map(default_pids_limit), [32_768, 16_384, 3_500, 32_768]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! listener. Sockets are read from `/proc`, so applications see no connections from this check.
 
 use super::session::Outbox;
-use super::task_runner::{TaskRunner, container_id, image_lease};
+use super::task_runner::{TaskRunner, container_id, image_lease_holder};
 use rswarm_containers::executor::{Executor, State};
 use rswarm_control::assignment::Assignment;
 use rswarm_control::ids::{ServiceId, TaskId};
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) type TargetPorts = BTreeMap<ServiceId, BTreeSet<u16>>;
 
 /// The label for an image that exposes these ports, such as `80/tcp`.
-pub(super) fn label(exposed: &[String]) -> (String, String) {
+pub(super) fn exposed_port_label(exposed: &[String]) -> (String, String) {
     (EXPOSED_LABEL.to_owned(), default_port(exposed).to_string())
 }
 
@@ -33,14 +33,14 @@ fn default_port(exposed: &[String]) -> u16 {
 }
 
 /// Adds the exposed port of the task's container to a report.
-pub(super) fn complete(runner: &TaskRunner, report: Report) -> Report {
+pub(super) fn add_exposed_port(runner: &TaskRunner, report: Report) -> Report {
     let id = container_id(report.task);
     let port =
         runner.executor.inspect(&id).ok().and_then(|container| match container.labels.get(EXPOSED_LABEL) {
             Some(port) => port.parse().ok(),
             // Containers of release b9d63a4a lack the label.
             None => {
-                let image = runner.images.leased(&image_lease(&id))?;
+                let image = runner.images.leased_image(&image_lease_holder(&id))?;
                 Some(default_port(&runner.images.config(&image).ok()?.exposed_ports))
             }
         });
@@ -85,15 +85,15 @@ async fn listening_ports(executor: &Executor, task: TaskId) -> Option<BTreeSet<u
     let read = move || {
         let table =
             |name| std::fs::File::open(format!("/proc/{}/net/{name}", running.pid)).map(io::BufReader::new);
-        let mut ports = listeners(table("tcp").ok()?);
-        ports.extend(table("tcp6").map(listeners).unwrap_or_default());
+        let mut ports = parse_listening_ports(table("tcp").ok()?);
+        ports.extend(table("tcp6").map(parse_listening_ports).unwrap_or_default());
         Some(ports)
     };
     tokio::task::spawn_blocking(read).await.ok()?
 }
 
 /// The ports in `/proc/net/tcp` or `tcp6` that have a non-loopback listener. The kernel lists listeners first.
-fn listeners(table: impl BufRead) -> BTreeSet<u16> {
+fn parse_listening_ports(table: impl BufRead) -> BTreeSet<u16> {
     let sockets = table.lines().map_while(Result::ok).skip(1).map_while(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (address, port) = fields.get(1).filter(|_| fields.get(3) == Some(&"0A"))?.split_once(':')?;
@@ -115,7 +115,7 @@ mod tests {
             1: 0100007F:1F90 00000000:0000 0A
             2: 00000000000000000000000000000000:01BB 00000000000000000000000000000000:0000 0A
             3: 0200000A:0051 0100000A:9C40 01";
-        assert_eq!(listeners(table.as_bytes()), [80, 443].into());
+        assert_eq!(parse_listening_ports(table.as_bytes()), [80, 443].into());
     }
 
     #[test]

@@ -14,7 +14,7 @@ use rswarm_proto::v1::dispatcher_client::DispatcherClient;
 use rswarm_proto::v1::from_node::What as Up;
 use rswarm_proto::v1::to_node::What as Down;
 use rswarm_raft::ClusterEpoch;
-use rswarm_shim::protocol::boot_ms;
+use rswarm_shim::protocol::boot_time_ms;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -42,30 +42,30 @@ const FAILED_MANAGER_COOLDOWN: Duration = Duration::from_millis(1500);
 /// If sessions are superseded this often within this time, another daemon has this node's identity.
 const SUPERSEDED_LIMIT: (usize, Duration) = (5, Duration::from_secs(60));
 /// The bounds of the exponential backoff between attempts.
-const BACKOFF: std::ops::Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
+const RECONNECT_BACKOFF: std::ops::Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
 
 /// The status codes with which a reachable manager rejects a session.
-const REJECTIONS: [tonic::Code; 2] = [tonic::Code::FailedPrecondition, tonic::Code::InvalidArgument];
+const REJECTION_CODES: [tonic::Code; 2] = [tonic::Code::FailedPrecondition, tonic::Code::InvalidArgument];
 
 /// Outgoing messages for the leader. Each task's latest report is retained until the managers delete the task.
 #[derive(Clone, Default)]
 pub struct Outbox {
-    reports: Arc<Mutex<Reports>>,
+    reports: Arc<Mutex<OutboxState>>,
     update: Arc<Notify>,
 }
 
 #[derive(Default)]
-struct Reports {
+struct OutboxState {
     latest: BTreeMap<TaskId, pb::TaskReport>,
     /// The closed ports to include in each task's report.
     closed_ports: BTreeMap<TaskId, Vec<u32>>,
     unsent: BTreeSet<TaskId>,
     /// The generation of the applied table, until it is sent.
-    taken: Option<u64>,
+    pending_table_ack: Option<u64>,
     /// The generation to which a delta could not be applied, until it is sent.
-    missed: Option<u64>,
+    pending_resync: Option<u64>,
     /// The node's certificate and trusted roots, until they are sent.
-    papers: Option<pb::Papers>,
+    certificate_report: Option<pb::Papers>,
     /// The node's volumes, once they are known, and whether they have been sent.
     volumes: Option<(pb::VolumeNames, bool)>,
     /// The routes and conditions of the machine, once they are known, and whether they have been sent.
@@ -75,7 +75,7 @@ struct Reports {
 impl Outbox {
     /// Queues a task's report.
     pub fn put(&self, task: TaskId, report: pb::TaskReport) {
-        self.queue(&mut self.reports.lock().unwrap_or_else(PoisonError::into_inner), task, report);
+        self.queue_report(&mut self.reports.lock().unwrap_or_else(PoisonError::into_inner), task, report);
     }
 
     /// Replaces the closed ports of all tasks, and queues the reports that this changes.
@@ -84,12 +84,12 @@ impl Outbox {
         let former = std::mem::replace(&mut reports.closed_ports, closed.clone());
         for task in former.into_keys().chain(closed.into_keys()) {
             if let Some(report) = reports.latest.get(&task).cloned() {
-                self.queue(&mut reports, task, report);
+                self.queue_report(&mut reports, task, report);
             }
         }
     }
 
-    fn queue(&self, reports: &mut Reports, task: TaskId, mut report: pb::TaskReport) {
+    fn queue_report(&self, reports: &mut OutboxState, task: TaskId, mut report: pb::TaskReport) {
         if let Some(status) = &mut report.status {
             status.closed_ports = reports.closed_ports.get(&task).cloned().unwrap_or_default();
         }
@@ -101,32 +101,32 @@ impl Outbox {
     }
 
     /// The last report about a task.
-    pub fn latest(&self, task: TaskId) -> Option<pb::TaskReport> {
+    pub fn latest_report(&self, task: TaskId) -> Option<pb::TaskReport> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).latest.get(&task).cloned()
     }
 
     /// Drops the reports of tasks that the managers have deleted.
-    pub fn keep(&self, known: impl Fn(&TaskId) -> bool) {
+    pub fn retain_reports(&self, known: impl Fn(&TaskId) -> bool) {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         reports.latest.retain(|task, _| known(task));
         reports.unsent.retain(|task| known(task));
     }
 
     /// Confirms the table of this generation.
-    pub fn taken(&self, generation: u64) {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner).taken = Some(generation);
+    pub fn ack_table(&self, generation: u64) {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner).pending_table_ack = Some(generation);
         self.update.notify_one();
     }
 
     /// Requests the full directory, because a delta could not be applied to this generation.
-    pub fn missed(&self, generation: u64) {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner).missed = Some(generation);
+    pub fn request_resync(&self, generation: u64) {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner).pending_resync = Some(generation);
         self.update.notify_one();
     }
 
     /// Queues the node's certificate and trusted roots, after a change or on request.
-    pub fn papers(&self, papers: pb::Papers) {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner).papers = Some(papers);
+    pub fn queue_certificate_report(&self, papers: pb::Papers) {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner).certificate_report = Some(papers);
         self.update.notify_one();
     }
 
@@ -140,13 +140,13 @@ impl Outbox {
     }
 
     /// Queues the routes and conditions of the machine.
-    pub fn host(&self, report: pb::HostReport) {
+    pub fn queue_host_report(&self, report: pb::HostReport) {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).host = Some((report, false));
         self.update.notify_one();
     }
 
     /// The last report about each task.
-    pub fn all(&self) -> Vec<pb::TaskReport> {
+    pub fn latest_reports(&self) -> Vec<pb::TaskReport> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).latest.values().cloned().collect()
     }
 
@@ -166,9 +166,9 @@ impl Outbox {
             unsent.iter().filter_map(|task| reports.latest.get(task).cloned()).collect();
         let task_reports =
             (!task_reports.is_empty()).then_some(Up::Reports(pb::TaskReports { reports: task_reports }));
-        let taken = reports.taken.take().map(Up::Taken);
-        let missed = reports.missed.take().map(Up::Missed);
-        let papers = reports.papers.take().map(Up::Papers);
+        let taken = reports.pending_table_ack.take().map(Up::Taken);
+        let missed = reports.pending_resync.take().map(Up::Missed);
+        let papers = reports.certificate_report.take().map(Up::Papers);
         // Volumes go first, because a client that sees a running task may look for its volumes.
         let volumes = reports.volumes.as_mut().and_then(|(names, was_sent)| {
             let is_unsent = !std::mem::replace(was_sent, true);
@@ -183,41 +183,42 @@ impl Outbox {
 
 /// This node's view of the managers.
 #[derive(Default)]
-pub struct Managers {
+pub struct KnownManagers {
     /// All managers.
-    pub known: Vec<ManagerAddr>,
+    pub addresses: Vec<ManagerAddr>,
     /// The leader's node id, if it is known.
-    pub leader: Option<String>,
+    pub leader_id: Option<String>,
     /// The time since which a manager has accepted no log entries, in milliseconds since the epoch, as the
     /// leader reports.
-    pub behind: BTreeMap<String, u64>,
+    pub lagging_since: BTreeMap<String, u64>,
     /// Since when each manager has been unreachable; `None` if it responded to the last attempt.
-    pub missing: BTreeMap<String, Option<Instant>>,
+    pub unreachable_since: BTreeMap<String, Option<Instant>>,
     /// Managers whose certificate was not signed by a trusted root CA when this node last connected to them.
     pub untrusted: BTreeSet<String>,
     /// The reason why a manager rejected this node's last session. Cleared when a manager accepts one.
-    pub rejection: Option<String>,
+    pub rejection_reason: Option<String>,
 }
 
-impl Managers {
+impl KnownManagers {
     /// Whether all managers other than this node have untrusted certificates.
-    pub fn all_untrusted(&self, this: &str) -> bool {
-        let mut others = self.known.iter().filter(|manager| manager.node != this).peekable();
+    pub fn are_all_untrusted(&self, this: &str) -> bool {
+        let mut others = self.addresses.iter().filter(|manager| manager.node != this).peekable();
         others.peek().is_some() && others.all(|manager| self.untrusted.contains(&manager.node))
     }
 
     /// The manager to connect to: the leader if it is known, otherwise each in turn. A manager that has just
     /// `failed` comes last, even if others call it the leader, because they may not have noticed yet.
-    fn choose(&self, attempt: usize, failed: Option<&str>) -> Option<&ManagerAddr> {
+    fn select_manager(&self, attempt: usize, failed: Option<&str>) -> Option<&ManagerAddr> {
         let has_failed = |manager: &&ManagerAddr| Some(manager.node.as_str()) == failed;
-        let is_leader = |manager: &&ManagerAddr| Some(&manager.node) == self.leader.as_ref();
-        if let Some(leader) = self.known.iter().find(|manager| is_leader(manager) && !has_failed(manager)) {
+        let is_leader = |manager: &&ManagerAddr| Some(&manager.node) == self.leader_id.as_ref();
+        if let Some(leader) = self.addresses.iter().find(|manager| is_leader(manager) && !has_failed(manager))
+        {
             return Some(leader);
         }
         // The round robin covers all managers, including the skipped one, so that each is tried regardless of
         // the order of failures.
-        let count = self.known.len();
-        let in_turn = || (0..count).filter_map(|next| self.known.get(attempt.wrapping_add(next) % count));
+        let count = self.addresses.len();
+        let in_turn = || (0..count).filter_map(|next| self.addresses.get(attempt.wrapping_add(next) % count));
         in_turn().find(|manager| !has_failed(manager)).or_else(|| in_turn().next())
     }
 }
@@ -228,16 +229,16 @@ pub struct Session {
     pub dialer: Arc<Dialer>,
     pub outbox: Outbox,
     /// The agent's queue for messages from the leader.
-    pub incoming: mpsc::Sender<SessionMessage>,
-    pub managers: Arc<Mutex<Managers>>,
-    pub hello: Box<dyn Fn() -> BoxFuture<'static, pb::Hello> + Send + Sync>,
+    pub message_tx: mpsc::Sender<SessionMessage>,
+    pub managers: Arc<Mutex<KnownManagers>>,
+    pub build_hello: Box<dyn Fn() -> BoxFuture<'static, pb::Hello> + Send + Sync>,
     /// The time of the leader's last message.
-    pub contact: watch::Sender<Option<Instant>>,
+    pub last_leader_contact: watch::Sender<Option<Instant>>,
     pub member_status: watch::Receiver<MemberStatus>,
     /// The trusted root certificates, as the leader last sent them.
-    pub roots: watch::Sender<Option<pb::Roots>>,
+    pub trusted_roots: watch::Sender<Option<pb::Roots>>,
     /// Notified to reconnect and rediscover the leader.
-    pub reconnect: Arc<Notify>,
+    pub reconnect_signal: Arc<Notify>,
 }
 
 /// A node's Raft membership status, which it sends so that the leader does not rely on an outdated one.
@@ -248,38 +249,38 @@ pub struct MemberStatus {
     /// The node's Raft member ID; 0 for none.
     pub member_id: u64,
     /// That member's log is lost or corrupt.
-    pub lost: bool,
+    pub is_log_lost: bool,
 }
 
 impl Session {
     /// Maintains a session with the current leader until `stop` is canceled.
-    pub async fn keep(mut self, stop: CancellationToken) {
+    pub async fn maintain(mut self, stop: CancellationToken) {
         let mut part = Supervised::new("session", &stop);
-        while part.panics(self.reconnect_loop(&stop)).await {}
+        while part.run_catching_panic(self.reconnect_loop(&stop)).await {}
     }
 
     async fn reconnect_loop(&mut self, stop: &CancellationToken) {
-        let mut superseded = Superseded::default();
+        let mut superseded = SupersededHistory::default();
         let mut attempt = 0usize;
         let mut failed: Option<(String, Instant)> = None;
         let mut connect_timeout = CONNECT_TIMEOUT.start;
-        let mut backoff = BACKOFF.start;
+        let mut backoff = RECONNECT_BACKOFF.start;
         while !stop.is_cancelled() {
             attempt = attempt.wrapping_add(1);
             failed = failed.filter(|(_, at)| at.elapsed() < FAILED_MANAGER_COOLDOWN);
             let avoided = failed.as_ref().map(|(node, _)| node.as_str());
-            let Some(manager) = self.managers().choose(attempt, avoided).cloned() else {
+            let Some(manager) = self.lock_managers().select_manager(attempt, avoided).cloned() else {
                 tracing::error!("no known managers: this node must leave the cluster and rejoin");
                 tokio::select! {
                     () = stop.cancelled() => return,
-                    () = tokio::time::sleep(BACKOFF.end) => continue,
+                    () = tokio::time::sleep(RECONNECT_BACKOFF.end) => continue,
                 }
             };
             let began = Instant::now();
             let ended = tokio::select! {
                 () = stop.cancelled() => return,
-                () = self.reconnect.notified() => {
-                    (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, BACKOFF.start);
+                () = self.reconnect_signal.notified() => {
+                    (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, RECONNECT_BACKOFF.start);
                     continue;
                 }
                 ended = self.run_session(&manager, connect_timeout) => ended,
@@ -290,19 +291,21 @@ impl Session {
                 Ok(SessionOutcome::Final) => return,
                 Ok(SessionOutcome::Outdated) => tokio::select! {
                     () = stop.cancelled() => return,
-                    () = self.reconnect.notified() => {}
+                    () = self.reconnect_signal.notified() => {}
                     changed = self.member_status.changed() => if changed.is_err() { return },
                 },
                 Ok(SessionOutcome::NotLeader) => {
                     tracing::debug!(manager = %manager.addr, "manager is not the leader");
                     // This manager responded in time, so a short timeout is enough for managers that can be
                     // reached. A new leader should not be kept waiting by the others.
-                    if self.managers().leader.is_none() {
+                    if self.lock_managers().leader_id.is_none() {
                         connect_timeout = CONNECT_TIMEOUT.start;
                     }
                 }
-                Ok(SessionOutcome::Superseded(reason)) if superseded.indicates_duplicate(Instant::now()) => {
-                    self.give_up(false, reason).await;
+                Ok(SessionOutcome::Superseded(reason))
+                    if superseded.record_and_detect_duplicate(Instant::now()) =>
+                {
+                    self.report_fatal_rejection(false, reason).await;
                     return;
                 }
                 Ok(SessionOutcome::Superseded(_)) => tracing::info!("session replaced by a newer one"),
@@ -314,42 +317,42 @@ impl Session {
                 }
             }
             if held {
-                (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, BACKOFF.start);
+                (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, RECONNECT_BACKOFF.start);
             }
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(backoff.saturating_sub(began.elapsed())) => {}
             }
-            backoff = (backoff * 2).min(BACKOFF.end);
-            if self.managers().leader.is_some() {
-                backoff = BACKOFF.start;
+            backoff = (backoff * 2).min(RECONNECT_BACKOFF.end);
+            if self.lock_managers().leader_id.is_some() {
+                backoff = RECONNECT_BACKOFF.start;
             }
         }
     }
 
-    fn managers(&self) -> MutexGuard<'_, Managers> {
+    fn lock_managers(&self) -> MutexGuard<'_, KnownManagers> {
         self.managers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn forget_leader(&self, node: &str) {
-        let mut managers = self.managers();
-        if managers.leader.as_deref() == Some(node) {
-            managers.leader = None;
+        let mut managers = self.lock_managers();
+        if managers.leader_id.as_deref() == Some(node) {
+            managers.leader_id = None;
         }
     }
 
     fn record_attempt(&self, node: &str, ended: &Result<SessionOutcome>) {
-        let mut managers = self.managers();
+        let mut managers = self.lock_managers();
         let (answered, untrusted) = (ended.is_ok(), ended.as_ref().is_err_and(is_untrusted));
         match untrusted {
             true => managers.untrusted.insert(node.to_owned()),
             false => managers.untrusted.remove(node),
         };
         let status = ended.as_ref().err().and_then(|error| error.downcast_ref::<tonic::Status>());
-        if let Some(status) = status.filter(|status| REJECTIONS.contains(&status.code())) {
-            managers.rejection = Some(status.message().to_owned());
+        if let Some(status) = status.filter(|status| REJECTION_CODES.contains(&status.code())) {
+            managers.rejection_reason = Some(status.message().to_owned());
         }
-        let missing = managers.missing.entry(node.to_owned()).or_default();
+        let missing = managers.unreachable_since.entry(node.to_owned()).or_default();
         *missing = if answered { None } else { missing.or_else(|| Some(Instant::now())) };
     }
 
@@ -380,7 +383,7 @@ impl Session {
                         bail!("no response from the leader for {} ms", last.elapsed().as_millis());
                     }
                     sequence += 1;
-                    unconfirmed.push_back((sequence, Timestamp(boot_ms())));
+                    unconfirmed.push_back((sequence, Timestamp(boot_time_ms())));
                     if unconfirmed.len() > UNCONFIRMED_MAX {
                         unconfirmed.pop_front();
                     }
@@ -399,9 +402,9 @@ impl Session {
                         bail!("the leader closed the connection");
                     };
                     match message.what {
-                        Some(Down::Rejection(refusal)) => return self.rejected(refusal).await,
+                        Some(Down::Rejection(refusal)) => return self.handle_rejection(refusal).await,
                         Some(Down::Heartbeat(reply)) => {
-                            self.contact.send_replace(Some(last));
+                            self.last_leader_contact.send_replace(Some(last));
                             crate::clock::note_cluster_time(reply.now_ms);
                             let requested = Duration::from_millis(reply.pause_ms.into()).clamp(HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX);
                             if requested != pause {
@@ -411,13 +414,13 @@ impl Session {
                             let sent = unconfirmed.iter().take_while(|(number, _)| *number <= reply.confirmed);
                             if let Some((_, sent_at)) = sent.last().copied() {
                                 unconfirmed.retain(|(number, _)| *number > reply.confirmed);
-                                self.incoming.send(SessionMessage::Confirmed(sent_at)).await.context("the agent has stopped")?;
+                                self.message_tx.send(SessionMessage::Confirmed(sent_at)).await.context("the agent has stopped")?;
                             }
                         }
                         Some(what) => {
                             // Followers also send the list of managers, and nothing else.
                             if !matches!(what, Down::Managers(_)) {
-                                self.contact.send_replace(Some(last));
+                                self.last_leader_contact.send_replace(Some(last));
                             }
                             self.take(what).await?;
                         }
@@ -437,8 +440,8 @@ impl Session {
     }
 
     async fn hello_message(&self, member_status: MemberStatus) -> Up {
-        let MemberStatus { epoch, member_id, lost } = member_status;
-        let hello = (self.hello)().await;
+        let MemberStatus { epoch, member_id, is_log_lost: lost } = member_status;
+        let hello = (self.build_hello)().await;
         Up::Hello(pb::Hello {
             epoch: epoch.0,
             member_id,
@@ -457,7 +460,7 @@ impl Session {
             Down::Update(update) => SessionMessage::Update(update),
             Down::Payload(payload) => SessionMessage::Payload(payload),
             Down::Roots(roots) => {
-                self.roots.send_replace(Some(roots));
+                self.trusted_roots.send_replace(Some(roots));
                 return Ok(());
             }
             Down::Managers(list) => {
@@ -469,47 +472,47 @@ impl Session {
                 // Only the leader assigns a role, and knows the most recently committed addresses.
                 if list.role() != pb::Role::Unspecified {
                     let addresses = self.dialer.addresses();
-                    known.iter().for_each(|manager| addresses.written(&manager.node, &manager.addr));
-                    self.managers().rejection = None;
+                    known.iter().for_each(|manager| addresses.set_recorded(&manager.node, &manager.addr));
+                    self.lock_managers().rejection_reason = None;
                 }
-                let mut managers = self.managers();
-                managers.leader = Some(list.leader_id.clone()).filter(|leader| !leader.is_empty());
+                let mut managers = self.lock_managers();
+                managers.leader_id = Some(list.leader_id.clone()).filter(|leader| !leader.is_empty());
                 let behind = list.managers.iter().filter(|manager| manager.behind_since_ms != 0);
-                managers.behind =
+                managers.lagging_since =
                     behind.map(|manager| (manager.node_id.clone(), manager.behind_since_ms)).collect();
                 if !known.is_empty() {
-                    managers.known = known;
+                    managers.addresses = known;
                 }
                 drop(managers);
                 SessionMessage::Managers(list)
             }
             Down::Heartbeat(_) | Down::Rejection(_) => return Ok(()),
         };
-        self.incoming.send(incoming).await.context("the agent has stopped")
+        self.message_tx.send(incoming).await.context("the agent has stopped")
     }
 
-    async fn rejected(&self, refusal: pb::Rejection) -> Result<SessionOutcome> {
+    async fn handle_rejection(&self, refusal: pb::Rejection) -> Result<SessionOutcome> {
         use pb::rejection::Reason;
         match refusal.reason() {
             Reason::NotLeader | Reason::Unspecified => Ok(SessionOutcome::NotLeader),
             Reason::Outdated => {
                 let by = ClusterEpoch(refusal.epoch);
                 tracing::error!(epoch = %by, "the cluster was re-created without this manager");
-                let _ = self.incoming.send(SessionMessage::Outdated(by)).await;
+                let _ = self.message_tx.send(SessionMessage::Outdated(by)).await;
                 Ok(SessionOutcome::Outdated)
             }
             Reason::Superseded => Ok(SessionOutcome::Superseded(refusal.message)),
             Reason::Removed => {
-                self.give_up(true, refusal.message).await;
+                self.report_fatal_rejection(true, refusal.message).await;
                 Ok(SessionOutcome::Final)
             }
         }
     }
 
-    async fn give_up(&self, removed: bool, reason: String) {
+    async fn report_fatal_rejection(&self, removed: bool, reason: String) {
         tracing::error!(why = %reason, "the cluster has rejected this node");
         // An error means that the agent has stopped, and needs no message.
-        let _ = self.incoming.send(SessionMessage::Rejected { removed, message: reason }).await;
+        let _ = self.message_tx.send(SessionMessage::Rejected { removed, message: reason }).await;
     }
 }
 
@@ -519,11 +522,11 @@ impl Session {
 /// broken link. Then it is enough to open another session. Two daemons with the same identity replace each
 /// other's sessions repeatedly; the one that started first notices first, and gives up.
 #[derive(Default)]
-struct Superseded(VecDeque<Instant>);
+struct SupersededHistory(VecDeque<Instant>);
 
-impl Superseded {
+impl SupersededHistory {
     /// Records a replaced session. Returns whether another daemon must be the cause.
-    fn indicates_duplicate(&mut self, now: Instant) -> bool {
+    fn record_and_detect_duplicate(&mut self, now: Instant) -> bool {
         let (max_count, window) = SUPERSEDED_LIMIT;
         self.0.retain(|at| now.saturating_duration_since(*at) < window);
         self.0.push_back(now);
@@ -559,26 +562,31 @@ mod tests {
 
     #[test]
     fn a_delayed_attempt_is_distinguished_from_another_daemon() {
-        let (mut superseded, began) = (Superseded::default(), Instant::now());
+        let (mut superseded, began) = (SupersededHistory::default(), Instant::now());
         let at = |seconds| began + Duration::from_secs(seconds);
-        let late = [0, 1, 2, 3, 61, 62, 63, 64, 150].map(|second| superseded.indicates_duplicate(at(second)));
+        let late = [0, 1, 2, 3, 61, 62, 63, 64, 150]
+            .map(|second| superseded.record_and_detect_duplicate(at(second)));
         assert_eq!(late, [false; 9], "a few after each time that a link was cut");
-        let rival = [151, 152, 153, 154].map(|second| superseded.indicates_duplicate(at(second)));
+        let rival = [151, 152, 153, 154].map(|second| superseded.record_and_detect_duplicate(at(second)));
         assert_eq!(rival, [false, false, false, true]);
     }
 
-    fn managers(leader: Option<&str>) -> Managers {
+    fn managers(leader: Option<&str>) -> KnownManagers {
         let known = ["a", "b", "c"].map(|node| ManagerAddr {
             node: node.into(),
             addr: format!("{node}:2377"),
             raft_id: 1,
         });
-        Managers { known: known.into(), leader: leader.map(str::to_owned), ..Managers::default() }
+        KnownManagers {
+            addresses: known.into(),
+            leader_id: leader.map(str::to_owned),
+            ..KnownManagers::default()
+        }
     }
 
-    fn chosen(managers: &Managers, failed: Option<&str>) -> Vec<String> {
+    fn chosen(managers: &KnownManagers, failed: Option<&str>) -> Vec<String> {
         (0..4)
-            .filter_map(|attempt| managers.choose(attempt, failed))
+            .filter_map(|attempt| managers.select_manager(attempt, failed))
             .map(|manager| manager.node.clone())
             .collect()
     }
@@ -596,9 +604,9 @@ mod tests {
         assert_eq!(chosen(&managers(Some("a")), Some("a")), ["b", "b", "c", "b"]);
         assert_eq!(chosen(&managers(None), Some("b")), ["a", "c", "c", "a"]);
         let mut alone = managers(None);
-        alone.known.truncate(1);
+        alone.addresses.truncate(1);
         assert_eq!(chosen(&alone, Some("a")), ["a", "a", "a", "a"]);
-        alone.known.clear();
+        alone.addresses.clear();
         assert!(chosen(&alone, None).is_empty());
     }
 
@@ -608,7 +616,8 @@ mod tests {
         for (begin, alive) in (0..3).flat_map(|begin| ["a", "b", "c"].map(|alive| (begin, alive))) {
             let mut failed = None;
             let requested = (begin..begin + 3).map(|attempt| {
-                failed = managers.choose(attempt, failed.as_deref()).map(|manager| manager.node.clone());
+                failed =
+                    managers.select_manager(attempt, failed.as_deref()).map(|manager| manager.node.clone());
                 failed.clone().unwrap_or_default()
             });
             assert!(requested.collect::<Vec<_>>().contains(&alive.to_owned()), "{alive} from turn {begin}");

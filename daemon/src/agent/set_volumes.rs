@@ -2,38 +2,40 @@
 
 use super::volume_reports;
 use rswarm_containers::executor::Executor;
-use rswarm_containers::volume::{Error, Volumes};
+use rswarm_containers::volume::{Error, VolumeStore};
 use rswarm_control::model::CopyLocation;
 use rswarm_control::volume_copies::CopyStep;
 use rswarm_proto::v1 as pb;
 
 /// The volume label that holds the name of the owning apply set.
-const OWNER: &str = "com.docker.stack.namespace";
+const OWNER_LABEL: &str = "com.docker.stack.namespace";
 
 /// Removes an owner's volumes and their stale copies, unless a container uses them.
 pub(super) fn remove(
     executor: &Executor,
-    volumes: &Volumes,
+    volumes: &VolumeStore,
     pb::RemoveVolumesRequest { owner, needed, external }: &pb::RemoveVolumesRequest,
 ) -> Result<pb::RemoveVolumesResponse, Error> {
     let mut response = pb::RemoveVolumesResponse::default();
     for volume in volumes.list()? {
-        if volume.spec.labels.get(OWNER).is_none_or(|of| of != owner) || external.contains(&volume.name) {
+        if volume.spec.labels.get(OWNER_LABEL).is_none_or(|of| of != owner) || external.contains(&volume.name)
+        {
             continue;
         }
         if needed.contains(&volume.name) {
             response.kept.push(format!("volume {} is used by a service of another stack", volume.name));
             continue;
         }
-        match volumes.remove(&volume.name, || users(executor, &volume.name)) {
+        match volumes.remove(&volume.name, || tasks_using_volume(executor, &volume.name)) {
             Ok(()) => response.removed.push(volume.name),
             Err(Error::NotFound(_)) => {}
             Err(error) => response.kept.push(error.to_string()),
         }
     }
-    for copy in volumes.copies(&Default::default())?.into_values().flatten() {
-        let is_own =
-            || volumes.stale_labels(&copy.name, copy.generation).get(OWNER).is_some_and(|of| of == owner);
+    for copy in volumes.list_copies(&Default::default())?.into_values().flatten() {
+        let is_own = || {
+            volumes.stale_labels(&copy.name, copy.generation).get(OWNER_LABEL).is_some_and(|of| of == owner)
+        };
         if copy.location == CopyLocation::Stale
             && !needed.contains(&copy.name)
             && !external.contains(&copy.name)
@@ -49,8 +51,9 @@ pub(super) fn remove(
 }
 
 /// The names of the tasks whose containers use the volume.
-fn users(executor: &Executor, volume: &str) -> Vec<String> {
+fn tasks_using_volume(executor: &Executor, volume: &str) -> Vec<String> {
     let containers = executor.list().into_iter();
-    let containers = containers.filter(|container| volume_reports::of(container).contains(volume));
+    let containers =
+        containers.filter(|container| volume_reports::container_volumes(container).contains(volume));
     containers.map(|container| container.labels.get("rswarm.task").cloned().unwrap_or(container.id)).collect()
 }

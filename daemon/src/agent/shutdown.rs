@@ -31,18 +31,18 @@ type StoredPlan = BTreeMap<String, (String, Vec<String>, Duration)>;
 
 /// The flags that a new session announces to the leader.
 #[derive(Default)]
-pub(super) struct Announcements {
+pub(super) struct ShutdownFlags {
     /// The machine is shutting down.
     pub(super) shutdown: AtomicBool,
     /// The daemon is stopping, and its containers keep running.
-    pub(super) restart: AtomicBool,
+    pub(super) is_restarting: AtomicBool,
 }
 
 /// A request to the agent's loop to evict all tasks.
-pub(super) struct Request {
+pub(super) struct EvictionRequest {
     drain_timeout: Duration,
     /// Notified when all tasks have stopped.
-    done: Option<oneshot::Sender<()>>,
+    done_tx: Option<oneshot::Sender<()>>,
 }
 
 impl Agent {
@@ -55,10 +55,10 @@ impl Agent {
         }
         let drain_timeout = if has_leader { DRAIN_TIMEOUT } else { Duration::ZERO };
         let plan = load_plan(&self.run_dir).await;
-        let limit = plan.duration_max(running(&self.executor), drain_timeout + KILL_TIMEOUT);
+        let limit = plan.max_duration(running_tasks(&self.executor), drain_timeout + KILL_TIMEOUT);
         let (sender, done) = oneshot::channel();
         let evicted = async {
-            self.shutdowns.send(Request { drain_timeout, done: Some(sender) }).await.ok()?;
+            self.shutdown_tx.send(EvictionRequest { drain_timeout, done_tx: Some(sender) }).await.ok()?;
             done.await.ok()
         };
         if !matches!(timeout(limit.saturating_add(KILL_TIMEOUT), evicted).await, Ok(Some(()))) {
@@ -66,27 +66,28 @@ impl Agent {
         }
         if has_leader {
             // A replacement starts only once the leader knows that its predecessor has exited.
-            let is_recorded =
-                |assignment: &Assignment| assignment.tasks.values().all(|task| task.ended || !task.started);
+            let is_recorded = |assignment: &Assignment| {
+                assignment.tasks.values().all(|task| task.is_terminal || !task.was_started)
+            };
             let _ = timeout(LEADER_TIMEOUT, self.assignment.clone().wait_for(|it| is_recorded(it))).await;
         }
     }
 
     /// Tells the leader that the daemon stops, so that it waits longer before it replaces this node's tasks.
     pub async fn announce_restart(&self) {
-        self.announce(&self.announcements.restart, RESTART_ANNOUNCEMENT_TIMEOUT).await;
+        self.announce(&self.announcements.is_restarting, RESTART_ANNOUNCEMENT_TIMEOUT).await;
     }
 
     /// Opens a session with an announcement. Returns whether a leader has accepted it within `limit`.
     async fn announce(&self, announcement: &AtomicBool, limit: Duration) -> bool {
         announcement.store(true, Ordering::Relaxed);
-        if self.silent_for().is_some_and(|silence| silence > limit) {
+        if self.time_since_contact().is_some_and(|silence| silence > limit) {
             return false;
         }
         // Every session begins with an assignment.
         let mut assignment = self.assignment.clone();
         assignment.mark_unchanged();
-        self.reconnect.notify_one();
+        self.reconnect_signal.notify_one();
         matches!(timeout(limit, assignment.changed()).await, Ok(Ok(())))
     }
 }
@@ -101,7 +102,7 @@ impl AgentLoop {
 
     pub(super) fn report_shutdown(&mut self) {
         if self.worker.has_shut_down()
-            && let Some(done) = self.shutdown.as_mut().and_then(|request| request.done.take())
+            && let Some(done) = self.shutdown.as_mut().and_then(|request| request.done_tx.take())
         {
             // The requester may have timed out.
             let _ = done.send(());
@@ -110,16 +111,16 @@ impl AgentLoop {
 
     /// Stops the tasks that a previous daemon has evicted: the leader no longer routes to them.
     pub(super) fn finish_evictions(&self) {
-        for task in running(&self.runner.executor) {
+        for task in running_tasks(&self.runner.executor) {
             if self.runner.executor.is_evicted(&task_runner::container_id(task)) {
-                let (runner, grace) = (self.runner.clone(), self.stop_plan.grace(task));
+                let (runner, grace) = (self.runner.clone(), self.stop_plan.grace_period(task));
                 crate::background::spawn(async move { runner.stop(task, grace).await });
             }
         }
     }
 
     pub(super) fn update_stop_plan(&mut self, assignment: &Assignment) {
-        let plan = StopPlan::of(assignment);
+        let plan = StopPlan::from_assignment(assignment);
         if plan == self.stop_plan {
             return;
         }
@@ -136,11 +137,11 @@ impl AgentLoop {
 /// If a container survives SIGKILL. The others are stopped nevertheless.
 pub async fn stop_containers(executor: &Executor, run_dir: &Path) -> Result<()> {
     let plan = load_plan(run_dir).await;
-    let (mut left, mut signaled) = (running(executor), BTreeSet::new());
+    let (mut left, mut signaled) = (running_tasks(executor), BTreeSet::new());
     let (mut stops, mut errors) = (FuturesUnordered::new(), Vec::new());
     loop {
-        for task in plan.stoppable(&left).into_iter().filter(|task| signaled.insert(*task)) {
-            let grace = plan.grace(task);
+        for task in plan.stoppable_tasks(&left).into_iter().filter(|task| signaled.insert(*task)) {
+            let grace = plan.grace_period(task);
             stops.push(async move {
                 mark_evicted(executor, task).await;
                 (task, executor.stop(&task_runner::container_id(task), grace).await)
@@ -155,10 +156,10 @@ pub async fn stop_containers(executor: &Executor, run_dir: &Path) -> Result<()> 
 }
 
 /// The tasks whose containers are running.
-pub fn running(executor: &Executor) -> BTreeSet<TaskId> {
+pub fn running_tasks(executor: &Executor) -> BTreeSet<TaskId> {
     let containers = executor.list().into_iter();
     let running = containers.filter(|container| matches!(container.state, executor::State::Running(_)));
-    running.filter_map(|container| task_runner::task_of(&container.id)).collect()
+    running.filter_map(|container| task_runner::parse_task_id(&container.id)).collect()
 }
 
 /// Marks a task as evicted. A failure is only logged, because a full disk must not keep the task from stopping.
@@ -176,7 +177,7 @@ pub(super) async fn load_plan(run_dir: &Path) -> StopPlan {
     let bytes = tokio::fs::read(run_dir.join(PLAN_FILE)).await.unwrap_or_default();
     let stored: StoredPlan = serde_json::from_slice(&bytes).unwrap_or_default();
     let tasks = stored.into_iter().filter_map(|(task, (service, depends_on, grace))| {
-        Some((task.parse().ok()?, StopSettings { service, depends_on, grace }))
+        Some((task.parse().ok()?, StopSettings { service, depends_on, grace_period: grace }))
     });
     StopPlan(tasks.collect())
 }
@@ -187,7 +188,7 @@ fn save_plan(run_dir: &Path, plan: &StopPlan) -> std::io::Result<()> {
         return std::fs::remove_file(path);
     }
     let tasks = plan.0.iter().map(|(task, settings)| {
-        let StopSettings { service, depends_on, grace } = settings.clone();
+        let StopSettings { service, depends_on, grace_period: grace } = settings.clone();
         (task.to_string(), (service, depends_on, grace))
     });
     let temporary = path.with_extension("tmp");

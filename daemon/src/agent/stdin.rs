@@ -1,6 +1,6 @@
 //! Forwards a client's input to a process. Data is queued until it is read; signals and window sizes are not.
 
-use super::enter::{Sink, send_output};
+use super::enter::{OutputSender, send_output};
 use rswarm_containers::executor::Executor;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::enter_input::What as Input;
@@ -34,9 +34,9 @@ pub async fn forward_input(
     id: String,
     target: InputTarget,
     stdin: Option<pipe::Sender>,
-    terminal: Option<Arc<Terminal>>,
+    terminal: Option<Arc<PtyMaster>>,
     mut input: Streaming<pb::EnterInput>,
-    sink: Sink,
+    sink: OutputSender,
 ) {
     let (queue, chunks) = mpsc::unbounded_channel();
     let credit = Arc::new(Semaphore::new(WINDOW_BYTES));
@@ -88,9 +88,9 @@ async fn write(
     id: &str,
     target: InputTarget,
     mut stdin: Option<pipe::Sender>,
-    terminal: Option<Arc<Terminal>>,
+    terminal: Option<Arc<PtyMaster>>,
     mut chunks: mpsc::UnboundedReceiver<InputChunk>,
-    sink: Sink,
+    sink: OutputSender,
 ) {
     let (mut consumed, mut acknowledged) = (0, 0);
     while let Some(chunk) = chunks.recv().await {
@@ -125,9 +125,9 @@ async fn write(
 }
 
 /// Our end of a terminal.
-pub struct Terminal(AsyncFd<OwnedFd>);
+pub struct PtyMaster(AsyncFd<OwnedFd>);
 
-impl Terminal {
+impl PtyMaster {
     pub fn new(master: OwnedFd) -> io::Result<Self> {
         rustix::io::ioctl_fionbio(&master, true)?;
         // SAFETY: the descriptor stays open for as long as this value owns it, and nothing here replaces it.

@@ -12,17 +12,17 @@ use std::sync::Arc;
 
 /// Translates a table. Entries that the overlay cannot represent are left out and logged, so that they do not
 /// invalidate the others.
-pub fn translate(
-    table: &told::Table,
+pub fn to_overlay_table(
+    table: &told::EndpointTable,
     targets: &TargetPorts,
     generation: u64,
     me: NodeId,
     my_addr: SocketAddr,
 ) -> overlay::Table {
-    let mut nodes = vec![overlay::Node { id: node(me), underlay: my_addr }];
+    let mut nodes = vec![overlay::Node { id: to_overlay_node_id(me), underlay: my_addr }];
     for (id, addr) in &table.peers {
         match addr.parse() {
-            Ok(underlay) => nodes.push(overlay::Node { id: node(*id), underlay }),
+            Ok(underlay) => nodes.push(overlay::Node { id: to_overlay_node_id(*id), underlay }),
             Err(_) => tracing::warn!(node = %id, addr, "invalid node address"),
         }
     }
@@ -43,7 +43,7 @@ pub fn translate(
             id: number,
             name: entry.network.name.clone(),
             subnet: entry.network.subnet.base(),
-            prefix: entry.network.subnet.prefix(),
+            prefix: entry.network.subnet.prefix_len(),
             gateway: entry.network.gateway,
             mtu: u16::try_from(entry.network.mtu).unwrap_or(1400),
             internal: entry.network.internal,
@@ -54,7 +54,7 @@ pub fn translate(
         for service in &entry.services {
             // Tables from older versions contain no names.
             let is_unnamed =
-                |it: &&told::Backend| entry.routes.get(&it.address).is_some_and(|to| to.names.is_empty());
+                |it: &&told::Backend| entry.routes.get(&it.address).is_some_and(|to| to.dns_names.is_empty());
             for told::Backend { address, slot, .. } in service.backends.iter().filter(is_unnamed) {
                 let name = &service.name;
                 names.insert(*address, vec![format!("{name}.{slot}"), format!("{slot}.{name}")]);
@@ -69,20 +69,20 @@ pub fn translate(
                 client_affinity: service.client_affinity,
                 backends: service.backends.iter().map(|backend| backend.address).collect(),
                 draining: service.draining.clone(),
-                access: access(entry.network.isolated, service, targets),
+                access: access_policy(entry.network.isolated, service, targets),
             });
         }
         for (address, route) in entry.routes.iter().filter(|(_, route)| is_routable(&route.node)) {
             let owner = |id| match id {
-                told::GATEWAYS => overlay::GATEWAYS.into(),
+                told::GATEWAY_SERVICE_ID => overlay::GATEWAY_SERVICE.into(),
                 // A service that no longer exists gets a name that no service can have.
                 _ => service_names.entry(id).or_insert_with(|| format!("gone.{id}").into()).clone(),
             };
             endpoints.push(overlay::Endpoint {
                 network: number,
                 address: *address,
-                node: node(route.node),
-                names: names.remove(address).unwrap_or_else(|| route.names.clone()),
+                node: to_overlay_node_id(route.node),
+                names: names.remove(address).unwrap_or_else(|| route.dns_names.clone()),
                 service: route.service.map(owner),
             });
         }
@@ -94,12 +94,15 @@ pub fn translate(
             .backends
             .iter()
             .filter(|backend| is_routable(&backend.node))
-            .map(|backend| overlay::Backend { node: node(backend.node), address: backend.address })
+            .map(|backend| overlay::Backend {
+                node: to_overlay_node_id(backend.node),
+                address: backend.address,
+            })
             .collect();
         ports.push(overlay::PublishedPort {
-            port: port.published,
+            port: port.published_port,
             host_ip: port.host_ip,
-            protocol: protocol(port.protocol),
+            protocol: to_overlay_protocol(port.protocol),
             service: port.service_name.clone(),
             proxy_protocol: port.proxy_protocol,
             client_affinity: port.client_affinity,
@@ -108,50 +111,57 @@ pub fn translate(
             backends,
         });
     }
-    let routed = table.routed.iter().flat_map(|service| routed(service, targets, &is_routable)).collect();
-    overlay::Table { generation, nodes, networks, endpoints, services, ports, routed }
+    let routed = table
+        .routed_services
+        .iter()
+        .flat_map(|service| gateway_target_ports(service, targets, &is_routable))
+        .collect();
+    overlay::Table { generation, nodes, networks, endpoints, services, ports, routed_ports: routed }
 }
 
 /// The ports of a service to which gateways connect.
-fn routed(
+fn gateway_target_ports(
     service: &told::RoutedService,
     targets: &TargetPorts,
     is_routable: &impl Fn(&NodeId) -> bool,
 ) -> Vec<overlay::RoutedPort> {
     let Some(network) = overlay::NetworkId::new(service.vni) else { return Vec::new() };
     let backends = service.backends.iter().filter(|backend| is_routable(&backend.node));
-    let backend =
-        |backend: &told::Backend| overlay::Backend { node: node(backend.node), address: backend.address };
+    let backend = |backend: &told::Backend| overlay::Backend {
+        node: to_overlay_node_id(backend.node),
+        address: backend.address,
+    };
     let backends: Vec<overlay::Backend> = backends.map(backend).collect();
     let port = |target_port| overlay::RoutedPort { network, target_port, backends: backends.clone() };
     targets.get(&service.service).into_iter().flatten().copied().map(port).collect()
 }
 
 /// The clients that a service's tasks accept. A route counts as a published port: gateways may always connect there.
-fn access(isolated: bool, service: &told::ServiceEntry, targets: &TargetPorts) -> overlay::Access {
-    let allow = &service.allow;
+fn access_policy(isolated: bool, service: &told::ServiceEntry, targets: &TargetPorts) -> overlay::Access {
+    let allow = &service.allow_list;
     if !policy::is_closed(isolated, allow) {
         return overlay::Access::Open;
     }
-    let entry = |allow: &Allow| overlay::Allow {
+    let entry = |allow: &Allow| overlay::AllowRule {
         service: allow.from.as_str().into(),
-        port: allow.port.map(|(port, of)| (protocol(of), port)),
+        port: allow.port.map(|(port, of)| (to_overlay_protocol(of), port)),
     };
-    let gateways = targets.get(&service.service).into_iter().flatten().copied().map(|port| overlay::Allow {
-        service: overlay::GATEWAYS.into(),
-        port: Some((overlay::Protocol::Tcp, port)),
-    });
+    let gateways =
+        targets.get(&service.service).into_iter().flatten().copied().map(|port| overlay::AllowRule {
+            service: overlay::GATEWAY_SERVICE.into(),
+            port: Some((overlay::Protocol::Tcp, port)),
+        });
     overlay::Access::Only(allow.iter().map(entry).chain(gateways).collect())
 }
 
-fn protocol(protocol: Protocol) -> overlay::Protocol {
+fn to_overlay_protocol(protocol: Protocol) -> overlay::Protocol {
     match protocol {
         Protocol::Tcp => overlay::Protocol::Tcp,
         Protocol::Udp => overlay::Protocol::Udp,
     }
 }
 
-fn node(id: NodeId) -> overlay::NodeId {
+fn to_overlay_node_id(id: NodeId) -> overlay::NodeId {
     overlay::NodeId::new(id.to_string())
 }
 
@@ -169,13 +179,13 @@ mod tests {
             client_affinity: false,
             backends: Vec::new(),
             draining: Vec::new(),
-            allow: Vec::new(),
+            allow_list: Vec::new(),
             stack: String::new(),
         };
         let routed = TargetPorts::from([(ServiceId(7), [8080].into()), (ServiceId(8), [9090].into())]);
         let port = Some((overlay::Protocol::Tcp, 8080));
-        let gateways = overlay::Allow { service: overlay::GATEWAYS.into(), port };
-        assert_eq!(access(true, &service, &routed), overlay::Access::Only(vec![gateways]));
-        assert_eq!(access(false, &service, &routed), overlay::Access::Open);
+        let gateways = overlay::AllowRule { service: overlay::GATEWAY_SERVICE.into(), port };
+        assert_eq!(access_policy(true, &service, &routed), overlay::Access::Only(vec![gateways]));
+        assert_eq!(access_policy(false, &service, &routed), overlay::Access::Open);
     }
 }

@@ -5,7 +5,7 @@
 use anyhow::Result;
 use prost::Message;
 use rswarm_containers::disk::write_without_sync;
-use rswarm_control::endpoints::Table;
+use rswarm_control::endpoints::EndpointTable;
 use rswarm_proto::v1 as pb;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,52 +15,52 @@ use tokio::time::Instant;
 /// The maximum delay between writes.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The delay between writes, as a multiple of the last write's duration.
-const PAUSE_FACTOR: u32 = 10;
+const WRITE_DELAY_FACTOR: u32 = 10;
 
 /// The current table, and its file.
 pub(super) struct TableCache {
     path: PathBuf,
     /// A table that is not in the file yet, with its generation.
-    unsaved: Option<(Table, u64)>,
+    unsaved_table: Option<(EndpointTable, u64)>,
     /// The background write in progress, which returns its duration.
-    writing: Option<JoinHandle<Duration>>,
+    write_task: Option<JoinHandle<Duration>>,
     /// The earliest time for the next write.
-    from: Instant,
+    next_write_at: Instant,
 }
 
 impl TableCache {
     /// Creates a cache with nothing to write.
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, unsaved: None, writing: None, from: Instant::now() }
+        Self { path, unsaved_table: None, write_task: None, next_write_at: Instant::now() }
     }
 
     /// Reads the cached table from the file.
-    pub(super) async fn last(&self) -> Option<Table> {
+    pub(super) async fn load(&self) -> Option<EndpointTable> {
         let bytes = tokio::fs::read(&self.path).await.ok()?;
-        let read = || -> Result<Table> { Ok(pb::Table::decode(bytes.as_slice())?.try_into()?) };
+        let read = || -> Result<EndpointTable> { Ok(pb::Table::decode(bytes.as_slice())?.try_into()?) };
         let table = read();
         table.inspect_err(|error| tracing::warn!(%error, "cannot read the cached overlay table")).ok()
     }
 
     /// Queues a new table for writing.
-    pub(super) fn note(&mut self, table: Table, generation: u64) {
-        self.unsaved = Some((table, generation));
+    pub(super) fn queue_write(&mut self, table: EndpointTable, generation: u64) {
+        self.unsaved_table = Some((table, generation));
     }
 
     /// Waits until there is a table to write and the delay has elapsed.
-    pub(super) async fn due(&mut self) {
-        if self.unsaved.is_none() {
+    pub(super) async fn wait_until_due(&mut self) {
+        if self.unsaved_table.is_none() {
             std::future::pending().await
         }
-        self.written().await;
-        tokio::time::sleep_until(self.from).await;
+        self.wait_for_write().await;
+        tokio::time::sleep_until(self.next_write_at).await;
     }
 
-    /// Starts writing the new table. Call it when that is [due](Self::due).
+    /// Starts writing the new table. Call it when that is [due](Self::wait_until_due).
     pub(super) fn write(&mut self) {
-        let Some((table, generation)) = self.unsaved.take() else { return };
+        let Some((table, generation)) = self.unsaved_table.take() else { return };
         let path = self.path.clone();
-        self.writing = Some(crate::background::spawn_blocking(move || {
+        self.write_task = Some(crate::background::spawn_blocking(move || {
             let began = Instant::now();
             let message = pb::Table { generation, ..(&table).into() };
             if let Err(error) = write_without_sync(&path, &message.encode_to_vec()) {
@@ -72,22 +72,22 @@ impl TableCache {
 
     /// Writes the new table, and waits until that is done.
     pub(super) async fn finish(&mut self) {
-        self.written().await;
+        self.wait_for_write().await;
         self.write();
-        self.written().await;
+        self.wait_for_write().await;
     }
 
-    async fn written(&mut self) {
-        let Some(writing) = &mut self.writing else { return };
+    async fn wait_for_write(&mut self) {
+        let Some(writing) = &mut self.write_task else { return };
         let took = writing.await.unwrap_or(PAUSE_MAX);
-        self.writing = None;
-        self.from = Instant::now() + pause(took);
+        self.write_task = None;
+        self.next_write_at = Instant::now() + pause(took);
     }
 }
 
 /// The delay after a write of duration `took`.
 fn pause(took: Duration) -> Duration {
-    (took * PAUSE_FACTOR).min(PAUSE_MAX)
+    (took * WRITE_DELAY_FACTOR).min(PAUSE_MAX)
 }
 
 #[cfg(test)]
@@ -105,20 +105,20 @@ mod tests {
     async fn the_last_of_several_tables_is_kept() {
         let table = |peers: u64| {
             let peer = |number| (NodeId(number), "192.0.2.1:2377".to_owned());
-            Table { peers: (0..peers).map(peer).collect(), ..Table::default() }
+            EndpointTable { peers: (0..peers).map(peer).collect(), ..EndpointTable::default() }
         };
         let dir = tempfile::tempdir().expect("a directory");
         let mut kept = TableCache::new(dir.path().join("table.pb"));
-        assert_eq!(kept.last().await, None);
+        assert_eq!(kept.load().await, None);
         for tables in [1..2, 2..9] {
             for peers in tables {
-                kept.note(table(peers), peers);
+                kept.queue_write(table(peers), peers);
             }
-            kept.due().await;
+            kept.wait_until_due().await;
             kept.write();
         }
         kept.finish().await;
-        assert_eq!(kept.last().await, Some(table(8)));
-        assert_eq!(TableCache::new(dir.path().join("table.pb")).last().await, Some(table(8)));
+        assert_eq!(kept.load().await, Some(table(8)));
+        assert_eq!(TableCache::new(dir.path().join("table.pb")).load().await, Some(table(8)));
     }
 }

@@ -1,14 +1,14 @@
 //! This node's overlay tables: received from the leader, applied, confirmed, and cached in a file. If
 //! several tables are pending, only the last is applied.
 
-use super::confirmation::Confirmation;
+use super::confirmation::PendingTableAck;
 use super::directory_replica::{DeltaError, DirectoryReplica};
 use super::route_ports::TargetPorts;
 use super::session::Outbox;
 use super::table;
 use super::table_cache::TableCache;
 use crate::gateway::{RouteSender, Routes};
-use rswarm_control::endpoints::Table;
+use rswarm_control::endpoints::EndpointTable;
 use rswarm_control::ids::{NodeId, ServiceId};
 use rswarm_control::model::PublishedPort;
 use rswarm_netoverlay::{Error, Overlay, table as overlay};
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use tokio::sync::watch;
 
 /// The ports published on this node, with their services.
-pub(super) type Ports = Vec<(ServiceId, PublishedPort)>;
+pub(super) type PublishedPorts = Vec<(ServiceId, PublishedPort)>;
 
 /// A receiver of tables: the overlay, or a fake one in tests.
 pub(super) trait TableSink {
@@ -36,26 +36,26 @@ impl TableSink for Overlay {
 struct PendingTable {
     generation: u64,
     /// The whole table as received; none for the table derived from the directory.
-    whole: Option<Table>,
+    full_table: Option<EndpointTable>,
 }
 
-pub(super) struct Tables {
+pub(super) struct TableManager {
     node: NodeId,
     my_addr: SocketAddr,
     replica: DirectoryReplica,
     /// Received, but not yet applied.
-    due: Option<PendingTable>,
+    pending_table: Option<PendingTable>,
     cache: TableCache,
     outbox: Outbox,
-    confirmation: Confirmation,
+    pending_ack: PendingTableAck,
     /// Publishes the applied table's ports to local clients.
-    ports: watch::Sender<Ports>,
+    ports: watch::Sender<PublishedPorts>,
     /// Sends the applied table's routes to the gateway.
-    gateway: RouteSender,
+    route_sender: RouteSender,
     target_ports: watch::Sender<TargetPorts>,
 }
 
-impl Tables {
+impl TableManager {
     /// Starts without a table. The applied table is cached in the file `path`.
     pub(super) fn new(
         node: NodeId,
@@ -68,12 +68,12 @@ impl Tables {
             node,
             my_addr,
             replica: DirectoryReplica::default(),
-            due: None,
+            pending_table: None,
             cache: TableCache::new(path),
-            confirmation: Confirmation::new(outbox.clone()),
+            pending_ack: PendingTableAck::new(outbox.clone()),
             outbox,
             ports: watch::Sender::default(),
-            gateway,
+            route_sender: gateway,
             target_ports: watch::Sender::default(),
         }
     }
@@ -83,26 +83,28 @@ impl Tables {
         self.target_ports.subscribe()
     }
 
-    pub(super) fn ports(&self) -> watch::Receiver<Ports> {
+    pub(super) fn published_ports(&self) -> watch::Receiver<PublishedPorts> {
         self.ports.subscribe()
     }
 
-    pub(super) fn table(&mut self, message: pb::Table) {
+    pub(super) fn receive_table(&mut self, message: pb::Table) {
         let generation = message.generation;
-        match Table::try_from(message) {
-            Ok(table) => self.due = Some(PendingTable { generation, whole: Some(table) }),
+        match EndpointTable::try_from(message) {
+            Ok(table) => self.pending_table = Some(PendingTable { generation, full_table: Some(table) }),
             Err(error) => tracing::error!(%error, "cannot decode the table from the leader"),
         }
     }
 
     /// Applies a directory delta, or requests a full resync.
     pub(super) fn update(&mut self, message: &pb::TableUpdate) {
-        let followed = self.replica.follow(message);
+        let followed = self.replica.apply_delta(message);
         if !self.replica.is_consistent() {
-            self.due.take_if(|due| due.whole.is_none());
+            self.pending_table.take_if(|due| due.full_table.is_none());
         }
         match followed {
-            Ok(()) => self.due = Some(PendingTable { generation: message.generation, whole: None }),
+            Ok(()) => {
+                self.pending_table = Some(PendingTable { generation: message.generation, full_table: None })
+            }
             Err(DeltaError::Missed { had }) => {
                 let follows = message.follows;
                 tracing::warn!(
@@ -110,14 +112,14 @@ impl Tables {
                     follows,
                     "directory delta does not match the local generation; requesting a full resync"
                 );
-                self.outbox.missed(had);
+                self.outbox.request_resync(had);
             }
             Err(DeltaError::Unreadable { had, error }) => {
                 tracing::error!(%error, "cannot decode the table from the leader");
                 // If a full directory cannot be decoded, resending it would not help. A resync is requested when
                 // the next delta fails to apply.
                 if message.follows != 0 {
-                    self.outbox.missed(had);
+                    self.outbox.request_resync(had);
                 }
             }
         }
@@ -126,49 +128,49 @@ impl Tables {
     /// Applies the last received table to the overlay, if that has not happened yet. Only an applied table is
     /// confirmed and cached.
     pub(super) async fn apply_pending(&mut self, overlay: &impl TableSink) {
-        let Some(PendingTable { generation, whole }) = self.due.take() else { return };
-        let table = whole.unwrap_or_else(|| self.replica.table(self.node));
+        let Some(PendingTable { generation, full_table: whole }) = self.pending_table.take() else { return };
+        let table = whole.unwrap_or_else(|| self.replica.table_for_node(self.node));
         if self.apply(&table, generation, overlay).await {
-            self.confirmation.begin(generation, &self.gateway);
-            self.cache.note(table, generation);
+            self.pending_ack.begin(generation, &self.route_sender);
+            self.cache.queue_write(table, generation);
         }
     }
 
-    /// Resolves when the applied table should be [confirmed](Self::confirm), if that waits for the gateway.
-    pub(super) fn confirmable(&self) -> impl Future<Output = ()> + use<> {
-        self.confirmation.due(&self.gateway)
+    /// Resolves when the applied table should be [confirmed](Self::acknowledge), if that waits for the gateway.
+    pub(super) fn wait_until_ack_due(&self) -> impl Future<Output = ()> + use<> {
+        self.pending_ack.wait_until_due(&self.route_sender)
     }
 
     /// Confirms the applied table.
-    pub(super) fn confirm(&mut self) {
-        self.confirmation.finish(&self.gateway);
+    pub(super) fn acknowledge(&mut self) {
+        self.pending_ack.finish(&self.route_sender);
     }
 
-    async fn apply(&self, table: &Table, generation: u64, overlay: &impl TableSink) -> bool {
+    async fn apply(&self, table: &EndpointTable, generation: u64, overlay: &impl TableSink) -> bool {
         let routes = Routes::new(table, self.node);
         let targets = routes.target_ports(table);
-        let translated = table::translate(table, &targets, generation, self.node, self.my_addr);
+        let translated = table::to_overlay_table(table, &targets, generation, self.node, self.my_addr);
         if let Err(error) = overlay.take(translated).await {
             tracing::warn!(%error, "the overlay rejected the table");
             return false;
         }
-        self.ports.send_replace(ports(table));
+        self.ports.send_replace(published_ports(table));
         self.target_ports.send_replace(targets);
-        self.gateway.tell(routes).await;
+        self.route_sender.send_and_wait(routes).await;
         true
     }
 
     /// Applies the cached table until the leader sends one, so that networks work without
     /// managers.
-    pub(super) async fn remember(&self, overlay: &impl TableSink) {
-        if let Some(table) = self.cache.last().await {
-            self.apply(&table, overlay::REMEMBERED, overlay).await;
+    pub(super) async fn apply_cached_table(&self, overlay: &impl TableSink) {
+        if let Some(table) = self.cache.load().await {
+            self.apply(&table, overlay::CACHED_GENERATION, overlay).await;
         }
     }
 
     /// Waits until the next write of the cache file is due.
-    pub(super) async fn due(&mut self) {
-        self.cache.due().await;
+    pub(super) async fn wait_for_cache_write(&mut self) {
+        self.cache.wait_until_due().await;
     }
 
     /// Starts writing the applied table to the file.
@@ -182,9 +184,9 @@ impl Tables {
     }
 }
 
-fn ports(table: &Table) -> Ports {
+fn published_ports(table: &EndpointTable) -> PublishedPorts {
     let port = |port: &rswarm_control::endpoints::PublishedPort| PublishedPort {
-        published: port.published,
+        published: port.published_port,
         target: port.target,
         protocol: port.protocol,
         mode: port.mode,
@@ -211,11 +213,11 @@ mod tests {
         }
     }
 
-    fn tables(dir: &tempfile::TempDir) -> (Tables, Outbox, Fake) {
+    fn tables(dir: &tempfile::TempDir) -> (TableManager, Outbox, Fake) {
         let (outbox, path) = (Outbox::default(), dir.path().join("table.pb"));
         let my_addr = SocketAddr::from(([192, 0, 2, 1], 2377));
         (
-            Tables::new(NodeId(1), my_addr, path, outbox.clone(), crate::gateway::channel().0),
+            TableManager::new(NodeId(1), my_addr, path, outbox.clone(), crate::gateway::channel().0),
             outbox,
             Fake(Cell::new(true), RefCell::default()),
         )
@@ -226,7 +228,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut tables, _, overlay) = tables(&dir);
         let port = rswarm_control::endpoints::PublishedPort {
-            published: 8080,
+            published_port: 8080,
             protocol: Protocol::Tcp,
             target: 80,
             mode: PortMode::Host,
@@ -238,11 +240,11 @@ mod tests {
             backends: Vec::new(),
             host_ip: None,
         };
-        let table = pb::Table::from(&Table { ports: vec![port], ..Table::default() });
-        let replica = tables.ports();
+        let table = pb::Table::from(&EndpointTable { ports: vec![port], ..EndpointTable::default() });
+        let replica = tables.published_ports();
         for (is_taken, ports) in [(false, 0), (true, 1)] {
             overlay.0.set(is_taken);
-            tables.table(pb::Table { generation: 3, ..table.clone() });
+            tables.receive_table(pb::Table { generation: 3, ..table.clone() });
             tables.apply_pending(&overlay).await;
             assert_eq!(replica.borrow().len(), ports);
         }
@@ -265,10 +267,13 @@ mod tests {
         tables.finish().await;
         tables.update(&update(3, 4));
         tables.apply_pending(&overlay).await;
-        tables.table(pb::Table { generation: 5, ..pb::Table::default() });
+        tables.receive_table(pb::Table { generation: 5, ..pb::Table::default() });
         tables.apply_pending(&overlay).await;
         assert_eq!(outbox.take(), []);
-        assert!(futures_util::FutureExt::now_or_never(tables.due()).is_none(), "nothing is to be written");
+        assert!(
+            futures_util::FutureExt::now_or_never(tables.wait_for_cache_write()).is_none(),
+            "nothing is to be written"
+        );
         overlay.0.set(true);
         tables.update(&update(4, 6));
         tables.apply_pending(&overlay).await;
@@ -314,7 +319,7 @@ mod tests {
         assert_eq!(*overlay.1.borrow(), [100], "once");
         // Older leaders send full tables.
         tables.update(&update(0, 101));
-        tables.table(pb::Table { generation: 102, ..pb::Table::default() });
+        tables.receive_table(pb::Table { generation: 102, ..pb::Table::default() });
         tables.apply_pending(&overlay).await;
         assert_eq!(*overlay.1.borrow(), [100, 102]);
     }

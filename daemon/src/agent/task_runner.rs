@@ -1,17 +1,17 @@
 //! Executes single steps for a task: creates and removes its sandbox and its container. Every step is
 //! idempotent.
 
-use super::host_paths::{self, Mounted, Progress, await_paths};
-use super::payloads::Payloads;
+use super::host_paths::{self, MountedVolumes, ProgressCallback, await_paths};
+use super::payloads::PayloadStore;
 use super::volumes::NodeVolumes;
 use super::{accept_queue, volume_reports};
 use crate::task_sockets::{self, TaskSockets};
 use crate::uploads::{self, Fetcher};
 use anyhow::{Context, Result, anyhow, bail};
-use rswarm_containers::cdi::Devices;
+use rswarm_containers::cdi::DeviceRegistry;
 use rswarm_containers::executor::{self, ContainerRequest, Executor};
-use rswarm_containers::image::{self, ImageConfig, Reference, Registries, Store};
-use rswarm_containers::volume::{self, Hold, Volumes};
+use rswarm_containers::image::{self, ImageConfig, Reference, RegistrySettings, Store};
+use rswarm_containers::volume::{self, VolumePin, VolumeStore};
 use rswarm_control::assignment::AssignedTask;
 use rswarm_control::ids::{PayloadId, TaskId};
 use rswarm_control::liveness::LEASE_GRACE;
@@ -19,7 +19,7 @@ use rswarm_control::model::{ContainerSpec, Mount, Propagation, STACK_LABEL, sign
 use rswarm_control::template::Placeholders;
 use rswarm_control::worker::Observation;
 use rswarm_netoverlay::table::NetworkId;
-use rswarm_netoverlay::{Attach, Overlay};
+use rswarm_netoverlay::{AttachRequest, Overlay};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The holder of the lease on a container's image.
-pub fn image_lease(container: &str) -> String {
+pub fn image_lease_holder(container: &str) -> String {
     format!("task-{container}")
 }
 
@@ -35,13 +35,13 @@ pub fn image_lease(container: &str) -> String {
 #[derive(Clone)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct TaskRunner {
-    pub activity: Arc<crate::activity::Activity>,
+    pub event_log: Arc<crate::activity::EventLog>,
     pub executor: Arc<Executor>,
     pub images: Arc<Store>,
-    pub registries: Arc<Registries>,
-    pub volumes: Arc<Volumes>,
-    pub copies: NodeVolumes,
-    pub uploads: Arc<Fetcher>,
+    pub registries: Arc<RegistrySettings>,
+    pub volumes: Arc<VolumeStore>,
+    pub node_volumes: NodeVolumes,
+    pub upload_fetcher: Arc<Fetcher>,
     /// The overlay, which connects containers to networks.
     pub overlay: Overlay,
     /// This node's id, which is passed on to containers.
@@ -51,8 +51,8 @@ pub struct TaskRunner {
     /// The directories of CDI files, which define devices.
     pub cdi_spec_dirs: Vec<PathBuf>,
     /// The bytes of secrets, configs and credentials.
-    pub payloads: Arc<Payloads>,
-    pub sockets: Arc<TaskSockets>,
+    pub payloads: Arc<PayloadStore>,
+    pub api_sockets: Arc<TaskSockets>,
 }
 
 /// Networks, with an address in each. The first one has the default route.
@@ -71,7 +71,7 @@ pub fn container_id(task: TaskId) -> String {
 }
 
 /// The task of a container, if it is one of ours.
-pub fn task_of(container: &str) -> Option<TaskId> {
+pub fn parse_task_id(container: &str) -> Option<TaskId> {
     container.parse().ok()
 }
 
@@ -83,7 +83,7 @@ impl TaskRunner {
         &self,
         task: &AssignedTask,
         attachments: NetworkAddresses,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<()> {
         let id = container_id(task.id);
         if self.executor.inspect(&id).is_ok() {
@@ -96,48 +96,51 @@ impl TaskRunner {
             );
         };
         // Open the payloads first: an update may remove them from the assignment during the pull.
-        let payloads = self.payloads_of(task)?;
-        let image = self.pull(&spec.image, spec.image_digest.as_deref(), task.credential).await?;
-        let (store, holder, held) = (self.images.clone(), image_lease(&id), image.clone());
-        let (config, lower) = blocking(move || {
-            store.lease(&holder, &held)?;
-            Ok((store.config(&held)?, store.layers(&held)?))
+        let payloads = self.open_payloads(task)?;
+        let image = self.pull(&spec.image, spec.image_digest.as_deref(), task.registry_credential).await?;
+        let (store, holder, held) = (self.images.clone(), image_lease_holder(&id), image.clone());
+        let (config, lower) = run_blocking(move || {
+            store.acquire_lease(&holder, &held)?;
+            Ok((store.config(&held)?, store.layer_dirs(&held)?))
         })
         .await?;
         let mut labels = labels(task, &attachments);
         labels.extend(super::health::labels(spec, &config));
-        labels.extend([super::route_ports::label(&config.exposed_ports)]);
+        labels.extend([super::route_ports::exposed_port_label(&config.exposed_ports)]);
         labels.insert(CREATED_LABEL.to_owned(), crate::clock::now().0.to_string());
         let servers = spec.options.dns.servers.iter().enumerate();
         labels.extend(servers.map(|(order, server)| (format!("{DNS_LABEL}{order:03}"), server.to_string())));
         labels.extend(task_sockets::labels(spec));
-        let files = self.files(task, &payloads)?;
+        let files = self.build_memory_files(task, &payloads)?;
         let mut request = self.request(task, spec, &config, lower)?;
         let resolv_conf = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
         super::profile::apply(&spec.options, self.address, &resolv_conf, &mut request);
-        request.limits = limits(task, progress).await?;
-        self.devices(task, spec, &mut request, progress).await?;
+        request.limits = resolve_limits(task, progress).await?;
+        self.add_cdi_devices(task, spec, &mut request, progress).await?;
         await_paths(request.host_paths(), progress).await;
         let machine = crate::machine::hostname();
         for path in &task.storage.create_paths {
-            host_paths::create(Placeholders::new(task, &self.node, &machine).fill(path)).await?;
+            host_paths::create(Placeholders::new(task, &self.node, &machine).expand(path)).await?;
         }
         let joined = match spec.options.host_network {
             true => None,
             false => {
-                let joined = self.overlay.join(attach(&id, attachments, &spec.options.dns.servers)).await;
+                let joined = self
+                    .overlay
+                    .join(build_attach_request(&id, attachments, &spec.options.dns.servers))
+                    .await;
                 Some(joined.context("cannot join the task's networks")?)
             }
         };
         // The initial lease. The node renews it for as long as it is in contact with the managers.
-        request.lease = task.spec.is_fenced().then_some(LEASE_GRACE);
+        request.lease_duration = task.spec.is_fenced().then_some(LEASE_GRACE);
         request.netns = joined.as_ref().map(|joined| joined.netns.clone());
         request.labels = labels;
-        request.files = files;
+        request.memory_files = files;
         let held = self.volumes(task, spec, &config, &mut request, progress).await?;
         let served = async {
             match joined {
-                Some(joined) => joined.served().await,
+                Some(joined) => joined.wait_for_dns().await,
                 None => Ok(()),
             }
         };
@@ -157,20 +160,20 @@ impl TaskRunner {
         &self,
         task: TaskId,
         assigned: Option<&AssignedTask>,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<()> {
         if let Some(assigned) = assigned {
             self.change_files(assigned).await?;
         }
         let id = container_id(task);
         let container = self.executor.inspect(&id)?;
-        self.sockets.open(&self.executor, &container).await?;
+        self.api_sockets.open(&self.executor, &container).await?;
         // A container may have been prepared long ago, and its file systems may have hung since.
         if assigned.is_none_or(|task| task.spec.containers.iter().any(|spec| !spec.mounts.is_empty())) {
-            let bound = self.executor.bound(&id).await?;
+            let bound = self.executor.bind_mounts(&id).await?;
             await_paths(bound.into_iter().map(|bound| bound.source).collect(), progress).await;
         }
-        let names = volume_reports::of(&container);
+        let names = volume_reports::container_volumes(&container);
         if names.is_empty() {
             self.executor.start(&id).await?;
             return Ok(());
@@ -178,14 +181,14 @@ impl TaskRunner {
         // A volume may have moved, or got another copy, since the container was prepared.
         let mut permits = Vec::new();
         for name in &names {
-            let needs_current = assigned.is_some_and(|task| task.storage.current.contains(name));
-            permits.push(self.copies.permit(name, needs_current, progress).await?);
+            let needs_current = assigned.is_some_and(|task| task.storage.needs_current_copy.contains(name));
+            permits.push(self.node_volumes.acquire_mount_permit(name, needs_current, progress).await?);
         }
         if let Some(assigned) = assigned {
             self.merge_uploads(assigned, progress).await?;
         }
         // Volumes on other file systems are mounted on the node only until the container has its own mounts.
-        let mounted = Mounted::mount(&self.volumes, &id, names, progress).await?;
+        let mounted = MountedVolumes::mount(&self.volumes, &id, names, progress).await?;
         let (executor, volumes) = (self.executor.clone(), self.volumes.clone());
         // Spawned to avoid cancellation: an unmount during the start would give the container an empty directory.
         let started = crate::background::spawn(async move {
@@ -193,7 +196,7 @@ impl TaskRunner {
             drop(permits);
             host_paths::unmount(mounted).await;
             started?;
-            volume_reports::begun(&volumes, volume_reports::written(&container)).await;
+            volume_reports::mark_started(&volumes, volume_reports::data_volumes(&container)).await;
             anyhow::Ok(())
         });
         started.await.context("panic while starting the container")?
@@ -203,7 +206,7 @@ impl TaskRunner {
     pub async fn update_in_place(&self, task: &AssignedTask) -> Result<()> {
         let changed = self.change_files(task).await;
         // The limits are updated even if the files could not be changed.
-        let limits = limits(task, &|_| ()).await?;
+        let limits = resolve_limits(task, &|_| ()).await?;
         self.executor.update(&container_id(task.id), limits).await?;
         changed
     }
@@ -216,11 +219,15 @@ impl TaskRunner {
         if let Ok(executor::Container { state: executor::State::Running(running), .. }) = container
             && !grace.is_zero()
         {
-            accept_queue::accepted(running.pid, self.overlay.settle(accept_queue::DRAIN_TIMEOUT)).await;
+            accept_queue::wait_until_drained(
+                running.pid,
+                self.overlay.wait_for_in_flight(accept_queue::DRAIN_TIMEOUT),
+            )
+            .await;
         }
         match self.executor.stop(&container_id(task), grace).await {
             Ok(Some(_)) => {
-                self.activity.container(&self.executor, &container_id(task), "stop", &[]);
+                self.event_log.record_container_event(&self.executor, &container_id(task), "stop", &[]);
                 None
             }
             Ok(None) => nothing,
@@ -245,20 +252,20 @@ impl TaskRunner {
     pub async fn remove(&self, task: TaskId) -> Result<()> {
         let id = container_id(task);
         self.executor.remove(&id).await?;
-        self.sockets.close(&id);
+        self.api_sockets.close(&id);
         let (volumes, container) = (self.volumes.clone(), id.clone());
         let unmounted = crate::background::spawn_blocking(move || volumes.unmount(&container));
         unmounted.await.context("the volume store has panicked")?;
         self.remove_anonymous_volumes(Some(id.clone())).await?;
         self.overlay.detach(&id).await.context("cannot remove the task's network")?;
-        let (store, holder) = (self.images.clone(), image_lease(&id));
-        blocking(move || store.release(&holder)).await
+        let (store, holder) = (self.images.clone(), image_lease_holder(&id));
+        run_blocking(move || store.release(&holder)).await
     }
 
     /// Removes the unused anonymous volumes of one container, or of all containers.
     pub async fn remove_anonymous_volumes(&self, of: Option<String>) -> Result<()> {
         let (volumes, executor) = (self.volumes.clone(), self.executor.clone());
-        let in_use = move || executor.list().iter().flat_map(volume_reports::of).collect();
+        let in_use = move || executor.list().iter().flat_map(volume_reports::container_volumes).collect();
         let removed =
             crate::background::spawn_blocking(move || volumes.remove_anonymous(of.as_deref(), in_use));
         Ok(removed.await.context("the volume store has panicked")??)
@@ -273,11 +280,11 @@ impl TaskRunner {
     ) -> Result<image::Image> {
         let reference: Reference = image.parse().map_err(|error| anyhow!("{error}"))?;
         let reference = match digest {
-            Some(digest) => reference.pinned(digest.parse().map_err(|error| anyhow!("{error}"))?),
+            Some(digest) => reference.pinned_to(digest.parse().map_err(|error| anyhow!("{error}"))?),
             None => reference,
         };
         let (store, name) = (self.images.clone(), reference.to_string());
-        if let Ok(image) = blocking(move || store.resolve(&name)).await {
+        if let Ok(image) = run_blocking(move || store.resolve(&name)).await {
             return Ok(image);
         }
         let registries = self.registries_for(credential, &reference);
@@ -286,11 +293,14 @@ impl TaskRunner {
 
     /// Reconnects a container that an earlier daemon started to its networks and its DNS server.
     pub async fn resume(&self, container: &executor::Container) -> Result<()> {
-        let places = places(&container.labels);
+        let places = parse_network_addresses(&container.labels);
         if places.is_empty() {
             return Ok(());
         }
-        Ok(self.overlay.resume(attach(&container.id, places, &servers(&container.labels))).await?)
+        Ok(self
+            .overlay
+            .resume(build_attach_request(&container.id, places, &parse_dns_servers(&container.labels)))
+            .await?)
     }
 
     fn request(
@@ -303,11 +313,11 @@ impl TaskRunner {
         let machine = crate::machine::hostname();
         let placeholders = Placeholders::new(task, &self.node, &machine);
         let mut request = ContainerRequest::new(container_id(task.id), lower, command(spec, config)?);
-        request.env = self.env(task, spec, config, &placeholders);
+        request.env = self.build_env(task, spec, config, &placeholders);
         request.user = spec.user.clone().unwrap_or_else(|| config.user.clone());
         request.workdir = spec.workdir.clone().unwrap_or_else(|| config.working_dir.clone());
         request.hostname = match &spec.hostname {
-            Some(name) => placeholders.fill(name),
+            Some(name) => placeholders.expand(name),
             // As in Docker, a container on the host network gets the node's hostname.
             None if spec.options.host_network => machine.clone(),
             None => String::new(),
@@ -315,14 +325,14 @@ impl TaskRunner {
         request.addresses = task.addresses.iter().map(|(_, address)| IpAddr::V4(*address)).collect();
         let retained = spec.mounts.iter().filter(|mount| !task_sockets::is_replaced(spec, mount));
         request.mounts = retained.filter_map(|spec| mount(spec, &placeholders)).collect();
-        request.sockets = task_sockets::paths(spec);
-        request.propagation = spec.mounts.iter().filter_map(propagation).collect();
+        request.api_socket_paths = task_sockets::socket_paths(spec);
+        request.propagation = spec.mounts.iter().filter_map(bind_propagation).collect();
         request.privileges.read_only_root = spec.read_only;
         request.annotations = spec.labels.clone();
         request.init = spec.init;
         request.tty = spec.tty;
         request.stop_grace = spec.stop_grace;
-        request.journal = super::profile::journal(task, spec, &request.id);
+        request.journal_fields = super::profile::journal_fields(task, spec, &request.id);
         request.layer_bytes = task.spec.resources.bounds.layer_bytes;
         let signal = spec.stop_signal.clone().unwrap_or_else(|| config.stop_signal.clone());
         if !signal.is_empty() {
@@ -333,20 +343,21 @@ impl TaskRunner {
     }
 
     /// Adds the CDI devices that the task requests.
-    async fn devices(
+    async fn add_cdi_devices(
         &self,
         task: &AssignedTask,
         spec: &ContainerSpec,
         request: &mut ContainerRequest,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<()> {
-        let none = task.claims.is_empty() && !spec.options.devices.iter().any(|device| device.is_cdi());
+        let none =
+            task.resource_claims.is_empty() && !spec.options.devices.iter().any(|device| device.is_cdi());
         if none {
             return Ok(());
         }
         await_paths(self.cdi_spec_dirs.clone(), progress).await;
-        let devices = Devices::load(&self.cdi_spec_dirs).await?;
-        devices.give(task, spec, self.executor.runtime().is_some(), request)
+        let devices = DeviceRegistry::load(&self.cdi_spec_dirs).await?;
+        devices.inject_devices(task, spec, self.executor.runtime_version().is_some(), request)
     }
 
     /// Creates the volumes that the task and its image need, and adds their mounts to the request. The volumes
@@ -357,18 +368,18 @@ impl TaskRunner {
         spec: &ContainerSpec,
         config: &ImageConfig,
         request: &mut ContainerRequest,
-        progress: Progress<'_>,
-    ) -> Result<Vec<Hold>> {
+        progress: ProgressCallback<'_>,
+    ) -> Result<Vec<VolumePin>> {
         let machine = crate::machine::hostname();
         let placeholders = Placeholders::new(task, &self.node, &machine);
-        let declared = declared_volumes(config, spec, request)?;
+        let declared = image_volume_mounts(config, spec, request)?;
         let mut holds = Vec::new();
         for mount in spec.mounts.iter().chain(&declared) {
             let Mount::Volume { source, target, read_only, no_copy, spec, upload, .. } = mount else {
                 continue;
             };
             if let Some(upload) = upload.as_ref().filter(|_| source.is_empty()) {
-                let source = self.immutable_copy(upload, progress).await?;
+                let source = self.prepare_immutable_copy(upload, progress).await?;
                 request.labels.insert(format!("{}{}", uploads::LABEL, upload.digest), String::new());
                 request.mounts.push(executor::Mount::Bind { source, target: target.clone(), readonly: true });
                 continue;
@@ -377,22 +388,26 @@ impl TaskRunner {
             let prefix = &task.storage.anonymous_prefix;
             let is_persistent =
                 source.is_empty() && !prefix.is_empty() && spec.options.is_empty() && !read_only;
-            let name = (!source.is_empty()).then(|| placeholders.fill(source));
-            let name = name.or_else(|| is_persistent.then(|| volume::slot_name(prefix, target)));
+            let name = (!source.is_empty()).then(|| placeholders.expand(source));
+            let name = name.or_else(|| is_persistent.then(|| volume::slot_volume_name(prefix, target)));
             let mut permit = None;
             if let Some(name) = &name {
                 // A file system that an administrator has mounted there may hang, and must not block the store's lock.
                 await_paths(vec![volumes.data_path(name)?], progress).await;
-                permit = Some(self.copies.permit(name, task.storage.current.contains(name), progress).await?);
-                if *read_only && self.copies.is_elsewhere(name) {
+                permit = Some(
+                    self.node_volumes
+                        .acquire_mount_permit(name, task.storage.needs_current_copy.contains(name), progress)
+                        .await?,
+                );
+                if *read_only && self.node_volumes.is_elsewhere(name) {
                     request
                         .labels
                         .insert(format!("{}{name}", volume_reports::PLACEHOLDER_LABEL), String::new());
                 }
             }
-            let (layers, no_copy, mut spec) = (request.lower.clone(), *no_copy, spec.clone());
+            let (layers, no_copy, mut spec) = (request.lower_dirs.clone(), *no_copy, spec.clone());
             for value in spec.labels.values_mut().chain(spec.options.values_mut()) {
-                *value = placeholders.fill(value);
+                *value = placeholders.expand(value);
             }
             if let Some(stack) = request.annotations.get(STACK_LABEL).filter(|_| is_persistent) {
                 spec.labels.insert(STACK_LABEL.to_owned(), stack.clone());
@@ -402,10 +417,12 @@ impl TaskRunner {
             let ready = crate::background::spawn_blocking(move || {
                 let (at, image) = ((&*container, &*at), (!no_copy).then_some(&layers[..]));
                 match name {
-                    None => volumes.ready_anonymous(&spec, at, image, now),
+                    None => volumes.prepare_anonymous(&spec, at, image, now),
                     Some(name) => {
                         let new = (now, permit.as_ref().map_or(0, |permit| permit.generation));
-                        volumes.ready(&name, &spec, at, image, new).map(|(path, hold)| (name, path, hold))
+                        volumes
+                            .prepare_volume(&name, &spec, at, image, new)
+                            .map(|(path, hold)| (name, path, hold))
                     }
                 }
             });
@@ -414,7 +431,7 @@ impl TaskRunner {
                 source = self.prepare_merge(task, (&name, upload), source, progress).await?;
             }
             let (target, readonly) = (target.clone(), *read_only);
-            request.labels.insert(format!("{}{:03}", volume::LABEL, holds.len()), name);
+            request.labels.insert(format!("{}{:03}", volume::LABEL_PREFIX, holds.len()), name);
             request.mounts.push(executor::Mount::Bind { source, target, readonly });
             holds.push(hold);
         }
@@ -425,7 +442,7 @@ impl TaskRunner {
 
     /// The container's environment: first the image's variables, then those about the task and its devices,
     /// then the service's. Later ones override earlier ones.
-    fn env(
+    fn build_env(
         &self,
         task: &AssignedTask,
         spec: &ContainerSpec,
@@ -439,9 +456,12 @@ impl TaskRunner {
             ("RSWARM_NODE", crate::machine::hostname()),
             ("RSWARM_NODE_ID", self.node.clone()),
         ];
-        let given =
-            identity.map(|(name, value)| (name.to_owned(), value)).into_iter().chain(task.generic_env());
-        let from_spec = spec.env.iter().map(|var| format!("{}={}", var.name, placeholders.fill(&var.value)));
+        let given = identity
+            .map(|(name, value)| (name.to_owned(), value))
+            .into_iter()
+            .chain(task.generic_resource_env());
+        let from_spec =
+            spec.env.iter().map(|var| format!("{}={}", var.name, placeholders.expand(&var.value)));
         let mut env: Vec<String> = Vec::new();
         for line in config
             .env
@@ -459,10 +479,10 @@ impl TaskRunner {
 }
 
 /// A task's resource limits, which may name devices by their paths.
-async fn limits(task: &AssignedTask, progress: Progress<'_>) -> Result<executor::Limits> {
+async fn resolve_limits(task: &AssignedTask, progress: ProgressCallback<'_>) -> Result<executor::Limits> {
     let resources = task.spec.resources.clone();
     await_paths(resources.bounds.io.iter().map(|bound| (&bound.device).into()).collect(), progress).await;
-    let limits = crate::background::spawn_blocking(move || super::profile::limits(&resources));
+    let limits = crate::background::spawn_blocking(move || super::profile::resource_limits(&resources));
     limits.await.context("panic while reading the resource limits")?
 }
 
@@ -482,7 +502,7 @@ fn labels(task: &AssignedTask, attachments: &NetworkAddresses) -> BTreeMap<Strin
 }
 
 /// A container's networks and addresses, from its labels.
-pub fn places(labels: &BTreeMap<String, String>) -> NetworkAddresses {
+pub fn parse_network_addresses(labels: &BTreeMap<String, String>) -> NetworkAddresses {
     let attachment = |text: &String| {
         let (number, address) = text.split_once(' ')?;
         Some((NetworkId::new(number.parse().ok()?)?, address.parse().ok()?))
@@ -496,14 +516,14 @@ pub fn places(labels: &BTreeMap<String, String>) -> NetworkAddresses {
 
 /// The upstream DNS servers that the container uses instead of the node's own, from the container's
 /// labels.
-fn servers(labels: &BTreeMap<String, String>) -> Vec<IpAddr> {
+fn parse_dns_servers(labels: &BTreeMap<String, String>) -> Vec<IpAddr> {
     let ours = labels.iter().filter(|(name, _)| name.starts_with(DNS_LABEL));
     ours.filter_map(|(_, server)| server.parse().ok()).collect()
 }
 
-fn attach(container: &str, networks: NetworkAddresses, servers: &[IpAddr]) -> Attach {
+fn build_attach_request(container: &str, networks: NetworkAddresses, servers: &[IpAddr]) -> AttachRequest {
     let upstreams = servers.iter().map(|server| SocketAddr::from((*server, DNS_PORT))).collect();
-    Attach { sandbox: container.to_owned(), networks, upstreams }
+    AttachRequest { sandbox: container.to_owned(), networks, upstreams }
 }
 
 /// The command of a container by Docker's rule: a command in the spec replaces the image's entrypoint and
@@ -524,7 +544,7 @@ fn command(spec: &ContainerSpec, config: &ImageConfig) -> Result<Vec<String>> {
 }
 
 /// The target and propagation mode of a bind mount.
-fn propagation(mount: &Mount) -> Option<(String, Propagation)> {
+fn bind_propagation(mount: &Mount) -> Option<(String, Propagation)> {
     match mount {
         Mount::Bind { target, propagation, .. } => Some((target.clone(), *propagation)),
         Mount::Volume { .. } | Mount::Tmpfs { .. } => None,
@@ -532,14 +552,14 @@ fn propagation(mount: &Mount) -> Option<(String, Propagation)> {
 }
 
 /// Mounts for the volumes that the image declares, where the container has no other mount.
-fn declared_volumes(
+fn image_volume_mounts(
     config: &ImageConfig,
     spec: &ContainerSpec,
     request: &ContainerRequest,
 ) -> Result<Vec<Mount>> {
     let mounted = request.mounts.iter().map(executor::Mount::target);
     let mounted: Vec<&str> = mounted.chain(spec.mounts.iter().map(Mount::target)).collect();
-    let declared = volume::declared(&config.volumes, &mounted)?;
+    let declared = volume::image_volume_paths(&config.volumes, &mounted)?;
     Ok(declared.into_iter().map(Mount::anonymous).collect())
 }
 
@@ -548,7 +568,7 @@ fn mount(mount: &Mount, placeholders: &Placeholders<'_>) -> Option<executor::Mou
     Some(match mount {
         Mount::Volume { .. } => return None,
         Mount::Bind { source, target, read_only, propagation: _, .. } => executor::Mount::Bind {
-            source: placeholders.fill(source).into(),
+            source: placeholders.expand(source).into(),
             target: target.clone(),
             readonly: *read_only,
         },
@@ -562,7 +582,9 @@ fn mount(mount: &Mount, placeholders: &Placeholders<'_>) -> Option<executor::Mou
     })
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> image::Result<T> + Send + 'static) -> Result<T> {
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> image::Result<T> + Send + 'static,
+) -> Result<T> {
     Ok(crate::background::spawn_blocking(work).await.context("the image store has panicked")??)
 }
 

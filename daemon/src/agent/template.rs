@@ -8,8 +8,8 @@ use rswarm_control::model::ContentKind;
 ///
 /// # Errors
 /// If an expression is unterminated or cannot be evaluated, or if the result exceeds the config size limit.
-pub fn fill(text: &str, value: impl Fn(&str) -> Result<String>) -> Result<String> {
-    let max_bytes = ContentKind::Config.bytes_max();
+pub fn render_template(text: &str, value: impl Fn(&str) -> Result<String>) -> Result<String> {
+    let max_bytes = ContentKind::Config.max_bytes();
     let mut filled = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("{{") {
@@ -47,7 +47,7 @@ mod tests {
             "large" => Ok("x".repeat(600_000)),
             _ => call(expression).map(|(function, argument)| format!("<{function} of {argument}>")),
         };
-        fill(text, value).unwrap_or_else(|error| format!("{error:#}"))
+        render_template(text, value).unwrap_or_else(|error| format!("{error:#}"))
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Provides a task with the files that were uploaded for its deployment.
 
-use super::host_paths::Progress;
+use super::host_paths::ProgressCallback;
 use super::task_runner::TaskRunner;
 use crate::background::spawn_blocking;
 use anyhow::{Context as _, Result, ensure};
@@ -11,17 +11,23 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// How long a task waits for its files before its status reports the wait.
-const WAIT_NOTICE: Duration = Duration::from_secs(2);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// The delays between attempts to fetch files. Together they outlast a leader election.
-const RETRIES: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)];
+const RETRY_DELAYS: [Duration; 3] =
+    [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)];
 
 impl TaskRunner {
     /// The source for a read-only mount of an upload.
-    pub(super) async fn immutable_copy(&self, upload: &Upload, progress: Progress<'_>) -> Result<PathBuf> {
+    pub(super) async fn prepare_immutable_copy(
+        &self,
+        upload: &Upload,
+        progress: ProgressCallback<'_>,
+    ) -> Result<PathBuf> {
         self.fetch(upload, progress).await?;
-        let (store, digest) = (self.uploads.store().clone(), upload.digest.clone());
-        let tree =
-            spawn_blocking(move || store.tree(&digest)).await.context("the upload store has panicked")?;
+        let (store, digest) = (self.upload_fetcher.store().clone(), upload.digest.clone());
+        let tree = spawn_blocking(move || store.ensure_tree(&digest))
+            .await
+            .context("the upload store has panicked")?;
         mount_source(tree.with_context(|| format!("cannot write the files of {}", upload.path))?, upload)
             .await
     }
@@ -33,10 +39,10 @@ impl TaskRunner {
         task: &AssignedTask,
         (volume, upload): (&str, &Upload),
         data: PathBuf,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<PathBuf> {
-        match self.pending(task, volume, upload).await? {
-            Some(Pending::First) if upload.is_file => self.merge(volume, upload, progress).await?,
+        match self.pending_merge(task, volume, upload).await? {
+            Some(PendingMerge::First) if upload.is_file => self.merge(volume, upload, progress).await?,
             Some(_) => self.fetch(upload, progress).await?,
             None => {}
         }
@@ -44,9 +50,13 @@ impl TaskRunner {
     }
 
     /// Merges the task's uploads into their volumes, for which the caller holds permits.
-    pub(super) async fn merge_uploads(&self, task: &AssignedTask, progress: Progress<'_>) -> Result<()> {
-        for (volume, upload) in uploads::of_spec(&task.spec).filter(|(volume, _)| !volume.is_empty()) {
-            if self.pending(task, volume, upload).await?.is_some() {
+    pub(super) async fn merge_uploads(
+        &self,
+        task: &AssignedTask,
+        progress: ProgressCallback<'_>,
+    ) -> Result<()> {
+        for (volume, upload) in uploads::spec_uploads(&task.spec).filter(|(volume, _)| !volume.is_empty()) {
+            if self.pending_merge(task, volume, upload).await?.is_some() {
                 self.merge(volume, upload, progress).await?;
             }
             mount_source(self.volumes.data_path(volume)?, upload).await?;
@@ -54,24 +64,31 @@ impl TaskRunner {
         Ok(())
     }
 
-    async fn pending(&self, task: &AssignedTask, volume: &str, upload: &Upload) -> Result<Option<Pending>> {
+    async fn pending_merge(
+        &self,
+        task: &AssignedTask,
+        volume: &str,
+        upload: &Upload,
+    ) -> Result<Option<PendingMerge>> {
         let (volumes, name, digest) = (self.volumes.clone(), volume.to_owned(), upload.digest.clone());
-        let is_superseded = task.storage.superseded.contains(volume);
+        let is_superseded = task.storage.superseded_uploads.contains(volume);
         let pending = spawn_blocking(move || {
             anyhow::Ok(match volumes.upload_target(&name)? {
-                Some(target) if !target.has_base() => Some(Pending::First),
-                Some(target) if !target.has(&digest) && !is_superseded => Some(Pending::Later),
+                Some(target) if !target.has_base() => Some(PendingMerge::First),
+                Some(target) if !target.is_last_merged(&digest) && !is_superseded => {
+                    Some(PendingMerge::Later)
+                }
                 _ => None,
             })
         });
         pending.await.context("the volume store has panicked")?
     }
 
-    async fn merge(&self, volume: &str, upload: &Upload, progress: Progress<'_>) -> Result<()> {
+    async fn merge(&self, volume: &str, upload: &Upload, progress: ProgressCallback<'_>) -> Result<()> {
         self.fetch(upload, progress).await?;
-        let (volumes, store) = (self.volumes.clone(), self.uploads.store().clone());
+        let (volumes, store) = (self.volumes.clone(), self.upload_fetcher.store().clone());
         // The merge continues if the task is removed, and the volume must not move meanwhile.
-        let (hold, name, upload) = (volumes.hold(volume), volume.to_owned(), upload.clone());
+        let (hold, name, upload) = (volumes.pin_volume(volume), volume.to_owned(), upload.clone());
         let merged = spawn_blocking(move || {
             let _hold = hold;
             volumes.merge(&name, &store, &upload, crate::clock::now().0)
@@ -79,17 +96,17 @@ impl TaskRunner {
         Ok(merged.await.context("the volume store has panicked")??)
     }
 
-    async fn fetch(&self, upload: &Upload, progress: Progress<'_>) -> Result<()> {
+    async fn fetch(&self, upload: &Upload, progress: ProgressCallback<'_>) -> Result<()> {
         let mut fetched = std::pin::pin!(async {
-            for pause in RETRIES {
-                match self.uploads.ensure(&upload.digest).await {
+            for pause in RETRY_DELAYS {
+                match self.upload_fetcher.ensure_present(&upload.digest).await {
                     Ok(()) => return Ok(()),
                     Err(_) => tokio::time::sleep(pause).await,
                 }
             }
-            self.uploads.ensure(&upload.digest).await
+            self.upload_fetcher.ensure_present(&upload.digest).await
         });
-        let result = match tokio::time::timeout(WAIT_NOTICE, &mut fetched).await {
+        let result = match tokio::time::timeout(WAIT_NOTICE_DELAY, &mut fetched).await {
             Ok(result) => result,
             Err(_) => {
                 progress(format!("the files of {}", upload.path));
@@ -101,7 +118,7 @@ impl TaskRunner {
 }
 
 /// A pending merge.
-enum Pending {
+enum PendingMerge {
     First,
     Later,
 }
@@ -111,7 +128,7 @@ async fn mount_source(directory: PathBuf, upload: &Upload) -> Result<PathBuf> {
     if !upload.is_file {
         return Ok(directory);
     }
-    let file = directory.join(Upload::FILE);
+    let file = directory.join(Upload::SINGLE_FILE_NAME);
     let is_regular = tokio::fs::symlink_metadata(&file).await.is_ok_and(|metadata| metadata.is_file());
     ensure!(is_regular, "the copy of {} is missing: {} is not a regular file", upload.path, file.display());
     Ok(file)

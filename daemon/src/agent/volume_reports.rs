@@ -1,7 +1,7 @@
 //! Tracks which containers use which volumes.
 
 use rswarm_containers::executor::Container;
-use rswarm_containers::volume::{LABEL, Volumes};
+use rswarm_containers::volume::{LABEL_PREFIX, VolumeStore};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -9,21 +9,21 @@ use std::sync::Arc;
 pub(super) const PLACEHOLDER_LABEL: &str = "rswarm.placeholder.";
 
 /// The volumes of a container, by name.
-pub(super) fn of(container: &Container) -> BTreeSet<String> {
-    let labels = container.labels.iter().filter(|(label, _)| label.starts_with(LABEL));
+pub(super) fn container_volumes(container: &Container) -> BTreeSet<String> {
+    let labels = container.labels.iter().filter(|(label, _)| label.starts_with(LABEL_PREFIX));
     labels.map(|(_, name)| name.clone()).collect()
 }
 
 /// The volumes of a container that may hold a user's files once it has started.
-pub(super) fn written(container: &Container) -> BTreeSet<String> {
+pub(super) fn data_volumes(container: &Container) -> BTreeSet<String> {
     let is_placeholder = |name: &String| container.labels.contains_key(&format!("{PLACEHOLDER_LABEL}{name}"));
-    of(container).into_iter().filter(|name| !is_placeholder(name)).collect()
+    container_volumes(container).into_iter().filter(|name| !is_placeholder(name)).collect()
 }
 
 /// Records that a container with these volumes has started.
-pub(super) async fn begun(volumes: &Arc<Volumes>, names: BTreeSet<String>) {
+pub(super) async fn mark_started(volumes: &Arc<VolumeStore>, names: BTreeSet<String>) {
     let volumes = volumes.clone();
-    let noted = crate::background::spawn_blocking(move || volumes.begun(&names)).await;
+    let noted = crate::background::spawn_blocking(move || volumes.mark_started(&names)).await;
     if let Ok(Err(error)) = noted {
         tracing::warn!(%error, "cannot record the use of a volume");
     }

@@ -6,14 +6,14 @@ use crate::clock;
 use crate::identity::{Identity, ManagerAddr, ca};
 use crate::manager::{self, cluster};
 use crate::membership::{Daemon, Membership};
-use crate::rpc::{Sink, Stream, listen, streamed};
+use crate::rpc::{Sink, Stream, listen, stream_from_channel};
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::{Buf, Bytes};
-use rswarm_control::admission::{BootstrapNode, Restored, restore};
+use rswarm_control::admission::{BootstrapNode, RestoredCluster, restore};
 use rswarm_control::state::State;
 use rswarm_netoverlay::peer::Underlay;
-use rswarm_proto::backup::{self, key::Key};
-use rswarm_proto::secret::random;
+use rswarm_proto::backup::{self, key::BackupKey};
+use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::store::BackupHeader;
 use rswarm_raft::{ClusterEpoch, RaftId};
@@ -22,17 +22,20 @@ use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
 /// A backup streamed to the client.
-pub type Chunks = Stream<pb::BackupChunk>;
+pub type BackupStream = Stream<pb::BackupChunk>;
 
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Streams an encrypted backup that includes every write acknowledged before this call.
-pub(super) async fn back_up(daemon: &Daemon, request: pb::BackupRequest) -> Result<Chunks, Status> {
+pub(super) async fn stream_backup(
+    daemon: &Daemon,
+    request: pb::BackupRequest,
+) -> Result<BackupStream, Status> {
     let member = daemon.member()?;
-    if let Some(denial) = member.rejected() {
+    if let Some(denial) = member.denial() {
         return Err(Status::failed_precondition(denial.to_string()));
     }
-    if let Some(lost) = member.lost() {
+    if let Some(lost) = member.log_loss_reason() {
         return Err(Status::failed_precondition(format!(
             "this manager has lost the cluster state ({lost}): create the backup on another manager"
         )));
@@ -42,8 +45,9 @@ pub(super) async fn back_up(daemon: &Daemon, request: pb::BackupRequest) -> Resu
             "this node is a worker and does not have the cluster state: create the backup on a manager",
         )
     })?;
-    let key = Key::from_bytes(&request.key).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let state = manager.cluster().fresh().await?;
+    let key =
+        BackupKey::from_bytes(&request.key).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let state = manager.cluster().read_linearizable().await?;
     let header =
         BackupHeader { made_at_ms: clock::now().0, passphrase: request.passphrase, ..Default::default() };
     let (sender, receiver) = mpsc::channel(4);
@@ -52,19 +56,19 @@ pub(super) async fn back_up(daemon: &Daemon, request: pb::BackupRequest) -> Resu
         let mut out = io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
         let written = backup::write(&state, header, &key, &mut out).and_then(|()| out.flush());
         let last = match written {
-            Ok(()) => Ok(pb::BackupChunk { data: Bytes::new(), done: Some(summary(&state)) }),
+            Ok(()) => Ok(pb::BackupChunk { data: Bytes::new(), done: Some(backup_summary(&state)) }),
             Err(error) => Err(Status::internal(format!("cannot write the cluster state: {error}"))),
         };
         let _ = sender.blocking_send(last);
     });
-    Ok(streamed(receiver))
+    Ok(stream_from_channel(receiver))
 }
 
-fn summary(state: &State) -> pb::BackupDone {
+fn backup_summary(state: &State) -> pb::BackupDone {
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     pb::BackupDone {
         cluster_name: state.cluster().map(|cluster| cluster.name.clone()).unwrap_or_default(),
-        index: state.index(),
+        index: state.applied_index(),
         services: count(state.services().count()),
         nodes: count(state.nodes().count()),
     }
@@ -91,28 +95,31 @@ impl Write for ChunkWriter {
 /// A reader of the bytes received from the client.
 struct ChunkReader {
     chunks: mpsc::Receiver<Bytes>,
-    chunk: Bytes,
+    current_chunk: Bytes,
 }
 
 impl Read for ChunkReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.is_empty() {
+        while self.current_chunk.is_empty() {
             match self.chunks.blocking_recv() {
-                Some(slice) => self.chunk = slice,
+                Some(slice) => self.current_chunk = slice,
                 None => return Ok(0),
             }
         }
-        let length = out.len().min(self.chunk.len());
-        self.chunk.copy_to_slice(&mut out[..length]);
+        let length = out.len().min(self.current_chunk.len());
+        self.current_chunk.copy_to_slice(&mut out[..length]);
         Ok(length)
     }
 }
 
 /// Reads the state from a backup that a client sends.
-async fn receive_backup(mut stream: Streaming<pb::RestoreChunk>, key: Key) -> Result<(BackupHeader, State)> {
+async fn receive_backup(
+    mut stream: Streaming<pb::RestoreChunk>,
+    key: BackupKey,
+) -> Result<(BackupHeader, State)> {
     let (sender, chunks) = mpsc::channel(4);
     let reading = crate::background::spawn_blocking(move || {
-        backup::read(&mut ChunkReader { chunks, chunk: Bytes::new() }, &key)
+        backup::read(&mut ChunkReader { chunks, current_chunk: Bytes::new() }, &key)
     });
     let feeding = async move {
         while let Some(chunk) = stream.message().await? {
@@ -135,11 +142,11 @@ impl Local {
         &self,
         mut stream: Streaming<pb::RestoreChunk>,
     ) -> Result<pb::RestoreResponse> {
-        let _changing = self.daemon.changing.lock().await;
-        self.inactive()?;
+        let _changing = self.daemon.membership_lock.lock().await;
+        self.require_no_cluster()?;
         let first = stream.message().await.ok().flatten().and_then(|first| first.head);
         let head = first.context("the first message of a restore must contain its options")?;
-        let key = Key::from_bytes(&head.key)?;
+        let key = BackupKey::from_bytes(&head.key)?;
         let host_services = self.daemon.host_services.clone();
         let state_dir = host_services.config.state_dir.clone();
         let availability = local::availability(head.availability())?;
@@ -152,12 +159,17 @@ impl Local {
             hostname: crate::machine::hostname(),
             addr: advertise.to_string(),
             availability,
-            description: crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await,
+            description: crate::machine::describe(
+                &host_services,
+                Underlay::for_address(advertise.ip()).await,
+            )
+            .await,
         };
-        let tail = u32::from_le_bytes(random());
+        let tail = u32::from_le_bytes(random_bytes());
         let of_backup = ClusterEpoch(backup.cluster().map_or(1, |cluster| cluster.epoch));
         let epoch = of_backup.restored(clock::now().0 / 1000, tail);
-        let Restored { state, node, member_id } = restore(&backup, &bootstrap_node, epoch.0, clock::now())?;
+        let RestoredCluster { state, node, member_id } =
+            restore(&backup, &bootstrap_node, epoch.0, clock::now())?;
         let nodes = backup.nodes().map(|node| node.hostname.clone()).collect();
         let services = u32::try_from(state.services().count()).unwrap_or(u32::MAX);
         let cluster = state.cluster().context("the backup contains no cluster")?.clone();
@@ -172,7 +184,7 @@ impl Local {
             cert_pem,
             key_pem,
             ca_pem: cluster.ca_cert_pem.clone(),
-            also_trusted: cluster.also_trusted().map(str::to_owned).collect(),
+            also_trusted: cluster.extra_trusted_roots().map(str::to_owned).collect(),
             cross_pem,
             advertise_addr: advertise.to_string(),
             advertises_own: address::is_local(&advertise.to_string()),
@@ -188,27 +200,28 @@ impl Local {
         };
 
         // Without an identity, any files here are left from an unfinished attempt.
-        manager::log_identity::give_up(&state_dir).context("cannot remove a partially created cluster")?;
-        manager::log_identity::claim(&state_dir, member_id.0)?;
+        manager::log_identity::discard_log(&state_dir)
+            .context("cannot remove a partially created cluster")?;
+        manager::log_identity::claim_directory(&state_dir, member_id.0)?;
         let location = manager::LogLocation {
             state_dir: state_dir.clone(),
             member_id: member_id.0,
             cluster: cluster.id,
             epoch,
-            patient: host_services.config.patient,
+            uses_wan_timeouts: host_services.config.uses_wan_timeouts,
         };
         let me =
             rswarm_raft::Member { id: RaftId(member_id.0), addr: advertise.to_string(), node: node.clone() };
-        let index = state.index();
+        let index = state.applied_index();
         let written = crate::background::spawn_blocking(move || {
-            rswarm_raft::begin_with(&location.config(), &me, index, cluster::frozen(state))
+            rswarm_raft::begin_with(&location.config(), &me, index, cluster::freeze_state(state))
         });
         let begun = async {
             written.await.context("the Raft log writer task failed")?.context("cannot write the Raft log")?;
             // From here on the cluster exists, even after a crash.
             identity.save(&state_dir)?;
             let member = self.daemon.start_member(identity, listener, None).await?;
-            ensure!(member.lost().is_none(), "the Raft log was written but cannot be read back");
+            ensure!(member.log_loss_reason().is_none(), "the Raft log was written but cannot be read back");
             Ok(member)
         };
         let member = begun.await.inspect_err(|_: &anyhow::Error| local::forget(&state_dir))?;

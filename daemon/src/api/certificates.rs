@@ -2,7 +2,7 @@
 
 use super::control::{Control, rejected, request_id};
 use crate::clock;
-use crate::manager::{certificates::covered, internal_ca::Root};
+use crate::manager::{certificates::covered_names, internal_ca::InternalRootCa};
 use rswarm_control::admission::Request as AdmissionRequest;
 use rswarm_control::certificates;
 use rswarm_control::model::{Acme, HostCertificate};
@@ -15,13 +15,17 @@ impl Control {
         &self,
         request: Request<pb::RenewCertificatesRequest>,
     ) -> Result<pb::RenewCertificatesResponse, Status> {
-        let (request_id, state) = (request_id(&request)?, self.fresh().await?);
+        let (request_id, state) = (request_id(&request)?, self.read_linearizable().await?);
         let host = Some(request.get_ref().host.as_str()).filter(|host| !host.is_empty());
         let wanted =
-            certificates::to_renew(&state, &covered(&state), host, clock::now()).map_err(rejected)?;
+            certificates::to_renew(&state, &covered_names(&state), host, clock::now()).map_err(rejected)?;
         let mut response = pb::RenewCertificatesResponse::default();
         for host in wanted {
-            match certificates::request_renewal(&state, &host, clock::after(state.clock())) {
+            match certificates::request_renewal(
+                &state,
+                &host,
+                clock::cluster_time_after(state.cluster_time()),
+            ) {
                 Ok(_) => response.hosts.push(host),
                 Err(refusal) => response.refusals.push(refusal.to_string()),
             }
@@ -31,15 +35,15 @@ impl Control {
     }
 
     pub(super) async fn internal_ca(&self) -> Result<pb::GetInternalCaResponse, Status> {
-        self.fresh().await?;
-        let root = Root::of(&self.cluster()?)
+        self.read_linearizable().await?;
+        let root = InternalRootCa::get_or_create(&self.cluster()?)
             .await
             .map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         Ok(pb::GetInternalCaResponse { cert_pem: root.cert_pem })
     }
 }
 
-pub(super) fn ordered(state: &State) -> Vec<pb::OrderedCertificate> {
+pub(super) fn ordered_certificates(state: &State) -> Vec<pb::OrderedCertificate> {
     state.certificates().map(|certificate| to_message(certificate)).collect()
 }
 
@@ -57,7 +61,7 @@ fn to_message(certificate: &HostCertificate) -> pb::OrderedCertificate {
 }
 
 /// The requested ACME settings; `None` disables ACME.
-pub(super) fn wanted(acme: pb::Acme) -> Option<Acme> {
+pub(super) fn requested_acme_settings(acme: pb::Acme) -> Option<Acme> {
     let pb::Acme { email, server, eab_kid, eab_secret } = acme;
     let server = if server.is_empty() { Acme::LETS_ENCRYPT.to_owned() } else { server };
     (!email.is_empty()).then_some(Acme { email, server, eab_kid, eab_secret })
@@ -70,8 +74,12 @@ mod tests {
     #[test]
     fn certificates_are_ordered_from_lets_encrypt_unless_another_authority_is_named() {
         let server = |email: &str, server: &str| {
-            wanted(pb::Acme { email: email.into(), server: server.into(), ..Default::default() })
-                .map(|acme| acme.server)
+            requested_acme_settings(pb::Acme {
+                email: email.into(),
+                server: server.into(),
+                ..Default::default()
+            })
+            .map(|acme| acme.server)
         };
         assert_eq!(server("ann@a.test", "").as_deref(), Some(Acme::LETS_ENCRYPT));
         assert_eq!(server("ann@a.test", "https://ca.test").as_deref(), Some("https://ca.test"));

@@ -17,7 +17,7 @@ use tonic::{Request, Status};
 
 pub(super) fn list(state: &State) -> Result<pb::ListClusterVolumesResponse, Status> {
     has_level(state, level::VOLUME_OBJECTS).map_err(rejected)?;
-    let volumes = volumes::inventory(state).into_iter().map(|listed| {
+    let volumes = volumes::list_volumes(state).into_iter().map(|listed| {
         let copies = listed.copies.iter().map(|(node, copy)| Copy {
             node: node.to_string(),
             copy: Some(copy.into()),
@@ -35,14 +35,18 @@ impl Control {
         &self,
         request: pb::MeasureVolumesRequest,
     ) -> Result<pb::MeasureVolumesResponse, Status> {
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         let is_wanted = |location| !request.moves_only || location == CopyLocation::Incoming;
         let has_copies = |id| state.reported_copies(id).iter().any(|copy| is_wanted(copy.location));
         let nodes =
             state.nodes().filter(|node| !node.status.is_lost() && has_copies(node.id)).cloned().collect();
         let dialer = self.dialer()?;
         let responses =
-            fan_out::each(&dialer, nodes, |mut agent| async move { agent.measure_volumes(request).await });
+            fan_out::call_each(
+                &dialer,
+                nodes,
+                |mut agent| async move { agent.measure_volumes(request).await },
+            );
         let copies = responses.await.into_iter().flat_map(|(node, response)| {
             let copies = response.map(|response| response.copies).unwrap_or_default().into_iter();
             copies.map(move |copy| pb::measure_volumes_response::Copy { node: node.id.to_string(), ..copy })
@@ -69,7 +73,8 @@ impl Control {
         };
         let (_, state) =
             self.admit(request_id, admission::Request::ChangeVolume { name: name.clone(), action }).await?;
-        let moving = volumes::moving_with(&state, &name).into_iter().map(|volume| volume.as_ref().into());
+        let moving =
+            volumes::moving_group_volumes(&state, &name).into_iter().map(|volume| volume.as_ref().into());
         Ok(pb::ChangeVolumeResponse { moving: moving.collect() })
     }
 
@@ -77,17 +82,17 @@ impl Control {
         &self,
         request: pb::ExportVolumeRequest,
     ) -> Result<Stream<pb::ExportVolumeChunk>, Status> {
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         has_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
         let node = match request.node.as_str() {
-            "" => volumes::holder(&state, &request.name).map_err(rejected)?,
+            "" => volumes::node_with_copy(&state, &request.name).map_err(rejected)?,
             node => find_node(&state, node).map_err(rejected)?,
         };
         let unreachable =
             |error| Status::unavailable(format!("node {} is unreachable: {error:#}", node.hostname));
         let channel = self
             .dialer()?
-            .live(&node.id.to_string(), &node.addr, Purpose::Volumes)
+            .probed_channel(&node.id.to_string(), &node.addr, Purpose::Volumes)
             .await
             .map_err(unreachable)?;
         Ok(Box::pin(AgentClient::new(channel).export_volume(request).await?.into_inner()))

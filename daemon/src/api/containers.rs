@@ -6,7 +6,7 @@ use crate::gateway;
 use crate::member::Member;
 use crate::membership::Daemon;
 use crate::rpc::container_access::{is_viewer, read_only_error};
-use crate::rpc::{Reply, Stream, streamed};
+use crate::rpc::{Reply, Stream, stream_from_channel};
 use rswarm_containers::executor::Error;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_server::Agent as _;
@@ -17,11 +17,11 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 /// The gRPC service `Containers`.
-pub struct Containers {
+pub struct ContainersService {
     daemon: Arc<Daemon>,
 }
 
-impl Containers {
+impl ContainersService {
     /// Serves the containers of this daemon.
     pub fn new(daemon: Arc<Daemon>) -> Self {
         Self { daemon }
@@ -32,7 +32,7 @@ impl Containers {
 const EVENT_BUFFER: usize = 64;
 
 #[tonic::async_trait]
-impl pb::containers_server::Containers for Containers {
+impl pb::containers_server::Containers for ContainersService {
     async fn list_containers(
         &self,
         request: Request<pb::ListContainersRequest>,
@@ -54,12 +54,13 @@ impl pb::containers_server::Containers for Containers {
         }
         for container in response.containers.iter_mut().filter(|_| sizes) {
             let (executor, id) = (self.daemon.host_services.executor.clone(), container.task.clone());
-            container.layer_bytes = super::volumes::walk_tree(move || executor.layer_bytes(&id)).await;
+            container.layer_bytes =
+                super::volumes::walk_tree(move || executor.writable_layer_bytes(&id)).await;
         }
         if usage {
             let host = &self.daemon.host_services;
-            let measured = containers::measure(&host.executor, &mut response.containers, !without_pressure);
-            let ((), http) = tokio::join!(measured, gateway::counts(&host.config.run_dir));
+            let measured = containers::add_usage(&host.executor, &mut response.containers, !without_pressure);
+            let ((), http) = tokio::join!(measured, gateway::read_counts(&host.config.run_dir));
             response.http = Some(http);
         }
         if is_viewer(&request) {
@@ -89,18 +90,20 @@ impl pb::containers_server::Containers for Containers {
                 let event = tokio::select! {
                     () = sender.closed() => return,
                     () = &mut over => return,
-                    () = member.stopping().cancelled() => return,
+                    () = member.stop_token().cancelled() => return,
                     event = events.next() => event,
                 };
                 let Some(event) = event else { return };
-                let Some(event) = containers::event(&executor, member.agent(), event) else { continue };
+                let Some(event) = containers::to_cluster_event(&executor, member.agent(), event) else {
+                    continue;
+                };
                 let batch = pb::EventBatch { events: vec![event], forgotten: 0 };
                 if sender.send(Ok(batch)).await.is_err() {
                     return;
                 }
             }
         });
-        Ok(Response::new(streamed(receiver)))
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 
     type WatchActivityStream = Stream<pb::EventBatch>;
@@ -118,7 +121,7 @@ impl pb::containers_server::Containers for Containers {
                     events.iter_mut().for_each(|event| containers::describe_event(member.agent(), event));
                 }
                 if is_viewer {
-                    events.iter_mut().for_each(hidden::event);
+                    events.iter_mut().for_each(hidden::mask_event);
                 }
                 if sender.send(Ok(pb::EventBatch { events, forgotten: 0 })).await.is_err() {
                     return;
@@ -136,7 +139,7 @@ impl pb::containers_server::Containers for Containers {
                 events = vec![event];
             }
         });
-        Ok(Response::new(streamed(receiver)))
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 
     async fn stop_container(
@@ -149,7 +152,7 @@ impl pb::containers_server::Containers for Containers {
             Error::Unknown(_) => Status::not_found(error.to_string()),
             _ => Status::failed_precondition(error.to_string()),
         })?;
-        self.daemon.host_services.activity.container(executor, &task, "stop", &[]);
+        self.daemon.host_services.activity.record_container_event(executor, &task, "stop", &[]);
         Ok(Response::new(pb::StopContainerResponse {}))
     }
 

@@ -3,7 +3,7 @@
 use super::control::{Control, is_repeated, rejected, request_id};
 use rswarm_control::ContentId;
 use rswarm_control::admission::{ContentSpec, Request as AdmissionRequest, RequestResult, find_content};
-use rswarm_control::model::{Content, ContentKind, Opaque};
+use rswarm_control::model::{Content, ContentKind, RedactedBytes};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ impl Control {
         request: Request<pb::AddPayloadRequest>,
     ) -> Result<pb::AddPayloadResponse, Status> {
         let request_id = request_id(&request)?;
-        let bytes = Opaque(request.into_inner().bytes.as_ref().into());
+        let bytes = RedactedBytes(request.into_inner().bytes.as_ref().into());
         let (response, _) = self.admit(request_id, AdmissionRequest::AddPayload(bytes)).await?;
         let RequestResult::Payload(id) = response else {
             return Err(Status::internal("no payload was added"));
@@ -43,14 +43,14 @@ impl Control {
     ) -> Result<pb::UpdateContentResponse, Status> {
         let request_id = request_id(&request)?;
         let mut request = request.into_inner();
-        let before = self.fresh().await?;
+        let before = self.read_linearizable().await?;
         let (repeated, has_bytes) = (is_repeated(&before, request_id), !request.payload.is_empty());
         let content = find_content(&before, kind(request.kind())?, &request.content).map_err(rejected)?.id;
         request.content = content.to_string();
         let author = std::mem::take(&mut request.author);
         let operation = AdmissionRequest::By { author, request: Box::new(update(request)?) };
         let (_, after) = self.admit(request_id, operation).await?;
-        let response = updated(&before, &after, content);
+        let response = update_content_response(&before, &after, content);
         if !repeated {
             return Ok(response);
         }
@@ -65,7 +65,7 @@ impl Control {
     ) -> Result<pb::RemoveContentResponse, Status> {
         let request_id = request_id(&request)?;
         let request = request.into_inner();
-        let (kind, state) = (kind(request.kind())?, self.fresh().await?);
+        let (kind, state) = (kind(request.kind())?, self.read_linearizable().await?);
         if is_repeated(&state, request_id) {
             return Ok(pb::RemoveContentResponse { id: request.content.clone(), name: request.content });
         }
@@ -91,10 +91,14 @@ pub(super) fn update(request: pb::UpdateContentRequest) -> Result<AdmissionReque
 }
 
 /// The effect of an update, with the services that got a new version.
-pub(super) fn updated(before: &State, after: &State, content: ContentId) -> pb::UpdateContentResponse {
+pub(super) fn update_content_response(
+    before: &State,
+    after: &State,
+    content: ContentId,
+) -> pb::UpdateContentResponse {
     let version = |state: &State| state.content(content).map(|content| content.meta.version);
     let revision = |state: &State, id| state.service(id).map(|service| service.revision);
-    let users = after.services().filter(|service| service.spec.uses(content));
+    let users = after.services().filter(|service| service.spec.uses_content(content));
     let services = users.filter(|service| revision(before, service.id) != revision(after, service.id));
     pb::UpdateContentResponse {
         id: content.to_string(),
@@ -106,10 +110,11 @@ pub(super) fn updated(before: &State, after: &State, content: ContentId) -> pb::
 /// The services that use the current version of a secret or config. Jobs are excluded, since updates skip them.
 fn up_to_date(state: &State, id: ContentId) -> Vec<String> {
     let Some(content) = state.content(id) else { return Vec::new() };
-    let (_, current) = content.current();
-    let users = state.services().filter(|service| service.spec.uses(id) && !service.spec.mode.is_job());
+    let (_, current) = content.current_version();
     let users =
-        users.filter(|service| service.spec.task.payloads().any(|payload| payload == current.payload));
+        state.services().filter(|service| service.spec.uses_content(id) && !service.spec.mode.is_job());
+    let users =
+        users.filter(|service| service.spec.task.payload_ids().any(|payload| payload == current.payload));
     users.map(|service| service.spec.name.clone()).collect()
 }
 
@@ -128,7 +133,7 @@ pub(super) fn list(
             .map_err(rejected)?,
     };
     let bytes = |content: &Arc<Content>| {
-        let payload = state.payload(content.current().1.payload);
+        let payload = state.payload(content.current_version().1.payload);
         payload.map(|payload| payload.bytes.0.to_vec().into()).unwrap_or_default()
     };
     let readable = request.with_bytes && kind == ContentKind::Config;

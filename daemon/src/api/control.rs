@@ -15,23 +15,23 @@ use crate::identity::token;
 use crate::manager::Manager;
 use crate::manager::cluster::{Cluster, rejection_status};
 use crate::member::Member;
-use crate::rpc::container_access::{is_worker, worker};
+use crate::rpc::container_access::{forwarding_worker, is_worker};
 use crate::rpc::dial::Dialer;
 use crate::rpc::stale::{self, ReadView};
-use crate::rpc::{Reply, Stream, streamed};
+use crate::rpc::{Reply, Stream, stream_from_channel};
 use rswarm_control::admission::{
     DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, RequestResult, find_network,
     find_node, find_running_task, find_service, no_such_service_or_task,
 };
 use rswarm_control::model::{
-    Availability, NodeStatus, PlacementStrategy, Role, Secret, Service, ServiceSpec,
+    Availability, NodeStatus, PlacementStrategy, Role, SecretString, Service, ServiceSpec,
 };
-use rswarm_control::rollout::Commit;
+use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::{ParseRequestIdError, RequestId, State};
 use rswarm_control::{address_pools, drain, volumes};
 use rswarm_proto::Problem;
 use rswarm_proto::headers::{REQUEST_ID, STALE};
-use rswarm_proto::secret::random;
+use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub struct Control {
     member: Arc<dyn Fn() -> Option<Arc<Member>> + Send + Sync>,
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
     dialer: Arc<dyn Fn() -> Option<Arc<Dialer>> + Send + Sync>,
-    pub(super) me: Arc<dyn Fn() -> String + Send + Sync>,
+    pub(super) local_node_id: Arc<dyn Fn() -> String + Send + Sync>,
     pub(super) host_services: Arc<dyn Fn() -> Option<HostServices> + Send + Sync>,
     /// Whether a manager is keeping up with the Raft log, as last reported by the leader.
     is_replicating: Arc<dyn Fn(&str) -> bool + Send + Sync>,
@@ -55,7 +55,7 @@ const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Control {
     /// Serves the control port of this member.
-    pub fn of(member: &Arc<Member>) -> Self {
+    pub fn for_member(member: &Arc<Member>) -> Self {
         let member = member.clone();
         Self::new(Arc::new(move || Some(member.clone())))
     }
@@ -70,9 +70,11 @@ impl Control {
             dialer: Arc::new(move || Some(of_dialer()?.dialer().clone())),
             host_services: Arc::new(move || Some(of_host()?.host_services().clone())),
             is_replicating: Arc::new(move |node| {
-                of_agent().is_none_or(|member| member.agent().behind_since(node).is_none())
+                of_agent().is_none_or(|member| member.agent().lagging_since(node).is_none())
             }),
-            me: Arc::new(move || member().map(|member| member.node.to_string()).unwrap_or_default()),
+            local_node_id: Arc::new(move || {
+                member().map(|member| member.node.to_string()).unwrap_or_default()
+            }),
         }
     }
 
@@ -96,21 +98,21 @@ impl Control {
         Ok(tokio::time::timeout(VOTER_CHANGE_TIMEOUT, votes).await.is_ok())
     }
 
-    pub(super) async fn fresh(&self) -> Result<Arc<State>, Status> {
-        self.cluster()?.fresh().await
+    pub(super) async fn read_linearizable(&self) -> Result<Arc<State>, Status> {
+        self.cluster()?.read_linearizable().await
     }
 
     /// The state to serve a read from. The read is linearizable unless the client allows stale reads.
     async fn read_state<T>(&self, request: &Request<T>) -> Result<ReadView, Status> {
         let cluster = self.cluster()?;
         if request.metadata().get(STALE).is_none() {
-            return Ok(ReadView { state: cluster.fresh().await?, age: None });
+            return Ok(ReadView { state: cluster.read_linearizable().await?, age: None });
         }
         let state = match (self.member)() {
             Some(member) => local_tasks::with_local_reports(cluster.state(), &member),
             None => cluster.state(),
         };
-        let age = Some(stale::age(&state, &cluster.log().status()));
+        let age = Some(stale::state_age(&state, &cluster.log().status()));
         Ok(ReadView { state, age })
     }
 
@@ -131,7 +133,7 @@ impl Control {
         &self,
         request_id: Option<RequestId>,
         operation: AdmissionRequest,
-    ) -> Result<(RequestResult, Arc<State>, Commit), Status> {
+    ) -> Result<(RequestResult, Arc<State>, RequestCommit), Status> {
         let cluster = self.cluster()?;
         let earlier = request_id
             .filter(|_| is_repeated(&cluster.state(), request_id))
@@ -140,7 +142,7 @@ impl Control {
             self.check_uploads(&cluster.state(), &operation).await?;
         }
         let (response, index) = cluster.admit_once(request_id, &operation).await?;
-        Ok((response, cluster.state(), earlier.map_or(Commit::Index(index), Commit::At)))
+        Ok((response, cluster.state(), earlier.map_or(RequestCommit::Index(index), RequestCommit::At)))
     }
 
     pub(super) async fn check_uploads(
@@ -164,7 +166,7 @@ pub(super) fn request_id<T>(request: &Request<T>) -> Result<Option<RequestId>, S
 
 /// Whether the request has already been applied. The objects that it names may have changed or been removed since.
 pub(super) fn is_repeated(state: &State, request_id: Option<RequestId>) -> bool {
-    request_id.is_some_and(|id| state.answered(id).is_some())
+    request_id.is_some_and(|id| state.stored_response(id).is_some())
 }
 
 pub(super) fn rejected(error: Rejection) -> Status {
@@ -175,7 +177,7 @@ fn version(value: u64) -> Option<u64> {
     Some(value).filter(|version| *version != 0)
 }
 
-pub(super) fn spec(value: Option<pb::ServiceSpec>) -> Result<ServiceSpec, Status> {
+pub(super) fn parse_spec(value: Option<pb::ServiceSpec>) -> Result<ServiceSpec, Status> {
     let value = value.ok_or_else(|| Status::invalid_argument("spec: is missing"))?;
     ServiceSpec::try_from(value).map_err(|error| Status::invalid_argument(format!("spec.{error}")))
 }
@@ -190,10 +192,10 @@ fn parse_all<T: std::str::FromStr<Err: std::fmt::Display>>(
 }
 
 /// The tasks that are still on drained nodes, with the reason.
-fn remaining(state: &State) -> Vec<pb::Remaining> {
+fn remaining_drain_tasks(state: &State) -> Vec<pb::Remaining> {
     let drained = state.nodes().filter(|node| node.availability == Availability::Drain);
     let left = drained.flat_map(|node| {
-        let left = drain::remaining(state, node.id).into_iter();
+        let left = drain::remaining_tasks(state, node.id).into_iter();
         left.map(|left| pb::Remaining {
             node_id: node.id.to_string(),
             task_id: left.task.to_string(),
@@ -204,13 +206,13 @@ fn remaining(state: &State) -> Vec<pb::Remaining> {
     left.collect()
 }
 
-pub(super) fn node_update(request: pb::UpdateNodeRequest) -> Result<NodeUpdate, Status> {
+pub(super) fn parse_node_update(request: pb::UpdateNodeRequest) -> Result<NodeUpdate, Status> {
     let availability = request.availability.map(|_| Availability::try_from(request.availability()));
     let availability = availability
         .transpose()
         .map_err(|problem: Problem| Status::invalid_argument(format!("availability: {problem}")))?;
     Ok(NodeUpdate {
-        role: request.role.map(|_| role(request.role())).transpose()?,
+        role: request.role.map(|_| parse_role(request.role())).transpose()?,
         node: request.node,
         version: version(request.version),
         availability,
@@ -221,7 +223,7 @@ pub(super) fn node_update(request: pb::UpdateNodeRequest) -> Result<NodeUpdate, 
     })
 }
 
-fn by(author: String, operation: AdmissionRequest) -> AdmissionRequest {
+fn with_author(author: String, operation: AdmissionRequest) -> AdmissionRequest {
     AdmissionRequest::By { author, request: Box::new(operation) }
 }
 
@@ -233,8 +235,8 @@ fn keeping_volumes(keeps: bool, operation: AdmissionRequest) -> AdmissionRequest
     }
 }
 
-fn updated(
-    (state, commit): (&State, Commit),
+fn update_service_response(
+    (state, commit): (&State, RequestCommit),
     before: &Service,
     repeated: bool,
     warnings: Vec<String>,
@@ -247,11 +249,11 @@ fn updated(
     pb::UpdateServiceResponse { id, changed, warnings, version, revision, images }
 }
 
-fn role(value: pb::Role) -> Result<Role, Status> {
+fn parse_role(value: pb::Role) -> Result<Role, Status> {
     Role::try_from(value).map_err(|problem: Problem| Status::invalid_argument(format!("role: {problem}")))
 }
 
-fn tokens(state: &State) -> Result<pb::GetJoinTokensResponse, Status> {
+fn join_tokens(state: &State) -> Result<pb::GetJoinTokensResponse, Status> {
     let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
     let tokens = root_tokens(&cluster.ca_cert_pem, &cluster.tokens);
     let (worker, manager) = tokens.map_err(|error| Status::internal(format!("{error:#}")))?;
@@ -266,13 +268,13 @@ impl pb::control_server::Control for Control {
             .state
             .cluster()
             .ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
-        view_state.answer(pb::GetClusterResponse {
+        view_state.respond(pb::GetClusterResponse {
             cluster_id: cluster.id.to_string(),
             name: cluster.name.clone(),
             created_at_ms: cluster.meta.created_at.0,
             ca_cert_pem: cluster.ca_cert_pem.clone(),
             ca_digest: rotation::digest(cluster)?,
-            rotation: rotation::progress(&view_state.state),
+            rotation: rotation::rotation_progress(&view_state.state),
             version: cluster.meta.version,
             updated_at_ms: cluster.meta.updated_at.0,
             task_history_limit: cluster.settings.task_history_limit,
@@ -281,7 +283,7 @@ impl pb::control_server::Control for Control {
             address_pool_prefix: cluster.settings.address_pool_prefix.into(),
             http_labels: cluster.settings.http_labels,
             acme: cluster.settings.acme.as_ref().map(Into::into),
-            certificates: certificates::ordered(&view_state.state),
+            certificates: certificates::ordered_certificates(&view_state.state),
             gateways: Some((&cluster.settings.gateways).into()),
             http: rswarm_control::supports_http_options(&view_state.state)
                 .ok()
@@ -292,7 +294,7 @@ impl pb::control_server::Control for Control {
     async fn list_routes(&self, request: Request<pb::ListRoutesRequest>) -> Reply<pb::ListRoutesResponse> {
         let view_state = self.read_state(&request).await?;
         let listed = routes::list(&view_state.state, request.get_ref())?;
-        view_state.answer(listed)
+        view_state.respond(listed)
     }
 
     async fn renew_certificates(
@@ -311,9 +313,9 @@ impl pb::control_server::Control for Control {
 
     async fn rotate_root(&self, request: Request<pb::RotateRootRequest>) -> Reply<pb::RotateRootResponse> {
         let request_id = request_id(&request)?;
-        let next = rotation::next(&*self.fresh().await?)?;
+        let next = rotation::next(&*self.read_linearizable().await?)?;
         let (_, state) = self.admit(request_id, AdmissionRequest::RotateRoot(next)).await?;
-        let digest = rotation::now(&state)?.digest;
+        let digest = rotation::current_progress(&state)?.digest;
         Ok(Response::new(pb::RotateRootResponse { digest }))
     }
 
@@ -326,10 +328,10 @@ impl pb::control_server::Control for Control {
 
     async fn watch_rotation(&self, _: Request<pb::WatchRotationRequest>) -> Reply<Self::WatchRotationStream> {
         let cluster = self.cluster()?;
-        cluster.fresh().await?;
+        cluster.read_linearizable().await?;
         let (sender, receiver) = mpsc::channel(16);
-        crate::background::spawn(rotation::report(cluster, sender));
-        Ok(Response::new(streamed(receiver)))
+        crate::background::spawn(rotation::stream_progress(cluster, sender));
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 
     async fn update_cluster(
@@ -338,7 +340,7 @@ impl pb::control_server::Control for Control {
     ) -> Reply<pb::UpdateClusterResponse> {
         let request_id = request_id(&request)?;
         let request = request.into_inner();
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
         let mut settings = cluster.settings.clone();
         if request.placement.is_some() {
@@ -347,7 +349,7 @@ impl pb::control_server::Control for Control {
         }
         settings.task_history_limit = request.task_history_limit.unwrap_or(settings.task_history_limit);
         if let Some(on) = request.rebalance_on_return {
-            let now = settings.rebalance_since.unwrap_or(clock::after(state.clock()));
+            let now = settings.rebalance_since.unwrap_or(clock::cluster_time_after(state.cluster_time()));
             settings.rebalance_since = on.then_some(now);
         }
         routes::apply(&mut settings, &request)?;
@@ -366,7 +368,7 @@ impl pb::control_server::Control for Control {
         &self,
         _: Request<pb::GetJoinTokensRequest>,
     ) -> Reply<pb::GetJoinTokensResponse> {
-        tokens(&*self.fresh().await?).map(Response::new)
+        join_tokens(&*self.read_linearizable().await?).map(Response::new)
     }
 
     async fn rotate_join_token(
@@ -374,14 +376,17 @@ impl pb::control_server::Control for Control {
         request: Request<pb::RotateJoinTokenRequest>,
     ) -> Reply<pb::GetJoinTokensResponse> {
         let request_id = request_id(&request)?;
-        let role = role(request.into_inner().role())?;
+        let role = parse_role(request.into_inner().role())?;
         let (_, state) = self
             .admit(
                 request_id,
-                AdmissionRequest::RotateToken { role, secret: Secret(token::secret(random())) },
+                AdmissionRequest::RotateToken {
+                    role,
+                    secret: SecretString(token::generate_secret(random_bytes())),
+                },
             )
             .await?;
-        tokens(&state).map(Response::new)
+        join_tokens(&state).map(Response::new)
     }
 
     async fn list_nodes(&self, request: Request<pb::ListNodesRequest>) -> Reply<pb::ListNodesResponse> {
@@ -389,23 +394,23 @@ impl pb::control_server::Control for Control {
         let state = &view_state.state;
         let leader = crate::manager::leader_hint(&self.cluster()?.log().status());
         let managers = state.nodes().filter(|node| node.role == Role::Manager);
-        view_state.answer(pb::ListNodesResponse {
+        view_state.respond(pb::ListNodesResponse {
             nodes: state.nodes().map(|node| (&**node).into()).collect(),
-            self_id: (self.me)(),
+            self_id: (self.local_node_id)(),
             leader_id: leader.map(|leader| leader.node).unwrap_or_default(),
             reachable_managers: managers
                 .filter(|node| matches!(node.status, NodeStatus::Ready | NodeStatus::Unknown))
                 .map(|node| node.id.to_string())
                 .filter(|node| (self.is_replicating)(node))
                 .collect(),
-            remaining: remaining(state),
+            remaining: remaining_drain_tasks(state),
         })
     }
 
     async fn update_node(&self, request: Request<pb::UpdateNodeRequest>) -> Reply<pb::UpdateNodeResponse> {
         let request_id = request_id(&request)?;
-        let update = node_update(request.into_inner())?;
-        let state = self.fresh().await?;
+        let update = parse_node_update(request.into_inner())?;
+        let state = self.read_linearizable().await?;
         let repeated = is_repeated(&state, request_id);
         let before = find_node(&state, &update.node).map_err(rejected)?;
         let update = NodeUpdate { node: before.id.to_string(), ..update };
@@ -424,7 +429,7 @@ impl pb::control_server::Control for Control {
     async fn remove_node(&self, request: Request<pb::RemoveNodeRequest>) -> Reply<pb::RemoveNodeResponse> {
         let request_id = request_id(&request)?;
         let pb::RemoveNodeRequest { node, force, keep_volumes } = request.into_inner();
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         if is_repeated(&state, request_id) {
             return Ok(Response::new(pb::RemoveNodeResponse { id: node, warnings: Vec::new() }));
         }
@@ -434,7 +439,7 @@ impl pb::control_server::Control for Control {
         let (_, after) = self.admit(request_id, operation).await?;
         Ok(Response::new(pb::RemoveNodeResponse {
             id: id.to_string(),
-            warnings: volumes::left_behind(&state, &after, id),
+            warnings: volumes::data_loss_warnings(&state, &after, id),
         }))
     }
 
@@ -515,7 +520,7 @@ impl pb::control_server::Control for Control {
                     "change the subnet and the isolation in separate requests",
                 ));
             }
-            let subnet = (subnet != "auto").then(|| pools::subnet("subnet", &subnet)).transpose()?;
+            let subnet = (subnet != "auto").then(|| pools::parse_subnet("subnet", &subnet)).transpose()?;
             let (response, state) =
                 self.admit(request_id, AdmissionRequest::ReplaceDefaultNetwork { network, subnet }).await?;
             let RequestResult::Network(id) = response else {
@@ -524,7 +529,7 @@ impl pb::control_server::Control for Control {
             let name = state.network(id).map(|network| network.name.clone()).unwrap_or_default();
             return Ok(Response::new(pb::UpdateNetworkResponse { id: id.to_string(), name }));
         }
-        let network = find_network(&*self.fresh().await?, &network).map_err(rejected)?;
+        let network = find_network(&*self.read_linearizable().await?, &network).map_err(rejected)?;
         let (id, name) = (network.id.to_string(), network.name.clone());
         let isolated = isolated.unwrap_or(network.isolated);
         self.admit(request_id, AdmissionRequest::UpdateNetwork { network: id.clone(), isolated }).await?;
@@ -536,7 +541,7 @@ impl pb::control_server::Control for Control {
         request: Request<pb::RemoveNetworkRequest>,
     ) -> Reply<pb::RemoveNetworkResponse> {
         let request_id = request_id(&request)?;
-        let (network, state) = (request.into_inner().network, self.fresh().await?);
+        let (network, state) = (request.into_inner().network, self.read_linearizable().await?);
         if is_repeated(&state, request_id) {
             return Ok(Response::new(pb::RemoveNetworkResponse { id: network.clone(), name: network }));
         }
@@ -560,7 +565,7 @@ impl pb::control_server::Control for Control {
             found.collect::<Result<Vec<_>, _>>().map_err(rejected)?
         };
         let networks = networks.iter().map(|network| (&**network).into()).collect();
-        view_state.answer(pb::ListNetworksResponse { networks })
+        view_state.respond(pb::ListNetworksResponse { networks })
     }
 
     async fn add_payload(&self, request: Request<pb::AddPayloadRequest>) -> Reply<pb::AddPayloadResponse> {
@@ -595,7 +600,7 @@ impl pb::control_server::Control for Control {
         let (view_state, is_worker) = (self.read_state(&request).await?, is_worker(&request));
         let mut request = request.into_inner();
         request.with_bytes &= !is_worker;
-        view_state.answer(contents::list(&view_state.state, &request)?)
+        view_state.respond(contents::list(&view_state.state, &request)?)
     }
 
     async fn apply_set(&self, request: Request<pb::DeclaredSet>) -> Reply<pb::ApplySetResponse> {
@@ -604,7 +609,7 @@ impl pb::control_server::Control for Control {
 
     async fn list_sets(&self, request: Request<pb::ListSetsRequest>) -> Reply<pb::ListSetsResponse> {
         let view_state = self.read_state(&request).await?;
-        view_state.answer(set::list(&view_state.state, &request.get_ref().owners)?)
+        view_state.respond(set::list(&view_state.state, &request.get_ref().owners)?)
     }
 
     async fn rollback_set(&self, request: Request<pb::RollbackSetRequest>) -> Reply<pb::ApplySetResponse> {
@@ -629,7 +634,7 @@ impl pb::control_server::Control for Control {
         request: Request<pb::WatchServiceRequest>,
     ) -> Reply<Self::WatchServiceStream> {
         let cluster = self.cluster()?;
-        let state = cluster.fresh().await?;
+        let state = cluster.read_linearizable().await?;
         let request = request.into_inner();
         let service = match find_service(&state, &request.service) {
             Ok(service) => Some(service.id),
@@ -639,20 +644,20 @@ impl pb::control_server::Control for Control {
         let (sender, receiver) = mpsc::channel(16);
         match service {
             Some(service) => {
-                crate::background::spawn(watch::report(cluster, service, request, sender));
+                crate::background::spawn(watch::stream_progress(cluster, service, request, sender));
             }
             None => {
                 let state = pb::service_progress::State::Removed.into();
                 let _ = sender.send(Ok(pb::ServiceProgress { state, ..Default::default() })).await;
             }
         }
-        Ok(Response::new(streamed(receiver)))
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 
     type LogsStream = Stream<pb::LogLine>;
 
     async fn logs(&self, request: Request<pb::LogsRequest>) -> Reply<Self::LogsStream> {
-        let (state, worker) = (self.fresh().await?, worker(&request)?);
+        let (state, worker) = (self.read_linearizable().await?, forwarding_worker(&request)?);
         let request = request.into_inner();
         let target = match find_service(&state, &request.of) {
             Ok(service) => LogTarget::Service(service.id),
@@ -669,7 +674,7 @@ impl pb::control_server::Control for Control {
         let (sender, receiver) = mpsc::channel(256);
         let wanted = LogSelection { target, worker };
         crate::background::spawn(logs::collect(view, wanted, request, dialer, sender));
-        Ok(Response::new(streamed(receiver)))
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 
     async fn leave(&self, request: Request<pb::LeaveClusterRequest>) -> Reply<pb::LeaveClusterResponse> {
@@ -681,7 +686,9 @@ impl pb::control_server::Control for Control {
         let (_, after) = self
             .admit(request_id, keeping_volumes(keep_volumes, AdmissionRequest::Leave { node, force }))
             .await?;
-        Ok(Response::new(pb::LeaveClusterResponse { warnings: volumes::left_behind(&before, &after, node) }))
+        Ok(Response::new(pb::LeaveClusterResponse {
+            warnings: volumes::data_loss_warnings(&before, &after, node),
+        }))
     }
 
     async fn list_cluster_volumes(
@@ -690,7 +697,7 @@ impl pb::control_server::Control for Control {
     ) -> Reply<pb::ListClusterVolumesResponse> {
         let view_state = self.read_state(&request).await?;
         let listed = super::cluster_volumes::list(&view_state.state)?;
-        view_state.answer(listed)
+        view_state.respond(listed)
     }
 
     async fn measure_volumes(

@@ -29,12 +29,12 @@ struct NodeResult {
 
 impl Control {
     /// Queries all nodes of the cluster, and optionally measures the throughput between them.
-    pub(super) async fn examine(&self, throughput: bool) -> Result<pb::DoctorReport, Status> {
-        let state = self.fresh().await?;
+    pub(super) async fn diagnose_network(&self, throughput: bool) -> Result<pb::DoctorReport, Status> {
+        let state = self.read_linearizable().await?;
         let dialer = self.dialer()?;
         let nodes: Vec<Arc<Node>> =
             state.nodes().filter(|node| node.status != NodeStatus::Left).cloned().collect();
-        let polled = fan_out::each(&dialer, nodes, |mut agent| async move {
+        let polled = fan_out::call_each(&dialer, nodes, |mut agent| async move {
             let response = agent.peers(pb::PeersRequest {}).await?;
             // The node reads its clock last, so the times are comparable.
             let now = clock::now().0;
@@ -43,29 +43,31 @@ impl Control {
         let polled: Vec<NodeResult> =
             polled.await.into_iter().map(|(node, result)| NodeResult { node, result }).collect();
         let mtu = state.networks().map(|network| network.mtu).max().unwrap_or(0);
-        let mut report = report(&polled, mtu);
+        let mut report = build_report(&polled, mtu);
         if throughput {
-            measure(&dialer, &polled, &mut report).await;
+            measure_throughput(&dialer, &polled, &mut report).await;
         }
         Ok(report)
     }
 }
 
 /// Measures the throughput of all connections, and adds it to the report.
-async fn measure(dialer: &Dialer, polled: &[NodeResult], report: &mut pb::DoctorReport) {
+async fn measure_throughput(dialer: &Dialer, polled: &[NodeResult], report: &mut pb::DoctorReport) {
     let nodes: BTreeMap<String, &Node> =
         polled.iter().map(|polled| (polled.node.id.to_string(), &*polled.node)).collect();
-    for round in rounds(report) {
-        let measured = round.into_iter().filter_map(|(from, to)| {
-            let node = *nodes.get(&from)?;
-            Some(async move {
-                let request = pb::ThroughputRequest { node: to.clone() };
-                let response =
-                    fan_out::one(dialer, node, |mut agent| async move { agent.throughput(request).await });
-                let failed = |error| pb::ThroughputResponse { error, ..Default::default() };
-                (from, to, response.await.unwrap_or_else(failed))
-            })
-        });
+    for round in schedule_rounds(report) {
+        let measured =
+            round.into_iter().filter_map(|(from, to)| {
+                let node = *nodes.get(&from)?;
+                Some(async move {
+                    let request = pb::ThroughputRequest { node: to.clone() };
+                    let response = fan_out::call_one(dialer, node, |mut agent| async move {
+                        agent.throughput(request).await
+                    });
+                    let failed = |error| pb::ThroughputResponse { error, ..Default::default() };
+                    (from, to, response.await.unwrap_or_else(failed))
+                })
+            });
         for (from, to, response) in join_all(measured).await {
             let node_report = report.nodes.iter_mut().filter(|node| node.node == from);
             let mut pairs = node_report.flat_map(|node| &mut node.peers);
@@ -78,7 +80,7 @@ async fn measure(dialer: &Dialer, polled: &[NodeResult], report: &mut pb::Doctor
 
 /// Groups the connections into rounds. In each round, a node sends to at most one other, and receives from at
 /// most one.
-fn rounds(report: &pb::DoctorReport) -> Vec<Vec<(String, String)>> {
+fn schedule_rounds(report: &pb::DoctorReport) -> Vec<Vec<(String, String)>> {
     let nodes = &report.nodes;
     let connected = |from: &pb::NodeReport, to: &pb::NodeReport| {
         let mut peers = from.peers.iter().filter_map(|pair| pair.peer.as_ref());
@@ -92,7 +94,7 @@ fn rounds(report: &pb::DoctorReport) -> Vec<Vec<(String, String)>> {
     (1..nodes.len()).map(round).filter(|round| !round.is_empty()).collect()
 }
 
-fn report(polled: &[NodeResult], mtu: u32) -> pb::DoctorReport {
+fn build_report(polled: &[NodeResult], mtu: u32) -> pb::DoctorReport {
     let by_id: BTreeMap<String, &NodeResult> =
         polled.iter().map(|polled| (polled.node.id.to_string(), polled)).collect();
     let nodes = polled.iter().map(|polled| {
@@ -112,7 +114,7 @@ fn report(polled: &[NodeResult], mtu: u32) -> pb::DoctorReport {
                 let own = [clock_problem(response.at_ms, *now), restart_problem(response.restarts)];
                 let problems = own.into_iter().filter(|problem| !problem.is_empty());
                 node_report.problem = problems.chain(response.problems.clone()).collect::<Vec<_>>().join("\n");
-                node_report.peers = response.peers.iter().map(|peer| pair(peer, &by_id, mtu)).collect();
+                node_report.peers = response.peers.iter().map(|peer| pair_report(peer, &by_id, mtu)).collect();
             }
         }
         node_report
@@ -142,7 +144,7 @@ fn clock_problem(node_ms: u64, leader_ms: u64) -> String {
     )
 }
 
-fn pair(peer: &pb::OverlayPeer, by_id: &BTreeMap<String, &NodeResult>, mtu: u32) -> pb::PairReport {
+fn pair_report(peer: &pb::OverlayPeer, by_id: &BTreeMap<String, &NodeResult>, mtu: u32) -> pb::PairReport {
     let other = by_id.get(&peer.node);
     let is_responsive = other.is_some_and(|other| other.result.is_ok());
     pb::PairReport {
@@ -271,7 +273,7 @@ mod tests {
             peers: if at == 4 { vec![] } else { (0..5).filter(|to| *to != at).map(peer).collect() },
             ..Default::default()
         };
-        let rounds = rounds(&pb::DoctorReport { nodes: (0..5).map(node).collect() });
+        let rounds = schedule_rounds(&pb::DoctorReport { nodes: (0..5).map(node).collect() });
         let mut all = std::collections::BTreeSet::new();
         for round in &rounds {
             let from: std::collections::BTreeSet<_> = round.iter().map(|(from, _)| from).collect();
@@ -280,7 +282,7 @@ mod tests {
             all.extend(round);
         }
         assert_eq!((all.len(), rounds.len()), (12, 4));
-        assert!(super::rounds(&pb::DoctorReport::default()).is_empty());
+        assert!(super::schedule_rounds(&pb::DoctorReport::default()).is_empty());
     }
 
     #[test]

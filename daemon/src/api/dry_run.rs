@@ -8,7 +8,7 @@ use rswarm_control::PayloadId;
 use rswarm_control::admission::{
     DeclaredSet, Request as AdmissionRequest, RequestResult, find_content, find_release, find_service,
 };
-use rswarm_control::dry_run::{self, Outcome, simulate};
+use rswarm_control::dry_run::{self, DryRunOutcome, simulate};
 use rswarm_control::state::{State, UNREFERENCED_PAYLOAD_TTL};
 use rswarm_control::volumes;
 use rswarm_proto::v1 as pb;
@@ -16,7 +16,7 @@ use rswarm_proto::v1::planned_request::What;
 use tonic::Status;
 
 /// The format of plan files.
-const FORMAT: u32 = 1;
+const PLAN_FORMAT: u32 = 1;
 
 impl Control {
     pub(super) async fn plan(
@@ -27,16 +27,16 @@ impl Control {
         let mut request = request;
         let mut warnings = self.resolve(origin_node, &mut request).await?;
         let decision_inputs = self.decision_inputs().await?;
-        let (index, at_ms) = (decision_inputs.state.index(), decision_inputs.now.0);
+        let (index, at_ms) = (decision_inputs.state.applied_index(), decision_inputs.now.0);
         let cluster =
             decision_inputs.state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
-        let operation = self.ask(request.clone())?;
+        let operation = self.to_admission_request(request.clone())?;
         self.check_uploads(&decision_inputs.state, &operation).await?;
-        warnings.extend(dry_run::warnings(&decision_inputs.state, &operation, decision_inputs.now));
+        warnings.extend(dry_run::request_warnings(&decision_inputs.state, &operation, decision_inputs.now));
         let (outcome, _) = run_simulation(decision_inputs, operation).await?;
         let response = pb::Rehearsal::from(&outcome);
         let plan = pb::Plan {
-            format: FORMAT,
+            format: PLAN_FORMAT,
             cluster,
             index,
             at_ms,
@@ -48,9 +48,9 @@ impl Control {
 
     pub(super) async fn execute_plan(&self, plan: &[u8]) -> Result<pb::ApplyPlanResponse, Status> {
         let plan = pb::Plan::decode(plan).map_err(|_| Status::invalid_argument("not a valid plan file"))?;
-        if plan.format != FORMAT {
+        if plan.format != PLAN_FORMAT {
             let why = format!(
-                "the plan has format {}, but this version only supports format {FORMAT}",
+                "the plan has format {}, but this version only supports format {PLAN_FORMAT}",
                 plan.format
             );
             return Err(Status::invalid_argument(why));
@@ -64,18 +64,18 @@ impl Control {
             return Err(Status::failed_precondition(why));
         }
         let missing = || Status::invalid_argument("the plan is empty");
-        let planned = Outcome::try_from(plan.outcome.ok_or_else(missing)?)
+        let planned = DryRunOutcome::try_from(plan.outcome.ok_or_else(missing)?)
             .map_err(|error| Status::invalid_argument(format!("outcome.{error}")))?;
-        let operation = self.ask(plan.request.ok_or_else(missing)?)?;
+        let operation = self.to_admission_request(plan.request.ok_or_else(missing)?)?;
         check_payloads(&decision_inputs.state, &operation)?;
         let (outcome, _) = run_simulation(decision_inputs, operation.clone()).await?;
-        if let Some(moved) = planned.moved(&outcome) {
+        if let Some(moved) = planned.describe_drift(&outcome) {
             return Err(Status::failed_precondition(format!(
                 "the plan is out of date: {moved}\nhelp: review the current changes with --dry-run, and create a new plan"
             )));
         }
         let before = self.cluster()?.state();
-        let set = declared(&operation, &before);
+        let set = declared_set(&operation, &before);
         let (reply, state, commit) = self.commit(None, operation).await?;
         let mut response = pb::ApplyPlanResponse::default();
         match reply {
@@ -97,14 +97,14 @@ impl Control {
             }
             RequestResult::Done => match set {
                 Some(set) => {
-                    response.set = Some(set::answer(&before, &state, commit, &set));
+                    response.set = Some(set::apply_set_response(&before, &state, commit, &set));
                     response.name = set.owner;
                 }
                 None => "cluster".clone_into(&mut response.name),
             },
             RequestResult::Content(id) => {
                 response.name = state.content(id).map(|content| content.name.clone()).unwrap_or_default();
-                response.content = Some(contents::updated(&before, &state, id));
+                response.content = Some(contents::update_content_response(&before, &state, id));
             }
             RequestResult::Network(_) | RequestResult::Payload(_) | RequestResult::Session { .. } => {}
         }
@@ -118,20 +118,21 @@ impl Control {
         origin_node: &str,
         request: &mut pb::PlannedRequest,
     ) -> Result<Vec<String>, Status> {
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         match &mut request.what {
             Some(What::CreateService(create)) => {
-                let mut spec = control::spec(create.spec.take())?;
-                let mut warnings = self.pin(origin_node, &mut spec, None).await?.warnings;
-                warnings.extend(volumes::missed(&state, &spec, None));
+                let mut spec = control::parse_spec(create.spec.take())?;
+                let mut warnings = self.pin_digests(origin_node, &mut spec, None).await?.warnings;
+                warnings.extend(volumes::missing_data_warnings(&state, &spec, None));
                 create.spec = Some((&spec).into());
                 Ok(warnings)
             }
             Some(What::UpdateService(update)) => {
                 let before = find_service(&state, &update.service).map_err(rejected)?;
-                let mut spec = control::spec(update.spec.take())?;
-                let mut warnings = self.pin(origin_node, &mut spec, Some(&before.spec)).await?.warnings;
-                warnings.extend(volumes::missed(&state, &spec, Some(&before.spec)));
+                let mut spec = control::parse_spec(update.spec.take())?;
+                let mut warnings =
+                    self.pin_digests(origin_node, &mut spec, Some(&before.spec)).await?.warnings;
+                warnings.extend(volumes::missing_data_warnings(&state, &spec, Some(&before.spec)));
                 update.spec = Some((&spec).into());
                 update.service = before.id.to_string();
                 // The version is not compared: when the plan is applied, a different outcome shows that the
@@ -150,8 +151,9 @@ impl Control {
             Some(What::ApplySet(wire)) => {
                 let mut set = set::read(wire.clone())?;
                 set.compose.iter_mut().for_each(|project| project.node = origin_node.parse().ok());
-                let warnings = match set_images::keep(&state, &mut set, wire.resolve_image()) {
-                    true => self.pin_set(origin_node, &state, &mut set).await?.warnings,
+                let warnings = match set_images::keep_existing_digests(&state, &mut set, wire.resolve_image())
+                {
+                    true => self.pin_set_digests(origin_node, &state, &mut set).await?.warnings,
                     false => Vec::new(),
                 };
                 *wire = pb::DeclaredSet {
@@ -185,40 +187,40 @@ impl Control {
         }
     }
 
-    fn ask(&self, request: pb::PlannedRequest) -> Result<AdmissionRequest, Status> {
+    fn to_admission_request(&self, request: pb::PlannedRequest) -> Result<AdmissionRequest, Status> {
         let by = |author: String, operation: AdmissionRequest| AdmissionRequest::By {
             author,
             request: Box::new(operation),
         };
         match request.what {
             Some(What::CreateService(create)) => {
-                let spec = control::spec(create.spec)?;
+                let spec = control::parse_spec(create.spec)?;
                 Ok(by(create.author, AdmissionRequest::CreateService { spec, networks: create.networks }))
             }
             Some(What::UpdateService(update)) => {
                 let (service, networks) = (update.service, update.networks);
-                let spec = control::spec(update.spec)?;
+                let spec = control::parse_spec(update.spec)?;
                 Ok(by(
                     update.author,
                     AdmissionRequest::UpdateService { service, version: None, spec, networks }
-                        .abandoning_data(update.abandon_data),
+                        .with_abandon_data(update.abandon_data),
                 ))
             }
             Some(What::RollbackService(pb::RollbackServiceRequest { service, to, author, abandon_data })) => {
                 Ok(by(
                     author,
                     AdmissionRequest::RollbackService { service, to: Some(to).filter(|to| *to != 0) }
-                        .abandoning_data(abandon_data),
+                        .with_abandon_data(abandon_data),
                 ))
             }
             Some(What::ApplySet(mut set)) => {
                 let (author, abandons) = (std::mem::take(&mut set.author), set.abandon_data);
-                Ok(by(author, AdmissionRequest::ApplySet(set::read(set)?).abandoning_data(abandons)))
+                Ok(by(author, AdmissionRequest::ApplySet(set::read(set)?).with_abandon_data(abandons)))
             }
             Some(What::RollbackSet(pb::RollbackSetRequest { owner, to, author, abandon_data })) => Ok(by(
                 author,
                 AdmissionRequest::RollbackSet { owner, to: Some(to).filter(|to| *to != 0) }
-                    .abandoning_data(abandon_data),
+                    .with_abandon_data(abandon_data),
             )),
             Some(What::RemoveSet(pb::RemoveSetRequest { owner })) => {
                 Ok(AdmissionRequest::RemoveSet { owner })
@@ -227,7 +229,9 @@ impl Control {
                 let author = std::mem::take(&mut update.author);
                 Ok(by(author, contents::update(update)?))
             }
-            Some(What::UpdateNode(update)) => Ok(AdmissionRequest::UpdateNode(control::node_update(update)?)),
+            Some(What::UpdateNode(update)) => {
+                Ok(AdmissionRequest::UpdateNode(control::parse_node_update(update)?))
+            }
             Some(What::Rebalance(pb::RebalanceRequest { services, author })) => {
                 Ok(by(author, AdmissionRequest::Rebalance { services }))
             }
@@ -239,10 +243,10 @@ impl Control {
 }
 
 /// The apply set that a request declares, if any.
-fn declared(operation: &AdmissionRequest, state: &State) -> Option<DeclaredSet> {
+fn declared_set(operation: &AdmissionRequest, state: &State) -> Option<DeclaredSet> {
     match operation {
         AdmissionRequest::By { request, .. } | AdmissionRequest::WithData { request, .. } => {
-            declared(request, state)
+            declared_set(request, state)
         }
         AdmissionRequest::ApplySet(set) => Some(set.clone()),
         AdmissionRequest::RollbackSet { owner, to } => {
@@ -257,7 +261,10 @@ fn declared(operation: &AdmissionRequest, state: &State) -> Option<DeclaredSet> 
 
 /// Checks that the payloads of planned secrets and configs still exist: a plan only references them.
 fn check_payloads(state: &State, operation: &AdmissionRequest) -> Result<(), Status> {
-    match bytes(operation, state).into_iter().find(|(_, payload)| state.payload(*payload).is_none()) {
+    match referenced_payloads(operation, state)
+        .into_iter()
+        .find(|(_, payload)| state.payload(*payload).is_none())
+    {
         None => Ok(()),
         Some((object, _)) => Err(Status::failed_precondition(format!(
             "the plan is out of date: the data of {object} has expired, because the cluster keeps it for only {} \
@@ -268,10 +275,10 @@ fn check_payloads(state: &State, operation: &AdmissionRequest) -> Result<(), Sta
 }
 
 /// The payloads that a request references, with the objects that they belong to.
-fn bytes(operation: &AdmissionRequest, state: &State) -> Vec<(String, PayloadId)> {
+fn referenced_payloads(operation: &AdmissionRequest, state: &State) -> Vec<(String, PayloadId)> {
     match operation {
         AdmissionRequest::By { request, .. } | AdmissionRequest::WithData { request, .. } => {
-            bytes(request, state)
+            referenced_payloads(request, state)
         }
         AdmissionRequest::UpdateContent { kind, content, payload, .. } => {
             let existing = find_content(state, *kind, content);
@@ -279,7 +286,7 @@ fn bytes(operation: &AdmissionRequest, state: &State) -> Vec<(String, PayloadId)
             payload.iter().map(|payload| (format!("{kind} {name}"), *payload)).collect()
         }
         _ => {
-            let contents = declared(operation, state).into_iter().flat_map(|set| set.contents);
+            let contents = declared_set(operation, state).into_iter().flat_map(|set| set.contents);
             contents.map(|content| (format!("{} {}", content.kind, content.name), content.payload)).collect()
         }
     }
@@ -289,7 +296,7 @@ fn bytes(operation: &AdmissionRequest, state: &State) -> Vec<(String, PayloadId)
 async fn run_simulation(
     decision_inputs: DecisionInputs,
     operation: AdmissionRequest,
-) -> Result<(Outcome, RequestResult), Status> {
+) -> Result<(DryRunOutcome, RequestResult), Status> {
     let played = crate::background::spawn_blocking(move || {
         simulate(&decision_inputs.state, &operation, decision_inputs.now)
     })

@@ -2,8 +2,8 @@
 //! lost contact with the others.
 
 use super::control::Control;
-use crate::manager::cluster::View;
-use crate::rpc::{Reply, Sink, Stream, streamed};
+use crate::manager::cluster::StateView;
+use crate::rpc::{Reply, Sink, Stream, stream_from_channel};
 use rswarm_control::events::Event;
 use rswarm_proto::errors;
 use rswarm_proto::v1 as pb;
@@ -26,12 +26,12 @@ impl pb::event_log_server::EventLog for Control {
         let view = manager.cluster().view().clone();
         let (sender, receiver) = mpsc::channel(16);
         crate::background::spawn(send_events(view, request.into_inner(), sender));
-        Ok(Response::new(streamed(receiver)))
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 }
 
 /// Sends the requested events until all are sent, or until the client disconnects.
-async fn send_events(view: View, request: pb::EventsRequest, sink: Sink<pb::EventBatch>) {
+async fn send_events(view: StateView, request: pb::EventsRequest, sink: Sink<pb::EventBatch>) {
     let mut watch = view.watch();
     let mut last_sent = None;
     loop {
@@ -47,11 +47,11 @@ async fn send_events(view: View, request: pb::EventsRequest, sink: Sink<pb::Even
         };
         let forgotten = match last_sent {
             // Notifies a client that reads too slowly or subscribes late that events were dropped.
-            None if request.since_ms == 0 => state.forgotten(),
-            Some(last_sent) if state.forgotten() > last_sent => state.forgotten(),
+            None if request.since_ms == 0 => state.last_evicted_index(),
+            Some(last_sent) if state.last_evicted_index() > last_sent => state.last_evicted_index(),
             _ => 0,
         };
-        last_sent = Some(state.index());
+        last_sent = Some(state.applied_index());
         let mut batches: Vec<pb::EventBatch> = new_events
             .chunks(BATCH_MAX)
             .map(|events| pb::EventBatch {

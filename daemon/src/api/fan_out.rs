@@ -16,7 +16,7 @@ const CONCURRENCY_MAX: usize = 64;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns each node's response or error, in the order of `nodes`.
-pub(super) async fn each<T, F>(
+pub(super) async fn call_each<T, F>(
     dialer: &Arc<Dialer>,
     nodes: Vec<Arc<Node>>,
     call: impl Fn(AgentClient<Channel>) -> F,
@@ -26,14 +26,14 @@ where
 {
     let call = &call;
     let pending = nodes.into_iter().map(|node| async move {
-        let response = one(dialer, &node, call).await;
+        let response = call_one(dialer, &node, call).await;
         (node, response)
     });
     stream::iter(pending).buffered(CONCURRENCY_MAX).collect().await
 }
 
 /// Returns one node's response or error.
-pub(super) async fn one<T, F>(
+pub(super) async fn call_one<T, F>(
     dialer: &Dialer,
     node: &Node,
     call: impl FnOnce(AgentClient<Channel>) -> F,
@@ -42,7 +42,7 @@ where
     F: Future<Output = Reply<T>>,
 {
     let pending = async {
-        let channel = dialer.live(&node.id.to_string(), &node.addr, Purpose::Bulk).await;
+        let channel = dialer.probed_channel(&node.id.to_string(), &node.addr, Purpose::Bulk).await;
         let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
         call(AgentClient::new(channel)).await
     };

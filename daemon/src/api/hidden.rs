@@ -1,6 +1,6 @@
 //! Hides secrets from viewers.
 
-use rswarm_control::hidden::{HIDDEN, contains_secret, is_secret, is_secret_option};
+use rswarm_control::hidden::{REDACTED, contains_secret, is_secret, is_secret_option};
 use rswarm_proto::v1 as pb;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
@@ -11,27 +11,27 @@ pub fn services(services: &mut [pb::Service]) {
         let previous = service.previous.iter_mut().filter_map(|revision| revision.spec.as_mut());
         let pending = service.pending.iter_mut().filter_map(|pending| pending.spec.as_mut());
         for spec in service.spec.iter_mut().chain(previous).chain(pending) {
-            spec.task.iter_mut().for_each(task_spec);
+            spec.task.iter_mut().for_each(mask_task_spec);
             spec.spelling.iter_mut().for_each(|spelling| spelling.differences.clear());
         }
     }
 }
 
 /// Hides the secrets in the options of a volume.
-pub fn volume_options(options: &mut BTreeMap<String, String>) {
+pub fn mask_volume_options(options: &mut BTreeMap<String, String>) {
     for (_, value) in options.iter_mut().filter(|(name, value)| is_secret_option(name, value)) {
-        HIDDEN.clone_into(value);
+        REDACTED.clone_into(value);
     }
 }
 
 /// Hides the secrets in the environment of an image, and in the build steps that set them.
-pub fn image(image: &mut pb::ImageDetails) {
+pub fn mask_image(image: &mut pb::ImageDetails) {
     let mut config: Json = serde_json::from_slice(&image.config).unwrap_or_default();
     for path in ["/config/Env", "/container_config/Env"] {
         for entry in config.pointer_mut(path).and_then(Json::as_array_mut).into_iter().flatten() {
             let variable = entry.as_str().and_then(|text| text.split_once('='));
             if let Some((name, _)) = variable.filter(|(name, value)| is_secret(name, value)) {
-                *entry = format!("{name}={HIDDEN}").into();
+                *entry = format!("{name}={REDACTED}").into();
             }
         }
     }
@@ -41,40 +41,40 @@ pub fn image(image: &mut pb::ImageDetails) {
             contains_secret(line) || variables.any(|(name, value)| is_secret(name, value))
         };
         if let Some(line) = step.get_mut("created_by").filter(|line| line.as_str().is_some_and(sets_secret)) {
-            *line = HIDDEN.into();
+            *line = REDACTED.into();
         }
     }
     image.config = config.to_string().into();
 }
 
 /// Hides the command line of an exec, which may contain a password.
-pub fn event(event: &mut pb::Event) {
+pub fn mask_event(event: &mut pb::Event) {
     if let Some((action, _)) = event.action.split_once(": ").filter(|(action, _)| action.starts_with("exec_"))
     {
-        event.action = format!("{action}: {HIDDEN}");
+        event.action = format!("{action}: {REDACTED}");
     }
 }
 
 /// Hides the secrets of tasks.
 pub fn tasks(tasks: &mut [pb::Task]) {
-    tasks.iter_mut().filter_map(|task| task.spec.as_mut()).for_each(task_spec);
+    tasks.iter_mut().filter_map(|task| task.spec.as_mut()).for_each(mask_task_spec);
 }
 
 /// Hides the secrets of a node's containers.
 pub fn containers(containers: &mut [pb::Container]) {
     let assigned = containers.iter_mut().filter_map(|container| container.assigned.as_mut());
-    assigned.filter_map(|task| task.spec.as_mut()).for_each(task_spec);
+    assigned.filter_map(|task| task.spec.as_mut()).for_each(mask_task_spec);
 }
 
-fn task_spec(spec: &mut pb::TaskSpec) {
+fn mask_task_spec(spec: &mut pb::TaskSpec) {
     for variable in spec.containers.iter_mut().flat_map(|container| &mut container.env) {
         if is_secret(&variable.name, &variable.value) {
-            HIDDEN.clone_into(&mut variable.value);
+            REDACTED.clone_into(&mut variable.value);
         }
     }
     for mount in spec.containers.iter_mut().flat_map(|container| &mut container.mounts) {
         if let Some(pb::mount::Kind::Volume(volume)) = &mut mount.kind {
-            volume_options(&mut volume.options);
+            mask_volume_options(&mut volume.options);
         }
     }
 }
@@ -90,7 +90,7 @@ mod tests {
             "history": [{ "created_by": "ENV API_TOKEN=hunter2" }, { "created_by": "COPY . /app" }],
         });
         let mut details = pb::ImageDetails { config: config.to_string().into(), ..Default::default() };
-        image(&mut details);
+        mask_image(&mut details);
         let text = String::from_utf8_lossy(&details.config);
         assert!(!text.contains("hunter2") && text.contains("PATH=/bin") && text.contains("COPY"), "{text}");
     }
@@ -111,7 +111,7 @@ mod tests {
         for spec in service.spec.into_iter().chain(former).chain(service.pending.and_then(|it| it.spec)) {
             let task = spec.task.expect("a task");
             let env = &task.containers[0].env;
-            assert_eq!((env[0].value.as_str(), env[1].value.as_str()), (HIDDEN, "hunter2"));
+            assert_eq!((env[0].value.as_str(), env[1].value.as_str()), (REDACTED, "hunter2"));
         }
     }
 }

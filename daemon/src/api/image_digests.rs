@@ -10,7 +10,9 @@ use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::FuturesUnordered;
 use rswarm_containers::image::{NotFound, Reference, ResolvedImage, StoredImage, is_builtin};
-use rswarm_control::images::{Choice, LocalImage, Pinned, RegistryResponse, Unknown, choose};
+use rswarm_control::images::{
+    ImageChoice, LocalImage, PinnedImage, RegistryResponse, UnresolvedImage, resolve_image,
+};
 use rswarm_control::model::{ContainerSpec, Node, NodeStatus, Platform, Role, ServiceSpec};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
@@ -40,7 +42,7 @@ impl Control {
     pub(super) fn origin_node<T>(&self, request: &Request<T>) -> String {
         match access::peer(request) {
             Ok(Peer::Remote { node: Some(node), .. }) => node.to_string(),
-            _ => (self.me)(),
+            _ => (self.local_node_id)(),
         }
     }
 
@@ -49,7 +51,7 @@ impl Control {
     ///
     /// # Errors
     /// If a name is malformed, or if its registry has no such image and no manager has one.
-    pub(super) async fn pin(
+    pub(super) async fn pin_digests(
         &self,
         origin_node: &str,
         spec: &mut ServiceSpec,
@@ -86,19 +88,19 @@ impl Control {
                 continue;
             }
             match self.choose_image(origin_node, container, &reference).await {
-                Ok(Choice { image, from, warning }) => {
-                    resolution.images.push(format!("{} is {}, {from}", container.image, rswarm_control::images::short(&image.digest)));
+                Ok(ImageChoice { image, source: from, warning }) => {
+                    resolution.images.push(format!("{} is {}, {from}", container.image, rswarm_control::images::short_digest(&image.digest)));
                     resolution.warnings.extend(warning);
                     container.image_digest = Some(image.digest);
                     platforms = Some(image.platforms);
                 }
-                Err(Unknown::NotFound(message)) if !was_unknown => {
+                Err(UnresolvedImage::NotFound(message)) if !was_unknown => {
                     return Err(tonic::Status::failed_precondition(format!(
                         "{message}, and no manager has it\nhelp: check the name for typos, push the image, or load it on a \
                          manager with `rswarm image load`"
                     )));
                 }
-                Err(Unknown::NotFound(message) | Unknown::RegistryUnavailable(message)) => resolution.warnings.push(format!(
+                Err(UnresolvedImage::NotFound(message) | UnresolvedImage::RegistryUnavailable(message)) => resolution.warnings.push(format!(
                     "image {} could not be resolved to a digest ({message}); each node will resolve it independently, so nodes \
                      may run different versions",
                     container.image
@@ -112,7 +114,7 @@ impl Control {
     }
 
     /// The image that a new service would run for a name.
-    pub(super) async fn look_up(
+    pub(super) async fn resolve_image(
         &self,
         origin_node: &str,
         name: &str,
@@ -125,12 +127,16 @@ impl Control {
             return Ok(pb::LookUpResponse::default());
         }
         Ok(match self.choose_image(origin_node, &ContainerSpec::new(name), &reference).await {
-            Ok(Choice { image: Pinned { digest, platforms }, .. }) => {
+            Ok(ImageChoice { image: PinnedImage { digest, platforms }, .. }) => {
                 let platforms = platforms.iter().map(Into::into).collect();
                 pb::LookUpResponse { digest, platforms, ..Default::default() }
             }
-            Err(Unknown::NotFound(why)) => pb::LookUpResponse { why, lacks: true, ..Default::default() },
-            Err(Unknown::RegistryUnavailable(why)) => pb::LookUpResponse { why, ..Default::default() },
+            Err(UnresolvedImage::NotFound(why)) => {
+                pb::LookUpResponse { why, lacks: true, ..Default::default() }
+            }
+            Err(UnresolvedImage::RegistryUnavailable(why)) => {
+                pb::LookUpResponse { why, ..Default::default() }
+            }
         })
     }
 
@@ -139,14 +145,15 @@ impl Control {
         origin_node: &str,
         container: &ContainerSpec,
         reference: &Reference,
-    ) -> Result<Choice, Unknown> {
+    ) -> Result<ImageChoice, UnresolvedImage> {
         let managers: Vec<Arc<Node>> = match self.cluster() {
             Ok(cluster) => cluster.state().nodes().filter(|node| is_ready_manager(node)).cloned().collect(),
             Err(_) => Vec::new(),
         };
-        let held = managers.iter().map(|manager| self.held(origin_node, manager, &container.image));
+        let held =
+            managers.iter().map(|manager| self.find_local_image(origin_node, manager, &container.image));
         let (response, held) = tokio::join!(self.answer(origin_node, &managers, reference), join_all(held));
-        choose(&container.image, response, held.into_iter().flatten().collect())
+        resolve_image(&container.image, response, held.into_iter().flatten().collect())
     }
 
     /// Queries the registry from the originating manager. If that does not find the image, queries it from the other
@@ -188,7 +195,7 @@ impl Control {
 
     async fn query_registry(&self, manager: &Node, reference: &Reference) -> RegistryResponse {
         let node = manager.id.to_string();
-        if node == (self.me)() {
+        if node == (self.local_node_id)() {
             let Some(host_services) = (self.host_services)() else {
                 return RegistryResponse::None("this node is leaving the cluster".into());
             };
@@ -200,11 +207,14 @@ impl Control {
                 ),
                 Err(_) => host_services.registries.clone(),
             };
-            return match host_services.images.look_up(reference, &registries).await {
-                Ok(ResolvedImage { digest, platforms, host }) => {
-                    RegistryResponse::Has { image: Pinned { digest: digest.to_string(), platforms }, host }
+            return match host_services.images.resolve_remote(reference, &registries).await {
+                Ok(ResolvedImage { digest, platforms, host }) => RegistryResponse::Has {
+                    image: PinnedImage { digest: digest.to_string(), platforms },
+                    host,
+                },
+                Err(NotFound { is_confirmed_missing: true, error_message: message }) => {
+                    RegistryResponse::Lacks(message)
                 }
-                Err(NotFound { lacks: true, error_message: message }) => RegistryResponse::Lacks(message),
                 Err(NotFound { error_message: message, .. }) => RegistryResponse::None(message),
             };
         }
@@ -219,7 +229,7 @@ impl Control {
                 let pb::LookUpResponse { digest, platforms, host, why, lacks } = response.into_inner();
                 let platforms = platforms.into_iter().map(Into::into).collect();
                 match (digest.is_empty(), lacks) {
-                    (false, _) => RegistryResponse::Has { image: Pinned { digest, platforms }, host },
+                    (false, _) => RegistryResponse::Has { image: PinnedImage { digest, platforms }, host },
                     (true, true) => RegistryResponse::Lacks(why),
                     (true, false) => RegistryResponse::None(why),
                 }
@@ -232,11 +242,11 @@ impl Control {
 
     /// Looks up a name in a manager's local image store. Workers are not queried, because they are not trusted to
     /// resolve names.
-    async fn held(&self, origin_node: &str, manager: &Node, name: &str) -> Option<LocalImage> {
+    async fn find_local_image(&self, origin_node: &str, manager: &Node, name: &str) -> Option<LocalImage> {
         let node = manager.id.to_string();
-        let local = if node == (self.me)() {
+        let local = if node == (self.local_node_id)() {
             let (images, name) = ((self.host_services)()?.images, name.to_owned());
-            crate::background::spawn_blocking(move || images.known_as(&name)).await.ok()??
+            crate::background::spawn_blocking(move || images.find_stored_image(&name)).await.ok()??
         } else {
             let channel = self.dialer().ok()?.channel(&node, &manager.addr, Purpose::Calls).ok()?;
             let request = pb::FindImageRequest { name: name.to_owned() };
@@ -252,8 +262,8 @@ impl Control {
         let platforms = has_platform.then_some(Platform { os, arch }).into_iter().collect();
         Some(LocalImage {
             manager: manager.hostname.clone(),
-            image: Pinned { digest: digest.to_string(), platforms },
-            typed: node == origin_node,
+            image: PinnedImage { digest: digest.to_string(), platforms },
+            is_request_origin: node == origin_node,
             by_hand: !by_service,
         })
     }

@@ -1,13 +1,13 @@
 //! Handles requests about this machine's images.
 
 use crate::host::HostServices;
-use crate::rpc::{Sink, Stream, streamed};
+use crate::rpc::{Sink, Stream, stream_from_channel};
 use anyhow::{Context, Result};
 use rswarm_containers::image::{
-    Credentials, Digest, Image, ImageConfig, LayerDetails, Platform, Progress, Reference, Registries,
-    is_builtin,
+    Credentials, Digest, Image, ImageConfig, LayerDetails, Platform, PullProgress, Reference,
+    RegistrySettings, is_builtin,
 };
-use rswarm_containers::rfc3339::nanos;
+use rswarm_containers::rfc3339::parse_nanos;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,7 @@ use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
 
 /// The progress of a pull or a push.
-pub type Steps = Stream<pb::ImageProgress>;
+pub type ProgressStream = Stream<pb::ImageProgress>;
 
 /// All images on this machine.
 pub async fn list(host_services: &HostServices) -> Result<Vec<pb::Image>> {
@@ -28,8 +28,8 @@ pub async fn list(host_services: &HostServices) -> Result<Vec<pb::Image>> {
 fn message(image: &Image) -> pb::Image {
     pb::Image {
         id: image.id.to_string(),
-        references: image.references.iter().map(Reference::familiar).collect(),
-        created_at_ms: image.created.as_deref().and_then(nanos).map_or(0, |nanos| nanos / 1_000_000),
+        references: image.references.iter().map(Reference::familiar_string).collect(),
+        created_at_ms: image.created.as_deref().and_then(parse_nanos).map_or(0, |nanos| nanos / 1_000_000),
         size_bytes: image.size,
         digest: image.digest.to_string(),
     }
@@ -40,7 +40,7 @@ pub async fn inspect(host_services: &HostServices, names: Vec<String>) -> Result
     let store = host_services.images.clone();
     blocking(move || {
         let one = |name: &String| {
-            let details = store.details(name)?;
+            let details = store.image_details(name)?;
             let layer = |layer: &LayerDetails| pb::ImageLayer {
                 diff_id: layer.diff_id.to_string(),
                 blob: layer.blob.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -48,7 +48,7 @@ pub async fn inspect(host_services: &HostServices, names: Vec<String>) -> Result
             };
             Ok(pb::ImageDetails {
                 image: Some(message(&details.image)),
-                repo_digests: details.image.repo_digests.iter().map(Reference::familiar).collect(),
+                repo_digests: details.image.repo_digests.iter().map(Reference::familiar_string).collect(),
                 layers: details.layers.iter().map(layer).collect(),
                 config: details.config.into(),
             })
@@ -71,7 +71,7 @@ pub async fn tag(host_services: &HostServices, request: pb::TagImageRequest) -> 
         anyhow::ensure!(!is_builtin(&target), "`{}`: this name is reserved for rswarm", request.target);
         let image = store.resolve(&request.source)?;
         store.tag(&image, &target)?;
-        activity.image("tag", &image.id.to_string(), &target.familiar());
+        activity.record_image_event("tag", &image.id.to_string(), &target.familiar_string());
         Ok(())
     })
     .await
@@ -85,7 +85,7 @@ pub async fn prune(
     let (store, activity) = (host_services.images.clone(), host_services.activity.clone());
     blocking(move || {
         let unwanted = |image: &Image, config: &ImageConfig| {
-            let made = image.created.as_deref().and_then(nanos).map_or(0, |nanos| nanos / 1_000_000);
+            let made = image.created.as_deref().and_then(parse_nanos).map_or(0, |nanos| nanos / 1_000_000);
             let old = request.before_ms == 0 || made < request.before_ms;
             let has = |label: &String| match label.split_once('=') {
                 Some((name, value)) => config.labels.get(name).is_some_and(|is| is == value),
@@ -96,23 +96,27 @@ pub async fn prune(
         let pruned = store.prune_if(request.all, unwanted)?;
         for image in &pruned.images {
             let id = image.id.to_string();
-            image.references.iter().for_each(|name| activity.image("untag", &id, &name.familiar()));
-            activity.image("delete", &id, &id);
+            image
+                .references
+                .iter()
+                .for_each(|name| activity.record_image_event("untag", &id, &name.familiar_string()));
+            activity.record_image_event("delete", &id, &id);
         }
         let names = pruned.images.iter().flat_map(|image| &image.references);
         Ok(pb::PruneImagesResponse {
-            untagged: names.map(Reference::familiar).collect(),
+            untagged: names.map(Reference::familiar_string).collect(),
             deleted: pruned.images.iter().map(|image| image.id.to_string()).collect(),
-            reclaimed_bytes: pruned.swept.bytes,
-            deferred: pruned.swept.deferred,
-            kept: pruned.kept.iter().map(|(image, services)| why_kept(image, services)).collect(),
+            reclaimed_bytes: pruned.sweep_result.bytes,
+            deferred: pruned.sweep_result.is_deferred,
+            kept: pruned.retained.iter().map(|(image, services)| in_use_message(image, services)).collect(),
         })
     })
     .await
 }
 
-fn why_kept(image: &Image, services: &[String]) -> String {
-    let name = image.references.first().map_or_else(|| image.id.short().to_owned(), Reference::familiar);
+fn in_use_message(image: &Image, services: &[String]) -> String {
+    let name =
+        image.references.first().map_or_else(|| image.id.short_hex().to_owned(), Reference::familiar_string);
     let verb = if services.len() == 1 { "names" } else { "name" };
     format!("{name}: {} {verb} it, or can go back to it", services.join(", "))
 }
@@ -131,7 +135,7 @@ pub fn save(host_services: &HostServices, names: Vec<String>) -> ImageChunks {
             let _ = sender.blocking_send(Err(Status::failed_precondition(error.to_string())));
         }
     });
-    streamed(receiver)
+    stream_from_channel(receiver)
 }
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -155,13 +159,13 @@ impl std::io::Write for ChunkWriter {
 }
 
 /// Pulls an image and streams the progress. The last message carries the digest.
-pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Result<Steps> {
+pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Result<ProgressStream> {
     let reference: Reference = request.reference.parse()?;
     let platform = match &*request.platform {
-        "" => Platform::ours(),
+        "" => Platform::host(),
         value => value.parse()?,
     };
-    let registries = registries(host_services, &reference, &request.credentials)?;
+    let registries = registry_settings(host_services, &reference, &request.credentials)?;
     let host_services = host_services.clone();
     let (sender, receiver) = mpsc::channel(64);
     crate::background::spawn(async move {
@@ -169,19 +173,23 @@ pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Res
         let (sizes, steps) = (Mutex::new(BTreeMap::new()), sender.clone());
         // A slow client misses progress updates, but never the last one.
         let report = |progress| {
-            for step in to_progress(progress, &sizes, &PULL) {
+            for step in to_progress(progress, &sizes, &PULL_STATUSES) {
                 let _ = steps.try_send(Ok(step));
             }
         };
         let last = match host_services.images.pull_for(&platform, &reference, &registries, report).await {
             Ok(image) => {
-                host_services.activity.image("pull", &reference.familiar(), &reference.familiar());
+                host_services.activity.record_image_event(
+                    "pull",
+                    &reference.familiar_string(),
+                    &reference.familiar_string(),
+                );
                 let same = existing.is_some_and(|existing| existing.digest == image.digest);
                 let status = if same { "Image is up to date" } else { "Downloaded newer image" };
                 Ok(pb::ImageProgress {
-                    status: format!("{status} for {}", reference.familiar()),
+                    status: format!("{status} for {}", reference.familiar_string()),
                     digest: image.digest.to_string(),
-                    reference: reference.familiar(),
+                    reference: reference.familiar_string(),
                     ..Default::default()
                 })
             }
@@ -189,30 +197,30 @@ pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Res
         };
         let _ = sender.send(last).await;
     });
-    Ok(streamed(receiver))
+    Ok(stream_from_channel(receiver))
 }
 
 /// Pushes an image to its registry and streams the progress. The last message carries the digest, and the manifest's
 /// size as the total.
-pub fn push(host_services: &HostServices, request: &pb::PushImageRequest) -> Result<Steps> {
+pub fn push(host_services: &HostServices, request: &pb::PushImageRequest) -> Result<ProgressStream> {
     let reference: Reference = request.reference.parse()?;
-    let registries = registries(host_services, &reference, &request.credentials)?;
+    let registries = registry_settings(host_services, &reference, &request.credentials)?;
     let host_services = host_services.clone();
     let (sender, receiver) = mpsc::channel(64);
     crate::background::spawn(async move {
         let (sizes, steps) = (Mutex::new(BTreeMap::new()), sender.clone());
         let report = move |progress| {
-            for step in to_progress(progress, &sizes, &PUSH) {
+            for step in to_progress(progress, &sizes, &PUSH_STATUSES) {
                 let _ = steps.try_send(Ok(step));
             }
         };
         let pushed = host_services.images.push(&reference, &registries, report).await;
-        let name = reference.familiar();
-        let last = match pushed.inspect(|_| host_services.activity.image("push", &name, &name)) {
+        let name = reference.familiar_string();
+        let last = match pushed.inspect(|_| host_services.activity.record_image_event("push", &name, &name)) {
             Ok(pushed) => Ok(pb::ImageProgress {
                 status: "Pushed".into(),
                 digest: pushed.digest.to_string(),
-                reference: reference.familiar(),
+                reference: reference.familiar_string(),
                 total: pushed.size as u64,
                 ..Default::default()
             }),
@@ -220,15 +228,15 @@ pub fn push(host_services: &HostServices, request: &pb::PushImageRequest) -> Res
         };
         let _ = sender.send(last).await;
     });
-    Ok(streamed(receiver))
+    Ok(stream_from_channel(receiver))
 }
 
 /// The registry settings, with the request's credentials if it has any.
-fn registries(
+fn registry_settings(
     host_services: &HostServices,
     reference: &Reference,
     credentials: &[u8],
-) -> Result<Arc<Registries>> {
+) -> Result<Arc<RegistrySettings>> {
     if credentials.is_empty() {
         return Ok(host_services.registries.clone());
     }
@@ -238,29 +246,33 @@ fn registries(
 
 /// Docker's status strings for the progress of a layer.
 struct LayerStatuses {
-    begun: &'static str,
-    exists: &'static str,
-    moving: &'static str,
-    ready: &'static str,
+    started: &'static str,
+    already_exists: &'static str,
+    transferring: &'static str,
+    complete: &'static str,
 }
 
-const PULL: LayerStatuses = LayerStatuses {
-    begun: "Pulling fs layer",
-    exists: "Already exists",
-    moving: "Downloading",
-    ready: "Pull complete",
+const PULL_STATUSES: LayerStatuses = LayerStatuses {
+    started: "Pulling fs layer",
+    already_exists: "Already exists",
+    transferring: "Downloading",
+    complete: "Pull complete",
 };
-const PUSH: LayerStatuses =
-    LayerStatuses { begun: "Preparing", exists: "Layer already exists", moving: "Pushing", ready: "Pushed" };
+const PUSH_STATUSES: LayerStatuses = LayerStatuses {
+    started: "Preparing",
+    already_exists: "Layer already exists",
+    transferring: "Pushing",
+    complete: "Pushed",
+};
 
 /// Converts a progress event to Docker's status strings.
 fn to_progress(
-    progress: Progress,
+    progress: PullProgress,
     sizes: &Mutex<BTreeMap<Digest, u64>>,
     statuses: &LayerStatuses,
 ) -> Vec<pb::ImageProgress> {
     let step = |layer: &Digest, status: &str, current, total| pb::ImageProgress {
-        id: layer.short().to_owned(),
+        id: layer.short_hex().to_owned(),
         status: status.to_owned(),
         current,
         total,
@@ -269,22 +281,24 @@ fn to_progress(
     let mut sizes = sizes.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let size = |sizes: &BTreeMap<Digest, u64>, layer: &Digest| sizes.get(layer).copied().unwrap_or(0);
     match progress {
-        Progress::Resolved { layers, .. } => {
+        PullProgress::Resolved { layers, .. } => {
             sizes.extend(layers.iter().cloned());
-            layers.iter().map(|(layer, size)| step(layer, statuses.begun, 0, *size)).collect()
+            layers.iter().map(|(layer, size)| step(layer, statuses.started, 0, *size)).collect()
         }
-        Progress::Exists(layer) => {
+        PullProgress::Exists(layer) => {
             let size = size(&sizes, &layer);
-            vec![step(&layer, statuses.exists, size, size)]
+            vec![step(&layer, statuses.already_exists, size, size)]
         }
-        Progress::Downloading { layer, done, total } => vec![step(&layer, statuses.moving, done, total)],
-        Progress::Unpacking(layer) => {
+        PullProgress::Downloading { layer, done, total } => {
+            vec![step(&layer, statuses.transferring, done, total)]
+        }
+        PullProgress::Unpacking(layer) => {
             let size = size(&sizes, &layer);
             vec![step(&layer, "Extracting", size, size)]
         }
-        Progress::Ready(layer) => {
+        PullProgress::Ready(layer) => {
             let size = size(&sizes, &layer);
-            vec![step(&layer, statuses.ready, size, size)]
+            vec![step(&layer, statuses.complete, size, size)]
         }
     }
 }
@@ -300,13 +314,13 @@ pub async fn load(
     let store = host_services.images.clone();
     let loaded = blocking(move || Ok(store.load(reader)?)).await?;
     for id in loaded.iter().map(|loaded| loaded.image.id.to_string()) {
-        host_services.activity.image("load", &id, &id);
+        host_services.activity.record_image_event("load", &id, &id);
     }
     Ok(loaded
         .into_iter()
         .flat_map(|loaded| match loaded.references.is_empty() {
             true => vec![loaded.image.id.to_string()],
-            false => loaded.references.iter().map(Reference::familiar).collect(),
+            false => loaded.references.iter().map(Reference::familiar_string).collect(),
         })
         .collect())
 }
@@ -323,12 +337,14 @@ pub async fn remove(
         store.remove(&name, force)?;
         let gone = store.list()?.iter().all(|left| left.digest != image.digest);
         let untagged = match name.parse::<Reference>() {
-            Ok(reference) if image.references.contains(&reference) && !gone => vec![reference.familiar()],
-            _ => image.references.iter().map(Reference::familiar).collect(),
+            Ok(reference) if image.references.contains(&reference) && !gone => {
+                vec![reference.familiar_string()]
+            }
+            _ => image.references.iter().map(Reference::familiar_string).collect(),
         };
         let deleted = if gone { vec![image.id.to_string()] } else { Vec::new() };
-        untagged.iter().for_each(|name| activity.image("untag", &image.id.to_string(), name));
-        deleted.iter().for_each(|id| activity.image("delete", id, id));
+        untagged.iter().for_each(|name| activity.record_image_event("untag", &image.id.to_string(), name));
+        deleted.iter().for_each(|id| activity.record_image_event("delete", id, id));
         Ok(pb::RemoveImageResponse { untagged, deleted })
     })
     .await

@@ -16,18 +16,18 @@ use tonic::{Request, Response, Status};
 /// The inputs to the leader's decisions at one point in time.
 pub(super) struct DecisionInputs {
     pub(super) state: Arc<State>,
-    pub(super) heard: Heartbeats,
+    pub(super) heartbeats: Heartbeats,
     pub(super) now: Timestamp,
 }
 
 impl Control {
     pub(super) async fn decision_inputs(&self) -> Result<DecisionInputs, Status> {
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         let leadership = self.manager()?.leadership();
         let leadership = leadership
             .ok_or_else(|| Status::unavailable("this manager is no longer the leader; try again"))?;
-        let now = clock::after(state.clock());
-        Ok(DecisionInputs { state, heard: leadership.heartbeats.heard(), now })
+        let now = clock::cluster_time_after(state.cluster_time());
+        Ok(DecisionInputs { state, heartbeats: leadership.heartbeats.heartbeats(), now })
     }
 }
 
@@ -35,7 +35,7 @@ impl Control {
 impl pb::insight_server::Insight for Control {
     async fn why(&self, request: Request<pb::WhyRequest>) -> Reply<pb::Explanation> {
         let pb::WhyRequest { of, r#type } = request.into_inner();
-        let DecisionInputs { state, heard, now } = self.decision_inputs().await?;
+        let DecisionInputs { state, heartbeats: heard, now } = self.decision_inputs().await?;
         let about = find_any(&state, &of, &r#type).map_err(rejected)?;
         // On a large cluster this takes milliseconds, which must not delay other calls.
         let response = crate::background::spawn_blocking(move || explain(&state, &heard, now, about)).await;
@@ -59,15 +59,15 @@ impl pb::insight_server::Insight for Control {
     }
 
     async fn doctor(&self, request: Request<pb::DoctorRequest>) -> Reply<pb::DoctorReport> {
-        self.examine(request.into_inner().throughput).await.map(Response::new)
+        self.diagnose_network(request.into_inner().throughput).await.map(Response::new)
     }
 
     async fn usage(&self, request: Request<pb::UsageRequest>) -> Reply<pb::UsageReport> {
-        self.measure(request.into_inner()).await.map(Response::new)
+        self.collect_usage(request.into_inner()).await.map(Response::new)
     }
 
     async fn look_up_image(&self, request: Request<pb::LookUpRequest>) -> Reply<pb::LookUpResponse> {
         let origin_node = self.origin_node(&request);
-        self.look_up(&origin_node, &request.into_inner().name).await.map(Response::new)
+        self.resolve_image(&origin_node, &request.into_inner().name).await.map(Response::new)
     }
 }

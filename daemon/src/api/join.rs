@@ -3,14 +3,14 @@
 use super::control::request_id;
 use crate::identity::ca;
 use crate::manager::Manager;
-use crate::manager::manager_list::{ManagerList, roots};
+use crate::manager::manager_list::{ManagerList, trusted_roots};
 use crate::rpc::Reply;
 use crate::rpc::access::{self, Peer};
-use crate::rpc::forward::{self, CALLER};
+use crate::rpc::forward::{self, CALLER_HEADER};
 use anyhow::Result;
 use rswarm_containers::wall_clock;
 use rswarm_control::admission::{self, RequestResult};
-use rswarm_control::model::{Availability, Cluster, Node, Secret};
+use rswarm_control::model::{Availability, Cluster, Node, SecretString};
 use rswarm_control::state::RequestId;
 use rswarm_proto::Problem;
 use rswarm_proto::v1 as pb;
@@ -40,9 +40,9 @@ impl pb::join_server::Join for Join {
         request: Request<pb::IssueCertificateRequest>,
     ) -> Reply<pb::IssueCertificateResponse> {
         let manager = (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
-        let caller = caller(&request)?;
-        let authenticated = access::node(&request).ok();
-        let is_forwarded = request.metadata().contains_key(forward::HOP);
+        let caller = client_address(&request)?;
+        let authenticated = access::calling_node(&request).ok();
+        let is_forwarded = request.metadata().contains_key(forward::HOP_HEADER);
         let request_id = request_id(&request)?;
         let request = request.into_inner();
         if request.csr_pem.len() > 16 << 10 {
@@ -53,7 +53,7 @@ impl pb::join_server::Join for Join {
             // The certificate of a forwarded call is that of the manager that forwarded it.
             (true, Some(_)) if is_forwarded => return Err(Status::failed_precondition(NOT_LEADER)),
             (true, Some(node)) => {
-                let state = manager.cluster().fresh().await?;
+                let state = manager.cluster().read_linearizable().await?;
                 let existing = state.node(node).cloned();
                 existing
                     .ok_or_else(|| Status::permission_denied("the node is not a member of the cluster"))?
@@ -65,12 +65,13 @@ impl pb::join_server::Join for Join {
 }
 
 /// The client's address, as seen by the manager that received the call first.
-fn caller(request: &Request<pb::IssueCertificateRequest>) -> Result<Option<IpAddr>, Status> {
+fn client_address(request: &Request<pb::IssueCertificateRequest>) -> Result<Option<IpAddr>, Status> {
     Ok(match access::peer(request)? {
         Peer::Local | Peer::Container { .. } => None,
         // Only a manager forwards calls, and only a manager's header with the client's address is trusted.
         Peer::Remote { node: Some(_), addr, .. } => {
-            let value = request.metadata().get(CALLER).and_then(|text| text.to_str().ok()?.parse().ok());
+            let value =
+                request.metadata().get(CALLER_HEADER).and_then(|text| text.to_str().ok()?.parse().ok());
             Some(value.unwrap_or_else(|| addr.ip()))
         }
         Peer::Remote { node: None, addr, .. } => Some(addr.ip()),
@@ -85,8 +86,8 @@ async fn admit(
 ) -> Result<Arc<Node>, Status> {
     let addr = advertise_addr(&request.addr, caller)?;
     let description = request.description.clone().unwrap_or_default();
-    let join = admission::Request::Join(admission::Join {
-        secret: Secret(request.secret.clone()),
+    let join = admission::Request::Join(admission::JoinRequest {
+        secret: SecretString(request.secret.clone()),
         hostname: request.hostname.clone(),
         addr: addr.to_string(),
         availability: match request.availability() {
@@ -127,7 +128,7 @@ fn issue(manager: &Manager, node: &Node, csr_pem: &str) -> Result<pb::IssueCerti
     let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
     let (cert_pem, cross_pem) = sign(cluster, &node.id.to_string(), csr_pem)
         .map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
-    let list = ManagerList::of(manager.cluster()).for_node(&node.id.to_string(), Some(node));
+    let list = ManagerList::from_cluster(manager.cluster()).for_node(&node.id.to_string(), Some(node));
     Ok(pb::IssueCertificateResponse {
         node_id: node.id.to_string(),
         cluster_id: cluster.id.to_string(),
@@ -139,15 +140,15 @@ fn issue(manager: &Manager, node: &Node, csr_pem: &str) -> Result<pb::IssueCerti
         epoch: list.epoch,
         addr: node.addr.clone(),
         cross_pem: cross_pem.unwrap_or_default(),
-        roots: Some(roots(cluster)),
+        roots: Some(trusted_roots(cluster)),
     })
 }
 
 /// Signs a node certificate. If the issuer is not the root CA that join tokens pin, also returns the cross-signed
 /// certificate that links the two.
 pub(super) fn sign(cluster: &Cluster, node: &str, csr_pem: &str) -> Result<(String, Option<String>)> {
-    let signer = cluster.signer();
-    let root = ca::Root { cert_pem: signer.cert_pem.to_owned(), key_pem: signer.key_pem.0.clone() };
+    let signer = cluster.signing_ca();
+    let root = ca::RootCa { cert_pem: signer.cert_pem.to_owned(), key_pem: signer.key_pem.0.clone() };
     let lifetime = cluster.settings.cert_expiry;
     let cert_pem = root.sign(csr_pem, node, &cluster.id.to_string(), wall_clock::now(), lifetime)?;
     Ok((cert_pem, signer.cross_pem.map(str::to_owned)))

@@ -41,7 +41,7 @@ impl Local {
     }
 
     /// Fails if this machine is already in a cluster.
-    pub(super) fn inactive(&self) -> Result<()> {
+    pub(super) fn require_no_cluster(&self) -> Result<()> {
         match self.daemon.membership() {
             Membership::Inactive => Ok(()),
             Membership::Active(_) => bail!(
@@ -63,29 +63,29 @@ impl pb::local_server::Local for Local {
             true => self.force_new_cluster(request).await,
             false => self.init_cluster(request).await,
         };
-        made.map(Response::new).map_err(failed)
+        made.map(Response::new).map_err(error_status)
     }
 
     async fn rejoin(&self, request: Request<pb::RejoinRequest>) -> Reply<pb::RejoinResponse> {
-        self.rejoin_cluster(request.into_inner()).await.map(Response::new).map_err(failed)
+        self.rejoin_cluster(request.into_inner()).await.map(Response::new).map_err(error_status)
     }
 
-    type BackupStream = backup::Chunks;
+    type BackupStream = backup::BackupStream;
 
-    async fn backup(&self, request: Request<pb::BackupRequest>) -> Reply<backup::Chunks> {
-        backup::back_up(&self.daemon, request.into_inner()).await.map(Response::new)
+    async fn backup(&self, request: Request<pb::BackupRequest>) -> Reply<backup::BackupStream> {
+        backup::stream_backup(&self.daemon, request.into_inner()).await.map(Response::new)
     }
 
     async fn restore(&self, request: Request<Streaming<pb::RestoreChunk>>) -> Reply<pb::RestoreResponse> {
-        self.restore_cluster(request.into_inner()).await.map(Response::new).map_err(failed)
+        self.restore_cluster(request.into_inner()).await.map(Response::new).map_err(error_status)
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Reply<pb::JoinResponse> {
-        self.join_cluster(request.into_inner()).await.map(Response::new).map_err(failed)
+        self.join_cluster(request.into_inner()).await.map(Response::new).map_err(error_status)
     }
 
     async fn leave(&self, request: Request<pb::LeaveRequest>) -> Reply<pb::LeaveResponse> {
-        let warnings = self.leave_cluster(request.into_inner()).await.map_err(failed)?;
+        let warnings = self.leave_cluster(request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::LeaveResponse { warnings }))
     }
 
@@ -95,8 +95,9 @@ impl pb::local_server::Local for Local {
     ) -> Reply<pb::PrepareShutdownResponse> {
         // Spawned, so that it finishes even if the client is killed.
         let daemon = self.daemon.clone();
-        let prepared = crate::background::spawn(async move { crate::shutdown::prepare(&daemon).await }).await;
-        let stopped = prepared.context("the shutdown has panicked").flatten().map_err(failed)?;
+        let prepared =
+            crate::background::spawn(async move { crate::shutdown::stop_tasks(&daemon).await }).await;
+        let stopped = prepared.context("the shutdown has panicked").flatten().map_err(error_status)?;
         Ok(Response::new(pb::PrepareShutdownResponse { stopped: stopped.try_into().unwrap_or(u32::MAX) }))
     }
 
@@ -121,18 +122,18 @@ impl pb::local_server::Local for Local {
         }
         let facts = member.map(|member| member.facts());
         let checks = doctor::with_daemon(self.host(), facts.as_ref(), &request.get_ref().egress_target).await;
-        checks.map(Response::new).map_err(failed)
+        checks.map(Response::new).map_err(error_status)
     }
 
     async fn list_images(&self, _: Request<pb::ListImagesRequest>) -> Reply<pb::ListImagesResponse> {
-        let images = images::list(self.host()).await.map_err(failed)?;
+        let images = images::list(self.host()).await.map_err(error_status)?;
         Ok(Response::new(pb::ListImagesResponse { images }))
     }
 
-    type PullImageStream = images::Steps;
+    type PullImageStream = images::ProgressStream;
 
-    async fn pull_image(&self, request: Request<pb::PullImageRequest>) -> Reply<images::Steps> {
-        let steps = images::pull(self.host(), &request.into_inner()).map_err(failed)?;
+    async fn pull_image(&self, request: Request<pb::PullImageRequest>) -> Reply<images::ProgressStream> {
+        let steps = images::pull(self.host(), &request.into_inner()).map_err(error_status)?;
         Ok(Response::new(steps))
     }
 
@@ -140,7 +141,7 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<Streaming<pb::LoadImageChunk>>,
     ) -> Reply<pb::LoadImageResponse> {
-        let references = images::load(self.host(), request.into_inner()).await.map_err(failed)?;
+        let references = images::load(self.host(), request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::LoadImageResponse { references }))
     }
 
@@ -149,18 +150,19 @@ impl pb::local_server::Local for Local {
         request: Request<pb::InspectImagesRequest>,
     ) -> Reply<pb::InspectImagesResponse> {
         let is_viewer = is_viewer(&request);
-        let mut images = images::inspect(self.host(), request.into_inner().names).await.map_err(failed)?;
-        images.iter_mut().filter(|_| is_viewer).for_each(super::hidden::image);
+        let mut images =
+            images::inspect(self.host(), request.into_inner().names).await.map_err(error_status)?;
+        images.iter_mut().filter(|_| is_viewer).for_each(super::hidden::mask_image);
         Ok(Response::new(pb::InspectImagesResponse { images }))
     }
 
     async fn tag_image(&self, request: Request<pb::TagImageRequest>) -> Reply<pb::TagImageResponse> {
-        images::tag(self.host(), request.into_inner()).await.map_err(failed)?;
+        images::tag(self.host(), request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::TagImageResponse {}))
     }
 
     async fn prune_images(&self, request: Request<pb::PruneImagesRequest>) -> Reply<pb::PruneImagesResponse> {
-        images::prune(self.host(), request.into_inner()).await.map(Response::new).map_err(failed)
+        images::prune(self.host(), request.into_inner()).await.map(Response::new).map_err(error_status)
     }
 
     type SaveImagesStream = images::ImageChunks;
@@ -169,27 +171,27 @@ impl pb::local_server::Local for Local {
         Ok(Response::new(images::save(self.host(), request.into_inner().names)))
     }
 
-    type PushImageStream = images::Steps;
+    type PushImageStream = images::ProgressStream;
 
-    async fn push_image(&self, request: Request<pb::PushImageRequest>) -> Reply<images::Steps> {
-        images::push(self.host(), &request.into_inner()).map(Response::new).map_err(failed)
+    async fn push_image(&self, request: Request<pb::PushImageRequest>) -> Reply<images::ProgressStream> {
+        images::push(self.host(), &request.into_inner()).map(Response::new).map_err(error_status)
     }
 
     async fn create_volume(&self, request: Request<pb::CreateVolumeRequest>) -> Reply<pb::Volume> {
-        volumes::create(self.host(), request.into_inner()).await.map(Response::new).map_err(failed)
+        volumes::create(self.host(), request.into_inner()).await.map(Response::new).map_err(error_status)
     }
 
     async fn list_volumes(&self, request: Request<pb::ListVolumesRequest>) -> Reply<pb::ListVolumesResponse> {
         let is_viewer = is_viewer(&request);
         let pb::ListVolumesRequest { names, sizes } = request.into_inner();
-        let mut volumes = volumes::list(self.host(), names).await.map_err(failed)?;
+        let mut volumes = volumes::list(self.host(), names).await.map_err(error_status)?;
         if sizes {
             volumes::add_sizes(&mut volumes).await;
         }
         volumes
             .iter_mut()
             .filter(|_| is_viewer)
-            .for_each(|it| super::hidden::volume_options(&mut it.options));
+            .for_each(|it| super::hidden::mask_volume_options(&mut it.options));
         Ok(Response::new(pb::ListVolumesResponse { volumes }))
     }
 
@@ -197,25 +199,25 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::RemoveVolumeRequest>,
     ) -> Reply<pb::RemoveVolumeResponse> {
-        volumes::remove(self.host(), request.into_inner()).await.map_err(failed)?;
+        volumes::remove(self.host(), request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::RemoveVolumeResponse {}))
     }
 
-    type ImportVolumeStream = super::volume_import::Steps;
+    type ImportVolumeStream = super::volume_import::ProgressStream;
 
     async fn import_volume(
         &self,
         request: Request<Streaming<pb::ImportVolumeChunk>>,
     ) -> Reply<Self::ImportVolumeStream> {
         let imported = super::volume_import::import(self.host().volumes.clone(), request.into_inner()).await;
-        imported.map(Response::new).map_err(failed)
+        imported.map(Response::new).map_err(error_status)
     }
 
     async fn snapshot_volume(
         &self,
         request: Request<pb::SnapshotVolumeRequest>,
     ) -> Reply<pb::SnapshotVolumeResponse> {
-        volumes::snapshot(self.host(), request.into_inner()).await.map_err(failed)?;
+        volumes::snapshot(self.host(), request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::SnapshotVolumeResponse {}))
     }
 
@@ -223,7 +225,7 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::SnapshotVolumeRequest>,
     ) -> Reply<pb::SnapshotVolumeResponse> {
-        volumes::remove_snapshot(self.host(), request.into_inner()).await.map_err(failed)?;
+        volumes::remove_snapshot(self.host(), request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::SnapshotVolumeResponse {}))
     }
 
@@ -231,30 +233,30 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::SnapshotVolumeRequest>,
     ) -> Reply<pb::SnapshotVolumeResponse> {
-        volumes::restore(self.host(), request.into_inner()).await.map_err(failed)?;
+        volumes::restore(self.host(), request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::SnapshotVolumeResponse {}))
     }
 
     async fn login(&self, request: Request<pb::LoginRequest>) -> Reply<pb::LoginResponse> {
-        images::login(self.host(), request.into_inner()).await.map(Response::new).map_err(failed)
+        images::login(self.host(), request.into_inner()).await.map(Response::new).map_err(error_status)
     }
 
     async fn logout(&self, request: Request<pb::LogoutRequest>) -> Reply<pb::LogoutResponse> {
-        images::logout(self.host(), request.into_inner()).await.map(Response::new).map_err(failed)
+        images::logout(self.host(), request.into_inner()).await.map(Response::new).map_err(error_status)
     }
 
     async fn share_logins(&self, request: Request<pb::ShareLoginsRequest>) -> Reply<pb::ShareLoginsResponse> {
-        let registries = logins::share(&self.daemon, &request.into_inner().images).await?;
+        let registries = logins::share_credentials(&self.daemon, &request.into_inner().images).await?;
         Ok(Response::new(pb::ShareLoginsResponse { registries }))
     }
 
     async fn remove_image(&self, request: Request<pb::RemoveImageRequest>) -> Reply<pb::RemoveImageResponse> {
         let pb::RemoveImageRequest { reference, force } = request.into_inner();
-        images::remove(self.host(), reference, force).await.map(Response::new).map_err(failed)
+        images::remove(self.host(), reference, force).await.map(Response::new).map_err(error_status)
     }
 }
 
-fn failed(error: anyhow::Error) -> Status {
+fn error_status(error: anyhow::Error) -> Status {
     match error.downcast::<Status>() {
         Ok(status) => status,
         Err(error) => Status::failed_precondition(errors::message(&error)),

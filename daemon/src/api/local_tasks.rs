@@ -13,12 +13,12 @@ use std::sync::Arc;
 /// A copy of the state with the reports of this node that no leader has recorded yet.
 pub(super) fn with_local_reports(state: Arc<State>, member: &Member) -> Arc<State> {
     let is_change = |report: &Report| state.task(report.task).is_some_and(|task| report.is_change(task));
-    let changes: Vec<Change> = reports(member).filter(is_change).map(Change::Report).collect();
+    let changes: Vec<Change> = task_reports(member).filter(is_change).map(Change::Report).collect();
     if changes.is_empty() {
         return state;
     }
     let mut updated = State::clone(&state);
-    match updated.apply(state.index(), &Proposal { changes, at: state.clock() }) {
+    match updated.apply(state.applied_index(), &Proposal { changes, proposed_at: state.cluster_time() }) {
         Ok(_) => Arc::new(updated),
         Err(_) => state,
     }
@@ -26,7 +26,7 @@ pub(super) fn with_local_reports(state: Arc<State>, member: &Member) -> Arc<Stat
 
 /// The running containers of this node, and the tasks that should run here and do not. The latter are unknown on a
 /// worker that has not heard from a leader since its daemon started.
-pub(super) fn summary(member: &Member) -> pb::LocalTasks {
+pub(super) fn summarize_local_tasks(member: &Member) -> pb::LocalTasks {
     let containers = member.host_services().executor.list().into_iter();
     let running: BTreeSet<String> =
         containers.filter(|one| matches!(one.state, ContainerState::Running(_))).map(|one| one.id).collect();
@@ -39,13 +39,15 @@ pub(super) fn summary(member: &Member) -> pb::LocalTasks {
         }
         None => {
             let assignment = member.agent().assignment();
-            let tasks =
-                assignment.tasks.values().filter(|task| !task.ended && task.desired == Desired::Running);
+            let tasks = assignment
+                .tasks
+                .values()
+                .filter(|task| !task.is_terminal && task.desired_state == Desired::Running);
             tasks.map(|task| (task.id, task.name())).collect()
         }
     };
     let is_complete = |report: &Report| report.observed == Observed::Completed;
-    let completed: BTreeSet<_> = reports(member).filter(is_complete).map(|report| report.task).collect();
+    let completed: BTreeSet<_> = task_reports(member).filter(is_complete).map(|report| report.task).collect();
     let is_job_done = |id| completed.contains(id) && is_job(member, *id);
     let stopped = wanted.iter().filter(|(id, _)| !running.contains(&id.to_string()) && !is_job_done(id));
     let mut stopped: Vec<String> = stopped.map(|(_, name)| name.clone()).collect();
@@ -54,7 +56,7 @@ pub(super) fn summary(member: &Member) -> pb::LocalTasks {
 }
 
 /// The `status` message about tasks that cannot be restarted; `None` if all are running.
-pub(super) fn problem(tasks: &pb::LocalTasks) -> Option<String> {
+pub(super) fn stopped_tasks_problem(tasks: &pb::LocalTasks) -> Option<String> {
     const NAMES_MAX: usize = 5;
     let mut names = tasks.stopped.iter().take(NAMES_MAX).cloned().collect::<Vec<_>>().join(", ");
     if tasks.stopped.len() > NAMES_MAX {
@@ -69,8 +71,12 @@ pub(super) fn problem(tasks: &pb::LocalTasks) -> Option<String> {
     }
 }
 
-fn reports(member: &Member) -> impl Iterator<Item = Report> {
-    member.agent().reports().into_iter().filter_map(|report| convert::report(member.node, report).ok())
+fn task_reports(member: &Member) -> impl Iterator<Item = Report> {
+    member
+        .agent()
+        .latest_reports()
+        .into_iter()
+        .filter_map(|report| convert::decode_report(member.node, report).ok())
 }
 
 /// Whether the task is meant to exit: its restart policy does not restart it after a success.

@@ -4,7 +4,7 @@
 use super::control::Control;
 use crate::membership::Daemon;
 use crate::rpc::forward;
-use rswarm_control::images::registry;
+use rswarm_control::images::registry_host;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::control_client::ControlClient;
 use rswarm_proto::v1::control_server::ControlServer;
@@ -15,8 +15,11 @@ use tower::Layer as _;
 
 /// Stores this machine's credentials for the registries of these images in the cluster. Returns the registries for
 /// which there are any.
-pub(super) async fn share(daemon: &Arc<Daemon>, images: &[String]) -> Result<Vec<String>, Status> {
-    let registries: BTreeSet<String> = images.iter().map(|image| registry(image).to_owned()).collect();
+pub(super) async fn share_credentials(
+    daemon: &Arc<Daemon>,
+    images: &[String],
+) -> Result<Vec<String>, Status> {
+    let registries: BTreeSet<String> = images.iter().map(|image| registry_host(image).to_owned()).collect();
     let mut shared = Vec::new();
     for registry in registries {
         let (settings, host) = (daemon.host_services.registries.clone(), registry.clone());

@@ -1,6 +1,6 @@
 //! Log lines of a task or of a whole service, read from the nodes that have them and merged by time.
 
-use crate::manager::cluster::View;
+use crate::manager::cluster::StateView;
 use crate::rpc::Sink;
 use crate::rpc::dial::{Dialer, Purpose};
 use rswarm_control::ids::{NodeId, ServiceId, TaskId};
@@ -39,12 +39,13 @@ pub struct LogSelection {
 
 impl LogSelection {
     /// The logs to read, and a note if others are omitted.
-    fn sources(self, state: &State) -> (Vec<Source>, Option<pb::LogLine>) {
-        let all = sources(state, self.target);
+    fn sources(self, state: &State) -> (Vec<LogSource>, Option<pb::LogLine>) {
+        let all = log_sources(state, self.target);
         let Some(worker) = self.worker else { return (all, None) };
-        let (own, others): (Vec<Source>, Vec<Source>) =
+        let (own, others): (Vec<LogSource>, Vec<LogSource>) =
             all.into_iter().partition(|source| source.task.node == Some(worker));
-        let note = others.first().map(|first| pb::LogLine { note: OMITTED_NOTE.into(), ..first.line() });
+        let note =
+            others.first().map(|first| pb::LogLine { note: OMITTED_NOTE.into(), ..first.empty_line() });
         (own, note)
     }
 }
@@ -62,16 +63,16 @@ pub fn check(task: &Task, worker: Option<NodeId>) -> Result<(), Status> {
 }
 
 /// A task with the node that has its log.
-struct Source {
+struct LogSource {
     task: Arc<Task>,
     node: String,
     addr: String,
     node_name: String,
 }
 
-impl Source {
+impl LogSource {
     /// A line of this task, without its text.
-    fn line(&self) -> pb::LogLine {
+    fn empty_line(&self) -> pb::LogLine {
         pb::LogLine {
             task_id: self.task.id.to_string(),
             task_name: self.task.name(),
@@ -81,7 +82,7 @@ impl Source {
     }
 }
 
-fn sources(state: &State, target: LogTarget) -> Vec<Source> {
+fn log_sources(state: &State, target: LogTarget) -> Vec<LogSource> {
     let tasks: Vec<&Arc<Task>> = match target {
         LogTarget::Service(service) => state.tasks_of(service).collect(),
         LogTarget::Task(task) => state.task(task).into_iter().collect(),
@@ -90,7 +91,7 @@ fn sources(state: &State, target: LogTarget) -> Vec<Source> {
         // A task that was never prepared has no log.
         let begun = task.observed >= Observed::Ready && task.observed != Observed::Rejected;
         let node = state.node(task.node.filter(|_| begun)?)?;
-        Some(Source {
+        Some(LogSource {
             task: task.clone(),
             node: node.id.to_string(),
             addr: node.addr.clone(),
@@ -102,7 +103,7 @@ fn sources(state: &State, target: LogTarget) -> Vec<Source> {
 
 /// Sends the requested lines into `sink` until all are sent, or until the client disconnects.
 pub async fn collect(
-    view: View,
+    view: StateView,
     wanted: LogSelection,
     request: pb::LogsRequest,
     dialer: Arc<Dialer>,
@@ -116,7 +117,7 @@ pub async fn collect(
         until_ms: request.until_ms,
     };
     if request.follow {
-        follow(
+        follow_logs(
             view,
             wanted,
             |task, new| node_request(task, if new { -1 } else { request.tail }),
@@ -143,8 +144,8 @@ pub async fn collect(
 }
 
 /// Follows the logs of all current and new tasks, until the client disconnects or there can be no new tasks.
-async fn follow(
-    view: View,
+async fn follow_logs(
+    view: StateView,
     wanted: LogSelection,
     node_request: impl Fn(&Task, bool) -> pb::TaskLogsRequest,
     dialer: Arc<Dialer>,
@@ -210,15 +211,15 @@ async fn merge(mut streams: Vec<mpsc::Receiver<Result<pb::LogLine, Status>>>, si
 
 /// Reads the lines of one task. If the request to its node fails, sends a note; other tasks are not affected.
 async fn read(
-    source: Source,
+    source: LogSource,
     node_request: pb::TaskLogsRequest,
     dialer: Arc<Dialer>,
     sink: Sink<pb::LogLine>,
 ) {
     let task = &source.task;
-    let line = source.line();
+    let line = source.empty_line();
     let read = async {
-        let channel = dialer.live(&source.node, &source.addr, Purpose::Calls).await;
+        let channel = dialer.probed_channel(&source.node, &source.addr, Purpose::Calls).await;
         let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
         let mut client = pb::agent_client::AgentClient::new(channel);
         let mut lines = client.task_logs(node_request).await?.into_inner();

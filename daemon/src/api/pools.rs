@@ -12,7 +12,7 @@ pub(super) fn apply(
     let Some(pb::AddressPools { pools, prefix }) = requested else { return Ok(settings) };
     if !pools.is_empty() {
         settings.address_pools =
-            pools.iter().map(|pool| subnet("address pool", pool)).collect::<Result<_, _>>()?;
+            pools.iter().map(|pool| parse_subnet("address pool", pool)).collect::<Result<_, _>>()?;
     }
     if *prefix != 0 {
         // Admission rejects every length above 29.
@@ -21,7 +21,7 @@ pub(super) fn apply(
     Ok(settings)
 }
 
-pub(super) fn subnet(what: &str, text: &str) -> Result<Subnet, Status> {
+pub(super) fn parse_subnet(what: &str, text: &str) -> Result<Subnet, Status> {
     text.parse()
         .map_err(|error| Status::invalid_argument(format!("{what} `{}`: {error}", text.escape_debug())))
 }

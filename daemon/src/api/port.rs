@@ -25,10 +25,10 @@ const MESSAGE_MAX: usize = 64 << 20;
 pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     let identity = member.identity();
     let config = tls::control_server(member.credentials().clone(), ALPN)?;
-    let port = manager::threads::of_port().context("cannot start the threads of the control port")?;
+    let port = manager::threads::port_runtime().context("cannot start the threads of the control port")?;
     let incoming = {
         let _there = port.enter();
-        listen::tls(listener, config, identity.cluster, member.stopping().clone())
+        listen::accept_tls(listener, config, identity.cluster, member.stop_token().clone())
     };
     let this = member.clone();
     let manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync> = Arc::new(move || this.manager());
@@ -39,7 +39,7 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
         .add_service(pb::join_server::JoinServer::new(super::join::Join::new(manager.clone())))
         .add_service(SessionService::new(Dispatcher::new(manager.clone()), MESSAGE_MAX))
         .add_service(
-            pb::raft_server::RaftServer::new(manager::transport::Receiver::new(
+            pb::raft_server::RaftServer::new(manager::transport::RaftService::new(
                 manager.clone(),
                 member.dialer().clone(),
             ))
@@ -47,7 +47,7 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
             .max_encoding_message_size(MESSAGE_MAX),
         )
         .add_service(pb::agent_server::AgentServer::new(member.agent().node_api()))
-        .add_service(pb::volume_transfer_server::VolumeTransferServer::new(member.agent().transfers()))
+        .add_service(pb::volume_transfer_server::VolumeTransferServer::new(member.agent().transfer_service()))
         .add_service(super::uploads::Uploads::for_nodes(member.clone()))
         .add_service(pb::blobs_server::BlobsServer::new(Blobs::new(
             member.host_services().images.clone(),
@@ -55,14 +55,14 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
         )))
         .add_service(super::registries::server(member.host_services(), manager.clone()))
         .add_service(
-            pb::control_server::ControlServer::new(super::control::Control::of(member))
+            pb::control_server::ControlServer::new(super::control::Control::for_member(member))
                 .max_encoding_message_size(MESSAGE_MAX),
         )
-        .add_service(pb::insight_server::InsightServer::new(super::control::Control::of(member)))
+        .add_service(pb::insight_server::InsightServer::new(super::control::Control::for_member(member)))
         // Workers request events on behalf of their containers.
-        .add_service(pb::event_log_server::EventLogServer::new(super::control::Control::of(member)))
-        .add_service(pb::tasks_server::TasksServer::new(super::control::Control::of(member)));
-    let stop = member.stopping().clone();
+        .add_service(pb::event_log_server::EventLogServer::new(super::control::Control::for_member(member)))
+        .add_service(pb::tasks_server::TasksServer::new(super::control::Control::for_member(member)));
+    let stop = member.stop_token().clone();
     let serving = async move {
         let shutdown = async {
             stop.cancelled().await;

@@ -13,38 +13,48 @@ use rswarm_proto::v1 as pb;
 
 /// All problems, worst first. `messages` describe this node's own membership, worst first; `leaderless` is the time
 /// at which it lost the leader.
-pub(super) fn found(member: &Member, messages: &[String], leaderless: Option<Timestamp>) -> Problems {
+pub(super) fn collect_problems(
+    member: &Member,
+    messages: &[String],
+    leaderless: Option<Timestamp>,
+) -> Problems {
     let me = || Subject::Node(crate::machine::hostname(), member.node);
     let mut all: Vec<Problem> = supervisor::panics().iter().map(|panic| panic_problem(me(), panic)).collect();
-    all.extend(expiring(me(), &member.identity().cert_pem));
+    all.extend(certificate_expiry_problem(me(), &member.identity().cert_pem));
     if let Some(manager) = member.manager() {
         let state = manager.cluster().state();
-        all.extend(state.cluster().and_then(|cluster| expiring(Subject::Cluster, &cluster.ca_cert_pem)));
-        let (usable, unusable) = crate::host_certificates::all(&state);
-        all.extend(problems::own_certificates(&usable, clock::now()));
-        all.extend(unusable.iter().map(|(secret, reason)| problems::unusable_certificate(secret, reason)));
-        all.extend(problems::routes(&state, &usable, clock::now()));
+        all.extend(
+            state
+                .cluster()
+                .and_then(|cluster| certificate_expiry_problem(Subject::Cluster, &cluster.ca_cert_pem)),
+        );
+        let (usable, unusable) = crate::host_certificates::load_all(&state);
+        all.extend(problems::user_certificate_problems(&usable, clock::now()));
+        all.extend(
+            unusable.iter().map(|(secret, reason)| problems::unusable_certificate_problem(secret, reason)),
+        );
+        all.extend(problems::route_problems(&state, &usable, clock::now()));
         // Skip this node's recorded conditions; the current ones are added below.
         let is_own_condition =
             |problem: &Problem| problem.kind >= Kind::Disk && problem.subject.id() == me().id();
-        let recorded = problems::problems(&state, clock::after(state.clock()));
+        let recorded = problems::collect_problems(&state, clock::cluster_time_after(state.cluster_time()));
         all.extend(recorded.into_iter().filter(|problem| !is_own_condition(problem)));
         all.extend(
             state.nodes().filter(|node| node.id != member.node).filter_map(|node| remote_panic_problem(node)),
         );
     }
-    all.extend(own_conditions(member, me(), leaderless.is_none()));
+    all.extend(local_conditions(member, me(), leaderless.is_none()));
     let messages = messages.iter().map(|message| membership_problem(me(), message, leaderless)).collect();
-    with_membership_problems(messages, Problems::of(all))
+    with_membership_problems(messages, Problems::from_unsorted(all))
 }
 
 /// The problems of this node's machine. They are known without a leader, and on workers.
-fn own_conditions(member: &Member, subject: Subject, has_leader: bool) -> Vec<Problem> {
+fn local_conditions(member: &Member, subject: Subject, has_leader: bool) -> Vec<Problem> {
     let state = member.manager().map(|manager| manager.cluster().state());
     let mut conditions = member.conditions();
     match &state {
         Some(state) => {
-            let now = clock::after(state.clock());
+            let now = clock::cluster_time_after(state.cluster_time());
             let is_reportable = |peer| has_leader && conditions::is_settled(state, peer, now);
             conditions.retain(|condition| condition.peer.is_none_or(is_reportable));
         }
@@ -52,7 +62,7 @@ fn own_conditions(member: &Member, subject: Subject, has_leader: bool) -> Vec<Pr
     }
     conditions
         .iter()
-        .map(|condition| problems::of_condition(state.as_deref(), subject.clone(), condition))
+        .map(|condition| problems::condition_problem(state.as_deref(), subject.clone(), condition))
         .collect()
 }
 
@@ -73,13 +83,13 @@ fn membership_problem(subject: Subject, message: &str, since: Option<Timestamp>)
     Problem { severity, kind: Kind::Membership, subject, since, message, command }
 }
 
-fn expiring(subject: Subject, cert_pem: &str) -> Option<Problem> {
+fn certificate_expiry_problem(subject: Subject, cert_pem: &str) -> Option<Problem> {
     let valid = ca::validity(cert_pem).ok()?;
-    problems::certificate(subject, &valid, clock::now())
+    problems::expiry_problem(subject, &valid, clock::now())
 }
 
 fn panic_problem(subject: Subject, panic: &supervisor::Panic) -> Problem {
-    let supervisor::Panic { part, place, message, times, first_ms, .. } = panic;
+    let supervisor::Panic { component: part, location: place, message, count: times, first_ms, .. } = panic;
     let times = if *times == 1 { "once".into() } else { format!("{times} times") };
     Problem {
         severity: Severity::Warning,
@@ -88,7 +98,7 @@ fn panic_problem(subject: Subject, panic: &supervisor::Panic) -> Problem {
         since: Some(Timestamp(*first_ms)),
         message: format!(
             "{} {times} in `{part}`, which was restarted: {message} ({place})",
-            rswarm_control::legacy::PANICKED
+            rswarm_control::legacy::PANIC_WARNING_PREFIX
         ),
         command: "journalctl -u rswarm".into(),
     }
@@ -112,7 +122,7 @@ pub(super) fn add_to_status(found: &Problems, response: &mut pb::StatusResponse)
     let to_message = |problem: &Problem| pb::Problem {
         kind: problem.kind.word().into(),
         severity: problem.severity.word().into(),
-        of: problem.subject.what().into(),
+        of: problem.subject.kind_name().into(),
         name: problem.subject.name().into(),
         id: problem.subject.id(),
         message: problem.message.clone(),
@@ -140,7 +150,7 @@ mod tests {
             command: String::new(),
         };
         let messages = |words| membership_problem(Subject::Cluster, words, None);
-        let found = Problems::of(vec![
+        let found = Problems::from_unsorted(vec![
             of(Severity::Warning, Kind::Panic, "panic"),
             of(Severity::Degraded, Kind::NodeLost, "lost"),
             of(Severity::Outage, Kind::CrashLoop, "loop"),

@@ -11,7 +11,7 @@ pub struct Voter {
     /// The manager's address.
     pub addr: String,
     /// How long the manager has been unresponsive; `None` if it responds.
-    pub missing: Option<Duration>,
+    pub unresponsive_for: Option<Duration>,
 }
 
 /// Messages for users.
@@ -30,10 +30,10 @@ const ADDRESS_CHANGE_FIX: &str = "if the managers' addresses have changed: run `
 
 /// The messages for a manager that has had no leader for this long. `voters` are all voting managers,
 /// including this one.
-pub fn without_leader(voters: &[Voter], leaderless: Duration) -> Advice {
-    let missing: Vec<&Voter> = voters.iter().filter(|voter| voter.missing.is_some()).collect();
+pub fn no_leader_advice(voters: &[Voter], leaderless: Duration) -> Advice {
+    let missing: Vec<&Voter> = voters.iter().filter(|voter| voter.unresponsive_for.is_some()).collect();
     let (all, reachable, needed) = (voters.len(), voters.len() - missing.len(), voters.len() / 2 + 1);
-    let since = seconds(leaderless);
+    let since = format_seconds(leaderless);
     if reachable >= needed {
         let problem = format!(
             "no leader for {since}, although {reachable} of {all} managers can reach each other and the quorum is \
@@ -46,7 +46,7 @@ pub fn without_leader(voters: &[Voter], leaderless: Duration) -> Advice {
         be online and reach each other"
     )];
     problems.extend(missing.iter().map(|voter| {
-        let since = seconds(voter.missing.unwrap_or_default());
+        let since = format_seconds(voter.unresponsive_for.unwrap_or_default());
         format!("manager {} ({}) has been unreachable for {since}", voter.name, voter.addr)
     }));
     problems.push(LEADERLESS_IMPACT.into());
@@ -71,14 +71,16 @@ pub fn without_leader(voters: &[Voter], leaderless: Duration) -> Advice {
 }
 
 /// The messages for a worker that has not heard from a leader for this long; `None` if it never has.
-pub fn without_contact(managers: &[Voter], stale_for: Option<Duration>) -> Advice {
+pub fn lost_contact_advice(managers: &[Voter], stale_for: Option<Duration>) -> Advice {
     let since = stale_for
-        .map_or("since its daemon started".into(), |stale_for| format!("for {}", seconds(stale_for)));
+        .map_or("since its daemon started".into(), |stale_for| format!("for {}", format_seconds(stale_for)));
     let mut problems = vec![format!(
         "this node has not heard from a leader {since}; containers that exit are not restarted"
     )];
-    problems.extend(managers.iter().map(|manager| match manager.missing {
-        Some(missing) => format!("manager {} has not responded for {}", manager.name, seconds(missing)),
+    problems.extend(managers.iter().map(|manager| match manager.unresponsive_for {
+        Some(missing) => {
+            format!("manager {} has not responded for {}", manager.name, format_seconds(missing))
+        }
         None => format!("manager {} responds, but has no leader either", manager.name),
     }));
     let all = managers.len();
@@ -86,7 +88,7 @@ pub fn without_contact(managers: &[Voter], stale_for: Option<Duration>) -> Advic
         "bring managers back until more than half of the {all} are online and reach each other; this node then \
          finds the leader automatically; run `rswarm status` on a manager for details"
     )];
-    if managers.iter().any(|manager| manager.missing.is_some()) {
+    if managers.iter().any(|manager| manager.unresponsive_for.is_some()) {
         remedies.push(ADDRESS_CHANGE_FIX.into());
         remedies.push(
             "only if more than half of the managers are permanently lost: run `rswarm init --force-new-cluster` on a \
@@ -97,7 +99,7 @@ pub fn without_contact(managers: &[Voter], stale_for: Option<Duration>) -> Advic
     Advice { problems, remedies }
 }
 
-fn seconds(time: Duration) -> String {
+fn format_seconds(time: Duration) -> String {
     match time.as_secs() {
         0..120 => format!("{} s", time.as_secs()),
         120..7200 => format!("{} min", time.as_secs() / 60),
@@ -114,7 +116,7 @@ mod tests {
         let voter = |(at, missing): (usize, &Option<u64>)| Voter {
             name: format!("n{}", at + 1),
             addr: format!("10.0.0.{}:2377", at + 1),
-            missing: missing.map(Duration::from_secs),
+            unresponsive_for: missing.map(Duration::from_secs),
         };
         missing.iter().enumerate().map(voter).collect()
     }
@@ -126,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_last_of_three_managers_names_the_missing_ones_and_both_cures() {
-        let message = without_leader(&voters(&[None, Some(12), Some(300)]), Duration::from_secs(11));
+        let message = no_leader_advice(&voters(&[None, Some(12), Some(300)]), Duration::from_secs(11));
         check(
             &message,
             &expect![[r#"
@@ -143,14 +145,14 @@ mod tests {
 
     #[test]
     fn an_election_is_no_reason_to_type_anything() {
-        let message = without_leader(&voters(&[None, None, Some(2)]), Duration::from_secs(2));
+        let message = no_leader_advice(&voters(&[None, None, Some(2)]), Duration::from_secs(2));
         assert!(message.remedies.is_empty() && message.problems[0].contains("2 of 3"), "{message:?}");
     }
 
     #[test]
     fn all_managers_that_are_needed_are_named() {
         let wanted = |missing: &[Option<u64>]| {
-            let message = without_leader(&voters(missing), Duration::from_secs(9));
+            let message = no_leader_advice(&voters(missing), Duration::from_secs(9));
             message.remedies[0].split(':').next().unwrap_or_default().to_owned()
         };
         assert_eq!(wanted(&[None, Some(9)]), "bring back n2");
@@ -160,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_worker_says_which_managers_answer() {
-        let message = without_contact(&voters(&[None, Some(7)]), Some(Duration::from_secs(8)));
+        let message = lost_contact_advice(&voters(&[None, Some(7)]), Some(Duration::from_secs(8)));
         check(
             &message,
             &expect![[r#"

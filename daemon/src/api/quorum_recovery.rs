@@ -2,7 +2,7 @@
 
 use super::local::{Local, READY_TIMEOUT, root_tokens};
 use crate::address_change;
-use crate::agent::{AssignedRole, manager_addr};
+use crate::agent::{AssignedRole, parse_manager_addr};
 use crate::member::Member;
 use anyhow::{Context, Result, ensure};
 use rswarm_proto::v1 as pb;
@@ -12,7 +12,7 @@ use std::time::Duration;
 impl Local {
     /// Makes this manager the only one, keeping its current state.
     pub(super) async fn force_new_cluster(&self, request: pb::InitRequest) -> Result<pb::InitResponse> {
-        let _changing = self.daemon.changing.lock().await;
+        let _changing = self.daemon.membership_lock.lock().await;
         let member = self.daemon.member().map_err(|status| {
             anyhow::anyhow!(
                 "--force-new-cluster uses the state of a surviving manager and must be run on that manager: {}",
@@ -43,8 +43,8 @@ impl Local {
     /// Rejoins the cluster in its current epoch, with the role that the cluster has recorded for this node.
     pub(super) async fn rejoin_cluster(&self, request: pb::RejoinRequest) -> Result<pb::RejoinResponse> {
         // This machine's own address may have changed without the daemon noticing yet.
-        address_change::catch_up(&self.daemon).await?;
-        let _changing = self.daemon.changing.lock().await;
+        address_change::restart_if_changed(&self.daemon).await?;
+        let _changing = self.daemon.membership_lock.lock().await;
         let member = self.daemon.member()?;
         if request.addrs.is_empty() {
             member.rejoin().await?;
@@ -66,13 +66,13 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Looks for the cluster at other addresses. A manager's log is discarded only if the manager that responds there is
 /// in a later cluster epoch.
 async fn rejoin_at(member: &Member, addrs: &[String]) -> Result<()> {
-    if member.rejected().is_some() {
-        member.agent().look_at(addrs)?;
+    if member.denial().is_some() {
+        member.agent().set_manager_addresses(addrs)?;
         return member.rejoin().await;
     }
-    let mut orders = member.agent().orders();
+    let mut orders = member.agent().assigned_role();
     orders.borrow_and_update();
-    member.agent().look_at(addrs)?;
+    member.agent().set_manager_addresses(addrs)?;
     let answered = tokio::time::timeout(READY_TIMEOUT, orders.changed());
     tokio::select! {
         answered = answered => answered.map_err(|_| no_response_error(member, addrs))?.context("the agent has stopped")?,
@@ -80,7 +80,7 @@ async fn rejoin_at(member: &Member, addrs: &[String]) -> Result<()> {
     }
     let outdated = matches!(&*orders.borrow(), AssignedRole::Outdated(_));
     if outdated {
-        let denied = member.denied();
+        let denied = member.wait_until_denied();
         tokio::time::timeout(READY_TIMEOUT, denied)
             .await
             .context("timed out waiting for the manager to stop")?;
@@ -92,14 +92,14 @@ async fn rejoin_at(member: &Member, addrs: &[String]) -> Result<()> {
 /// Probes these addresses for as long as it is polled, and points Raft at the managers found there. When most managers
 /// have changed addresses, there is no leader to announce the new ones.
 async fn probe_managers(member: &Member, addrs: &[String]) -> Result<Infallible> {
-    let addrs = addrs.iter().map(|addr| manager_addr(addr)).collect::<Result<Vec<_>>>()?;
+    let addrs = addrs.iter().map(|addr| parse_manager_addr(addr)).collect::<Result<Vec<_>>>()?;
     loop {
         for addr in &addrs {
             let Some(manager) = member.manager() else { break };
             match member.dialer().node_at(*addr).await {
                 Ok(node) => {
                     if let Some(known) = manager.cluster().log().status().member_by_node(&node) {
-                        member.dialer().addresses().learn(&node, &known.addr, &addr.to_string());
+                        member.dialer().addresses().record_move(&node, &known.addr, &addr.to_string());
                     }
                 }
                 Err(error) => {
@@ -112,7 +112,7 @@ async fn probe_managers(member: &Member, addrs: &[String]) -> Result<Infallible>
 }
 
 fn no_response_error(member: &Member, addrs: &[String]) -> anyhow::Error {
-    if let Some(reason) = member.agent().rejection() {
+    if let Some(reason) = member.agent().rejection_reason() {
         return anyhow::anyhow!("the manager rejects this node: {reason}");
     }
     anyhow::anyhow!(
@@ -126,7 +126,7 @@ fn no_response_error(member: &Member, addrs: &[String]) -> anyhow::Error {
 /// Waits until the leader has assigned this node a role and, for a manager, until it is a Raft voter.
 async fn wait_for_role(member: &Member) -> Result<pb::Role> {
     let welcome = async {
-        let mut orders = member.agent().orders();
+        let mut orders = member.agent().assigned_role();
         loop {
             match orders.borrow_and_update().clone() {
                 AssignedRole::Be(list) if list.role() == pb::Role::Worker => return Ok(pb::Role::Worker),
@@ -144,7 +144,7 @@ async fn wait_for_role(member: &Member) -> Result<pb::Role> {
         }
     };
     tokio::time::timeout(READY_TIMEOUT, welcome).await.with_context(|| {
-        if let Some(reason) = member.agent().rejection() {
+        if let Some(reason) = member.agent().rejection_reason() {
             return format!("the manager rejects this node: {reason}");
         }
         format!(

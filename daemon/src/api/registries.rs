@@ -37,12 +37,12 @@ impl Registries for RegistryService {
             }
             None => registries.clone(),
         };
-        let response = match images.look_up(&name, &registries).await {
+        let response = match images.resolve_remote(&name, &registries).await {
             Ok(ResolvedImage { digest, platforms, host }) => {
                 let (digest, platforms) = (digest.to_string(), platforms.iter().map(Into::into).collect());
                 pb::LookUpResponse { digest, platforms, host, ..Default::default() }
             }
-            Err(NotFound { lacks, error_message: message }) => {
+            Err(NotFound { is_confirmed_missing: lacks, error_message: message }) => {
                 pb::LookUpResponse { lacks, why: message, ..Default::default() }
             }
         };

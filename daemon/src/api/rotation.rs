@@ -4,10 +4,10 @@ use crate::identity::{ca, token};
 use crate::manager::cluster::Cluster;
 use crate::rpc::Sink;
 use rswarm_containers::wall_clock;
-use rswarm_control::model::{Cluster as Model, JoinTokens, Secret};
+use rswarm_control::model::{Cluster as Model, JoinTokens, SecretString};
 use rswarm_control::root_ca::{self, NextRoot};
 use rswarm_control::state::State;
-use rswarm_proto::secret::random;
+use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tonic::Status;
@@ -15,49 +15,49 @@ use tonic::Status;
 /// The maximum number of pending nodes that are listed.
 const NAMED_MAX: usize = 20;
 
-fn model(state: &State) -> Result<&Arc<Model>, Status> {
+fn cluster_settings(state: &State) -> Result<&Arc<Model>, Status> {
     state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))
 }
 
-fn internal(error: anyhow::Error) -> Status {
+fn internal_error(error: anyhow::Error) -> Status {
     Status::internal(format!("{error:#}"))
 }
 
 /// The digest of the root certificate, as pinned in join tokens.
 pub fn digest(cluster: &Model) -> Result<String, Status> {
-    ca::der(&cluster.ca_cert_pem).map(|der| token::digest(&der)).map_err(internal)
+    ca::pem_to_der(&cluster.ca_cert_pem).map(|der| token::digest(&der)).map_err(internal_error)
 }
 
 /// Generates a new root CA, with join tokens that pin it.
 pub fn next(state: &State) -> Result<NextRoot, Status> {
-    let cluster = model(state)?;
-    let root = ca::Root { cert_pem: cluster.ca_cert_pem.clone(), key_pem: cluster.ca_key_pem.0.clone() };
-    let (next, cross_pem) = root.next(&cluster.id.to_string(), wall_clock::now()).map_err(internal)?;
-    let secret = || Secret(token::secret(random()));
+    let cluster = cluster_settings(state)?;
+    let root = ca::RootCa { cert_pem: cluster.ca_cert_pem.clone(), key_pem: cluster.ca_key_pem.0.clone() };
+    let (next, cross_pem) = root.next(&cluster.id.to_string(), wall_clock::now()).map_err(internal_error)?;
+    let secret = || SecretString(token::generate_secret(random_bytes()));
     Ok(NextRoot {
-        replaces: cluster.ca_cert_pem.clone(),
-        digest: token::digest(&ca::der(&next.cert_pem).map_err(internal)?),
+        replaced_root: cluster.ca_cert_pem.clone(),
+        digest: token::digest(&ca::pem_to_der(&next.cert_pem).map_err(internal_error)?),
         cert_pem: next.cert_pem,
-        key_pem: Secret(next.key_pem),
+        key_pem: SecretString(next.key_pem),
         cross_pem,
-        tokens: JoinTokens { worker: secret(), manager: secret() },
+        join_tokens: JoinTokens { worker: secret(), manager: secret() },
     })
 }
 
 /// The progress of a rotation; `None` if none is in progress.
-pub fn progress(state: &State) -> Option<pb::RotationProgress> {
-    let progress = root_ca::progress(state)?;
+pub fn rotation_progress(state: &State) -> Option<pb::RotationProgress> {
+    let progress = root_ca::rotation_progress(state)?;
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-    let awaited = progress.awaited.iter().filter_map(|node| state.node(*node)).take(NAMED_MAX);
+    let awaited = progress.pending_nodes.iter().filter_map(|node| state.node(*node)).take(NAMED_MAX);
     Some(pb::RotationProgress {
         rotating: true,
         digest: progress.digest,
         began_at_ms: progress.began_at.0,
-        signs: progress.signs,
+        signs: progress.next_root_signs,
         nodes: count(progress.nodes),
-        trusting: count(progress.trusting),
-        moved: count(progress.moved),
-        awaited_count: count(progress.awaited.len()),
+        trusting: count(progress.trusting_nodes),
+        moved: count(progress.reissued_nodes),
+        awaited_count: count(progress.pending_nodes.len()),
         awaited: awaited
             .map(|node| pb::rotation_progress::Awaited {
                 node_id: node.id.to_string(),
@@ -70,20 +70,20 @@ pub fn progress(state: &State) -> Option<pb::RotationProgress> {
 }
 
 /// The progress of a rotation, or a message saying that none is in progress.
-pub fn now(state: &State) -> Result<pb::RotationProgress, Status> {
-    match progress(state) {
+pub fn current_progress(state: &State) -> Result<pb::RotationProgress, Status> {
+    match rotation_progress(state) {
         Some(progress) => Ok(progress),
-        None => Ok(pb::RotationProgress { digest: digest(model(state)?)?, ..Default::default() }),
+        None => Ok(pb::RotationProgress { digest: digest(cluster_settings(state)?)?, ..Default::default() }),
     }
 }
 
 /// Sends the progress at once and after each change, until the rotation has ended or the client disconnects.
-pub async fn report(cluster: Cluster, sink: Sink<pb::RotationProgress>) {
+pub async fn stream_progress(cluster: Cluster, sink: Sink<pb::RotationProgress>) {
     let mut watch = cluster.view().watch();
     let mut last = None;
     loop {
         watch.mark_unchanged();
-        let now = now(&cluster.state());
+        let now = current_progress(&cluster.state());
         let ended = !now.as_ref().is_ok_and(|now| now.rotating);
         let is_change = now.as_ref().ok() != last.as_ref();
         last = now.as_ref().ok().cloned();

@@ -6,7 +6,7 @@ use rswarm_control::certificates::Issuer;
 use rswarm_control::http;
 use rswarm_control::model::{Service, Settings};
 use rswarm_control::route_status::{
-    CertificateStatus, Inspector, RouteProblem, cluster_warnings, settings_warnings,
+    CertificateStatus, RouteInspector, RouteProblem, cluster_warnings, settings_warnings,
 };
 use rswarm_control::state::State;
 use rswarm_proto::convert::Invalid;
@@ -22,7 +22,7 @@ pub(super) fn apply(settings: &mut Settings, request: &pb::UpdateClusterRequest)
     let invalid = |error: Invalid| Status::invalid_argument(error.to_string());
     settings.http_labels = request.http_labels.unwrap_or(settings.http_labels);
     if let Some(acme) = &request.acme {
-        settings.acme = certificates::wanted(acme.clone());
+        settings.acme = certificates::requested_acme_settings(acme.clone());
     }
     if let Some(gateways) = &request.gateways {
         settings.gateways = gateways.clone().try_into().map_err(invalid)?;
@@ -40,21 +40,30 @@ pub(super) fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb:
         apply(&mut settings, preview)?;
         let update =
             rswarm_control::admission::Request::UpdateSettings { version: None, settings: settings.clone() };
-        rswarm_control::admission::admit(state, &update, state.clock()).map_err(super::control::rejected)?;
+        rswarm_control::admission::admit(state, &update, state.cluster_time())
+            .map_err(super::control::rejected)?;
     }
-    let (all, (usable, _)) = (http::all_with(state, &settings), host_certificates::all(state));
-    let inspector = Inspector::new(state, &settings, &all, &usable, clock::now());
+    let (all, (usable, _)) =
+        (http::routed_services_with(state, &settings), host_certificates::load_all(state));
+    let inspector = RouteInspector::new(state, &settings, &all, &usable, clock::now());
     if let Some(probe) = &request.probe {
-        return Ok(explain(state, &inspector, probe));
+        return Ok(explain_routing(state, &inspector, probe));
     }
-    let before = if request.preview.is_some() { http::all(state) } else { Vec::new() };
+    let before = if request.preview.is_some() { http::routed_services(state) } else { Vec::new() };
     let mut warnings = settings_warnings(&before, &all);
     let before = before.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
-    let served: BTreeSet<_> = before.filter_map(|(service, route)| identity(service, route)).collect();
+    let served: BTreeSet<_> = before.filter_map(|(service, route)| route_identity(service, route)).collect();
     let routes = all.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
     let routes = routes.map(|(service, route)| pb::RouteStatus {
-        is_new: request.preview.is_some() && identity(service, route).is_some_and(|it| !served.contains(&it)),
-        ..status(state, service, route, inspector.route_certificate(route), inspector.problem(service, route))
+        is_new: request.preview.is_some()
+            && route_identity(service, route).is_some_and(|it| !served.contains(&it)),
+        ..status(
+            state,
+            service,
+            route,
+            inspector.route_certificate(route),
+            inspector.route_problem(service, route),
+        )
     });
     warnings.extend(cluster_warnings(state, &settings, &all, request.preview.is_some()));
     let warnings = warnings.into_iter().map(|(service, text)| Warning { service, text }).collect();
@@ -62,15 +71,15 @@ pub(super) fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb:
 }
 
 /// The identity of a route that serves requests.
-fn identity<'a>(
+fn route_identity<'a>(
     service: &'a Service,
     route: &'a Route,
 ) -> Option<(&'a str, Option<&'a str>, &'a rswarm_routes::Rule)> {
     let router = route.router.as_ref().map(|router| router.name.as_str());
-    route.blocked().is_none().then_some((&service.spec.name, router, &route.rule))
+    route.blocked_reason().is_none().then_some((&service.spec.name, router, &route.rule))
 }
 
-fn explain(state: &State, inspector: &Inspector<'_>, probe: &Probe) -> pb::ListRoutesResponse {
+fn explain_routing(state: &State, inspector: &RouteInspector<'_>, probe: &Probe) -> pb::ListRoutesResponse {
     let headers = |name: &str| {
         let pairs = probe.headers.iter().filter_map(|header| header.split_once(':'));
         pairs
@@ -81,8 +90,8 @@ fn explain(state: &State, inspector: &Inspector<'_>, probe: &Probe) -> pb::ListR
     let get = Request::get(probe.is_tls, &probe.host, &probe.path);
     let peer = probe.client_ip.parse().unwrap_or(get.peer);
     let request = Request { query: &probe.query, method: &probe.method, peer, headers: &headers, ..get };
-    let routes = inspector.explain(&request).map(|found| {
-        let certificate = found.uses_tls.then(|| inspector.certificate(&probe.host));
+    let routes = inspector.explain_request(&request).map(|found| {
+        let certificate = found.uses_tls.then(|| inspector.certificate_status(&probe.host));
         let mut route = found.route.clone();
         route.middlewares.retain(|it| {
             !(probe.is_tls && matches!(it, Middleware::Redirect { to, .. } if *to == Redirect::https()))
@@ -105,12 +114,16 @@ fn status(
     problem: Option<RouteProblem>,
 ) -> pb::RouteStatus {
     let certificate = certificate.map(|status| {
-        let failure = status.managed.and_then(|managed| managed.failure.as_ref());
+        let failure = status.order_record.and_then(|managed| managed.failure.as_ref());
         pb::route_status::Certificate {
-            expires_at_ms: status.served.map_or(0, |served| served.valid.end.saturating_mul(1000)),
+            expires_at_ms: status
+                .served_certificate
+                .map_or(0, |served| served.validity.end.saturating_mul(1000)),
             renew_at_ms: status.renews_at().map_or(0, |at| at.0),
-            is_ordered: status.managed.is_some_and(|managed| managed.order.is_some()),
-            is_internal: status.managed.is_some_and(|managed| managed.issuer == Issuer::Internal.id(state)),
+            is_ordered: status.order_record.is_some_and(|managed| managed.order.is_some()),
+            is_internal: status
+                .order_record
+                .is_some_and(|managed| managed.issuer == Issuer::Internal.id(state)),
             failure: failure.map(|failure| failure.message.clone()).unwrap_or_default(),
             retry_at_ms: failure.map_or(0, |failure| failure.next_at().0),
         }

@@ -6,10 +6,11 @@ use super::set_images;
 use futures_util::future::try_join_all;
 use prost::Message;
 use rswarm_control::admission::{
-    DeclaredSet, Owned, Request as AdmissionRequest, find_release, outcomes, owners, set_warnings,
+    DeclaredSet, OwnedObjects, Request as AdmissionRequest, find_release, object_outcomes, objects_by_owner,
+    set_warnings,
 };
 use rswarm_control::model::{ContentKind, DeclaredService, Release};
-use rswarm_control::rollout::Commit;
+use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::State;
 use rswarm_control::{service_warnings, uploads, volumes};
 use rswarm_proto::v1 as pb;
@@ -30,19 +31,19 @@ impl Control {
         let abandons = request.abandon_data;
         let mut set = read(request)?;
         set.compose.iter_mut().for_each(|project| project.node = origin_node.parse().ok());
-        let before = self.fresh().await?;
-        let looks_up = set_images::keep(&before, &mut set, resolve);
-        let repeated = request_id.is_some_and(|id| before.answered(id).is_some());
+        let before = self.read_linearizable().await?;
+        let looks_up = set_images::keep_existing_digests(&before, &mut set, resolve);
+        let repeated = request_id.is_some_and(|id| before.stored_response(id).is_some());
         let ResolvedImages { images, warnings } = match repeated || !looks_up {
             true => ResolvedImages::default(),
-            false => self.pin_set(&origin_node, &before, &mut set).await?,
+            false => self.pin_set_digests(&origin_node, &before, &mut set).await?,
         };
         let operation = AdmissionRequest::By {
             author,
-            request: Box::new(AdmissionRequest::ApplySet(set.clone()).abandoning_data(abandons)),
+            request: Box::new(AdmissionRequest::ApplySet(set.clone()).with_abandon_data(abandons)),
         };
         let (_, after, commit) = self.commit(request_id, operation).await?;
-        let mut response = answer(&before, &after, commit, &set);
+        let mut response = apply_set_response(&before, &after, commit, &set);
         response.warnings.extend(set_warnings(&after, &set));
         Ok(pb::ApplySetResponse {
             warnings: [warnings, response.warnings].concat(),
@@ -58,7 +59,7 @@ impl Control {
     ) -> Result<pb::ApplySetResponse, Status> {
         let request_id = request_id(&request)?;
         let pb::RollbackSetRequest { owner, to, author, abandon_data } = request.into_inner();
-        let before = self.fresh().await?;
+        let before = self.read_linearizable().await?;
         let repeated = is_repeated(&before, request_id);
         // The first attempt already created a release, and its rollback target may have been pruned since.
         let former = match before.releases_of(&owner).pop().filter(|_| repeated) {
@@ -66,10 +67,10 @@ impl Control {
             None => find_release(&before, &owner, Some(to).filter(|to| *to != 0)).map_err(rejected)?,
         };
         let operation =
-            AdmissionRequest::RollbackSet { owner, to: Some(former.number) }.abandoning_data(abandon_data);
+            AdmissionRequest::RollbackSet { owner, to: Some(former.number) }.with_abandon_data(abandon_data);
         let (_, after, commit) =
             self.commit(request_id, AdmissionRequest::By { author, request: Box::new(operation) }).await?;
-        let mut response = answer(&before, &after, commit, &former.set);
+        let mut response = apply_set_response(&before, &after, commit, &former.set);
         response.warnings.extend(set_warnings(&after, &former.set));
         Ok(pb::ApplySetResponse { repeated, ..response })
     }
@@ -80,16 +81,16 @@ impl Control {
     ) -> Result<pb::ApplySetResponse, Status> {
         let request_id = request_id(&request)?;
         let owner = request.into_inner().owner;
-        let before = self.fresh().await?;
+        let before = self.read_linearizable().await?;
         let repeated = is_repeated(&before, request_id);
         let (_, after, commit) =
             self.commit(request_id, AdmissionRequest::RemoveSet { owner: owner.clone() }).await?;
         let set = DeclaredSet { owner, ..DeclaredSet::default() };
-        Ok(pb::ApplySetResponse { repeated, ..answer(&before, &after, commit, &set) })
+        Ok(pb::ApplySetResponse { repeated, ..apply_set_response(&before, &after, commit, &set) })
     }
 
     /// Resolves the images of all services to digests.
-    pub(super) async fn pin_set(
+    pub(super) async fn pin_set_digests(
         &self,
         origin_node: &str,
         state: &State,
@@ -97,12 +98,12 @@ impl Control {
     ) -> Result<ResolvedImages, Status> {
         let pinned = set.services.iter_mut().map(|service| async move {
             let name = service.spec.name.clone();
-            let before = state.service_named(&name).map(|before| before.desired());
-            let resolved = self.pin(origin_node, &mut service.spec, before).await;
+            let before = state.service_by_name(&name).map(|before| before.desired_spec());
+            let resolved = self.pin_digests(origin_node, &mut service.spec, before).await;
             let mut resolved = resolved.map_err(|status| {
                 Status::new(status.code(), format!("service {name}: {}", status.message()))
             })?;
-            resolved.warnings.extend(volumes::missed(state, &service.spec, before));
+            resolved.warnings.extend(volumes::missing_data_warnings(state, &service.spec, before));
             Ok::<_, Status>(resolved)
         });
         let mut all = ResolvedImages::default();
@@ -127,29 +128,29 @@ pub(super) fn read(wire: pb::DeclaredSet) -> Result<DeclaredSet, Status> {
 }
 
 /// The result for each object, with warnings about volumes that several services write to.
-pub(super) fn answer(
+pub(super) fn apply_set_response(
     before: &State,
     after: &State,
-    commit: Commit,
+    commit: RequestCommit,
     set: &DeclaredSet,
 ) -> pb::ApplySetResponse {
     let release = after.releases_of(&set.owner).into_iter().find(|release| commit.has_made(release));
     // A rollback leaves some services of its release unchanged.
     let is_left_alone = |name: &String| release.is_some_and(|release| release.unnamed.contains(name));
-    let outcomes = outcomes(before, after, set)
+    let outcomes = object_outcomes(before, after, set)
         .into_iter()
         .filter(|it| it.kind != "service" || !is_left_alone(&it.name));
     let (owner, release) = (set.owner.clone(), release.map_or(0, |release| release.number));
     let mut response = pb::ApplySetResponse { owner, release, ..Default::default() };
     for outcome in outcomes {
         let mut object = pb::apply_set_response::Object::from(&outcome);
-        if let Some(service) = after.service_named(&outcome.name).filter(|_| outcome.kind == "service") {
+        if let Some(service) = after.service_by_name(&outcome.name).filter(|_| outcome.kind == "service") {
             (object.version, object.revision) = (commit.version(service), service.revision);
             response.warnings.extend(service_warnings(after, service.id));
             let former = before.service(service.id).into_iter();
-            response
-                .warnings
-                .extend(former.flat_map(|former| uploads::switched(former.desired(), service.desired())));
+            response.warnings.extend(former.flat_map(|former| {
+                uploads::volume_switch_warnings(former.desired_spec(), service.desired_spec())
+            }));
         }
         response.objects.push(object);
     }
@@ -158,7 +159,7 @@ pub(super) fn answer(
 
 /// Lists the apply sets of the `wanted` owners, or of all owners, with their latest releases.
 pub(super) fn list(state: &State, wanted: &[String]) -> Result<pb::ListSetsResponse, Status> {
-    let mut all = owners(state);
+    let mut all = objects_by_owner(state);
     for release in state.releases() {
         // An owner whose last release was empty has no objects, but can still roll back to earlier releases.
         all.entry(release.set.owner.clone()).or_default();
@@ -167,10 +168,12 @@ pub(super) fn list(state: &State, wanted: &[String]) -> Result<pb::ListSetsRespo
         return Err(Status::not_found(format!("nothing is deployed under the name {unknown}")));
     }
     let found = all.into_iter().filter(|(owner, _)| wanted.is_empty() || wanted.contains(owner));
-    Ok(pb::ListSetsResponse { sets: found.map(|(owner, owned)| summary(state, owner, &owned)).collect() })
+    Ok(pb::ListSetsResponse {
+        sets: found.map(|(owner, owned)| summarize_set(state, owner, &owned)).collect(),
+    })
 }
 
-fn summary(state: &State, owner: String, owned: &Owned) -> pb::SetSummary {
+fn summarize_set(state: &State, owner: String, owned: &OwnedObjects) -> pb::SetSummary {
     let releases = state.releases_of(&owner);
     let contents = |kind: ContentKind| {
         let of_kind = owned.contents.iter().filter(|content| content.kind == kind);
@@ -183,7 +186,7 @@ fn summary(state: &State, owner: String, owned: &Owned) -> pb::SetSummary {
         networks: sorted(owned.networks.iter().map(|network| network.name.clone())),
         secrets: contents(ContentKind::Secret),
         configs: contents(ContentKind::Config),
-        releases: releases.iter().map(|release| told(release)).collect(),
+        releases: releases.iter().map(|release| encode_release(release)).collect(),
     }
 }
 
@@ -193,7 +196,7 @@ fn sorted(names: impl Iterator<Item = String>) -> Vec<String> {
     names
 }
 
-fn told(release: &Release) -> pb::Release {
+fn encode_release(release: &Release) -> pb::Release {
     let Release { number, at, author, rollback_to, set, outcome, reason, changes, .. } = release;
     let images = set.services.iter().filter_map(|DeclaredService { spec, .. }| {
         Some((spec.name.clone(), spec.task.containers.first()?.pinned_image()))

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 /// Copies existing digests into the set's services, unless the request re-resolves all names. Returns whether names
 /// without a digest should be resolved.
-pub(super) fn keep(state: &State, set: &mut DeclaredSet, resolve: ResolveImage) -> bool {
+pub(super) fn keep_existing_digests(state: &State, set: &mut DeclaredSet, resolve: ResolveImage) -> bool {
     if resolve != ResolveImage::Unspecified {
         for declared in &mut set.services {
-            if let Some(service) = state.service_named(&declared.spec.name) {
-                keep_digests(&mut declared.spec, service.desired());
+            if let Some(service) = state.service_by_name(&declared.spec.name) {
+                keep_digests(&mut declared.spec, service.desired_spec());
             }
         }
     }

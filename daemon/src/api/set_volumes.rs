@@ -18,16 +18,16 @@ impl Control {
         if owner.is_empty() {
             return Err(Status::invalid_argument("owner: is missing"));
         }
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         let nodes: Vec<Arc<Node>> =
             state.nodes().filter(|node| node.status != NodeStatus::Left).cloned().collect();
         let (down, nodes): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| node.status == NodeStatus::Down);
-        let needed = rswarm_control::volumes::needed_outside(&state, &owner);
+        let needed = rswarm_control::volumes::used_by_other_owners(&state, &owner);
         let node_request =
             pb::RemoveVolumesRequest { owner: owner.clone(), needed, external: external.clone() };
         let dialer = self.dialer()?;
-        let responses = fan_out::each(&dialer, nodes, move |mut agent| {
+        let responses = fan_out::call_each(&dialer, nodes, move |mut agent| {
             let node_request = node_request.clone();
             async move { agent.remove_volumes(node_request).await }
         });

@@ -21,12 +21,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// A manager that has been unresponsive for this long is reported as missing.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);
 
-fn millis(time: SystemTime) -> u64 {
+fn unix_millis(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
-fn ago(time: Duration) -> u64 {
-    millis(wall_clock::now()).saturating_sub(time.as_millis() as u64)
+fn unix_millis_ago(time: Duration) -> u64 {
+    unix_millis(wall_clock::now()).saturating_sub(time.as_millis() as u64)
 }
 
 /// Handles `rswarm status`. A `brief` response omits problems and headroom, which are slow to compute in a large
@@ -37,10 +37,10 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
         hostname: crate::machine::hostname(),
         version: env!("CARGO_PKG_VERSION").into(),
         commit: rswarm_proto::build_commit::get().into(),
-        started_at_ms: millis(daemon.started_at),
+        started_at_ms: unix_millis(daemon.started_at),
         state_dir: daemon.host_services.config.state_dir.display().to_string(),
-        level_max: crate::machine::level(),
-        missing_controllers: cgroups::missing(&daemon.host_services.executor)
+        level_max: crate::machine::max_feature_level(),
+        missing_controllers: cgroups::missing_controllers(&daemon.host_services.executor)
             .into_iter()
             .map(Into::into)
             .collect(),
@@ -67,13 +67,13 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
     response.epoch = rswarm_raft::ClusterEpoch(identity.epoch).number();
     response.role = pb::Role::Worker.into();
     response.clock_offset_ms = clock::offset_ms();
-    if let Some(denial) = member.rejected() {
+    if let Some(denial) = member.denial() {
         response.state = pb::status_response::State::Error.into();
         response.problems.push(denial.message.clone());
         response.remedies.push(denial.fix.clone());
         response.error = denial.to_string();
     }
-    if let Some(lost) = member.lost() {
+    if let Some(lost) = member.log_loss_reason() {
         response.problems.push(format!(
             "this manager has lost its Raft log ({lost}) and does not vote; it will be restored from the other \
             managers as soon as they have a leader"
@@ -87,10 +87,13 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
     match &manager {
         Some(manager) => {
             let state = manager.cluster().state();
-            response.level = state.level();
+            response.level = state.feature_level();
             manager_status(&member, manager, &mut response, daemon.started_at);
             if !brief && !without_headroom {
-                response.spare = Some((&headroom::headroom(&state, clock::after(state.clock()))).into());
+                response.spare = Some(
+                    (&headroom::compute_headroom(&state, clock::cluster_time_after(state.cluster_time())))
+                        .into(),
+                );
             }
             if response.quorum {
                 mark_behind(&member, &mut response);
@@ -102,12 +105,15 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
         return response;
     }
     if !response.quorum {
-        let tasks = local_tasks::summary(&member);
-        response.problems.extend(local_tasks::problem(&tasks));
+        let tasks = local_tasks::summarize_local_tasks(&member);
+        response.problems.extend(local_tasks::stopped_tasks_problem(&tasks));
         response.local_tasks = Some(tasks);
     }
     let leaderless = Some(Timestamp(response.leaderless_since_ms)).filter(|since| since.0 != 0);
-    problems::add_to_status(&problems::found(&member, &response.problems, leaderless), &mut response);
+    problems::add_to_status(
+        &problems::collect_problems(&member, &response.problems, leaderless),
+        &mut response,
+    );
     // Clients of the first release show only these plain messages.
     let of_hosts =
         response.problem_details.iter().filter(|problem| Kind::of(&problem.kind) >= Some(Kind::Disk));
@@ -125,21 +131,21 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
 
 /// The status of a worker: the known managers, and whether they respond.
 fn node_status(member: &Member, response: &mut pb::StatusResponse) {
-    let stale_for = member.agent().silent_for();
+    let stale_for = member.agent().time_since_contact();
     response.leader_id = member.agent().leader().map(|leader| leader.node).unwrap_or_default();
     response.quorum = stale_for.is_some_and(|stale_for| stale_for < UNRESPONSIVE_AFTER);
     let managers = member.agent().managers();
     response.managers = managers
         .iter()
         .map(|manager| {
-            let missing = member.agent().missing_for(&manager.node).filter(|_| !response.quorum);
+            let missing = member.agent().unreachable_for(&manager.node).filter(|_| !response.quorum);
             pb::ManagerStatus {
                 leader: manager.node == response.leader_id,
                 node_id: manager.node.clone(),
                 addr: manager.addr.clone(),
                 voter: true,
                 reachable: missing.is_none(),
-                missing_since_ms: missing.map_or(0, ago),
+                missing_since_ms: missing.map_or(0, unix_millis_ago),
                 ..Default::default()
             }
         })
@@ -147,20 +153,20 @@ fn node_status(member: &Member, response: &mut pb::StatusResponse) {
     if response.quorum || !response.error.is_empty() {
         return;
     }
-    response.leaderless_since_ms = stale_for.map_or(response.started_at_ms, ago);
+    response.leaderless_since_ms = stale_for.map_or(response.started_at_ms, unix_millis_ago);
     let voters: Vec<Voter> = managers
         .into_iter()
         .map(|manager| Voter {
-            missing: member.agent().missing_for(&manager.node),
+            unresponsive_for: member.agent().unreachable_for(&manager.node),
             name: manager.addr.clone(),
             addr: manager.addr,
         })
         .collect();
-    if let Some(reason) = member.agent().rejection() {
+    if let Some(reason) = member.agent().rejection_reason() {
         response.problems.push(format!("a manager rejects this node: {reason}"));
         return;
     }
-    let advice = quorum::without_contact(&voters, stale_for);
+    let advice = quorum::lost_contact_advice(&voters, stale_for);
     response.problems.extend(advice.problems);
     response.remedies.extend(advice.remedies);
 }
@@ -168,9 +174,9 @@ fn node_status(member: &Member, response: &mut pb::StatusResponse) {
 /// Marks managers that accept no log entries as unreachable, even if they respond to other calls.
 fn mark_behind(member: &Member, response: &mut pb::StatusResponse) {
     for manager in &mut response.managers {
-        let Some(since) = member.agent().behind_since(&manager.node_id) else { continue };
+        let Some(since) = member.agent().lagging_since(&manager.node_id) else { continue };
         if manager.reachable {
-            let seconds = millis(wall_clock::now()).saturating_sub(since) / 1000;
+            let seconds = unix_millis(wall_clock::now()).saturating_sub(since) / 1000;
             response.problems.push(format!(
                 "manager {} is not replicating: it has accepted no Raft log entries for {seconds} s",
                 manager.hostname
@@ -206,13 +212,13 @@ fn manager_status(
     response.quorum = leader_hint(&raft).is_some();
     response.nodes = state.nodes().map(|node| (&**node).into()).collect();
     response.services = state.services().count() as u32;
-    response.tasks_running = rswarm_control::problems::running(&state);
-    response.tasks_wanted = convergence::all_wanted(&state);
+    response.tasks_running = rswarm_control::problems::running_task_count(&state);
+    response.tasks_wanted = convergence::cluster_desired_count(&state);
 
     let up = started_at.elapsed().unwrap_or_default();
     let leaderless = raft.quorum_seen_at.map_or(up, |at| at.elapsed());
     let missing = |member_id: rswarm_raft::RaftId| -> Option<Duration> {
-        let heard = manager.cluster().log().heard_from(member_id);
+        let heard = manager.cluster().log().last_contact(member_id);
         let stale_for = heard.map_or(up, |at| Instant::now().saturating_duration_since(at));
         // Followers exchange messages only while there is no leader. Before that, contact with the leader
         // counts as contact with all of them.
@@ -235,26 +241,26 @@ fn manager_status(
                 // With a quorum, what the leader last recorded; otherwise what this node sees.
                 reachable: if response.quorum { as_written } else { voter.is_some() && missing.is_none() },
                 voter: voter.is_some(),
-                missing_since_ms: missing.map_or(0, ago),
+                missing_since_ms: missing.map_or(0, unix_millis_ago),
                 node_id: id,
             }
         })
         .collect();
     if !response.quorum {
-        response.leaderless_since_ms = ago(leaderless);
+        response.leaderless_since_ms = unix_millis_ago(leaderless);
         let voters: Vec<Voter> = raft
             .voters
             .iter()
             .map(|voter| Voter {
                 name: hostname(&state, &voter.node).unwrap_or_else(|| voter.addr.clone()),
                 addr: voter.addr.clone(),
-                missing: missing(voter.id),
+                unresponsive_for: missing(voter.id),
             })
             .collect();
         response.problems.extend(
-            member.agent().rejection().map(|reason| format!("a manager rejects this node: {reason}")),
+            member.agent().rejection_reason().map(|reason| format!("a manager rejects this node: {reason}")),
         );
-        let advice = quorum::without_leader(&voters, leaderless);
+        let advice = quorum::no_leader_advice(&voters, leaderless);
         response.problems.extend(advice.problems);
         response.remedies.extend(advice.remedies);
     }
@@ -267,7 +273,7 @@ fn hostname(state: &State, node: &str) -> Option<String> {
 fn disk_problems(manager: &Manager, state: &State, response: &mut pb::StatusResponse) {
     let log = manager.cluster().log();
     let raft = log.status();
-    if let Some(reason) = &raft.failed {
+    if let Some(reason) = &raft.fatal_error {
         response
             .problems
             .push(format!("this manager does not vote, because its Raft log has failed: {reason}"));
@@ -275,12 +281,12 @@ fn disk_problems(manager: &Manager, state: &State, response: &mut pb::StatusResp
             .remedies
             .push("check the disk; the Raft log is reopened automatically once it works again".into());
     }
-    if let Some(full) = log.full() {
+    if let Some(full) = log.disk_full() {
         response.problems.push(format!(
             "this manager has no room for its log: {} needs {} MiB more free space; it accepts no changes and \
             leaves leadership to other managers",
             full.dir.display(),
-            full.wanted >> 20
+            full.needed_bytes >> 20
         ));
         response.remedies.push(FREE_DISK_HINT.into());
     }
@@ -292,7 +298,7 @@ fn disk_problems(manager: &Manager, state: &State, response: &mut pb::StatusResp
 }
 
 fn node_problems(state: &State, response: &mut pb::StatusResponse) {
-    if let Some(rotation) = rotation::progress(state) {
+    if let Some(rotation) = rotation::rotation_progress(state) {
         let away = |node: &&pb::rotation_progress::Awaited| node.status() != pb::NodeStatus::Ready;
         let away: Vec<&str> =
             rotation.awaited.iter().filter(away).map(|node| node.hostname.as_str()).collect();
@@ -310,14 +316,15 @@ fn node_problems(state: &State, response: &mut pb::StatusResponse) {
             );
         }
     }
-    let rescheduling_pause = liveness::rescheduling_pause_from_state(state, clock::after(state.clock()));
+    let rescheduling_pause =
+        liveness::rescheduling_pause_from_state(state, clock::cluster_time_after(state.cluster_time()));
     if let Some(rescheduling_pause) =
         rescheduling_pause.filter(|rescheduling_pause| rescheduling_pause.until.is_none())
     {
         response.problems.push(format!(
             "{} of {} nodes became unresponsive at once, which suggests a network problem rather than machine \
             failures: rescheduling is paused for {} s",
-            rescheduling_pause.silent,
+            rescheduling_pause.unresponsive_nodes,
             rescheduling_pause.nodes,
             liveness::RESCHEDULING_PAUSE.as_secs()
         ));
@@ -328,7 +335,7 @@ fn node_problems(state: &State, response: &mut pb::StatusResponse) {
         );
     }
     for node in state.nodes().filter(|node| node.availability == Availability::Drain) {
-        let left = drain::remaining(state, node.id);
+        let left = drain::remaining_tasks(state, node.id);
         for task in left.iter().take(5) {
             response.problems.push(format!(
                 "drained node {} still has task {}: {}",

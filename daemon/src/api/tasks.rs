@@ -26,7 +26,7 @@ struct TaskConnection {
 impl Control {
     /// Finds the task that `text` names. It must be running; with `allows_exited`, it may also have exited.
     async fn task_on_node(&self, text: &str, allows_exited: bool) -> Result<TaskConnection, Status> {
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         let find = if allows_exited { find_started_task } else { find_running_task };
         let task = find(&state, text).map_err(rejected)?;
         let node = task.node.and_then(|node| state.node(node));
@@ -40,7 +40,7 @@ impl Control {
             )));
         };
         // Uses the bulk connection, so that other calls do not queue behind the copied data.
-        let channel = self.dialer()?.live(&node.id.to_string(), &node.addr, Purpose::Bulk).await;
+        let channel = self.dialer()?.probed_channel(&node.id.to_string(), &node.addr, Purpose::Bulk).await;
         let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
         Ok(TaskConnection { task, node_name: node.hostname.clone(), agent: AgentClient::new(channel) })
     }
@@ -48,7 +48,7 @@ impl Control {
 
 impl TaskConnection {
     /// Adds the node's name to a connection error. Errors returned by the node itself are left unchanged.
-    fn explain(&self, status: Status) -> Status {
+    fn with_node_name(&self, status: Status) -> Status {
         if status.code() != tonic::Code::Unavailable {
             return status;
         }
@@ -73,7 +73,7 @@ impl pb::tasks_server::Tasks for Control {
         let first = pb::EnterInput { what: Some(Input::Open(open)) };
         let rest = tokio_stream::StreamExt::map_while(input, Result::ok);
         let output = found.agent.enter(stream::iter([first]).chain(rest)).await;
-        let output = output.map_err(|status| found.explain(status))?;
+        let output = output.map_err(|status| found.with_node_name(status))?;
         Ok(Response::new(Box::pin(output.into_inner())))
     }
 
@@ -85,7 +85,8 @@ impl pb::tasks_server::Tasks for Control {
             let container = found.task.spec.containers.first();
             query.grace_ns = container.map(|of| u64::try_from(of.stop_grace.as_nanos()).unwrap_or(u64::MAX));
         }
-        let response = found.agent.ask(query).await.map_err(|status| found.explain(status))?.into_inner();
+        let response =
+            found.agent.ask(query).await.map_err(|status| found.with_node_name(status))?.into_inner();
         let (task_name, node_name) = (found.task.name(), found.node_name);
         Ok(Response::new(pb::TaskActionResponse { task_name, node_name, ..response }))
     }

@@ -2,11 +2,11 @@
 //! conflict with those written by containers.
 
 use crate::member::Member;
-use crate::uploads::{blocking, client, failed, remote};
+use crate::uploads::{blocking, client, error_status, remote_error};
 use anyhow::{Context as _, Result, bail};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use rswarm_containers::upload::Paths;
+use rswarm_containers::upload::PathSample;
 use rswarm_containers::volume;
 use rswarm_control::admission::{Request, has_level, introduced_uploads};
 use rswarm_control::model::{Node, OnConflict, Role};
@@ -27,28 +27,30 @@ pub(super) async fn check(member: &Arc<Member>, state: &State, request: &Request
         has_level(state, level::VOLUME_OBJECTS)
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let path = upload.path.escape_debug().to_string();
-        let stored = replicate(member, state, &upload.digest).await;
-        stored.with_context(|| format!("cannot store the files of {path}")).map_err(failed)?;
+        let stored = replicate_to_quorum(member, state, &upload.digest).await;
+        stored.with_context(|| format!("cannot store the files of {path}")).map_err(error_status)?;
         if volume.is_empty() || upload.on_conflict == OnConflict::Keep {
             continue;
         }
         let (store, digest) = (member.host_services().uploads.clone(), upload.digest.clone());
-        let manifest = blocking(move || store.manifest_bytes(&digest)).await.map_err(failed)?.into();
+        let manifest = blocking(move || store.manifest_bytes(&digest)).await.map_err(error_status)?.into();
         let checks_room = upload.on_conflict == OnConflict::Replace;
         let request =
             pb::CompareRequest { volume: volume.clone(), manifest, checks_room, ..Default::default() };
-        let compared = compare(member, state, request).await.map_err(failed)?;
+        let compared = compare(member, state, request).await.map_err(error_status)?;
         if let Some(pb::compare_response::Paths { paths, count }) = compared.written.filter(|_| !checks_room)
         {
-            return Err(failed(volume::Error::conflict(&volume, &upload, &Paths { paths, count }).into()));
+            return Err(error_status(
+                volume::Error::upload_conflict(&volume, &upload, &PathSample { paths, count }).into(),
+            ));
         }
     }
     Ok(())
 }
 
 /// Returns once this manager and a majority of all managers have an upload. The rest keep fetching it.
-pub(super) async fn replicate(member: &Arc<Member>, state: &State, digest: &str) -> Result<()> {
-    member.agent().uploads().ensure(digest).await?;
+pub(super) async fn replicate_to_quorum(member: &Arc<Member>, state: &State, digest: &str) -> Result<()> {
+    member.agent().upload_fetcher().ensure_present(digest).await?;
     let others: Vec<&Arc<Node>> = state
         .nodes()
         .filter(|node| node.role == Role::Manager && node.raft.is_some() && node.id != member.node)
@@ -59,7 +61,7 @@ pub(super) async fn replicate(member: &Arc<Member>, state: &State, digest: &str)
             let pulled = async {
                 let mut client = client(&dialer, &node.id.to_string(), &node.addr).await?;
                 let pulled = tokio::time::timeout(PULL_TIMEOUT, client.pull(pb::UploadName { digest })).await;
-                pulled.context("it does not respond")?.map_err(remote)
+                pulled.context("it does not respond")?.map_err(remote_error)
             };
             pulled.await.map(drop).map_err(|error| format!("{}: {error:#}", node.hostname))
         })
@@ -85,7 +87,7 @@ pub(super) async fn compare(
     request: pb::CompareRequest,
 ) -> Result<pb::CompareResponse> {
     let mut last = pb::CompareResponse::default();
-    for node in uploads::holders(state, &request.volume) {
+    for node in uploads::nodes_with_copy(state, &request.volume) {
         let query = async {
             let mut client = client(member.dialer(), &node.id.to_string(), &node.addr).await.ok()?;
             tokio::time::timeout(COMPARE_TIMEOUT, client.compare(request.clone())).await.ok()

@@ -1,14 +1,14 @@
 //! The gRPC services `Uploads` and `UploadTransfer`.
 
-use super::upload_checks::{compare, replicate};
+use super::upload_checks::{compare, replicate_to_quorum};
 use crate::member::Member;
 use crate::rpc::access::{self, Roles as _};
-use crate::rpc::{Reply, Stream, streamed};
-use crate::uploads::{MESSAGE_MAX, blocking, failed, receive};
+use crate::rpc::{Reply, Stream, stream_from_channel};
+use crate::uploads::{MESSAGE_MAX, blocking, error_status, receive};
 use pb::upload_transfer_server::{UploadTransfer, UploadTransferServer};
 use pb::uploads_server::UploadsServer;
 use rswarm_containers::host_path;
-use rswarm_containers::upload::{Manifest, Paths, Store};
+use rswarm_containers::upload::{Manifest, PathSample, Store};
 use rswarm_control::state::State;
 use rswarm_proto::upload::Batcher;
 use rswarm_proto::v1 as pb;
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 /// How many batches are buffered for sending.
-const QUEUE: usize = 4;
+const BATCH_QUEUE_CAPACITY: usize = 4;
 
 /// Serves uploads, looking up this machine's current member on each call.
 pub struct Uploads(Box<dyn Fn() -> Result<Arc<Member>, Status> + Send + Sync>);
@@ -44,7 +44,7 @@ impl Uploads {
     async fn state(&self) -> Result<Arc<State>, Status> {
         let manager =
             self.0()?.manager().ok_or_else(|| Status::failed_precondition("this node is not a manager"))?;
-        manager.cluster().fresh().await
+        manager.cluster().read_linearizable().await
     }
 }
 
@@ -54,35 +54,36 @@ impl pb::uploads_server::Uploads for Uploads {
         let (store, digest) = (self.store()?, request.into_inner().digest);
         self.0()?
             .agent()
-            .uploads()
-            .ensure(&digest)
+            .upload_fetcher()
+            .ensure_present(&digest)
             .await
             .map_err(|error| Status::not_found(format!("{error:#}")))?;
-        let manifest = blocking(move || store.manifest_bytes(&digest)).await.map_err(failed)?.into();
+        let manifest = blocking(move || store.manifest_bytes(&digest)).await.map_err(error_status)?.into();
         Ok(Response::new(pb::UploadManifest { manifest }))
     }
 
     async fn put_manifest(&self, request: Request<pb::UploadManifest>) -> Reply<pb::PutManifestResponse> {
         let (store, manifest) = (self.store()?, request.into_inner().manifest);
-        let missing =
-            blocking(move || store.missing(&store.add_manifest(&manifest)?)).await.map_err(failed)?;
+        let missing = blocking(move || store.missing_blobs(&store.add_manifest(&manifest)?))
+            .await
+            .map_err(error_status)?;
         Ok(Response::new(pb::PutManifestResponse { missing }))
     }
 
     async fn put_blobs(&self, request: Request<Streaming<pb::UploadBatch>>) -> Reply<pb::PutBlobsResponse> {
-        receive(self.store()?, request.into_inner(), |_| true).await.map_err(failed)?;
+        receive(self.store()?, request.into_inner(), |_| true).await.map_err(error_status)?;
         Ok(Response::new(pb::PutBlobsResponse {}))
     }
 
     async fn replicate(&self, request: Request<pb::UploadName>) -> Reply<pb::ReplicateResponse> {
         let (member, state) = (self.0()?, self.state().await?);
-        replicate(&member, &state, &request.into_inner().digest).await.map_err(failed)?;
+        replicate_to_quorum(&member, &state, &request.into_inner().digest).await.map_err(error_status)?;
         Ok(Response::new(pb::ReplicateResponse {}))
     }
 
     async fn compare(&self, request: Request<pb::CompareRequest>) -> Reply<pb::CompareResponse> {
         let (member, state) = (self.0()?, self.state().await?);
-        Ok(Response::new(compare(&member, &state, request.into_inner()).await.map_err(failed)?))
+        Ok(Response::new(compare(&member, &state, request.into_inner()).await.map_err(error_status)?))
     }
 }
 
@@ -91,14 +92,14 @@ impl UploadTransfer for Uploads {
     type FetchStream = Stream<pb::UploadBatch>;
 
     async fn fetch(&self, request: Request<pb::FetchUploadRequest>) -> Reply<Self::FetchStream> {
-        let (node, store) = (access::node(&request)?, self.store()?);
+        let (node, store) = (access::calling_node(&request)?, self.store()?);
         let request = request.into_inner();
         if !self.0()?.is_manager(node)
             && !rswarm_control::uploads::is_assigned(&*self.state().await?, node, &request.digest)
         {
             return Err(Status::permission_denied("no task of this node mounts these files"));
         }
-        let (sink, batches) = mpsc::channel(QUEUE);
+        let (sink, batches) = mpsc::channel(BATCH_QUEUE_CAPACITY);
         crate::background::spawn_blocking(move || {
             let mut batcher = Batcher::new(|batch| sink.blocking_send(Ok(batch)).is_ok());
             let status = match send(&store, &request, &mut batcher).and_then(|()| batcher.flush()) {
@@ -106,15 +107,20 @@ impl UploadTransfer for Uploads {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     Status::not_found("it does not have them")
                 }
-                Err(error) => failed(error.into()),
+                Err(error) => error_status(error.into()),
             };
             let _ = sink.blocking_send(Err(status));
         });
-        Ok(Response::new(streamed(batches)))
+        Ok(Response::new(stream_from_channel(batches)))
     }
 
     async fn pull(&self, request: Request<pb::UploadName>) -> Reply<pb::ReplicateResponse> {
-        self.0()?.agent().uploads().ensure(&request.into_inner().digest).await.map_err(failed)?;
+        self.0()?
+            .agent()
+            .upload_fetcher()
+            .ensure_present(&request.into_inner().digest)
+            .await
+            .map_err(error_status)?;
         Ok(Response::new(pb::ReplicateResponse {}))
     }
 
@@ -124,17 +130,20 @@ impl UploadTransfer for Uploads {
         // An administrator may have mounted something below a volume.
         let compared = host_path::run("the volume store", move || {
             let mut response = pb::CompareResponse::default();
-            let wire =
-                |Paths { paths, count }| (count > 0).then_some(pb::compare_response::Paths { paths, count });
+            let wire = |PathSample { paths, count }| {
+                (count > 0).then_some(pb::compare_response::Paths { paths, count })
+            };
             match volumes.upload_target(&volume)?.filter(|target| target.data.exists()) {
                 None => {}
                 Some(target) if wants_base => {
                     response.base = target.merged_manifest()?.unwrap_or_default().into()
                 }
-                Some(target) if manifest.is_empty() => response.written = wire(target.written(&path)?),
+                Some(target) if manifest.is_empty() => {
+                    response.written = wire(target.locally_written_files(&path)?)
+                }
                 Some(target) => {
                     [response.written, response.deleted] =
-                        target.preview(&Manifest::decode(&manifest)?)?.map(wire)
+                        target.preview_merge(&Manifest::decode(&manifest)?)?.map(wire)
                 }
             }
             if checks_room && response.written.is_some() {
@@ -142,7 +151,7 @@ impl UploadTransfer for Uploads {
             }
             anyhow::Ok(response)
         });
-        Ok(Response::new(compared.await.map_err(Into::into).flatten().map_err(failed)?))
+        Ok(Response::new(compared.await.map_err(Into::into).flatten().map_err(error_status)?))
     }
 }
 

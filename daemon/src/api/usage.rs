@@ -9,8 +9,8 @@ use tonic::Status;
 
 impl Control {
     /// Queries the named nodes, or all nodes of the cluster.
-    pub(super) async fn measure(&self, request: pb::UsageRequest) -> Result<pb::UsageReport, Status> {
-        let state = self.fresh().await?;
+    pub(super) async fn collect_usage(&self, request: pb::UsageRequest) -> Result<pb::UsageReport, Status> {
+        let state = self.read_linearizable().await?;
         let pb::UsageRequest { nodes: named, ask: node_request } = request;
         let node_request = node_request.unwrap_or_default();
         let wanted = |node: &&Arc<Node>| match named.as_slice() {
@@ -22,8 +22,12 @@ impl Control {
         let (down, nodes): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| matches!(node.status, NodeStatus::Down | NodeStatus::Left));
         let result =
-            fan_out::each(&self.dialer()?, nodes, |mut agent| async move { agent.r#use(node_request).await })
-                .await;
+            fan_out::call_each(
+                &self.dialer()?,
+                nodes,
+                |mut agent| async move { agent.r#use(node_request).await },
+            )
+            .await;
         let nodes = result.into_iter().map(|(node, result)| {
             let node = node.id.to_string();
             match result {

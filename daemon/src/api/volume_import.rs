@@ -1,11 +1,11 @@
 //! Creates a volume on this machine from a directory or a tar archive.
 
-use crate::rpc::{Sink, Stream, streamed};
+use crate::rpc::{Sink, Stream, stream_from_channel};
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{Buf as _, Bytes};
 use rswarm_containers::host_path;
-use rswarm_containers::volume::Volumes;
-use rswarm_containers::volume::sync::{Change, Scanner, Writer, archive, open_for_writing, usage};
+use rswarm_containers::volume::VolumeStore;
+use rswarm_containers::volume::sync::{Change, Scanner, Writer, archive, measure_tree, open_for_writing};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -16,16 +16,19 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-pub type Steps = Stream<pb::ImportVolumeProgress>;
+pub type ProgressStream = Stream<pb::ImportVolumeProgress>;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The names of the volumes that are being imported.
-static RUNNING: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+static ACTIVE_IMPORTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-pub async fn import(volumes: Arc<Volumes>, mut chunks: Streaming<pb::ImportVolumeChunk>) -> Result<Steps> {
+pub async fn import(
+    volumes: Arc<VolumeStore>,
+    mut chunks: Streaming<pb::ImportVolumeChunk>,
+) -> Result<ProgressStream> {
     let head = chunks.message().await?.context("the first message must name the volume")?;
-    let running = Running::begin(&head.name)?;
+    let running = ImportGuard::begin(&head.name)?;
     let (sink, responses) = mpsc::channel(4);
     let mut progress = Progress { sink: sink.clone(), bytes: 0, total_bytes: 0, sent_at: Instant::now() };
     let (runtime, source) = (Handle::current(), head.directory.clone());
@@ -33,8 +36,13 @@ pub async fn import(volumes: Arc<Volumes>, mut chunks: Streaming<pb::ImportVolum
         let _running = running;
         let target = volumes.begin_import(&head.name, !head.directory.is_empty())?;
         if head.directory.is_empty() {
-            let input =
-                Input { runtime, chunks, rest: head.data, is_last: head.is_last, progress: &mut progress };
+            let input = ArchiveReader {
+                runtime,
+                chunks,
+                unread: head.data,
+                is_last: head.is_last,
+                progress: &mut progress,
+            };
             archive::unpack(input, &target).context("cannot unpack the archive")?;
         } else {
             copy(Path::new(&head.directory), &target, &mut progress)?;
@@ -51,7 +59,7 @@ pub async fn import(volumes: Arc<Volumes>, mut chunks: Streaming<pb::ImportVolum
         let done = host_path::run(&source, work).await.map_err(Into::into).flatten();
         let _ = sink.send(done.map_err(|error| Status::failed_precondition(format!("{error:#}")))).await;
     });
-    Ok(streamed(responses))
+    Ok(stream_from_channel(responses))
 }
 
 /// Copies what `target` does not have yet.
@@ -64,10 +72,10 @@ fn copy(source: &Path, target: &Path, progress: &mut Progress) -> Result<()> {
         None => Ok(()),
     };
     check_idle()?;
-    (progress.bytes, progress.total_bytes) = (usage(target)?.bytes, usage(&source)?.bytes);
+    (progress.bytes, progress.total_bytes) = (measure_tree(target)?.bytes, measure_tree(&source)?.bytes);
     let (mut scanner, mut writer) = (Scanner::open(&source).with_context(unreadable)?, Writer::open(target)?);
-    Scanner::manifest(target)?.for_each(|(path, file)| scanner.assume(path, file));
-    scanner.round(false, &mut |change| {
+    Scanner::manifest(target)?.for_each(|(path, file)| scanner.mark_present(path, file));
+    scanner.scan_round(false, &mut |change| {
         progress.add(if let Change::Data { bytes, .. } = &change { bytes.len() } else { 0 })?;
         writer.apply(change)
     })?;
@@ -75,19 +83,19 @@ fn copy(source: &Path, target: &Path, progress: &mut Progress) -> Result<()> {
     check_idle()
 }
 
-struct Running(String);
+struct ImportGuard(String);
 
-impl Running {
+impl ImportGuard {
     fn begin(name: &str) -> Result<Self> {
-        let is_new = RUNNING.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+        let is_new = ACTIVE_IMPORTS.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
         ensure!(is_new, "another import of this volume is running");
         Ok(Self(name.to_owned()))
     }
 }
 
-impl Drop for Running {
+impl Drop for ImportGuard {
     fn drop(&mut self) {
-        RUNNING.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+        ACTIVE_IMPORTS.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
     }
 }
 
@@ -116,24 +124,24 @@ impl Progress {
 }
 
 /// The bytes of the client's archive.
-struct Input<'a> {
+struct ArchiveReader<'a> {
     runtime: Handle,
     chunks: Streaming<pb::ImportVolumeChunk>,
-    rest: Bytes,
+    unread: Bytes,
     is_last: bool,
     progress: &'a mut Progress,
 }
 
-impl Read for Input<'_> {
+impl Read for ArchiveReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.rest.is_empty() && !self.is_last {
+        while self.unread.is_empty() && !self.is_last {
             let chunk = self.runtime.block_on(self.chunks.message()).map_err(io::Error::other)?;
             let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
             self.progress.add(chunk.data.len())?;
-            (self.rest, self.is_last) = (chunk.data, chunk.is_last);
+            (self.unread, self.is_last) = (chunk.data, chunk.is_last);
         }
-        let length = buffer.len().min(self.rest.len());
-        self.rest.copy_to_slice(&mut buffer[..length]);
+        let length = buffer.len().min(self.unread.len());
+        self.unread.copy_to_slice(&mut buffer[..length]);
         Ok(length)
     }
 }

@@ -3,16 +3,16 @@
 use crate::host::HostServices;
 use anyhow::{Context as _, Result};
 use rswarm_containers::host_path;
-use rswarm_containers::volume::{Error, LABEL, Volume, sync};
+use rswarm_containers::volume::{Error, LABEL_PREFIX, Volume, sync};
 use rswarm_control::model::VolumeSpec;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The names of tasks whose containers have the volume. Several containers of the same slot are listed once.
-fn users(host_services: &HostServices, volume: &str) -> Vec<String> {
+fn tasks_using_volume(host_services: &HostServices, volume: &str) -> Vec<String> {
     let has = |labels: &std::collections::BTreeMap<String, String>| {
-        labels.iter().any(|(key, value)| key.starts_with(LABEL) && value == volume)
+        labels.iter().any(|(key, value)| key.starts_with(LABEL_PREFIX) && value == volume)
     };
     let containers = host_services.executor.list().into_iter().filter(|container| has(&container.labels));
     let names = containers.map(|it| it.labels.get("rswarm.task").cloned().unwrap_or(it.id));
@@ -21,7 +21,7 @@ fn users(host_services: &HostServices, volume: &str) -> Vec<String> {
 
 fn message(host_services: &HostServices, volume: Volume) -> pb::Volume {
     pb::Volume {
-        users: users(host_services, &volume.name),
+        users: tasks_using_volume(host_services, &volume.name),
         name: volume.name,
         created_at_ms: volume.created_at_ms,
         labels: volume.spec.labels,
@@ -36,7 +36,9 @@ fn message(host_services: &HostServices, volume: Volume) -> pb::Volume {
 pub async fn create(host_services: &HostServices, request: pb::CreateVolumeRequest) -> Result<pb::Volume> {
     blocking(host_services, move |host_services| {
         let name = match request.name.is_empty() {
-            true => rswarm_proto::secret::random::<32>().iter().map(|byte| format!("{byte:02x}")).collect(),
+            true => {
+                rswarm_proto::secret::random_bytes::<32>().iter().map(|byte| format!("{byte:02x}")).collect()
+            }
             false => request.name,
         };
         let spec = VolumeSpec { labels: request.labels, options: request.options };
@@ -63,7 +65,7 @@ pub async fn add_sizes(volumes: &mut [pb::Volume]) {
     for volume in volumes.iter_mut().filter(|volume| volume.options.is_empty()) {
         let path = std::path::PathBuf::from(&volume.path);
         if host_path::ensure_responsive(&path).await.is_ok() {
-            volume.size_bytes = walk_tree(move || Some(sync::usage(&path).ok()?.bytes)).await;
+            volume.size_bytes = walk_tree(move || Some(sync::measure_tree(&path).ok()?.bytes)).await;
         }
     }
 }
@@ -82,7 +84,8 @@ pub async fn walk_tree(walk: impl FnOnce() -> Option<u64> + Send + 'static) -> O
 /// Removes a volume that no container uses. With `force`, a missing volume is not an error.
 pub async fn remove(host_services: &HostServices, request: pb::RemoveVolumeRequest) -> Result<()> {
     blocking(host_services, move |host_services| {
-        match host_services.volumes.remove(&request.name, || users(host_services, &request.name)) {
+        match host_services.volumes.remove(&request.name, || tasks_using_volume(host_services, &request.name))
+        {
             Err(Error::NotFound(_)) if request.force => Ok(()),
             removed => Ok(removed?),
         }
@@ -109,7 +112,7 @@ pub async fn remove_snapshot(host_services: &HostServices, request: pb::Snapshot
 pub async fn restore(host_services: &HostServices, request: pb::SnapshotVolumeRequest) -> Result<()> {
     host_path::ensure_responsive(&host_services.volumes.data_path(&request.name)?).await?;
     blocking(host_services, move |host_services| {
-        let users = || users(host_services, &request.name);
+        let users = || tasks_using_volume(host_services, &request.name);
         Ok(host_services.volumes.restore(&request.name, &request.snapshot, users)?)
     })
     .await

@@ -5,7 +5,7 @@ use crate::manager::cluster::Cluster;
 use crate::rpc::Sink;
 use rswarm_control::ids::ServiceId;
 use rswarm_control::model::{Desired, Task};
-use rswarm_control::rollout::{self, Awaited, Stage};
+use rswarm_control::rollout::{self, AwaitedChange, Stage};
 use rswarm_control::state::State;
 use rswarm_control::{Timestamp, convergence, health};
 use rswarm_proto::v1 as pb;
@@ -17,7 +17,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the progress until the rollout finishes or the client disconnects.
-pub async fn report(
+pub async fn stream_progress(
     cluster: Cluster,
     service: ServiceId,
     request: pb::WatchServiceRequest,
@@ -25,13 +25,17 @@ pub async fn report(
 ) {
     let mut watch = cluster.view().watch();
     let pb::WatchServiceRequest { version, revision, ignores_pending, removal, .. } = request;
-    let awaited =
-        Awaited { version, revision, ignores_pending, since: clock::after(cluster.state().clock()) };
+    let awaited = AwaitedChange {
+        version,
+        revision,
+        ignores_pending,
+        started_at: clock::cluster_time_after(cluster.state().cluster_time()),
+    };
     let mut last = None;
     loop {
         watch.mark_unchanged();
         let state = cluster.state();
-        let now = clock::after(state.clock());
+        let now = clock::cluster_time_after(state.cluster_time());
         let (progress, next) = match rollout_progress(&state, service, awaited, now) {
             Some((progress, _)) if removal => {
                 (pb::ServiceProgress { state: Reported::Converging.into(), ..progress }, POLL_INTERVAL)
@@ -61,7 +65,11 @@ pub async fn report(
 fn removal_progress(state: &State, service: ServiceId, removal: bool) -> pb::ServiceProgress {
     let is_over = !removal || convergence::is_removed(state, service);
     let stage = if is_over { Reported::Removed } else { Reported::Converging };
-    let tasks = state.tasks_of(service).filter(|task| task.is_live()).map(|task| line(state, task)).collect();
+    let tasks = state
+        .tasks_of(service)
+        .filter(|task| task.is_live())
+        .map(|task| task_progress(state, task))
+        .collect();
     pb::ServiceProgress { state: stage.into(), tasks, ..Default::default() }
 }
 
@@ -69,7 +77,7 @@ fn removal_progress(state: &State, service: ServiceId, removal: bool) -> pb::Ser
 fn rollout_progress(
     state: &State,
     service: ServiceId,
-    awaited: Awaited,
+    awaited: AwaitedChange,
     now: Timestamp,
 ) -> Option<(pb::ServiceProgress, Duration)> {
     let rollout::Status { stage, progress, reason, next } = rollout::status(state, service, awaited, now)?;
@@ -96,23 +104,23 @@ fn rollout_progress(
     let progress = pb::ServiceProgress {
         state: reported.into(),
         superseded: stage == Stage::Superseded,
-        running: if progress.job { progress.running } else { progress.current },
-        job: progress.job,
+        running: if progress.is_job { progress.running } else { progress.up_to_date },
+        job: progress.is_job,
         completed: progress.completed,
         desired: progress.replicas,
-        tasks: tasks.into_iter().map(|task| line(state, task)).collect(),
+        tasks: tasks.into_iter().map(|task| task_progress(state, task)).collect(),
         message: reason,
         failing_task_id: progress
-            .problem
+            .stuck_task
             .as_ref()
             .map(|problem| problem.task.to_string())
             .unwrap_or_default(),
-        failing_task: progress.problem.map(|problem| problem.name).unwrap_or_default(),
+        failing_task: progress.stuck_task.map(|problem| problem.name).unwrap_or_default(),
     };
     Some((progress, next.map_or(POLL_INTERVAL, |next| next.since(now).min(POLL_INTERVAL))))
 }
 
-fn line(state: &State, task: &Task) -> pb::TaskProgress {
+fn task_progress(state: &State, task: &Task) -> pb::TaskProgress {
     let node = task.node.and_then(|node| state.node(node));
     pb::TaskProgress {
         task_id: task.id.to_string(),
@@ -123,6 +131,6 @@ fn line(state: &State, task: &Task) -> pb::TaskProgress {
             None => task.observed.to_string(),
         },
         message: task.status_text(),
-        serves: task.serves(),
+        serves: task.is_serving(),
     }
 }

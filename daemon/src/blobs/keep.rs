@@ -5,9 +5,9 @@
 use crate::manager::Manager;
 use crate::registry_credentials;
 use rswarm_containers::image::{
-    Error, Image, Platform, Progress, Reference, Registries, ServiceImage, Store, is_builtin,
+    Error, Image, Platform, PullProgress, Reference, RegistrySettings, ServiceImage, Store, is_builtin,
 };
-use rswarm_control::images::{RetainedImage, retained};
+use rswarm_control::images::{RetainedImage, retained_images};
 use rswarm_control::state::State;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,19 +27,19 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// unpacked layers.
 const DISK_SPACE_FACTOR: u64 = 4;
 /// The free disk space to leave: the disk size divided by this, or `FREE_BYTES` if that is less.
-const FREE_DIVISOR: u64 = 10;
+const FREE_SPACE_DIVISOR: u64 = 10;
 const FREE_BYTES: u64 = 2 << 30;
 
 /// Keeps images on this machine while it is a manager.
 pub struct ImageReplicator {
     images: Arc<Store>,
-    registries: Arc<Registries>,
+    registries: Arc<RegistrySettings>,
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
 }
 
 /// An image to retain.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Wanted {
+struct WantedImage {
     reference: Reference,
     /// Services refer to this image by its tag.
     has_name: bool,
@@ -52,7 +52,7 @@ impl ImageReplicator {
     /// Creates a reconciler that retains the images used by services, whenever `manager` returns a running manager.
     pub fn new(
         images: Arc<Store>,
-        registries: Arc<Registries>,
+        registries: Arc<RegistrySettings>,
         manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
     ) -> Self {
         Self { images, registries, manager }
@@ -61,7 +61,8 @@ impl ImageReplicator {
     /// Runs until `stop`.
     pub async fn run(self, stop: CancellationToken) {
         let manager = self.manager.clone();
-        let services = move || manager().map_or_else(Vec::new, |manager| named(&manager.cluster().state()));
+        let services =
+            move || manager().map_or_else(Vec::new, |manager| referenced_images(&manager.cluster().state()));
         self.images.retain_for_services(Some(Box::new(services)));
         tokio::select! {
             () = stop.cancelled() => {}
@@ -86,7 +87,7 @@ impl ImageReplicator {
             let services = services_version(&state);
             let checked = match complete == Some(services) {
                 true => Ok(Vec::new()),
-                false => self.missing(state).await,
+                false => self.missing_images(state).await,
             };
             let missing = match checked {
                 Ok(missing) => missing,
@@ -99,18 +100,19 @@ impl ImageReplicator {
             complete = missing.is_empty().then_some(services);
             failed.retain(|reference, _| missing.iter().any(|wanted| wanted.reference == *reference));
             let now = Instant::now();
-            let is_due = |wanted: &&Wanted| failed.get(&wanted.reference).is_none_or(|(due, _)| *due <= now);
+            let is_due =
+                |wanted: &&WantedImage| failed.get(&wanted.reference).is_none_or(|(due, _)| *due <= now);
             if let Some(wanted) = missing.iter().find(is_due) {
                 match self.fetch_image(wanted).await {
                     Ok(_) => {
                         tracing::info!(
-                            image = wanted.reference.familiar(),
+                            image = wanted.reference.familiar_string(),
                             "replicated an image that services use"
                         );
                         failed.remove(&wanted.reference);
                     }
                     Err(error) => {
-                        tracing::info!(image = wanted.reference.familiar(), %error, "cannot replicate an image yet");
+                        tracing::info!(image = wanted.reference.familiar_string(), %error, "cannot replicate an image yet");
                         let (due, pause) =
                             failed.entry(wanted.reference.clone()).or_insert((now, RETRY_INTERVAL));
                         *due = Instant::now() + *pause;
@@ -131,23 +133,23 @@ impl ImageReplicator {
         }
     }
 
-    async fn missing(&self, state: Arc<State>) -> Result<Vec<Wanted>, Error> {
+    async fn missing_images(&self, state: Arc<State>) -> Result<Vec<WantedImage>, Error> {
         let images = self.images.clone();
         let check = move || {
-            let wanted: Vec<Wanted> = retained(&state).iter().filter_map(wanted).collect();
+            let wanted: Vec<WantedImage> = retained_images(&state).iter().filter_map(wanted_image).collect();
             let all: Vec<_> =
                 wanted.iter().map(|wanted| (wanted.reference.clone(), wanted.has_name)).collect();
-            let missing = images.missing(&all)?;
+            let missing = images.find_missing_images(&all)?;
             Ok(wanted.into_iter().filter(|wanted| missing.contains(&wanted.reference)).collect())
         };
         let checked = crate::background::spawn_blocking(check).await;
         checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
 
-    async fn fetch_image(&self, wanted: &Wanted) -> Result<Image, Error> {
+    async fn fetch_image(&self, wanted: &WantedImage) -> Result<Image, Error> {
         let too_large = Notify::new();
         let report = |progress| {
-            if let Progress::Resolved { layers, .. } = progress
+            if let PullProgress::Resolved { layers, .. } = progress
                 && !self.has_disk_space(layers.iter().map(|(_, bytes)| bytes).sum())
             {
                 too_large.notify_one();
@@ -156,7 +158,7 @@ impl ImageReplicator {
         // The tag stays with the image that services use now.
         let digest = wanted.reference.digest().cloned();
         let reference = match digest {
-            Some(digest) if !wanted.has_name => wanted.reference.by_digest(digest),
+            Some(digest) if !wanted.has_name => wanted.reference.with_digest_only(digest),
             _ => wanted.reference.clone(),
         };
         let (images, platform) = (&self.images, &wanted.platform);
@@ -177,7 +179,7 @@ impl ImageReplicator {
         tokio::select! {
             biased;
             () = too_large.notified() => {
-                let (what, why) = (format!("image `{}`", reference.familiar()), "not enough disk space".into());
+                let (what, why) = (format!("image `{}`", reference.familiar_string()), "not enough disk space".into());
                 Err(Error::Refused { what, why })
             }
             fetched = fetched => fetched,
@@ -188,7 +190,8 @@ impl ImageReplicator {
     fn has_disk_space(&self, bytes: u64) -> bool {
         let Ok(disk) = rustix::fs::statvfs(self.images.directory()) else { return true };
         let (free, all) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-        free.saturating_sub(bytes.saturating_mul(DISK_SPACE_FACTOR)) > (all / FREE_DIVISOR).min(FREE_BYTES)
+        free.saturating_sub(bytes.saturating_mul(DISK_SPACE_FACTOR))
+            > (all / FREE_SPACE_DIVISOR).min(FREE_BYTES)
     }
 }
 
@@ -200,25 +203,27 @@ fn services_version(state: &State) -> (usize, u64) {
 }
 
 /// The images that services reference, in the image store's format.
-fn named(state: &State) -> Vec<ServiceImage> {
-    let images = retained(state).into_iter();
+fn referenced_images(state: &State) -> Vec<ServiceImage> {
+    let images = retained_images(state).into_iter();
     images
-        .filter_map(|image| Some(ServiceImage { reference: reference(&image)?, services: image.services }))
+        .filter_map(|image| {
+            Some(ServiceImage { reference: parse_reference(&image)?, services: image.services })
+        })
         .collect()
 }
 
-fn reference(image: &RetainedImage) -> Option<Reference> {
+fn parse_reference(image: &RetainedImage) -> Option<Reference> {
     let reference: Reference = image.name.parse().ok().filter(|reference| !is_builtin(reference))?;
     match &image.digest {
-        Some(digest) => Some(reference.pinned(digest.parse().ok()?)),
+        Some(digest) => Some(reference.pinned_to(digest.parse().ok()?)),
         None => Some(reference),
     }
 }
 
 /// The image to copy, if it has a digest, with a platform on which it can run.
-fn wanted(image: &RetainedImage) -> Option<Wanted> {
-    let reference = reference(image).filter(|reference| reference.digest().is_some())?;
-    let ours = Platform::ours();
+fn wanted_image(image: &RetainedImage) -> Option<WantedImage> {
+    let reference = parse_reference(image).filter(|reference| reference.digest().is_some())?;
+    let ours = Platform::host();
     let runs_here = |platform: &&rswarm_control::model::Platform| {
         platform.os == ours.os && platform.arch == ours.architecture
     };
@@ -228,6 +233,7 @@ fn wanted(image: &RetainedImage) -> Option<Wanted> {
         }
         _ => ours,
     };
-    let (has_name, is_current) = (image.newest && reference.tag().is_some(), image.since.is_some());
-    Some(Wanted { reference, has_name, is_current, platform })
+    let (has_name, is_current) =
+        (image.is_newest && reference.tag().is_some(), image.last_requested_at.is_some());
+    Some(WantedImage { reference, has_name, is_current, platform })
 }

@@ -2,8 +2,8 @@
 //! a blob first, and tells the others which nodes they can download it from.
 
 mod keep;
+mod scheduler;
 mod serve;
-mod turns;
 
 use crate::identity::ManagerAddr;
 use crate::rpc::dial::{Dialer, Purpose};
@@ -34,22 +34,22 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const HOLDERS_MAX: usize = 3;
 
 /// The other nodes of the cluster, as blob sources.
-pub struct Nodes {
-    me: String,
+pub struct PeerNodes {
+    local_node_id: String,
     dialer: Arc<Dialer>,
     managers: Box<dyn Fn() -> Vec<ManagerAddr> + Send + Sync>,
     /// Managers that failed to grant a permit, and the time of the failure.
     unresponsive: Mutex<BTreeMap<String, Instant>>,
 }
 
-impl Nodes {
+impl PeerNodes {
     /// The nodes that `me` reaches with this dialer.
     pub fn new(
         me: NodeId,
         dialer: Arc<Dialer>,
         managers: Box<dyn Fn() -> Vec<ManagerAddr> + Send + Sync>,
     ) -> Self {
-        Self { me: me.to_string(), dialer, managers, unresponsive: Mutex::default() }
+        Self { local_node_id: me.to_string(), dialer, managers, unresponsive: Mutex::default() }
     }
 
     fn client(&self, node: &str, addr: &str) -> Option<BlobsClient<Channel>> {
@@ -57,7 +57,7 @@ impl Nodes {
     }
 
     /// Queries these nodes for the blob, and returns those that have it.
-    async fn holders(&self, digest: &Digest, sources: Vec<pb::BlobPlace>) -> Vec<(String, String)> {
+    async fn find_holders(&self, digest: &Digest, sources: Vec<pb::BlobPlace>) -> Vec<(String, String)> {
         let requested = sources.into_iter().map(|source| async move {
             let mut client = self.client(&source.node, &source.addr)?;
             let requested = pb::BlobList { digests: vec![digest.to_string()] };
@@ -67,7 +67,9 @@ impl Nodes {
         });
         let mut holders: Vec<_> = join_all(requested).await.into_iter().flatten().collect();
         // Sorted differently on each node, to spread the load.
-        holders.sort_by_cached_key(|(node, _)| rank(digest, &format!("{} {node}", self.me)));
+        holders.sort_by_cached_key(|(node, _)| {
+            rendezvous_rank(digest, &format!("{} {node}", self.local_node_id))
+        });
         holders.truncate(HOLDERS_MAX);
         holders
     }
@@ -89,7 +91,7 @@ impl Nodes {
             responses.message().await?.ok_or_else(gone)?;
         let sources = match certain {
             true => sources.into_iter().map(|source| (source.node, source.addr)).collect(),
-            false => self.holders(digest, sources).await,
+            false => self.find_holders(digest, sources).await,
         };
         let notifier = requests.clone();
         let coming = move || {
@@ -108,7 +110,7 @@ impl Nodes {
     }
 }
 
-impl BlobPeers for Nodes {
+impl BlobPeers for PeerNodes {
     fn turn<'a>(
         &'a self,
         digest: &'a Digest,
@@ -122,7 +124,7 @@ impl BlobPeers for Nodes {
                 managers.retain(|manager| !unresponsive.contains_key(&manager.node));
             }
             // All nodes ask the same manager first.
-            managers.sort_by_cached_key(|manager| rank(digest, &manager.node));
+            managers.sort_by_cached_key(|manager| rendezvous_rank(digest, &manager.node));
             for manager in managers.iter().take(MANAGERS_MAX) {
                 match self.request_permit(manager, digest, except).await {
                     Ok(turn) => return Some(turn),
@@ -154,6 +156,6 @@ impl BlobPeers for Nodes {
 }
 
 /// A node's rank for one blob (rendezvous hashing). The order is the same on all nodes, and differs between blobs.
-fn rank(digest: &Digest, node: &str) -> String {
-    Digest::of(format!("{} {node}", digest.hex()).as_bytes()).hex().to_owned()
+fn rendezvous_rank(digest: &Digest, node: &str) -> String {
+    Digest::compute(format!("{} {node}", digest.hex()).as_bytes()).hex().to_owned()
 }

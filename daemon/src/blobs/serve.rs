@@ -1,9 +1,9 @@
 //! The gRPC service `Blobs`: sends this node's blobs to other nodes, and on a manager decides which node
 //! fetches a blob next.
 
-use super::turns::{DownloadPermit, DownloadScheduler};
+use super::scheduler::{DownloadPermit, DownloadScheduler};
 use crate::manager::Manager;
-use crate::rpc::{Reply, Stream, access, streamed};
+use crate::rpc::{Reply, Stream, access, stream_from_channel};
 use bytes::Bytes;
 use rswarm_containers::image::{BlobProgress, Digest, IncomingBlob, Store};
 use rswarm_control::ids::NodeId;
@@ -40,9 +40,9 @@ const CANDIDATES_MAX: usize = 64;
 pub struct Blobs {
     images: Arc<Store>,
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
-    turns: Arc<DownloadScheduler>,
-    sent: Arc<Semaphore>,
-    watched: Arc<Semaphore>,
+    scheduler: Arc<DownloadScheduler>,
+    send_permits: Arc<Semaphore>,
+    watch_permits: Arc<Semaphore>,
 }
 
 impl Blobs {
@@ -50,7 +50,7 @@ impl Blobs {
     pub fn new(images: Arc<Store>, manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>) -> Self {
         let slots = |count| Arc::new(Semaphore::new(count));
         let (sent, watched) = (slots(UPLOADS_MAX), slots(PERMITS_MAX));
-        Self { images, manager, turns: Arc::default(), sent, watched }
+        Self { images, manager, scheduler: Arc::default(), send_permits: sent, watch_permits: watched }
     }
 }
 
@@ -64,9 +64,9 @@ impl pb::blobs_server::Blobs for Blobs {
     type FetchStream = Stream<pb::BlobChunk>;
 
     async fn turn(&self, request: Request<Streaming<pb::BlobTurn>>) -> Reply<Self::TurnStream> {
-        let node = access::node(&request)?;
+        let node = access::calling_node(&request)?;
         let manager = (self.manager)().ok_or_else(|| Status::failed_precondition("not a manager"))?;
-        let slot = self.watched.clone().try_acquire_owned();
+        let slot = self.watch_permits.clone().try_acquire_owned();
         let slot = slot.map_err(|_| Status::resource_exhausted("too many blobs are being fetched"))?;
         let mut input = request.into_inner();
         let Some(pb::BlobTurn { what: Some(What::Wanted(wanted)) }) = input.message().await? else {
@@ -78,7 +78,7 @@ impl pb::blobs_server::Blobs for Blobs {
         }
         let except: BTreeSet<NodeId> = wanted.except.iter().filter_map(|node| node.parse().ok()).collect();
         let busy = |_| Status::resource_exhausted("too many blobs are being fetched");
-        let requested = self.turns.ask(node, &digest, except.clone()).map_err(busy)?;
+        let requested = self.scheduler.request_permit(node, &digest, except.clone()).map_err(busy)?;
         let (sender, receiver) = mpsc::channel(1);
         crate::background::spawn(async move {
             let _slot = slot;
@@ -86,7 +86,7 @@ impl pb::blobs_server::Blobs for Blobs {
                 () = sender.closed() => return,
                 turn = requested => match turn { Ok(turn) => turn, Err(_) => return },
             };
-            let places = places(&manager.cluster().state(), &turn, &digest, node, &except);
+            let places = blob_sources(&manager.cluster().state(), &turn, &digest, node, &except);
             if sender.send(Ok(places)).await.is_err() {
                 return;
             }
@@ -96,16 +96,16 @@ impl pb::blobs_server::Blobs for Blobs {
                     received = input.message() => received,
                 };
                 match received {
-                    Ok(Some(pb::BlobTurn { what: Some(What::Coming(true)) })) => turn.coming(),
+                    Ok(Some(pb::BlobTurn { what: Some(What::Coming(true)) })) => turn.mark_relaying(),
                     Ok(Some(pb::BlobTurn { what: Some(What::Fetched(true)) })) => {
-                        turn.fetched = true;
+                        turn.is_complete = true;
                         return;
                     }
                     _ => return,
                 }
             }
         });
-        Ok(Response::new(streamed(receiver)))
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 
     async fn have(&self, request: Request<pb::BlobList>) -> Reply<pb::BlobList> {
@@ -126,28 +126,28 @@ impl pb::blobs_server::Blobs for Blobs {
 
     async fn fetch(&self, request: Request<pb::BlobRequest>) -> Reply<Self::FetchStream> {
         let digest = digest(&request.into_inner().digest)?;
-        let slot = self.sent.clone().try_acquire_owned();
+        let slot = self.send_permits.clone().try_acquire_owned();
         let slot = slot.map_err(|_| Status::resource_exhausted("too many blobs are being sent"))?;
         let images = self.images.clone();
         let open = move || match images.open_blob(&digest) {
-            Ok(file) => Ok(Found::Whole(file)),
+            Ok(file) => Ok(LocalBlob::Whole(file)),
             // The blob may have become complete between the two checks.
-            Err(error) => match images.arriving(&digest) {
-                Some(arriving) => Ok(Found::Coming(arriving)),
-                None => images.open_blob(&digest).map(Found::Whole).map_err(|_| error),
+            Err(error) => match images.incoming_blob(&digest) {
+                Some(arriving) => Ok(LocalBlob::Coming(arriving)),
+                None => images.open_blob(&digest).map(LocalBlob::Whole).map_err(|_| error),
             },
         };
         let found = crate::background::spawn_blocking(open).await;
         let found = found.map_err(|_| Status::internal("the image store has panicked"))?;
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let mut file = match found.map_err(|error| Status::not_found(error.to_string()))? {
-            Found::Whole(file) => file,
-            Found::Coming(arriving) => {
+            LocalBlob::Whole(file) => file,
+            LocalBlob::Coming(arriving) => {
                 crate::background::spawn(async move {
                     let _slot = slot;
-                    relay(arriving, &sender).await;
+                    relay_blob(arriving, &sender).await;
                 });
-                return Ok(Response::new(streamed(receiver)));
+                return Ok(Response::new(stream_from_channel(receiver)));
             }
         };
         crate::background::spawn_blocking(move || {
@@ -165,19 +165,19 @@ impl pb::blobs_server::Blobs for Blobs {
                 }
             }
         });
-        Ok(Response::new(streamed(receiver)))
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 }
 
 /// A blob in this node's store.
-enum Found {
+enum LocalBlob {
     Whole(File),
     Coming(IncomingBlob),
 }
 
 /// Sends a blob while it is still arriving. The stream ends without an error only if the whole blob has the
 /// right digest.
-async fn relay(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobChunk, Status>>) {
+async fn relay_blob(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobChunk, Status>>) {
     let IncomingBlob { file, mut so_far } = arriving;
     let (file, mut sent) = (Arc::new(file), 0);
     loop {
@@ -185,7 +185,9 @@ async fn relay(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobChunk, S
             let _ = to.send(Err(Status::aborted("the source node's own download of the blob failed"))).await;
             return;
         };
-        if available.bytes == sent && !available.whole && to.send(Ok(pb::BlobChunk::default())).await.is_err()
+        if available.bytes == sent
+            && !available.is_complete
+            && to.send(Ok(pb::BlobChunk::default())).await.is_err()
         {
             return;
         }
@@ -207,7 +209,7 @@ async fn relay(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobChunk, S
             }
             sent += length as u64;
         }
-        if available.whole {
+        if available.is_complete {
             return;
         }
     }
@@ -216,12 +218,12 @@ async fn relay(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobChunk, S
 /// Waits until more than `sent` bytes of the blob have arrived, a full chunk if possible, or until
 /// [`KEEPALIVE_INTERVAL`] has passed. Returns `None` if the transfer has failed.
 async fn wait_for_more(so_far: &mut watch::Receiver<BlobProgress>, sent: u64) -> Option<BlobProgress> {
-    let more = async { so_far.wait_for(|it| it.whole || it.bytes > sent).await.map(|it| *it).ok() };
+    let more = async { so_far.wait_for(|it| it.is_complete || it.bytes > sent).await.map(|it| *it).ok() };
     let available = match tokio::time::timeout(KEEPALIVE_INTERVAL, more).await {
         Ok(available) => available?,
-        Err(_) => return Some(BlobProgress { bytes: sent, whole: false }),
+        Err(_) => return Some(BlobProgress { bytes: sent, is_complete: false }),
     };
-    let enough = |it: &BlobProgress| it.whole || it.bytes >= sent + CHUNK_BYTES as u64;
+    let enough = |it: &BlobProgress| it.is_complete || it.bytes >= sent + CHUNK_BYTES as u64;
     if enough(&available) {
         return Some(available);
     }
@@ -234,7 +236,7 @@ async fn wait_for_more(so_far: &mut watch::Receiver<BlobProgress>, sent: u64) ->
 }
 
 /// The nodes to ask for a blob: those known to have it, or otherwise some that may.
-fn places(
+fn blob_sources(
     state: &State,
     turn: &DownloadPermit,
     digest: &Digest,
@@ -251,7 +253,7 @@ fn places(
     let mut others: Vec<_> = ready.filter(|node| node.id != me && !except.contains(&node.id)).collect();
     if others.len() > CANDIDATES_MAX {
         // A different selection for each blob, so that no node is asked for all blobs.
-        others.sort_by_cached_key(|node| super::rank(digest, &node.id.to_string()));
+        others.sort_by_cached_key(|node| super::rendezvous_rank(digest, &node.id.to_string()));
         others.truncate(CANDIDATES_MAX);
     }
     let places = others.into_iter().map(|node| place(node.id, &node.addr)).collect();
@@ -276,17 +278,17 @@ mod tests {
         let bytes: Vec<u8> = (0..2 * CHUNK_BYTES + 7).map(|at| at as u8).collect();
         let (arriving, so_far) = coming(&bytes);
         let (sender, mut chunks) = mpsc::channel(QUEUE_CAPACITY);
-        let passing = tokio::spawn(async move { relay(arriving, &sender).await });
+        let passing = tokio::spawn(async move { relay_blob(arriving, &sender).await });
         let mut got = Vec::new();
         for available in [5, CHUNK_BYTES, bytes.len()] {
-            so_far.send_replace(BlobProgress { bytes: available as u64, whole: false });
+            so_far.send_replace(BlobProgress { bytes: available as u64, is_complete: false });
             while got.len() < available {
                 got.extend_from_slice(&chunks.recv().await.unwrap().unwrap().data);
             }
         }
         assert_eq!(got, bytes);
         assert!(chunks.try_recv().is_err(), "it has not ended: nobody has said that it is right");
-        so_far.send_replace(BlobProgress { bytes: bytes.len() as u64, whole: true });
+        so_far.send_replace(BlobProgress { bytes: bytes.len() as u64, is_complete: true });
         drop(so_far);
         assert!(chunks.recv().await.is_none());
         passing.await.unwrap();
@@ -296,8 +298,8 @@ mod tests {
     async fn an_interrupted_blob_ends_with_an_error() {
         let (arriving, so_far) = coming(b"part");
         let (sender, mut chunks) = mpsc::channel(QUEUE_CAPACITY);
-        so_far.send_replace(BlobProgress { bytes: 4, whole: false });
-        let passing = tokio::spawn(async move { relay(arriving, &sender).await });
+        so_far.send_replace(BlobProgress { bytes: 4, is_complete: false });
+        let passing = tokio::spawn(async move { relay_blob(arriving, &sender).await });
         assert_eq!(chunks.recv().await.unwrap().unwrap().data, b"part"[..]);
         drop(so_far);
         assert_eq!(chunks.recv().await.unwrap().unwrap_err().code(), tonic::Code::Aborted);
@@ -308,7 +310,7 @@ mod tests {
     async fn a_waiting_node_learns_that_the_sender_waits_too() {
         let (arriving, so_far) = coming(b"");
         let (sender, mut chunks) = mpsc::channel(QUEUE_CAPACITY);
-        let passing = tokio::spawn(async move { relay(arriving, &sender).await });
+        let passing = tokio::spawn(async move { relay_blob(arriving, &sender).await });
         assert!(chunks.recv().await.unwrap().unwrap().data.is_empty());
         drop((so_far, chunks));
         passing.await.unwrap();

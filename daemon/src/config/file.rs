@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 /// A key, as the manual describes it.
 #[derive(Clone, Debug)]
-pub struct Key {
+pub struct ConfigKey {
     /// Its name in the file.
     pub name: String,
     /// A TOML value in backticks, or a phrase.
@@ -18,7 +18,7 @@ pub struct Key {
 }
 
 /// The tables of the file, each with its header and its keys. The top level has no header.
-pub fn tables() -> [(Option<&'static str>, Vec<Key>); 3] {
+pub fn documented_tables() -> [(Option<&'static str>, Vec<ConfigKey>); 3] {
     [(None, File::keys()), (Some("[registry.\"HOST\"]"), Registry::keys()), (Some("[otlp]"), Otlp::keys())]
 }
 
@@ -35,8 +35,8 @@ macro_rules! table {
         }
 
         impl $table {
-            fn keys() -> Vec<Key> {
-                vec![$(Key {
+            fn keys() -> Vec<ConfigKey> {
+                vec![$(ConfigKey {
                     name: stringify!($key).replace('_', "-"),
                     default: $default,
                     description: concat!($($doc),+).trim_start(),
@@ -151,7 +151,7 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             format!("{:?}", Config::new(Flags { config: path, ..Flags::default() }, None).expect(text))
         };
-        for (header, keys) in tables() {
+        for (header, keys) in documented_tables() {
             let required = if header == Some("[otlp]") { "endpoint = \"http://collector\"" } else { "" };
             let without = format!("{}\n{required}\n", header.unwrap_or_default());
             let values = keys.iter().filter(|key| key.default.starts_with('`'));
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn every_documented_key_is_one_that_the_parser_expects() {
-        for (header, keys) in tables() {
+        for (header, keys) in documented_tables() {
             let text = format!("{}\nunknown = 1", header.unwrap_or_default());
             let error = toml::from_str::<File>(&text).unwrap_err().to_string();
             for key in keys {

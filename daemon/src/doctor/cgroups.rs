@@ -1,48 +1,51 @@
 //! Checks that the cgroup controllers for resource limits are available.
 
-use super::{Check, failed, passed};
+use super::{Check, failed_check, passed_check};
 use rswarm_containers::executor::Executor;
 use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
 use rswarm_shim::cgroup::MissingController;
 use std::path::Path;
 
-const NAME: &str = "cgroups";
-const MOUNT: &str = "/sys/fs/cgroup";
+const CHECK_NAME: &str = "cgroups";
+const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
 
 /// Without a daemon's executor, only the root of the hierarchy is checked.
 pub(super) fn check(executor: Option<&Executor>) -> Check {
-    match executor.map_or_else(|| of_missing(&missing_at(Path::new(MOUNT))), condition) {
-        Some(condition) => failed(NAME, condition),
-        None => passed(NAME, "the memory, cpu and pids controllers are available"),
+    match executor.map_or_else(
+        || missing_controllers_condition(&missing_controllers_at(Path::new(CGROUP_MOUNT))),
+        cgroup_condition,
+    ) {
+        Some(condition) => failed_check(CHECK_NAME, condition),
+        None => passed_check(CHECK_NAME, "the memory, cpu and pids controllers are available"),
     }
 }
 
 /// The controllers that the executor cannot use.
-pub(crate) fn missing(executor: &Executor) -> Vec<&'static str> {
+pub(crate) fn missing_controllers(executor: &Executor) -> Vec<&'static str> {
     let name = |lack: &MissingController| match lack {
         MissingController::Memory => "memory",
         MissingController::Cpu => "cpu",
         MissingController::Pids => "pids",
     };
     match executor.missing_controllers() {
-        [] if executor.limits_unenforced().is_some() => CONTROLLERS.into(),
+        [] if executor.unenforced_limits_reason().is_some() => CONTROLLERS.into(),
         lacks => lacks.iter().map(name).collect(),
     }
 }
 
 /// The condition of a node that cannot enforce some limits.
-pub(crate) fn condition(executor: &Executor) -> Option<NodeCondition> {
-    let reason = executor.limits_unenforced()?;
+pub(crate) fn cgroup_condition(executor: &Executor) -> Option<NodeCondition> {
+    let reason = executor.unenforced_limits_reason()?;
     if !executor.missing_controllers().is_empty() {
-        return of_missing(&missing(executor));
+        return missing_controllers_condition(&missing_controllers(executor));
     }
-    let fix = format!("run the daemon as root, with cgroups mounted at {MOUNT}");
+    let fix = format!("run the daemon as root, with cgroups mounted at {CGROUP_MOUNT}");
     Some(NodeCondition::new(Kind::Cgroup, format!("resource limits are not enforced: {reason}"), fix))
 }
 
-fn missing_at(mount: &Path) -> Vec<&'static str> {
+fn missing_controllers_at(mount: &Path) -> Vec<&'static str> {
     let unified = std::fs::read_to_string(mount.join("cgroup.controllers")).ok();
     let is_available = |name: &str| match &unified {
         Some(listed) => listed.split_whitespace().any(|listed| listed == name),
@@ -51,7 +54,7 @@ fn missing_at(mount: &Path) -> Vec<&'static str> {
     CONTROLLERS.into_iter().filter(|name| !is_available(name)).collect()
 }
 
-fn of_missing(missing: &[&str]) -> Option<NodeCondition> {
+fn missing_controllers_condition(missing: &[&str]) -> Option<NodeCondition> {
     let options: Vec<String> = missing.iter().map(|name| format!("cgroup_enable={name}")).collect();
     let names = missing.join(" and ");
     (!missing.is_empty()).then(|| {
@@ -77,11 +80,12 @@ mod tests {
     fn a_disabled_memory_controller_is_reported_with_its_kernel_option() {
         let mount = tempfile::tempdir().expect("a directory");
         std::fs::write(mount.path().join("cgroup.controllers"), "cpuset cpu io pids\n").expect("a file");
-        let condition = of_missing(&missing_at(mount.path())).expect("one is missing");
+        let condition =
+            missing_controllers_condition(&missing_controllers_at(mount.path())).expect("one is missing");
         assert!(
             condition.message.starts_with("memory limits") && condition.fix.contains("cgroup_enable=memory")
         );
         std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory pids\n").expect("a file");
-        assert_eq!(of_missing(&missing_at(mount.path())), None);
+        assert_eq!(missing_controllers_condition(&missing_controllers_at(mount.path())), None);
     }
 }

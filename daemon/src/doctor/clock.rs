@@ -1,25 +1,28 @@
 //! Checks the machine's clock, on which certificates depend.
 
-use super::{Check, failed, passed};
+use super::{Check, failed_check, passed_check};
 use crate::clock;
 use rswarm_containers::wall_clock;
-use rswarm_control::conditions::clock_skew;
+use rswarm_control::conditions::clock_skew_condition;
 use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
 
-const NAME: &str = "clock";
+const CHECK_NAME: &str = "clock";
 /// The beginning of 2025, in milliseconds. A clock before that was never set.
 const PLAUSIBLE_FROM_MS: u64 = 1_735_689_600_000;
 
 pub(super) fn check() -> Check {
     if clock::now().0 < PLAUSIBLE_FROM_MS {
         let message = "the clock is years behind, so certificates will not be valid";
-        return failed(NAME, NodeCondition::new(Kind::Clock, message, "run `timedatectl set-ntp true`"));
+        return failed_check(
+            CHECK_NAME,
+            NodeCondition::new(Kind::Clock, message, "run `timedatectl set-ntp true`"),
+        );
     }
-    match clock_skew(clock::offset_ms()) {
-        Some(condition) => failed(NAME, condition),
-        None if wall_clock::is_synchronized() => passed(NAME, "synchronized with a time server"),
+    match clock_skew_condition(clock::offset_ms()) {
+        Some(condition) => failed_check(CHECK_NAME, condition),
+        None if wall_clock::is_synchronized() => passed_check(CHECK_NAME, "synchronized with a time server"),
         // Some time daemons and all hypervisors keep the clock right without telling the kernel.
-        None => passed(NAME, "plausible, but not known to be synchronized; see `timedatectl`"),
+        None => passed_check(CHECK_NAME, "plausible, but not known to be synchronized; see `timedatectl`"),
     }
 }

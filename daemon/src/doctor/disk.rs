@@ -1,8 +1,8 @@
 //! Checks the free space of the file systems that hold the daemon's state.
 
-use super::{Check, failed, passed, skipped};
+use super::{Check, failed_check, passed_check, skipped_check};
 use crate::config::Config;
-use rswarm_control::disk::{DiskUsage, Pressure, Thresholds};
+use rswarm_control::disk::{DiskPressure, DiskUsage, Thresholds};
 use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
 use std::collections::BTreeSet;
@@ -10,53 +10,56 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const NAME: &str = "disk";
+const CHECK_NAME: &str = "disk";
 /// Subdirectories of the state directory that administrators may put on separate disks.
-const PARTS: [&str; 4] = ["raft", "images", "containers", "volumes"];
+const STATE_SUBDIRECTORIES: [&str; 4] = ["raft", "images", "containers", "volumes"];
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn checks(config: &Config, was_full: bool) -> Vec<Check> {
-    let Ok(disks) = tokio::time::timeout(TIMEOUT, measure(config)).await else {
+pub(super) async fn run_checks(config: &Config, was_full: bool) -> Vec<Check> {
+    let Ok(disks) = tokio::time::timeout(TIMEOUT, measure_disks(config)).await else {
         let message = format!("the file system of {} does not respond", config.state_dir.display());
-        return vec![failed(
-            NAME,
+        return vec![failed_check(
+            CHECK_NAME,
             NodeCondition::new(Kind::Host, message, "look for I/O errors with `dmesg`"),
         )];
     };
     if disks.is_empty() {
-        return vec![skipped(NAME, format!("cannot measure {}", config.state_dir.display()))];
+        return vec![skipped_check(CHECK_NAME, format!("cannot measure {}", config.state_dir.display()))];
     }
-    let check =
-        |(path, usage): &(PathBuf, DiskUsage)| match pressure(path, *usage, config.disk_thresholds, was_full)
-        {
-            Some(condition) => failed(NAME, condition),
-            None => {
-                let gib = usage.available_bytes as f64 / f64::from(1 << 30);
-                passed(
-                    NAME,
-                    format!("{} is {}% full, with {gib:.1} GiB free", path.display(), usage.percent()),
-                )
-            }
-        };
+    let check = |(path, usage): &(PathBuf, DiskUsage)| match pressure_condition(
+        path,
+        *usage,
+        config.disk_thresholds,
+        was_full,
+    ) {
+        Some(condition) => failed_check(CHECK_NAME, condition),
+        None => {
+            let gib = usage.available_bytes as f64 / f64::from(1 << 30);
+            passed_check(
+                CHECK_NAME,
+                format!("{} is {}% full, with {gib:.1} GiB free", path.display(), usage.space_percent()),
+            )
+        }
+    };
     disks.iter().map(check).collect()
 }
 
 /// The usage of each file system that holds a part of the state.
-pub(crate) async fn measure(config: &Config) -> Vec<(PathBuf, DiskUsage)> {
+pub(crate) async fn measure_disks(config: &Config) -> Vec<(PathBuf, DiskUsage)> {
     let state_dir = config.state_dir.clone();
     let measured = crate::background::spawn_blocking(move || {
         // Before the first start, the state directory does not exist yet.
         let nearest = state_dir.ancestors().find(|path| path.exists()).map(Path::to_path_buf);
         let mut devices = BTreeSet::new();
-        let paths = nearest.into_iter().chain(PARTS.map(|part| state_dir.join(part)));
+        let paths = nearest.into_iter().chain(STATE_SUBDIRECTORIES.map(|part| state_dir.join(part)));
         let distinct = paths.filter(|path| path.metadata().is_ok_and(|found| devices.insert(found.dev())));
-        distinct.filter_map(|path| usage(&path).map(|usage| (path, usage))).collect()
+        distinct.filter_map(|path| disk_usage(&path).map(|usage| (path, usage))).collect()
     });
     measured.await.unwrap_or_default()
 }
 
 /// The usage of the file system that holds `path`. This call blocks.
-pub(crate) fn usage(path: &Path) -> Option<DiskUsage> {
+pub(crate) fn disk_usage(path: &Path) -> Option<DiskUsage> {
     let disk = rustix::fs::statvfs(path).ok()?;
     Some(DiskUsage {
         used_bytes: disk.f_blocks.saturating_sub(disk.f_bfree).saturating_mul(disk.f_frsize),
@@ -67,15 +70,15 @@ pub(crate) fn usage(path: &Path) -> Option<DiskUsage> {
 }
 
 /// The condition of a node whose disk at `path` is under pressure.
-pub(crate) fn pressure(
+pub(crate) fn pressure_condition(
     path: &Path,
     usage: DiskUsage,
     thresholds: Thresholds,
     was_under_pressure: bool,
 ) -> Option<NodeCondition> {
-    let (what, flag) = match thresholds.pressure(usage, was_under_pressure)? {
-        Pressure::Space => ("space", "-h"),
-        Pressure::Inodes => ("inodes", "-i"),
+    let (what, flag) = match thresholds.detect_pressure(usage, was_under_pressure)? {
+        DiskPressure::Space => ("space", "-h"),
+        DiskPressure::Inodes => ("inodes", "-i"),
     };
     let (path, percent) = (path.display(), thresholds.pressure_percent());
     Some(NodeCondition::new(

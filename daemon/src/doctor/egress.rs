@@ -1,7 +1,7 @@
 //! Checks with a real packet that containers can reach other machines. No address is built in: the packet goes to the
 //! host's DNS server, to another node, or to a configured target.
 
-use super::{Check, passed, skipped, unprivileged, warning};
+use super::{Check, missing_privileges, passed_check, skipped_check, warning_check};
 use crate::config::EgressTarget;
 use anyhow::{Context as _, Result};
 use rswarm_control::model::NodeCondition;
@@ -10,13 +10,13 @@ use rswarm_netoverlay::host::{self, Egress};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-const NAME: &str = "egress";
+const CHECK_NAME: &str = "egress";
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The second file lists the upstream servers when the first only points to the systemd-resolved stub.
 const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 
 /// The result of a probe.
-pub(crate) enum Probe {
+pub(crate) enum ProbeResult {
     /// The packet has reached this address.
     Reached(SocketAddr),
     /// The probe was inconclusive, for this reason.
@@ -27,18 +27,20 @@ pub(crate) enum Probe {
 
 pub(super) async fn check(target: &EgressTarget, peers: &[SocketAddr]) -> Check {
     match probe(target, peers).await {
-        Probe::Reached(addr) => passed(NAME, format!("a packet from a container network has reached {addr}")),
-        Probe::Inconclusive(reason) => skipped(NAME, reason),
-        Probe::Failed(condition) => warning(NAME, condition),
+        ProbeResult::Reached(addr) => {
+            passed_check(CHECK_NAME, format!("a packet from a container network has reached {addr}"))
+        }
+        ProbeResult::Inconclusive(reason) => skipped_check(CHECK_NAME, reason),
+        ProbeResult::Failed(condition) => warning_check(CHECK_NAME, condition),
     }
 }
 
-pub(crate) async fn probe(target: &EgressTarget, peers: &[SocketAddr]) -> Probe {
-    if let Some(reason) = unprivileged() {
-        return Probe::Inconclusive(reason.into());
+pub(crate) async fn probe(target: &EgressTarget, peers: &[SocketAddr]) -> ProbeResult {
+    if let Some(reason) = missing_privileges() {
+        return ProbeResult::Inconclusive(reason.into());
     }
     match target {
-        EgressTarget::None => Probe::Inconclusive("the egress target is `none`".into()),
+        EgressTarget::None => ProbeResult::Inconclusive("the egress target is `none`".into()),
         EgressTarget::Address(name) => match resolve(name).await {
             Ok(addr) => probe_address(addr, true).await,
             Err(error) => unreachable_target(name, &format!("{error:#}")),
@@ -49,40 +51,42 @@ pub(crate) async fn probe(target: &EgressTarget, peers: &[SocketAddr]) -> Probe 
             let mut reason = "no DNS server or node to send a packet to".to_owned();
             for addr in resolver.into_iter().chain(peers.iter().copied().find(is_usable)) {
                 match probe_address(addr, false).await {
-                    Probe::Inconclusive(why) => reason = why,
+                    ProbeResult::Inconclusive(why) => reason = why,
                     conclusive => return conclusive,
                 }
             }
-            Probe::Inconclusive(format!("{reason}; specify a target with --egress-target HOST:PORT"))
+            ProbeResult::Inconclusive(format!("{reason}; specify a target with --egress-target HOST:PORT"))
         }
     }
 }
 
 /// A target that a user has chosen is expected to be reachable from the host.
-async fn probe_address(addr: SocketAddr, is_chosen: bool) -> Probe {
+async fn probe_address(addr: SocketAddr, is_chosen: bool) -> ProbeResult {
     // Spawned, so that the probe removes its network even if the caller is canceled.
     let Ok(result) = crate::background::spawn(host::probe_egress(addr, TIMEOUT)).await else {
-        return Probe::Inconclusive(format!("the probe of {addr} was interrupted"));
+        return ProbeResult::Inconclusive(format!("the probe of {addr} was interrupted"));
     };
     match result {
-        Ok(Egress::Reachable) => Probe::Reached(addr),
+        Ok(Egress::Reachable) => ProbeResult::Reached(addr),
         Ok(Egress::HostUnreachable { error }) if is_chosen => unreachable_target(&addr.to_string(), &error),
         Ok(Egress::HostUnreachable { error }) => {
-            Probe::Inconclusive(format!("the host itself cannot reach {addr} ({error})"))
+            ProbeResult::Inconclusive(format!("the host itself cannot reach {addr} ({error})"))
         }
         Ok(Egress::ContainersBlocked { by, fix, .. }) => {
             let cause = by.map(|by| format!(", because {by} blocks them")).unwrap_or_default();
             let message = format!("the host reaches {addr}, but containers do not{cause}");
-            Probe::Failed(NodeCondition::new(Kind::Egress, message, fix))
+            ProbeResult::Failed(NodeCondition::new(Kind::Egress, message, fix))
         }
-        Ok(Egress::Untestable { reason }) => Probe::Inconclusive(format!("cannot probe {addr}: {reason}")),
-        Err(error) => Probe::Inconclusive(format!("cannot probe {addr}: {error}")),
+        Ok(Egress::Untestable { reason }) => {
+            ProbeResult::Inconclusive(format!("cannot probe {addr}: {reason}"))
+        }
+        Err(error) => ProbeResult::Inconclusive(format!("cannot probe {addr}: {error}")),
     }
 }
 
-fn unreachable_target(target: &str, error: &str) -> Probe {
+fn unreachable_target(target: &str, error: &str) -> ProbeResult {
     let message = format!("the host itself cannot reach the egress target {target}: {error}");
-    Probe::Failed(NodeCondition::new(
+    ProbeResult::Failed(NodeCondition::new(
         Kind::Egress,
         message,
         "check the host's routes and DNS, or choose another target",

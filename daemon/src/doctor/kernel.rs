@@ -1,32 +1,32 @@
 //! Checks that the kernel has the features that containers and their networks need.
 
-use super::{Check, failed, passed, skipped, unprivileged, warning};
+use super::{Check, failed_check, missing_privileges, passed_check, skipped_check, warning_check};
 use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
 use rswarm_netoverlay::host;
 
-pub(super) const NAME: &str = "kernel";
+pub(super) const CHECK_NAME: &str = "kernel";
 
-pub(super) async fn checks() -> Vec<Check> {
-    if let Some(reason) = unprivileged() {
-        return vec![skipped(NAME, reason)];
+pub(super) async fn run_checks() -> Vec<Check> {
+    if let Some(reason) = missing_privileges() {
+        return vec![skipped_check(CHECK_NAME, reason)];
     }
-    let missing = missing().await;
+    let missing = missing_features().await;
     if missing.is_empty() {
         let release = rustix::system::uname().release().to_string_lossy().into_owned();
-        return vec![passed(NAME, format!("Linux {release} has all required features"))];
+        return vec![passed_check(CHECK_NAME, format!("Linux {release} has all required features"))];
     }
     // In a user namespace, as in a lab without root, a node is useful with some features missing.
     let is_strict = is_initial_user_namespace();
     let check = |(condition, is_required)| match is_required && is_strict {
-        true => failed(NAME, condition),
-        false => warning(NAME, condition),
+        true => failed_check(CHECK_NAME, condition),
+        false => warning_check(CHECK_NAME, condition),
     };
     missing.into_iter().map(check).collect()
 }
 
 /// The missing features, and for each whether a node cannot work without it.
-pub(crate) async fn missing() -> Vec<(NodeCondition, bool)> {
+pub(crate) async fn missing_features() -> Vec<(NodeCondition, bool)> {
     let condition = |message, fix| NodeCondition::new(Kind::Kernel, message, fix);
     match host::missing_features().await {
         Ok(features) => {

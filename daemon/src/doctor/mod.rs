@@ -44,15 +44,15 @@ pub(crate) struct NodeFacts {
 }
 
 /// Checks a machine on which no daemon runs.
-pub fn without_daemon(egress_target: String) -> LocalBoxFuture<'static, Result<pb::MachineChecks>> {
+pub fn check_without_daemon(egress_target: String) -> LocalBoxFuture<'static, Result<pb::MachineChecks>> {
     let config = Config::without_flags();
     Box::pin(async move {
         let config = config?;
         let target = config.egress_target.or_requested(&egress_target)?;
-        let mut checks = machine(&config, None, false).await;
-        checks.push(ports::free(config.listen_addr));
-        checks.extend(before_joining(config.listen_addr, &target, &[]).await);
-        Ok(report(&config, checks))
+        let mut checks = machine_checks(&config, None, false).await;
+        checks.push(ports::check_port_is_free(config.listen_addr));
+        checks.extend(pre_join_checks(config.listen_addr, &target, &[]).await);
+        Ok(build_report(&config, checks))
     })
 }
 
@@ -64,20 +64,20 @@ pub(crate) async fn with_daemon(
 ) -> Result<pb::MachineChecks> {
     let (config, target) = (&host.config, host.config.egress_target.or_requested(egress_target)?);
     let is_full = member.is_some_and(|member| member.conditions.iter().any(|c| c.kind() == Kind::Disk));
-    let mut checks = machine(config, Some(&host.executor), is_full).await;
+    let mut checks = machine_checks(config, Some(&host.executor), is_full).await;
     match member {
         Some(member) => {
-            checks.extend(ports::of_member(member).await);
-            checks.extend(routes::of_member(member).await);
+            checks.extend(ports::check_member(member).await);
+            checks.extend(routes::check_member(member).await);
             checks.push(egress::check(&target, &member.managers).await);
-            checks.extend(reported(member, &checks));
+            checks.extend(unchecked_conditions(member, &checks));
         }
         None => {
-            checks.push(ports::free(config.listen_addr));
-            checks.extend(before_joining(config.listen_addr, &target, &[]).await);
+            checks.push(ports::check_port_is_free(config.listen_addr));
+            checks.extend(pre_join_checks(config.listen_addr, &target, &[]).await);
         }
     }
-    Ok(report(config, checks))
+    Ok(build_report(config, checks))
 }
 
 /// Checks a machine that is about to become a node, and returns the checks that did not pass. `peers` are the managers
@@ -92,18 +92,18 @@ pub(crate) async fn preflight(
     peers: &[SocketAddr],
 ) -> Result<Vec<Check>> {
     let target = host.config.egress_target.or_requested(egress_target)?;
-    let mut checks = machine(&host.config, Some(&host.executor), false).await;
-    let is_fatal = |check: &&Check| check.name == kernel::NAME && check.outcome() == Outcome::Failed;
+    let mut checks = machine_checks(&host.config, Some(&host.executor), false).await;
+    let is_fatal = |check: &&Check| check.name == kernel::CHECK_NAME && check.outcome() == Outcome::Failed;
     if let Some(Check { message, fix, .. }) = checks.iter().find(is_fatal) {
         bail!("{message}\nhelp: {fix}");
     }
-    checks.extend(before_joining(listen, &target, peers).await);
+    checks.extend(pre_join_checks(listen, &target, peers).await);
     checks.retain(|check| matches!(check.outcome(), Outcome::Warning | Outcome::Failed));
     Ok(checks)
 }
 
 /// The condition of a node on which containers lack their AppArmor profile.
-pub(crate) fn apparmor(executor: &Executor) -> Option<NodeCondition> {
+pub(crate) fn apparmor_condition(executor: &Executor) -> Option<NodeCondition> {
     let message = format!("containers run without an AppArmor profile: {}", executor.apparmor_problem()?);
     Some(NodeCondition::new(
         Kind::Host,
@@ -113,25 +113,27 @@ pub(crate) fn apparmor(executor: &Executor) -> Option<NodeCondition> {
 }
 
 /// The checks that are the same inside and outside of a cluster.
-async fn machine(config: &Config, executor: Option<&Executor>, was_disk_full: bool) -> Vec<Check> {
-    let mut checks = kernel::checks().await;
+async fn machine_checks(config: &Config, executor: Option<&Executor>, was_disk_full: bool) -> Vec<Check> {
+    let mut checks = kernel::run_checks().await;
     checks.extend([cgroups::check(executor), clock::check()]);
-    checks.extend(disk::checks(config, was_disk_full).await);
-    let obsolete =
-        config.obsolete.iter().map(|message| NodeCondition::new(Kind::Host, message, "remove the key"));
-    checks.extend(obsolete.map(|condition| warning("config", condition)));
+    checks.extend(disk::run_checks(config, was_disk_full).await);
+    let obsolete = config
+        .obsolete_key_warnings
+        .iter()
+        .map(|message| NodeCondition::new(Kind::Host, message, "remove the key"));
+    checks.extend(obsolete.map(|condition| warning_check("config", condition)));
     checks
 }
 
-async fn before_joining(listen: SocketAddr, target: &EgressTarget, peers: &[SocketAddr]) -> Vec<Check> {
+async fn pre_join_checks(listen: SocketAddr, target: &EgressTarget, peers: &[SocketAddr]) -> Vec<Check> {
     let mut checks = ports::firewall_before_joining(listen).await;
-    checks.push(routes::before_joining().await);
+    checks.push(routes::check_before_joining().await);
     checks.push(egress::check(target, peers).await);
     checks
 }
 
 /// The node's conditions that no check has found itself, such as those of the overlay.
-fn reported(member: &NodeFacts, found: &[Check]) -> Vec<Check> {
+fn unchecked_conditions(member: &NodeFacts, found: &[Check]) -> Vec<Check> {
     let is_new = |condition: &&NodeCondition| {
         // Conditions of these kinds may be a few seconds old, and have just been rechecked.
         let is_checked = matches!(condition.kind(), Kind::Disk | Kind::Cgroup | Kind::Kernel | Kind::Clock);
@@ -141,14 +143,22 @@ fn reported(member: &NodeFacts, found: &[Check]) -> Vec<Check> {
         .conditions
         .iter()
         .filter(is_new)
-        .map(|condition| failed(&condition.kind, condition.clone()))
+        .map(|condition| failed_check(&condition.kind, condition.clone()))
         .collect()
 }
 
-fn report(config: &Config, checks: Vec<Check>) -> pb::MachineChecks {
+fn build_report(config: &Config, checks: Vec<Check>) -> pb::MachineChecks {
     // An allowlist, because registry mirrors and the OTLP settings may contain passwords.
     let Config {
-        state_dir, run_dir, socket, cgroup_parent, listen_addr, metrics_addr, patient, runtime, ..
+        state_dir,
+        run_dir,
+        socket,
+        cgroup_parent,
+        listen_addr,
+        metrics_addr,
+        uses_wan_timeouts: patient,
+        runtime,
+        ..
     } = config;
     let configuration = format!(
         "state-dir: {state_dir:?}\nrun-dir: {run_dir:?}\nsocket: {socket:?}\ncgroup-parent: {cgroup_parent}\n\
@@ -163,23 +173,23 @@ fn check(name: &str, outcome: Outcome, message: String, fix: String) -> Check {
     Check { name: name.into(), outcome: outcome.into(), message, fix }
 }
 
-fn passed(name: &str, message: impl Into<String>) -> Check {
+fn passed_check(name: &str, message: impl Into<String>) -> Check {
     check(name, Outcome::Ok, message.into(), String::new())
 }
 
-fn skipped(name: &str, reason: impl Into<String>) -> Check {
+fn skipped_check(name: &str, reason: impl Into<String>) -> Check {
     check(name, Outcome::Skipped, reason.into(), String::new())
 }
 
-fn warning(name: &str, condition: NodeCondition) -> Check {
+fn warning_check(name: &str, condition: NodeCondition) -> Check {
     check(name, Outcome::Warning, condition.message, condition.fix)
 }
 
-pub(crate) fn failed(name: &str, condition: NodeCondition) -> Check {
+pub(crate) fn failed_check(name: &str, condition: NodeCondition) -> Check {
     check(name, Outcome::Failed, condition.message, condition.fix)
 }
 
 /// Why checks that create namespaces or read the firewall cannot run; `None` if they can.
-fn unprivileged() -> Option<&'static str> {
+fn missing_privileges() -> Option<&'static str> {
     (!rustix::process::geteuid().is_root()).then_some("this check needs root")
 }

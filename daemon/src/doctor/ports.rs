@@ -1,6 +1,6 @@
 //! Checks that the node's ports are free, and that the host's firewall lets clients reach them.
 
-use super::{Check, NodeFacts, failed, passed, skipped, unprivileged, warning};
+use super::{Check, NodeFacts, failed_check, missing_privileges, passed_check, skipped_check, warning_check};
 use crate::gateway::PortStatus;
 use crate::sockets;
 use rswarm_control::model::NodeCondition;
@@ -9,19 +9,22 @@ use rswarm_netoverlay::host::Firewall;
 use rswarm_netoverlay::table::Protocol;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
-const PORTS: &str = "ports";
-const FIREWALL: &str = "firewall";
+const PORTS_CHECK: &str = "ports";
+const FIREWALL_CHECK: &str = "firewall";
 
 /// Checks that a daemon could listen on this address.
-pub(super) fn free(addr: SocketAddr) -> Check {
+pub(super) fn check_port_is_free(addr: SocketAddr) -> Check {
     let port = addr.port();
     match sockets::listen_dual_stack(addr).and_then(|_| UdpSocket::bind(addr)) {
-        Ok(_) => passed(PORTS, format!("TCP and UDP port {port} are free")),
+        Ok(_) => passed_check(PORTS_CHECK, format!("TCP and UDP port {port} are free")),
         Err(error) => {
             let fix = format!(
                 "stop the process that `ss -tulpn sport = :{port}` shows, or choose another --listen-addr"
             );
-            failed(PORTS, NodeCondition::new(Kind::Port, format!("cannot listen on {addr}: {error}"), fix))
+            failed_check(
+                PORTS_CHECK,
+                NodeCondition::new(Kind::Port, format!("cannot listen on {addr}: {error}"), fix),
+            )
         }
     }
 }
@@ -29,28 +32,32 @@ pub(super) fn free(addr: SocketAddr) -> Check {
 pub(super) async fn firewall_before_joining(listen: SocketAddr) -> Vec<Check> {
     let firewall = match inspect().await {
         Ok(firewall) => firewall,
-        Err(reason) => return vec![skipped(FIREWALL, reason)],
+        Err(reason) => return vec![skipped_check(FIREWALL_CHECK, reason)],
     };
     let local = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
     match blocked_cluster_port(&firewall, listen.port(), local) {
         // A cluster of one node works without the port.
-        Some(condition) => vec![warning(FIREWALL, condition)],
+        Some(condition) => vec![warning_check(FIREWALL_CHECK, condition)],
         None => vec![open(&firewall, listen.port())],
     }
 }
 
-pub(super) async fn of_member(member: &NodeFacts) -> Vec<Check> {
+pub(super) async fn check_member(member: &NodeFacts) -> Vec<Check> {
     let (port, local) = (member.port, member.local_ip);
-    let mut checks: Vec<Check> =
-        unavailable(&member.gateway).into_iter().map(|found| failed(PORTS, found)).collect();
-    checks.push(passed(PORTS, format!("the daemon listens on TCP and UDP port {port}")));
+    let mut checks: Vec<Check> = port_in_use_conditions(&member.gateway)
+        .into_iter()
+        .map(|found| failed_check(PORTS_CHECK, found))
+        .collect();
+    checks.push(passed_check(PORTS_CHECK, format!("the daemon listens on TCP and UDP port {port}")));
     match inspect().await {
-        Err(reason) => checks.push(skipped(FIREWALL, reason)),
+        Err(reason) => checks.push(skipped_check(FIREWALL_CHECK, reason)),
         Ok(firewall) => {
-            checks.extend(blocked_gateway_ports(&firewall, member).map(|found| failed(FIREWALL, found)));
+            checks.extend(
+                blocked_gateway_ports(&firewall, member).map(|found| failed_check(FIREWALL_CHECK, found)),
+            );
             checks.push(match blocked_cluster_port(&firewall, port, local) {
-                Some(condition) if member.has_peers => failed(FIREWALL, condition),
-                Some(condition) => warning(FIREWALL, condition),
+                Some(condition) if member.has_peers => failed_check(FIREWALL_CHECK, condition),
+                Some(condition) => warning_check(FIREWALL_CHECK, condition),
                 None => open(&firewall, port),
             });
         }
@@ -59,7 +66,7 @@ pub(super) async fn of_member(member: &NodeFacts) -> Vec<Check> {
 }
 
 /// The conditions for ports of the daemon and the gateway that the firewall blocks. The overlay checks published ports.
-pub(crate) async fn blocked(member: &NodeFacts) -> Vec<NodeCondition> {
+pub(crate) async fn firewall_conditions(member: &NodeFacts) -> Vec<NodeCondition> {
     let Ok(firewall) = inspect().await else { return Vec::new() };
     let (port, local) = (member.port, member.local_ip);
     let cluster = blocked_cluster_port(&firewall, port, local).filter(|_| member.has_peers);
@@ -67,7 +74,7 @@ pub(crate) async fn blocked(member: &NodeFacts) -> Vec<NodeCondition> {
 }
 
 /// The conditions for gateway ports that another process is using.
-pub(crate) fn unavailable(gateway: &PortStatus) -> Vec<NodeCondition> {
+pub(crate) fn port_in_use_conditions(gateway: &PortStatus) -> Vec<NodeCondition> {
     let mut unavailable: Vec<_> = gateway.unavailable.clone().into_iter().collect();
     unavailable.sort_by_key(|(addr, _)| addr.port());
     unavailable.dedup_by_key(|(addr, _)| addr.port());
@@ -83,7 +90,7 @@ pub(crate) fn unavailable(gateway: &PortStatus) -> Vec<NodeCondition> {
 }
 
 async fn inspect() -> Result<Firewall, String> {
-    if let Some(reason) = unprivileged() {
+    if let Some(reason) = missing_privileges() {
         return Err(reason.into());
     }
     Firewall::inspect().await.map_err(|error| format!("cannot read the firewall's rules: {error}"))
@@ -96,15 +103,16 @@ fn blocked_cluster_port(firewall: &Firewall, port: u16, local: Option<IpAddr>) -
             .map(|blocked| (format!("{port}/{protocol}"), blocked))
     });
     let (ports, blocked): (Vec<_>, Vec<_>) = blocked.unzip();
-    let message = format!("{} blocks {}, which other nodes need", blocked.first()?.by, ports.join(" and "));
+    let message =
+        format!("{} blocks {}, which other nodes need", blocked.first()?.blocked_by, ports.join(" and "));
     let fixes: Vec<&str> = blocked.iter().map(|blocked| blocked.fix.as_str()).collect();
     Some(NodeCondition::new(Kind::Firewall, message, fixes.join("; ")))
 }
 
 fn blocked_gateway_ports(firewall: &Firewall, member: &NodeFacts) -> impl Iterator<Item = NodeCondition> {
-    member.gateway.wanted.iter().copied().filter_map(|port| {
+    member.gateway.required_ports.iter().copied().filter_map(|port| {
         let blocked = firewall.blocks_port(Protocol::Tcp, port, None, None)?;
-        let message = format!("{} blocks {port}/tcp, on which the HTTP gateway listens", blocked.by);
+        let message = format!("{} blocks {port}/tcp, on which the HTTP gateway listens", blocked.blocked_by);
         Some(NodeCondition::new(Kind::Firewall, message, blocked.fix))
     })
 }
@@ -112,7 +120,10 @@ fn blocked_gateway_ports(firewall: &Firewall, member: &NodeFacts) -> impl Iterat
 fn open(firewall: &Firewall, port: u16) -> Check {
     let kinds: Vec<String> = firewall.kinds().iter().map(ToString::to_string).collect();
     match kinds.as_slice() {
-        [] => passed(FIREWALL, "no firewall is active on this machine"),
-        _ => passed(FIREWALL, format!("found {}; no rule is known to block port {port}", kinds.join(", "))),
+        [] => passed_check(FIREWALL_CHECK, "no firewall is active on this machine"),
+        _ => passed_check(
+            FIREWALL_CHECK,
+            format!("found {}; no rule is known to block port {port}", kinds.join(", ")),
+        ),
     }
 }

@@ -17,7 +17,7 @@ pub fn split(challenge_responses: &[ChallengeResponse]) -> (Vec<HttpChallenge>, 
         token: response.token.clone(),
         text: response.text.clone(),
     };
-    let made = |response: &ChallengeResponse| match certificate(response) {
+    let made = |response: &ChallengeResponse| match challenge_certificate(response) {
         Ok(certificate) => Some(certificate),
         Err(error) => {
             tracing::warn!(
@@ -42,7 +42,7 @@ pub fn default_certificate() -> Option<Certificate> {
     DEFAULT.clone()
 }
 
-fn certificate(response: &ChallengeResponse) -> Result<Certificate> {
+fn challenge_certificate(response: &ChallengeResponse) -> Result<Certificate> {
     let key = KeyPair::generate().context("cannot generate a key")?;
     let mut params = CertificateParams::new([response.host.clone()]).context("invalid hostname")?;
     let expected = digest(&SHA256, response.text.as_bytes());

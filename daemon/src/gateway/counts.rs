@@ -1,8 +1,8 @@
 //! Request metrics of this node's gateway. It serves them on a separate socket, so that queries never wait behind a
 //! table update.
 
-use super::{directory, frames};
-use rswarm_gateway::{Count, Gateway, LATENCIES_MS};
+use super::{frames, socket_directory};
+use rswarm_gateway::{Gateway, LATENCIES_MS, RequestCounts};
 use rswarm_proto::v1 as pb;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -46,13 +46,13 @@ pub(super) async fn serve(gateway: Arc<Gateway>, listener: UnixListener) {
 }
 
 /// The counts of the gateway with its sockets in this run directory. Without a gateway there are none.
-pub async fn counts(run_dir: &Path) -> pb::HttpCounts {
+pub async fn read_counts(run_dir: &Path) -> pb::HttpCounts {
     let query = async {
-        let mut stream = UnixStream::connect(directory(run_dir).join(SOCKET)).await?;
-        frames::receive::<Vec<Count>>(&mut stream).await
+        let mut stream = UnixStream::connect(socket_directory(run_dir).join(SOCKET)).await?;
+        frames::receive::<Vec<RequestCounts>>(&mut stream).await
     };
     let counts = timeout(QUERY_TIMEOUT, query).await.ok().and_then(Result::ok).flatten().unwrap_or_default();
-    let count = |count: Count| pb::HttpCount {
+    let count = |count: RequestCounts| pb::HttpCount {
         service: count.service,
         version: count.version,
         classes: count.classes.into(),
@@ -71,15 +71,15 @@ mod tests {
     #[tokio::test]
     async fn a_gateway_tells_its_counts() {
         let run_dir = tempfile::tempdir().expect("a directory");
-        let none = counts(run_dir.path()).await;
+        let none = read_counts(run_dir.path()).await;
         assert!(none.counts.is_empty() && !none.latencies_ms.is_empty());
-        std::fs::create_dir(directory(run_dir.path())).expect("a directory");
-        let listener = listen(&directory(run_dir.path()).join(SOCKET)).expect("a socket");
+        std::fs::create_dir(socket_directory(run_dir.path())).expect("a directory");
+        let listener = listen(&socket_directory(run_dir.path()).join(SOCKET)).expect("a socket");
         let listener = UnixListener::from_std(listener).expect("a socket");
         let gateway = Gateway::new(Connector::Direct, ClientTimeouts::default());
         let served = tokio::spawn(serve(gateway, listener));
-        let stream = UnixStream::connect(directory(run_dir.path()).join(SOCKET)).await;
-        let sent = frames::receive::<Vec<Count>>(&mut stream.expect("it listens")).await;
+        let stream = UnixStream::connect(socket_directory(run_dir.path()).join(SOCKET)).await;
+        let sent = frames::receive::<Vec<RequestCounts>>(&mut stream.expect("it listens")).await;
         assert_eq!(sent.expect("an answer"), Some(Vec::new()));
         served.abort();
     }

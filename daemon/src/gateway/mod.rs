@@ -17,15 +17,15 @@ mod tasks;
 mod unreachable;
 mod wakeups;
 
-pub use counts::counts;
+pub use counts::read_counts;
 pub use ports::PortStatus;
-pub use route_updates::{Listener, RouteSender, channel};
+pub use route_updates::{RouteReceiver, RouteSender, channel};
 pub use routes::Routes;
 
 use crate::handover;
 use anyhow::{Context as _, Result, ensure};
 use ports::Listeners;
-use process::{CONTROL, Hello};
+use process::{CONTROL_SOCKET, Hello};
 use rswarm_control::assignment::Assignment;
 use rswarm_control::http::TLS_PORT;
 use rswarm_control::ids::PayloadId;
@@ -57,7 +57,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The inputs from which the gateway's table is built.
 pub struct TableInputs {
     /// The routes of the current table.
-    pub table: Listener,
+    pub table: RouteReceiver,
     /// The assignment, which names the certificates.
     pub assignment: watch::Receiver<Arc<Assignment>>,
     /// Reads a certificate, or a file of a route.
@@ -67,8 +67,8 @@ pub struct TableInputs {
 /// Waits until the assignment's certificates, files or settings change. Returns false if the channel has closed.
 async fn assignment_changed(assignment: &mut watch::Receiver<Arc<Assignment>>, current: &Assignment) -> bool {
     let differs = |it: &Arc<Assignment>| {
-        (&it.certificates, &it.route_files, &it.gateway)
-            != (&current.certificates, &current.route_files, &current.gateway)
+        (&it.certificate_ids, &it.route_files, &it.gateway)
+            != (&current.certificate_ids, &current.route_files, &current.gateway)
     };
     assignment.wait_for(differs).await.is_ok()
 }
@@ -77,24 +77,24 @@ async fn assignment_changed(assignment: &mut watch::Receiver<Arc<Assignment>>, c
 pub struct GatewayReconciler {
     directory: PathBuf,
     /// The path of the gateway cgroup.
-    group: String,
-    running: Option<Running>,
+    cgroup_path: String,
+    running: Option<RunningGateway>,
     port_status: watch::Sender<PortStatus>,
 }
 
 /// The connection to the running gateway.
-struct Running {
+struct RunningGateway {
     stream: UnixStream,
     hello: Hello,
 }
 
 /// The directory of a gateway's sockets.
-fn directory(run_dir: &Path) -> PathBuf {
+fn socket_directory(run_dir: &Path) -> PathBuf {
     run_dir.join("gateway")
 }
 
 /// Stops the gateways of a leaving node, closes their connections, and removes their sockets and cgroup.
-pub async fn end(run_dir: &Path, cgroup_parent: &str) {
+pub async fn stop_gateways(run_dir: &Path, cgroup_parent: &str) {
     let replicator = GatewayReconciler::new(run_dir, cgroup_parent);
     if let Some(running) = replicator.find().await
         && let Err(error) = running.stop().await
@@ -102,15 +102,20 @@ pub async fn end(run_dir: &Path, cgroup_parent: &str) {
         tracing::warn!("the gateway did not stop in time: {error:#}");
     }
     // Previous gateways may still be draining connections, and the cgroup outlives them all.
-    let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&replicator.group)).await;
-    let _ = std::fs::remove_dir_all(directory(run_dir));
+    let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&replicator.cgroup_path)).await;
+    let _ = std::fs::remove_dir_all(socket_directory(run_dir));
 }
 
 impl GatewayReconciler {
     /// Creates a reconciler with its sockets in the run directory and the gateway cgroup below `cgroup_parent`.
     pub fn new(run_dir: &Path, cgroup_parent: &str) -> Self {
         let group = format!("{cgroup_parent}/gateway");
-        Self { directory: directory(run_dir), group, running: None, port_status: watch::Sender::default() }
+        Self {
+            directory: socket_directory(run_dir),
+            cgroup_path: group,
+            running: None,
+            port_status: watch::Sender::default(),
+        }
     }
 
     /// The ports that the gateway needs, and those that another process is using.
@@ -119,7 +124,7 @@ impl GatewayReconciler {
     }
 
     /// Sends each change to the gateway and serves its connections to tasks, until `stop`. The gateway keeps running.
-    pub async fn keep(self, overlay: Overlay, inputs: TableInputs, stop: CancellationToken) {
+    pub async fn run(self, overlay: Overlay, inputs: TableInputs, stop: CancellationToken) {
         // The unprivileged gateway can access only this directory.
         let readable = std::fs::Permissions::from_mode(0o755);
         let made = std::fs::create_dir_all(&self.directory);
@@ -134,7 +139,7 @@ impl GatewayReconciler {
     }
 
     async fn reconcile_loop(mut self, overlay: &Overlay, mut inputs: TableInputs) {
-        let mut unreachable = unreachable::Unreachable::default();
+        let mut unreachable = unreachable::UnreachableNodes::default();
         self.running = self.find().await;
         let (mut first, mut files) = (inputs.assignment.clone(), route_files::FileCache::default());
         // A running gateway has certificates, which this daemon does not know before its first assignment.
@@ -145,17 +150,17 @@ impl GatewayReconciler {
             let read = |id: &PayloadId| Some(Certificate { name: id.to_string(), pem: (inputs.read)(*id)? });
             let own = &assignment.route_files.own_certificates;
             let certificates = [
-                assignment.certificates.difference(own).filter_map(read).collect(),
+                assignment.certificate_ids.difference(own).filter_map(read).collect(),
                 own.iter().filter_map(read).collect(),
             ];
             let unreachable_nodes = unreachable.nodes();
-            let mut routes = wanted.avoiding(&unreachable_nodes);
-            files.fill(&mut routes.services, &assignment.route_files, &inputs.read);
+            let mut routes = wanted.without_nodes(&unreachable_nodes);
+            files.fill_middlewares(&mut routes.services, &assignment.route_files, &inputs.read);
             // A load balancer must not send clients here before the certificates have arrived.
             routes.ports.retain(|port| is_assigned || *port != TLS_PORT);
-            let followed = self.follow(routes, certificates, assignment.gateway.clone()).await;
+            let followed = self.apply_routes(routes, certificates, assignment.gateway.clone()).await;
             match &followed {
-                Ok(()) => inputs.table.follows(wanted),
+                Ok(()) => inputs.table.acknowledge(wanted),
                 Err(error) => {
                     tracing::warn!("cannot update the gateway: {error:#}");
                     self.running = None;
@@ -167,7 +172,7 @@ impl GatewayReconciler {
                 changed = inputs.table.routes.changed() => if changed.is_err() { return },
                 is_open = assignment_changed(&mut inputs.assignment, &assignment), if is_assigned => if !is_open { return },
                 changed = first.changed(), if !is_assigned => if changed.is_ok() { is_assigned = true } else { return },
-                () = wakeups::ended(self.running.as_ref().map(|running| &running.stream)) => {
+                () = wakeups::wait_for_exit(self.running.as_ref().map(|running| &running.stream)) => {
                     tracing::warn!("the gateway exited; restarting it");
                     self.running = None;
                     if sent_at.elapsed() < RETRY_DELAY {
@@ -175,14 +180,14 @@ impl GatewayReconciler {
                     }
                 }
                 () = unreachable.changed(overlay, &unreachable_nodes) => {}
-                () = wakeups::freed(&taken), if !taken.is_empty() => {}
+                () = wakeups::wait_for_free_address(&taken), if !taken.is_empty() => {}
                 () = sleep(RETRY_DELAY), if followed.is_err() => {}
             }
         }
     }
 
     /// Makes the gateway serve these routes, starting or replacing it if necessary.
-    async fn follow(
+    async fn apply_routes(
         &mut self,
         wanted: Routes,
         [certificates, own_certificates]: [Vec<Certificate>; 2],
@@ -204,7 +209,7 @@ impl GatewayReconciler {
         }
         let open = self.running.as_ref().map(|running| running.hello.addresses()).unwrap_or_default();
         let new = self.bind(&wanted.ports, &open);
-        let is_current = |running: &Running| {
+        let is_current = |running: &RunningGateway| {
             let is_wanted = open.iter().all(|addr| wanted.ports.contains(&addr.port()));
             running.hello == Hello::new(&open) && is_wanted && new.is_empty()
         };
@@ -218,7 +223,7 @@ impl GatewayReconciler {
             }
             let mut ports = match self.running.take() {
                 Some(former) => {
-                    former.end().await.context("the previous gateway did not release its ports")?
+                    former.drain().await.context("the previous gateway did not release its ports")?
                 }
                 None => Listeners::new(),
             };
@@ -241,28 +246,28 @@ impl GatewayReconciler {
     }
 
     /// Connects to the gateway that is already running, if any.
-    async fn find(&self) -> Option<Running> {
-        let mut stream = UnixStream::connect(self.directory.join(CONTROL)).await.ok()?;
+    async fn find(&self) -> Option<RunningGateway> {
+        let mut stream = UnixStream::connect(self.directory.join(CONTROL_SOCKET)).await.ok()?;
         let Ok(hello) = timeout(RESPONSE_TIMEOUT, frames::receive(&mut stream)).await else {
             // An unresponsive gateway would hold its ports and keep a new one from starting.
             tracing::warn!("the gateway does not respond; killing it");
-            let group = self.group.clone();
+            let group = self.cgroup_path.clone();
             let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&group)).await;
             return None;
         };
-        Some(Running { stream, hello: hello.ok()?? })
+        Some(RunningGateway { stream, hello: hello.ok()?? })
     }
 
     /// Starts a gateway that serves these listeners.
-    async fn start(&self, ports: &Listeners) -> Result<Running> {
-        let path = self.directory.join(CONTROL);
+    async fn start(&self, ports: &Listeners) -> Result<RunningGateway> {
+        let path = self.directory.join(CONTROL_SOCKET);
         let _ = std::fs::remove_file(&path);
         let control =
             UnixListener::bind(&path).with_context(|| format!("cannot listen on {}", path.display()))?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
         ports.values().for_each(|port| sandbox::forbid_connect(port.as_fd()));
         // IPv4 comes last, because an older daemon keeps only the last socket of each port.
-        let names = ports.keys().rev().map(|addr| addr.port().to_string()).chain([CONTROL.to_owned()]);
+        let names = ports.keys().rev().map(|addr| addr.port().to_string()).chain([CONTROL_SOCKET.to_owned()]);
         let names = names.collect::<Vec<_>>().join("\n");
         let sockets: Vec<BorrowedFd<'_>> =
             ports.values().rev().map(|port| port.as_fd()).chain([control.as_fd()]).collect();
@@ -271,7 +276,7 @@ impl GatewayReconciler {
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         handover::send(sender.as_fd(), names.as_bytes(), &sockets)?;
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("rswarm").arg(process::COMMAND).arg(&self.directory).arg(&self.group);
+        command.arg0("rswarm").arg(process::COMMAND).arg(&self.directory).arg(&self.cgroup_path);
         command.stdin(input).stdout(Stdio::null()).process_group(0);
         // The daemon's environment may contain passwords, such as proxy credentials.
         let inherited = ["JOURNAL_STREAM", "NO_COLOR", "RUST_LOG"].into_iter();
@@ -291,7 +296,7 @@ async fn serve_tasks(directory: PathBuf, overlay: Overlay) {
     }
 }
 
-impl Running {
+impl RunningGateway {
     /// Sends a table, and waits until the gateway has applied it.
     async fn send_table(&mut self, table: &Table) -> Result<()> {
         let sent = async {
@@ -303,14 +308,14 @@ impl Running {
     }
 
     /// Takes the listeners back. The gateway exits once its connections have closed.
-    async fn end(self) -> Result<Listeners> {
+    async fn drain(self) -> Result<Listeners> {
         Ok(self.hand_over().await?.0)
     }
 
     /// Stops the gateway immediately.
     async fn stop(self) -> Result<()> {
         let (_, mut stream) = self.hand_over().await?;
-        Ok(stream.write_all(&[process::STOP])?)
+        Ok(stream.write_all(&[process::STOP_MESSAGE])?)
     }
 
     /// Takes the ports back, and leaves the stream open.
@@ -321,6 +326,6 @@ impl Running {
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let take = move || (handover::take(stream.as_fd()), stream);
         let (received, stream) = tokio::task::spawn_blocking(take).await?;
-        Ok((ports::inherit(received?.1)?, stream))
+        Ok((ports::inherit_listeners(received?.1)?, stream))
     }
 }

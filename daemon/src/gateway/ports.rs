@@ -13,31 +13,31 @@ pub(super) type Listeners = BTreeMap<SocketAddr, TcpListener>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortStatus {
     /// The ports that the routes need.
-    pub wanted: BTreeSet<u16>,
+    pub required_ports: BTreeSet<u16>,
     /// The addresses on which the gateway cannot listen, with the error.
     pub unavailable: BTreeMap<SocketAddr, String>,
 }
 
 /// The addresses on which the gateway listens for a port.
-pub(super) fn addresses(port: u16) -> [SocketAddr; 2] {
+pub(super) fn listen_addresses(port: u16) -> [SocketAddr; 2] {
     [(Ipv4Addr::UNSPECIFIED, port).into(), (Ipv6Addr::UNSPECIFIED, port).into()]
 }
 
 /// Opens the sockets for the wanted ports that are not `open` yet.
 pub(super) fn open_missing(wanted: &BTreeSet<u16>, open: &BTreeSet<SocketAddr>) -> (Listeners, PortStatus) {
     let (mut listeners, mut unavailable) = (Listeners::new(), BTreeMap::new());
-    for addr in wanted.iter().flat_map(|port| addresses(*port)).filter(|addr| !open.contains(addr)) {
+    for addr in wanted.iter().flat_map(|port| listen_addresses(*port)).filter(|addr| !open.contains(addr)) {
         match sockets::listen(addr) {
             Ok(listener) => drop(listeners.insert(addr, listener)),
             Err(error) if addr.is_ipv6() && sockets::lacks_ipv6(&error) => {}
             Err(error) => drop(unavailable.insert(addr, error.to_string())),
         }
     }
-    (listeners, PortStatus { wanted: wanted.clone(), unavailable })
+    (listeners, PortStatus { required_ports: wanted.clone(), unavailable })
 }
 
 /// The sockets that a former gateway has handed over.
-pub(super) fn inherit(sockets: Vec<OwnedFd>) -> std::io::Result<Listeners> {
+pub(super) fn inherit_listeners(sockets: Vec<OwnedFd>) -> std::io::Result<Listeners> {
     let inherit = |socket| {
         let listener = TcpListener::from(socket);
         sockets::raise_backlog(&listener)?;

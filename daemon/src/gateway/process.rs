@@ -7,7 +7,7 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use rswarm_control::http::TLS_PORT;
 use rswarm_gateway::table::Table;
-use rswarm_gateway::{ClientTimeouts, Connector, Daemon, Gateway};
+use rswarm_gateway::{ClientTimeouts, Connector, DaemonClient, Gateway};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -28,13 +28,13 @@ use tokio_util::sync::CancellationToken;
 /// The command that runs a gateway.
 pub const COMMAND: &str = "serve-http";
 /// The socket at which the daemon finds its gateway, in the gateway's directory.
-pub const CONTROL: &str = "control.sock";
+pub const CONTROL_SOCKET: &str = "control.sock";
 /// The socket on which the gateway requests connections to tasks from the daemon.
-pub const TASKS: &str = "tasks.sock";
+pub const TASKS_SOCKET: &str = "tasks.sock";
 /// The daemon's final message to a gateway that must also close its connections.
-pub const STOP: u8 = 1;
+pub const STOP_MESSAGE: u8 = 1;
 /// The UID and GID of gateways, which belong to no account.
-const USER: u32 = 64_937;
+const GATEWAY_UID: u32 = 64_937;
 /// How long a replaced gateway may drain its connections.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -55,18 +55,18 @@ impl Hello {
     pub fn new(addrs: &BTreeSet<SocketAddr>) -> Self {
         let ports =
             |is_ipv4| addrs.iter().filter(|at| at.is_ipv4() == is_ipv4).map(SocketAddr::port).collect();
-        Self { program: PROGRAM.clone(), ports: ports(true), ipv6_ports: ports(false) }
+        Self { program: BINARY_ID.clone(), ports: ports(true), ipv6_ports: ports(false) }
     }
 
     /// The addresses on which the gateway listens.
     pub fn addresses(&self) -> BTreeSet<SocketAddr> {
-        let ipv4 = self.ports.iter().map(|port| ports::addresses(*port)[0]);
-        ipv4.chain(self.ipv6_ports.iter().map(|port| ports::addresses(*port)[1])).collect()
+        let ipv4 = self.ports.iter().map(|port| ports::listen_addresses(*port)[0]);
+        ipv4.chain(self.ipv6_ports.iter().map(|port| ports::listen_addresses(*port)[1])).collect()
     }
 }
 
 /// Identifies this binary, which an upgrade replaces with another file.
-static PROGRAM: LazyLock<String> = LazyLock::new(|| {
+static BINARY_ID: LazyLock<String> = LazyLock::new(|| {
     let file = std::fs::metadata("/proc/self/exe");
     let file = file.map(|file| format!("{}.{}.{}", file.ino(), file.mtime(), file.mtime_nsec()));
     format!("{} {}", env!("CARGO_PKG_VERSION"), file.unwrap_or_default())
@@ -94,7 +94,7 @@ fn run(directory: &Path, group: &str) -> Result<()> {
     let (names, sockets) = handover::take(io::stdin().as_fd()).context("the daemon has sent no sockets")?;
     let counts =
         counts::listen(Path::new(counts::SOCKET)).context("cannot listen on the request counts socket")?;
-    LazyLock::force(&PROGRAM);
+    LazyLock::force(&BINARY_ID);
     reset_oom_and_core_limits();
     if let Err(error) = sandbox::enter_cgroup(group) {
         tracing::debug!("the gateway stays in the daemon's cgroup: {error:#}");
@@ -112,9 +112,9 @@ fn run(directory: &Path, group: &str) -> Result<()> {
 
 /// The user that gateways run as. `None` without root, where there are no privileges to drop, and in a user namespace
 /// that does not map this user, where root has no privileges on the host.
-pub fn user() -> Option<u32> {
+pub fn gateway_uid() -> Option<u32> {
     let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-    (rustix::process::geteuid().is_root() && is_mapped(&map, USER)).then_some(USER)
+    (rustix::process::geteuid().is_root() && is_mapped(&map, GATEWAY_UID)).then_some(GATEWAY_UID)
 }
 
 /// Whether a user namespace maps a UID. Each line of `uid_map` has the first UID inside, the first UID outside, and
@@ -141,7 +141,7 @@ fn reset_oom_and_core_limits() {
 /// Permanently switches to an unprivileged user. This must happen before the process starts threads.
 fn drop_privileges() -> Result<()> {
     // `uid_map` is inaccessible after the chroot.
-    let user = user();
+    let user = gateway_uid();
     if let Err(error) = sandbox::isolate() {
         tracing::warn!("cannot isolate the gateway from other local processes: {error:#}");
     }
@@ -156,14 +156,14 @@ fn drop_privileges() -> Result<()> {
 }
 
 async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::UnixListener) -> Result<()> {
-    let gateway = Gateway::new(Connector::Daemon(Daemon::at(TASKS)), ClientTimeouts::default());
+    let gateway = Gateway::new(Connector::Daemon(DaemonClient::at(TASKS_SOCKET)), ClientTimeouts::default());
     let supplied = gateway.clone();
-    tokio::spawn(async move { supplied.supply().await });
+    tokio::spawn(async move { supplied.refill_sockets().await });
     let (configured, closing) = (CancellationToken::new(), CancellationToken::new());
     tokio::spawn(counts::serve(gateway.clone(), UnixListener::from_std(counts)?));
     let (mut control, mut listeners) = (None, Vec::new());
     for (name, socket) in sockets {
-        if name == CONTROL {
+        if name == CONTROL_SOCKET {
             control = Some(std::os::unix::net::UnixListener::from(socket));
             continue;
         }
@@ -191,7 +191,7 @@ async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::Unix
     let control = UnixListener::from_std(control)?;
     let mut daemon = loop {
         let (mut stream, _) = control.accept().await?;
-        match follow(&gateway, &mut stream, &listeners, &configured).await {
+        match apply_tables(&gateway, &mut stream, &listeners, &configured).await {
             Ok(()) => break stream,
             // Wait for the next daemon.
             Err(error) => tracing::debug!("lost the connection to the daemon: {error:#}"),
@@ -201,13 +201,13 @@ async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::Unix
     closing.cancel();
     let stopped = async {
         // A daemon that only takes the listeners back sends nothing more.
-        if daemon.read_u8().await.ok() != Some(STOP) {
+        if daemon.read_u8().await.ok() != Some(STOP_MESSAGE) {
             std::future::pending::<()>().await;
         }
     };
     tokio::select! {
         () = stopped => {}
-        finished = timeout(DRAIN_TIMEOUT, gateway.finished()) => if finished.is_err() {
+        finished = timeout(DRAIN_TIMEOUT, gateway.wait_until_closed()) => if finished.is_err() {
             tracing::info!("closing the replaced gateway's remaining connections after {} s", DRAIN_TIMEOUT.as_secs());
         },
     }
@@ -215,7 +215,7 @@ async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::Unix
 }
 
 /// Applies a daemon's tables until it asks for the listeners back. `configured` is canceled on the first table.
-async fn follow(
+async fn apply_tables(
     gateway: &Arc<Gateway>,
     stream: &mut UnixStream,
     listeners: &[(SocketAddr, OwnedFd)],
@@ -242,12 +242,12 @@ mod tests {
     #[tokio::test]
     async fn clients_wait_for_the_first_table() {
         let directory = tempfile::tempdir().expect("a directory");
-        let control = directory.path().join(CONTROL);
+        let control = directory.path().join(CONTROL_SOCKET);
         let port = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = port.local_addr().expect("it has an address");
         let listener = std::os::unix::net::UnixListener::bind(&control).expect("a socket");
         let counts = counts::listen(&directory.path().join(counts::SOCKET)).expect("a socket");
-        let sockets = vec![("80".to_owned(), port.into()), (CONTROL.to_owned(), listener.into())];
+        let sockets = vec![("80".to_owned(), port.into()), (CONTROL_SOCKET.to_owned(), listener.into())];
         let gateway = tokio::spawn(serve(sockets, counts));
 
         let mut client = TcpStream::connect(address).await.expect("it listens");
@@ -272,8 +272,8 @@ mod tests {
 
     #[test]
     fn a_namespace_may_not_know_the_gateways_user() {
-        assert!(is_mapped("         0          0 4294967295\n", USER));
-        assert!(is_mapped("0 1000 1\n1 100000 65536\n", USER));
-        assert!(!is_mapped("0 1000 1\n", USER) && !is_mapped("", USER));
+        assert!(is_mapped("         0          0 4294967295\n", GATEWAY_UID));
+        assert!(is_mapped("0 1000 1\n1 100000 65536\n", GATEWAY_UID));
+        assert!(!is_mapped("0 1000 1\n", GATEWAY_UID) && !is_mapped("", GATEWAY_UID));
     }
 }

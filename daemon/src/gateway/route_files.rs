@@ -16,7 +16,7 @@ pub(super) struct FileCache {
 
 impl FileCache {
     /// Fills in the middlewares of these services. A route whose passwords have not arrived is blocked.
-    pub(super) fn fill(
+    pub(super) fn fill_middlewares(
         &mut self,
         services: &mut [Service],
         files: &RouteFiles,
@@ -38,7 +38,7 @@ impl FileCache {
             match middleware {
                 Middleware::BasicAuth(auth) => {
                     let Some(name) = &auth.secret else { continue };
-                    let file = load(name, &files.passwords, &mut former.passwords, &mut self.passwords);
+                    let file = load(name, &files.password_files, &mut former.passwords, &mut self.passwords);
                     match htpasswd::parse(&file.unwrap_or_default()) {
                         Ok(users) => auth.users = users,
                         Err(reason) => *middleware = Middleware::Blocked(format!("secret {name}: {reason}")),
@@ -46,8 +46,8 @@ impl FileCache {
                 }
                 Middleware::Maintenance(page) => {
                     let Some(name) = &page.config else { continue };
-                    page.html =
-                        load(name, &files.pages, &mut former.pages, &mut self.pages).unwrap_or_default();
+                    page.html = load(name, &files.maintenance_pages, &mut former.pages, &mut self.pages)
+                        .unwrap_or_default();
                 }
                 _ => {}
             }

@@ -15,35 +15,35 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The agent's end.
 pub struct RouteSender {
     routes: watch::Sender<Arc<Routes>>,
-    followed: watch::Receiver<Arc<Routes>>,
+    applied: watch::Receiver<Arc<Routes>>,
 }
 
 /// The reconciler's end.
-pub struct Listener {
+pub struct RouteReceiver {
     pub(super) routes: watch::Receiver<Arc<Routes>>,
-    followed: watch::Sender<Arc<Routes>>,
+    applied: watch::Sender<Arc<Routes>>,
 }
 
 /// Creates both ends of the channel.
-pub fn channel() -> (RouteSender, Listener) {
+pub fn channel() -> (RouteSender, RouteReceiver) {
     let (routes, latest) = watch::channel(Arc::default());
     let (sender, followed) = watch::channel(Arc::default());
-    (RouteSender { routes, followed }, Listener { routes: latest, followed: sender })
+    (RouteSender { routes, applied: followed }, RouteReceiver { routes: latest, applied: sender })
 }
 
 impl RouteSender {
     /// Sends new routes, and waits until the gateway has applied them. Does not wait if the gateway was already behind;
-    /// see [`Self::answering`] to wait for ACME challenge responses.
-    pub async fn tell(&self, routes: Routes) {
+    /// see [`Self::wait_for_challenges`] to wait for ACME challenge responses.
+    pub async fn send_and_wait(&self, routes: Routes) {
         let before = self.routes.borrow().clone();
         if *before == routes {
             return;
         }
-        let was_current = Arc::ptr_eq(&before, &self.followed.borrow());
+        let was_current = Arc::ptr_eq(&before, &self.applied.borrow());
         let routes = Arc::new(routes);
         self.routes.send_replace(routes.clone());
         if was_current {
-            let mut followed = self.followed.clone();
+            let mut followed = self.applied.clone();
             // Without a reconciler, there is nothing to wait for.
             let applied =
                 async { followed.wait_for(|followed| Arc::ptr_eq(followed, &routes)).await.is_ok() };
@@ -57,12 +57,12 @@ impl RouteSender {
 
     /// Whether the gateway has the ACME challenge responses of the latest routes.
     pub fn has_answers(&self) -> bool {
-        self.followed.borrow().has_challenges_of(&self.routes.borrow())
+        self.applied.borrow().has_challenges_of(&self.routes.borrow())
     }
 
     /// Returns when the gateway has those challenge responses.
-    pub fn answering(&self) -> impl Future<Output = ()> + use<> {
-        let (latest, mut followed) = (self.routes.borrow().clone(), self.followed.clone());
+    pub fn wait_for_challenges(&self) -> impl Future<Output = ()> + use<> {
+        let (latest, mut followed) = (self.routes.borrow().clone(), self.applied.clone());
         async move {
             // Without a reconciler, there is nothing to wait for.
             let _ = followed.wait_for(|followed| followed.has_challenges_of(&latest)).await;
@@ -70,10 +70,10 @@ impl RouteSender {
     }
 }
 
-impl Listener {
+impl RouteReceiver {
     /// Acknowledges that the gateway has applied these routes.
-    pub fn follows(&self, routes: Arc<Routes>) {
-        self.followed.send_replace(routes);
+    pub fn acknowledge(&self, routes: Arc<Routes>) {
+        self.applied.send_replace(routes);
     }
 }
 
@@ -89,16 +89,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_table_waits_for_the_gateway_unless_that_is_behind() {
         let (teller, listener) = channel();
-        teller.tell(routes(1)).now_or_never().expect("the gateway does not run yet");
-        listener.follows(listener.routes.borrow().clone());
-        teller.tell(routes(1)).now_or_never().expect("nothing is new");
-        let latest = teller.tell(routes(2));
+        teller.send_and_wait(routes(1)).now_or_never().expect("the gateway does not run yet");
+        listener.acknowledge(listener.routes.borrow().clone());
+        teller.send_and_wait(routes(1)).now_or_never().expect("nothing is new");
+        let latest = teller.send_and_wait(routes(2));
         tokio::pin!(latest);
         assert!(latest.as_mut().now_or_never().is_none());
-        listener.follows(listener.routes.borrow().clone());
+        listener.acknowledge(listener.routes.borrow().clone());
         latest.await;
         // An unresponsive gateway delays only one table.
-        teller.tell(routes(3)).await;
-        teller.tell(routes(4)).now_or_never().expect("it is behind");
+        teller.send_and_wait(routes(3)).await;
+        teller.send_and_wait(routes(4)).now_or_never().expect("it is behind");
     }
 }

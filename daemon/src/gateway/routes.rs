@@ -1,7 +1,9 @@
 //! The part of a node's table that its gateway needs.
 
-use rswarm_control::endpoints::{Backend, GATEWAYS, NetworkTable, Route, RoutedService, Table, routes_of};
-use rswarm_control::http::{self, PORTS};
+use rswarm_control::endpoints::{
+    Backend, EndpointTable, GATEWAY_SERVICE_ID, NetworkTable, Route, RoutedService, compile_routes,
+};
+use rswarm_control::http::{self, GATEWAY_PORTS};
 use rswarm_control::ids::{NodeId, ServiceId};
 use rswarm_control::model::{ChallengeResponse, Protocol};
 use rswarm_gateway::table::{Service, Task};
@@ -26,23 +28,25 @@ pub struct Routes {
 
 impl Routes {
     /// The routes in the table of node `me`.
-    pub fn new(table: &Table, me: NodeId) -> Self {
-        let own = own_addresses(table, me);
+    pub fn new(table: &EndpointTable, me: NodeId) -> Self {
+        let own = gateway_addresses(table, me);
         let service = |(routed, routes): (&RoutedService, _)| Service {
             name: routed.name.clone(),
             routes,
-            tasks: routed.backends.iter().map(|backend| task(routed.vni, backend)).collect(),
+            tasks: routed.backends.iter().map(|backend| gateway_task(routed.vni, backend)).collect(),
             versions: routed.backends.iter().map(|backend| backend.spec_version).collect(),
             own_address: own.get(&routed.vni).copied(),
         };
-        let services: Vec<Service> = table.routed.iter().zip(routes_of(&table.routed)).map(service).collect();
+        let services: Vec<Service> =
+            table.routed_services.iter().zip(compile_routes(&table.routed_services)).map(service).collect();
         let is_needed = !table.without_http
             && services.iter().flat_map(|it| &it.routes).any(|route| route.entry_points != EntryPoints::None);
-        let is_published =
-            |port: u16| table.ports.iter().any(|of| of.published == port && of.protocol == Protocol::Tcp);
-        let ports = PORTS.into_iter().filter(|port| is_needed && !is_published(*port));
-        let nodes = table.routed.iter().flat_map(|routed| {
-            routed.backends.iter().map(|backend| (task(routed.vni, backend), backend.node))
+        let is_published = |port: u16| {
+            table.ports.iter().any(|of| of.published_port == port && of.protocol == Protocol::Tcp)
+        };
+        let ports = GATEWAY_PORTS.into_iter().filter(|port| is_needed && !is_published(*port));
+        let nodes = table.routed_services.iter().flat_map(|routed| {
+            routed.backends.iter().map(|backend| (gateway_task(routed.vni, backend), backend.node))
         });
         Self {
             services,
@@ -53,19 +57,23 @@ impl Routes {
     }
 
     /// The container ports that gateways connect to, by service. `table` must be the source of these routes.
-    pub fn target_ports(&self, table: &Table) -> BTreeMap<ServiceId, BTreeSet<u16>> {
+    pub fn target_ports(&self, table: &EndpointTable) -> BTreeMap<ServiceId, BTreeSet<u16>> {
         let mut ports = http::target_ports(self.services.iter().map(|it| (it.name.as_str(), &it.routes[..])));
-        table.routed.iter().filter_map(|it| Some((it.service, ports.remove(it.name.as_str())?))).collect()
+        table
+            .routed_services
+            .iter()
+            .filter_map(|it| Some((it.service, ports.remove(it.name.as_str())?)))
+            .collect()
     }
 
     /// These routes without the tasks on `unreachable` nodes, except in services that have no others.
-    pub(super) fn avoiding(&self, unreachable: &BTreeSet<overlay::NodeId>) -> Self {
+    pub(super) fn without_nodes(&self, unreachable: &BTreeSet<overlay::NodeId>) -> Self {
         let mut routes = self.clone();
         let node_of = |(task, _): &(Task, u64)| Some(overlay::NodeId::new(self.nodes.get(task)?.to_string()));
         for service in routes.services.iter_mut().filter(|_| !unreachable.is_empty()) {
             let tasks: Vec<_> = service.tasks.iter().copied().zip(service.versions.iter().copied()).collect();
             (service.tasks, service.versions) =
-                balance::usable(&tasks, unreachable, node_of).into_iter().unzip();
+                balance::usable_backends(&tasks, unreachable, node_of).into_iter().unzip();
         }
         routes
     }
@@ -77,8 +85,8 @@ impl Routes {
 }
 
 /// The addresses of this node's gateway, by VNI.
-fn own_addresses(table: &Table, me: NodeId) -> BTreeMap<u32, Ipv4Addr> {
-    let own = Route { node: me, service: Some(GATEWAYS), names: Vec::new() };
+fn gateway_addresses(table: &EndpointTable, me: NodeId) -> BTreeMap<u32, Ipv4Addr> {
+    let own = Route { node: me, service: Some(GATEWAY_SERVICE_ID), dns_names: Vec::new() };
     let of_network = |network: &NetworkTable| {
         let (address, _) = network.routes.iter().find(|(_, route)| **route == own)?;
         Some((network.network.vni, *address))
@@ -86,7 +94,7 @@ fn own_addresses(table: &Table, me: NodeId) -> BTreeMap<u32, Ipv4Addr> {
     table.networks.values().filter_map(of_network).collect()
 }
 
-fn task(network: u32, backend: &Backend) -> Task {
+fn gateway_task(network: u32, backend: &Backend) -> Task {
     Task { network, address: backend.address }
 }
 
@@ -100,7 +108,7 @@ mod tests {
         RoutedService {
             service: ServiceId(7),
             name: name.into(),
-            http: http.iter().map(|route| route.parse().expect("a route")).collect(),
+            legacy_http_routes: http.iter().map(|route| route.parse().expect("a route")).collect(),
             labels: Default::default(),
             source: None,
             exposed_port: 0,
@@ -111,7 +119,7 @@ mod tests {
 
     fn published(published: u16) -> PublishedPort {
         PublishedPort {
-            published,
+            published_port: published,
             protocol: Protocol::Tcp,
             target: 80,
             mode: PortMode::Ingress,
@@ -135,10 +143,11 @@ mod tests {
         };
         let routed =
             vec![RoutedService { backends: vec![backend(1), backend(2)], ..routed("web", &["a.test"]) }];
-        let routes = Routes::new(&Table { routed, ..Table::default() }, NodeId(3));
+        let routes =
+            Routes::new(&EndpointTable { routed_services: routed, ..EndpointTable::default() }, NodeId(3));
         let versions = |nodes: &[u64]| {
             let nodes = nodes.iter().map(|node| overlay::NodeId::new(NodeId(*node).to_string())).collect();
-            routes.avoiding(&nodes).services.remove(0).versions
+            routes.without_nodes(&nodes).services.remove(0).versions
         };
         assert_eq!([versions(&[]), versions(&[1]), versions(&[1, 2])], [vec![1, 2], vec![2], vec![1, 2]]);
     }
@@ -147,14 +156,21 @@ mod tests {
     fn the_gateway_leaves_published_ports_to_their_services() {
         let ports = |routed: &[RoutedService], ports: &[u16]| {
             let ports = ports.iter().map(|port| published(*port)).collect();
-            Routes::new(&Table { routed: routed.to_vec(), ports, ..Table::default() }, NodeId(1)).ports
+            Routes::new(
+                &EndpointTable { routed_services: routed.to_vec(), ports, ..EndpointTable::default() },
+                NodeId(1),
+            )
+            .ports
         };
         assert_eq!(ports(&[routed("web", &["a.test"])], &[]), [80, 443].into());
         assert_eq!(ports(&[routed("web", &["a.test"])], &[443, 8080]), [80].into());
         assert_eq!(ports(&[routed("only-middlewares", &[])], &[]), BTreeSet::new());
         assert_eq!(ports(&[], &[]), BTreeSet::new());
-        let left_out =
-            Table { routed: vec![routed("web", &["a.test"])], without_http: true, ..Table::default() };
+        let left_out = EndpointTable {
+            routed_services: vec![routed("web", &["a.test"])],
+            without_http: true,
+            ..EndpointTable::default()
+        };
         assert_eq!(Routes::new(&left_out, NodeId(1)).ports, BTreeSet::new());
     }
 }

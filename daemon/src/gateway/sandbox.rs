@@ -7,7 +7,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::unistd::chroot;
 use rswarm_containers::executor::seccomp_filter;
 use rswarm_shim::call_filter;
-use rswarm_shim::cgroup::{Cgroup, Layout, Limits};
+use rswarm_shim::cgroup::{Cgroup, CgroupLayout, Limits};
 use rswarm_shim::dial_filter;
 use serde_json::{Value, json};
 use std::io::ErrorKind;
@@ -39,27 +39,27 @@ const PR_SET_VMA: u64 = 0x5356_4d41;
 const ENOSYS: u64 = 38;
 
 /// The cgroup of a node's gateways.
-fn group(path: &str) -> Option<Cgroup> {
-    Some(Cgroup { layout: Layout::detect(Path::new("/sys/fs/cgroup"))?, path: path.to_owned() })
+fn gateway_cgroup(path: &str) -> Option<Cgroup> {
+    Some(Cgroup { layout: CgroupLayout::detect(Path::new("/sys/fs/cgroup"))?, path: path.to_owned() })
 }
 
 /// Moves this process into the gateway cgroup. The process must be single-threaded.
 pub(super) fn enter_cgroup(path: &str) -> Result<()> {
-    let group = group(path).context("cgroups are not mounted")?;
+    let group = gateway_cgroup(path).context("cgroups are not mounted")?;
     group.create()?;
-    let (memory, _) = machine_load::memory();
+    let (memory, _) = machine_load::memory_total_and_used();
     let limits = Limits {
         memory_bytes: Some(memory / MEMORY_DIVISOR).filter(|bytes| *bytes > 0),
         pids: Some(THREADS_MAX),
         ..Limits::default()
     };
-    group.limit(&limits.without(&group.lacks()))?;
-    Ok(group.enter(false)?)
+    group.apply_limits(&limits.without_unsupported(&group.missing_controllers()))?;
+    Ok(group.add_current_process(false)?)
 }
 
 /// Kills the gateways that remain in the cgroup, and removes it.
 pub(super) fn remove_cgroup(path: &str) {
-    let Some(group) = group(path) else { return };
+    let Some(group) = gateway_cgroup(path) else { return };
     group.kill();
     if let Err(error) = group.remove(CGROUP_REMOVE_TIMEOUT) {
         tracing::debug!(%error, "cannot remove the gateway cgroup");
@@ -87,12 +87,12 @@ pub(super) fn forbid_connect(socket: BorrowedFd<'_>) {
 
 /// Applies the gateway's seccomp filter to the whole process, or only to this thread and those that it starts.
 pub(super) fn apply_seccomp(all_threads: bool) -> Result<()> {
-    let filter = seccomp_filter(&policy().to_string()).map_err(anyhow::Error::msg)?;
+    let filter = seccomp_filter(&seccomp_policy().to_string()).map_err(anyhow::Error::msg)?;
     call_filter::load(&filter, all_threads).context("the kernel rejected the seccomp filter")
 }
 
 /// The policy in the format of Docker's profiles.
-fn policy() -> Value {
+fn seccomp_policy() -> Value {
     let allow = |names: &str, args: Value| {
         let names: Vec<&str> = names.split_whitespace().collect();
         json!({ "names": names, "action": "SCMP_ACT_ALLOW", "args": args })
@@ -101,27 +101,27 @@ fn policy() -> Value {
         "defaultAction": "SCMP_ACT_ERRNO",
         "syscalls": [
             allow(ALLOWED_SYSCALLS, json!([])),
-            allow("mmap mprotect", lacks(2, PROT_EXEC)),
-            allow("clone", lacks(0, CLONE_NAMESPACES)),
+            allow("mmap mprotect", argument_lacks_bits(2, PROT_EXEC)),
+            allow("clone", argument_lacks_bits(0, CLONE_NAMESPACES)),
             // Its flags are in memory, where seccomp cannot read them. On ENOSYS, libc falls back to `clone`.
             { "names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS },
-            allow("socket", is(0, AF_UNIX)),
-            allow("ioctl", is(1, FIONBIO)),
-            allow("prctl", is(0, PR_SET_NAME)),
-            allow("prctl", is(0, PR_SET_VMA)),
+            allow("socket", argument_equals(0, AF_UNIX)),
+            allow("ioctl", argument_equals(1, FIONBIO)),
+            allow("prctl", argument_equals(0, PR_SET_NAME)),
+            allow("prctl", argument_equals(0, PR_SET_VMA)),
             // Limits may be read, but not set.
-            allow("prlimit64", is(2, 0)),
+            allow("prlimit64", argument_equals(2, 0)),
         ],
     })
 }
 
 /// A seccomp condition: the argument at `index` equals `value`.
-fn is(index: u8, value: u64) -> Value {
+fn argument_equals(index: u8, value: u64) -> Value {
     json!([{ "index": index, "value": value, "op": "SCMP_CMP_EQ" }])
 }
 
 /// A seccomp condition: the argument at `index` has none of these bits set.
-fn lacks(index: u8, bits: u64) -> Value {
+fn argument_lacks_bits(index: u8, bits: u64) -> Value {
     json!([{ "index": index, "value": bits, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ" }])
 }
 

@@ -1,13 +1,13 @@
 //! The gateway's connections to tasks. It has no access to the cluster's networks, so it requests a stream to a task
 //! here. It also gets spare sockets in those networks, so that it can connect while the daemon is down.
 
-use super::process::{TASKS, user};
+use super::process::{TASKS_SOCKET, gateway_uid};
 use super::sandbox::forbid_connect;
 use crate::handover;
 use anyhow::{Context as _, Result};
-use rswarm_gateway::{Call, REACHED, REFUSED, Request, SOCKETS_MAX, Supply, UNREACHABLE};
+use rswarm_gateway::{ConnectRequest, REACHED, REFUSED, Request, SOCKETS_MAX, SocketsRequest, UNREACHABLE};
 use rswarm_netoverlay::Overlay;
-use rswarm_netoverlay::ingress::{ReachError, Reached};
+use rswarm_netoverlay::ingress::{ReachError, TaskConnection};
 use rswarm_netoverlay::table::NetworkId;
 use std::net::{SocketAddrV4, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -29,7 +29,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If binding the socket or accepting a connection fails.
 pub async fn serve(directory: &Path, overlay: &Overlay) -> Result<()> {
-    let listener = listen(&directory.join(TASKS)).context("cannot listen")?;
+    let listener = listen(&directory.join(TASKS_SOCKET)).context("cannot listen")?;
     let mut open = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
@@ -48,7 +48,7 @@ fn listen(path: &Path) -> Result<UnixListener> {
     let _ = std::fs::remove_file(path);
     let listener = UnixListener::bind(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
-    if let Some(user) = user() {
+    if let Some(user) = gateway_uid() {
         chown(path, Some(user), Some(user))?;
     }
     Ok(listener)
@@ -61,17 +61,17 @@ async fn handle_request(mut stream: UnixStream, overlay: &Overlay) -> Result<()>
     let reached = match request {
         Request::Call(call) => connect(call, overlay).await,
         Request::Supply(supply) => {
-            sockets(supply, overlay).and_then(|sockets| send(&stream, &sockets)).map(|()| None)
+            create_sockets(supply, overlay).and_then(|sockets| send(&stream, &sockets)).map(|()| None)
         }
     };
     match reached {
         Ok(None) => {}
         // The gateway gets the socket itself, so the connection outlives this daemon.
-        Ok(Some(Reached::Here(socket))) => {
+        Ok(Some(TaskConnection::Here(socket))) => {
             forbid_connect(socket.as_fd());
             send(&stream, &[socket])?;
         }
-        Ok(Some(Reached::There(distant))) => {
+        Ok(Some(TaskConnection::There(distant))) => {
             stream.write_u8(REACHED).await?;
             distant.join(stream).await;
         }
@@ -89,13 +89,13 @@ fn send(stream: &UnixStream, sockets: &[impl AsFd]) -> Result<()> {
     Ok(handover::send(stream.as_fd(), &[REACHED], &sockets)?)
 }
 
-async fn connect(call: Call, overlay: &Overlay) -> Result<Option<Reached>> {
+async fn connect(call: ConnectRequest, overlay: &Overlay) -> Result<Option<TaskConnection>> {
     let network = NetworkId::new(call.task.network).context("there is no such network")?;
     let task = SocketAddrV4::new(call.task.address, call.port);
-    overlay.reach(network, task).await.map(Some).with_context(|| format!("cannot reach {task}"))
+    overlay.connect_to_task(network, task).await.map(Some).with_context(|| format!("cannot reach {task}"))
 }
 
-fn sockets(supply: Supply, overlay: &Overlay) -> Result<Vec<TcpStream>> {
+fn create_sockets(supply: SocketsRequest, overlay: &Overlay) -> Result<Vec<TcpStream>> {
     let network = NetworkId::new(supply.network).context("there is no such network")?;
     let sockets = overlay.gateway_sockets(network, supply.sockets.min(SOCKETS_MAX));
     sockets.with_context(|| format!("cannot create sockets in network {network}"))

@@ -13,9 +13,9 @@ const SUSPECT_FOR: Duration = Duration::from_secs(2);
 
 /// The nodes that the overlay suspects, each with the time at which it counts as unreachable.
 #[derive(Default)]
-pub(super) struct Unreachable(BTreeMap<NodeId, Instant>);
+pub(super) struct UnreachableNodes(BTreeMap<NodeId, Instant>);
 
-impl Unreachable {
+impl UnreachableNodes {
     pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
         let now = Instant::now();
         self.0.iter().filter(|(_, due)| **due <= now).map(|(node, _)| node.clone()).collect()
@@ -27,7 +27,7 @@ impl Unreachable {
             let suspects = self.0.keys().cloned().collect();
             let due = self.0.iter().filter(|(node, _)| !known.contains(node)).map(|(_, due)| *due).min();
             tokio::select! {
-                suspects = overlay.suspects_after(&suspects) => self.set_suspects(suspects),
+                suspects = overlay.wait_for_suspects_change(&suspects) => self.set_suspects(suspects),
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
             }
         }
@@ -48,7 +48,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_node_that_stays_suspect_is_unreachable() {
         let nodes = |names: &[&str]| names.iter().map(NodeId::new).collect::<BTreeSet<_>>();
-        let mut unreachable = Unreachable::default();
+        let mut unreachable = UnreachableNodes::default();
         for (suspects, expected) in
             [(&["a", "b"][..], &[][..]), (&["a"], &["a"]), (&["a", "b"], &["a"]), (&[], &[])]
         {

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns when the gateway at the other end of this stream has exited. It never sends unsolicited data.
-pub(super) async fn ended(gateway: Option<&UnixStream>) {
+pub(super) async fn wait_for_exit(gateway: Option<&UnixStream>) {
     let Some(gateway) = gateway else { return std::future::pending().await };
     while gateway.readable().await.is_ok() {
         match gateway.try_read(&mut [0]) {
@@ -23,7 +23,7 @@ pub(super) async fn ended(gateway: Option<&UnixStream>) {
 }
 
 /// Returns when one of these addresses is free. Never returns if there are none.
-pub(super) async fn freed(addrs: &BTreeSet<SocketAddr>) {
+pub(super) async fn wait_for_free_address(addrs: &BTreeSet<SocketAddr>) {
     loop {
         sleep(POLL_INTERVAL).await;
         if addrs.iter().any(|addr| sockets::listen(*addr).is_ok()) {
@@ -44,17 +44,17 @@ mod tests {
         gateway.writable().await.expect("it is open");
         gateway.try_write(&[1]).expect("there is room");
         assert_eq!(daemon.read_u8().await.expect("an answer"), 1);
-        assert!(timeout(Duration::from_millis(50), ended(Some(&daemon))).await.is_err());
+        assert!(timeout(Duration::from_millis(50), wait_for_exit(Some(&daemon))).await.is_err());
         drop(gateway);
-        timeout(Duration::from_secs(10), ended(Some(&daemon))).await.expect("it has ended");
+        timeout(Duration::from_secs(10), wait_for_exit(Some(&daemon))).await.expect("it has ended");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_port_is_worth_another_attempt_once_it_is_free() {
         let other = sockets::listen(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
         let ports = [other.local_addr().expect("it has an address")].into();
-        assert!(timeout(10 * POLL_INTERVAL, freed(&ports)).await.is_err());
+        assert!(timeout(10 * POLL_INTERVAL, wait_for_free_address(&ports)).await.is_err());
         drop(other);
-        timeout(10 * POLL_INTERVAL, freed(&ports)).await.expect("it is free");
+        timeout(10 * POLL_INTERVAL, wait_for_free_address(&ports)).await.expect("it is free");
     }
 }

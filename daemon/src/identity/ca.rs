@@ -18,33 +18,33 @@ const ROOT_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 const BACKDATE: Duration = Duration::from_secs(3600);
 
 /// A root certificate with its key, both in PEM.
-pub struct Root {
+pub struct RootCa {
     /// The certificate.
     pub cert_pem: String,
     /// The private key (PKCS #8).
     pub key_pem: String,
 }
 
-impl Root {
+impl RootCa {
     /// The first root of a cluster. `cluster` is the cluster's id.
     pub fn generate(cluster: &str, now: SystemTime) -> Result<Self> {
-        Self::named("rswarm root", cluster, now)
+        Self::with_common_name("rswarm root", cluster, now)
     }
 
     /// Generates the next root CA, and a copy of it cross-signed by this root. Nodes that know only this root trust the
     /// next one's certificates through that copy.
     pub fn next(&self, cluster: &str, now: SystemTime) -> Result<(Self, String)> {
         // The name distinguishes this root from earlier ones.
-        let number = u32::from_le_bytes(rswarm_proto::secret::random());
+        let number = u32::from_le_bytes(rswarm_proto::secret::random_bytes());
         let common = format!("rswarm root {number:08x}");
-        let next = Self::named(&common, cluster, now)?;
+        let next = Self::with_common_name(&common, cluster, now)?;
         let key = KeyPair::from_pem(&next.key_pem).context("cannot parse the newly generated key")?;
         let cross = root_params(&common, cluster, now).signed_by(&key, &self.issuer()?);
         let cross = cross.context("cannot cross-sign the new root certificate")?;
         Ok((next, cross.pem()))
     }
 
-    fn named(common: &str, cluster: &str, now: SystemTime) -> Result<Self> {
+    fn with_common_name(common: &str, cluster: &str, now: SystemTime) -> Result<Self> {
         let key = KeyPair::generate().context("cannot generate the root CA key")?;
         let params = root_params(common, cluster, now);
         let cert = params.self_signed(&key).context("cannot sign the cluster's root certificate")?;
@@ -63,7 +63,7 @@ impl Root {
         let issuer = self.issuer()?;
         let mut csr = CertificateSigningRequestParams::from_pem(csr_pem)
             .context("cannot parse the certificate signing request")?;
-        csr.params = leaf(node, cluster, now, lifetime)?;
+        csr.params = leaf_params(node, cluster, now, lifetime)?;
         Ok(csr.signed_by(&issuer).context("cannot sign the node's certificate")?.pem())
     }
 
@@ -84,8 +84,8 @@ fn root_params(common: &str, cluster: &str, now: SystemTime) -> CertificateParam
 }
 
 /// Whether a certificate's issuer is this root. Each root of a cluster has a distinct name.
-pub fn is_of(cert_pem: &str, root_pem: &str) -> bool {
-    let (Ok(cert), Ok(root)) = (der(cert_pem), der(root_pem)) else { return false };
+pub fn is_issued_by(cert_pem: &str, root_pem: &str) -> bool {
+    let (Ok(cert), Ok(root)) = (pem_to_der(cert_pem), pem_to_der(root_pem)) else { return false };
     match (X509Certificate::from_der(&cert), X509Certificate::from_der(&root)) {
         (Ok((_, cert)), Ok((_, root))) => cert.issuer().as_raw() == root.subject().as_raw(),
         _ => false,
@@ -108,12 +108,12 @@ pub fn server_name(node: &str, cluster: &str) -> String {
 pub const ANY_NODE: &str = "node";
 
 /// A name in every certificate of the cluster, for connections that are not meant for a specific node.
-pub fn any_node(cluster: &str) -> String {
+pub fn any_node_name(cluster: &str) -> String {
     server_name(ANY_NODE, cluster)
 }
 
 /// The cluster and node that a certificate names in its URI `spiffe://<cluster>/node/<node>`.
-pub fn subject(cert: &CertificateDer<'_>) -> Option<(String, String)> {
+pub fn parse_subject(cert: &CertificateDer<'_>) -> Option<(String, String)> {
     let (_, cert) = X509Certificate::from_der(cert).ok()?;
     let names = cert.subject_alternative_name().ok()??;
     names.value.general_names.iter().find_map(|name| match name {
@@ -127,10 +127,10 @@ pub fn subject(cert: &CertificateDer<'_>) -> Option<(String, String)> {
 
 /// A certificate's validity period, in seconds since the Unix epoch.
 pub fn validity(cert_pem: &str) -> Result<Range<u64>> {
-    valid(&der(cert_pem)?).context("the certificate cannot be read")
+    validity_period(&pem_to_der(cert_pem)?).context("the certificate cannot be read")
 }
 
-fn valid(cert: &CertificateDer<'_>) -> Option<Range<u64>> {
+fn validity_period(cert: &CertificateDer<'_>) -> Option<Range<u64>> {
     let (_, cert) = X509Certificate::from_der(cert).ok()?;
     let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
     Some(seconds(cert.validity().not_before)..seconds(cert.validity().not_after))
@@ -138,7 +138,7 @@ fn valid(cert: &CertificateDer<'_>) -> Option<Range<u64>> {
 
 /// A certificate's expiry time, in seconds since the Unix epoch; `None` if it cannot be parsed.
 pub fn expires_at(cert: &CertificateDer<'_>) -> Option<u64> {
-    Some(valid(cert)?.end)
+    Some(validity_period(cert)?.end)
 }
 
 /// Whether a certificate has expired by this node's clock.
@@ -154,22 +154,22 @@ pub fn has_expired(cert: &CertificateDer<'_>) -> bool {
 /// means that a clock was ahead then, or is behind now. Rejecting it would lock out nodes whose clock was never set,
 /// and whole clusters after a wrong clock was corrected. `notAfter` is checked normally.
 pub fn verification_time<'a>(chain: impl Iterator<Item = &'a CertificateDer<'a>>, now: UnixTime) -> UnixTime {
-    let begins = chain.filter_map(valid).map(|valid| valid.start).max().unwrap_or(0);
+    let begins = chain.filter_map(validity_period).map(|valid| valid.start).max().unwrap_or(0);
     UnixTime::since_unix_epoch(Duration::from_secs(begins.max(now.as_secs())))
 }
 
 /// The first certificate of a PEM text.
-pub fn der(cert_pem: &str) -> Result<CertificateDer<'static>> {
+pub fn pem_to_der(cert_pem: &str) -> Result<CertificateDer<'static>> {
     CertificateDer::from_pem_slice(cert_pem.as_bytes())
         .map_err(|error| anyhow!("the certificate cannot be read: {error}"))
 }
 
-fn leaf(node: &str, cluster: &str, now: SystemTime, lifetime: Duration) -> Result<CertificateParams> {
+fn leaf_params(node: &str, cluster: &str, now: SystemTime, lifetime: Duration) -> Result<CertificateParams> {
     let mut params = CertificateParams::default();
     params.distinguished_name = name(node, cluster);
     params.subject_alt_names = vec![
         SanType::DnsName(server_name(node, cluster).try_into().context("invalid subject alternative name")?),
-        SanType::DnsName(any_node(cluster).try_into().context("invalid subject alternative name")?),
+        SanType::DnsName(any_node_name(cluster).try_into().context("invalid subject alternative name")?),
         SanType::URI(
             format!("spiffe://{cluster}/node/{node}")
                 .try_into()
@@ -198,10 +198,10 @@ mod tests {
     #[test]
     fn a_certificate_names_the_node_it_was_signed_for_whatever_the_request_said() {
         let now = SystemTime::now();
-        let root = Root::generate("c1", now).unwrap();
+        let root = RootCa::generate("c1", now).unwrap();
         let (_, csr) = request().unwrap();
         let pem = root.sign(&csr, "n1", "c1", now, Duration::from_secs(86_400)).unwrap();
-        assert_eq!(subject(&der(&pem).unwrap()), Some(("c1".to_owned(), "n1".to_owned())));
+        assert_eq!(parse_subject(&pem_to_der(&pem).unwrap()), Some(("c1".to_owned(), "n1".to_owned())));
         let valid = validity(&pem).unwrap();
         assert_eq!(valid.end - valid.start, 86_400 + 3600);
     }
@@ -209,8 +209,8 @@ mod tests {
     #[test]
     fn rubbish_is_refused() {
         let now = SystemTime::now();
-        let root = Root::generate("c1", now).unwrap();
+        let root = RootCa::generate("c1", now).unwrap();
         assert!(root.sign("rubbish", "n1", "c1", now, Duration::from_secs(1)).is_err());
-        assert!(der("rubbish").is_err());
+        assert!(pem_to_der("rubbish").is_err());
     }
 }

@@ -103,7 +103,7 @@ impl Identity {
 
     /// Checks that every field can be used.
     pub(crate) fn check(&self) -> Result<()> {
-        tls::Credentials::of(self)?;
+        tls::Credentials::from_identity(self)?;
         self.node.parse::<NodeId>().context("invalid node ID")?;
         self.cluster.parse::<ClusterId>().context("invalid cluster ID")?;
         for addr in [&self.advertise_addr, &self.listen_addr] {
@@ -119,14 +119,14 @@ impl Identity {
 
     /// The trusted root that has issued the node's certificate, if there is one.
     pub fn issuer(&self) -> Option<&str> {
-        self.roots().find(|root| ca::is_of(&self.cert_pem, root))
+        self.roots().find(|root| ca::is_issued_by(&self.cert_pem, root))
     }
 
     /// Replaces the trusted roots. Returns whether they have changed.
-    pub fn trust(&mut self, ca_pem: String, also: Vec<String>) -> bool {
+    pub fn set_trusted_roots(&mut self, ca_pem: String, also: Vec<String>) -> bool {
         let differs = self.ca_pem != ca_pem || self.also_trusted != also;
         (self.ca_pem, self.also_trusted) = (ca_pem, also);
-        if ca::is_of(&self.cert_pem, &self.ca_pem) {
+        if ca::is_issued_by(&self.cert_pem, &self.ca_pem) {
             self.cross_pem = None;
         }
         differs
@@ -135,7 +135,9 @@ impl Identity {
     /// Writes the file atomically and durably: after a power cut either the old or the new version exists.
     pub fn save(&self, dir: &Path) -> Result<()> {
         let json = serde_json::to_vec_pretty(self)?;
-        disk::write_by_steps(&dir.join(FILE), &json, |step| failpoint::reach(&format!("identity.{step}")))
+        disk::write_by_steps(&dir.join(FILE), &json, |step| {
+            failpoint::abort_if_armed(&format!("identity.{step}"))
+        })
     }
 
     /// Removes the file.
@@ -159,7 +161,7 @@ mod tests {
     fn identity() -> Identity {
         let now = SystemTime::now();
         let (cluster, node) = (ClusterId(7).to_string(), NodeId(9).to_string());
-        let root = ca::Root::generate(&cluster, now).unwrap();
+        let root = ca::RootCa::generate(&cluster, now).unwrap();
         let (key_pem, csr) = ca::request().unwrap();
         let cert_pem = root.sign(&csr, &node, &cluster, now, Duration::from_secs(3600)).unwrap();
         let addr = "192.0.2.1:2377".to_owned();

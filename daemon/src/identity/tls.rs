@@ -1,10 +1,10 @@
 //! Mutual TLS 1.3 between nodes.
 
-use super::trust::{Expiry, Trust};
+use super::trust::{ExpiryPolicy, TrustStore};
 use super::{Identity, ca};
 use anyhow::{Context, Result, anyhow};
 use arc_swap::ArcSwap;
-use rswarm_containers::wall_clock::Wall;
+use rswarm_containers::wall_clock::WallClock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -16,7 +16,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, S
 use std::sync::Arc;
 
 /// The crypto provider for all connections. It prefers AES-128, which is cheaper.
-pub fn provider() -> Arc<CryptoProvider> {
+pub fn crypto_provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     provider
         .cipher_suites
@@ -29,21 +29,21 @@ pub fn provider() -> Arc<CryptoProvider> {
 #[derive(Debug)]
 pub struct Credentials {
     certified_key: ArcSwap<CertifiedKey>,
-    trust: Arc<Trust>,
+    trust: Arc<TrustStore>,
 }
 
 impl Credentials {
     /// Credentials from a certificate, its root and its key, all in PEM.
     pub fn new(cert_pem: &str, ca_pem: &str, key_pem: &str) -> Result<Arc<Self>> {
         let certified_key = ArcSwap::new(certified(cert_pem, key_pem, &[ca_pem])?);
-        let trust = Trust::new(std::iter::once(ca_pem))?;
+        let trust = TrustStore::new(std::iter::once(ca_pem))?;
         Ok(Arc::new(Self { certified_key, trust }))
     }
 
     /// The credentials of a member.
-    pub fn of(identity: &Identity) -> Result<Arc<Self>> {
+    pub fn from_identity(identity: &Identity) -> Result<Arc<Self>> {
         let certified_key = ArcSwap::new(certified_key_of(identity)?);
-        Ok(Arc::new(Self { certified_key, trust: Trust::new(identity.roots())? }))
+        Ok(Arc::new(Self { certified_key, trust: TrustStore::new(identity.roots())? }))
     }
 
     /// From now on presents the certificate and trusts the roots of this identity.
@@ -94,33 +94,34 @@ impl ResolvesClientCert for Credentials {
 fn certified(cert_pem: &str, key_pem: &str, above: &[&str]) -> Result<Arc<CertifiedKey>> {
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
         .map_err(|error| anyhow!("the node's key cannot be read: {error}"))?;
-    let chain: Result<Vec<_>> = std::iter::once(&cert_pem).chain(above).map(|pem| ca::der(pem)).collect();
-    let key =
-        CertifiedKey::from_der(chain?, key, &provider()).context("the certificate and key do not match")?;
+    let chain: Result<Vec<_>> =
+        std::iter::once(&cert_pem).chain(above).map(|pem| ca::pem_to_der(pem)).collect();
+    let key = CertifiedKey::from_der(chain?, key, &crypto_provider())
+        .context("the certificate and key do not match")?;
     Ok(Arc::new(key))
 }
 
 /// A configuration for listeners that require a valid certificate of the cluster.
-pub fn server(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ServerConfig>> {
-    server_config(credentials, false, Expiry::Rejected, alpn)
+pub fn mutual_tls_server(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ServerConfig>> {
+    server_config(credentials, false, ExpiryPolicy::Rejected, alpn)
 }
 
 /// The configuration for the control port. Clients without a certificate may connect, but only to join; those
 /// with an expired one, only to renew it and for Raft ([`crate::rpc::access`]).
 pub fn control_server(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ServerConfig>> {
-    server_config(credentials, true, Expiry::Ignored, alpn)
+    server_config(credentials, true, ExpiryPolicy::Ignored, alpn)
 }
 
 fn server_config(
     credentials: Arc<Credentials>,
     allows_anonymous: bool,
-    expiry: Expiry,
+    expiry: ExpiryPolicy,
     alpn: &[u8],
 ) -> Result<Arc<ServerConfig>> {
-    let mut config = ServerConfig::builder_with_details(provider(), Arc::new(Wall))
+    let mut config = ServerConfig::builder_with_details(crypto_provider(), Arc::new(WallClock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .context("TLS 1.3 is not available")?
-        .with_client_cert_verifier(credentials.trust.callers(allows_anonymous, expiry))
+        .with_client_cert_verifier(credentials.trust.client_verifier(allows_anonymous, expiry))
         .with_cert_resolver(credentials);
     // A resumed session would keep the certificate of its first handshake.
     config.send_tls13_tickets = 0;
@@ -130,21 +131,25 @@ fn server_config(
 
 /// A configuration for connecting to a node, which must have the requested name.
 pub fn client(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
-    client_config(credentials, Expiry::Rejected, alpn)
+    client_config(credentials, ExpiryPolicy::Rejected, alpn)
 }
 
 /// A configuration for connecting to a manager whose certificate may have expired: to renew a certificate,
 /// and for Raft.
 pub fn client_of_managers(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
-    client_config(credentials, Expiry::Ignored, alpn)
+    client_config(credentials, ExpiryPolicy::Ignored, alpn)
 }
 
-fn client_config(credentials: Arc<Credentials>, expiry: Expiry, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
-    let mut config = ClientConfig::builder_with_details(provider(), Arc::new(Wall))
+fn client_config(
+    credentials: Arc<Credentials>,
+    expiry: ExpiryPolicy,
+    alpn: &[u8],
+) -> Result<Arc<ClientConfig>> {
+    let mut config = ClientConfig::builder_with_details(crypto_provider(), Arc::new(WallClock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .context("TLS 1.3 is not available")?
         .dangerous()
-        .with_custom_certificate_verifier(credentials.trust.servers(expiry))
+        .with_custom_certificate_verifier(credentials.trust.server_verifier(expiry))
         .with_client_cert_resolver(credentials);
     config.alpn_protocols = vec![alpn.to_vec()];
     Ok(Arc::new(config))
@@ -152,8 +157,8 @@ fn client_config(credentials: Arc<Credentials>, expiry: Expiry, alpn: &[u8]) -> 
 
 /// The configuration for joining. The client has no certificate yet, and accepts any node of the cluster
 /// whose root has this digest.
-pub fn joining(digest: &str, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
-    let mut config = ClientConfig::builder_with_details(provider(), Arc::new(Wall))
+pub fn join_client_config(digest: &str, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
+    let mut config = ClientConfig::builder_with_details(crypto_provider(), Arc::new(WallClock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .context("TLS 1.3 is not available")?
         .dangerous()
@@ -182,10 +187,10 @@ impl ServerCertVerifier for ByDigest {
         let root = intermediates.iter().find(meant).ok_or_else(foreign)?;
         let mut roots = RootCertStore::empty();
         roots.add(root.clone().into_owned())?;
-        let (cluster, node) = ca::subject(end_entity).ok_or_else(foreign)?;
+        let (cluster, node) = ca::parse_subject(end_entity).ok_or_else(foreign)?;
         let name = ServerName::try_from(ca::server_name(&node, &cluster)).map_err(|_| foreign())?;
         let now = ca::verification_time(std::iter::once(end_entity).chain(intermediates), now);
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto_provider())
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?
             .verify_server_cert(end_entity, intermediates, &name, ocsp, now)
@@ -206,12 +211,12 @@ impl ServerCertVerifier for ByDigest {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &provider().signature_verification_algorithms;
+        let algorithms = &crypto_provider().signature_verification_algorithms;
         rustls::crypto::verify_tls13_signature(message, cert, signature, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

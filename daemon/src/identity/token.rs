@@ -4,7 +4,7 @@
 //! workers and one for managers.
 
 use ring::digest::{SHA256, digest as hash};
-use rswarm_proto::secret::base36;
+use rswarm_proto::secret::encode_base36;
 use std::fmt;
 use std::str::FromStr;
 
@@ -32,12 +32,12 @@ impl JoinToken {
 
 /// The digest of a root certificate in join tokens.
 pub fn digest(root_der: &[u8]) -> String {
-    base36(hash(&SHA256, root_der).as_ref(), DIGEST_CHARS)
+    encode_base36(hash(&SHA256, root_der).as_ref(), DIGEST_CHARS)
 }
 
 /// A new secret of 128 random bits.
-pub fn secret(random: [u8; 16]) -> String {
-    base36(&random, SECRET_CHARS)
+pub fn generate_secret(random: [u8; 16]) -> String {
+    encode_base36(&random, SECRET_CHARS)
 }
 
 impl fmt::Display for JoinToken {
@@ -82,20 +82,20 @@ mod tests {
 
     #[test]
     fn a_token_survives_being_printed() {
-        let token = JoinToken::new(b"root", &secret([7; 16]));
+        let token = JoinToken::new(b"root", &generate_secret([7; 16]));
         assert_eq!(token.to_string().parse(), Ok(token));
     }
 
     #[test]
     fn the_largest_numbers_fit() {
-        assert!(!base36(&[0xff; 32], DIGEST_CHARS).starts_with('0'));
-        assert!(!base36(&[0xff; 16], SECRET_CHARS).starts_with('0'));
-        assert_eq!(base36(&[1, 0], 3), "074");
+        assert!(!encode_base36(&[0xff; 32], DIGEST_CHARS).starts_with('0'));
+        assert!(!encode_base36(&[0xff; 16], SECRET_CHARS).starts_with('0'));
+        assert_eq!(encode_base36(&[1, 0], 3), "074");
     }
 
     #[test]
     fn malformed_tokens_are_refused() {
-        let good = JoinToken::new(b"root", &secret([7; 16])).to_string();
+        let good = JoinToken::new(b"root", &generate_secret([7; 16])).to_string();
         for bad in
             ["", "SWMTKN-1-a-b", &good[1..], &good[..good.len() - 1], &good.to_uppercase(), "RSWTKN-1--"]
         {

@@ -1,6 +1,6 @@
 //! The trusted root certificates. They can be replaced at any time; each handshake uses the current ones.
 
-use super::{ca, tls::provider};
+use super::{ca, tls::crypto_provider};
 use anyhow::{Context, Result, anyhow};
 use arc_swap::ArcSwap;
 use rustls::client::WebPkiServerVerifier;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// How expired certificates are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expiry {
+pub enum ExpiryPolicy {
     /// They are rejected.
     Rejected,
     /// They still prove the identity of a node. The listener must restrict what such a node may do.
@@ -22,13 +22,13 @@ pub enum Expiry {
 
 /// The currently trusted roots.
 #[derive(Debug)]
-pub struct Trust(ArcSwap<Verifiers>);
+pub struct TrustStore(ArcSwap<Verifiers>);
 
 #[derive(Debug)]
 struct Verifiers {
     roots: Vec<String>,
-    servers: Arc<WebPkiServerVerifier>,
-    callers: Arc<dyn ClientCertVerifier>,
+    server_verifier: Arc<WebPkiServerVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl Verifiers {
@@ -36,21 +36,21 @@ impl Verifiers {
         let roots: Vec<String> = roots.map(str::to_owned).collect();
         let mut store = RootCertStore::empty();
         for root in &roots {
-            store.add(ca::der(root)?).context("invalid cluster root certificate")?;
+            store.add(ca::pem_to_der(root)?).context("invalid cluster root certificate")?;
         }
         let store = Arc::new(store);
         let unusable = |error| anyhow!("cannot verify certificates with these roots: {error}");
-        let servers = WebPkiServerVerifier::builder_with_provider(store.clone(), provider());
-        let callers = WebPkiClientVerifier::builder_with_provider(store, provider());
+        let servers = WebPkiServerVerifier::builder_with_provider(store.clone(), crypto_provider());
+        let callers = WebPkiClientVerifier::builder_with_provider(store, crypto_provider());
         Ok(Self {
             roots,
-            servers: servers.build().map_err(unusable)?,
-            callers: callers.build().map_err(unusable)?,
+            server_verifier: servers.build().map_err(unusable)?,
+            client_verifier: callers.build().map_err(unusable)?,
         })
     }
 }
 
-impl Trust {
+impl TrustStore {
     /// Trusts these roots (PEM).
     pub fn new<'a>(roots: impl Iterator<Item = &'a str>) -> Result<Arc<Self>> {
         Ok(Arc::new(Self(ArcSwap::from_pointee(Verifiers::new(roots)?))))
@@ -66,20 +66,24 @@ impl Trust {
     }
 
     /// A verifier for clients that connect to a listener. With `allows_anonymous`, a certificate is optional.
-    pub fn callers(self: &Arc<Self>, allows_anonymous: bool, expiry: Expiry) -> Arc<dyn ClientCertVerifier> {
+    pub fn client_verifier(
+        self: &Arc<Self>,
+        allows_anonymous: bool,
+        expiry: ExpiryPolicy,
+    ) -> Arc<dyn ClientCertVerifier> {
         Arc::new(ClientVerifier { trust: self.clone(), allows_anonymous, expiry })
     }
 
     /// A verifier for nodes to which this one connects.
-    pub fn servers(self: &Arc<Self>, expiry: Expiry) -> Arc<dyn ServerCertVerifier> {
+    pub fn server_verifier(self: &Arc<Self>, expiry: ExpiryPolicy) -> Arc<dyn ServerCertVerifier> {
         Arc::new(ServerVerifier { trust: self.clone(), expiry })
     }
 
     /// Checks that other nodes will trust a certificate that this node has just received.
     pub fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
         let (end_entity, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        let now = verification_time(end_entity, intermediates, UnixTime::now(), Expiry::Ignored);
-        self.0.load().callers.verify_client_cert(end_entity, intermediates, now).map(drop)
+        let now = verification_time(end_entity, intermediates, UnixTime::now(), ExpiryPolicy::Ignored);
+        self.0.load().client_verifier.verify_client_cert(end_entity, intermediates, now).map(drop)
     }
 }
 
@@ -87,11 +91,11 @@ fn verification_time(
     end_entity: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
     now: UnixTime,
-    expiry: Expiry,
+    expiry: ExpiryPolicy,
 ) -> UnixTime {
     let now = ca::verification_time(std::iter::once(end_entity).chain(intermediates), now);
     match (expiry, ca::expires_at(end_entity)) {
-        (Expiry::Ignored, Some(end)) if end < now.as_secs() => {
+        (ExpiryPolicy::Ignored, Some(end)) if end < now.as_secs() => {
             UnixTime::since_unix_epoch(std::time::Duration::from_secs(end))
         }
         _ => now,
@@ -100,8 +104,8 @@ fn verification_time(
 
 #[derive(Debug)]
 struct ServerVerifier {
-    trust: Arc<Trust>,
-    expiry: Expiry,
+    trust: Arc<TrustStore>,
+    expiry: ExpiryPolicy,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -114,7 +118,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let now = verification_time(end_entity, intermediates, now, self.expiry);
-        self.trust.0.load().servers.verify_server_cert(end_entity, intermediates, name, ocsp, now)
+        self.trust.0.load().server_verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -123,7 +127,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.trust.0.load().servers.verify_tls12_signature(message, cert, signature)
+        self.trust.0.load().server_verifier.verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
@@ -132,19 +136,19 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.trust.0.load().servers.verify_tls13_signature(message, cert, signature)
+        self.trust.0.load().server_verifier.verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.trust.0.load().servers.supported_verify_schemes()
+        self.trust.0.load().server_verifier.supported_verify_schemes()
     }
 }
 
 #[derive(Debug)]
 struct ClientVerifier {
-    trust: Arc<Trust>,
+    trust: Arc<TrustStore>,
     allows_anonymous: bool,
-    expiry: Expiry,
+    expiry: ExpiryPolicy,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -164,7 +168,7 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let now = verification_time(end_entity, intermediates, now, self.expiry);
-        self.trust.0.load().callers.verify_client_cert(end_entity, intermediates, now)
+        self.trust.0.load().client_verifier.verify_client_cert(end_entity, intermediates, now)
     }
 
     fn verify_tls12_signature(
@@ -173,7 +177,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.trust.0.load().callers.verify_tls12_signature(message, cert, signature)
+        self.trust.0.load().client_verifier.verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
@@ -182,11 +186,11 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.trust.0.load().callers.verify_tls13_signature(message, cert, signature)
+        self.trust.0.load().client_verifier.verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.trust.0.load().callers.supported_verify_schemes()
+        self.trust.0.load().client_verifier.supported_verify_schemes()
     }
 }
 

@@ -9,7 +9,7 @@ use rswarm_control::level;
 use rswarm_control::state::{Change, Proposal, RequestId, State};
 use rswarm_control::time::Timestamp;
 use rswarm_proto::store;
-use rswarm_raft::{COMMAND_BYTES_MAX, Entry, Frozen, Full, Log, ProposeError, StateMachine};
+use rswarm_raft::{COMMAND_BYTES_MAX, DiskFull, Entry, Frozen, Log, ProposeError, StateMachine};
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use tonic::Status;
 
 /// How often a request is retried after a concurrent change of the state.
-const RETRIES: usize = 16;
+const RETRIES_MAX: usize = 16;
 /// The number of lock stripes for requests about a single object. Two objects rarely share a lock.
 const OBJECT_LOCKS: usize = 64;
 /// How long a write may take, including a change of leader.
@@ -27,19 +27,19 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct Cluster {
     log: Arc<Log>,
-    view: View,
-    numbers: Arc<Mutex<()>>,
+    view: StateView,
+    id_allocation_lock: Arc<Mutex<()>>,
     object_locks: Arc<[Mutex<()>; OBJECT_LOCKS]>,
 }
 
 /// The state as applied on this manager, read-only.
 #[derive(Clone)]
-pub struct View {
+pub struct StateView {
     state: Arc<ArcSwap<State>>,
     index: watch::Receiver<u64>,
 }
 
-impl View {
+impl StateView {
     /// The state as of the last applied entry.
     pub fn state(&self) -> Arc<State> {
         self.state.load_full()
@@ -51,7 +51,7 @@ impl View {
     }
 
     /// Waits until an entry has been applied here.
-    pub async fn reached(&self, index: u64) {
+    pub async fn wait_for_index(&self, index: u64) {
         let mut watch = self.index.clone();
         // An error means that the state machine has stopped, and with it all callers.
         let _ = watch.wait_for(|applied| *applied >= index).await;
@@ -93,13 +93,13 @@ const NO_QUORUM: &str = "the cluster has no leader with a quorum: no changes are
                          `rswarm status`)";
 
 /// The message for users when the leader's disk is full, and no other manager can lead.
-fn disk_full_message(full: &Full) -> String {
+fn disk_full_message(full: &DiskFull) -> String {
     format!(
         "{}: no space left in {} for the manager's log, which needs {} MiB more, so no changes are possible; {FREE_DISK_HINT}; \
          containers keep running",
         crate::machine::hostname(),
         full.dir.display(),
-        full.wanted >> 20
+        full.needed_bytes >> 20
     )
 }
 
@@ -147,15 +147,15 @@ pub fn rejection_status(rejected: &Rejection) -> Status {
 
 impl Cluster {
     /// Combines a log with the view of its state machine.
-    pub fn new(log: Arc<Log>, view: View) -> Self {
+    pub fn new(log: Arc<Log>, view: StateView) -> Self {
         let object_locks = Arc::new(std::array::from_fn(|_| Mutex::default()));
-        Self { log, view, numbers: Arc::default(), object_locks }
+        Self { log, view, id_allocation_lock: Arc::default(), object_locks }
     }
 
     /// Acquires the lock for creating objects. Their IDs are sequential, so only one of several requests evaluated
     /// against the same state could be applied. The lock is granted in FIFO order.
-    pub async fn numbers(&self) -> MutexGuard<'_, ()> {
-        self.numbers.lock().await
+    pub async fn lock_id_allocation(&self) -> MutexGuard<'_, ()> {
+        self.id_allocation_lock.lock().await
     }
 
     /// The replicated log.
@@ -164,7 +164,7 @@ impl Cluster {
     }
 
     /// The read-only view of the state.
-    pub fn view(&self) -> &View {
+    pub fn view(&self) -> &StateView {
         &self.view
     }
 
@@ -174,7 +174,7 @@ impl Cluster {
     }
 
     /// A linearizable read: the state includes every write that was acknowledged before this call.
-    pub async fn fresh(&self) -> Result<Arc<State>, Status> {
+    pub async fn read_linearizable(&self) -> Result<Arc<State>, Status> {
         let deadline = tokio::time::Instant::now() + READ_TIMEOUT;
         loop {
             // This returns once all entries up to the index have been applied here.
@@ -208,23 +208,23 @@ impl Cluster {
     ) -> Result<(RequestResult, u64), WriteError> {
         let work = async {
             let (mut numbers, mut object_guard) = (None, None);
-            for _ in 0..RETRIES {
+            for _ in 0..RETRIES_MAX {
                 let state = self.state();
-                let now = clock::after(state.clock());
+                let now = clock::cluster_time_after(state.cluster_time());
                 let (changes, response) = admission::admit_once(&state, id, request, now)?;
                 if changes.is_empty() {
-                    return Ok((response, state.index()));
+                    return Ok((response, state.applied_index()));
                 }
                 crate::host_certificates::check(&state, &changes)?;
-                if changes.iter().any(Change::takes_number) {
+                if changes.iter().any(Change::creates_object) {
                     if numbers.is_none() {
                         // Releases one lock before waiting for the other, so that there is no deadlock.
                         object_guard = None;
-                        numbers = Some(self.numbers().await);
+                        numbers = Some(self.lock_id_allocation().await);
                         continue;
                     }
                 } else if object_guard.is_none()
-                    && let Some(object) = changes.iter().find_map(Change::versioned)
+                    && let Some(object) = changes.iter().find_map(Change::versioned_object)
                 {
                     // Serialize requests about the same object: if they were evaluated concurrently, only one
                     // could be applied.
@@ -260,16 +260,16 @@ impl Cluster {
     }
 
     async fn propose(&self, changes: Vec<Change>, at: Timestamp) -> Result<Option<u64>, WriteError> {
-        if let Some(level) = self.state().beyond(&changes) {
+        if let Some(level) = self.state().unmet_feature_level(&changes) {
             return Err(WriteError::Level(level));
         }
-        let bytes = store::encode_proposal(&Proposal { changes, at });
+        let bytes = store::encode_proposal(&Proposal { changes, proposed_at: at });
         let proposed = self.log.propose(bytes).await?;
-        self.view.reached(proposed.index).await;
-        match proposed.answer.first() {
+        self.view.wait_for_index(proposed.index).await;
+        match proposed.response.first() {
             Some(&APPLIED) => Ok(Some(proposed.index)),
             Some(&STALE) => {
-                tracing::debug!(why = %String::from_utf8_lossy(&proposed.answer[1..]), "stale proposal");
+                tracing::debug!(why = %String::from_utf8_lossy(&proposed.response[1..]), "stale proposal");
                 Ok(None)
             }
             _ => Err(WriteError::RequestResult),
@@ -290,17 +290,17 @@ pub struct Fsm {
 
 impl Fsm {
     /// An empty state, and the view of it.
-    pub fn new() -> (Self, View) {
+    pub fn new() -> (Self, StateView) {
         let published = Arc::new(ArcSwap::from_pointee(State::default()));
         let (index, watch) = watch::channel(0);
         (
             Self { state: State::default(), published: published.clone(), index },
-            View { state: published, index: watch },
+            StateView { state: published, index: watch },
         )
     }
 
     fn publish(&self, index: u64) {
-        clock::follow(self.published.load().clock(), &self.state);
+        clock::observe_state(self.published.load().cluster_time(), &self.state);
         self.published.store(Arc::new(self.state.clone()));
         self.index.send_replace(index);
     }
@@ -336,11 +336,11 @@ impl StateMachine for Fsm {
 
     fn restore(&mut self, index: u64, reader: &mut dyn Read) -> io::Result<()> {
         let state = store::read_snapshot(reader).map_err(io::Error::other)?;
-        if state.level() > level::LATEST {
+        if state.feature_level() > level::LATEST {
             return Err(io::Error::other(format!(
                 "the cluster is at feature level {}, but this version of rswarm supports only up to \
                  level {}: install the same version as the other managers",
-                state.level(),
+                state.feature_level(),
                 level::LATEST
             )));
         }
@@ -351,7 +351,7 @@ impl StateMachine for Fsm {
 }
 
 /// Wraps a state as a Raft snapshot.
-pub fn frozen(state: State) -> Box<dyn Frozen> {
+pub fn freeze_state(state: State) -> Box<dyn Frozen> {
     Box::new(FrozenState(state))
 }
 

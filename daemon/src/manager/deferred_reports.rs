@@ -15,8 +15,8 @@ impl DeferredReports {
     }
 
     /// The part of a report that can be recorded at this feature level.
-    pub(super) fn reduce(&mut self, report: Report, level: u32) -> Report {
-        let reduced = report.clone().at_level(level);
+    pub(super) fn reduce_to_level(&mut self, report: Report, level: u32) -> Report {
+        let reduced = report.clone().downgrade_to_level(level);
         match reduced == report {
             true => self.0.remove(&report.task),
             false => self.0.insert(report.task, report),
@@ -27,7 +27,7 @@ impl DeferredReports {
     /// Takes the reports that can now be recorded whole, and forgets those of tasks that no longer exist.
     pub(super) fn release(&mut self, level: u32, exists: impl Fn(TaskId) -> bool) -> Vec<Report> {
         self.0.retain(|task, _| exists(*task));
-        let whole = self.0.extract_if(.., |_, report| report.clone().at_level(level) == *report);
+        let whole = self.0.extract_if(.., |_, report| report.clone().downgrade_to_level(level) == *report);
         whole.map(|(_, report)| report).collect()
     }
 }
@@ -55,7 +55,7 @@ mod tests {
             reason: None,
         };
         let mut deferred = DeferredReports::default();
-        assert_eq!(deferred.reduce(report.clone(), 6).exposed_port, 0);
+        assert_eq!(deferred.reduce_to_level(report.clone(), 6).exposed_port, 0);
         assert_eq!(deferred.release(6, |_| true), []);
         assert_eq!(deferred.release(7, |_| true), [report]);
         assert!(deferred.is_empty());

@@ -29,7 +29,7 @@ const HEARTBEATS_PER_SECOND_MAX: u32 = 2_000;
 const HEARTBEAT_MAX: Duration = Duration::from_millis(500);
 
 /// The heartbeat interval for this many nodes, unless the default one is longer.
-pub(super) fn heartbeat(sessions: usize) -> Duration {
+pub(super) fn heartbeat_interval(sessions: usize) -> Duration {
     let sessions = u32::try_from(sessions).unwrap_or(u32::MAX);
     (Duration::from_secs(1) / HEARTBEATS_PER_SECOND_MAX).saturating_mul(sessions).min(HEARTBEAT_MAX)
 }
@@ -37,26 +37,26 @@ pub(super) fn heartbeat(sessions: usize) -> Duration {
 /// The times at which the next delta may be published.
 pub(super) struct DeltaRate {
     /// For a delta that only a few nodes get immediately.
-    pub(super) quick: Instant,
+    pub(super) next_targeted: Instant,
     /// For an urgent delta.
-    soon: Instant,
+    next_urgent: Instant,
     /// For any other delta, if the nodes have applied the previous one.
-    late: Instant,
+    next_regular: Instant,
     /// For any other delta, even if they have not.
-    latest: Instant,
+    next_forced: Instant,
     /// How many nodes may still be applying the previous delta.
     pub(super) lagging_max: usize,
 }
 
 impl Default for DeltaRate {
     fn default() -> Self {
-        Self::after(0, 0)
+        Self::after_broadcast(0, 0)
     }
 }
 
 impl DeltaRate {
     /// The rate limit after deltas of `size` bytes have been announced to all `sessions`.
-    pub(super) fn after(size: u64, sessions: usize) -> Self {
+    pub(super) fn after_broadcast(size: u64, sessions: usize) -> Self {
         let sent = (size + MESSAGE_OVERHEAD_BYTES) * sessions as u64;
         let pause = match size {
             0 => Duration::ZERO,
@@ -64,27 +64,27 @@ impl DeltaRate {
         };
         let now = Instant::now();
         Self {
-            quick: now,
-            soon: now + pause.min(URGENT_DELAY_MAX),
-            late: now + pause.min(DELAY_MAX),
-            latest: now + ACK_WAIT_MAX,
+            next_targeted: now,
+            next_urgent: now + pause.min(URGENT_DELAY_MAX),
+            next_regular: now + pause.min(DELAY_MAX),
+            next_forced: now + ACK_WAIT_MAX,
             lagging_max: LAGGING_NODES_ALLOWED.max(sessions / LAGGING_NODES_DIVISOR),
         }
     }
 
     /// Records that a delta for a few nodes has been published.
-    pub(super) fn was_quick(&mut self) {
-        self.quick = Instant::now() + TARGETED_DELAY;
+    pub(super) fn record_targeted_delta(&mut self) {
+        self.next_targeted = Instant::now() + TARGETED_DELAY;
     }
 
     /// Waits until a delta for all nodes may be published.
     pub(super) async fn wait(&self, is_urgent: bool, session_progress: &SessionProgress) {
         if is_urgent {
-            return tokio::time::sleep_until(self.soon).await;
+            return tokio::time::sleep_until(self.next_urgent).await;
         }
-        tokio::time::sleep_until(self.late).await;
+        tokio::time::sleep_until(self.next_regular).await;
         // The wait is limited, in case nodes do not respond.
-        let _ =
-            tokio::time::timeout_at(self.latest, session_progress.await_caught_up(self.lagging_max)).await;
+        let _ = tokio::time::timeout_at(self.next_forced, session_progress.await_caught_up(self.lagging_max))
+            .await;
     }
 }

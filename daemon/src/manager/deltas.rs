@@ -3,13 +3,13 @@
 //! remove a task from load balancing are sent sooner. So are a service's last few missing tasks, but only to the
 //! nodes that they are assigned to.
 
-use super::cluster::View;
+use super::cluster::StateView;
 use super::delta_rate::DeltaRate;
 use super::session_progress::SessionProgress;
 use super::threads;
 use bytes::Bytes;
 use rswarm_control::affected_nodes::{self, AffectedNodes};
-use rswarm_control::endpoints::{self, Part};
+use rswarm_control::endpoints::{self, DirectoryPart};
 use rswarm_control::ids::NodeId;
 use rswarm_control::state::State;
 use rswarm_proto::convert;
@@ -29,7 +29,7 @@ const CONCURRENT_PREPARES_MAX: usize = 8;
 
 /// The changes for nodes since all sessions were last woken.
 #[derive(Default)]
-pub(super) struct Due {
+pub(super) struct PendingChanges {
     /// The log index at which all sessions were last woken.
     all_woken: u64,
     /// Whether there are sessions to wake.
@@ -37,7 +37,7 @@ pub(super) struct Due {
     /// Whether they must be woken soon.
     is_urgent: bool,
     /// Nodes that are woken immediately, ahead of the others.
-    hurried: BTreeSet<NodeId>,
+    urgent_nodes: BTreeSet<NodeId>,
     /// Nodes whose assignment may differ.
     affected: AffectedNodes,
     /// The size of the deltas in bytes.
@@ -47,7 +47,7 @@ pub(super) struct Due {
 /// Publishes table deltas during a term as leader.
 pub struct DeltaPublisher {
     deltas: Mutex<DeltaLog>,
-    wanted: Notify,
+    delta_requested: Notify,
     /// Held while a large message is sent to a node.
     large_permits: Semaphore,
     /// Held while a node's messages are prepared.
@@ -58,51 +58,53 @@ struct DeltaLog {
     /// The latest deltas, oldest first; at least one.
     retained: VecDeque<Arc<TableDelta>>,
     /// The last dropped delta that changed tables.
-    forgotten: u64,
-    latest: Latest,
+    last_dropped: u64,
+    latest: LatestState,
     /// A log index for which a session waits.
-    wanted: u64,
+    requested_index: u64,
 }
 
 /// The changes since the previous delta.
 #[derive(Clone, Debug)]
 pub struct TableDelta {
     /// The delta's sequence number.
-    pub number: u64,
+    pub sequence: u64,
     /// The nodes whose assignment may differ.
     pub affected: AffectedNodes,
     /// The encoded changes of tables, by the parts that have changed.
-    pub parts: BTreeMap<Part, Bytes>,
+    pub parts: BTreeMap<DirectoryPart, Bytes>,
 }
 
 /// The full state as of the latest delta.
 #[derive(Clone)]
-pub struct Latest {
+pub struct LatestState {
     /// The delta's sequence number.
-    pub number: u64,
+    pub sequence: u64,
     /// The state.
     pub state: Arc<State>,
     /// Whether any port is published.
     pub is_published: bool,
-    whole: Arc<Mutex<BTreeMap<Part, Arc<OnceCell<Bytes>>>>>,
+    encoded_parts: Arc<Mutex<BTreeMap<DirectoryPart, Arc<OnceCell<Bytes>>>>>,
 }
 
-impl Latest {
+impl LatestState {
     fn new(number: u64, state: Arc<State>) -> Self {
         let is_published = endpoints::is_published(&state);
-        Self { number, state, is_published, whole: Arc::default() }
+        Self { sequence: number, state, is_published, encoded_parts: Arc::default() }
     }
 
     /// A whole part of the directory, encoded. It may be large, so it is encoded only once, on a blocking
     /// thread.
-    pub async fn whole(&self, part: Part) -> Result<Bytes, JoinError> {
+    pub async fn encode_full_part(&self, part: DirectoryPart) -> Result<Bytes, JoinError> {
         let cell = {
-            let mut whole = self.whole.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut whole = self.encoded_parts.lock().unwrap_or_else(PoisonError::into_inner);
             whole.entry(part).or_default().clone()
         };
         let encode = || {
             let state = self.state.clone();
-            crate::background::spawn_blocking(move || convert::part(&endpoints::whole(&state, part)))
+            crate::background::spawn_blocking(move || {
+                convert::encode_part(&endpoints::full_snapshot(&state, part))
+            })
         };
         cell.get_or_try_init(encode).await.cloned()
     }
@@ -111,29 +113,30 @@ impl Latest {
 impl DeltaPublisher {
     /// Starts with an initial delta for `state`.
     pub fn new(state: Arc<State>) -> Self {
-        let first = TableDelta { number: 1, affected: AffectedNodes::All, parts: BTreeMap::new() };
-        let latest = Latest::new(first.number, state);
-        let deltas = DeltaLog { retained: [Arc::new(first)].into(), latest, forgotten: 0, wanted: 0 };
+        let first = TableDelta { sequence: 1, affected: AffectedNodes::All, parts: BTreeMap::new() };
+        let latest = LatestState::new(first.sequence, state);
+        let deltas =
+            DeltaLog { retained: [Arc::new(first)].into(), latest, last_dropped: 0, requested_index: 0 };
         let [large_permits, prepare_permits] = [LARGE_SENDS_MAX, CONCURRENT_PREPARES_MAX].map(Semaphore::new);
-        Self { deltas: Mutex::new(deltas), wanted: Notify::new(), large_permits, prepare_permits }
+        Self { deltas: Mutex::new(deltas), delta_requested: Notify::new(), large_permits, prepare_permits }
     }
 
     /// The latest delta, with its state.
-    pub fn latest(&self) -> Latest {
-        self.deltas().latest.clone()
+    pub fn latest(&self) -> LatestState {
+        self.lock_deltas().latest.clone()
     }
 
     /// The latest state, and all deltas after the given one if they are still retained.
-    pub fn since(&self, number: u64) -> (Latest, Option<Vec<Arc<TableDelta>>>) {
-        let deltas = self.deltas();
+    pub fn deltas_since(&self, number: u64) -> (LatestState, Option<Vec<Arc<TableDelta>>>) {
+        let deltas = self.lock_deltas();
         let later = || {
-            deltas.retained.iter().filter(|table_version| table_version.number > number).cloned().collect()
+            deltas.retained.iter().filter(|table_version| table_version.sequence > number).cloned().collect()
         };
-        (deltas.latest.clone(), (number >= deltas.forgotten).then(later))
+        (deltas.latest.clone(), (number >= deltas.last_dropped).then(later))
     }
 
     /// Acquires a permit to send a large message.
-    pub async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+    pub async fn acquire_permit(&self) -> Option<SemaphorePermit<'_>> {
         // The semaphore is never closed.
         self.large_permits.acquire().await.ok()
     }
@@ -144,30 +147,30 @@ impl DeltaPublisher {
     }
 
     /// Requests a delta that includes the log entry `index`, without delay.
-    pub fn want(&self, index: u64) {
-        let mut deltas = self.deltas();
-        if deltas.latest.state.index() < index {
-            deltas.wanted = deltas.wanted.max(index);
+    pub fn request_index(&self, index: u64) {
+        let mut deltas = self.lock_deltas();
+        if deltas.latest.state.applied_index() < index {
+            deltas.requested_index = deltas.requested_index.max(index);
             drop(deltas);
-            self.wanted.notify_one();
+            self.delta_requested.notify_one();
         }
     }
 
     /// Publishes deltas and wakes the affected sessions, while it is polled.
-    pub async fn publish(&self, view: View, session_progress: &SessionProgress) {
+    pub async fn publish(&self, view: StateView, session_progress: &SessionProgress) {
         let mut watch = view.watch();
-        let mut last = self.deltas().latest.state.clone();
-        session_progress.pass(last.index(), &AffectedNodes::All, false, &BTreeSet::new());
+        let mut last = self.lock_deltas().latest.state.clone();
+        session_progress.announce_delta(last.applied_index(), &AffectedNodes::All, false, &BTreeSet::new());
         session_progress.wake(&AffectedNodes::All);
         let mut checked = last.clone();
-        let mut due = Due::default();
+        let mut due = PendingChanges::default();
         let mut rate = DeltaRate::default();
         loop {
             let state = view.state();
-            let is_new = state.index() > last.index();
+            let is_new = state.applied_index() > last.applied_index();
             if is_new {
                 due.is_urgent = due.is_urgent || endpoints::removes_backends(&checked, &state);
-                due.hurried.extend(affected_nodes::completed(&checked, &state));
+                due.urgent_nodes.extend(affected_nodes::fully_scheduled_nodes(&checked, &state));
                 checked = state.clone();
             } else if !due.is_owed {
                 if watch.changed().await.is_err() {
@@ -175,8 +178,8 @@ impl DeltaPublisher {
                 }
                 continue;
             }
-            let is_urgent = due.is_urgent || self.deltas().wanted > due.all_woken;
-            let few = (1..=rate.lagging_max).contains(&due.hurried.len());
+            let is_urgent = due.is_urgent || self.lock_deltas().requested_index > due.all_woken;
+            let few = (1..=rate.lagging_max).contains(&due.urgent_nodes.len());
             tokio::select! {
                 biased;
                 () = rate.wait(is_urgent, session_progress) => {
@@ -184,16 +187,16 @@ impl DeltaPublisher {
                         self.publish_delta(&last, &state, session_progress, &mut due).await;
                     }
                     session_progress.wake(&due.affected);
-                    rate = DeltaRate::after(due.size, session_progress.sessions());
-                    due = Due { all_woken: state.index(), ..Due::default() };
+                    rate = DeltaRate::after_broadcast(due.size, session_progress.session_count());
+                    due = PendingChanges { all_woken: state.applied_index(), ..PendingChanges::default() };
                     last = state;
                 }
-                () = tokio::time::sleep_until(rate.quick), if is_new && few && !is_urgent => {
+                () = tokio::time::sleep_until(rate.next_targeted), if is_new && few && !is_urgent => {
                     self.publish_delta(&last, &state, session_progress, &mut due).await;
-                    rate.was_quick();
+                    rate.record_targeted_delta();
                     last = state;
                 }
-                () = self.wanted.notified() => {}
+                () = self.delta_requested.notified() => {}
                 changed = watch.changed() => if changed.is_err() { return },
             }
         }
@@ -205,14 +208,14 @@ impl DeltaPublisher {
         last: &Arc<State>,
         state: &Arc<State>,
         session_progress: &SessionProgress,
-        due: &mut Due,
+        due: &mut PendingChanges,
     ) {
         let (last, now) = (last.clone(), state.clone());
-        let made = threads::first(move || {
-            let changes = endpoints::between(&last, &now);
-            let parts: BTreeMap<Part, Bytes> =
-                changes.iter().map(|(part, change)| (*part, convert::part(change))).collect();
-            (affected_nodes::between(&last, &now), parts)
+        let made = threads::run_with_priority(move || {
+            let changes = endpoints::deltas_between(&last, &now);
+            let parts: BTreeMap<DirectoryPart, Bytes> =
+                changes.iter().map(|(part, change)| (*part, convert::encode_part(change))).collect();
+            (affected_nodes::affected_between(&last, &now), parts)
         });
         self.commit_delta(made.await, state, session_progress, due);
     }
@@ -221,40 +224,40 @@ impl DeltaPublisher {
     /// that no change is lost.
     fn commit_delta(
         &self,
-        made: Result<(AffectedNodes, BTreeMap<Part, Bytes>), JoinError>,
+        made: Result<(AffectedNodes, BTreeMap<DirectoryPart, Bytes>), JoinError>,
         state: &Arc<State>,
         session_progress: &SessionProgress,
-        due: &mut Due,
+        due: &mut PendingChanges,
     ) {
         let (affected, is_change) = {
-            let mut deltas = self.deltas();
-            let number = deltas.latest.number + 1;
+            let mut deltas = self.lock_deltas();
+            let number = deltas.latest.sequence + 1;
             let (affected, parts) = made.unwrap_or_else(|error| {
                 tracing::error!(%error, "cannot compute a table delta; sending all nodes a full resync");
                 deltas.retained.clear();
-                deltas.forgotten = number;
+                deltas.last_dropped = number;
                 (AffectedNodes::All, BTreeMap::new())
             });
             due.size += parts.values().map(|part| part.len() as u64).sum::<u64>();
-            due.affected = std::mem::take(&mut due.affected).with(&affected);
+            due.affected = std::mem::take(&mut due.affected).union(&affected);
             let to_wake = (affected.clone(), !parts.is_empty());
-            deltas.retained.push_back(Arc::new(TableDelta { number, affected, parts }));
-            deltas.forget();
-            deltas.latest = Latest::new(number, state.clone());
+            deltas.retained.push_back(Arc::new(TableDelta { sequence: number, affected, parts }));
+            deltas.drop_oldest();
+            deltas.latest = LatestState::new(number, state.clone());
             to_wake
         };
-        let hurried = std::mem::take(&mut due.hurried);
+        let hurried = std::mem::take(&mut due.urgent_nodes);
         tracing::debug!(
-            index = state.index(),
+            index = state.applied_index(),
             size = due.size,
             hurried = hurried.len(),
             "publishing a table delta"
         );
-        session_progress.pass(state.index(), &affected, is_change, &hurried);
+        session_progress.announce_delta(state.applied_index(), &affected, is_change, &hurried);
         due.is_owed = true;
     }
 
-    fn deltas(&self) -> MutexGuard<'_, DeltaLog> {
+    fn lock_deltas(&self) -> MutexGuard<'_, DeltaLog> {
         self.deltas.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -262,14 +265,14 @@ impl DeltaPublisher {
 impl DeltaLog {
     /// Drops the oldest deltas. Nodes affected by a dropped one are added to the next. So a session that
     /// has missed only deltas without table changes can still follow.
-    fn forget(&mut self) {
+    fn drop_oldest(&mut self) {
         while self.retained.len() > RETAINED_MAX {
             let (Some(old), Some(next)) = (self.retained.pop_front(), self.retained.pop_front()) else {
                 return;
             };
-            let affected = old.affected.clone().with(&next.affected);
+            let affected = old.affected.clone().union(&next.affected);
             if !old.parts.is_empty() {
-                self.forgotten = old.number;
+                self.last_dropped = old.sequence;
             }
             self.retained.push_front(Arc::new(TableDelta { affected, ..(*next).clone() }));
         }
@@ -278,8 +281,8 @@ impl DeltaLog {
 
 impl TableDelta {
     /// Whether the delta may change the node's assignment.
-    pub fn touches(&self, node: NodeId) -> bool {
-        self.affected.has(node)
+    pub fn affects_node(&self, node: NodeId) -> bool {
+        self.affected.contains(node)
     }
 }
 
@@ -288,9 +291,9 @@ mod tests {
     use super::*;
     use crate::manager::cluster::Fsm;
     use futures_util::future::join_all;
-    use rswarm_control::admission::{self, Init, Join, Request};
+    use rswarm_control::admission::{self, ClusterInit, JoinRequest, Request};
     use rswarm_control::model::{
-        Availability, ContainerSpec, Description, JoinTokens, Resources, Secret, ServiceSpec, Settings,
+        Availability, ContainerSpec, Description, JoinTokens, Resources, SecretString, ServiceSpec, Settings,
     };
     use rswarm_control::state::{Change, Proposal};
     use rswarm_control::{ControlLoop, Heartbeats, Timestamp};
@@ -304,24 +307,24 @@ mod tests {
     async fn after_an_edition_that_could_not_be_computed_all_nodes_get_everything() {
         let tables = DeltaPublisher::new(Arc::default());
         let session_progress = SessionProgress::new([]);
-        let (first, _) = tables.since(0);
+        let (first, _) = tables.deltas_since(0);
         let empty = || Ok((AffectedNodes::These([].into()), BTreeMap::new()));
-        tables.commit_delta(empty(), &first.state, &session_progress, &mut Due::default());
-        assert!(tables.since(first.number).1.is_some_and(|deltas| deltas.len() == 1));
+        tables.commit_delta(empty(), &first.state, &session_progress, &mut PendingChanges::default());
+        assert!(tables.deltas_since(first.sequence).1.is_some_and(|deltas| deltas.len() == 1));
 
         let broken = tokio::task::spawn_blocking(|| std::panic::resume_unwind(Box::new("a bug"))).await;
-        tables.commit_delta(broken, &first.state, &session_progress, &mut Due::default());
-        let (latest, deltas) = tables.since(first.number + 1);
+        tables.commit_delta(broken, &first.state, &session_progress, &mut PendingChanges::default());
+        let (latest, deltas) = tables.deltas_since(first.sequence + 1);
         assert!(deltas.is_none(), "a node with the edition before gets everything");
-        assert!(tables.since(latest.number).1.is_some_and(|deltas| deltas.is_empty()));
-        tables.commit_delta(empty(), &first.state, &session_progress, &mut Due::default());
-        assert!(tables.since(latest.number).1.is_some_and(|deltas| deltas.len() == 1));
+        assert!(tables.deltas_since(latest.sequence).1.is_some_and(|deltas| deltas.is_empty()));
+        tables.commit_delta(empty(), &first.state, &session_progress, &mut PendingChanges::default());
+        assert!(tables.deltas_since(latest.sequence).1.is_some_and(|deltas| deltas.len() == 1));
     }
 
     /// A replicated state that a leader changes, one reconcile pass at a time.
     struct Cluster {
         fsm: Fsm,
-        view: View,
+        view: StateView,
         control_loop: ControlLoop,
         heard: Heartbeats,
     }
@@ -330,10 +333,10 @@ mod tests {
 
     impl Cluster {
         fn commit(&mut self, changes: Vec<Change>) {
-            let index = self.view.state().index() + 1;
-            let bytes = store::encode_proposal(&Proposal { changes, at: NOW });
+            let index = self.view.state().applied_index() + 1;
+            let bytes = store::encode_proposal(&Proposal { changes, proposed_at: NOW });
             self.fsm.apply(vec![Entry { index, term: 1, bytes }]);
-            assert_eq!(self.view.state().index(), index, "nobody else writes");
+            assert_eq!(self.view.state().applied_index(), index, "nobody else writes");
         }
 
         fn ask(&mut self, request: &Request) {
@@ -342,7 +345,7 @@ mod tests {
         }
 
         fn turn(&mut self) {
-            let changes = self.control_loop.turn(&self.view.state(), &self.heard, NOW).changes;
+            let changes = self.control_loop.reconcile(&self.view.state(), &self.heard, NOW).changes;
             if !changes.is_empty() {
                 self.commit(changes);
             }
@@ -366,12 +369,15 @@ mod tests {
             Cluster { fsm, view, control_loop: ControlLoop::default(), heard: Heartbeats::new(NOW) };
         let capacity = Resources { nano_cpus: 64_000_000_000, memory_bytes: 64 << 30 };
         let description = Description { capacity, ..Description::default() };
-        let init = Init {
+        let init = ClusterInit {
             name: "test".into(),
             id_seed: 7,
             ca_cert_pem: "cert".into(),
-            ca_key_pem: Secret("key".into()),
-            tokens: JoinTokens { worker: Secret("w".repeat(16)), manager: Secret("m".repeat(16)) },
+            ca_key_pem: SecretString("key".into()),
+            tokens: JoinTokens {
+                worker: SecretString("w".repeat(16)),
+                manager: SecretString("m".repeat(16)),
+            },
             settings: Settings::default(),
             hostname: "m1".into(),
             addr: "192.0.2.255:2377".into(),
@@ -382,22 +388,22 @@ mod tests {
         cluster.commit(changes);
         for number in 0..nodes {
             let (hostname, addr) = (format!("n{number}"), format!("192.0.2.{number}:2377"));
-            let (secret, description) = (Secret("w".repeat(16)), description.clone());
+            let (secret, description) = (SecretString("w".repeat(16)), description.clone());
             let availability = Availability::Active;
-            let join = Request::Join(Join { secret, hostname, addr, availability, description });
+            let join = Request::Join(JoinRequest { secret, hostname, addr, availability, description });
             cluster.ask(&join);
         }
         let state = cluster.view.state();
         for node in state.nodes().filter(|node| node.availability == Availability::Active) {
             let (hostname, addr) = (node.hostname.clone(), node.addr.clone());
             let description = description.clone();
-            cluster.ask(&Request::OpenSession(admission::Session {
+            cluster.ask(&Request::OpenSession(admission::SessionRequest {
                 node: node.id,
                 hostname,
                 addr,
                 description,
             }));
-            cluster.heard.beat(node.id, NOW);
+            cluster.heard.record_heartbeat(node.id, NOW);
         }
         cluster
     }
@@ -415,10 +421,10 @@ mod tests {
             async move {
                 let mut index = 0;
                 while report.send((id, index)).is_ok() {
-                    wake.woken().await;
-                    index = tables.since(0).0.state.index();
+                    wake.wait().await;
+                    index = tables.deltas_since(0).0.state.applied_index();
                     // Sent, but never confirmed.
-                    session_progress.seen(id, 1, index, true);
+                    session_progress.record_checked(id, 1, index, true);
                 }
             }
         });
@@ -427,11 +433,11 @@ mod tests {
         let story = async {
             cluster.create("large", 5_000);
             cluster.turn();
-            while tells.recv().await.is_some_and(|(_, index)| index < cluster.view.state().index()) {}
+            while tells.recv().await.is_some_and(|(_, index)| index < cluster.view.state().applied_index()) {}
             let began = Instant::now();
             cluster.create("small", 10);
             cluster.turn();
-            let placed = cluster.view.state().index();
+            let placed = cluster.view.state().applied_index();
             let mut small = cluster.nodes_of("small");
             assert_eq!(small.len(), 10);
             let mut others = 0;
@@ -461,29 +467,29 @@ mod tests {
     async fn a_node_that_was_not_woken_for_long_gets_the_changes_and_not_everything() {
         let tables = DeltaPublisher::new(Arc::default());
         let session_progress = SessionProgress::new([]);
-        let (first, _) = tables.since(0);
+        let (first, _) = tables.deltas_since(0);
         let (one, another) = (NodeId(1), NodeId(2));
-        let commit_delta = |node, parts: &[Part]| {
+        let commit_delta = |node, parts: &[DirectoryPart]| {
             let parts = parts.iter().map(|part| (*part, Bytes::from_static(b"news"))).collect();
             let made = Ok((AffectedNodes::These([node].into()), parts));
-            tables.commit_delta(made, &first.state, &session_progress, &mut Due::default());
+            tables.commit_delta(made, &first.state, &session_progress, &mut PendingChanges::default());
         };
         commit_delta(one, &[]);
         for _ in 0..3 * RETAINED_MAX {
             commit_delta(another, &[]);
         }
-        commit_delta(another, &[Part::Nodes]);
-        let deltas = tables.since(first.number).1.expect("nothing that it needs is forgotten");
+        commit_delta(another, &[DirectoryPart::Nodes]);
+        let deltas = tables.deltas_since(first.sequence).1.expect("nothing that it needs is forgotten");
         assert!(deltas.len() <= RETAINED_MAX);
         assert_eq!(deltas.iter().filter(|table_version| !table_version.parts.is_empty()).count(), 1);
         assert!(
-            deltas.iter().any(|table_version| table_version.touches(one)),
+            deltas.iter().any(|table_version| table_version.affects_node(one)),
             "nor that it is to look at its tasks"
         );
         for _ in 0..RETAINED_MAX {
-            commit_delta(another, &[Part::Nodes]);
+            commit_delta(another, &[DirectoryPart::Nodes]);
         }
-        assert!(tables.since(first.number).1.is_none());
-        assert!(tables.since(first.number + 1).1.is_none());
+        assert!(tables.deltas_since(first.sequence).1.is_none());
+        assert!(tables.deltas_since(first.sequence + 1).1.is_none());
     }
 }

@@ -9,7 +9,7 @@ use super::leader_hint;
 use super::manager_list::ManagerList;
 use super::{Leadership, Manager};
 use crate::clock;
-use crate::rpc::{self, Reply, access, streamed};
+use crate::rpc::{self, Reply, access, stream_from_channel};
 use bytes::Bytes;
 use prost::Message;
 use rswarm_control::admission::{self, Rejection, RequestResult};
@@ -53,12 +53,12 @@ const REPORTS_MAX: usize = 10_000;
 
 /// Reports that wait to be proposed: the latest of each task.
 #[derive(Clone)]
-pub struct Reports {
+pub struct PendingReports {
     waiting: Arc<Mutex<BTreeMap<(rswarm_control::ids::TaskId, NodeId), Report>>>,
     arrived: Arc<Notify>,
 }
 
-impl Reports {
+impl PendingReports {
     /// An empty collection.
     pub fn new() -> Self {
         Self { waiting: Arc::default(), arrived: Arc::new(Notify::new()) }
@@ -93,14 +93,14 @@ impl Reports {
     }
 }
 
-impl Default for Reports {
+impl Default for PendingReports {
     fn default() -> Self {
         Self::new()
     }
 }
 
 /// Proposes the collected reports for as long as this manager is the leader.
-pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: CancellationToken) {
+pub async fn propose_reports(cluster: Cluster, reports: PendingReports, stop: CancellationToken) {
     let (mut gather, mut deferred) = (BATCH_WINDOW[0], DeferredReports::default());
     loop {
         tokio::select! {
@@ -109,7 +109,7 @@ pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: Cancellat
             () = reports.arrived.notified() => tokio::time::sleep(gather).await,
         }
         let (mut proposed, state) = (0, cluster.state());
-        let storable = deferred.release(state.level(), |task| state.task(task).is_some());
+        let storable = deferred.release(state.feature_level(), |task| state.task(task).is_some());
         if !storable.is_empty() {
             reports.put_back(storable);
         }
@@ -121,13 +121,13 @@ pub async fn propose_reports(cluster: Cluster, reports: Reports, stop: Cancellat
             let state = cluster.state();
             let batch: Vec<Report> = batch
                 .into_iter()
-                .map(|it| deferred.reduce(it, state.level()))
+                .map(|it| deferred.reduce_to_level(it, state.feature_level()))
                 .filter(|report| is_change(&state, report))
                 .collect();
             proposed += batch.len();
             if !batch.is_empty() {
                 let changes = batch.iter().cloned().map(Change::Report).collect();
-                let now = clock::after(state.clock());
+                let now = clock::cluster_time_after(state.cluster_time());
                 let committed = tokio::select! {
                     () = stop.cancelled() => return,
                     committed = cluster.commit(changes, now) => committed,
@@ -178,7 +178,7 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
     type SessionStream = Stream;
 
     async fn session(&self, request: Request<Streaming<pb::FromNode>>) -> Reply<Stream> {
-        let node = access::node(&request)?;
+        let node = access::calling_node(&request)?;
         let manager = (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
         let mut incoming = request.into_inner();
         let Some(leadership) = manager.leadership().filter(|_| reaches_quorum(&manager)) else {
@@ -190,10 +190,12 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
         };
         let (epoch, from) = match open(&manager, node, &hello).await? {
             Ok(opened) => opened,
-            Err(text) => return Ok(once(vec![text])),
+            Err(text) => return Ok(finite_stream(vec![text])),
         };
         replace_lost_member(&manager, node, &hello).await?;
-        leadership.heartbeats.hear(node, clock::after(manager.cluster().state().clock()));
+        leadership
+            .heartbeats
+            .record_heartbeat(node, clock::cluster_time_after(manager.cluster().state().cluster_time()));
         tracing::info!(%node, hostname = %hello.hostname, "session opened");
 
         let (sender, receiver) = mpsc::channel(16);
@@ -201,41 +203,42 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             node,
             name: node.to_string(),
             epoch,
-            from,
+            start_index: from,
             follows_updates: hello.follows_steps,
-            missed: AtomicBool::new(false),
-            taken: watch::channel(0).0,
+            missed_delta: AtomicBool::new(false),
+            applied_generation: watch::channel(0).0,
             manager,
             leadership,
             sender,
-            papers: watch::channel(pb::Papers::default()).0,
+            certificate_report: watch::channel(pb::Papers::default()).0,
             volumes: watch::channel(pb::VolumeNames::default()).0,
             host: watch::channel(pb::HostReport::default()).0,
         };
         crate::background::spawn(session.run(incoming));
-        Ok(Response::new(streamed(receiver)))
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 
     async fn list_needed_images(
         &self,
         request: Request<pb::ListNeededImagesRequest>,
     ) -> Reply<pb::ListNeededImagesResponse> {
-        let node = access::node(&request)?;
+        let node = access::calling_node(&request)?;
         let manager = (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
-        let state = manager.cluster().fresh().await?;
+        let state = manager.cluster().read_linearizable().await?;
         let is_manager =
             state.node(node).is_none_or(|node| node.role == rswarm_control::model::Role::Manager);
-        let images = rswarm_control::images::needed(&state, is_manager).into_iter().map(|(name, digest)| {
-            pb::list_needed_images_response::Image {
-                name: name.into(),
-                digest: digest.unwrap_or_default().into(),
-            }
-        });
+        let images =
+            rswarm_control::images::required_images(&state, is_manager).into_iter().map(|(name, digest)| {
+                pb::list_needed_images_response::Image {
+                    name: name.into(),
+                    digest: digest.unwrap_or_default().into(),
+                }
+            });
         Ok(Response::new(pb::ListNeededImagesResponse { images: images.collect() }))
     }
 
     async fn goodbye(&self, request: Request<pb::GoodbyeRequest>) -> Reply<pb::GoodbyeResponse> {
-        let node = access::node(&request)?;
+        let node = access::calling_node(&request)?;
         let manager = (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
         let policy = match request.into_inner() {
             pb::GoodbyeRequest { protects_volumes: true, .. } => admission::DataPolicy::Protect,
@@ -244,7 +247,7 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
         };
         let (before, request) = (manager.cluster().state(), admission::Request::Leave { node, force: false });
         manager.cluster().admit(&admission::Request::WithData { policy, request: Box::new(request) }).await?;
-        let warnings = rswarm_control::volumes::left_behind(&before, &manager.cluster().state(), node);
+        let warnings = rswarm_control::volumes::data_loss_warnings(&before, &manager.cluster().state(), node);
         Ok(Response::new(pb::GoodbyeResponse { warnings }))
     }
 }
@@ -262,14 +265,14 @@ async fn open(
         .map_err(|error| Status::invalid_argument(format!("hello.description.{error}")))?;
     let state = manager.cluster().state();
     if state.removed_at(node).is_none()
-        && let Some(refusal) = outdated(manager.cluster().log().status().epoch, hello)?
+        && let Some(refusal) = check_epoch(manager.cluster().log().status().epoch, hello)?
     {
         return Ok(Err(refusal));
     }
     let existing = match state.node(node) {
         Some(existing) => existing,
         None if state.removed_at(node).is_some() => {
-            return Ok(Err(refusal(
+            return Ok(Err(rejection_message(
                 pb::rejection::Reason::Removed,
                 "this node was removed from the cluster",
             )));
@@ -278,14 +281,14 @@ async fn open(
         None => return Err(Status::unavailable("this manager does not know the node yet")),
     };
     let addr = if hello.addr.is_empty() { existing.addr.clone() } else { hello.addr.clone() };
-    let session = admission::Session { node, hostname: hello.hostname.clone(), addr, description };
+    let session = admission::SessionRequest { node, hostname: hello.hostname.clone(), addr, description };
     match manager.cluster().admit(&admission::Request::OpenSession(session)).await {
         Ok((RequestResult::Session { epoch }, index)) => Ok(Ok((epoch, index))),
         Ok(_) => Err(Status::internal("unexpected response to a request to open a session")),
         Err(WriteError::Rejected(Rejection::Denied(text)))
             if manager.cluster().state().removed_at(node).is_some() =>
         {
-            Ok(Err(refusal(pb::rejection::Reason::Removed, &text)))
+            Ok(Err(rejection_message(pb::rejection::Reason::Removed, &text)))
         }
         Err(error) => Err(error.into()),
     }
@@ -293,7 +296,7 @@ async fn open(
 
 /// The rejection for a manager that belongs to an earlier cluster epoch; workers simply continue.
 /// The error is for nodes that have taken part in a later epoch than this manager's.
-fn outdated(now: ClusterEpoch, hello: &pb::Hello) -> Result<Option<Down>, Status> {
+fn check_epoch(now: ClusterEpoch, hello: &pb::Hello) -> Result<Option<Down>, Status> {
     let theirs = ClusterEpoch(hello.epoch.max(ClusterEpoch::FIRST.0));
     if now.precedes(theirs) {
         return Err(Status::failed_precondition(format!(
@@ -346,15 +349,15 @@ fn reaches_quorum(manager: &Manager) -> bool {
     leader_hint(&manager.cluster().log().status()).is_some()
 }
 
-fn refusal(reason: pb::rejection::Reason, text: &str) -> Down {
+fn rejection_message(reason: pb::rejection::Reason, text: &str) -> Down {
     Down::Rejection(pb::Rejection { reason: reason.into(), message: text.to_owned(), epoch: 0 })
 }
 
-fn superseded() -> Down {
-    refusal(pb::rejection::Reason::Superseded, "a newer daemon is using this node's identity")
+fn superseded_message() -> Down {
+    rejection_message(pb::rejection::Reason::Superseded, "a newer daemon is using this node's identity")
 }
 
-fn once(messages: Vec<Down>) -> Response<Stream> {
+fn finite_stream(messages: Vec<Down>) -> Response<Stream> {
     let messages = messages.into_iter().map(|what| Ok(pb::ToNode { what: Some(what) }));
     Response::new(Box::pin(tokio_stream::iter(messages.collect::<Vec<_>>())))
 }
@@ -366,10 +369,10 @@ fn redirect_to_leader(
     node: NodeId,
     mut incoming: Streaming<pb::FromNode>,
 ) -> Response<Stream> {
-    let rejected = || refusal(pb::rejection::Reason::NotLeader, "this manager is not the leader");
-    let list = managers(&manager, node);
+    let rejected = || rejection_message(pb::rejection::Reason::NotLeader, "this manager is not the leader");
+    let list = follower_manager_list(&manager, node);
     if !list.leader_id.is_empty() {
-        return once(vec![Down::Managers(list), rejected()]);
+        return finite_stream(vec![Down::Managers(list), rejected()]);
     }
     let (sender, receiver) = mpsc::channel(3);
     crate::background::spawn(async move {
@@ -386,19 +389,22 @@ fn redirect_to_leader(
             // The node's heartbeats are ignored here; when they end, the node has disconnected.
             () = async { while let Ok(Some(_)) = incoming.message().await {} } => return,
         }
-        let _ =
-            send_message(Down::Managers(managers(&manager, node))).await && send_message(rejected()).await;
+        let _ = send_message(Down::Managers(follower_manager_list(&manager, node))).await
+            && send_message(rejected()).await;
     });
-    Response::new(streamed(receiver))
+    Response::new(stream_from_channel(receiver))
 }
 
 /// The list of managers as sent by a follower. The node's role is left out, because only the leader may
 /// assign it.
-fn managers(manager: &Manager, node: NodeId) -> pb::ManagerList {
+fn follower_manager_list(manager: &Manager, node: NodeId) -> pb::ManagerList {
     let state = manager.cluster().state();
     let existing = state.node(node).map(AsRef::as_ref);
     let role = pb::Role::Unspecified.into();
-    pb::ManagerList { role, ..ManagerList::of(manager.cluster()).for_node(&node.to_string(), existing) }
+    pb::ManagerList {
+        role,
+        ..ManagerList::from_cluster(manager.cluster()).for_node(&node.to_string(), existing)
+    }
 }
 
 struct Session {
@@ -406,18 +412,18 @@ struct Session {
     name: String,
     epoch: u64,
     /// The index of the log entry that recorded the session.
-    from: u64,
+    start_index: u64,
     /// Whether the node receives deltas, or full tables.
     follows_updates: bool,
     /// The node could not apply a delta, and needs the full directory.
-    missed: AtomicBool,
+    missed_delta: AtomicBool,
     /// The generation of the table that the node has applied.
-    taken: watch::Sender<u64>,
+    applied_generation: watch::Sender<u64>,
     manager: Arc<Manager>,
     leadership: Arc<Leadership>,
     sender: mpsc::Sender<Result<pb::ToNode, Status>>,
     /// The node's certificate and trusted roots, as it last reported them.
-    papers: watch::Sender<pb::Papers>,
+    certificate_report: watch::Sender<pb::Papers>,
     /// The node's volumes, as it last reported them.
     volumes: watch::Sender<pb::VolumeNames>,
     /// The routes and conditions of the node's machine, as it last reported them.
@@ -453,7 +459,7 @@ mod tests {
             exposed_port: Default::default(),
             reason: None,
         };
-        let reports = Reports::new();
+        let reports = PendingReports::new();
         reports.add([report(1, Health::Healthy), report(2, Health::Healthy)]);
         let lost = reports.take();
         reports.add([report(1, Health::Unhealthy)]);

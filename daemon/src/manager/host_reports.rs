@@ -23,11 +23,11 @@ pub async fn record(cluster: &Cluster, node: NodeId, mut reports: watch::Receive
             let reported = conditions.into_iter().take(REPORTED_MAX);
             let reported: Vec<NodeCondition> = reported.filter_map(|wire| wire.try_into().ok()).collect();
             let state = cluster.state();
-            let now = clock::after(state.clock());
+            let now = clock::cluster_time_after(state.cluster_time());
             // The result also depends on the feature level and peer status, which change without a new report.
-            let may_change = state.level() < level::CONDITIONS
+            let may_change = state.feature_level() < level::NODE_CONDITIONS
                 || reported.iter().any(|condition| condition.peer.is_some());
-            let change = conditions::note(&state, node, &routes, &reported, now);
+            let change = conditions::record_report(&state, node, &routes, &reported, now);
             drop(state);
             match change {
                 Some(change) => {

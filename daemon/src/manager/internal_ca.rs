@@ -10,7 +10,7 @@ use rcgen::{
 };
 use rswarm_control::admission::{ContentSpec, Request, RequestResult};
 use rswarm_control::certificates::{self, INTERNAL_CA_SECRET, PRIVATE_DOMAINS};
-use rswarm_control::model::{ContentKind, Opaque};
+use rswarm_control::model::{ContentKind, RedactedBytes};
 use std::time::{Duration, UNIX_EPOCH};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -21,15 +21,15 @@ const BACKDATE: Duration = Duration::from_secs(3600);
 const KEY_BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
 
 /// The root certificate and its key, in PEM.
-pub struct Root {
+pub struct InternalRootCa {
     /// The certificate.
     pub cert_pem: String,
     key_pem: String,
 }
 
-impl Root {
+impl InternalRootCa {
     /// The cluster's root, which the first call creates.
-    pub async fn of(cluster: &Cluster) -> Result<Self> {
+    pub async fn get_or_create(cluster: &Cluster) -> Result<Self> {
         if certificates::internal_ca(&cluster.state()).is_none() {
             let created = create(cluster).await;
             // A concurrent caller may have created it first.
@@ -38,7 +38,8 @@ impl Root {
             }
         }
         let state = cluster.state();
-        let payload = certificates::internal_ca(&state).and_then(|it| state.payload(it.current().1.payload));
+        let payload =
+            certificates::internal_ca(&state).and_then(|it| state.payload(it.current_version().1.payload));
         let pem = payload.and_then(|payload| str::from_utf8(&payload.bytes.0).ok());
         let at = pem.and_then(|pem| Some(pem.split_at(pem.find(KEY_BEGIN)?)));
         let (cert, key) =
@@ -52,7 +53,7 @@ impl Root {
             KeyPair::from_pem(&self.key_pem).context("the key of the cluster's CA is not valid")?;
         let issuer =
             Issuer::from_ca_cert_pem(&self.cert_pem, root_key).context("the cluster's CA is not valid")?;
-        let mut params = params(vec![host.to_owned()], "rswarm gateway", LEAF_DAYS)?;
+        let mut params = certificate_params(vec![host.to_owned()], "rswarm gateway", LEAF_DAYS)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
@@ -63,7 +64,7 @@ impl Root {
 
 async fn create(cluster: &Cluster) -> Result<()> {
     let id = cluster.state().cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
-    let mut params = params(Vec::new(), &format!("rswarm internal CA {id}"), ROOT_DAYS)?;
+    let mut params = certificate_params(Vec::new(), &format!("rswarm internal CA {id}"), ROOT_DAYS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let permitted_subtrees = PRIVATE_DOMAINS.map(|domain| GeneralSubtree::DnsName(domain.to_owned())).into();
@@ -73,7 +74,7 @@ async fn create(cluster: &Cluster) -> Result<()> {
     let key = KeyPair::generate()?;
     let pem = format!("{}{}", params.self_signed(&key)?.pem(), key.serialize_pem());
     let (RequestResult::Payload(payload), _) =
-        cluster.admit(&Request::AddPayload(Opaque(pem.into_bytes().into()))).await?
+        cluster.admit(&Request::AddPayload(RedactedBytes(pem.into_bytes().into()))).await?
     else {
         bail!("the root certificate was not stored");
     };
@@ -84,7 +85,7 @@ async fn create(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn params(hosts: Vec<String>, name: &str, days: u32) -> Result<CertificateParams> {
+fn certificate_params(hosts: Vec<String>, name: &str, days: u32) -> Result<CertificateParams> {
     let mut params = CertificateParams::new(hosts).context("the hostname is not valid")?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);

@@ -27,9 +27,11 @@ pub async fn keep_alive(log: Arc<Log>, dialer: Arc<Dialer>, purpose: Purpose, st
         let round = async {
             let begun = Instant::now();
             let results = join_all(others.iter().map(async |member| {
-                let connected =
-                    tokio::time::timeout(CONNECT_TIMEOUT, dialer.warm(&member.node, &member.addr, purpose))
-                        .await;
+                let connected = tokio::time::timeout(
+                    CONNECT_TIMEOUT,
+                    dialer.warm_up(&member.node, &member.addr, purpose),
+                )
+                .await;
                 if let Ok(Err(error)) = &connected {
                     tracing::trace!(%member, error = format!("{error:#}"), "manager unreachable");
                 }

@@ -8,7 +8,7 @@ use crate::clock;
 use rswarm_control::ControlLoop;
 use rswarm_control::ids::{NodeId, RaftId};
 use rswarm_control::liveness::{Heartbeats, SUSPECT_AFTER};
-use rswarm_control::membership::{self, Step};
+use rswarm_control::membership::{self, MembershipChange};
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use rswarm_raft::{Member, MemberRole, RaftId as RaftMember};
@@ -40,7 +40,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Tracks the nodes' heartbeats, in memory only.
 pub struct HeartbeatMonitor {
-    heard: Mutex<Heartbeats>,
+    heartbeats: Mutex<Heartbeats>,
     wake: Notify,
     /// Set when nodes have been rejected for lack of a quorum.
     sent_away: AtomicBool,
@@ -53,17 +53,17 @@ impl HeartbeatMonitor {
         let are_away = leaderless.is_none_or(|leaderless| leaderless > LEADERLESS_THRESHOLD);
         let since = if are_away { now.after(RECONNECT_GRACE) } else { now };
         Self {
-            heard: Mutex::new(Heartbeats::new(since)),
+            heartbeats: Mutex::new(Heartbeats::new(since)),
             wake: Notify::new(),
             sent_away: AtomicBool::new(false),
         }
     }
 
     /// Records a heartbeat from a node.
-    pub fn hear(&self, node: NodeId, now: Timestamp) {
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_new = heard.last(node).is_none();
-        heard.beat(node, now);
+    pub fn record_heartbeat(&self, node: NodeId, now: Timestamp) {
+        let mut heard = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_new = heard.last_heartbeat_at(node).is_none();
+        heard.record_heartbeat(node, now);
         drop(heard);
         if is_new {
             // Waiting tasks may be placed on the new node.
@@ -72,23 +72,23 @@ impl HeartbeatMonitor {
     }
 
     /// Records the node on which the leader runs.
-    fn lead_on(&self, node: NodeId) {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).lead_on(node);
+    fn set_leader_node(&self, node: NodeId) {
+        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).set_leader_node(node);
     }
 
     /// This manager could not receive heartbeats until `now`, so earlier missed ones do not count.
-    fn resumed(&self, now: Timestamp) {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).resumed(now);
+    fn record_resume(&self, now: Timestamp) {
+        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).record_leader_resume(now);
     }
 
     /// Records that cluster time was set back to `now`.
     fn set_back(&self, now: Timestamp) {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).set_back(now);
+        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).set_back(now);
     }
 
     /// Records that a node was told to look for another leader, because this one has no quorum. If it regains a
     /// quorum, the node gets time to reconnect.
-    pub fn sent_away(&self) {
+    pub fn record_redirect(&self) {
         self.sent_away.store(true, Ordering::Relaxed);
     }
 
@@ -98,30 +98,30 @@ impl HeartbeatMonitor {
     }
 
     /// The heartbeats received so far.
-    pub fn heard(&self) -> Heartbeats {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn heartbeats(&self) -> Heartbeats {
+        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 /// Runs the control plane until `stop`, which is canceled when this manager loses leadership.
-pub async fn lead(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: CancellationToken) {
+pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: CancellationToken) {
     let mut watch = cluster.view().watch();
-    let mut due = clock::after(cluster.state().clock());
+    let mut due = clock::cluster_time_after(cluster.state().cluster_time());
     let mut control_loop = ControlLoop::default();
     let status = cluster.log().status();
     if let Some(node) = status.member(status.id).and_then(|me| me.node.parse().ok()) {
-        heartbeats.lead_on(node);
+        heartbeats.set_leader_node(node);
     }
     loop {
         let numbers = tokio::select! {
             () = stop.cancelled() => return,
-            numbers = cluster.numbers() => numbers,
+            numbers = cluster.lock_id_allocation() => numbers,
         };
         watch.mark_unchanged();
         let state = cluster.state();
-        let now = clock::after(state.clock());
-        if due.is_ahead_of(now) || state.clock().is_ahead_of(now) {
-            let ahead_s = due.max(state.clock()).since(now).as_secs();
+        let now = clock::cluster_time_after(state.cluster_time());
+        if due.is_ahead_of(now) || state.cluster_time().is_ahead_of(now) {
+            let ahead_s = due.max(state.cluster_time()).since(now).as_secs();
             tracing::info!(ahead_s, "the clock was ahead, and the cluster's time is set back");
             heartbeats.set_back(now);
         }
@@ -132,24 +132,24 @@ pub async fn lead(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: Can
                 late_ms = now.since(due).as_millis() as u64,
                 "the leader stalled and may have missed heartbeats"
             );
-            heartbeats.resumed(now);
+            heartbeats.record_resume(now);
         }
         due = now;
         if leader_hint(&cluster.log().status()).is_some()
             && heartbeats.sent_away.swap(false, Ordering::Relaxed)
         {
             tracing::info!("quorum restored; waiting for redirected nodes to reconnect");
-            heartbeats.resumed(now.after(RECONNECT_GRACE));
+            heartbeats.record_resume(now.after(RECONNECT_GRACE));
         }
         // Runs on another thread, because it may take long and other calls must be served.
-        let (heard, mut turned) = (heartbeats.heard(), control_loop);
+        let (heard, mut turned) = (heartbeats.heartbeats(), control_loop);
         let (began, snapshot) = (Instant::now(), state.clone());
         let turn = move || {
-            let plan = turned.turn(&snapshot, &heard, now);
+            let plan = turned.reconcile(&snapshot, &heard, now);
             (plan, turned)
         };
         let plan;
-        (plan, control_loop) = match threads::first(turn).await {
+        (plan, control_loop) = match threads::run_with_priority(turn).await {
             Ok(turned) => turned,
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
@@ -157,7 +157,7 @@ pub async fn lead(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: Can
             },
         };
         let (compute_time, changes) = (began.elapsed(), plan.changes.len());
-        control_loop.took(compute_time);
+        control_loop.record_compute_time(compute_time);
         if !plan.changes.is_empty() {
             let committed = tokio::select! {
                 () = stop.cancelled() => return,
@@ -181,16 +181,16 @@ pub async fn lead(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: Can
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep((compute_time * IDLE_BACKOFF_FACTOR).min(IDLE_BACKOFF_MAX)) => {}
-                () = differs(&cluster, &state) => {}
+                () = wait_for_change(&cluster, &state) => {}
             }
         }
-        let later = clock::after(state.clock());
+        let later = clock::cluster_time_after(state.cluster_time());
         if later.since(now) > began.elapsed() + SUSPECT_AFTER {
             // The clock jumped during this pass, so no node was actually unresponsive for the skipped time.
-            heartbeats.resumed(later);
+            heartbeats.record_resume(later);
         }
         let now = later;
-        let sleep_time = plan.wake_at.map_or(SLEEP_MAX, |at| until(at, now).min(SLEEP_MAX));
+        let sleep_time = plan.wake_at.map_or(SLEEP_MAX, |at| time_until(at, now).min(SLEEP_MAX));
         due = now.after(sleep_time);
         tokio::select! {
             () = stop.cancelled() => return,
@@ -202,12 +202,12 @@ pub async fn lead(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, stop: Can
 }
 
 /// Waits until the state differs in more than the progress of tasks.
-pub(super) async fn differs(cluster: &Cluster, previous: &State) {
+pub(super) async fn wait_for_change(cluster: &Cluster, previous: &State) {
     let mut watch = cluster.view().watch();
     while !cluster.state().differs_outside_tasks(previous) && watch.changed().await.is_ok() {}
 }
 
-fn until(at: Timestamp, now: Timestamp) -> Duration {
+fn time_until(at: Timestamp, now: Timestamp) -> Duration {
     Duration::from_millis(at.0.saturating_sub(now.0))
 }
 
@@ -218,12 +218,12 @@ pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
     let mut failures = 0;
     loop {
         watch.mark_unchanged();
-        let mut steps = steps(&cluster);
+        let mut steps = membership_steps(&cluster);
         let idle = steps.is_empty();
         let step = (!idle).then(|| steps.swap_remove(failures % steps.len()));
         let failed = match step {
             None => false,
-            Some(Step::Add(id, member_id)) => {
+            Some(MembershipChange::Add(id, member_id)) => {
                 let member =
                     Member { id: RaftMember(id.0), addr: member_id.addr, node: member_id.node.to_string() };
                 tracing::info!(node = %member.node, addr = %member.addr, "adding a manager");
@@ -238,7 +238,7 @@ pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
                     }
                 }
             }
-            Some(Step::Remove(id)) => {
+            Some(MembershipChange::Remove(id)) => {
                 let member_id = RaftMember(id.0);
                 tracing::info!(%member_id, "removing a manager");
                 tokio::select! {
@@ -265,13 +265,13 @@ pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
 }
 
 /// The pending Raft membership changes.
-fn steps(cluster: &Cluster) -> Vec<Step> {
+fn membership_steps(cluster: &Cluster) -> Vec<MembershipChange> {
     let status = cluster.log().status();
     let voters = status.voters.iter().map(|voter| {
         let node = voter.node.parse().unwrap_or(NodeId(0));
         (RaftId(voter.id.0), membership::RaftMember { node, addr: voter.addr.clone() })
     });
-    membership::steps(&cluster.state(), &voters.collect())
+    membership::membership_changes(&cluster.state(), &voters.collect())
 }
 
 #[cfg(test)]
@@ -281,7 +281,7 @@ mod tests {
     #[test]
     fn nodes_that_were_long_without_a_leader_have_time_to_find_the_new_one() {
         let now = Timestamp(1_000_000);
-        let after = |leaderless| HeartbeatMonitor::new(now, leaderless).heard();
+        let after = |leaderless| HeartbeatMonitor::new(now, leaderless).heartbeats();
         assert_eq!(after(Some(Duration::from_millis(900))), Heartbeats::new(now), "an election");
         assert_eq!(
             after(Some(Duration::from_secs(8))),

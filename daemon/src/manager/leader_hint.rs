@@ -7,7 +7,7 @@ const MISSED_HEARTBEATS_MAX: u32 = 15;
 
 /// The leader that a manager knows of; `None` if there has been no contact for too long.
 pub fn leader_hint(status: &rswarm_raft::Status) -> Option<rswarm_raft::Member> {
-    leader_seen_within(status, status.heartbeat * MISSED_HEARTBEATS_MAX)
+    leader_seen_within(status, status.heartbeat_interval * MISSED_HEARTBEATS_MAX)
 }
 
 /// The leader, if there was contact with a quorum within `time`.

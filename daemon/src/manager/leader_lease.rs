@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 /// How often leadership is confirmed with a quorum while fenced tasks exist.
-const PERIOD: Duration = Duration::from_millis(500);
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time at which a quorum last confirmed this manager's leadership.
 #[derive(Clone, Default)]
@@ -17,18 +17,18 @@ pub struct LeaderLease(Arc<Mutex<Option<Instant>>>);
 
 impl LeaderLease {
     /// The latest time at which this manager is known to have been the leader.
-    pub fn confirmed(&self) -> Option<Instant> {
+    pub fn confirmed_at(&self) -> Option<Instant> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Periodically confirms leadership with a quorum, for as long as this manager is the leader.
-    pub async fn ask(self, cluster: Cluster, term: u64, stop: CancellationToken) {
+    pub async fn run(self, cluster: Cluster, term: u64, stop: CancellationToken) {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(PERIOD) => {}
+                () = tokio::time::sleep(CONFIRM_INTERVAL) => {}
             }
-            if !matters(&cluster.state()) {
+            if !has_fenced_tasks(&cluster.state()) {
                 continue;
             }
             let requested = Instant::now();
@@ -45,7 +45,7 @@ impl LeaderLease {
 }
 
 /// Whether any node may run fenced tasks.
-fn matters(state: &State) -> bool {
+fn has_fenced_tasks(state: &State) -> bool {
     state.services().any(|service| {
         let former = service.previous.iter().map(|revision| &revision.spec);
         former.chain([&service.spec]).any(|spec| spec.task.is_fenced())

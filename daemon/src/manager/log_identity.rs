@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// The file with the log's member ID, followed by `begun` once a log has been started.
 const MARKER_FILE: &str = "raft.seat";
-const BEGUN: &str = "begun";
+const OPENED_MARKER: &str = "begun";
 
 /// The error when the log of a member that was in use is missing.
 #[derive(Debug, thiserror::Error)]
@@ -23,11 +23,11 @@ struct LogMissing(String);
 fn read_marker(state_dir: &Path) -> Option<(u64, bool)> {
     let text = std::fs::read_to_string(state_dir.join(MARKER_FILE)).ok()?;
     let mut tokens = text.split_whitespace();
-    Some((tokens.next()?.parse().ok()?, tokens.next() == Some(BEGUN)))
+    Some((tokens.next()?.parse().ok()?, tokens.next() == Some(OPENED_MARKER)))
 }
 
 /// Prepares the directory for the log of member ID `member_id`, removing any other member's log.
-pub fn claim(state_dir: &Path, member_id: u64) -> Result<()> {
+pub fn claim_directory(state_dir: &Path, member_id: u64) -> Result<()> {
     if read_marker(state_dir).is_none_or(|(noted, _)| noted != member_id) {
         rswarm_raft::wipe(&raft_dir(state_dir)).context("cannot remove an old manager's log")?;
         write_atomically(&state_dir.join(MARKER_FILE), member_id.to_string().as_bytes())?;
@@ -35,13 +35,13 @@ pub fn claim(state_dir: &Path, member_id: u64) -> Result<()> {
     Ok(())
 }
 
-/// Call before opening the log of member ID `member_id`. Completes an interrupted [`claim`], and fails if the log existed
+/// Call before opening the log of member ID `member_id`. Completes an interrupted [`claim_directory`], and fails if the log existed
 /// before and is now missing.
-pub fn ready(state_dir: &Path, member_id: u64) -> Result<()> {
+pub fn check_before_open(state_dir: &Path, member_id: u64) -> Result<()> {
     let dir = raft_dir(state_dir);
     let noted = read_marker(state_dir);
     if noted.is_some_and(|(noted, _)| noted != member_id) {
-        return claim(state_dir, member_id);
+        return claim_directory(state_dir, member_id);
     }
     let is_present = rswarm_raft::exists(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
     if !is_present && noted != Some((member_id, false)) {
@@ -51,15 +51,15 @@ pub fn ready(state_dir: &Path, member_id: u64) -> Result<()> {
 }
 
 /// Call after opening the log of member ID `member_id`, and before it sends anything.
-pub(super) fn begun(state_dir: &Path, member_id: u64) -> Result<()> {
+pub(super) fn mark_opened(state_dir: &Path, member_id: u64) -> Result<()> {
     if read_marker(state_dir) != Some((member_id, true)) {
-        write_atomically(&state_dir.join(MARKER_FILE), format!("{member_id} {BEGUN}").as_bytes())?;
+        write_atomically(&state_dir.join(MARKER_FILE), format!("{member_id} {OPENED_MARKER}").as_bytes())?;
     }
     Ok(())
 }
 
 /// Removes the log, and the record of its member ID.
-pub fn give_up(state_dir: &Path) -> Result<()> {
+pub fn discard_log(state_dir: &Path) -> Result<()> {
     rswarm_raft::wipe(&raft_dir(state_dir)).context("cannot remove the manager's log")?;
     match std::fs::remove_file(state_dir.join(MARKER_FILE)) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -71,7 +71,7 @@ pub fn give_up(state_dir: &Path) -> Result<()> {
 
 /// If the error means that the log is missing or damaged, describes how. Nothing on this machine can repair
 /// that.
-pub fn lost(error: &anyhow::Error) -> Option<String> {
+pub fn describe_log_loss(error: &anyhow::Error) -> Option<String> {
     if let Some(gone) = error.downcast_ref::<LogMissing>() {
         return Some(gone.to_string());
     }
@@ -95,31 +95,33 @@ mod tests {
     #[test]
     fn a_log_that_has_begun_is_not_begun_again() {
         let dir = tempfile::tempdir().unwrap();
-        claim(dir.path(), 3).unwrap();
-        ready(dir.path(), 3).expect("it has yet to begin");
-        begun(dir.path(), 3).unwrap();
-        assert!(lost(&ready(dir.path(), 3).unwrap_err()).unwrap().contains("is missing"));
+        claim_directory(dir.path(), 3).unwrap();
+        check_before_open(dir.path(), 3).expect("it has yet to begin");
+        mark_opened(dir.path(), 3).unwrap();
+        assert!(
+            describe_log_loss(&check_before_open(dir.path(), 3).unwrap_err()).unwrap().contains("is missing")
+        );
         let log = log_of(dir.path());
-        ready(dir.path(), 3).expect("it is there");
+        check_before_open(dir.path(), 3).expect("it is there");
         assert!(log.exists());
 
         // Without the file, it is not known whether a log was started.
         std::fs::remove_file(dir.path().join(MARKER_FILE)).unwrap();
-        ready(dir.path(), 3).expect("a log that is there is used");
+        check_before_open(dir.path(), 3).expect("a log that is there is used");
         std::fs::remove_file(log).unwrap();
-        assert!(lost(&ready(dir.path(), 3).unwrap_err()).is_some());
+        assert!(describe_log_loss(&check_before_open(dir.path(), 3).unwrap_err()).is_some());
     }
 
     #[test]
     fn a_log_of_another_seat_makes_room() {
         let dir = tempfile::tempdir().unwrap();
-        claim(dir.path(), 3).unwrap();
-        begun(dir.path(), 3).unwrap();
+        claim_directory(dir.path(), 3).unwrap();
+        mark_opened(dir.path(), 3).unwrap();
         let log = log_of(dir.path());
-        claim(dir.path(), 3).unwrap();
+        claim_directory(dir.path(), 3).unwrap();
         assert!(log.exists(), "it is its own");
-        ready(dir.path(), 5).expect("the identity was written, and then the power went");
+        check_before_open(dir.path(), 5).expect("the identity was written, and then the power went");
         assert!(!log.exists());
-        ready(dir.path(), 5).expect("it has yet to begin");
+        check_before_open(dir.path(), 5).expect("it has yet to begin");
     }
 }

@@ -25,14 +25,14 @@ pub struct ManagerList {
     leader: String,
     epoch: u64,
     /// The managers that accept no log entries, each with the wall-clock time at which it fell behind, in milliseconds.
-    behind: BTreeMap<u64, u64>,
+    lagging_since: BTreeMap<u64, u64>,
     /// The trusted root certificates, in a cluster that supports rotation.
     pub roots: Option<pb::Roots>,
 }
 
 impl ManagerList {
     /// The current list.
-    pub fn of(cluster: &Cluster) -> Self {
+    pub fn from_cluster(cluster: &Cluster) -> Self {
         let (state, status) = (cluster.state(), cluster.log().status());
         Self {
             managers: state
@@ -48,11 +48,11 @@ impl ManagerList {
             voters: status.voters.iter().map(|voter| (voter.node.clone(), voter.id.0)).collect(),
             leader: leader_hint(&status).map(|leader| leader.node).unwrap_or_default(),
             epoch: status.epoch.0,
-            behind: BTreeMap::new(),
+            lagging_since: BTreeMap::new(),
             roots: state
                 .cluster()
-                .filter(|cluster| cluster.level >= level::ROTATION)
-                .map(|cluster| roots(cluster)),
+                .filter(|cluster| cluster.level >= level::CA_ROTATION)
+                .map(|cluster| trusted_roots(cluster)),
         }
     }
 
@@ -66,7 +66,7 @@ impl ManagerList {
                 (node.map_or(Role::Worker, |node| node.role), member_id)
             }
         };
-        let behind = |manager: &pb::Manager| self.behind.get(&manager.raft_id).copied().unwrap_or(0);
+        let behind = |manager: &pb::Manager| self.lagging_since.get(&manager.raft_id).copied().unwrap_or(0);
         let managers = self.managers.iter();
         pb::ManagerList {
             managers: managers
@@ -81,11 +81,11 @@ impl ManagerList {
 }
 
 /// The trusted root certificates of a cluster.
-pub fn roots(cluster: &Model) -> pb::Roots {
+pub fn trusted_roots(cluster: &Model) -> pb::Roots {
     let wanted = cluster.rotation.as_deref().filter(|rotation| rotation.signs);
     pb::Roots {
         ca_pem: cluster.ca_cert_pem.clone(),
-        also: cluster.also_trusted().map(str::to_owned).collect(),
+        also: cluster.extra_trusted_roots().map(str::to_owned).collect(),
         wanted: wanted.map(|rotation| rotation.digest.clone()).unwrap_or_default(),
     }
 }
@@ -97,7 +97,7 @@ fn wall_ms() -> u64 {
 }
 
 /// Keeps the list up to date while it is polled.
-pub async fn keep(cluster: Cluster, manager_list: watch::Sender<Arc<ManagerList>>) {
+pub async fn keep_updated(cluster: Cluster, manager_list: watch::Sender<Arc<ManagerList>>) {
     let (mut status, mut index) = (cluster.log().watch(), cluster.view().watch());
     let mut before: Option<Arc<State>> = None;
     let mut ticked = false;
@@ -116,12 +116,12 @@ pub async fn keep(cluster: Cluster, manager_list: watch::Sender<Arc<ManagerList>
             .is_some_and(|before| state.shares_nodes_with(before) && version(&state) == version(before));
         let behind = ticked.then(|| {
             let followers = cluster.log().followers();
-            let behind = following.look(wall_ms(), now.committed, &followers);
+            let behind = following.update_lagging(wall_ms(), now.committed, &followers);
             behind.into_iter().map(|(member_id, since)| (member_id.0, since)).collect::<BTreeMap<_, _>>()
         });
-        let behind = behind.unwrap_or_else(|| manager_list.borrow().behind.clone());
-        if !same || previous_key.as_ref() != Some(&key) || manager_list.borrow().behind != behind {
-            let updated = ManagerList { behind, ..ManagerList::of(&cluster) };
+        let behind = behind.unwrap_or_else(|| manager_list.borrow().lagging_since.clone());
+        if !same || previous_key.as_ref() != Some(&key) || manager_list.borrow().lagging_since != behind {
+            let updated = ManagerList { lagging_since: behind, ..ManagerList::from_cluster(&cluster) };
             manager_list.send_if_modified(|current| {
                 let is_changed = **current != updated;
                 if is_changed {

@@ -30,7 +30,7 @@ use crate::clock;
 use crate::rpc::dial::{Dialer, Purpose};
 use crate::supervisor;
 use anyhow::{Context, Result};
-use cluster::{Cluster, Fsm, View};
+use cluster::{Cluster, Fsm, StateView};
 use leader::HeartbeatMonitor;
 use rswarm_control::ids::ClusterId;
 use rswarm_control::model::NodeStatus;
@@ -57,7 +57,7 @@ pub struct LogLocation {
     pub cluster: ClusterId,
     pub epoch: ClusterEpoch,
     /// Whether to use longer Raft timeouts, for wide-area networks.
-    pub patient: bool,
+    pub uses_wan_timeouts: bool,
 }
 
 impl LogLocation {
@@ -65,7 +65,7 @@ impl LogLocation {
     pub fn config(&self) -> Config {
         let defaults =
             Config::new(raft_dir(&self.state_dir), RaftId(self.member_id), ClusterTag(self.cluster.0));
-        let paced = if self.patient { defaults.wide_area() } else { defaults };
+        let paced = if self.uses_wan_timeouts { defaults.wide_area() } else { defaults };
         Config { epoch: self.epoch, ..paced }
     }
 }
@@ -92,7 +92,7 @@ pub struct Leadership {
     pub tables: Arc<deltas::DeltaPublisher>,
     pub manager_list: watch::Receiver<Arc<manager_list::ManagerList>>,
     /// The nodes' reports that have yet to be proposed.
-    pub reports: dispatcher::Reports,
+    pub reports: dispatcher::PendingReports,
     pub leader_lease: leader_lease::LeaderLease,
 }
 
@@ -106,16 +106,17 @@ impl Manager {
         dialer: Arc<Dialer>,
         bootstrap_member: Option<Member>,
     ) -> Result<Arc<Self>> {
-        log_identity::ready(&location.state_dir, location.member_id)?;
+        log_identity::check_before_open(&location.state_dir, location.member_id)?;
         let (fsm, view) = Fsm::new();
-        let threads = threads::of_log().context("cannot start the threads of the manager's log")?;
-        let (config, transport) = (location.config(), Arc::new(transport::Grpc::new(dialer.clone())));
+        let threads = threads::log_runtime().context("cannot start the threads of the manager's log")?;
+        let (config, transport) =
+            (location.config(), Arc::new(transport::GrpcTransport::new(dialer.clone())));
         let opened = threads.spawn(async move { Log::open(config, fsm, transport).await }).await;
         let log = opened
             .context("opening the manager's log was aborted")?
             .context("cannot open the manager's log")?;
         let log = Arc::new(log);
-        if let Err(error) = log_identity::begun(&location.state_dir, location.member_id) {
+        if let Err(error) = log_identity::mark_opened(&location.state_dir, location.member_id) {
             log.shutdown().await;
             return Err(error);
         }
@@ -125,20 +126,23 @@ impl Manager {
         Ok(Self::run(log, view, dialer, threads))
     }
 
-    fn run(log: Arc<Log>, view: View, dialer: Arc<Dialer>, threads: &Handle) -> Arc<Self> {
+    fn run(log: Arc<Log>, view: StateView, dialer: Arc<Dialer>, threads: &Handle) -> Arc<Self> {
         let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
         // A connection is bound to the async runtime that created it.
         let (to, by, until) = (log.clone(), dialer.clone(), stop.clone());
         let warm = move |purpose| keep_alive::keep_alive(to.clone(), by.clone(), purpose, until.clone());
         let calls = warm.clone();
-        tracker.spawn_on(supervisor::keep("connections", stop.clone(), move || warm(Purpose::Raft)), threads);
-        tracker.spawn(supervisor::keep("connections", stop.clone(), move || calls(Purpose::Calls)));
+        tracker.spawn_on(
+            supervisor::supervise("connections", stop.clone(), move || warm(Purpose::Raft)),
+            threads,
+        );
+        tracker.spawn(supervisor::supervise("connections", stop.clone(), move || calls(Purpose::Calls)));
         let cluster = Cluster::new(log, view);
         let (sender, leadership) = watch::channel(None);
         let (of, until, all) = (cluster.clone(), stop.clone(), tracker.clone());
         let leadership_task =
             move || follow_leadership(of.clone(), dialer.clone(), sender.clone(), until.clone(), all.clone());
-        tracker.spawn(supervisor::keep("office", stop.clone(), leadership_task));
+        tracker.spawn(supervisor::supervise("office", stop.clone(), leadership_task));
         Arc::new(Self { cluster, leadership, stop, tracker })
     }
 
@@ -213,7 +217,7 @@ async fn begin_leadership(
     // All entries of the previous leader must be applied here before the first decision.
     tokio::select! {
         () = stop.cancelled() => return None,
-        fresh = cluster.fresh() => if let Err(error) = fresh {
+        fresh = cluster.read_linearizable() => if let Err(error) = fresh {
             tracing::debug!(%error, "lost leadership before the control plane started");
             return None;
         }
@@ -222,7 +226,7 @@ async fn begin_leadership(
         tracing::warn!(%error, "cannot start the new cluster epoch yet");
         return None;
     }
-    let threads = match threads::of_leader() {
+    let threads = match threads::leader_runtime() {
         Ok(threads) => threads,
         Err(error) => {
             tracing::error!(%error, "cannot start the thread of the control loop");
@@ -237,18 +241,19 @@ async fn begin_leadership(
         Some(_) => cluster.log().leader_seen_at().map(|at| at.elapsed()),
         None => Some(Duration::ZERO),
     };
-    let heartbeats = Arc::new(HeartbeatMonitor::new(clock::after(state.clock()), leaderless));
-    let reports = dispatcher::Reports::new();
+    let heartbeats =
+        Arc::new(HeartbeatMonitor::new(clock::cluster_time_after(state.cluster_time()), leaderless));
+    let reports = dispatcher::PendingReports::new();
     // All components restart after a panic. Otherwise this manager would stay leader but do no work.
     let (of, heard, until) = (cluster.clone(), heartbeats.clone(), stop.clone());
-    let lead = move || leader::lead(of.clone(), heard.clone(), until.clone());
-    tracker.spawn_on(supervisor::keep("leader", stop.clone(), lead), threads);
+    let lead = move || leader::run_leader(of.clone(), heard.clone(), until.clone());
+    tracker.spawn_on(supervisor::supervise("leader", stop.clone(), lead), threads);
     let (of, until) = (cluster.clone(), stop.clone());
     let membership = move || leader::keep_membership(of.clone(), until.clone());
-    tracker.spawn(supervisor::keep("managers", stop.clone(), membership));
+    tracker.spawn(supervisor::supervise("managers", stop.clone(), membership));
     let (of, from, until) = (cluster.clone(), reports.clone(), stop.clone());
     let pump = move || dispatcher::propose_reports(of.clone(), from.clone(), until.clone());
-    tracker.spawn(supervisor::keep("reports", stop.clone(), pump));
+    tracker.spawn(supervisor::supervise("reports", stop.clone(), pump));
     let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready).map(|node| node.id);
     let session_progress = Arc::new(session_progress::SessionProgress::new(ready));
     let tables = Arc::new(deltas::DeltaPublisher::new(state.clone()));
@@ -257,21 +262,26 @@ async fn begin_leadership(
         let (publisher, woken, view) = (publisher.clone(), woken.clone(), view.clone());
         async move { publisher.publish(view, &woken).await }
     };
-    let publish = supervisor::keep("tables", stop.clone(), publish);
+    let publish = supervisor::supervise("tables", stop.clone(), publish);
     tracker.spawn_on(stop.clone().run_until_cancelled_owned(publish), threads);
-    let orders =
-        certificates::Orders::new(cluster.clone(), session_progress.clone(), tables.clone(), dialer.clone());
-    let orders = supervisor::keep("certificates", stop.clone(), move || orders.clone().keep());
+    let orders = certificates::OrderManager::new(
+        cluster.clone(),
+        session_progress.clone(),
+        tables.clone(),
+        dialer.clone(),
+    );
+    let orders = supervisor::supervise("certificates", stop.clone(), move || orders.clone().run());
     tracker.spawn(stop.clone().run_until_cancelled_owned(orders));
-    let (listed, manager_list) = watch::channel(Arc::new(manager_list::ManagerList::of(cluster)));
+    let (listed, manager_list) = watch::channel(Arc::new(manager_list::ManagerList::from_cluster(cluster)));
     let of = cluster.clone();
-    let roster_reconciler =
-        supervisor::keep("roster", stop.clone(), move || manager_list::keep(of.clone(), listed.clone()));
+    let roster_reconciler = supervisor::supervise("roster", stop.clone(), move || {
+        manager_list::keep_updated(of.clone(), listed.clone())
+    });
     tracker.spawn(stop.clone().run_until_cancelled_owned(roster_reconciler));
     let leader_lease = leader_lease::LeaderLease::default();
     let (of, asker, until) = (cluster.clone(), leader_lease.clone(), stop.clone());
-    let request = move || asker.clone().ask(of.clone(), term, until.clone());
-    tracker.spawn(supervisor::keep("leases", stop.clone(), request));
+    let request = move || asker.clone().run(of.clone(), term, until.clone());
+    tracker.spawn(supervisor::supervise("leases", stop.clone(), request));
     Some(Arc::new(Leadership {
         term,
         heartbeats,
@@ -293,7 +303,7 @@ async fn start_anew(cluster: &Cluster) -> Result<(), cluster::WriteError> {
     let change = rswarm_control::membership::start_anew(&state, status.epoch.0, node, &me.addr);
     if let Some(change) = change {
         tracing::warn!(epoch = %status.epoch, "re-creating the cluster from this manager's state");
-        cluster.commit(vec![change], clock::after(state.clock())).await?;
+        cluster.commit(vec![change], clock::cluster_time_after(state.cluster_time())).await?;
     }
     Ok(())
 }

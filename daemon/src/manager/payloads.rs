@@ -18,13 +18,16 @@ const CHUNK_BYTES: usize = 64 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The payloads that `node` needs for a message about its assignment.
-pub fn named(message: &Down, state: &State, node: NodeId) -> Vec<Arc<Payload>> {
+pub fn required_payloads(message: &Down, state: &State, node: NodeId) -> Vec<Arc<Payload>> {
     let ids = match message {
         Down::Assignment(assignment) => &assignment.payloads,
         Down::Difference(difference) => &difference.payloads,
         _ => return Vec::new(),
     };
-    if state.node(node).is_none_or(|node| level::of(&node.description) < level::CONTENTS) {
+    if state
+        .node(node)
+        .is_none_or(|node| level::reported_by_node(&node.description) < level::SECRETS_AND_CONFIGS)
+    {
         return Vec::new();
     }
     // A payload that has been removed meanwhile belongs to a task that has stopped.
@@ -37,7 +40,7 @@ pub fn count(payload: &Payload) -> usize {
 }
 
 /// The message for one chunk of a payload, by its index.
-pub fn chunk(payload: &Payload, index: usize) -> pb::PayloadChunk {
+pub fn encode_chunk(payload: &Payload, index: usize) -> pb::PayloadChunk {
     let bytes = payload.bytes.0.chunks(CHUNK_BYTES).nth(index).unwrap_or_default();
     pb::PayloadChunk {
         payload: payload.id.to_string(),
@@ -53,7 +56,7 @@ pub fn is_large(chunk: &pb::PayloadChunk) -> bool {
 }
 
 /// Waits until a session's connection has taken all messages from its queue.
-pub async fn taken<T>(queue: &mpsc::Sender<T>) {
+pub async fn wait_until_drained<T>(queue: &mpsc::Sender<T>) {
     while queue.capacity() < queue.max_capacity() && !queue.is_closed() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -65,16 +68,16 @@ mod tests {
     use futures_util::FutureExt as _;
     use rswarm_control::Timestamp;
     use rswarm_control::ids::PayloadId;
-    use rswarm_control::model::Opaque;
+    use rswarm_control::model::RedactedBytes;
 
     #[test]
     fn the_pieces_are_the_payload() {
         for length in [1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES] {
             let whole: Vec<u8> = (0..length).map(|index| index as u8).collect();
-            let bytes = Opaque(whole.as_slice().into());
+            let bytes = RedactedBytes(whole.as_slice().into());
             let payload = Payload { id: PayloadId(7), number: 7, added_at: Timestamp(1), bytes };
             let all: Vec<pb::PayloadChunk> =
-                (0..count(&payload)).map(|index| chunk(&payload, index)).collect();
+                (0..count(&payload)).map(|index| encode_chunk(&payload, index)).collect();
             assert_eq!(all.iter().flat_map(|chunk| chunk.bytes.to_vec()).collect::<Vec<u8>>(), whole);
             let first: Vec<usize> = (0..all.len()).filter(|index| !all[*index].continued).collect();
             let last: Vec<usize> = (0..all.len()).filter(|index| !all[*index].more).collect();
@@ -85,13 +88,13 @@ mod tests {
     #[tokio::test]
     async fn a_queue_is_taken_when_it_is_empty_or_has_no_reader() {
         let (sender, mut receiver) = mpsc::channel(3);
-        taken(&sender).await;
+        wait_until_drained(&sender).await;
         sender.send(1).await.unwrap();
-        assert!(taken(&sender).now_or_never().is_none());
+        assert!(wait_until_drained(&sender).now_or_never().is_none());
         receiver.recv().await.unwrap();
-        taken(&sender).await;
+        wait_until_drained(&sender).await;
         sender.send(2).await.unwrap();
         drop(receiver);
-        taken(&sender).await;
+        wait_until_drained(&sender).await;
     }
 }

@@ -20,12 +20,17 @@ pub struct ReplicationLag {
 
 impl ReplicationLag {
     /// The lagging managers, each with the time at which it fell behind. Call this about once a second.
-    pub fn look(&mut self, now_ms: u64, committed: u64, followers: &[Follower]) -> BTreeMap<RaftId, u64> {
+    pub fn update_lagging(
+        &mut self,
+        now_ms: u64,
+        committed: u64,
+        followers: &[Follower],
+    ) -> BTreeMap<RaftId, u64> {
         let target_index = std::mem::replace(&mut self.target_index, committed);
         self.seen.retain(|id, _| followers.iter().any(|follower| follower.id == *id));
         let mut behind = BTreeMap::new();
         for follower in followers {
-            let follows = follower.silent.is_some_and(|silent| silent < RESPONSE_TIMEOUT)
+            let follows = follower.since_last_ack.is_some_and(|silent| silent < RESPONSE_TIMEOUT)
                 && follower.matched >= target_index;
             let seen = self.seen.entry(follower.id).or_insert(now_ms);
             if follows {
@@ -45,14 +50,17 @@ mod tests {
     const SECOND: u64 = 1000;
 
     fn follower(matched: u64, silent: u64) -> [Follower; 1] {
-        [Follower { id: RaftId(2), matched, silent: Some(Duration::from_millis(silent)) }]
+        [Follower { id: RaftId(2), matched, since_last_ack: Some(Duration::from_millis(silent)) }]
     }
 
     #[test]
     fn a_manager_that_takes_no_entries_is_behind_since_it_last_took_one() {
         let mut following = ReplicationLag::default();
         let mut look = |second: u64, committed, follower: [Follower; 1]| {
-            following.look(second * SECOND, committed, &follower).get(&RaftId(2)).map(|since| since / SECOND)
+            following
+                .update_lagging(second * SECOND, committed, &follower)
+                .get(&RaftId(2))
+                .map(|since| since / SECOND)
         };
         assert_eq!(look(1, 10, follower(10, 100)), None);
         // The manager responds to heartbeats, but has accepted nothing since entry 10.
@@ -68,8 +76,8 @@ mod tests {
     fn a_silent_manager_is_behind_in_an_idle_cluster_too() {
         let mut following = ReplicationLag::default();
         let mut look = |second: u64| {
-            let silent = [Follower { id: RaftId(2), matched: 10, silent: None }];
-            following.look(second * SECOND, 10, &silent).len()
+            let silent = [Follower { id: RaftId(2), matched: 10, since_last_ack: None }];
+            following.update_lagging(second * SECOND, 10, &silent).len()
         };
         assert_eq!([look(1), look(2), look(3), look(4)], [0, 0, 0, 1]);
     }

@@ -25,10 +25,10 @@ use tonic_prost::ProstDecoder;
 use tower::Service;
 
 /// The gRPC method whose responses are encoded here.
-const SESSION: &str = "/rswarm.v1.Dispatcher/Session";
+const SESSION_METHOD: &str = "/rswarm.v1.Dispatcher/Session";
 /// Field numbers: `ToNode.news` and `TableUpdate.parts`.
-const NEWS: u32 = 7;
-const PARTS: u32 = 3;
+const UPDATE_FIELD: u32 = 7;
+const PARTS_FIELD: u32 = 3;
 /// Parts with fewer bytes are copied, which costs less than a buffer of their own.
 const COPY_THRESHOLD_BYTES: usize = 1 << 10;
 /// The initial buffer of each session for messages from its node, in bytes. Most of these are heartbeats; the
@@ -36,13 +36,13 @@ const COPY_THRESHOLD_BYTES: usize = 1 << 10;
 const RECEIVE_BUFFER_BYTES: usize = 1 << 10;
 /// The length of a message's prefix: whether it is compressed, and its size (gRPC over HTTP/2,
 /// "Length-Prefixed-Message").
-const PREFIX: usize = 5;
+const PREFIX_LEN: usize = 5;
 
 /// The gRPC service `Dispatcher`, for a router.
 #[derive(Clone)]
 pub struct SessionService {
     dispatcher: Arc<Dispatcher>,
-    others: DispatcherServer<Dispatcher>,
+    fallback: DispatcherServer<Dispatcher>,
     message_max: usize,
 }
 
@@ -51,7 +51,7 @@ impl SessionService {
     pub fn new(dispatcher: Dispatcher, message_max: usize) -> Self {
         let dispatcher = Arc::new(dispatcher);
         let others = DispatcherServer::from_arc(dispatcher.clone()).max_decoding_message_size(message_max);
-        Self { dispatcher, others, message_max }
+        Self { dispatcher, fallback: others, message_max }
     }
 }
 
@@ -69,8 +69,8 @@ impl Service<http::Request<Body>> for SessionService {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if request.uri().path() != SESSION {
-            return self.others.call(request);
+        if request.uri().path() != SESSION_METHOD {
+            return self.fallback.call(request);
         }
         let (dispatcher, message_max) = (self.dispatcher.clone(), self.message_max);
         let request = request.map(|body| {
@@ -90,19 +90,19 @@ impl Service<http::Request<Body>> for SessionService {
 }
 
 fn respond(responses: Stream) -> http::Response<Body> {
-    let mut response = http::Response::new(Body::new(StreamBody::new(frames(responses))));
+    let mut response = http::Response::new(Body::new(StreamBody::new(encode_frames(responses))));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }
 
 /// The messages as HTTP frames, followed by the final status.
-fn frames(responses: Stream) -> impl futures_util::Stream<Item = Result<Frame<Bytes>, Infallible>> {
+fn encode_frames(responses: Stream) -> impl futures_util::Stream<Item = Result<Frame<Bytes>, Infallible>> {
     responses
         .chain(stream::once(ready(Err(Status::ok("")))))
         .scan(false, |has_ended, reply| {
             let frames = reply.map_or_else(
-                |status| vec![Frame::trailers(trailers(&status))],
-                |message| chunks(&message).into_iter().map(Frame::data).collect(),
+                |status| vec![Frame::trailers(status_trailers(&status))],
+                |message| encode_chunks(&message).into_iter().map(Frame::data).collect(),
             );
             let was_ended = std::mem::replace(has_ended, frames.iter().any(Frame::is_trailers));
             ready((!was_ended).then_some(frames))
@@ -110,7 +110,7 @@ fn frames(responses: Stream) -> impl futures_util::Stream<Item = Result<Frame<By
         .flat_map(|frames| stream::iter(frames.into_iter().map(Ok)))
 }
 
-fn trailers(status: &Status) -> HeaderMap {
+fn status_trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     if status.add_header(&mut trailers).is_err() {
         // The status message is not a valid header value; 13 is the gRPC code `INTERNAL`.
@@ -120,24 +120,24 @@ fn trailers(status: &Status) -> HeaderMap {
 }
 
 /// A message with its prefix, as consecutive buffers.
-fn chunks(message: &pb::ToNode) -> Vec<Bytes> {
+fn encode_chunks(message: &pb::ToNode) -> Vec<Bytes> {
     let Some(What::Update(update)) = &message.what else {
-        let mut all = prefix(message.encoded_len());
+        let mut all = length_prefix(message.encoded_len());
         // The buffer grows as needed, so this cannot fail.
         let _ = message.encode(&mut all);
         return vec![all.freeze()];
     };
     let pb::TableUpdate { follows, generation, ref left, ref parts } = *update;
     let others = pb::TableUpdate { follows, generation, left: left.clone(), parts: vec![] };
-    let parts_len = parts.iter().map(|part| field_len(PARTS, part.len())).sum::<usize>();
+    let parts_len = parts.iter().map(|part| field_len(PARTS_FIELD, part.len())).sum::<usize>();
     let update_len = others.encoded_len() + parts_len;
 
-    let mut copied = prefix(field_len(NEWS, update_len));
-    begin_field(NEWS, update_len, &mut copied);
+    let mut copied = length_prefix(field_len(UPDATE_FIELD, update_len));
+    begin_field(UPDATE_FIELD, update_len, &mut copied);
     let _ = others.encode(&mut copied);
     let mut chunks = Vec::new();
     for part in parts {
-        begin_field(PARTS, part.len(), &mut copied);
+        begin_field(PARTS_FIELD, part.len(), &mut copied);
         if part.len() < COPY_THRESHOLD_BYTES {
             copied.put_slice(part);
         } else {
@@ -151,8 +151,8 @@ fn chunks(message: &pb::ToNode) -> Vec<Bytes> {
     chunks
 }
 
-fn prefix(length: usize) -> BytesMut {
-    let mut prefix = BytesMut::with_capacity(PREFIX + length.min(COPY_THRESHOLD_BYTES));
+fn length_prefix(length: usize) -> BytesMut {
+    let mut prefix = BytesMut::with_capacity(PREFIX_LEN + length.min(COPY_THRESHOLD_BYTES));
     prefix.put_u8(0);
     // All messages are far smaller: a leader's whole state takes a few megabytes.
     prefix.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
@@ -184,9 +184,9 @@ mod tests {
 
     fn read(chunks: &[Bytes]) -> pb::ToNode {
         let all = chunks.concat();
-        let length = u32::from_be_bytes(all[1..PREFIX].try_into().unwrap());
-        assert_eq!((all[0], length as usize), (0, all.len() - PREFIX));
-        pb::ToNode::decode(&all[PREFIX..]).unwrap()
+        let length = u32::from_be_bytes(all[1..PREFIX_LEN].try_into().unwrap());
+        assert_eq!((all[0], length as usize), (0, all.len() - PREFIX_LEN));
+        pb::ToNode::decode(&all[PREFIX_LEN..]).unwrap()
     }
 
     #[test]
@@ -200,7 +200,7 @@ mod tests {
             update(&[COPY_THRESHOLD_BYTES], vec![]),
             update(&[3, 200_000, 5, 70_000, COPY_THRESHOLD_BYTES, 0], vec![9]),
         ] {
-            let chunks = chunks(&message);
+            let chunks = encode_chunks(&message);
             assert_eq!(read(&chunks), message);
             let Some(What::Update(update)) = &message.what else { continue };
             for part in update.parts.iter().filter(|part| part.len() >= COPY_THRESHOLD_BYTES) {
@@ -221,7 +221,7 @@ mod tests {
             assert_eq!(response.headers()[header::CONTENT_TYPE], "application/grpc");
             let all = response.into_body().collect().await.unwrap();
             assert_eq!(all.trailers().unwrap()["grpc-status"], status);
-            let each = PREFIX + beat().unwrap().encoded_len();
+            let each = PREFIX_LEN + beat().unwrap().encoded_len();
             assert_eq!(all.to_bytes().len(), messages * each);
         }
     }

@@ -23,54 +23,54 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub struct SessionProgress {
     sessions: Mutex<Sessions>,
     /// The log index that every node's routes reflect.
-    settled: watch::Sender<u64>,
+    settled_index: watch::Sender<u64>,
     /// The number of nodes that have yet to apply changes for which they were woken.
-    behind: watch::Sender<usize>,
+    lagging_count: watch::Sender<usize>,
 }
 
 #[derive(Default)]
 struct Sessions {
-    of: BTreeMap<NodeId, NodeProgress>,
+    by_node: BTreeMap<NodeId, NodeProgress>,
     /// Sessions without pending changes, by the last index they have checked.
     idle: BTreeSet<(u64, NodeId)>,
     /// The other sessions, by the log index that their nodes' routes reflect.
     busy: BTreeSet<(u64, NodeId)>,
     /// The number of nodes among these that have yet to apply changes for which they were woken.
-    behind: usize,
+    lagging_count: usize,
     /// Nodes without a session that are expected to open one soon, with their deadlines. Until then, they keep the
     /// routes that this leader or an earlier one sent them.
     expected: BTreeMap<NodeId, Instant>,
     /// The last index for which the affected nodes are known.
-    passed: u64,
+    announced_index: u64,
 }
 
 /// Signals a session to check the state again.
 #[derive(Default)]
-pub struct Wake {
+pub struct SessionWaker {
     is_hurried: AtomicBool,
     notify: Notify,
 }
 
-impl Wake {
+impl SessionWaker {
     /// Signals the session without urgency.
     pub fn wake(&self) {
         self.notify.notify_one();
     }
 
     /// Waits for a signal.
-    pub async fn woken(&self) {
+    pub async fn wait(&self) {
         self.notify.notified().await;
     }
 
     /// Waits for an urgent signal. Other signals are consumed meanwhile.
-    pub async fn hurried(&self) {
+    pub async fn wait_urgent(&self) {
         while !self.take_hurry() {
-            self.woken().await;
+            self.wait().await;
         }
     }
 
     /// Signals the session to check at once.
-    pub fn hurry(&self) {
+    pub fn wake_urgently(&self) {
         self.is_hurried.store(true, Ordering::Relaxed);
         self.wake();
     }
@@ -84,32 +84,36 @@ impl Wake {
 #[derive(Default)]
 struct NodeProgress {
     session: u64,
-    wake: Arc<Wake>,
+    wake: Arc<SessionWaker>,
     /// The last index that affects the node.
-    due: u64,
+    affected_index: u64,
     /// The last index for which the session was woken.
-    woken: u64,
+    woken_index: u64,
     /// The last index for which the node's table has been checked.
-    seen: u64,
+    checked_index: u64,
     /// The generation of the last table sent to the node.
-    sent: u64,
+    sent_generation: u64,
     /// The generation of the last table that the node has confirmed.
-    taken: u64,
+    confirmed_generation: u64,
 }
 
 impl NodeProgress {
     fn is_idle(&self) -> bool {
-        self.seen >= self.due && self.taken >= self.sent
+        self.checked_index >= self.affected_index && self.confirmed_generation >= self.sent_generation
     }
 
     /// Whether the node has yet to apply changes for which its session was woken.
     fn is_behind(&self) -> bool {
-        self.seen < self.woken || self.taken < self.sent
+        self.checked_index < self.woken_index || self.confirmed_generation < self.sent_generation
     }
 
     /// The lowest log index that the node's routes are known to reflect.
-    fn settled(&self) -> u64 {
-        if self.taken >= self.sent { self.seen } else { self.seen.min(self.taken) }
+    fn settled_index(&self) -> u64 {
+        if self.confirmed_generation >= self.sent_generation {
+            self.checked_index
+        } else {
+            self.checked_index.min(self.confirmed_generation)
+        }
     }
 }
 
@@ -122,23 +126,23 @@ impl Sessions {
     }
 
     fn take(&mut self, node: NodeId) -> Option<NodeProgress> {
-        let progress = self.of.remove(&node)?;
-        self.list(&progress).remove(&(progress.settled(), node));
-        self.behind -= usize::from(progress.is_behind());
+        let progress = self.by_node.remove(&node)?;
+        self.list(&progress).remove(&(progress.settled_index(), node));
+        self.lagging_count -= usize::from(progress.is_behind());
         Some(progress)
     }
 
     fn put(&mut self, node: NodeId, progress: NodeProgress) {
-        self.list(&progress).insert((progress.settled(), node));
-        self.behind += usize::from(progress.is_behind());
-        self.of.insert(node, progress);
+        self.list(&progress).insert((progress.settled_index(), node));
+        self.lagging_count += usize::from(progress.is_behind());
+        self.by_node.insert(node, progress);
     }
 
     /// Wakes a node's session if it has changes to check.
     fn wake(&mut self, node: NodeId) {
         self.update(node, |progress| {
-            if progress.woken < progress.due {
-                progress.woken = progress.due;
+            if progress.woken_index < progress.affected_index {
+                progress.woken_index = progress.affected_index;
                 progress.wake.wake();
             }
         });
@@ -150,12 +154,12 @@ impl Sessions {
 
     /// The log index that every node's routes reflect. A node that a change does not affect counts as up to
     /// date.
-    fn settled(&self) -> u64 {
+    fn settled_index(&self) -> u64 {
         if !self.expected.is_empty() {
             return 0;
         }
         let least = |list: &BTreeSet<(u64, NodeId)>| list.first().map_or(u64::MAX, |(index, _)| *index);
-        least(&self.busy).min(least(&self.idle).max(self.passed))
+        least(&self.busy).min(least(&self.idle).max(self.announced_index))
     }
 }
 
@@ -165,18 +169,23 @@ impl SessionProgress {
         let until = Instant::now() + ACK_TIMEOUT;
         let expected = expected.into_iter().map(|node| (node, until)).collect();
         let sessions = Sessions { expected, ..Sessions::default() };
-        Self { sessions: Mutex::new(sessions), settled: watch::channel(0).0, behind: watch::channel(0).0 }
+        Self {
+            sessions: Mutex::new(sessions),
+            settled_index: watch::channel(0).0,
+            lagging_count: watch::channel(0).0,
+        }
     }
 
     /// Opens a session, which replaces an earlier one of the same node. It must check the state at once, and
     /// whenever it is woken. `None` if the node has a newer session already, which stays.
-    pub fn open(&self, node: NodeId, session: u64) -> Option<Arc<Wake>> {
+    pub fn open(&self, node: NodeId, session: u64) -> Option<Arc<SessionWaker>> {
         let mut wake = None;
-        self.change(|sessions| {
-            if sessions.of.get(&node).is_some_and(|known| known.session > session) {
+        self.update_sessions(|sessions| {
+            if sessions.by_node.get(&node).is_some_and(|known| known.session > session) {
                 return;
             }
-            let progress = NodeProgress { session, due: 1, woken: 1, ..NodeProgress::default() };
+            let progress =
+                NodeProgress { session, affected_index: 1, woken_index: 1, ..NodeProgress::default() };
             wake = Some(progress.wake.clone());
             sessions.expected.remove(&node);
             sessions.take(node);
@@ -188,8 +197,8 @@ impl SessionProgress {
     /// Closes a session. The node may only be reconnecting, and keeps its routes until it has another
     /// session.
     pub fn close(&self, node: NodeId, session: u64) {
-        self.change(|sessions| {
-            if sessions.of.get(&node).is_some_and(|progress| progress.session == session) {
+        self.update_sessions(|sessions| {
+            if sessions.by_node.get(&node).is_some_and(|progress| progress.session == session) {
                 sessions.take(node);
                 sessions.expected.insert(node, Instant::now() + ACK_TIMEOUT);
             }
@@ -197,21 +206,27 @@ impl SessionProgress {
     }
 
     /// The number of open sessions.
-    pub fn sessions(&self) -> usize {
-        self.lock().of.len()
+    pub fn session_count(&self) -> usize {
+        self.lock().by_node.len()
     }
 
     /// Announces a delta that reflects the state at `index`. The nodes that it affects must check it, or
     /// all nodes if it changes tables. Only `hurried` nodes are woken now, the others by [`Self::wake`].
-    pub fn pass(&self, index: u64, affected: &AffectedNodes, is_change: bool, hurried: &BTreeSet<NodeId>) {
-        self.change(|sessions| {
-            sessions.passed = index;
+    pub fn announce_delta(
+        &self,
+        index: u64,
+        affected: &AffectedNodes,
+        is_change: bool,
+        hurried: &BTreeSet<NodeId>,
+    ) {
+        self.update_sessions(|sessions| {
+            sessions.announced_index = index;
             let concerned: Vec<NodeId> = match affected {
                 AffectedNodes::These(nodes) if !is_change => nodes.iter().copied().collect(),
-                _ => sessions.of.keys().copied().collect(),
+                _ => sessions.by_node.keys().copied().collect(),
             };
             for node in concerned {
-                sessions.update(node, |progress| progress.due = index);
+                sessions.update(node, |progress| progress.affected_index = index);
             }
             for node in hurried {
                 sessions.update(*node, |progress| progress.wake.is_hurried.store(true, Ordering::Relaxed));
@@ -223,41 +238,43 @@ impl SessionProgress {
     /// Wakes all sessions that have to check the latest delta, starting with the nodes whose assignment may
     /// differ.
     pub fn wake(&self, affected: &AffectedNodes) {
-        self.change(|sessions| {
+        self.update_sessions(|sessions| {
             let (first, others): (Vec<_>, Vec<_>) =
-                sessions.busy.iter().map(|(_, node)| *node).partition(|node| affected.has(*node));
+                sessions.busy.iter().map(|(_, node)| *node).partition(|node| affected.contains(*node));
             first.into_iter().chain(others).for_each(|node| sessions.wake(node));
         });
     }
 
     /// Records that a node's table has been checked for this index. `sent` is whether it had changed and was sent.
-    pub fn seen(&self, node: NodeId, session: u64, index: u64, sent: bool) {
+    pub fn record_checked(&self, node: NodeId, session: u64, index: u64, sent: bool) {
         self.update(node, session, |progress| {
-            progress.seen = index;
+            progress.checked_index = index;
             if sent {
-                progress.sent = index;
+                progress.sent_generation = index;
             }
         });
     }
 
     /// Notes that a node has confirmed a table.
-    pub fn taken(&self, node: NodeId, session: u64, generation: u64) {
-        self.update(node, session, |progress| progress.taken = progress.taken.max(generation));
+    pub fn record_confirmed(&self, node: NodeId, session: u64, generation: u64) {
+        self.update(node, session, |progress| {
+            progress.confirmed_generation = progress.confirmed_generation.max(generation)
+        });
     }
 
-    /// Waits until all `ready` nodes have a session. [`Self::settled`] alone soon stops waiting for nodes that have not
+    /// Waits until all `ready` nodes have a session. [`Self::settled_index`] alone soon stops waiting for nodes that have not
     /// found this leader yet.
-    pub async fn opened(&self, ready: impl Fn() -> Vec<NodeId>) {
+    pub async fn wait_for_sessions(&self, ready: impl Fn() -> Vec<NodeId>) {
         let until = Instant::now() + RECONNECT_TIMEOUT;
-        while Instant::now() < until && !ready().iter().all(|node| self.lock().of.contains_key(node)) {
+        while Instant::now() < until && !ready().iter().all(|node| self.lock().by_node.contains_key(node)) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until every node's routes reflect `index`. The wait after `since` is limited, with a longer
     /// limit for nodes that are alive.
-    pub async fn settled(&self, index: u64, since: Instant, is_heard: impl Fn(NodeId) -> bool) {
-        let mut settled = self.settled.subscribe();
+    pub async fn wait_until_settled(&self, index: u64, since: Instant, is_heard: impl Fn(NodeId) -> bool) {
+        let mut settled = self.settled_index.subscribe();
         let wait = async {
             loop {
                 let next = self.lock().expected.values().min().copied();
@@ -272,7 +289,7 @@ impl SessionProgress {
                     _ = settled.wait_for(|settled| *settled >= index) => return,
                     () = given_up => {
                         let now = Instant::now();
-                        self.change(|sessions| sessions.expected.retain(|_, until| *until > now));
+                        self.update_sessions(|sessions| sessions.expected.retain(|_, until| *until > now));
                     }
                 }
             }
@@ -280,7 +297,8 @@ impl SessionProgress {
         if tokio::time::timeout_at(since + ACK_TIMEOUT, wait).await.is_ok() {
             return;
         }
-        while since.elapsed() < LIVE_NODE_ACK_TIMEOUT && self.late(index).into_iter().any(&is_heard) {
+        while since.elapsed() < LIVE_NODE_ACK_TIMEOUT && self.lagging_nodes(index).into_iter().any(&is_heard)
+        {
             if tokio::time::timeout(POLL_INTERVAL, settled.wait_for(|settled| *settled >= index))
                 .await
                 .is_ok()
@@ -288,35 +306,35 @@ impl SessionProgress {
                 return;
             }
         }
-        tracing::debug!(index, late = ?self.late(index), "some nodes have not confirmed their routes in time");
+        tracing::debug!(index, late = ?self.lagging_nodes(index), "some nodes have not confirmed their routes in time");
     }
 
     /// The nodes whose routes do not reflect `index` yet.
-    fn late(&self, index: u64) -> Vec<NodeId> {
+    fn lagging_nodes(&self, index: u64) -> Vec<NodeId> {
         self.lock().busy.range(..(index, NodeId(0))).map(|(_, node)| *node).collect()
     }
 
     /// Waits until at most `lagging_max` nodes have yet to apply the changes for which they were woken.
     pub async fn await_caught_up(&self, lagging_max: usize) {
-        let mut behind = self.behind.subscribe();
+        let mut behind = self.lagging_count.subscribe();
         // An error means that the term has ended.
         let _ = behind.wait_for(|behind| *behind <= lagging_max).await;
     }
 
     fn update(&self, node: NodeId, session: u64, with: impl FnOnce(&mut NodeProgress)) {
-        self.change(|sessions| {
-            if sessions.of.get(&node).is_some_and(|progress| progress.session == session) {
+        self.update_sessions(|sessions| {
+            if sessions.by_node.get(&node).is_some_and(|progress| progress.session == session) {
                 sessions.update(node, with);
             }
         });
     }
 
-    fn change(&self, with: impl FnOnce(&mut Sessions)) {
+    fn update_sessions(&self, with: impl FnOnce(&mut Sessions)) {
         let mut sessions = self.lock();
         with(&mut sessions);
-        let (settled, behind) = (sessions.settled(), sessions.behind);
-        self.settled.send_if_modified(|known| std::mem::replace(known, settled) != settled);
-        self.behind.send_if_modified(|known| std::mem::replace(known, behind) != behind);
+        let (settled, behind) = (sessions.settled_index(), sessions.lagging_count);
+        self.settled_index.send_if_modified(|known| std::mem::replace(known, settled) != settled);
+        self.lagging_count.send_if_modified(|known| std::mem::replace(known, behind) != behind);
     }
 
     fn lock(&self) -> MutexGuard<'_, Sessions> {
@@ -345,14 +363,14 @@ mod tests {
         let session_progress = SessionProgress::new([]);
         let wakes = [A, B].map(|node| session_progress.open(node, 1).expect("there is no other"));
         for node in [A, B] {
-            session_progress.seen(node, 1, 5, false);
+            session_progress.record_checked(node, 1, 5, false);
         }
-        session_progress.pass(6, &AffectedNodes::default(), true, &[A].into());
-        wakes[0].woken().await;
+        session_progress.announce_delta(6, &AffectedNodes::default(), true, &[A].into());
+        wakes[0].wait().await;
         assert!(wakes[0].take_hurry() && !wakes[0].take_hurry(), "it is asked once");
-        assert!(wakes[1].woken().now_or_never().is_none());
-        session_progress.seen(A, 1, 6, true);
-        session_progress.taken(A, 1, 6);
+        assert!(wakes[1].wait().now_or_never().is_none());
+        session_progress.record_checked(A, 1, 6, true);
+        session_progress.record_confirmed(A, 1, 6);
         let began = Instant::now();
         session_progress.await_caught_up(0).await;
         assert_eq!(
@@ -360,17 +378,17 @@ mod tests {
             Duration::ZERO,
             "a session that was not woken does not keep others waiting"
         );
-        session_progress.settled(6, began, nobody).await;
+        session_progress.wait_until_settled(6, began, nobody).await;
         assert_eq!(began.elapsed(), ACK_TIMEOUT, "but it does not route as of this entry yet");
 
         session_progress.wake(&AffectedNodes::default());
-        wakes[1].woken().await;
+        wakes[1].wait().await;
         assert!(!wakes[1].take_hurry());
-        assert!(wakes[0].woken().now_or_never().is_none(), "a session that has looked is not woken again");
-        session_progress.seen(B, 1, 6, true);
-        session_progress.taken(B, 1, 6);
+        assert!(wakes[0].wait().now_or_never().is_none(), "a session that has looked is not woken again");
+        session_progress.record_checked(B, 1, 6, true);
+        session_progress.record_confirmed(B, 1, 6);
         let began = Instant::now();
-        session_progress.settled(6, Instant::now(), nobody).await;
+        session_progress.wait_until_settled(6, Instant::now(), nobody).await;
         assert_eq!(began.elapsed(), Duration::ZERO);
     }
 
@@ -379,26 +397,26 @@ mod tests {
         let session_progress = SessionProgress::new([]);
         session_progress.open(A, 1);
         session_progress.open(B, 1);
-        session_progress.seen(A, 1, 5, true);
-        session_progress.seen(B, 1, 5, false);
+        session_progress.record_checked(A, 1, 5, true);
+        session_progress.record_checked(B, 1, 5, false);
         let began = Instant::now();
-        session_progress.settled(5, began, |node| node == B).await;
+        session_progress.wait_until_settled(5, began, |node| node == B).await;
         assert_eq!(began.elapsed(), ACK_TIMEOUT, "the one that is heard is not the one that is late");
         let began = Instant::now();
-        session_progress.settled(5, began, |node| node == A).await;
+        session_progress.wait_until_settled(5, began, |node| node == A).await;
         assert_eq!(began.elapsed(), LIVE_NODE_ACK_TIMEOUT);
         let began = Instant::now();
-        session_progress.settled(5, began, |_| began.elapsed() < ACK_TIMEOUT * 2).await;
+        session_progress.wait_until_settled(5, began, |_| began.elapsed() < ACK_TIMEOUT * 2).await;
         assert_eq!(began.elapsed(), ACK_TIMEOUT * 2, "until it is not heard any more");
 
         let began = Instant::now();
         let taking = async {
             tokio::time::sleep(ACK_TIMEOUT * 3).await;
-            session_progress.taken(A, 1, 5);
+            session_progress.record_confirmed(A, 1, 5);
         };
-        tokio::join!(session_progress.settled(5, began, |node| node == A), taking);
+        tokio::join!(session_progress.wait_until_settled(5, began, |node| node == A), taking);
         assert_eq!(began.elapsed(), ACK_TIMEOUT * 3);
-        session_progress.settled(5, Instant::now(), nobody).await;
+        session_progress.wait_until_settled(5, Instant::now(), nobody).await;
         assert_eq!(began.elapsed(), ACK_TIMEOUT * 3);
     }
 
@@ -410,10 +428,10 @@ mod tests {
             tokio::time::sleep(ACK_TIMEOUT * 3).await;
             session_progress.open(A, 1);
         };
-        tokio::join!(session_progress.opened(|| vec![A]), opening);
+        tokio::join!(session_progress.wait_for_sessions(|| vec![A]), opening);
         assert!((ACK_TIMEOUT * 3..ACK_TIMEOUT * 4).contains(&began.elapsed()), "{:?}", began.elapsed());
         let began = Instant::now();
-        session_progress.opened(|| vec![A, B]).await;
+        session_progress.wait_for_sessions(|| vec![A, B]).await;
         assert!(
             (RECONNECT_TIMEOUT..RECONNECT_TIMEOUT + ACK_TIMEOUT).contains(&began.elapsed()),
             "{:?}",
@@ -426,19 +444,19 @@ mod tests {
         let session_progress = SessionProgress::new([]);
         let [wakes_a, wakes_b] =
             [A, B].map(|node| session_progress.open(node, 1).expect("there is no other"));
-        session_progress.seen(A, 1, 5, false);
-        session_progress.seen(B, 1, 5, false);
-        session_progress.pass(6, &AffectedNodes::These([A].into()), false, &none());
+        session_progress.record_checked(A, 1, 5, false);
+        session_progress.record_checked(B, 1, 5, false);
+        session_progress.announce_delta(6, &AffectedNodes::These([A].into()), false, &none());
         session_progress.wake(&AffectedNodes::default());
-        wakes_a.woken().await;
-        assert!(tokio::time::timeout(ACK_TIMEOUT, wakes_b.woken()).await.is_err(), "it is not woken");
+        wakes_a.wait().await;
+        assert!(tokio::time::timeout(ACK_TIMEOUT, wakes_b.wait()).await.is_err(), "it is not woken");
 
         let began = Instant::now();
-        session_progress.settled(6, Instant::now(), nobody).await;
+        session_progress.wait_until_settled(6, Instant::now(), nobody).await;
         assert_eq!(began.elapsed(), ACK_TIMEOUT, "the other is waited for");
-        session_progress.seen(A, 1, 6, false);
+        session_progress.record_checked(A, 1, 6, false);
         let began = Instant::now();
-        session_progress.settled(6, Instant::now(), nobody).await;
+        session_progress.wait_until_settled(6, Instant::now(), nobody).await;
         assert_eq!(began.elapsed(), Duration::ZERO);
     }
 
@@ -455,15 +473,15 @@ mod tests {
             tokio::time::sleep(ACK_TIMEOUT / 4).await;
             session_progress.open(A, 3);
             tokio::time::sleep(ACK_TIMEOUT / 4).await;
-            session_progress.seen(A, 3, 5, false);
+            session_progress.record_checked(A, 3, 5, false);
         };
-        tokio::join!(session_progress.settled(5, began, nobody), closing);
+        tokio::join!(session_progress.wait_until_settled(5, began, nobody), closing);
         assert_eq!(began.elapsed(), ACK_TIMEOUT * 3 / 4, "it routed as before until it was told anew");
 
         session_progress.close(A, 3);
         tokio::time::sleep(ACK_TIMEOUT / 2).await;
         let began = Instant::now();
-        session_progress.settled(6, began, nobody).await;
+        session_progress.wait_until_settled(6, began, nobody).await;
         assert_eq!(began.elapsed(), ACK_TIMEOUT / 2, "it is not expected for ever");
     }
 
@@ -471,12 +489,12 @@ mod tests {
     async fn a_delayed_older_session_does_not_replace_a_newer_one() {
         let session_progress = SessionProgress::new([]);
         let wake = session_progress.open(A, 2).expect("it is the first");
-        session_progress.seen(A, 2, 5, false);
+        session_progress.record_checked(A, 2, 5, false);
         assert!(session_progress.open(A, 1).is_none());
         session_progress.close(A, 1);
-        session_progress.pass(6, &AffectedNodes::These([A].into()), false, &none());
+        session_progress.announce_delta(6, &AffectedNodes::These([A].into()), false, &none());
         session_progress.wake(&AffectedNodes::default());
-        assert!(wake.woken().now_or_never().is_some());
+        assert!(wake.wait().now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
@@ -484,24 +502,24 @@ mod tests {
         let session_progress = SessionProgress::new([A, B]);
         let began = Instant::now();
         session_progress.open(A, 1);
-        session_progress.seen(A, 1, 5, true);
-        session_progress.taken(A, 1, 5);
+        session_progress.record_checked(A, 1, 5, true);
+        session_progress.record_confirmed(A, 1, 5);
         let opening = async {
             tokio::time::sleep(ACK_TIMEOUT / 4).await;
             session_progress.open(B, 1);
-            session_progress.seen(B, 1, 5, true);
+            session_progress.record_checked(B, 1, 5, true);
             tokio::time::sleep(ACK_TIMEOUT / 4).await;
-            session_progress.taken(B, 1, 5);
+            session_progress.record_confirmed(B, 1, 5);
         };
-        tokio::join!(session_progress.settled(5, Instant::now(), nobody), opening);
+        tokio::join!(session_progress.wait_until_settled(5, Instant::now(), nobody), opening);
         assert_eq!(began.elapsed(), ACK_TIMEOUT / 2, "the other was waited for");
 
         let session_progress = SessionProgress::new([A, B]);
         let began = Instant::now();
         session_progress.open(A, 1);
-        session_progress.seen(A, 1, 5, false);
+        session_progress.record_checked(A, 1, 5, false);
         tokio::time::sleep(ACK_TIMEOUT / 2).await;
-        session_progress.settled(5, Instant::now(), nobody).await;
+        session_progress.wait_until_settled(5, Instant::now(), nobody).await;
         assert_eq!(began.elapsed(), ACK_TIMEOUT, "a node that has not come by then is no longer expected");
     }
 
@@ -510,19 +528,19 @@ mod tests {
         let session_progress = SessionProgress::new([]);
         for node in [A, B] {
             session_progress.open(node, 1);
-            session_progress.seen(node, 1, 5, true);
-            session_progress.taken(node, 1, 5);
+            session_progress.record_checked(node, 1, 5, true);
+            session_progress.record_confirmed(node, 1, 5);
         }
         session_progress.await_caught_up(0).await;
-        session_progress.pass(6, &AffectedNodes::default(), true, &none());
+        session_progress.announce_delta(6, &AffectedNodes::default(), true, &none());
         session_progress.wake(&AffectedNodes::default());
         session_progress.await_caught_up(2).await;
         let began = Instant::now();
         let taking = async {
-            session_progress.seen(A, 1, 6, false);
-            session_progress.seen(B, 1, 6, true);
+            session_progress.record_checked(A, 1, 6, false);
+            session_progress.record_checked(B, 1, 6, true);
             tokio::time::sleep(ACK_TIMEOUT).await;
-            session_progress.taken(B, 1, 6);
+            session_progress.record_confirmed(B, 1, 6);
         };
         tokio::join!(session_progress.await_caught_up(0), taking);
         assert_eq!(began.elapsed(), ACK_TIMEOUT);

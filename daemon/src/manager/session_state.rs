@@ -1,9 +1,9 @@
 //! Tracks what a session has sent to its node, and derives the next messages from that.
 
-use super::deltas::{Latest, TableDelta};
+use super::deltas::{LatestState, TableDelta};
 use super::manager_list::ManagerList;
-use rswarm_control::assignment::{AssignedTask, Assignment, Difference};
-use rswarm_control::endpoints::{self, Part};
+use rswarm_control::assignment::{AssignedTask, Assignment, AssignmentDelta};
+use rswarm_control::endpoints::{self, DirectoryPart};
 use rswarm_control::ids::{NodeId, TaskId};
 use rswarm_control::model::Node;
 use rswarm_control::state::State;
@@ -22,13 +22,13 @@ pub struct SessionState {
     /// The generation of the node's table.
     generation: u64,
     /// The parts of the directory that the node is subscribed to.
-    parts: BTreeSet<Part>,
+    subscribed_parts: BTreeSet<DirectoryPart>,
     /// The full table, for a node that does not support deltas.
-    table: Option<endpoints::Table>,
+    table: Option<endpoints::EndpointTable>,
     /// The node's assignment.
-    held: Option<Assignment>,
+    assignment: Option<Assignment>,
     /// Changes of the assignment that have yet to be sent: tasks that are to stop.
-    ending: VecDeque<Ending>,
+    deferred_stops: VecDeque<DeferredStops>,
     /// The list of managers sent to the node.
     pub managers: Option<pb::ManagerList>,
     /// The trusted root certificates sent to the node.
@@ -38,7 +38,7 @@ pub struct SessionState {
 }
 
 /// Tasks that will be told to stop once no node routes new connections to them.
-struct Ending {
+struct DeferredStops {
     /// The log index since which the tasks are to stop. The routes of all nodes must reflect it first.
     index: u64,
     /// When that wait began.
@@ -55,22 +55,22 @@ impl SessionState {
     }
 
     /// Whether the node has been sent an assignment.
-    pub fn holds(&self) -> bool {
-        self.held.is_some()
+    pub fn has_assignment(&self) -> bool {
+        self.assignment.is_some()
     }
 
     /// The message with the changes to the node's assignment, if any, and whether it tells a task to stop. Only the
-    /// first message can do so; later stops are deferred, see [`Self::ending`].
-    pub fn hold(&mut self, state: &State, node: NodeId) -> (Option<Down>, bool) {
-        let (is_first, generation) = (self.held.is_none(), state.index());
-        let mut changes = self.held.get_or_insert_default().update(state, node);
+    /// first message can do so; later stops are deferred, see [`Self::deferred_stops`].
+    pub fn assignment_update(&mut self, state: &State, node: NodeId) -> (Option<Down>, bool) {
+        let (is_first, generation) = (self.assignment.is_none(), state.applied_index());
+        let mut changes = self.assignment.get_or_insert_default().update(state, node);
         let ends = is_first && changes.tasks.iter().any(AssignedTask::is_to_end);
         if !is_first {
             let (ending, others) = changes.tasks.into_iter().partition(AssignedTask::is_to_end);
             changes.tasks = others;
             self.defer_stops(generation, ending);
         }
-        let message = match &self.held {
+        let message = match &self.assignment {
             Some(held) if is_first => Some(Down::Assignment(pb::Assignment { generation, ..held.into() })),
             _ if changes.is_empty() => None,
             _ => Some(Down::Difference(pb::AssignmentDifference { generation, ..(&changes).into() })),
@@ -81,69 +81,70 @@ impl SessionState {
     fn defer_stops(&mut self, index: u64, ending: Vec<AssignedTask>) {
         if !ending.is_empty() {
             let tasks = ending.iter().map(|task| task.id).collect();
-            self.ending.push_back(Ending { index, since: Instant::now(), tasks });
+            self.deferred_stops.push_back(DeferredStops { index, since: Instant::now(), tasks });
         }
     }
 
     /// The log index of the first batch of deferred stops, and when their wait began.
-    pub fn ending(&self) -> Option<(u64, Instant)> {
-        self.ending.front().map(|ending| (ending.index, ending.since))
+    pub fn next_deferred_stop(&self) -> Option<(u64, Instant)> {
+        self.deferred_stops.front().map(|ending| (ending.index, ending.since))
     }
 
     /// The message that stops the first batch of deferred tasks, excluding those that have exited in the meantime.
-    pub fn end(&mut self) -> Option<Down> {
-        let (ending, held) = (self.ending.pop_front()?, self.held.as_ref()?);
+    pub fn take_deferred_stops(&mut self) -> Option<Down> {
+        let (ending, held) = (self.deferred_stops.pop_front()?, self.assignment.as_ref()?);
         let tasks = ending.tasks.iter().filter_map(|task| held.tasks.get(task));
         let tasks = tasks.filter(|task| task.is_to_end()).cloned().collect();
-        let changes = Difference { tasks, ..Difference::default() };
+        let changes = AssignmentDelta { tasks, ..AssignmentDelta::default() };
         let generation = ending.index;
         let message = || Down::Difference(pb::AssignmentDifference { generation, ..(&changes).into() });
         (!changes.is_empty()).then(message)
     }
 
     /// The directory changes for a node that supports deltas, according to its current
-    /// [assignment](Self::hold). Without the `deltas` since the last one sent, returns the full directory.
+    /// [assignment](Self::assignment_update). Without the `deltas` since the last one sent, returns the full directory.
     pub async fn update(
         &mut self,
-        latest: &Latest,
+        latest: &LatestState,
         deltas: Option<Vec<Arc<TableDelta>>>,
     ) -> Result<Option<pb::TableUpdate>, JoinError> {
         let deltas = deltas.filter(|_| self.generation != 0);
         if deltas.is_none() {
-            (self.generation, self.parts) = (0, BTreeSet::new());
+            (self.generation, self.subscribed_parts) = (0, BTreeSet::new());
         }
-        let networks = self.held.iter().flat_map(|held| held.networks.keys().copied());
-        let mut needed = endpoints::parts(networks, latest.is_published);
+        let networks = self.assignment.iter().flat_map(|held| held.networks.keys().copied());
+        let mut needed = endpoints::required_parts(networks, latest.is_published);
         // Parts other than networks (nodes, published ports) stay subscribed.
-        needed.extend(self.parts.iter().filter(|part| !matches!(part, Part::Network(_))));
+        needed.extend(self.subscribed_parts.iter().filter(|part| !matches!(part, DirectoryPart::Network(_))));
         let mut parts = Vec::new();
         for part in &needed {
-            if self.parts.contains(part) {
+            if self.subscribed_parts.contains(part) {
                 let deltas = deltas.iter().flatten();
                 parts.extend(deltas.filter_map(|table_version| table_version.parts.get(part).cloned()));
             } else {
-                parts.push(latest.whole(*part).await?);
+                parts.push(latest.encode_full_part(*part).await?);
             }
         }
-        let left = self.parts.difference(&needed).filter_map(|part| match part {
-            Part::Network(network) => Some(network.0),
-            Part::Nodes | Part::Published => None,
+        let left = self.subscribed_parts.difference(&needed).filter_map(|part| match part {
+            DirectoryPart::Network(network) => Some(network.0),
+            DirectoryPart::Nodes | DirectoryPart::Published => None,
         });
         let left: Vec<u64> = left.collect();
-        self.parts = needed;
+        self.subscribed_parts = needed;
         let is_changed = self.generation == 0 || !parts.is_empty() || !left.is_empty();
         Ok(is_changed.then(|| {
-            let generation = latest.state.index();
+            let generation = latest.state.applied_index();
             let follows = std::mem::replace(&mut self.generation, generation);
             pb::TableUpdate { follows, generation, parts, left }
         }))
     }
 
     /// The node's whole table, if it has changed.
-    pub fn table(&mut self, latest: &Latest, node: NodeId) -> Option<pb::Table> {
-        let table = endpoints::of(&latest.state, node);
+    pub fn changed_table(&mut self, latest: &LatestState, node: NodeId) -> Option<pb::Table> {
+        let table = endpoints::table_for_node(&latest.state, node);
         let is_changed = self.table.as_ref() != Some(&table);
-        let message = is_changed.then(|| pb::Table { generation: latest.state.index(), ..(&table).into() });
+        let message =
+            is_changed.then(|| pb::Table { generation: latest.state.applied_index(), ..(&table).into() });
         self.table = Some(table);
         message
     }
@@ -153,12 +154,12 @@ impl SessionState {
 mod tests {
     use super::*;
     use crate::agent::DirectoryReplica;
-    use crate::manager::deltas::{DeltaPublisher, Due};
+    use crate::manager::deltas::{DeltaPublisher, PendingChanges};
     use crate::manager::session_progress::SessionProgress;
-    use rswarm_control::admission::{self, Init, Request, RequestResult};
+    use rswarm_control::admission::{self, ClusterInit, Request, RequestResult};
     use rswarm_control::model::{
         Availability, ContainerSpec, Description, Health, JoinTokens, Observed, PortMode, PortSpec, Protocol,
-        Resources, Secret, ServiceSpec, Settings,
+        Resources, SecretString, ServiceSpec, Settings,
     };
     use rswarm_control::state::{Change, Proposal, Report};
     use rswarm_control::{ControlLoop, Heartbeats, Timestamp};
@@ -179,12 +180,12 @@ mod tests {
                 capacity: Resources { nano_cpus: 64_000_000_000, memory_bytes: 64 << 30 },
                 ..Description::default()
             };
-            let secret = |letter: &str| Secret(letter.repeat(16));
-            let init = Init {
+            let secret = |letter: &str| SecretString(letter.repeat(16));
+            let init = ClusterInit {
                 name: "test".into(),
                 id_seed: 42,
                 ca_cert_pem: "cert".into(),
-                ca_key_pem: Secret("key".into()),
+                ca_key_pem: SecretString("key".into()),
                 tokens: JoinTokens { worker: secret("w"), manager: secret("m") },
                 settings: Settings::default(),
                 hostname: "n1".into(),
@@ -199,15 +200,16 @@ mod tests {
                 Self { state, node, control_loop: ControlLoop::default(), heard: Heartbeats::new(NOW) };
             bed.commit(changes);
             let hostname = "n1".into();
-            let session = admission::Session { node, hostname, addr: "192.0.2.1:2377".into(), description };
+            let session =
+                admission::SessionRequest { node, hostname, addr: "192.0.2.1:2377".into(), description };
             bed.ask(&Request::OpenSession(session));
-            bed.heard.beat(node, NOW);
+            bed.heard.record_heartbeat(node, NOW);
             bed
         }
 
         fn commit(&mut self, changes: Vec<Change>) {
-            let index = self.state.index() + 1;
-            self.state.apply(index, &Proposal { changes, at: NOW }).expect("nobody else writes");
+            let index = self.state.applied_index() + 1;
+            self.state.apply(index, &Proposal { changes, proposed_at: NOW }).expect("nobody else writes");
         }
 
         fn ask(&mut self, request: &Request) {
@@ -229,7 +231,7 @@ mod tests {
             spec.endpoint.ports.push(port);
             self.ask(&Request::CreateService { spec, networks: Vec::new() });
             loop {
-                let plan = self.control_loop.turn(&self.state, &self.heard, NOW);
+                let plan = self.control_loop.reconcile(&self.state, &self.heard, NOW);
                 if plan.changes.is_empty() {
                     break;
                 }
@@ -265,27 +267,31 @@ mod tests {
         let mut bed = Testbed::new();
         bed.run("old", 2);
         let mut session_state = SessionState::default();
-        assert!(session_state.hold(&bed.state, bed.node).0.is_some());
+        assert!(session_state.assignment_update(&bed.state, bed.node).0.is_some());
         let service = "old".to_owned();
         bed.ask(&Request::ScaleService { service: service.clone(), replicas: 1 });
         bed.run("new", 3);
-        let (message, ends) = session_state.hold(&bed.state, bed.node);
+        let (message, ends) = session_state.assignment_update(&bed.state, bed.node);
         let Some(Down::Difference(changes)) = message else { panic!("there is something new") };
         assert_eq!((changes.tasks.len(), ends), (3, false));
-        let (index, _) = session_state.ending().expect("one is to end");
-        assert_eq!(index, bed.state.index());
-        let Some(Down::Difference(changes)) = session_state.end() else { panic!("it is asked to") };
+        let (index, _) = session_state.next_deferred_stop().expect("one is to end");
+        assert_eq!(index, bed.state.applied_index());
+        let Some(Down::Difference(changes)) = session_state.take_deferred_stops() else {
+            panic!("it is asked to")
+        };
         assert_eq!((changes.tasks.len(), changes.generation), (1, index));
-        assert!(session_state.ending().is_none() && session_state.end().is_none());
+        assert!(
+            session_state.next_deferred_stop().is_none() && session_state.take_deferred_stops().is_none()
+        );
 
         // Tasks that have exited in the meantime are not told to stop.
         bed.ask(&Request::ScaleService { service, replicas: 0 });
         bed.run("newer", 1);
-        session_state.hold(&bed.state, bed.node);
-        assert!(session_state.ending().is_some());
+        session_state.assignment_update(&bed.state, bed.node);
+        assert!(session_state.next_deferred_stop().is_some());
         bed.report(Observed::Running, Observed::Failed);
-        session_state.hold(&bed.state, bed.node);
-        assert!(session_state.end().is_none());
+        session_state.assignment_update(&bed.state, bed.node);
+        assert!(session_state.take_deferred_stops().is_none());
     }
 
     #[tokio::test]
@@ -302,49 +308,55 @@ mod tests {
             let last = Arc::new(bed.state.clone());
             bed.run(&format!("web{round}"), 2);
             tables
-                .publish_delta(&last, &Arc::new(bed.state.clone()), &session_progress, &mut Due::default())
+                .publish_delta(
+                    &last,
+                    &Arc::new(bed.state.clone()),
+                    &session_progress,
+                    &mut PendingChanges::default(),
+                )
                 .await;
-            let now = endpoints::of(&bed.state, bed.node);
+            let now = endpoints::table_for_node(&bed.state, bed.node);
 
-            let (latest, deltas) = tables.since(each.table_version);
-            each.hold(&bed.state, bed.node);
+            let (latest, deltas) = tables.deltas_since(each.table_version);
+            each.assignment_update(&bed.state, bed.node);
             let changes =
                 each.update(&latest, deltas).await.expect("it can be said").expect("something has changed");
-            each.table_version = latest.number;
+            each.table_version = latest.sequence;
             sizes.push(changes.parts.iter().map(|part| part.len()).sum::<usize>());
-            assert_eq!(by_each.follow(&changes), Ok(()));
-            assert_eq!(by_each.table(bed.node), now);
+            assert_eq!(by_each.apply_delta(&changes), Ok(()));
+            assert_eq!(by_each.table_for_node(bed.node), now);
 
-            whole = old.table(&latest, bed.node).or(whole);
-            let whole = whole.clone().map(|table| endpoints::Table::try_from(table).expect("it is valid"));
+            whole = old.changed_table(&latest, bed.node).or(whole);
+            let whole =
+                whole.clone().map(|table| endpoints::EndpointTable::try_from(table).expect("it is valid"));
             assert_eq!(whole.as_ref(), Some(&now));
 
             // Sometimes more deltas are skipped than are retained.
             if [0, 3, 4, 70, 99].contains(&round) {
-                let (latest, deltas) = tables.since(some.table_version);
+                let (latest, deltas) = tables.deltas_since(some.table_version);
                 assert_eq!(deltas.is_none(), round == 70, "{round}");
-                some.hold(&bed.state, bed.node);
+                some.assignment_update(&bed.state, bed.node);
                 let changes = some
                     .update(&latest, deltas)
                     .await
                     .expect("it can be said")
                     .expect("something has changed");
-                some.table_version = latest.number;
-                assert_eq!(by_some.follow(&changes), Ok(()));
-                assert_eq!(by_some.table(bed.node), now);
+                some.table_version = latest.sequence;
+                assert_eq!(by_some.apply_delta(&changes), Ok(()));
+                assert_eq!(by_some.table_for_node(bed.node), now);
             }
         }
         let (first, last) = (sizes[1], sizes[99]);
         assert!(last < first * 2, "what is told grows with what changed, not with what there is: {sizes:?}");
 
         // A node that could not apply a delta.
-        let (latest, _) = tables.since(each.table_version);
+        let (latest, _) = tables.deltas_since(each.table_version);
         let changes =
             each.update(&latest, None).await.expect("it can be said").expect("everything is told anew");
         assert_eq!(changes.follows, 0);
         let mut anew = DirectoryReplica::default();
-        assert_eq!(anew.follow(&changes), Ok(()));
-        assert_eq!(anew.table(bed.node), endpoints::of(&bed.state, bed.node));
+        assert_eq!(anew.apply_delta(&changes), Ok(()));
+        assert_eq!(anew.table_for_node(bed.node), endpoints::table_for_node(&bed.state, bed.node));
         let changes = each.update(&latest, Some(Vec::new())).await.expect("it can be said");
         assert_eq!(changes, None, "nothing is new");
     }

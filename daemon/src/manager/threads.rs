@@ -1,5 +1,5 @@
 //! Separate threads for urgent work: two for the replicated log, so that other work never delays a leader's
-//! heartbeats, and one for the leader's decisions. [`first`] gives priority to work that all nodes wait for.
+//! heartbeats, and one for the leader's decisions. [`run_with_priority`] gives priority to work that all nodes wait for.
 //! Where that is permitted, these threads also have priority over other processes. A further pool serves other
 //! nodes, so that requests on this machine do not queue behind a thousand of them.
 
@@ -14,10 +14,10 @@ use tokio::task::JoinError;
 const NICE: i32 = -5;
 
 /// Two threads: one may be busy applying entries while the other sends heartbeats.
-static LOG: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("log", 2));
-static LEADER: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("office", 1));
+static LOG_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("log", 2));
+static LEADER_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("office", 1));
 /// One thread per CPU.
-static PORT: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+static PORT_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     idle_memory::watch(&mut Builder::new_multi_thread()).thread_name("port").enable_all().build()
 });
 
@@ -38,7 +38,9 @@ fn start(name: &str, threads: usize) -> io::Result<Runtime> {
 }
 
 /// Runs work that all nodes wait for on a blocking thread, with priority over the work for single nodes.
-pub async fn first<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+pub async fn run_with_priority<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
     crate::background::spawn_blocking(|| {
         let _first = PriorityGuard::begin();
         work()
@@ -65,18 +67,18 @@ impl Drop for PriorityGuard {
 }
 
 /// The runtime that runs the Raft log and its connections.
-pub fn of_log() -> io::Result<&'static Handle> {
-    handle(&LOG)
+pub fn log_runtime() -> io::Result<&'static Handle> {
+    handle(&LOG_RUNTIME)
 }
 
 /// The thread that runs the control loop and schedules table deltas.
-pub fn of_leader() -> io::Result<&'static Handle> {
-    handle(&LEADER)
+pub fn leader_runtime() -> io::Result<&'static Handle> {
+    handle(&LEADER_RUNTIME)
 }
 
 /// The threads that serve the control port.
-pub fn of_port() -> io::Result<&'static Handle> {
-    handle(&PORT)
+pub fn port_runtime() -> io::Result<&'static Handle> {
+    handle(&PORT_RUNTIME)
 }
 
 fn handle(runtime: &'static io::Result<Runtime>) -> io::Result<&'static Handle> {

@@ -20,14 +20,14 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Header with the calling manager's current address, which may differ from the one recorded in the log.
-const ADDRESS: &str = "rswarm-address";
+const ADDRESS_HEADER: &str = "rswarm-address";
 
 /// The outbound Raft transport.
-pub struct Grpc {
+pub struct GrpcTransport {
     dialer: Arc<Dialer>,
 }
 
-impl Grpc {
+impl GrpcTransport {
     /// Creates a transport that uses this dialer's connections.
     pub fn new(dialer: Arc<Dialer>) -> Self {
         Self { dialer }
@@ -42,18 +42,19 @@ impl Grpc {
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        let own = self.dialer.addresses().own().and_then(|addr| AsciiMetadataValue::try_from(addr).ok());
+        let own =
+            self.dialer.addresses().own_address().and_then(|addr| AsciiMetadataValue::try_from(addr).ok());
         if let Some(addr) = own {
-            request.metadata_mut().insert(ADDRESS, addr);
+            request.metadata_mut().insert(ADDRESS_HEADER, addr);
         }
         request
     }
 }
 
 /// Outgoing frames, wrapped as messages.
-struct Sent(Frames);
+struct OutgoingFrames(Frames);
 
-impl Stream for Sent {
+impl Stream for OutgoingFrames {
     type Item = pb::Frame;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<pb::Frame>> {
@@ -61,20 +62,20 @@ impl Stream for Sent {
     }
 }
 
-fn answered(frame: Result<pb::Frame, Status>) -> Result<Bytes, Unreachable> {
-    frame.map(|frame| frame.data).map_err(unreachable)
+fn frame_bytes(frame: Result<pb::Frame, Status>) -> Result<Bytes, Unreachable> {
+    frame.map(|frame| frame.data).map_err(unreachable_error)
 }
 
-fn unreachable(status: Status) -> Unreachable {
+fn unreachable_error(status: Status) -> Unreachable {
     Unreachable::new(root_cause(&status))
 }
 
-impl Transport for Grpc {
+impl Transport for GrpcTransport {
     fn call<'a>(&'a self, to: &'a Member, frame: Bytes, deadline: Duration) -> Exchange<'a, Bytes> {
         Box::pin(async move {
             let mut request = self.request(pb::Frame { data: frame });
             request.set_timeout(deadline);
-            let reply = self.client(to, Purpose::Raft)?.call(request).await.map_err(unreachable)?;
+            let reply = self.client(to, Purpose::Raft)?.call(request).await.map_err(unreachable_error)?;
             Ok(reply.into_inner().data)
         })
     }
@@ -82,27 +83,29 @@ impl Transport for Grpc {
     fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, ResponseStream> {
         Box::pin(async move {
             let mut client = self.client(to, Purpose::Raft)?;
-            let responses = client.append(self.request(Sent(frames))).await.map_err(unreachable)?;
-            Ok(Box::pin(responses.into_inner().map(answered)) as ResponseStream)
+            let responses =
+                client.append(self.request(OutgoingFrames(frames))).await.map_err(unreachable_error)?;
+            Ok(Box::pin(responses.into_inner().map(frame_bytes)) as ResponseStream)
         })
     }
 
     fn snapshot<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, Bytes> {
         Box::pin(async move {
             let mut client = self.client(to, Purpose::Snapshots)?;
-            let reply = client.snapshot(self.request(Sent(frames))).await.map_err(unreachable)?;
+            let reply =
+                client.snapshot(self.request(OutgoingFrames(frames))).await.map_err(unreachable_error)?;
             Ok(reply.into_inner().data)
         })
     }
 }
 
 /// The inbound Raft transport: the gRPC service `Raft`.
-pub struct Receiver {
+pub struct RaftService {
     log: Box<dyn Fn() -> Option<Arc<Log>> + Send + Sync>,
     dialer: Option<Arc<Dialer>>,
 }
 
-impl Receiver {
+impl RaftService {
     /// `manager` returns the manager that runs here now, if any; `dialer` learns the addresses of the others.
     pub fn new(manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>, dialer: Arc<Dialer>) -> Self {
         let log = Box::new(move || manager().map(|manager| manager.cluster().log().clone()));
@@ -110,36 +113,36 @@ impl Receiver {
     }
 
     /// Creates a receiver for a standalone log, without a manager.
-    pub fn of(log: Arc<Log>) -> Self {
+    pub fn for_log(log: Arc<Log>) -> Self {
         Self { log: Box::new(move || Some(log.clone())), dialer: None }
     }
 
     fn log<T>(&self, request: &Request<T>) -> Result<Arc<Log>, Status> {
         let log = (self.log)().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
-        self.locate(request, &log);
+        self.record_caller_address(request, &log);
         Ok(log)
     }
 
     /// Records the calling manager's current address.
-    fn locate<T>(&self, request: &Request<T>, log: &Log) {
+    fn record_caller_address<T>(&self, request: &Request<T>, log: &Log) {
         let Some(dialer) = &self.dialer else { return };
         let Some(Peer::Remote { node: Some(node), .. }) = request.extensions().get::<Peer>() else { return };
-        let advertised = request.metadata().get(ADDRESS).and_then(|addr| addr.to_str().ok());
+        let advertised = request.metadata().get(ADDRESS_HEADER).and_then(|addr| addr.to_str().ok());
         let Some(addr) = advertised.and_then(|addr| addr.parse::<SocketAddr>().ok()) else { return };
         let (node, status) = (node.to_string(), log.status());
         if let Some(member) = status.member_by_node(&node) {
-            dialer.addresses().learn(&node, &member.addr, &addr.to_string());
+            dialer.addresses().record_move(&node, &member.addr, &addr.to_string());
         }
     }
 }
 
 /// The incoming frames. A broken connection ends the stream like a closed one.
-fn arriving(stream: Streaming<pb::Frame>) -> Frames {
+fn incoming_frames(stream: Streaming<pb::Frame>) -> Frames {
     Box::pin(stream.scan((), |(), frame| std::future::ready(frame.ok().map(|frame| frame.data))))
 }
 
 #[tonic::async_trait]
-impl pb::raft_server::Raft for Receiver {
+impl pb::raft_server::Raft for RaftService {
     async fn call(&self, request: Request<pb::Frame>) -> Reply<pb::Frame> {
         let data = self.log(&request)?.handle_call(request.into_inner().data).await;
         Ok(Response::new(pb::Frame { data }))
@@ -148,12 +151,12 @@ impl pb::raft_server::Raft for Receiver {
     type AppendStream = rpc::Stream<pb::Frame>;
 
     async fn append(&self, request: Request<Streaming<pb::Frame>>) -> Reply<Self::AppendStream> {
-        let responses = self.log(&request)?.handle_append(arriving(request.into_inner()));
+        let responses = self.log(&request)?.handle_append(incoming_frames(request.into_inner()));
         Ok(Response::new(Box::pin(responses.map(|data| Ok(pb::Frame { data })))))
     }
 
     async fn snapshot(&self, request: Request<Streaming<pb::Frame>>) -> Reply<pb::Frame> {
-        let data = self.log(&request)?.handle_snapshot(arriving(request.into_inner())).await;
+        let data = self.log(&request)?.handle_snapshot(incoming_frames(request.into_inner())).await;
         Ok(Response::new(pb::Frame { data }))
     }
 }

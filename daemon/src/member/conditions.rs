@@ -4,8 +4,8 @@
 
 use super::Member;
 use crate::clock;
-use crate::doctor::{NodeFacts, apparmor, cgroups, disk, egress, kernel, ports, routes};
-use rswarm_control::conditions::clock_skew;
+use crate::doctor::{NodeFacts, apparmor_condition, cgroups, disk, egress, kernel, ports, routes};
+use rswarm_control::conditions::clock_skew_condition;
 use rswarm_control::model::{NodeCondition, Subnet};
 use rswarm_control::problems::{self, Kind, Subject};
 use rswarm_control::time::Timestamp;
@@ -48,13 +48,17 @@ impl Member {
     /// The networks that overlap the routes of this machine.
     pub fn subnet_overlaps(&self) -> Vec<NodeCondition> {
         let routes = self.conditions.findings().routes.clone();
-        routes::overlaps(&self.facts(), &routes)
+        routes::overlap_conditions(&self.facts(), &routes)
     }
 
     /// Checks the overlay and the gateway now.
     pub async fn check_networking(&self) {
-        let overlay = self.agent.overlay().problems().await.into_iter().map(of_overlay);
-        publish(self, "networking", overlay.chain(ports::unavailable(&self.agent.gateway_ports())).collect());
+        let overlay = self.agent.overlay().problems().await.into_iter().map(overlay_condition);
+        publish(
+            self,
+            "networking",
+            overlay.chain(ports::port_in_use_conditions(&self.agent.gateway_ports())).collect(),
+        );
     }
 
     /// The facts about this node that the checks of its machine need.
@@ -66,7 +70,7 @@ impl Member {
         let with_peer_name = |condition: NodeCondition| {
             let bare = NodeCondition { fix: String::new(), ..condition.clone() };
             NodeCondition {
-                message: problems::of_condition(state.as_deref(), Subject::Cluster, &bare).message,
+                message: problems::condition_problem(state.as_deref(), Subject::Cluster, &bare).message,
                 ..condition
             }
         };
@@ -93,14 +97,18 @@ impl Conditions {
 }
 
 /// Runs all checks until the member stops.
-pub(super) async fn monitor(member: Arc<Member>) {
+pub(super) async fn monitor_conditions(member: Arc<Member>) {
     let member = &*member;
     // The first report also clears the conditions of an earlier daemon, so it has to know of a full disk already.
     let routes = routes::read().await.unwrap_or_default();
     member.conditions.findings().routes = routes;
     check_disks(member).await;
     send(member);
-    publish(member, "cgroups", cgroups::condition(&member.host_services().executor).into_iter().collect());
+    publish(
+        member,
+        "cgroups",
+        cgroups::cgroup_condition(&member.host_services().executor).into_iter().collect(),
+    );
     let disks = async {
         loop {
             sleep(FAST_INTERVAL * 2).await;
@@ -108,7 +116,7 @@ pub(super) async fn monitor(member: Arc<Member>) {
         }
     };
     tokio::select! {
-        () = member.stopping().cancelled() => {}
+        () = member.stop_token().cancelled() => {}
         _ = async { tokio::join!(disks, watch_daemon(member), watch_host(member), watch_egress(member)) } => {}
     }
 }
@@ -120,10 +128,10 @@ async fn check_disks(member: &Member) {
     let recorded = state.as_ref().and_then(|state| state.node(member.identity().node.parse().ok()?));
     let was_full = recorded.is_some_and(|node| node.has_disk_pressure())
         || member.conditions().iter().any(|condition| condition.kind() == Kind::Disk);
-    let disks = disk::measure(config).await;
+    let disks = disk::measure_disks(config).await;
     let full = disks
         .iter()
-        .filter_map(|(path, usage)| disk::pressure(path, *usage, config.disk_thresholds, was_full));
+        .filter_map(|(path, usage)| disk::pressure_condition(path, *usage, config.disk_thresholds, was_full));
     publish(member, "disk", full.collect());
 }
 
@@ -131,9 +139,9 @@ async fn watch_daemon(member: &Member) {
     let mut last_skew = None;
     loop {
         member.check_networking().await;
-        publish(member, "apparmor", apparmor(&member.host_services.executor).into_iter().collect());
+        publish(member, "apparmor", apparmor_condition(&member.host_services.executor).into_iter().collect());
         // A heartbeat delayed by a pause of this process looks like clock skew, but only in one sample.
-        let skew = clock_skew(clock::offset_ms());
+        let skew = clock_skew_condition(clock::offset_ms());
         if skew == last_skew {
             publish(member, "clock", skew.iter().cloned().collect());
         }
@@ -151,12 +159,12 @@ async fn watch_host(member: &Member) {
                 send(member);
             }
         }
-        publish(member, "firewall", ports::blocked(&member.facts()).await);
+        publish(member, "firewall", ports::firewall_conditions(&member.facts()).await);
         sleep(SLOW_INTERVAL).await;
         // Skipped at daemon startup, when clients are waiting.
         if !is_kernel_complete {
             let missing: Vec<_> =
-                kernel::missing().await.into_iter().map(|(condition, _)| condition).collect();
+                kernel::missing_features().await.into_iter().map(|(condition, _)| condition).collect();
             is_kernel_complete = missing.is_empty();
             publish(member, "kernel", missing);
         }
@@ -172,8 +180,8 @@ async fn watch_egress(member: &Member) {
         let is_needed = member.agent().assignment().networks.values().any(|network| !network.internal);
         let failure = match is_needed {
             true => match egress::probe(target, &member.facts().managers).await {
-                egress::Probe::Failed(condition) => Some(condition),
-                egress::Probe::Reached(_) | egress::Probe::Inconclusive(_) => None,
+                egress::ProbeResult::Failed(condition) => Some(condition),
+                egress::ProbeResult::Reached(_) | egress::ProbeResult::Inconclusive(_) => None,
             },
             false => None,
         };
@@ -186,7 +194,7 @@ async fn watch_egress(member: &Member) {
     }
 }
 
-fn of_overlay(problem: Problem) -> NodeCondition {
+fn overlay_condition(problem: Problem) -> NodeCondition {
     let kind = match &problem.kind {
         ProblemKind::PortUnavailable { .. } => Kind::Port,
         ProblemKind::PortBlocked { .. } => Kind::Firewall,

@@ -2,13 +2,13 @@
 //! removed, and none that a service or a rollback needs. If no manager can list those, nothing is removed.
 
 use super::Member;
-use crate::agent::image_lease;
+use crate::agent::image_lease_holder;
 use crate::background::spawn_blocking;
 use crate::doctor::disk;
 use crate::rpc::dial::Purpose;
 use anyhow::{Context as _, Result};
 use rswarm_containers::executor::State;
-use rswarm_containers::image::{Evictable, Reference};
+use rswarm_containers::image::{EvictableImage, Reference};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::dispatcher_client::DispatcherClient;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub async fn run(member: Arc<Member>) {
                 0
             });
             if let Some(image) = unfitting.filter(|_| removed == 0) {
-                member.set_conditions("images", vec![disk::no_space_for(&image.familiar())]);
+                member.set_conditions("images", vec![disk::no_space_for(&image.familiar_string())]);
                 reported = Some(Instant::now());
             }
             if needs_gc(&member, false).await {
@@ -51,13 +51,13 @@ pub async fn run(member: Arc<Member>) {
             }
         }
     };
-    member.stopping().run_until_cancelled(watch).await;
+    member.stop_token().run_until_cancelled(watch).await;
 }
 
 async fn needs_gc(member: &Member, is_collecting: bool) -> bool {
     let host = member.host_services();
     let directory = host.images.directory().to_owned();
-    let usage = spawn_blocking(move || disk::usage(&directory)).await.ok().flatten();
+    let usage = spawn_blocking(move || disk::disk_usage(&directory)).await.ok().flatten();
     usage.is_some_and(|usage| host.config.disk_thresholds.needs_gc(usage, is_collecting))
 }
 
@@ -75,9 +75,9 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
     let find = move || {
         // An exited container is kept for its logs, but must not also pin the image of an old revision.
         for ended in containers.iter().filter(|container| matches!(container.state, State::Exited(_))) {
-            images.release(&image_lease(&ended.id))?;
+            images.release(&image_lease_holder(&ended.id))?;
         }
-        images.evictable(&needed)
+        images.evictable_images(&needed)
     };
     for candidate in spawn_blocking(find).await?? {
         if !is_out_of_space && !needs_gc(member, true).await {
@@ -87,7 +87,7 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
             continue;
         }
         let image = candidate.image;
-        let name = image.references.iter().chain(&image.repo_digests).next().map(Reference::familiar);
+        let name = image.references.iter().chain(&image.repo_digests).next().map(Reference::familiar_string);
         let store = store.clone();
         let (is_removed, swept) = spawn_blocking(move || store.evict(&image)).await??;
         if is_removed {
@@ -99,7 +99,7 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
             );
         }
         // During a pull no files are deleted, so the usage does not show whether this was enough.
-        if swept.deferred && !is_out_of_space {
+        if swept.is_deferred && !is_out_of_space {
             break;
         }
     }
@@ -113,21 +113,22 @@ async fn needed_images(member: &Member) -> Result<Vec<Reference>> {
     let images = client.list_needed_images(pb::ListNeededImagesRequest {}).await?.into_inner().images;
     let reference = |image: pb::list_needed_images_response::Image| {
         let name: Reference = image.name.parse().ok()?;
-        Some(image.digest.parse().map_or_else(|_| name.clone(), |digest| name.pinned(digest)))
+        Some(image.digest.parse().map_or_else(|_| name.clone(), |digest| name.pinned_to(digest)))
     };
     Ok(images.into_iter().filter_map(reference).collect())
 }
 
 /// An image that was fetched for a service can be fetched again from the same source. An image that a user named is
 /// removed only if the registry still has the same digest.
-async fn can_be_pulled_again(member: &Member, candidate: &Evictable) -> bool {
+async fn can_be_pulled_again(member: &Member, candidate: &EvictableImage) -> bool {
     let host = member.host_services();
-    if !candidate.user_names.is_empty() && candidate.added.elapsed().is_ok_and(|age| age < USER_IMAGE_AGE_MIN)
+    if !candidate.user_names.is_empty()
+        && candidate.added_at.elapsed().is_ok_and(|age| age < USER_IMAGE_AGE_MIN)
     {
         return false;
     }
     for name in &candidate.user_names {
-        let Ok(found) = host.images.look_up(name, &host.registries).await else { return false };
+        let Ok(found) = host.images.resolve_remote(name, &host.registries).await else { return false };
         if !candidate.image.repo_digests.iter().any(|pinned| pinned.digest() == Some(&found.digest)) {
             return false;
         }

@@ -20,7 +20,7 @@ const LEADERLESS_HEARTBEATS: u32 = 40;
 /// The state of the node's Raft membership, for the leader.
 pub(super) fn member_status(identity: &Identity, lost: bool) -> MemberStatus {
     let member_id = identity.raft_id.unwrap_or(0);
-    MemberStatus { epoch: ClusterEpoch(identity.epoch), member_id, lost }
+    MemberStatus { epoch: ClusterEpoch(identity.epoch), member_id, is_log_lost: lost }
 }
 
 /// The location of the Raft log for this member ID.
@@ -32,12 +32,12 @@ pub(super) fn log_location(
     patient: bool,
 ) -> LogLocation {
     let epoch = ClusterEpoch(identity.epoch);
-    LogLocation { state_dir: state_dir.to_owned(), member_id, cluster, epoch, patient }
+    LogLocation { state_dir: state_dir.to_owned(), member_id, cluster, epoch, uses_wan_timeouts: patient }
 }
 
 impl Denial {
     /// The error for a manager that belongs to an earlier cluster epoch.
-    pub(super) fn outdated(by: ClusterEpoch) -> Self {
+    pub(super) fn outdated_epoch(by: ClusterEpoch) -> Self {
         Self {
             message: format!(
                 "the cluster was re-created on another manager after it lost quorum, and is now in epoch {by}; this \
@@ -51,7 +51,7 @@ impl Denial {
 impl Member {
     /// Starts and stops the manager according to the node's role, and keeps the identity on disk up to date.
     pub(super) async fn follow_role(self: Arc<Self>) {
-        let mut orders = self.agent.orders();
+        let mut orders = self.agent.assigned_role();
         loop {
             let order = orders.borrow_and_update().clone();
             match order {
@@ -61,10 +61,10 @@ impl Member {
                         tracing::error!(error = format!("{error:#}"), "cannot switch to the assigned role");
                     }
                 }
-                agent::AssignedRole::Outdated(by) => self.outdated(by).await,
+                agent::AssignedRole::Outdated(by) => self.handle_newer_epoch(by).await,
                 agent::AssignedRole::Gone(message) => {
                     let fix = "run `rswarm leave --force`, then join again".into();
-                    self.rejected.send_replace(Some(Denial { message: message, fix }));
+                    self.denial.send_replace(Some(Denial { message, fix }));
                     if let Some(manager) = self.manager.swap(None) {
                         manager.stop().await;
                     }
@@ -86,7 +86,7 @@ impl Member {
                 let manager = self.manager()?;
                 let mut status = manager.cluster().log().watch();
                 let unhealthy = |status: &rswarm_raft::Status| {
-                    status.failed.is_some() || status.stalled || status.superseded.is_some()
+                    status.fatal_error.is_some() || status.stalled || status.superseded.is_some()
                 };
                 let unhealthy = status.wait_for(unhealthy).await.ok()?.clone();
                 Some(unhealthy)
@@ -97,11 +97,11 @@ impl Member {
             };
             if let Some(status) = unhealthy {
                 if let Some(by) = status.superseded {
-                    self.outdated(by).await;
+                    self.handle_newer_epoch(by).await;
                     continue;
                 }
-                let why = status.failed.as_deref().unwrap_or("entries are committed but not applied");
-                if let Err(error) = self.reopen(why).await {
+                let why = status.fatal_error.as_deref().unwrap_or("entries are committed but not applied");
+                if let Err(error) = self.reopen_log(why).await {
                     tracing::error!(error = format!("{error:#}"), "cannot restart the manager, retrying");
                 }
             }
@@ -112,8 +112,8 @@ impl Member {
         }
     }
 
-    async fn reopen(&self, why: &str) -> Result<()> {
-        let _changing = self.changing.lock().await;
+    async fn reopen_log(&self, why: &str) -> Result<()> {
+        let _changing = self.role_change_lock.lock().await;
         let Some(manager) = self.manager() else { return Ok(()) };
         let identity = self.identity();
         let Some(member_id) = identity.raft_id else { return Ok(()) };
@@ -129,12 +129,12 @@ impl Member {
             self.cluster,
             identity,
             member_id,
-            self.host_services.config.patient,
+            self.host_services.config.uses_wan_timeouts,
         );
         match Manager::start(log_location, self.dialer.clone(), None).await {
             Ok(manager) => self.manager.store(Some(manager)),
             Err(error) => {
-                let Some(message) = log_identity::lost(&error) else { return Err(error) };
+                let Some(message) = log_identity::describe_log_loss(&error) else { return Err(error) };
                 tracing::error!(
                     why = message,
                     "this manager has lost its Raft log and does not vote until it gets a new member ID"
@@ -148,18 +148,18 @@ impl Member {
 
     pub(super) fn set_log_lost(&self, lost: Option<String>) {
         let member_status = member_status(&self.identity(), lost.is_some());
-        *self.lost.lock().unwrap_or_else(PoisonError::into_inner) = lost;
+        *self.log_loss_reason.lock().unwrap_or_else(PoisonError::into_inner) = lost;
         self.member_status
             .send_if_modified(|before| std::mem::replace(before, member_status) != member_status);
     }
 
     /// The reason why this manager's log was lost, while it waits for a new Raft member ID.
-    pub fn lost(&self) -> Option<String> {
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn log_loss_reason(&self) -> Option<String> {
+        self.log_loss_reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Records that the advertised address belongs to this machine.
-    pub fn advertises_own(&self) -> Result<()> {
+    pub fn mark_address_local(&self) -> Result<()> {
         self.change_identity(|identity| identity.advertises_own = true).map(drop)
     }
 
@@ -181,7 +181,7 @@ impl Member {
     }
 
     async fn take_role(&self, list: &pb::ManagerList) -> Result<()> {
-        let _changing = self.changing.lock().await;
+        let _changing = self.role_change_lock.lock().await;
         if list.role() == pb::Role::Unspecified {
             // The list comes from a manager that is not the leader, and so cannot assign roles.
             return Ok(());
@@ -189,7 +189,7 @@ impl Member {
         let before = self.identity();
         let is_managing = self.manager.load().is_some();
         let should_manage = list.role() == pb::Role::Manager && list.raft_id != 0;
-        let lost = self.lost().is_some();
+        let lost = self.log_loss_reason().is_some();
         if before.superseded.is_some() || lost && should_manage && before.raft_id == Some(list.raft_id) {
             // The log of that member ID is outdated or lost.
             return Ok(());
@@ -210,7 +210,7 @@ impl Member {
         if moves || should_manage && !is_managing {
             tracing::info!(member_id = list.raft_id, "becoming a manager");
             // An existing log belongs to an earlier, abandoned member ID of this node.
-            log_identity::claim(&self.state_dir, list.raft_id)?;
+            log_identity::claim_directory(&self.state_dir, list.raft_id)?;
             self.set_log_lost(None);
             self.start_manager(&identity, list.raft_id).await?;
         } else if !should_manage && (is_managing || lost) {
@@ -218,16 +218,16 @@ impl Member {
             if let Some(manager) = self.manager.swap(None) {
                 manager.stop().await;
             }
-            log_identity::give_up(&self.state_dir)?;
+            log_identity::discard_log(&self.state_dir)?;
         }
-        self.set_log_lost(self.lost().filter(|_| should_manage));
+        self.set_log_lost(self.log_loss_reason().filter(|_| should_manage));
         Ok(())
     }
 
     /// Handles the cluster having moved to a later epoch. Stops this manager, and keeps its log until an operator
     /// decides.
-    async fn outdated(&self, by: ClusterEpoch) {
-        let _changing = self.changing.lock().await;
+    async fn handle_newer_epoch(&self, by: ClusterEpoch) {
+        let _changing = self.role_change_lock.lock().await;
         if self.identity().raft_id.is_none() {
             return;
         }
@@ -238,7 +238,7 @@ impl Member {
         if let Err(error) = self.change_identity(|identity| identity.superseded = Some(by.0)) {
             tracing::warn!(error = format!("{error:#}"), "cannot record that this manager is outdated");
         }
-        self.rejected.send_replace(Some(Denial::outdated(by)));
+        self.denial.send_replace(Some(Denial::outdated_epoch(by)));
     }
 
     /// Discards the log of an earlier cluster epoch, so that this node can join the current one.
@@ -246,9 +246,9 @@ impl Member {
     /// # Errors
     /// If the node has no such log, or a disk operation fails.
     pub async fn rejoin(&self) -> Result<()> {
-        let _changing = self.changing.lock().await;
+        let _changing = self.role_change_lock.lock().await;
         let Some(by) = self.identity().superseded else {
-            if let Some(denial) = self.rejected() {
+            if let Some(denial) = self.denial() {
                 bail!("{denial}");
             }
             bail!("this node is already an active member of its cluster, so there is nothing to rejoin");
@@ -258,9 +258,9 @@ impl Member {
             identity.epoch = by;
             identity.superseded = None;
         })?;
-        log_identity::give_up(&self.state_dir)?;
-        *self.lost.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.rejected.send_replace(None);
+        log_identity::discard_log(&self.state_dir)?;
+        *self.log_loss_reason.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.denial.send_replace(None);
         self.member_status.send_replace(member_status(&identity, false));
         Ok(())
     }
@@ -272,8 +272,8 @@ impl Member {
     /// If this node does not have the cluster's state, if the cluster has a leader, or if the log cannot be
     /// written.
     pub async fn force_new_cluster(&self) -> Result<ClusterEpoch> {
-        let _changing = self.changing.lock().await;
-        if let Some(denial) = self.rejected() {
+        let _changing = self.role_change_lock.lock().await;
+        if let Some(denial) = self.denial() {
             bail!("{denial}");
         }
         let identity = self.identity();
@@ -282,7 +282,7 @@ impl Member {
                 "this node is a worker and does not have the cluster state; run this command on a surviving manager"
             );
         };
-        if let Some(lost) = self.lost() {
+        if let Some(lost) = self.log_loss_reason() {
             bail!(
                 "this manager has lost the cluster state ({lost}); run this command on another surviving manager"
             );
@@ -301,14 +301,14 @@ impl Member {
             self.cluster,
             &identity,
             member_id,
-            self.host_services.config.patient,
+            self.host_services.config.uses_wan_timeouts,
         );
         let me = rswarm_raft::Member {
             id: rswarm_raft::RaftId(member_id),
             addr: identity.advertise_addr.clone(),
             node: identity.node.clone(),
         };
-        let forced = force(log_location, me).await;
+        let forced = force_new_cluster(log_location, me).await;
         let epoch = match &forced {
             Ok(epoch) => *epoch,
             Err(_) => ClusterEpoch(identity.epoch),
@@ -324,7 +324,7 @@ impl Member {
         let epoch = forced?;
         started?;
         ensure!(
-            self.lost().is_none(),
+            self.log_loss_reason().is_none(),
             "the Raft log was written but cannot be read back; see `rswarm status`"
         );
         self.wait_for_epoch(epoch).await?;
@@ -357,14 +357,14 @@ async fn confirmed_leader(log: &rswarm_raft::Log) -> Option<String> {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(log.status().heartbeat * LEADERLESS_HEARTBEATS, confirmed).await.ok()?;
+    tokio::time::timeout(log.status().heartbeat_interval * LEADERLESS_HEARTBEATS, confirmed).await.ok()?;
     Some(log.status().leader.map_or_else(|| "an unknown address".into(), |leader| leader.addr))
 }
 
-async fn force(location: LogLocation, me: rswarm_raft::Member) -> Result<ClusterEpoch> {
-    let tail = u32::from_le_bytes(rswarm_proto::secret::random());
+async fn force_new_cluster(location: LogLocation, me: rswarm_raft::Member) -> Result<ClusterEpoch> {
+    let tail = u32::from_le_bytes(rswarm_proto::secret::random_bytes());
     let forced = crate::background::spawn_blocking(move || {
-        log_identity::ready(&location.state_dir, location.member_id)?;
+        log_identity::check_before_open(&location.state_dir, location.member_id)?;
         Ok(rswarm_raft::force_new_cluster(&location.config(), &me, tail)?)
     });
     let forced: Result<ClusterEpoch> = forced.await.context("the Raft log writer task failed")?;

@@ -29,9 +29,9 @@ impl Member {
         const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
         let mut pause = RETRY_DELAY_MIN;
         loop {
-            let wait = match renewal_due(&self.identity()) {
+            let wait = match time_until_renewal(&self.identity()) {
                 // Soon, but not before a leader is known.
-                Ok(_) if failpoint::renews() => Duration::from_secs(2),
+                Ok(_) if failpoint::forces_renewal() => Duration::from_secs(2),
                 Ok(wait) => wait,
                 Err(error) => {
                     tracing::error!(error = format!("{error:#}"), "the certificate cannot be read");
@@ -47,7 +47,7 @@ impl Member {
             }
             // A daemon that has just started does not know the leader yet, so it waits. With an expired
             // certificate it would wait in vain, because it gets no session before the renewal.
-            let mut contact = self.agent.contact();
+            let mut contact = self.agent.last_leader_contact();
             if !self.credentials.is_expired() {
                 tokio::select! {
                     () = self.stop.cancelled() => return,
@@ -74,11 +74,11 @@ impl Member {
 
     pub(super) async fn renew_once(&self) -> Result<()> {
         // One renewal at a time, so that an earlier certificate does not replace a later one.
-        let _renewing = self.renewing.lock().await;
+        let _renewing = self.renewal_lock.lock().await;
         let (key_pem, csr_pem) = ca::request()?;
         let issued = self.request_certificate(&csr_pem).await?;
-        failpoint::reach("renewal.issued");
-        let subject = ca::subject(&ca::der(&issued.cert_pem)?);
+        failpoint::abort_if_armed("renewal.issued");
+        let subject = ca::parse_subject(&ca::pem_to_der(&issued.cert_pem)?);
         let identity = self.identity();
         ensure!(
             subject == Some((identity.cluster, identity.node)),
@@ -89,10 +89,10 @@ impl Member {
             identity.key_pem = key_pem;
             identity.cross_pem = Some(issued.cross_pem).filter(|pem| !pem.is_empty());
             let (ca_pem, also) = (identity.ca_pem.clone(), identity.also_trusted.clone());
-            identity.trust(ca_pem, also);
+            identity.set_trusted_roots(ca_pem, also);
             true
         })?;
-        failpoint::reach("renewal.saved");
+        failpoint::abort_if_armed("renewal.saved");
         tracing::info!("certificate renewed");
         Ok(())
     }
@@ -129,9 +129,9 @@ impl Member {
 
 /// The time until a node should renew its certificate. It is jittered by node ID, so that the nodes of a cluster do not
 /// all renew at once.
-fn renewal_due(identity: &Identity) -> Result<Duration> {
+fn time_until_renewal(identity: &Identity) -> Result<Duration> {
     let valid = ca::validity(&identity.cert_pem)?;
     let share =
         identity.node.bytes().fold(0u64, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into())) % 1000;
-    Ok(root_ca::renewal_due(&valid, share, clock::now()))
+    Ok(root_ca::time_until_renewal(&valid, share, clock::now()))
 }

@@ -16,7 +16,7 @@ const ROOTS_MAX: usize = 16;
 
 impl Denial {
     /// The error for a node that has missed the end of a rotation.
-    pub(super) fn left_behind() -> Self {
+    pub(super) fn missed_root_rotation() -> Self {
         Self {
             message: "the managers present certificates from a root CA that this node does not trust: the cluster's root \
                     certificate was rotated while this node was offline, and the old one is no longer trusted"
@@ -31,11 +31,11 @@ impl Denial {
 impl Member {
     /// Follows the leader's list of root certificates, whenever it changes.
     pub(super) async fn follow_roots(self: Arc<Self>) {
-        let mut roots = self.agent.roots();
+        let mut roots = self.agent.trusted_roots();
         loop {
             let announced = roots.borrow_and_update().clone();
             let followed = match &announced {
-                Some(announced) => self.follow(announced).await,
+                Some(announced) => self.apply_roots(announced).await,
                 None => Ok(()),
             };
             if let Err(error) = &followed {
@@ -49,20 +49,20 @@ impl Member {
         }
     }
 
-    async fn follow(&self, announced: &pb::Roots) -> Result<()> {
+    async fn apply_roots(&self, announced: &pb::Roots) -> Result<()> {
         ensure!(
             announced.also.len() < ROOTS_MAX,
             "the leader sent too many root certificates ({})",
             announced.also.len() + 1
         );
         self.replace_credentials(|identity| {
-            identity.trust(announced.ca_pem.clone(), announced.also.clone())
+            identity.set_trusted_roots(announced.ca_pem.clone(), announced.also.clone())
         })?;
         if !announced.wanted.is_empty() && certificate_report(&self.identity())?.issuer != announced.wanted {
-            self.agent.say(certificate_report(&self.identity())?);
+            self.agent.report_certificate(certificate_report(&self.identity())?);
             self.renew_once().await.context("cannot obtain a certificate from the new root CA")?;
         }
-        self.agent.say(certificate_report(&self.identity())?);
+        self.agent.report_certificate(certificate_report(&self.identity())?);
         Ok(())
     }
 
@@ -75,7 +75,7 @@ impl Member {
             return Ok(());
         }
         next.check().context("the leader sent invalid credentials")?;
-        Credentials::of(&next)?
+        Credentials::from_identity(&next)?
             .check()
             .context("the leader sent credentials that other nodes would reject")?;
         next.save(&self.state_dir)?;
@@ -87,7 +87,7 @@ impl Member {
 
 /// The node's certificate and trusted roots, for the leader.
 fn certificate_report(identity: &Identity) -> Result<pb::Papers> {
-    let digest = |root: &str| Ok(token::digest(&ca::der(root)?));
+    let digest = |root: &str| Ok(token::digest(&ca::pem_to_der(root)?));
     Ok(pb::Papers {
         trusted: identity.roots().map(digest).collect::<Result<_>>()?,
         issuer: identity.issuer().map(digest).transpose()?.unwrap_or_default(),

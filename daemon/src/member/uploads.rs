@@ -1,7 +1,7 @@
 //! Keeps all retained uploads on every manager, and removes those that a node no longer needs.
 
 use super::Member;
-use crate::uploads::{LABEL, blocking, remote};
+use crate::uploads::{LABEL, blocking, remote_error};
 use anyhow::Result;
 use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
@@ -16,15 +16,15 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 const COLLECT_INTERVAL: Duration = Duration::from_secs(300);
 /// How long an unused upload is kept: a deployment or a plan may be about to reference it.
-const GRACE: Duration = Duration::from_secs(3600);
+const RETENTION: Duration = Duration::from_secs(3600);
 
 /// Runs until the member stops.
-pub async fn keep(member: Arc<Member>) {
+pub async fn replicate_uploads(member: Arc<Member>) {
     let work = async {
         let (mut results, mut collected) = (FetchResults::default(), Instant::now());
         loop {
             sleep(INTERVAL).await;
-            member.set_conditions("uploads", results.complete(&member).await);
+            member.set_conditions("uploads", results.fetch_missing(&member).await);
             if collected.elapsed() >= COLLECT_INTERVAL {
                 collected = Instant::now();
                 if let Err(error) = collect(&member).await {
@@ -33,7 +33,7 @@ pub async fn keep(member: Arc<Member>) {
             }
         }
     };
-    member.stopping().run_until_cancelled(work).await;
+    member.stop_token().run_until_cancelled(work).await;
 }
 
 /// The fetch result for each retained upload: `None` if this manager has it, otherwise the failure's time and error.
@@ -42,23 +42,23 @@ struct FetchResults(BTreeMap<String, Option<(Instant, String)>>);
 
 impl FetchResults {
     /// Fetches the uploads that are new, and returns a condition for each that a service needs and this manager lacks.
-    async fn complete(&mut self, member: &Member) -> Vec<NodeCondition> {
+    async fn fetch_missing(&mut self, member: &Member) -> Vec<NodeCondition> {
         let Some(state) = member.manager().map(|manager| manager.cluster().state()) else {
             self.0.clear();
             return Vec::new();
         };
-        let retained = uploads::retained(&state);
+        let retained = uploads::retained_digests(&state);
         self.0.retain(|digest, _| retained.contains(digest));
         for digest in retained {
             let is_due = |failure: &Option<(Instant, String)>| {
                 failure.as_ref().is_some_and(|(at, _)| at.elapsed() >= RETRY_INTERVAL)
             };
             if self.0.get(&digest).is_none_or(is_due) {
-                let failure = member.agent().uploads().ensure(&digest).await.err();
+                let failure = member.agent().upload_fetcher().ensure_present(&digest).await.err();
                 self.0.insert(digest, failure.map(|error| (Instant::now(), format!("{error:#}"))));
             }
         }
-        let missing: BTreeMap<&str, &str> = uploads::current(&state)
+        let missing: BTreeMap<&str, &str> = uploads::mounted_uploads(&state)
             .filter_map(|(_, upload)| {
                 Some((upload.path.as_str(), self.0.get(&upload.digest)?.as_ref()?.1.as_str()))
             })
@@ -74,7 +74,9 @@ impl FetchResults {
 
 async fn collect(member: &Member) -> Result<()> {
     let mut retained = match member.manager() {
-        Some(manager) => uploads::retained(&*manager.cluster().fresh().await.map_err(remote)?),
+        Some(manager) => {
+            uploads::retained_digests(&*manager.cluster().read_linearizable().await.map_err(remote_error)?)
+        }
         // A manager that has lost its log may still have the last copy of an upload.
         None if member.identity().raft_id.is_some() => return Ok(()),
         None => BTreeSet::new(),
@@ -84,7 +86,7 @@ async fn collect(member: &Member) -> Result<()> {
         .tasks
         .values()
         .filter(|task| task.is_wanted())
-        .flat_map(|task| uploads::of_spec(&task.spec));
+        .flat_map(|task| uploads::spec_uploads(&task.spec));
     let mut mounted: BTreeSet<String> = assigned.map(|(_, upload)| upload.digest.clone()).collect();
     retained.extend(mounted.iter().cloned());
     for container in host.executor.list() {
@@ -92,5 +94,5 @@ async fn collect(member: &Member) -> Result<()> {
             .extend(container.labels.keys().filter_map(|label| label.strip_prefix(LABEL)).map(str::to_owned));
     }
     let store = host.uploads.clone();
-    blocking(move || store.collect(&retained, &mounted, GRACE)).await
+    blocking(move || store.collect(&retained, &mounted, RETENTION)).await
 }

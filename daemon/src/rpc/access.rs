@@ -31,7 +31,7 @@ pub enum Peer {
 
 /// The clients that may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Allow {
+enum AllowedClients {
     /// Clients on the unix socket.
     Local,
     /// Clients on the unix socket of this node, or of a manager that forwards the call.
@@ -49,39 +49,39 @@ enum Allow {
 }
 
 /// The clients for each call. Paths that end in `*` cover a whole service.
-const TABLE: [(&str, Allow); 17] = [
-    ("/rswarm.v1.Agent/*", Allow::Manager),
-    ("/rswarm.v1.Blobs/*", Allow::Node),
-    ("/rswarm.v1.Containers/*", Allow::Local),
-    ("/rswarm.v1.Control/*", Allow::Operator),
-    ("/rswarm.v1.Dispatcher/*", Allow::Member),
-    ("/rswarm.v1.EventLog/*", Allow::Operator),
-    ("/rswarm.v1.Insight/*", Allow::Operator),
-    ("/rswarm.v1.Join/*", Allow::Anyone),
-    ("/rswarm.v1.Local/*", Allow::Local),
-    ("/rswarm.v1.Raft/*", Allow::RaftMember),
-    ("/rswarm.v1.Registries/*", Allow::Operator),
-    ("/rswarm.v1.Tasks/*", Allow::Operator),
-    ("/rswarm.v1.UploadTransfer/Compare", Allow::Manager),
+const ACCESS_RULES: [(&str, AllowedClients); 17] = [
+    ("/rswarm.v1.Agent/*", AllowedClients::Manager),
+    ("/rswarm.v1.Blobs/*", AllowedClients::Node),
+    ("/rswarm.v1.Containers/*", AllowedClients::Local),
+    ("/rswarm.v1.Control/*", AllowedClients::Operator),
+    ("/rswarm.v1.Dispatcher/*", AllowedClients::Member),
+    ("/rswarm.v1.EventLog/*", AllowedClients::Operator),
+    ("/rswarm.v1.Insight/*", AllowedClients::Operator),
+    ("/rswarm.v1.Join/*", AllowedClients::Anyone),
+    ("/rswarm.v1.Local/*", AllowedClients::Local),
+    ("/rswarm.v1.Raft/*", AllowedClients::RaftMember),
+    ("/rswarm.v1.Registries/*", AllowedClients::Operator),
+    ("/rswarm.v1.Tasks/*", AllowedClients::Operator),
+    ("/rswarm.v1.UploadTransfer/Compare", AllowedClients::Manager),
     // Its handler serves only managers, and nodes with a task that mounts the files.
-    ("/rswarm.v1.UploadTransfer/Fetch", Allow::Node),
-    ("/rswarm.v1.UploadTransfer/Pull", Allow::Manager),
-    ("/rswarm.v1.Uploads/*", Allow::Local),
+    ("/rswarm.v1.UploadTransfer/Fetch", AllowedClients::Node),
+    ("/rswarm.v1.UploadTransfer/Pull", AllowedClients::Manager),
+    ("/rswarm.v1.Uploads/*", AllowedClients::Local),
     // Its handler serves only the node to which the managers move a volume.
-    ("/rswarm.v1.VolumeTransfer/*", Allow::Node),
+    ("/rswarm.v1.VolumeTransfer/*", AllowedClients::Node),
 ];
 
-fn rule(path: &str) -> Option<Allow> {
+fn rule_for_path(path: &str) -> Option<AllowedClients> {
     let covers = |pattern: &str| match pattern.strip_suffix('*') {
         Some(service) => path.starts_with(service),
         None => path == pattern,
     };
-    TABLE.iter().find(|(pattern, _)| covers(pattern)).map(|(_, allow)| *allow)
+    ACCESS_RULES.iter().find(|(pattern, _)| covers(pattern)).map(|(_, allow)| *allow)
 }
 
 /// Whether only operators may make the call, which concerns the cluster.
 pub fn is_for_operators(path: &str) -> bool {
-    rule(path) == Some(Allow::Operator)
+    rule_for_path(path) == Some(AllowedClients::Operator)
 }
 
 /// The roles of other nodes, as far as this node knows them: from the replicated state if it has one.
@@ -101,24 +101,24 @@ pub trait Roles: Send + Sync + 'static {
 /// Decides whether a client may make a call. Clients in containers, and workers that read the state, are
 /// [admitted](container_access::admit) elsewhere.
 pub fn check(path: &str, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
-    let allow = rule(path).ok_or_else(|| Status::unimplemented(format!("no such call: {path}")))?;
+    let allow = rule_for_path(path).ok_or_else(|| Status::unimplemented(format!("no such call: {path}")))?;
     let (node, expired) = match peer {
         Peer::Local | Peer::Container { .. } => (None, false),
         Peer::Remote { node, expired, .. } => (*node, *expired),
     };
     // Renewing a certificate needs a leader that issues it, and managers with expired certificates must be
     // able to elect one.
-    if expired && !matches!(allow, Allow::Anyone | Allow::RaftMember) {
+    if expired && !matches!(allow, AllowedClients::Anyone | AllowedClients::RaftMember) {
         return Err(Status::unauthenticated(format!("{path} requires an unexpired certificate")));
     }
     let allowed = match allow {
-        Allow::Anyone => true,
-        Allow::Local => *peer == Peer::Local,
-        Allow::Operator => *peer == Peer::Local || node.is_some_and(|node| roles.is_manager(node)),
-        Allow::Member => node.is_some_and(|node| roles.is_member(node)),
-        Allow::Node => node.is_some_and(|node| !roles.is_removed(node)),
-        Allow::Manager => node.is_some_and(|node| roles.is_manager(node)),
-        Allow::RaftMember => node.is_some_and(|node| roles.is_raft_member(node)),
+        AllowedClients::Anyone => true,
+        AllowedClients::Local => *peer == Peer::Local,
+        AllowedClients::Operator => *peer == Peer::Local || node.is_some_and(|node| roles.is_manager(node)),
+        AllowedClients::Member => node.is_some_and(|node| roles.is_member(node)),
+        AllowedClients::Node => node.is_some_and(|node| !roles.is_removed(node)),
+        AllowedClients::Manager => node.is_some_and(|node| roles.is_manager(node)),
+        AllowedClients::RaftMember => node.is_some_and(|node| roles.is_raft_member(node)),
     };
     match (allowed, node) {
         (true, _) => Ok(()),
@@ -172,7 +172,7 @@ pub fn peer<T>(request: &tonic::Request<T>) -> Result<Peer, Status> {
 }
 
 /// The node that has sent a request.
-pub fn node<T>(request: &tonic::Request<T>) -> Result<NodeId, Status> {
+pub fn calling_node<T>(request: &tonic::Request<T>) -> Result<NodeId, Status> {
     match peer(request)? {
         Peer::Remote { node: Some(node), .. } => Ok(node),
         _ => Err(Status::unauthenticated("this call needs a certificate of this cluster")),
@@ -308,7 +308,7 @@ mod tests {
             |node| Peer::Remote { addr: ([127, 0, 0, 1], 1).into(), node: Some(NodeId(node)), expired: true };
         let (manager, worker, removed) = (expired(1), expired(5), expired(50));
         let open = |peer: &Peer| -> Vec<&str> {
-            let services = TABLE.iter().map(|(pattern, _)| pattern.trim_end_matches('*'));
+            let services = ACCESS_RULES.iter().map(|(pattern, _)| pattern.trim_end_matches('*'));
             services.filter(|service| allowed(&format!("{service}Any"), peer)).collect()
         };
         assert_eq!(open(&manager), ["/rswarm.v1.Join/", "/rswarm.v1.Raft/"]);

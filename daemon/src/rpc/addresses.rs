@@ -17,27 +17,27 @@ pub struct Addresses {
 #[derive(Debug, Default)]
 struct KnownAddress {
     /// The address recorded in the cluster state.
-    written: String,
-    now: String,
+    recorded: String,
+    current: String,
     former: BTreeSet<String>,
 }
 
 impl KnownAddress {
     fn write(&mut self, addr: &str) {
-        if self.written != addr {
-            addr.clone_into(&mut self.written);
+        if self.recorded != addr {
+            addr.clone_into(&mut self.recorded);
             self.move_to(addr);
         }
     }
 
     fn move_to(&mut self, addr: &str) {
-        if self.now == addr {
+        if self.current == addr {
             return;
         }
         if self.former.len() >= FORMER_MAX {
             self.former.clear();
         }
-        let before = std::mem::replace(&mut self.now, addr.to_owned());
+        let before = std::mem::replace(&mut self.current, addr.to_owned());
         if !before.is_empty() {
             self.former.insert(before);
         }
@@ -47,12 +47,12 @@ impl KnownAddress {
 
 impl Addresses {
     /// Creates the table for `node`, whose own address is `addr`.
-    pub fn of(node: &str, addr: &str) -> Self {
+    pub fn for_node(node: &str, addr: &str) -> Self {
         Self { own: Some((node.to_owned(), addr.to_owned())), nodes: Mutex::default() }
     }
 
     /// This node's own address, if it has one.
-    pub fn own(&self) -> Option<&str> {
+    pub fn own_address(&self) -> Option<&str> {
         self.own.as_ref().map(|(_, addr)| addr.as_str())
     }
 
@@ -62,14 +62,14 @@ impl Addresses {
     }
 
     /// Notes the address that the cluster state records for a node.
-    pub fn written(&self, node: &str, addr: &str) {
+    pub fn set_recorded(&self, node: &str, addr: &str) {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         nodes.entry(node.to_owned()).or_default().write(addr);
     }
 
     /// Notes that a node is at `now`, although the cluster state has `written`. This applies until the cluster state
     /// records another address.
-    pub fn learn(&self, node: &str, written: &str, now: &str) {
+    pub fn record_move(&self, node: &str, written: &str, now: &str) {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         let record = nodes.entry(node.to_owned()).or_default();
         record.write(written);
@@ -77,13 +77,13 @@ impl Addresses {
     }
 
     /// The address to dial for a node that is referred to as `named`, which may be outdated.
-    pub fn present(&self, node: &str, named: &str) -> String {
+    pub fn current_address(&self, node: &str, named: &str) -> String {
         if let Some((_, addr)) = self.own.as_ref().filter(|(own, _)| own == node) {
             return addr.clone();
         }
         let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         match nodes.get(node) {
-            Some(record) if record.former.contains(named) => record.now.clone(),
+            Some(record) if record.former.contains(named) => record.current.clone(),
             _ => named.to_owned(),
         }
     }
@@ -98,36 +98,36 @@ mod tests {
 
     #[test]
     fn a_node_is_dialled_where_it_says_until_the_cluster_knows_better() {
-        let addresses = Addresses::of("me", "10.0.1.1:2377");
-        assert_eq!(addresses.present("other", OLD), OLD);
-        addresses.learn("other", OLD, NEW);
-        assert_eq!(addresses.present("other", OLD), NEW);
+        let addresses = Addresses::for_node("me", "10.0.1.1:2377");
+        assert_eq!(addresses.current_address("other", OLD), OLD);
+        addresses.record_move("other", OLD, NEW);
+        assert_eq!(addresses.current_address("other", OLD), NEW);
         assert_eq!(
-            addresses.present("other", "10.0.2.2:2377"),
+            addresses.current_address("other", "10.0.2.2:2377"),
             "10.0.2.2:2377",
             "nobody said that it has left that"
         );
-        assert_eq!(addresses.present("me", "10.0.0.1:2377"), "10.0.1.1:2377");
+        assert_eq!(addresses.current_address("me", "10.0.0.1:2377"), "10.0.1.1:2377");
     }
 
     #[test]
     fn a_manager_that_missed_the_move_does_not_lead_others_astray() {
         let addresses = Addresses::default();
-        addresses.learn("other", OLD, NEW);
-        addresses.written("other", NEW);
-        assert_eq!(addresses.present("other", OLD), NEW);
+        addresses.record_move("other", OLD, NEW);
+        addresses.set_recorded("other", NEW);
+        assert_eq!(addresses.current_address("other", OLD), NEW);
         // Reporting the same address again changes nothing.
-        addresses.learn("other", NEW, NEW);
-        addresses.written("other", NEW);
-        assert_eq!(addresses.present("other", OLD), NEW);
+        addresses.record_move("other", NEW, NEW);
+        addresses.set_recorded("other", NEW);
+        assert_eq!(addresses.current_address("other", OLD), NEW);
     }
 
     #[test]
     fn a_node_may_come_back_to_its_former_address() {
         let addresses = Addresses::default();
-        addresses.learn("other", OLD, NEW);
-        addresses.written("other", NEW);
-        addresses.written("other", OLD);
-        assert_eq!([OLD, NEW].map(|named| addresses.present("other", named)), [OLD, OLD]);
+        addresses.record_move("other", OLD, NEW);
+        addresses.set_recorded("other", NEW);
+        addresses.set_recorded("other", OLD);
+        assert_eq!([OLD, NEW].map(|named| addresses.current_address("other", named)), [OLD, OLD]);
     }
 }

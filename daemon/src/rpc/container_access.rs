@@ -16,7 +16,7 @@ use rswarm_proto::headers::{is_open_to_workers, is_read};
 use tonic::Status;
 
 /// Header with the task on whose behalf a worker forwards a call.
-pub const TASK: &str = "rswarm-task";
+pub const TASK_HEADER: &str = "rswarm-task";
 
 /// Marks a request from a read-only client. Values that look like secrets are masked in the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,8 +54,8 @@ pub fn is_worker<T>(request: &tonic::Request<T>) -> bool {
 }
 
 /// The worker that sent a request on behalf of its local clients; `None` if the request comes from another client.
-pub fn worker<T>(request: &tonic::Request<T>) -> Result<Option<NodeId>, Status> {
-    if is_worker(request) { access::node(request).map(Some) } else { Ok(None) }
+pub fn forwarding_worker<T>(request: &tonic::Request<T>) -> Result<Option<NodeId>, Status> {
+    if is_worker(request) { access::calling_node(request).map(Some) } else { Ok(None) }
 }
 
 /// As [`is_worker`], for a request that is not decoded yet.
@@ -73,15 +73,15 @@ pub fn read_only_error() -> Status {
 /// Authorizes a call, and marks the request if the client is read-only.
 pub fn admit<B>(request: &mut Request<B>, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
     // The header is meant for this manager only, and must not be forwarded to the leader.
-    let task = request.headers_mut().remove(TASK);
-    if let Some(viewer) = decide(request.uri().path(), peer, task, roles)? {
+    let task = request.headers_mut().remove(TASK_HEADER);
+    if let Some(viewer) = authorize_call(request.uri().path(), peer, task, roles)? {
         request.extensions_mut().insert(viewer);
     }
     Ok(())
 }
 
 /// Returns a marker if the client is read-only.
-fn decide(
+fn authorize_call(
     path: &str,
     peer: &Peer,
     task: Option<HeaderValue>,
@@ -96,7 +96,7 @@ fn decide(
                     "a container on node {node} may not call {path}"
                 )));
             }
-            (named(*node, &task, roles), false)
+            (task_socket(*node, &task, roles), false)
         }
         (Peer::Remote { node: Some(node), expired: false, .. }, None)
             if is_open_to_workers(path) && is_worker_now(*node, roles) =>
@@ -121,7 +121,7 @@ fn is_worker_now(node: NodeId, roles: &dyn Roles) -> bool {
 }
 
 /// The socket of a task that a node has named.
-fn named(node: NodeId, task: &HeaderValue, roles: &dyn Roles) -> ApiSocket {
+fn task_socket(node: NodeId, task: &HeaderValue, roles: &dyn Roles) -> ApiSocket {
     let task: Option<TaskId> = task.to_str().ok().and_then(|text| text.parse().ok());
     match task {
         Some(task) if !roles.is_removed(node) => roles.socket(node, task),
@@ -168,10 +168,13 @@ mod tests {
         *request.uri_mut() = format!("http://rswarm.local/rswarm.v1.{call}").parse().expect("an address");
         if let Some(task) = task {
             let task = TaskId(task).to_string().parse().expect("it is ASCII");
-            request.headers_mut().insert(TASK, task);
+            request.headers_mut().insert(TASK_HEADER, task);
         }
         admit(&mut request, peer, &Cluster).ok()?;
-        assert!(!request.headers().contains_key(TASK), "the leader would look for the task on this manager");
+        assert!(
+            !request.headers().contains_key(TASK_HEADER),
+            "the leader would look for the task on this manager"
+        );
         Some(request.extensions().get::<Viewer>().is_some())
     }
 

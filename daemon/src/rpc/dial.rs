@@ -83,13 +83,13 @@ impl Dialer {
 
     /// Sets this node's ID and the address at which others reach it.
     #[must_use]
-    pub fn at(self, node: &str, addr: &str) -> Self {
-        Self { addresses: Addresses::of(node, addr), ..self }
+    pub fn with_identity(self, node: &str, addr: &str) -> Self {
+        Self { addresses: Addresses::for_node(node, addr), ..self }
     }
 
     /// Sets the address at which this node reaches itself, if that is not its advertise address.
     #[must_use]
-    pub fn via(self, local: Option<SocketAddr>) -> Self {
+    pub fn with_local_address(self, local: Option<SocketAddr>) -> Self {
         Self { local, ..self }
     }
 
@@ -101,7 +101,8 @@ impl Dialer {
     /// A lazy connection to `node` at `addr`, which is established on first use.
     pub fn channel(&self, node: &str, addr: &str, purpose: Purpose) -> Result<Channel> {
         let local = self.local.filter(|_| self.addresses.is_own(node));
-        let addr = &local.map_or_else(|| self.addresses.present(node, addr), |local| local.to_string());
+        let addr =
+            &local.map_or_else(|| self.addresses.current_address(node, addr), |local| local.to_string());
         let key = (node.to_owned(), addr.to_owned(), purpose);
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = channels.get(&key) {
@@ -110,7 +111,7 @@ impl Dialer {
         let name = ServerName::try_from(ca::server_name(node, &self.cluster))
             .with_context(|| format!("{node} is not a valid node ID"))?;
         let channel = match purpose.allows_expired_certificates() {
-            true => lazy(addr.to_owned(), name, self.expiry_tolerant.clone()),
+            true => lazy_channel(addr.to_owned(), name, self.expiry_tolerant.clone()),
             false => {
                 // The peer would treat the certificate as expired for the lifetime of the connection.
                 let credentials = self.credentials.clone();
@@ -132,7 +133,7 @@ impl Dialer {
     /// # Errors
     /// If none does.
     pub async fn node_at(&self, addr: SocketAddr) -> Result<String> {
-        let name = ServerName::try_from(ca::any_node(&self.cluster))
+        let name = ServerName::try_from(ca::any_node_name(&self.cluster))
             .context("the cluster ID is not a valid server name")?;
         let connect = async {
             let stream = TcpStream::connect(addr).await?;
@@ -142,17 +143,19 @@ impl Dialer {
         let stream = connected.with_context(|| format!("{addr} does not respond"))?;
         let stream = stream.with_context(|| format!("no manager of this cluster responds at {addr}"))?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let (_, node) = certificate.and_then(ca::subject).context("the certificate contains no node ID")?;
+        let (_, node) =
+            certificate.and_then(ca::parse_subject).context("the certificate contains no node ID")?;
         Ok(node)
     }
 
     /// Returns a connection that has just been probed. One that broke unnoticed, as when its node lost power and
     /// rebooted, would fail the next call, which may not be retryable.
-    pub async fn live(&self, node: &str, addr: &str, purpose: Purpose) -> Result<Channel> {
+    pub async fn probed_channel(&self, node: &str, addr: &str, purpose: Purpose) -> Result<Channel> {
         let channel = self.channel(node, addr, purpose)?;
         for _ in 0..2 {
             // If the node is down, the call itself reports that.
-            if let Ok(Ok(())) = tokio::time::timeout(CONNECT_TIMEOUT, self.warm(node, addr, purpose)).await {
+            if let Ok(Ok(())) = tokio::time::timeout(CONNECT_TIMEOUT, self.warm_up(node, addr, purpose)).await
+            {
                 break;
             }
         }
@@ -160,7 +163,7 @@ impl Dialer {
     }
 
     /// Opens a connection in advance, or checks that it is still alive, by requesting a path that does not exist.
-    pub async fn warm(&self, node: &str, addr: &str, purpose: Purpose) -> Result<()> {
+    pub async fn warm_up(&self, node: &str, addr: &str, purpose: Purpose) -> Result<()> {
         use tower::Service;
         let mut channel = self.channel(node, addr, purpose)?;
         std::future::poll_fn(|cx| channel.poll_ready(cx)).await?;
@@ -172,8 +175,8 @@ impl Dialer {
 const CERTIFICATE_EXPIRED: &str = "this node's certificate has expired; requesting a new one from a manager";
 
 /// A connection for joining: any node of the cluster whose root has this digest.
-pub async fn joining(addr: &str, digest: &str) -> Result<Channel> {
-    let config = tls::joining(digest, ALPN)?;
+pub async fn join_channel(addr: &str, digest: &str) -> Result<Channel> {
+    let config = tls::join_client_config(digest, ALPN)?;
     let name = ServerName::try_from("join.rswarm").context("invalid server name")?;
     endpoint().connect_with_connector(connector(addr.to_owned(), name, config, || Ok(()))).await.map_err(
         |error| match tls::find_error(&error) {
@@ -196,7 +199,7 @@ pub fn root_cause(error: &dyn std::error::Error) -> String {
 }
 
 /// A lazy connection to `addr`, established on first use. The server's certificate must match `name`.
-pub fn lazy(addr: String, name: ServerName<'static>, config: Arc<ClientConfig>) -> Channel {
+pub fn lazy_channel(addr: String, name: ServerName<'static>, config: Arc<ClientConfig>) -> Channel {
     endpoint().connect_with_connector_lazy(connector(addr, name, config, || Ok(())))
 }
 

@@ -24,10 +24,10 @@ use tonic::transport::Channel;
 use tower::layer::{Layer, layer_fn};
 
 /// Header of a forwarded call, which is not forwarded again.
-pub const HOP: &str = "rswarm-hop";
-/// Header with the client's address, as the first manager saw it. Trusted only together with [`HOP`] from a
+pub const HOP_HEADER: &str = "rswarm-hop";
+/// Header with the client's address, as the first manager saw it. Trusted only together with [`HOP_HEADER`] from a
 /// manager.
-pub const CALLER: &str = "rswarm-caller";
+pub const CALLER_HEADER: &str = "rswarm-caller";
 
 /// Services whose requests are a single message, which is buffered until there is a response.
 const BUFFERED_SERVICES: [&str; 2] = ["/rswarm.v1.Control/", "/rswarm.v1.Join/"];
@@ -143,7 +143,7 @@ where
         } {
             return Box::pin(async move { Ok(Status::failed_precondition(why).into_http()) });
         }
-        let is_forwarded = request.headers().contains_key(HOP);
+        let is_forwarded = request.headers().contains_key(HOP_HEADER);
         let finder = self.finder.clone();
         let fresh = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, fresh);
@@ -163,7 +163,7 @@ where
                 ensure_request_id(&mut request);
             }
             let call = match has_request_id || is_plan(request.uri().path()) {
-                true => match RetryableRequest::keep(request, has_request_id).await {
+                true => match RetryableRequest::buffer(request, has_request_id).await {
                     Ok(call) => call,
                     Err(status) => return Ok(status.into_http()),
                 },
@@ -177,7 +177,9 @@ where
                         Ok(()) => forward_to_leader(&*finder, &call, begun, node, channel).await,
                         Err(status) => ForwardResult::Lost(status),
                     },
-                    Err(status) if may_be_masked && Reason::of(&status) == Some(Reason::NotManager) => {
+                    Err(status)
+                        if may_be_masked && Reason::from_status(&status) == Some(Reason::NotManager) =>
+                    {
                         ForwardResult::Responded(from_worker::forward_to_managers(&*finder, &call).await)
                     }
                     Err(status) => ForwardResult::Lost(status),
@@ -204,7 +206,7 @@ where
 
 fn ensure_request_id(request: &mut http::Request<Body>) {
     if !request.headers().contains_key(REQUEST_ID) {
-        let id = request_id(rswarm_proto::secret::random());
+        let id = request_id(rswarm_proto::secret::random_bytes());
         let id = http::HeaderValue::from_bytes(id.as_encoded_bytes());
         request.headers_mut().insert(REQUEST_ID, id.expect("hex digits are a valid header value"));
     }
@@ -217,15 +219,15 @@ fn is_unavailable(response: &http::Response<Body>) -> bool {
 }
 
 /// Marks a call as forwarded, with the client's address.
-fn mark(head: &mut http::request::Parts) {
+fn mark_forwarded(head: &mut http::request::Parts) {
     let caller = match head.extensions.get::<Peer>() {
         Some(Peer::Remote { addr, .. }) => addr.ip().to_string().parse().ok(),
         _ => None,
     };
     let headers = &mut head.headers;
-    headers.insert(HOP, http::HeaderValue::from_static("1"));
+    headers.insert(HOP_HEADER, http::HeaderValue::from_static("1"));
     if let Some(caller) = caller {
-        headers.insert(CALLER, caller);
+        headers.insert(CALLER_HEADER, caller);
     }
 }
 
@@ -312,23 +314,23 @@ struct RetryableRequest {
 
 struct BufferedRequest {
     body: Body,
-    begun: bool,
+    is_started: bool,
 }
 
 impl RetryableRequest {
     fn new(request: http::Request<Body>) -> Self {
         let (head, body) = request.into_parts();
-        let body = Arc::new(Mutex::new(BufferedRequest { body, begun: false }));
+        let body = Arc::new(Mutex::new(BufferedRequest { body, is_started: false }));
         Self { head, body, buffered: None, has_request_id: false }
     }
 
     /// Buffers the whole body.
-    async fn keep(request: http::Request<Body>, has_request_id: bool) -> Result<Self, Status> {
+    async fn buffer(request: http::Request<Body>, has_request_id: bool) -> Result<Self, Status> {
         let (head, body) = request.into_parts();
         let buffered = http_body_util::Limited::new(body, BUFFERED_BYTES_MAX).collect().await;
         let buffered = buffered
             .map_err(|error| Status::resource_exhausted(format!("cannot read the request: {error}")))?;
-        let body = Arc::new(Mutex::new(BufferedRequest { body: Body::empty(), begun: false }));
+        let body = Arc::new(Mutex::new(BufferedRequest { body: Body::empty(), is_started: false }));
         Ok(Self { head, body, buffered: Some(buffered.to_bytes()), has_request_id })
     }
 
@@ -336,14 +338,14 @@ impl RetryableRequest {
     fn to_request(&self, marked: bool) -> http::Request<Body> {
         let mut head = self.head.clone();
         if marked {
-            mark(&mut head);
+            mark_forwarded(&mut head);
         }
         let buffered = self.buffered.clone().map(Full::new);
         http::Request::from_parts(head, Body::new(SharedBody { body: self.body.clone(), buffered }))
     }
 
     fn was_sent(&self) -> bool {
-        self.body.lock().unwrap_or_else(PoisonError::into_inner).begun
+        self.body.lock().unwrap_or_else(PoisonError::into_inner).is_started
     }
 
     /// Whether a retry is safe, and there is still time for one.
@@ -368,7 +370,7 @@ impl hyper::body::Body for SharedBody {
     ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
         let this = &mut *self;
         let mut shared = this.body.lock().unwrap_or_else(PoisonError::into_inner);
-        shared.begun = true;
+        shared.is_started = true;
         match &mut this.buffered {
             Some(buffered) => Pin::new(buffered).poll_frame(cx).map_err(|never| match never {}),
             None => Pin::new(&mut shared.body).poll_frame(cx),

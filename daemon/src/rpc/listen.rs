@@ -43,7 +43,7 @@ fn bind_error(addr: SocketAddr, kind: &str) -> String {
 }
 
 /// Accepts TLS connections until `stop`.
-pub fn tls(
+pub fn accept_tls(
     listener: TcpListener,
     config: Arc<ServerConfig>,
     cluster: String,
@@ -74,8 +74,8 @@ pub fn tls(
                 let _ = stream.set_nodelay(true);
                 match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                     Ok(Ok(stream)) => {
-                        let expired = certificate(&stream).is_some_and(ca::has_expired);
-                        let peer = Peer::Remote { addr, node: node(&stream, &cluster), expired };
+                        let expired = peer_certificate(&stream).is_some_and(ca::has_expired);
+                        let peer = Peer::Remote { addr, node: peer_node_id(&stream, &cluster), expired };
                         let _ = sender.send(Ok(IdentifiedConnection::new(stream, peer))).await;
                     }
                     Ok(Err(error)) => tracing::debug!(%addr, %error, "handshake failed"),
@@ -87,19 +87,19 @@ pub fn tls(
     ReceiverStream::new(incoming)
 }
 
-fn certificate(stream: &TlsStream<TcpStream>) -> Option<&CertificateDer<'static>> {
+fn peer_certificate(stream: &TlsStream<TcpStream>) -> Option<&CertificateDer<'static>> {
     stream.get_ref().1.peer_certificates()?.first()
 }
 
 /// The node that the client's certificate names.
-fn node(stream: &TlsStream<TcpStream>, cluster: &str) -> Option<rswarm_control::ids::NodeId> {
-    let (its_cluster, node) = ca::subject(certificate(stream)?)?;
+fn peer_node_id(stream: &TlsStream<TcpStream>, cluster: &str) -> Option<rswarm_control::ids::NodeId> {
+    let (its_cluster, node) = ca::parse_subject(peer_certificate(stream)?)?;
     if its_cluster == cluster { node.parse().ok() } else { None }
 }
 
 /// Listens on the Unix socket (mode 0660). A stale socket file is replaced; it is an error if another daemon is
 /// listening on it.
-pub async fn unix(path: &Path, stop: CancellationToken) -> Result<Incoming<UnixStream>> {
+pub async fn accept_unix(path: &Path, stop: CancellationToken) -> Result<Incoming<UnixStream>> {
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }

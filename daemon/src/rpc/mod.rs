@@ -24,6 +24,6 @@ pub type Stream<T> = BoxStream<'static, Result<T, Status>>;
 pub type Sink<T> = mpsc::Sender<Result<T, Status>>;
 
 /// A streaming response whose messages come from a channel.
-pub fn streamed<T: Send + 'static>(receiver: mpsc::Receiver<Result<T, Status>>) -> Stream<T> {
+pub fn stream_from_channel<T: Send + 'static>(receiver: mpsc::Receiver<Result<T, Status>>) -> Stream<T> {
     Box::pin(ReceiverStream::new(receiver))
 }

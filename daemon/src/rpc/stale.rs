@@ -10,13 +10,13 @@ use std::time::Duration;
 use tonic::Response;
 
 /// How stale the state is on a manager whose log has this status.
-pub fn age(state: &State, log: &LogStatus) -> Age {
+pub fn state_age(state: &State, log: &LogStatus) -> Age {
     let alone = log.is_leader() && log.voters.len() < 2;
     let staleness = match alone {
         true => Some(Duration::ZERO),
         false => log.quorum_seen_at.map(|at| at.elapsed()),
     };
-    Age { index: state.index(), staleness }
+    Age { index: state.applied_index(), staleness }
 }
 
 /// The state from which a read is served.
@@ -32,10 +32,10 @@ impl ReadView {
     ///
     /// # Errors
     /// Never fails; the return type matches that of the handlers.
-    pub fn answer<T>(&self, message: T) -> Reply<T> {
+    pub fn respond<T>(&self, message: T) -> Reply<T> {
         let mut response = Response::new(message);
         if let Some(age) = self.age {
-            age.tell(response.metadata_mut());
+            age.add_to_metadata(response.metadata_mut());
         }
         Ok(response)
     }

@@ -1,6 +1,6 @@
 //! Fetches uploads from the managers.
 
-use super::{IDLE_TIMEOUT, MESSAGE_MAX, blocking, next, receive, remote};
+use super::{IDLE_TIMEOUT, MESSAGE_MAX, blocking, next, receive, remote_error};
 use crate::identity::ManagerAddr;
 use crate::rpc::dial::{Dialer, Purpose};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 /// Fetches missing uploads from the managers into this node's store.
 pub struct Fetcher {
     store: Arc<Store>,
-    me: String,
+    local_node_id: String,
     dialer: Arc<Dialer>,
     managers: Box<dyn Fn() -> Vec<ManagerAddr> + Send + Sync>,
     /// Per-upload locks, so that each upload has only one transfer at a time.
@@ -30,7 +30,7 @@ impl Fetcher {
         dialer: Arc<Dialer>,
         managers: impl Fn() -> Vec<ManagerAddr> + Send + Sync + 'static,
     ) -> Self {
-        Self { store, me, dialer, managers: Box::new(managers), locks: Mutex::default() }
+        Self { store, local_node_id: me, dialer, managers: Box::new(managers), locks: Mutex::default() }
     }
 
     /// This node's store.
@@ -39,18 +39,19 @@ impl Fetcher {
     }
 
     /// Returns when this node has all files of an upload.
-    pub async fn ensure(&self, digest: &str) -> Result<()> {
+    pub async fn ensure_present(&self, digest: &str) -> Result<()> {
         let transfer_lock = self.transfer_lock(digest);
         let _turn = transfer_lock.lock().await;
         let (store, name) = (self.store.clone(), digest.to_owned());
         // Storing the manifest again protects a long-unused upload from garbage collection.
-        let renew =
-            move || store.manifest_bytes(&name).and_then(|bytes| store.missing(&store.add_manifest(&bytes)?));
+        let renew = move || {
+            store.manifest_bytes(&name).and_then(|bytes| store.missing_blobs(&store.add_manifest(&bytes)?))
+        };
         if blocking(renew).await.is_ok_and(|missing| missing.is_empty()) {
             return Ok(());
         }
         let mut reasons = Vec::new();
-        for manager in (self.managers)().iter().filter(|manager| manager.node != self.me) {
+        for manager in (self.managers)().iter().filter(|manager| manager.node != self.local_node_id) {
             match self.fetch_from(manager, digest).await {
                 Ok(()) => return Ok(()),
                 Err(error) => reasons.push(format!("{}: {error:#}", manager.addr)),
@@ -73,7 +74,7 @@ impl Fetcher {
         let store = self.store.clone();
         let (missing, manifest) = blocking(move || {
             let digest = store.add_manifest(&bytes)?;
-            Ok((store.missing(&digest)?, store.manifest(&digest)?))
+            Ok((store.missing_blobs(&digest)?, store.manifest(&digest)?))
         })
         .await?;
         if missing.is_empty() {
@@ -104,7 +105,7 @@ impl Fetcher {
 
 /// A client for another node's `UploadTransfer` service.
 pub async fn client(dialer: &Dialer, node: &str, addr: &str) -> Result<UploadTransferClient<Channel>> {
-    let channel = dialer.live(node, addr, Purpose::Volumes).await?;
+    let channel = dialer.probed_channel(node, addr, Purpose::Volumes).await?;
     Ok(UploadTransferClient::new(channel).max_decoding_message_size(MESSAGE_MAX))
 }
 
@@ -115,5 +116,5 @@ async fn request(
 ) -> Result<Streaming<pb::UploadBatch>> {
     let fetch = client.fetch(pb::FetchUploadRequest { digest: digest.to_owned(), blobs });
     let response = tokio::time::timeout(IDLE_TIMEOUT, fetch).await.context("it does not respond")?;
-    Ok(response.map_err(remote)?.into_inner())
+    Ok(response.map_err(remote_error)?.into_inner())
 }

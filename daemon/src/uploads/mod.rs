@@ -43,7 +43,7 @@ pub async fn receive(
 async fn next(batches: &mut Streaming<pb::UploadBatch>) -> Result<Option<pb::UploadBatch>> {
     let batch =
         tokio::time::timeout(IDLE_TIMEOUT, batches.message()).await.context("the transfer has stalled")?;
-    batch.map_err(remote)
+    batch.map_err(remote_error)
 }
 
 /// Runs an operation of the store on a blocking thread.
@@ -54,11 +54,11 @@ pub async fn blocking<T: Send + 'static>(
 }
 
 /// The error that another node has sent.
-pub fn remote(status: Status) -> anyhow::Error {
+pub fn remote_error(status: Status) -> anyhow::Error {
     anyhow::anyhow!("{}", status.message())
 }
 
 /// The status for an error of this node.
-pub fn failed(error: anyhow::Error) -> Status {
+pub fn error_status(error: anyhow::Error) -> Status {
     Status::failed_precondition(format!("{error:#}"))
 }

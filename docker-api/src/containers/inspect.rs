@@ -7,18 +7,18 @@ use super::{Container, Containers};
 use crate::{Api, Call, Failure, Reply, pb};
 use rswarm_formats::docker::Keys as _;
 use rswarm_formats::docker::value::Value;
-use rswarm_formats::short::rfc3339;
+use rswarm_formats::short::format_rfc3339;
 use rswarm_proto::v1::Health;
 use rswarm_proto::v1::container::State;
 use serde_json::{Map, Value as Json, json};
 
 /// The zero time, which Docker reports for unset timestamps.
-const NEVER: &str = "0001-01-01T00:00:00Z";
+const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
 pub(crate) async fn inspect(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let request =
-        pb::ListContainersRequest { sizes: call.flag("size"), health_logs: true, ..Default::default() };
+        pb::ListContainersRequest { sizes: call.query_flag("size"), health_logs: true, ..Default::default() };
     let containers = Containers::request(&mut client, request).await?;
     // `docker inspect TASK` tries containers first, and must fall through to the task. But the default hostname is the
     // task ID, and tools such as Portainer's agent use it to look up their own container.
@@ -28,17 +28,17 @@ pub(crate) async fn inspect(api: &Api, call: &Call, name: &str) -> Result<Reply,
     };
     let images = Containers::images(&mut client, &[container]).await;
     let view = View { containers: &containers, images: &images };
-    Ok(Reply::json(&view.with_sizes(container, view.inspected(container))))
+    Ok(Reply::json(&view.with_sizes(container, view.inspect_json(container))))
 }
 
 impl View<'_> {
-    fn inspected(&self, container: &Container) -> Json {
+    fn inspect_json(&self, container: &Container) -> Json {
         let image = self.image(container);
         let command = container.command(image);
         let whole = [command.entrypoint.clone(), command.args.clone()].concat();
         json!({
             "Id": container.id,
-            "Created": rfc3339(container.created_ms().saturating_mul(1_000_000)),
+            "Created": format_rfc3339(container.created_at_ms().saturating_mul(1_000_000)),
             "Path": whole.first(),
             "Args": whole.get(1..).unwrap_or_default(),
             "State": state(container),
@@ -52,7 +52,7 @@ impl View<'_> {
             "Mounts": self.mounts(container),
             "Config": self.config(container, command),
             "NetworkSettings": {
-                "Ports": Ports::of(container, image).by_name(),
+                "Ports": Ports::from_container(container, image).inspect_json(),
                 "Networks": self.networks(container),
             },
         })
@@ -79,7 +79,7 @@ impl View<'_> {
             "Image": spec.map(|spec| spec.pinned_image()).unwrap_or_default(),
             "WorkingDir": spec.and_then(|spec| spec.workdir.as_deref()).or(of_image("WorkingDir")).unwrap_or_default(),
             "Labels": container.labels(&self.containers.node),
-            "ExposedPorts": Ports::exposed(container, self.image(container)).names(),
+            "ExposedPorts": Ports::with_exposed(container, self.image(container)).names(),
         });
         if let Some(check) = self.health_check(container) {
             config["Healthcheck"] = check;
@@ -99,10 +99,10 @@ impl View<'_> {
 
 fn state(container: &Container) -> Json {
     let state = &container.state;
-    let time = |at_ns: u64| if at_ns == 0 { NEVER.to_owned() } else { rfc3339(at_ns) };
+    let time = |at_ns: u64| if at_ns == 0 { ZERO_TIME.to_owned() } else { format_rfc3339(at_ns) };
     let mut rendered = json!({
         "Status": container.status_name(),
-        "Running": container.runs(),
+        "Running": container.is_running_or_paused(),
         "Paused": state.state() == State::Paused,
         "Restarting": false,
         "OOMKilled": state.oom_killed,

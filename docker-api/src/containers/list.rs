@@ -33,45 +33,45 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
     filters.check("status", &["created", "restarting", "running", "removing", "paused", "exited", "dead"])?;
     filters.check("health", &["starting", "healthy", "unhealthy", "none"])?;
-    let (names, is_task) = (filters.names()?, filters.boolean("is-task")?);
+    let (names, is_task) = (filters.names()?, filters.parse_bool("is-task")?);
     let limit = call.query("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
     // A status filter or a limit implies that exited containers are included.
     let includes_exited = ["exited", "status"].iter().any(|name| !filters.values(name).is_empty());
-    let all = call.flag("all") || limit.is_some() || includes_exited;
+    let all = call.query_flag("all") || limit.is_some() || includes_exited;
     let mut client = api.client().await?;
-    let request = pb::ListContainersRequest { sizes: call.flag("size"), ..Default::default() };
+    let request = pb::ListContainersRequest { sizes: call.query_flag("size"), ..Default::default() };
     let containers = Containers::request(&mut client, request).await?;
     let [since, before] = ["since", "before"].map(|name| filters.values(name).first());
-    let since = since.map(|name| containers.find(name)).transpose()?.map(Container::created_ms);
-    let before = before.map(|name| containers.find(name)).transpose()?.map(Container::created_ms);
+    let since = since.map(|name| containers.find(name)).transpose()?.map(Container::created_at_ms);
+    let before = before.map(|name| containers.find(name)).transpose()?.map(Container::created_at_ms);
     let mut matching: Vec<&Container> = containers
         .all
         .iter()
-        .filter(|container| all || container.runs())
-        .filter(|container| since.is_none_or(|since| container.created_ms() > since))
-        .filter(|container| before.is_none_or(|before| container.created_ms() < before))
+        .filter(|container| all || container.is_running_or_paused())
+        .filter(|container| since.is_none_or(|since| container.created_at_ms() > since))
+        .filter(|container| before.is_none_or(|before| container.created_at_ms() < before))
         .filter(|container| is_task != Some(false) && names.matches_container(&container.name()))
-        .filter(|container| passes(container, &containers, &filters))
+        .filter(|container| passes_filters(container, &containers, &filters))
         .collect();
     let images = Containers::images(&mut client, &matching).await;
     let view = View { containers: &containers, images: &images };
     matching.retain(|container| passes_with_image(container, view.image(container), &filters));
-    matching.sort_by_key(|container| std::cmp::Reverse(container.created_ms()));
+    matching.sort_by_key(|container| std::cmp::Reverse(container.created_at_ms()));
     matching.truncate(limit.unwrap_or(usize::MAX));
-    Ok(Reply::json(&matching.iter().map(|container| view.listed(container)).collect()))
+    Ok(Reply::json(&matching.iter().map(|container| view.list_json(container)).collect()))
 }
 
 /// All containers with their sizes, as in a list.
-pub(crate) async fn all(client: &mut Client) -> Result<Vec<Json>, Failure> {
+pub(crate) async fn list_all(client: &mut Client) -> Result<Vec<Json>, Failure> {
     let containers =
         Containers::request(client, pb::ListContainersRequest { sizes: true, ..Default::default() }).await?;
     let matching: Vec<&Container> = containers.all.iter().collect();
     let images = Containers::images(client, &matching).await;
     let view = View { containers: &containers, images: &images };
-    Ok(matching.iter().map(|container| view.listed(container)).collect())
+    Ok(matching.iter().map(|container| view.list_json(container)).collect())
 }
 
-fn passes(container: &Container, containers: &Containers, filters: &Filters) -> bool {
+fn passes_filters(container: &Container, containers: &Containers, filters: &Filters) -> bool {
     let state = &container.state;
     let code = state.exit_code.to_string();
     let networks = container.networks(containers);
@@ -79,7 +79,7 @@ fn passes(container: &Container, containers: &Containers, filters: &Filters) -> 
     filters.passes("id", |id| container.id.starts_with(id) || state.task.starts_with(id))
         && filters.passes("status", |status| status == container.status_name())
         && filters.passes("health", |health| health == health_name(state.health()))
-        && filters.passes("exited", |wanted| !container.runs() && wanted == code)
+        && filters.passes("exited", |wanted| !container.is_running_or_paused() && wanted == code)
         && filters
             .passes("network", |name| networks.iter().any(|(id, matching, _)| id == name || matching == name))
         && filters.passes("volume", |name| {
@@ -99,7 +99,8 @@ fn passes_with_image(container: &Container, image: Option<&Image>, filters: &Fil
         is_image(&reference, name) || name.len() >= 12 && has_id(name.trim_start_matches("sha256:"))
     };
     filters.passes("ancestor", is_ancestor)
-        && filters.passes("expose", |wanted| ports::Ports::exposed(container, image).includes(wanted))
+        && filters
+            .passes("expose", |wanted| ports::Ports::with_exposed(container, image).matches_filter(wanted))
 }
 
 /// Whether an image has this name, with any tag if `name` has none.

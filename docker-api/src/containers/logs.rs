@@ -1,10 +1,10 @@
 //! A container's log.
 
 use super::Containers;
-use crate::moment::moment;
+use crate::timestamp::parse_timestamp;
 use crate::{Api, Call, Failure, Reply, pb, streams};
 use bytes::Bytes;
-use rswarm_formats::short::rfc3339;
+use rswarm_formats::short::format_rfc3339;
 use std::io;
 use tokio::sync::mpsc;
 use tonic::Streaming;
@@ -23,7 +23,7 @@ struct LineFormat {
 }
 
 pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let [stdout, stderr, timestamps] = ["stdout", "stderr", "timestamps"].map(|key| call.flag(key));
+    let [stdout, stderr, timestamps] = ["stdout", "stderr", "timestamps"].map(|key| call.query_flag(key));
     if !stdout && !stderr {
         return Err(Failure::invalid("Bad parameters: you must choose at least one stream"));
     }
@@ -33,15 +33,15 @@ pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let tty = container.spec().is_some_and(|spec| spec.tty);
     let request = pb::TaskLogsRequest {
         task_id: container.state.task.clone(),
-        follow: call.flag("follow"),
+        follow: call.query_flag("follow"),
         // `all` and an empty value do not parse as numbers, and select all lines.
         tail: call.query("tail").parse().unwrap_or(-1),
-        since_ms: moment(call.query("since"))?,
-        until_ms: moment(call.query("until"))?,
+        since_ms: parse_timestamp(call.query("since"))?,
+        until_ms: parse_timestamp(call.query("until"))?,
     };
     let lines = client.containers.task_logs(request).await?.into_inner();
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-    let details = container.spec().filter(|_| call.flag("details")).map(crate::log_attributes::encode);
+    let details = container.spec().filter(|_| call.query_flag("details")).map(crate::log_attributes::encode);
     tokio::spawn(send_lines(lines, LineFormat { stdout, stderr, timestamps, tty, details }, sender));
     Ok(Reply::stream(streams::kind(tty, call.version), receiver))
 }
@@ -83,7 +83,7 @@ impl LineFormat {
         }
         let mut text = Vec::with_capacity(line.line.len() + 32);
         if self.timestamps && !continues {
-            text.extend(rfc3339(line.at_ns).bytes());
+            text.extend(format_rfc3339(line.at_ns).bytes());
             text.push(b' ');
         }
         if let Some(details) = self.details.as_ref().filter(|_| !continues) {
@@ -93,7 +93,7 @@ impl LineFormat {
         if !line.partial {
             text.push(b'\n');
         }
-        Some(streams::chunk(self.tty, line.stderr, &text))
+        Some(streams::frame_output(self.tty, line.stderr, &text))
     }
 }
 

@@ -1,10 +1,10 @@
 //! The resources that a container uses.
 
 use super::Containers;
-use crate::moment::now_ms;
+use crate::timestamp::now_ms;
 use crate::{Api, Call, Client, Failure, Reply, machine, pb};
 use bytes::Bytes;
-use rswarm_formats::short::rfc3339;
+use rswarm_formats::short::format_rfc3339;
 use rswarm_proto::v1::task_action_request::What;
 use serde_json::{Value as Json, json};
 use std::io;
@@ -35,12 +35,12 @@ pub(crate) async fn stats(api: &Api, call: &Call, name: &str) -> Result<Reply, F
     let mut subject = StatsSource { client, task, id, name };
     let first = subject.measure().await?;
     // Clients compute CPU usage from two samples.
-    if call.query("stream").is_empty() || call.flag("stream") {
+    if call.query("stream").is_empty() || call.query_flag("stream") {
         let (sender, receiver) = mpsc::channel(1);
-        tokio::spawn(subject.follow(first, sender));
+        tokio::spawn(subject.stream_samples(first, sender));
         return Ok(Reply::stream("application/json", receiver));
     }
-    if call.flag("one-shot") {
+    if call.query_flag("one-shot") {
         return Ok(Reply::json(&subject.render(Sample::default(), first)));
     }
     tokio::time::sleep(INTERVAL).await;
@@ -57,7 +57,7 @@ impl StatsSource {
     }
 
     /// Sends samples until the container exits or the client disconnects.
-    async fn follow(mut self, mut before: Sample, sender: mpsc::Sender<io::Result<Bytes>>) {
+    async fn stream_samples(mut self, mut before: Sample, sender: mpsc::Sender<io::Result<Bytes>>) {
         loop {
             tokio::select! {
                 () = sender.closed() => return,
@@ -74,7 +74,7 @@ impl StatsSource {
 
     fn render(&self, before: Sample, now: Sample) -> Json {
         let usage = now.usage;
-        let time = |measured: Sample| rfc3339(measured.at_ms.saturating_mul(1_000_000));
+        let time = |measured: Sample| format_rfc3339(measured.at_ms.saturating_mul(1_000_000));
         let transfer = |op: &str, value: u64| json!({ "major": 0, "minor": 0, "op": op, "value": value });
         json!({
             "id": self.id,
@@ -83,8 +83,8 @@ impl StatsSource {
             "preread": time(before),
             "num_procs": 0,
             "pids_stats": { "current": usage.pids },
-            "cpu_stats": cpus(&usage),
-            "precpu_stats": cpus(&before.usage),
+            "cpu_stats": cpu_stats(&usage),
+            "precpu_stats": cpu_stats(&before.usage),
             "memory_stats": {
                 "usage": usage.memory_bytes,
                 "limit": usage.memory_limit_bytes,
@@ -113,8 +113,8 @@ impl StatsSource {
 }
 
 /// CPU usage. Clients divide it by the total CPU time of the host.
-fn cpus(usage: &pb::TaskUsage) -> Json {
-    let count = machine::cpus();
+fn cpu_stats(usage: &pb::TaskUsage) -> Json {
+    let count = machine::cpu_count();
     json!({
         "cpu_usage": { "total_usage": usage.cpu_ns, "usage_in_kernelmode": 0, "usage_in_usermode": 0 },
         "system_cpu_usage": usage.at_ns.saturating_mul(count),

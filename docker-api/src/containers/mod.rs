@@ -11,7 +11,7 @@ mod view;
 mod wait;
 
 pub(crate) use inspect::inspect;
-pub(crate) use list::{all, list};
+pub(crate) use list::{list, list_all};
 pub(crate) use logs::logs;
 pub(crate) use measure::stats;
 pub(crate) use top::top;
@@ -20,7 +20,7 @@ pub(crate) use wait::wait;
 use crate::lookup::find;
 use crate::{Api, Call, Failure, Reply, pb};
 use http::StatusCode;
-use rswarm_client::{Client, Container, checked};
+use rswarm_client::{Client, Container, decode_all};
 use rswarm_control::NetworkId;
 use rswarm_control::model::RestartCondition;
 use rswarm_control::model::{Network, signal_number};
@@ -33,7 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The stop timeout, unless the client or the service sets one.
-const GRACE: Duration = Duration::from_secs(10);
+const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All containers of this node.
 pub(crate) struct Containers {
@@ -64,7 +64,7 @@ impl Containers {
 
     pub(crate) fn read(response: pb::ListContainersResponse) -> Result<Self, Failure> {
         let pb::ListContainersResponse { containers, networks, node, hostname, .. } = response;
-        let networks: Vec<Network> = checked(networks)?;
+        let networks: Vec<Network> = decode_all(networks)?;
         Ok(Self {
             all: containers.into_iter().map(Container::new).collect::<Result<_, _>>()?,
             networks: networks.into_iter().map(|network| (network.id, network)).collect(),
@@ -81,7 +81,7 @@ impl Containers {
     /// The containers on a network, by their IDs.
     pub(crate) fn on_network(&self, network: &Network) -> Value {
         let endpoint = |container: &Container| {
-            let addresses = &container.task.as_ref().filter(|_| container.runs())?.addresses;
+            let addresses = &container.task.as_ref().filter(|_| container.is_running_or_paused())?.addresses;
             let (_, at) = addresses.iter().find(|(id, _)| *id == network.id)?;
             let endpoint = Struct::new("EndpointResource")
                 .with("Name", container.name())
@@ -97,7 +97,7 @@ impl Containers {
     fn find_by(&self, text: &str, ids: impl Fn(&Container) -> Vec<String>) -> Result<&Container, Failure> {
         let text = text.trim_start_matches('/');
         let of_task = self.all.iter().filter(|container| container.state.name == text);
-        match of_task.max_by_key(|container| (container.runs(), container.created_ms())) {
+        match of_task.max_by_key(|container| (container.is_running_or_paused(), container.created_at_ms())) {
             Some(container) => Ok(container),
             None => find("container", text, &self.all, |container| (ids(container), vec![container.name()])),
         }
@@ -122,7 +122,7 @@ impl Containers {
 }
 
 /// Pauses or unpauses a container.
-pub(crate) async fn ask(api: &Api, name: &str, what: What) -> Result<Reply, Failure> {
+pub(crate) async fn set_paused(api: &Api, name: &str, what: What) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     let task = Containers::fetch(&mut client).await?.find(name)?.state.task.clone();
     client.containers.ask(pb::TaskActionRequest { task, what: what.into(), ..Default::default() }).await?;
@@ -136,7 +136,7 @@ pub(crate) async fn kill(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let mut client = api.client().await?;
     let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
-    if !container.runs() {
+    if !container.is_running_or_paused() {
         let message = format!("cannot kill container: {name}: container {} is not running", container.id);
         return Err(Failure::new(StatusCode::CONFLICT, message));
     }
@@ -149,7 +149,7 @@ pub(crate) async fn kill(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
 /// Responds with 304 if the container is running, and otherwise explains why it cannot be started.
 pub(crate) async fn start(api: &Api, name: &str) -> Result<Reply, Failure> {
     let containers = Containers::fetch(&mut api.client().await?).await?;
-    if containers.find(name)?.runs() {
+    if containers.find(name)?.is_running_or_paused() {
         return Ok(Reply::empty(StatusCode::NOT_MODIFIED));
     }
     let message = format!(
@@ -177,10 +177,10 @@ pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let mut client = api.client().await?;
     let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
-    if !container.runs() {
+    if !container.is_running_or_paused() {
         return Ok(Reply::empty(StatusCode::NOT_MODIFIED));
     }
-    let default = container.spec().map_or(GRACE, |spec| spec.stop_grace);
+    let default = container.spec().map_or(DEFAULT_STOP_TIMEOUT, |spec| spec.stop_grace);
     let grace = match call.query("t") {
         "" => default,
         // As in Docker, a negative timeout waits indefinitely.
@@ -200,7 +200,7 @@ pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
 /// Rejects the removal of a container. Terraform removes those of a deleted service, and expects 404.
 pub(crate) async fn remove(api: &Api, name: &str) -> Result<Reply, Failure> {
     Containers::fetch(&mut api.client().await?).await?.find(name)?;
-    reject()
+    reject_standalone()
 }
 
 /// Removes nothing: exited containers are retained as long as their tasks are in the task history.
@@ -209,7 +209,7 @@ pub(crate) fn prune() -> Reply {
 }
 
 /// Rejects requests for standalone containers.
-pub(crate) fn reject() -> Result<Reply, Failure> {
+pub(crate) fn reject_standalone() -> Result<Reply, Failure> {
     Err(Failure::unsupported(
         "containers on rswarm belong to services: run one with `rswarm run`, or a compose file with `rswarm up`",
     ))

@@ -14,12 +14,12 @@ pub(super) struct Ports(BTreeMap<(u32, String), Vec<Binding>>);
 type Binding = (String, u32);
 
 impl Ports {
-    pub(super) fn of(container: &Container, image: Option<&Image>) -> Self {
-        Self::exposed(container, image.filter(|_| container.runs()))
+    pub(super) fn from_container(container: &Container, image: Option<&Image>) -> Self {
+        Self::with_exposed(container, image.filter(|_| container.is_running_or_paused()))
     }
 
     /// A container's ports, including those that its image exposes even if it is not running.
-    pub(super) fn exposed(container: &Container, image: Option<&Image>) -> Self {
+    pub(super) fn with_exposed(container: &Container, image: Option<&Image>) -> Self {
         let mut ports: BTreeMap<(u32, String), Vec<Binding>> = BTreeMap::new();
         let exposed = image.and_then(|image| image.config["ExposedPorts"].as_object());
         for name in exposed.into_iter().flat_map(Map::keys) {
@@ -46,12 +46,12 @@ impl Ports {
     }
 
     /// Whether any port matches the `expose` filter.
-    pub(super) fn includes(&self, wanted: &str) -> bool {
-        self.0.keys().any(|(port, protocol)| includes(wanted, *port, protocol))
+    pub(super) fn matches_filter(&self, wanted: &str) -> bool {
+        self.0.keys().any(|(port, protocol)| port_matches_filter(wanted, *port, protocol))
     }
 
     /// The ports as shown in the container list.
-    pub(super) fn listed(&self) -> Json {
+    pub(super) fn list_json(&self) -> Json {
         let mut all = Vec::new();
         for ((target, protocol), published) in &self.0 {
             if published.is_empty() {
@@ -70,7 +70,7 @@ impl Ports {
     }
 
     /// The ports as shown by `inspect`, keyed by names such as `80/tcp`.
-    pub(super) fn by_name(&self) -> Json {
+    pub(super) fn inspect_json(&self) -> Json {
         let port = |((target, protocol), published): (&(u32, String), &Vec<Binding>)| {
             let binding =
                 |(address, port): &Binding| json!({ "HostIp": address, "HostPort": port.to_string() });
@@ -88,12 +88,12 @@ fn protocol(port: &pb::PublishedPort) -> &'static str {
 /// Whether a container matches the `publish` filter, which names host ports such as `80`, `53/udp` or `8000-8080/tcp`.
 pub(super) fn is_published(container: &Container, wanted: &str) -> bool {
     let leads_here = |port: &pb::PublishedPort| {
-        port.mode() == pb::PortMode::Host && includes(wanted, port.published, protocol(port))
+        port.mode() == pb::PortMode::Host && port_matches_filter(wanted, port.published, protocol(port))
     };
     container.state.ports.iter().any(leads_here)
 }
 
-fn includes(wanted: &str, port: u32, protocol: &str) -> bool {
+fn port_matches_filter(wanted: &str, port: u32, protocol: &str) -> bool {
     let (range, kind) = wanted.split_once('/').unwrap_or((wanted, "tcp"));
     let (first, last) = range.split_once('-').unwrap_or((range, range));
     let bounds = first.parse::<u32>().ok().zip(last.parse::<u32>().ok());
@@ -124,25 +124,29 @@ mod tests {
         let mut container = Container { id: String::new(), state, task: None };
         let config = json!({ "ExposedPorts": { "80/tcp": {}, "53/udp": {} } });
         let image = Image { size_bytes: 0, id: String::new(), config };
-        let ports = Ports::of(&container, Some(&image));
+        let ports = Ports::from_container(&container, Some(&image));
         assert_eq!(
-            ports.listed(),
+            ports.list_json(),
             json!([
                 { "PrivatePort": 53, "Type": "udp" },
                 { "IP": "0.0.0.0", "PrivatePort": 80, "PublicPort": 8080, "Type": "tcp" },
                 { "PrivatePort": 443, "Type": "tcp" },
             ])
         );
-        assert_eq!(ports.by_name()["80/tcp"], json!([{ "HostIp": "0.0.0.0", "HostPort": "8080" }]));
-        assert_eq!(ports.by_name()["443/tcp"], Json::Null);
+        assert_eq!(ports.inspect_json()["80/tcp"], json!([{ "HostIp": "0.0.0.0", "HostPort": "8080" }]));
+        assert_eq!(ports.inspect_json()["443/tcp"], Json::Null);
         assert!(is_published(&container, "8000-8080/tcp") && !is_published(&container, "8443"));
         container.state = pb::Container::default();
-        assert_eq!(Ports::of(&container, Some(&image)).listed(), json!([]));
+        assert_eq!(Ports::from_container(&container, Some(&image)).list_json(), json!([]));
     }
 
     #[test]
     fn a_filter_may_be_a_range_with_a_protocol() {
-        assert!(includes("80", 80, "tcp") && includes("50-60/udp", 53, "udp"));
-        assert!(!includes("80", 80, "udp") && !includes("81-90", 80, "tcp") && !includes("http", 80, "tcp"));
+        assert!(port_matches_filter("80", 80, "tcp") && port_matches_filter("50-60/udp", 53, "udp"));
+        assert!(
+            !port_matches_filter("80", 80, "udp")
+                && !port_matches_filter("81-90", 80, "tcp")
+                && !port_matches_filter("http", 80, "tcp")
+        );
     }
 }

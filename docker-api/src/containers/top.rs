@@ -1,24 +1,24 @@
 //! `docker top`. Docker passes `ps_args` to the host's `ps`; this module emulates the common forms without running it.
 
 use super::Containers;
-use crate::moment::now_ms;
+use crate::timestamp::now_ms;
 use crate::{Api, Call, Failure, Reply, machine, pb};
 use http::StatusCode;
-use rswarm_formats::short::rfc3339;
+use rswarm_formats::short::format_rfc3339;
 use rswarm_proto::v1::task_action_request::What;
 use serde_json::json;
 
 /// The columns of `ps -f` and of `ps u`.
-const FULL: &str = "uid,pid,ppid,c,stime,tty=TTY,time,cmd";
-const USER: &str = "user,pid,%cpu,%mem,vsz,rss,tty=TTY,stat,start,time,command";
-const SHORT: &str = "pid,tty=TTY,time,comm=CMD";
+const FULL_COLUMNS: &str = "uid,pid,ppid,c,stime,tty=TTY,time,cmd";
+const USER_COLUMNS: &str = "user,pid,%cpu,%mem,vsz,rss,tty=TTY,stat,start,time,command";
+const SHORT_COLUMNS: &str = "pid,tty=TTY,time,comm=CMD";
 
 pub(crate) async fn top(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let columns = columns(call.query("ps_args"))?;
+    let columns = parse_columns(call.query("ps_args"))?;
     let mut client = api.client().await?;
     let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
-    if !container.runs() {
+    if !container.is_running_or_paused() {
         return Err(Failure::new(StatusCode::CONFLICT, format!("container {} is not running", container.id)));
     }
     let request = pb::TaskActionRequest {
@@ -39,20 +39,20 @@ pub(crate) async fn top(api: &Api, call: &Call, name: &str) -> Result<Reply, Fai
 }
 
 /// The names and titles of the columns that the arguments select.
-fn columns(ps_args: &str) -> Result<Vec<(String, String)>, Failure> {
+fn parse_columns(ps_args: &str) -> Result<Vec<(String, String)>, Failure> {
     let unsupported = |what: &str| {
         Failure::invalid(format!(
-            "ps_args: `{what}` is not supported; use -ef, aux, or -o with columns of {FULL},{USER}"
+            "ps_args: `{what}` is not supported; use -ef, aux, or -o with columns of {FULL_COLUMNS},{USER_COLUMNS}"
         ))
     };
-    let mut format = if ps_args.trim().is_empty() { FULL } else { SHORT };
+    let mut format = if ps_args.trim().is_empty() { FULL_COLUMNS } else { SHORT_COLUMNS };
     let (mut args, mut chosen) = (ps_args.split_whitespace(), Vec::new());
     while let Some(arg) = args.next() {
         let (flags, list) = arg.split_once('o').map_or((arg, None), |(flags, list)| (flags, Some(list)));
         for flag in flags.trim_start_matches('-').chars() {
             match flag {
-                'f' => format = if format == USER { USER } else { FULL },
-                'u' => format = USER,
+                'f' => format = if format == USER_COLUMNS { USER_COLUMNS } else { FULL_COLUMNS },
+                'u' => format = USER_COLUMNS,
                 // All processes and whole command lines are shown anyway.
                 'A' | 'a' | 'e' | 'w' | 'x' => {}
                 _ => return Err(unsupported(arg)),
@@ -107,7 +107,7 @@ impl Row<'_> {
             "comm" => status("Name").into(),
             "tty" => process.tty.map_or("?".to_owned(), |number| format!("pts/{number}")),
             "start" | "stime" => {
-                let started = rfc3339(process.started_at_ms.saturating_mul(1_000_000));
+                let started = format_rfc3339(process.started_at_ms.saturating_mul(1_000_000));
                 // The time for processes of the last 24 hours, and the date for older ones.
                 let range = if age_ms < 24 * 60 * 60 * 1000 { 11..16 } else { 5..10 };
                 started.get(range).unwrap_or_default().into()
@@ -138,7 +138,7 @@ mod tests {
         let row =
             Row { process: &process, status: "Name:\tnginx\nState:\tS (sleeping)\nVmRSS:\t 8 kB\n", now_ms };
         let table = |args| {
-            let (names, titles): (Vec<_>, Vec<_>) = columns(args).ok()?.into_iter().unzip();
+            let (names, titles): (Vec<_>, Vec<_>) = parse_columns(args).ok()?.into_iter().unzip();
             let cells: Vec<String> = names.iter().filter_map(|name| row.cell(name)).collect();
             Some(format!("{} / {}", titles.join(" "), cells.join(" ")))
         };

@@ -3,10 +3,10 @@
 use super::list::health_name;
 use super::ports::Ports;
 use super::{Container, Containers, Image};
-use crate::moment::now_ms;
+use crate::timestamp::now_ms;
 use rswarm_control::model::{ContainerSpec, Mount, Propagation};
 use rswarm_control::template::Placeholders;
-use rswarm_formats::short::rough;
+use rswarm_formats::short::humanize_duration;
 use rswarm_proto::v1::Health;
 use rswarm_proto::v1::container::State;
 use serde_json::{Map, Value as Json, json};
@@ -26,7 +26,7 @@ pub(super) struct Command {
 }
 
 impl View<'_> {
-    pub(super) fn listed(&self, container: &Container) -> Json {
+    pub(super) fn list_json(&self, container: &Container) -> Json {
         let image = self.image(container);
         let Command { entrypoint, args } = container.command(image);
         let listed = json!({
@@ -34,9 +34,9 @@ impl View<'_> {
             "Names": [format!("/{}", container.name())],
             "Image": container.spec().map(ContainerSpec::pinned_image).unwrap_or_default(),
             "ImageID": image.map_or("", |image| image.id.as_str()),
-            "Command": line(&[entrypoint, args].concat()),
-            "Created": container.created_ms() / 1000,
-            "Ports": Ports::of(container, image).listed(),
+            "Command": format_command_line(&[entrypoint, args].concat()),
+            "Created": container.created_at_ms() / 1000,
+            "Ports": Ports::from_container(container, image).list_json(),
             "Labels": container.labels(&self.containers.node),
             "State": container.status_name(),
             "Status": container.status_text(now_ms()),
@@ -74,7 +74,7 @@ impl View<'_> {
                 "EndpointID": "",
                 "Gateway": network.map(|network| network.gateway.to_string()).unwrap_or_default(),
                 "IPAddress": address,
-                "IPPrefixLen": network.map_or(0, |network| network.subnet.prefix()),
+                "IPPrefixLen": network.map_or(0, |network| network.subnet.prefix_len()),
                 "IPv6Gateway": "",
                 "GlobalIPv6Address": "",
                 "GlobalIPv6PrefixLen": 0,
@@ -92,12 +92,12 @@ impl View<'_> {
     pub(super) fn mounts(&self, container: &Container) -> Json {
         let Some((task, spec)) = container.task.as_ref().zip(container.spec()) else { return json!([]) };
         let placeholders = Placeholders::new(task, &self.containers.node, &self.containers.hostname);
-        spec.mounts.iter().map(|mount| mounted(mount, &placeholders)).collect()
+        spec.mounts.iter().map(|mount| mount_json(mount, &placeholders)).collect()
     }
 
     /// The container's environment variables: the image's, followed by the spec's.
     pub(super) fn env(&self, container: &Container) -> Vec<String> {
-        let image = self.image(container).map(|image| texts(&image.config["Env"])).unwrap_or_default();
+        let image = self.image(container).map(|image| string_array(&image.config["Env"])).unwrap_or_default();
         let Some((task, spec)) = container.task.as_ref().zip(container.spec()) else { return image };
         let placeholders = Placeholders::new(task, &self.containers.node, &self.containers.hostname);
         let is_own = |line: &String| {
@@ -107,20 +107,20 @@ impl View<'_> {
         let own = spec
             .env
             .iter()
-            .map(|variable| format!("{}={}", variable.name, placeholders.fill(&variable.value)));
+            .map(|variable| format!("{}={}", variable.name, placeholders.expand(&variable.value)));
         image.into_iter().filter(|line| !is_own(line)).chain(own).collect()
     }
 }
 
 /// Formats a command line as Docker lists it, quoting arguments that contain spaces.
-fn line(args: &[String]) -> String {
+fn format_command_line(args: &[String]) -> String {
     let quoted = |(at, word): (usize, &String)| {
         if at > 0 && word.contains(' ') { format!("'{word}'") } else { word.clone() }
     };
     args.iter().enumerate().map(quoted).collect::<Vec<_>>().join(" ")
 }
 
-fn mounted(mount: &Mount, placeholders: &Placeholders<'_>) -> Json {
+fn mount_json(mount: &Mount, placeholders: &Placeholders<'_>) -> Json {
     let (kind, source, read_only, propagation) = match mount {
         Mount::Bind { source, read_only, propagation, .. } => {
             let propagation = match propagation {
@@ -135,21 +135,21 @@ fn mounted(mount: &Mount, placeholders: &Placeholders<'_>) -> Json {
     };
     let mut rendered = json!({
         "Type": kind,
-        "Source": placeholders.fill(source),
+        "Source": placeholders.expand(source),
         "Destination": mount.target(),
         "Mode": "",
         "RW": !read_only,
         "Propagation": propagation,
     });
     if kind == "volume" {
-        rendered["Name"] = json!(placeholders.fill(source));
+        rendered["Name"] = json!(placeholders.expand(source));
         rendered["Driver"] = json!("local");
     }
     rendered
 }
 
 /// The strings in a JSON array; empty for null.
-pub(super) fn texts(list: &Json) -> Vec<String> {
+pub(super) fn string_array(list: &Json) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(Json::as_str).map(str::to_owned).collect()
 }
 
@@ -195,7 +195,8 @@ impl ContainerView for Container {
     }
 
     fn status_text(&self, now_ms: u64) -> String {
-        let since = |at_ns: u64| rough(Duration::from_millis(now_ms.saturating_sub(at_ns / 1_000_000)));
+        let since =
+            |at_ns: u64| humanize_duration(Duration::from_millis(now_ms.saturating_sub(at_ns / 1_000_000)));
         let health = match self.state.health() {
             Health::Unspecified | Health::Unchecked => String::new(),
             Health::Starting => " (health: starting)".into(),
@@ -212,7 +213,7 @@ impl ContainerView for Container {
     }
 
     fn command(&self, image: Option<&Image>) -> Command {
-        let of_image = |name: &str| image.map(|image| texts(&image.config[name])).unwrap_or_default();
+        let of_image = |name: &str| image.map(|image| string_array(&image.config[name])).unwrap_or_default();
         let (entrypoint, args) = match self.spec() {
             Some(ContainerSpec { command, args, .. }) if !command.is_empty() => {
                 (command.clone(), args.clone())
@@ -245,13 +246,13 @@ mod tests {
             service_name: "web".into(),
             slot: Slot::Replica(1),
             spec: Arc::new(TaskSpec { containers: vec![spec], ..TaskSpec::default() }),
-            desired: Desired::Running,
-            ended: false,
-            started: true,
-            unhealthy: false,
+            desired_state: Desired::Running,
+            is_terminal: false,
+            was_started: true,
+            is_unhealthy: false,
             addresses: vec![(network, address)],
-            claims: Default::default(),
-            credential: None,
+            resource_claims: Default::default(),
+            registry_credential: None,
             depends_on: Vec::new(),
             storage: Default::default(),
         };
@@ -291,7 +292,7 @@ mod tests {
     fn a_container_is_listed_with_the_labels_of_its_service() {
         let containers = containers();
         let view = View { containers: &containers, images: &BTreeMap::new() };
-        let rendered = view.listed(&containers.all[0]);
+        let rendered = view.list_json(&containers.all[0]);
         let labels = &rendered["Labels"];
         assert_eq!(labels["com.docker.swarm.service.name"], "web");
         assert_eq!(labels["com.docker.swarm.task.id"], TaskId(9).to_string());
@@ -305,8 +306,8 @@ mod tests {
     #[test]
     fn an_argument_with_spaces_is_listed_in_quotes() {
         let args = ["/bin/my shell", "-c", "echo hello"].map(str::to_owned);
-        assert_eq!(line(&args), "/bin/my shell -c 'echo hello'");
-        assert_eq!(line(&[]), "");
+        assert_eq!(format_command_line(&args), "/bin/my shell -c 'echo hello'");
+        assert_eq!(format_command_line(&[]), "");
     }
 
     #[test]

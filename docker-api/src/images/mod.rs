@@ -14,10 +14,10 @@ pub(crate) use view::{Image, for_version, layers_bytes};
 const FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since", "until"];
 
 /// The error message for requests to build or import images.
-const NO_BUILDS: &str = "rswarm does not build images: build them elsewhere, then push them or load them with `rswarm image load`";
+const NO_BUILDS_MESSAGE: &str = "rswarm does not build images: build them elsewhere, then push them or load them with `rswarm image load`";
 
 /// The images with these names. If one is missing, that is an error.
-async fn details(client: &mut Client, names: Vec<String>) -> Result<Vec<Image>, Failure> {
+async fn fetch_details(client: &mut Client, names: Vec<String>) -> Result<Vec<Image>, Failure> {
     let named = names.join(", ");
     let response = client.local.inspect_images(pb::InspectImagesRequest { names }).await;
     let response = response.map_err(Failure::from).map_err(|failure| match failure.status {
@@ -27,40 +27,40 @@ async fn details(client: &mut Client, names: Vec<String>) -> Result<Vec<Image>, 
     Ok(response.into_inner().images.into_iter().map(Image::from).collect())
 }
 
-async fn one(client: &mut Client, name: &str) -> Result<Image, Failure> {
-    let found = details(client, vec![name.to_owned()]).await?.pop();
+async fn fetch_image(client: &mut Client, name: &str) -> Result<Image, Failure> {
+    let found = fetch_details(client, vec![name.to_owned()]).await?.pop();
     found.ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, format!("No such image: {name}")))
 }
 
 /// All images, with their details.
-pub(crate) async fn all(client: &mut Client) -> Result<Vec<Image>, Failure> {
+pub(crate) async fn list_all(client: &mut Client) -> Result<Vec<Image>, Failure> {
     let images = client.local.list_images(pb::ListImagesRequest {}).await?.into_inner().images;
-    details(client, images.into_iter().map(|image| image.id).collect()).await
+    fetch_details(client, images.into_iter().map(|image| image.id).collect()).await
 }
 
 pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
     let mut client = api.client().await?;
-    let images = all(&mut client).await?;
+    let images = list_all(&mut client).await?;
     let mut bounds = [None, None];
     for (bound, key) in bounds.iter_mut().zip(["since", "before"]) {
         if let Some(name) = filters.values(key).first() {
-            *bound = Some(one(&mut client, name).await?.created_ms());
+            *bound = Some(fetch_image(&mut client, name).await?.created_ms());
         }
     }
     let [since, before] = bounds;
     let before = before.into_iter().chain(filters.until_ms()?).min();
-    let dangling = filters.boolean("dangling")?;
+    let dangling = filters.parse_bool("dangling")?;
     let rendered = images
         .iter()
         .filter(|image| since.is_none_or(|since| image.created_ms() > since))
         .filter(|image| before.is_none_or(|before| image.created_ms() < before))
         .filter(|image| dangling.is_none_or(|dangling| dangling == image.references().is_empty()))
-        .filter(|image| passes(image, &filters));
-    Ok(Reply::json(&rendered.map(|image| for_version(image.listed(), call.version)).collect()))
+        .filter(|image| passes_filters(image, &filters));
+    Ok(Reply::json(&rendered.map(|image| for_version(image.list_json(), call.version)).collect()))
 }
 
-fn passes(image: &Image, filters: &Filters) -> bool {
+fn passes_filters(image: &Image, filters: &Filters) -> bool {
     let names = image.references();
     let is = |pattern: &str| {
         let repository = |name: &String| view::repository_and_tag(name).0.to_owned();
@@ -70,24 +70,24 @@ fn passes(image: &Image, filters: &Filters) -> bool {
 }
 
 pub(crate) async fn inspect(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let image = one(&mut api.client().await?, name).await?;
-    Ok(Reply::json(&for_version(image.inspected(), call.version)))
+    let image = fetch_image(&mut api.client().await?, name).await?;
+    Ok(Reply::json(&for_version(image.inspect_json(), call.version)))
 }
 
 pub(crate) async fn history(api: &Api, name: &str) -> Result<Reply, Failure> {
-    Ok(Reply::json(&one(&mut api.client().await?, name).await?.history()))
+    Ok(Reply::json(&fetch_image(&mut api.client().await?, name).await?.history()))
 }
 
 pub(crate) async fn tag(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
-    one(&mut client, name).await?;
-    let target = named(call.query("repo"), call.query("tag"));
+    fetch_image(&mut client, name).await?;
+    let target = join_reference(call.query("repo"), call.query("tag"));
     client.local.tag_image(pb::TagImageRequest { source: name.to_owned(), target }).await?;
     Ok(Reply::empty(StatusCode::CREATED))
 }
 
 /// A repository with a tag or a digest.
-fn named(repository: &str, tag: &str) -> String {
+fn join_reference(repository: &str, tag: &str) -> String {
     match tag {
         "" => repository.to_owned(),
         digest if digest.contains(':') => format!("{repository}@{digest}"),
@@ -97,8 +97,8 @@ fn named(repository: &str, tag: &str) -> String {
 
 pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
-    one(&mut client, name).await?;
-    let request = pb::RemoveImageRequest { reference: name.to_owned(), force: call.flag("force") };
+    fetch_image(&mut client, name).await?;
+    let request = pb::RemoveImageRequest { reference: name.to_owned(), force: call.query_flag("force") };
     let removed = client.local.remove_image(request).await.map_err(Failure::from);
     // The image exists, so it must be in use.
     let removed = removed.map_err(|failure| match failure.status {
@@ -106,10 +106,10 @@ pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, 
         _ => failure,
     })?;
     let pb::RemoveImageResponse { untagged, deleted } = removed.into_inner();
-    Ok(Reply::json(&gone(untagged, deleted)))
+    Ok(Reply::json(&removal_json(untagged, deleted)))
 }
 
-fn gone(untagged: Vec<String>, deleted: Vec<String>) -> Json {
+fn removal_json(untagged: Vec<String>, deleted: Vec<String>) -> Json {
     let untagged = untagged.into_iter().map(|name| json!({ "Untagged": name }));
     untagged.chain(deleted.into_iter().map(|id| json!({ "Deleted": id }))).collect()
 }
@@ -117,7 +117,7 @@ fn gone(untagged: Vec<String>, deleted: Vec<String>) -> Json {
 pub(crate) async fn prune(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["dangling", "label", "label!", "until"])?;
     let request = pb::PruneImagesRequest {
-        all: filters.boolean("dangling")? == Some(false),
+        all: filters.parse_bool("dangling")? == Some(false),
         // The daemon treats 0 as no limit.
         before_ms: filters.until_ms()?.map_or(0, |until_ms| until_ms.max(1)),
         labels: filters.values("label").to_vec(),
@@ -125,13 +125,13 @@ pub(crate) async fn prune(api: &Api, call: &Call) -> Result<Reply, Failure> {
     };
     let pruned = api.client().await?.local.prune_images(request).await?.into_inner();
     Ok(Reply::json(&json!({
-        "ImagesDeleted": gone(pruned.untagged, pruned.deleted),
+        "ImagesDeleted": removal_json(pruned.untagged, pruned.deleted),
         "SpaceReclaimed": pruned.reclaimed_bytes,
     })))
 }
 
 pub(crate) fn build() -> Result<Reply, Failure> {
-    Err(Failure::unsupported(NO_BUILDS))
+    Err(Failure::unsupported(NO_BUILDS_MESSAGE))
 }
 
 /// Removes nothing, because there is no build cache. `docker system prune` calls this last.
@@ -144,7 +144,7 @@ pub(crate) fn prune_builds() -> Reply {
 pub(crate) async fn distribution(api: &Api, name: &str) -> Result<Reply, Failure> {
     let request = pb::LookUpRequest { name: name.to_owned() };
     let mut client = api.client().await?;
-    let response = match client.insight.look_up_image(request.clone()).await {
+    let response = match client.diagnostics.look_up_image(request.clone()).await {
         Ok(response) => response.into_inner(),
         // Workers, and managers without a leader, query the registry directly.
         Err(_) => client.registries.look_up(request).await?.into_inner(),
@@ -165,14 +165,14 @@ mod tests {
 
     #[test]
     fn a_tag_may_be_a_digest() {
-        assert_eq!(named("127.0.0.1:5000/box", "1"), "127.0.0.1:5000/box:1");
-        assert_eq!(named("box", "sha256:ab"), "box@sha256:ab");
-        assert_eq!(named("box", ""), "box");
+        assert_eq!(join_reference("127.0.0.1:5000/box", "1"), "127.0.0.1:5000/box:1");
+        assert_eq!(join_reference("box", "sha256:ab"), "box@sha256:ab");
+        assert_eq!(join_reference("box", ""), "box");
     }
 
     #[test]
     fn removed_images_are_listed_after_their_names() {
-        let report = gone(vec!["box:1".into()], vec!["sha256:ab".into()]);
+        let report = removal_json(vec!["box:1".into()], vec!["sha256:ab".into()]);
         assert_eq!(report, json!([{ "Untagged": "box:1" }, { "Deleted": "sha256:ab" }]));
     }
 }

@@ -1,7 +1,7 @@
 //! Pulls, pushes, loads and saves images.
 
 use super::view::repository_and_tag;
-use super::{NO_BUILDS, named};
+use super::{NO_BUILDS_MESSAGE, join_reference};
 use crate::{Api, Call, Failure, Reply, pb, registry_auth};
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
@@ -18,26 +18,26 @@ type FinalLines = fn(&pb::ImageProgress) -> Vec<Json>;
 
 pub(crate) async fn pull(api: &Api, call: &Call) -> Result<Reply, Failure> {
     if !call.query("fromSrc").is_empty() {
-        return Err(Failure::unsupported(NO_BUILDS));
+        return Err(Failure::unsupported(NO_BUILDS_MESSAGE));
     }
     let (repository, tag) = (call.query("fromImage"), call.query("tag"));
-    let reference = named(repository, tag);
+    let reference = join_reference(repository, tag);
     let platform = call.query("platform").to_owned();
     let request = pb::PullImageRequest { reference, platform, credentials: credentials(call)? };
     let steps = api.client().await?.local.pull_image(request).await?.into_inner();
     let first = json!({ "status": format!("Pulling from {repository}"), "id": tag });
-    Ok(follow(first, steps, |last| {
+    Ok(stream_progress(first, steps, |last| {
         let digest = json!({ "status": format!("Digest: {}", last.digest) });
         vec![digest, json!({ "status": format!("Status: {}", last.status) })]
     }))
 }
 
 pub(crate) async fn push(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let reference = named(name, call.query("tag"));
+    let reference = join_reference(name, call.query("tag"));
     let request = pb::PushImageRequest { reference, credentials: credentials(call)? };
     let steps = api.client().await?.local.push_image(request).await?.into_inner();
     let first = json!({ "status": format!("The push refers to repository [{name}]") });
-    Ok(follow(first, steps, |last| {
+    Ok(stream_progress(first, steps, |last| {
         let (_, tag) = repository_and_tag(&last.reference);
         let progress_lines =
             json!({ "status": format!("{tag}: digest: {} size: {}", last.digest, last.total) });
@@ -53,7 +53,7 @@ fn credentials(call: &Call) -> Result<Bytes, Failure> {
 }
 
 /// Streams a transfer's progress as newline-delimited JSON.
-fn follow(first: Json, mut steps: Streaming<pb::ImageProgress>, last: FinalLines) -> Reply {
+fn stream_progress(first: Json, mut steps: Streaming<pb::ImageProgress>, last: FinalLines) -> Reply {
     let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
     tokio::spawn(async move {
         let mut lines = vec![first];
@@ -131,7 +131,7 @@ pub(crate) async fn load(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 pub(crate) async fn save(api: &Api, names: Vec<String>) -> Result<Reply, Failure> {
     let mut client = api.client().await?;
     // Check first: once the archive has started, a missing or unexportable image can no longer be reported.
-    super::details(&mut client, names.clone()).await?;
+    super::fetch_details(&mut client, names.clone()).await?;
     let mut chunks = client.local.save_images(pb::SaveImagesRequest { names }).await?.into_inner();
     let first = chunks.message().await?;
     let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);

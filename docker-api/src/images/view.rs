@@ -44,7 +44,7 @@ impl Image {
         serde_json::from_value(self.config["config"]["Labels"].clone()).unwrap_or_default()
     }
 
-    pub(crate) fn listed(&self) -> Json {
+    pub(crate) fn list_json(&self) -> Json {
         json!({
             "Id": self.id(),
             "ParentId": "",
@@ -58,7 +58,7 @@ impl Image {
         })
     }
 
-    pub(super) fn inspected(&self) -> Json {
+    pub(super) fn inspect_json(&self) -> Json {
         let text = |key: &str| self.config[key].as_str().unwrap_or_default();
         let layers: Vec<&str> = self.details.layers.iter().map(|layer| layer.diff_id.as_str()).collect();
         json!({
@@ -159,7 +159,7 @@ mod tests {
         let sizes = [0, 1, 2].map(|step| steps[step]["Size"].as_u64());
         assert_eq!(sizes, [Some(9), Some(0), Some(7)]);
         assert_eq!((&steps[0]["Id"], &steps[2]["Created"]), (&json!("sha256:ab"), &json!(1_795_216_027)));
-        assert_eq!(image.listed()["Labels"], json!({ "a": "b" }));
+        assert_eq!(image.list_json()["Labels"], json!({ "a": "b" }));
     }
 
     #[test]

@@ -7,8 +7,8 @@ mod extends;
 mod hints;
 mod include;
 mod interpolate;
-mod marks;
 mod merge;
+mod merge_tags;
 mod paths;
 mod profiles;
 mod rules;
@@ -17,51 +17,51 @@ mod write;
 mod yaml;
 
 pub(crate) use dotenv::add_variables;
-pub use dotenv::{variables, variables_noting, variables_over};
+pub use dotenv::{parse_dotenv, parse_reporting_unset, parse_with_variables};
 pub use write::{write, write_unresolved};
 
-use super::tree::{At, Node, Value};
-use super::{Loading, Options, Project};
+use super::tree::{Location, Node, Value};
+use super::{LoadResult, Options, Project};
 use crate::files::{Diagnostic, Files, Outcome};
-use crate::note::{FieldPath, Step};
+use crate::note::{FieldPath, PathSegment};
 use budget::{Budget, Size};
-use interpolate::Used;
-use marks::Marks;
+use interpolate::UsedVariables;
+use merge_tags::MergeTags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
 /// Reads and merges the files in `options` and the files that they reference. Referenced paths are relative to the
 /// directory of the first file.
-pub fn load(files: &Files, options: &Options) -> Loading {
+pub fn load(files: &Files, options: &Options) -> LoadResult {
     Loader::new(files).load(options)
 }
 
 /// Like [`load`], but without interpolating variables.
-pub fn load_unresolved(files: &Files, options: &Options) -> Loading {
-    Loader { resolves: false, ..Loader::new(files) }.load(options)
+pub fn load_unresolved(files: &Files, options: &Options) -> LoadResult {
+    Loader { interpolates: false, ..Loader::new(files) }.load(options)
 }
 
 /// The state of a load in progress.
 struct Loader<'a> {
     files: &'a Files,
     /// Whether variables are replaced by their values.
-    resolves: bool,
-    needs: BTreeSet<String>,
+    interpolates: bool,
+    needed_files: BTreeSet<String>,
     diagnostics: Vec<Diagnostic>,
     /// The diagnostics already reported, by location and message.
     reported: BTreeSet<(Arc<str>, usize, String)>,
-    used: Used,
-    marks: Marks,
+    used_variables: UsedVariables,
+    merge_tags: MergeTags,
     budget: Budget,
     /// The cached files that `extends` refers to, by scope number and file name.
     sources: BTreeMap<(usize, String), Option<Rc<Node>>>,
     /// The number of scopes so far.
-    scopes: usize,
+    scope_count: usize,
 }
 
 /// The context of a file: that of the main project, or of an included one.
-struct Scope {
+struct FileScope {
     number: usize,
     /// The folder to which the paths in the file are relative.
     folder: String,
@@ -72,50 +72,57 @@ impl<'a> Loader<'a> {
     fn new(files: &'a Files) -> Self {
         Self {
             files,
-            resolves: true,
-            needs: BTreeSet::new(),
+            interpolates: true,
+            needed_files: BTreeSet::new(),
             diagnostics: Vec::new(),
             reported: BTreeSet::new(),
-            used: Used::default(),
-            marks: Marks::default(),
+            used_variables: UsedVariables::default(),
+            merge_tags: MergeTags::default(),
             budget: Budget::default(),
             sources: BTreeMap::new(),
-            scopes: 0,
+            scope_count: 0,
         }
     }
 
-    fn load(mut self, options: &Options) -> Loading {
-        let scope = Scope { number: 0, folder: String::new(), variables: self.files.variables.clone() };
-        let (mut root, mut disabled) = (self.model(&options.files, &scope, &mut Vec::new()), BTreeSet::new());
+    fn load(mut self, options: &Options) -> LoadResult {
+        let scope = FileScope { number: 0, folder: String::new(), variables: self.files.variables.clone() };
+        let (mut root, mut disabled) =
+            (self.merge_files(&options.files, &scope, &mut Vec::new()), BTreeSet::new());
         if let Some(root) = &mut root
-            && self.needs.is_empty()
+            && self.needed_files.is_empty()
         {
-            self.marks.remove_reset(root);
+            self.merge_tags.remove_reset(root);
             disabled = self.select(root, options);
         }
         let is_refused = self.diagnostics.iter().any(|warning| warning.outcome == Outcome::Rejected);
         match root {
-            _ if is_refused => Loading::Rejected(self.diagnostics),
-            _ if !self.needs.is_empty() => Loading::Needs(self.needs),
+            _ if is_refused => LoadResult::Rejected(self.diagnostics),
+            _ if !self.needed_files.is_empty() => LoadResult::Needs(self.needed_files),
             None => {
                 self.reject(&start(""), &[], "no Compose file specified".to_owned());
-                Loading::Rejected(self.diagnostics)
+                LoadResult::Rejected(self.diagnostics)
             }
-            Some(root) => Loading::Done(Box::new(Project {
+            Some(root) => LoadResult::Done(Box::new(Project {
                 name: options.name.clone().or_else(|| Some(root.get("name")?.text()?.to_owned())),
                 root,
                 disabled,
-                variables: self.used.values,
+                variables: self.used_variables.values,
                 diagnostics: self.diagnostics,
             })),
         }
     }
 
     /// Merges files. `including` are the files that include them.
-    fn model(&mut self, names: &[String], scope: &Scope, including: &mut Vec<String>) -> Option<Node> {
+    fn merge_files(
+        &mut self,
+        names: &[String],
+        scope: &FileScope,
+        including: &mut Vec<String>,
+    ) -> Option<Node> {
         let mut whole: Option<Node> = None;
         for name in names {
-            for mut tree in self.documents(name, &scope.folder, scope, &start(name)).unwrap_or_default() {
+            for mut tree in self.load_documents(name, &scope.folder, scope, &start(name)).unwrap_or_default()
+            {
                 if let Some(includes) = take(&mut tree, "include") {
                     including.push(name.clone());
                     whole = self.include(whole, &includes, scope, including);
@@ -123,7 +130,7 @@ impl<'a> Loader<'a> {
                 }
                 self.extend(name, &mut tree, whole.as_ref(), scope);
                 whole = match whole {
-                    Some(base) => self.merged(base, tree, &[]),
+                    Some(base) => self.merge_values(base, tree, &[]),
                     None => Some(tree),
                 };
             }
@@ -132,32 +139,38 @@ impl<'a> Loader<'a> {
     }
 
     /// The documents of one file, merged.
-    fn tree(&mut self, name: &str, folder: &str, scope: &Scope, from: &At) -> Option<Node> {
-        let mut documents = self.documents(name, folder, scope, from)?.into_iter();
+    fn load_file(&mut self, name: &str, folder: &str, scope: &FileScope, from: &Location) -> Option<Node> {
+        let mut documents = self.load_documents(name, folder, scope, from)?.into_iter();
         let first = documents.next()?;
-        documents.try_fold(first, |base, over| self.merged(base, over, &[]))
+        documents.try_fold(first, |base, over| self.merge_values(base, over, &[]))
     }
 
     /// The interpolated documents of one file, if it exists and can be parsed. `from` is the location that
     /// references the file.
-    fn documents(&mut self, name: &str, folder: &str, scope: &Scope, from: &At) -> Option<Vec<Node>> {
+    fn load_documents(
+        &mut self,
+        name: &str,
+        folder: &str,
+        scope: &FileScope,
+        from: &Location,
+    ) -> Option<Vec<Node>> {
         let files = self.files;
         let Some(bytes) = files.contents.get(name) else {
             match files.missing.get(name) {
                 Some(why) => self.reject(from, &[], format!("cannot read `{name}`: {why}")),
                 None => {
-                    self.needs.insert(name.to_owned());
+                    self.needed_files.insert(name.to_owned());
                 }
             }
             return None;
         };
         let file: Arc<str> = name.into();
-        let read = text::decoded(bytes);
-        let read = read.and_then(|text| yaml::parse(&file, &text, &mut self.budget, &mut self.marks));
+        let read = text::decode_text(bytes);
+        let read = read.and_then(|text| yaml::parse(&file, &text, &mut self.budget, &mut self.merge_tags));
         let mut documents = match read {
             Ok(documents) => documents,
             Err(fault) => {
-                self.reject(&At { file, line: fault.line, column: 1 }, &[], fault.text);
+                self.reject(&Location { file, line: fault.line, column: 1 }, &[], fault.text);
                 return None;
             }
         };
@@ -166,11 +179,11 @@ impl<'a> Loader<'a> {
         if let Some(kind) = documents.iter().find_map(manifest) {
             let text = "this is a Kubernetes manifest, not a Compose file; see docs/from-kubernetes.md in the rswarm \
                         manual for how to translate it";
-            self.reject(&kind.at, &["kind"], text.to_owned());
+            self.reject(&kind.location, &["kind"], text.to_owned());
             return None;
         }
         for tree in &mut documents {
-            if self.resolves {
+            if self.interpolates {
                 self.interpolate(tree, &mut Vec::new(), &scope.variables);
             }
             paths::move_from(folder, tree);
@@ -187,7 +200,7 @@ impl<'a> Loader<'a> {
                 "not a Compose file; expected a top-level key such as `services:`"
             }
         };
-        self.reject(&tree.at, &[], text.to_owned());
+        self.reject(&tree.location, &[], text.to_owned());
         false
     }
 
@@ -196,16 +209,16 @@ impl<'a> Loader<'a> {
         if matches!(services.value, Value::Text { .. } | Value::List(_)) {
             let text =
                 "`services` must be a mapping; put each service name on its own line, followed by a colon";
-            self.reject(&services.at, &["services"], text.to_owned());
+            self.reject(&services.location, &["services"], text.to_owned());
             return false;
         }
         let mut are_mappings = true;
         for (name, service) in services.entries() {
             if let Value::Text { text, .. } = &service.value {
-                let fix = hints::missing_space(text);
+                let fix = hints::missing_space_hint(text);
                 let fix = fix.unwrap_or_else(|| "put its keys below it, indented by two spaces".to_owned());
                 let text = format!("a service must be a mapping; {fix}");
-                self.reject(&service.at, &["services", &name.name], text);
+                self.reject(&service.location, &["services", &name.name], text);
                 are_mappings = false;
             }
             for key in ["command", "entrypoint"] {
@@ -213,8 +226,8 @@ impl<'a> Loader<'a> {
                     && command.text().is_some_and(hints::has_odd_space)
                 {
                     let text = "contains a character such as a no-break space, which looks like a space but does not separate arguments";
-                    self.warning(
-                        &command.at,
+                    self.add_diagnostic(
+                        &command.location,
                         &["services", &name.name, key],
                         Outcome::Noted,
                         text.to_owned(),
@@ -226,11 +239,16 @@ impl<'a> Loader<'a> {
     }
 
     /// Interpolates variables in all strings.
-    fn interpolate(&mut self, node: &mut Node, path: &mut Vec<Step>, variables: &BTreeMap<String, String>) {
+    fn interpolate(
+        &mut self,
+        node: &mut Node,
+        path: &mut Vec<PathSegment>,
+        variables: &BTreeMap<String, String>,
+    ) {
         match &mut node.value {
             Value::Null => {}
             Value::Text { text, quoted } if text.contains('$') => {
-                let mut used = Used::default();
+                let mut used = UsedVariables::default();
                 let expanded = interpolate::expand(text, &|name| variables.get(name).cloned(), &mut used);
                 let expanded = expanded.and_then(|expanded| {
                     self.budget.take(Size { bytes: expanded.len(), ..Size::default() })?;
@@ -241,28 +259,30 @@ impl<'a> Loader<'a> {
                         *quoted |= !write::is_plain(&expanded);
                         *text = expanded;
                     }
-                    Err(text) => self.warn_at(&node.at, FieldPath(path.clone()), Outcome::Rejected, text),
+                    Err(text) => {
+                        self.warn_at(&node.location, FieldPath(path.clone()), Outcome::Rejected, text)
+                    }
                 }
-                self.used.values.extend(used.values);
+                self.used_variables.values.extend(used.values);
                 for name in used.unset {
                     let text =
                         format!("the variable `{name}` is not set; `${{{name}:-value}}` gives it a default");
-                    if self.used.unset.insert(name) {
-                        self.warn_at(&node.at, FieldPath(path.clone()), Outcome::Noted, text);
+                    if self.used_variables.unset.insert(name) {
+                        self.warn_at(&node.location, FieldPath(path.clone()), Outcome::Noted, text);
                     }
                 }
             }
             Value::Text { .. } => {}
             Value::List(items) => {
                 for (index, item) in items.iter_mut().enumerate() {
-                    path.push(Step::Item(index));
+                    path.push(PathSegment::Item(index));
                     self.interpolate(item, path, variables);
                     path.pop();
                 }
             }
             Value::Map(entries) => {
                 for (key, value) in entries {
-                    path.push(Step::Key(key.name.clone()));
+                    path.push(PathSegment::Key(key.name.clone()));
                     self.interpolate(value, path, variables);
                     path.pop();
                 }
@@ -271,20 +291,20 @@ impl<'a> Loader<'a> {
     }
 
     /// Merges two values of a path, if that is possible.
-    fn merged(&mut self, base: Node, over: Node, path: &[&str]) -> Option<Node> {
-        match merge::merge(base, over, path, &self.marks) {
+    fn merge_values(&mut self, base: Node, over: Node, path: &[&str]) -> Option<Node> {
+        match merge::merge(base, over, path, &self.merge_tags) {
             Ok(merged) => Some(merged),
             Err(clash) => {
                 let path: Vec<&str> = clash.path.iter().map(String::as_str).collect();
-                self.reject(&clash.at, &path, clash.text);
+                self.reject(&clash.location, &path, clash.text);
                 None
             }
         }
     }
 
     /// Copies a value, if the size budget allows it.
-    fn copy(&mut self, node: &Node, from: &At) -> Option<Node> {
-        match self.budget.take(Size::of(node)) {
+    fn copy(&mut self, node: &Node, from: &Location) -> Option<Node> {
+        match self.budget.take(Size::measure(node)) {
             Ok(()) => Some(node.clone()),
             Err(text) => {
                 self.reject(from, &[], text);
@@ -293,22 +313,22 @@ impl<'a> Loader<'a> {
         }
     }
 
-    fn reject(&mut self, at: &At, path: &[&str], text: String) {
-        self.warning(at, path, Outcome::Rejected, text);
+    fn reject(&mut self, at: &Location, path: &[&str], text: String) {
+        self.add_diagnostic(at, path, Outcome::Rejected, text);
     }
 
-    fn warning(&mut self, at: &At, path: &[&str], outcome: Outcome, text: String) {
-        let place = FieldPath(path.iter().map(|key| Step::Key((*key).to_owned())).collect());
+    fn add_diagnostic(&mut self, at: &Location, path: &[&str], outcome: Outcome, text: String) {
+        let place = FieldPath(path.iter().map(|key| PathSegment::Key((*key).to_owned())).collect());
         self.warn_at(at, place, outcome, text);
     }
 
-    fn warn_at(&mut self, at: &At, place: FieldPath, outcome: Outcome, text: String) {
+    fn warn_at(&mut self, at: &Location, place: FieldPath, outcome: Outcome, text: String) {
         // An anchor can repeat the same text in many places, so report it only once.
         if self.reported.insert((at.file.clone(), at.line, text.clone())) {
             self.diagnostics.push(Diagnostic {
                 file: at.file.to_string(),
                 line: at.line,
-                place,
+                field_path: place,
                 outcome,
                 text,
             });
@@ -317,8 +337,8 @@ impl<'a> Loader<'a> {
 }
 
 /// The beginning of a file.
-fn start(file: &str) -> At {
-    At { file: file.into(), line: 1, column: 1 }
+fn start(file: &str) -> Location {
+    Location { file: file.into(), line: 1, column: 1 }
 }
 
 /// Removes a key from a mapping and returns its value.

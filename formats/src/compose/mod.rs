@@ -40,7 +40,7 @@ pub struct Project {
 
 /// The result of merging files.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Loading {
+pub enum LoadResult {
     /// The merged project.
     Done(Box<Project>),
     /// These files are also needed.

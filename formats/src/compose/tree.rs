@@ -7,14 +7,14 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
     /// The location of the value's first character.
-    pub at: At,
+    pub location: Location,
     /// The value.
     pub value: Value,
 }
 
 /// A location in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct At {
+pub struct Location {
     /// The file's name.
     pub file: Arc<str>,
     /// The line, from 1.
@@ -47,7 +47,7 @@ pub struct Key {
     /// The key.
     pub name: String,
     /// Its location.
-    pub at: At,
+    pub location: Location,
 }
 
 impl Node {
@@ -91,7 +91,7 @@ impl Node {
     }
 }
 
-impl fmt::Display for At {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.file, self.line)
     }

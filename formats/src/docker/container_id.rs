@@ -8,7 +8,7 @@ pub fn container_id(task: TaskId) -> String {
 }
 
 /// Converts a task ID string to a container ID. Other strings are returned unchanged.
-pub fn of_text(task: &str) -> String {
+pub fn from_task_id_text(task: &str) -> String {
     task.parse().map_or_else(|_| task.to_owned(), container_id)
 }
 
@@ -19,7 +19,7 @@ mod tests {
     #[test]
     fn a_containers_id_repeats_that_of_its_task() {
         let (task, id) = (TaskId(0xfeed_beef), "00000000feedbeef".repeat(4));
-        assert_eq!((container_id(task), of_text(&task.to_string())), (id.clone(), id));
-        assert_eq!(of_text("a name"), "a name");
+        assert_eq!((container_id(task), from_task_id_text(&task.to_string())), (id.clone(), id));
+        assert_eq!(from_task_id_text("a name"), "a name");
     }
 }

@@ -7,17 +7,17 @@ use base64::prelude::BASE64_STANDARD;
 use rswarm_control::model::{Content, ContentVersion};
 
 /// A secret or config, as `inspect` shows it. `bytes` is a config's current data; a secret's data is never shown.
-pub fn content(content: &Content, bytes: Option<&[u8]>) -> Value {
+pub fn render_content(content: &Content, bytes: Option<&[u8]>) -> Value {
     let template = content.template.then(|| Struct::new("Driver").with("Name", "golang"));
     let spec = Struct::new("Spec")
         .with("Name", &content.name)
         .with("Labels", &content.labels)
-        .maybe("Data", bytes.map(|bytes| BASE64_STANDARD.encode(bytes)))
-        .maybe("Templating", template);
+        .with_nonempty("Data", bytes.map(|bytes| BASE64_STANDARD.encode(bytes)))
+        .with_nonempty("Templating", template);
     let version = |(number, version): (&u64, &ContentVersion)| {
         version.add_to(Struct::new("ContentVersion").with("Number", *number))
     };
-    super::object("Content", content.id, &content.meta)
+    super::base_object("Content", content.id, &content.meta)
         .with("Spec", spec)
         .with("Versions", content.versions.iter().map(version).collect::<Vec<_>>())
         .into()
@@ -45,8 +45,8 @@ mod tests {
         };
         let begin = r#"{"ID":"0000000000001","Version":{"Index":7},"CreatedAt":"2026-11-20T23:07:07Z","UpdatedAt":"2026-11-20T23:07:07Z","Spec":{"Name":"app_conf","Labels":{}"#;
         let end = r#"},"Versions":[{"Number":3,"Size":10,"CreatedAt":"2026-11-20T23:07:07Z"}]}"#;
-        let rendered = content(&config, Some(b"listen 80\n")).to_json();
+        let rendered = render_content(&config, Some(b"listen 80\n")).to_json();
         assert_eq!(rendered, format!(r#"{begin},"Data":"bGlzdGVuIDgwCg=="{end}"#));
-        assert_eq!(content(&config, None).to_json(), format!("{begin}{end}"));
+        assert_eq!(render_content(&config, None).to_json(), format!("{begin}{end}"));
     }
 }

@@ -1,7 +1,7 @@
 //! The JSON keys generated from the declarations of stored types (`control/src/declare.rs`), and the rendering of
 //! common field types. The functions that declarations refer to are in the module for each object type.
 
-use super::health::readiness;
+use super::health::render_readiness;
 use super::profile::*;
 use super::service::*;
 use super::value::{Struct, Value};
@@ -70,7 +70,7 @@ macro_rules! add {
         $shown.with($key, $value)
     };
     ($shown:ident, $key:expr, $value:expr) => {
-        $shown.maybe($key, $value)
+        $shown.with_nonempty($key, $value)
     };
 }
 

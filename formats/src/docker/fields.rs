@@ -3,7 +3,7 @@
 
 use crate::named::Named;
 use crate::note::{FieldPath, Note, Rejection};
-use crate::short::permille;
+use crate::short::parse_permille;
 use serde_json::{Map, Value as Json};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -12,9 +12,9 @@ use std::time::Duration;
 /// The keys of an object that are still to be read.
 ///
 /// An invalid value is reported at its field path and then treated as absent, so that one pass finds all errors.
-/// As in Docker, null and an absent key mean the same; only [`Fields::kept`] distinguishes them.
+/// As in Docker, null and an absent key mean the same; only [`Fields::read_or_keep`] distinguishes them.
 pub(super) struct Fields<'a> {
-    place: FieldPath,
+    field_path: FieldPath,
     /// The original keys and their values, indexed by lowercase key.
     values: BTreeMap<String, (&'a str, &'a Json)>,
     /// The values that were taken, under their canonical keys.
@@ -28,8 +28,8 @@ const NOTES_MAX: usize = 100;
 /// The diagnostics from parsing one object.
 #[derive(Default)]
 struct Diagnostics {
-    rejected: RefCell<Vec<Note>>,
-    noted: RefCell<Vec<Note>>,
+    errors: RefCell<Vec<Note>>,
+    warnings: RefCell<Vec<Note>>,
     keeps_spelling: bool,
 }
 
@@ -51,31 +51,32 @@ fn run<T>(
     diagnostics: Diagnostics,
     read: impl FnOnce(&mut Fields) -> T,
 ) -> Result<(T, Json, Vec<Note>), Rejection> {
-    let (value, canonical) = within(FieldPath::default(), Some(json), &diagnostics, read);
-    match diagnostics.rejected.into_inner() {
-        rejected if rejected.is_empty() => Ok((value, canonical, diagnostics.noted.into_inner())),
+    let (value, canonical) = parse_nested(FieldPath::default(), Some(json), &diagnostics, read);
+    match diagnostics.errors.into_inner() {
+        rejected if rejected.is_empty() => Ok((value, canonical, diagnostics.warnings.into_inner())),
         rejected => Err(Rejection(rejected)),
     }
 }
 
 /// Looks up a key case-insensitively; null if it is absent.
-pub fn field<'a>(object: &'a Json, key: &str) -> &'a Json {
+pub fn get_ignoring_case<'a>(object: &'a Json, key: &str) -> &'a Json {
     let mut values = object.as_object().into_iter().flatten();
     let found = values.find(|(name, value)| name.eq_ignore_ascii_case(key) && !value.is_null());
     found.map_or(&Json::Null, |(_, value)| value)
 }
 
-fn within<'a, T>(
+fn parse_nested<'a, T>(
     place: FieldPath,
     json: Option<&'a Json>,
     diagnostics: &'a Diagnostics,
     read: impl FnOnce(&mut Fields<'a>) -> T,
 ) -> (T, Json) {
-    let mut fields = Fields { place, values: BTreeMap::new(), taken: Map::new(), diagnostics };
+    let mut fields = Fields { field_path: place, values: BTreeMap::new(), taken: Map::new(), diagnostics };
     match json {
         None | Some(Json::Null) => {}
         Some(Json::Object(object)) => object.iter().for_each(|(key, value)| fields.add(key, value)),
-        Some(other) => fields.reject_at(fields.place.clone(), format!("{} is not an object", shown(other))),
+        Some(other) => fields
+            .reject_at(fields.field_path.clone(), format!("{} is not an object", truncate_for_error(other))),
     }
     let value = read(&mut fields);
     for (key, _) in fields.values.values().filter(|(_, value)| !is_empty(value)) {
@@ -115,21 +116,21 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn reject(&self, key: &str, text: impl Into<String>) {
-        self.reject_at(self.place.key(key), text);
+        self.reject_at(self.field_path.key(key), text);
     }
 
     fn reject_at(&self, place: FieldPath, text: impl Into<String>) {
-        let mut rejected = self.diagnostics.rejected.borrow_mut();
+        let mut rejected = self.diagnostics.errors.borrow_mut();
         if rejected.len() < NOTES_MAX {
-            rejected.push(Note { place, text: text.into() });
+            rejected.push(Note { field_path: place, text: text.into() });
         }
     }
 
     /// Records a warning about a key.
-    pub(super) fn note(&self, key: &str, text: impl Into<String>) {
-        let mut noted = self.diagnostics.noted.borrow_mut();
+    pub(super) fn warn(&self, key: &str, text: impl Into<String>) {
+        let mut noted = self.diagnostics.warnings.borrow_mut();
         if noted.len() < NOTES_MAX {
-            noted.push(Note { place: self.place.key(key), text: text.into() });
+            noted.push(Note { field_path: self.field_path.key(key), text: text.into() });
         }
     }
 
@@ -152,7 +153,7 @@ impl<'a> Fields<'a> {
 
     /// Reads an rswarm-only key. Docker clients drop such keys, so an absent key keeps the previous value, and null
     /// clears it.
-    pub(super) fn kept<T: Clone>(
+    pub(super) fn read_or_keep<T: Clone>(
         &mut self,
         key: &str,
         before: &T,
@@ -167,7 +168,7 @@ impl<'a> Fields<'a> {
         self.record(key, json.clone());
         let value = read(json);
         if value.is_none() {
-            self.reject(key, format!("{} is not {what}", shown(json)));
+            self.reject(key, format!("{} is not {what}", truncate_for_error(json)));
         }
         value
     }
@@ -178,7 +179,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Parses a string with `read`; `None` if it is empty.
-    pub(super) fn parsed<T, E: ToString>(
+    pub(super) fn parse_with<T, E: ToString>(
         &mut self,
         key: &str,
         read: impl FnOnce(&str) -> Result<T, E>,
@@ -188,20 +189,24 @@ impl<'a> Fields<'a> {
     }
 
     /// Parses an enum value of the model by name.
-    pub(super) fn named<T: Named>(&mut self, key: &str) -> Option<T> {
-        self.parsed(key, |text| {
+    pub(super) fn parse_enum<T: Named>(&mut self, key: &str) -> Option<T> {
+        self.parse_with(key, |text| {
             let found = T::ALL.iter().copied().find(|value| value.name().eq_ignore_ascii_case(text));
-            found.ok_or_else(|| unknown(text, &T::ALL.iter().map(|value| value.name()).collect::<Vec<_>>()))
+            found.ok_or_else(|| {
+                unknown_value_message(text, &T::ALL.iter().map(|value| value.name()).collect::<Vec<_>>())
+            })
         })
     }
 
     /// Accepts only one of these strings, which all match the default behavior.
-    pub(super) fn only(&mut self, key: &str, all: &[&str]) {
-        self.parsed(key, |text| if all.contains(&text) { Ok(()) } else { Err(unknown(text, all)) });
+    pub(super) fn accept_only(&mut self, key: &str, all: &[&str]) {
+        self.parse_with(key, |text| {
+            if all.contains(&text) { Ok(()) } else { Err(unknown_value_message(text, all)) }
+        });
     }
 
     /// A boolean, false by default.
-    pub(super) fn flag(&mut self, key: &str) -> bool {
+    pub(super) fn boolean(&mut self, key: &str) -> bool {
         self.take(key, "true or false", Json::as_bool).unwrap_or_default()
     }
 
@@ -223,31 +228,35 @@ impl<'a> Fields<'a> {
     }
 
     /// A ratio from 0 to 1, in thousandths.
-    pub(super) fn share(&mut self, key: &str) -> Option<u16> {
+    pub(super) fn permille(&mut self, key: &str) -> Option<u16> {
         self.take(key, "a number from 0 to 1", |json| {
-            json.as_number().and_then(|number| permille(&number.to_string()).ok())
+            json.as_number().and_then(|number| parse_permille(&number.to_string()).ok())
         })
     }
 
-    pub(super) fn texts(&mut self, key: &str) -> Vec<String> {
-        self.each(key, |text| Ok::<_, String>(text.to_owned()))
+    pub(super) fn strings(&mut self, key: &str) -> Vec<String> {
+        self.parse_each(key, |text| Ok::<_, String>(text.to_owned()))
     }
 
     /// Parses a list of strings with `read`.
-    pub(super) fn each<T, E: ToString>(&mut self, key: &str, read: impl Fn(&str) -> Result<T, E>) -> Vec<T> {
+    pub(super) fn parse_each<T, E: ToString>(
+        &mut self,
+        key: &str,
+        read: impl Fn(&str) -> Result<T, E>,
+    ) -> Vec<T> {
         let list = self.take(key, "a list", Json::as_array);
         let one = |(index, json): (usize, &Json)| {
             let value = match json.as_str() {
                 Some(text) => read(text).map_err(|error| error.to_string()),
-                None => Err(format!("{} is not a string", shown(json))),
+                None => Err(format!("{} is not a string", truncate_for_error(json))),
             };
-            value.map_err(|why| self.reject_at(self.place.key(key).item(index), why)).ok()
+            value.map_err(|why| self.reject_at(self.field_path.key(key).item(index), why)).ok()
         };
         list.into_iter().flatten().enumerate().filter_map(one).collect()
     }
 
     /// Whether a list of mount options turns something on. Each option is a list with its name.
-    pub(super) fn switch(&mut self, key: &str, [off, on]: [&str; 2]) -> bool {
+    pub(super) fn toggle_option(&mut self, key: &str, [off, on]: [&str; 2]) -> bool {
         let list = self.take(key, "a list", Json::as_array);
         let names = list.into_iter().flatten().map(|option| option.get(0).and_then(Json::as_str));
         let mut is_on = false;
@@ -255,18 +264,21 @@ impl<'a> Fields<'a> {
             match name {
                 Some(name) if name == on => is_on = true,
                 Some(name) if name == off => is_on = false,
-                other => self.reject(key, unknown(other.unwrap_or_default(), &[on, off])),
+                other => self.reject(key, unknown_value_message(other.unwrap_or_default(), &[on, off])),
             }
         }
         is_on
     }
 
     /// A string map with user-defined keys, such as labels.
-    pub(super) fn pairs(&mut self, key: &str) -> BTreeMap<String, String> {
+    pub(super) fn string_map(&mut self, key: &str) -> BTreeMap<String, String> {
         let object = self.take(key, "an object", Json::as_object);
         let one = |(name, json): (&String, &Json)| {
             if json.as_str().is_none() {
-                self.reject_at(self.place.key(key).key(name), format!("{} is not a string", shown(json)));
+                self.reject_at(
+                    self.field_path.key(key).key(name),
+                    format!("{} is not a string", truncate_for_error(json)),
+                );
             }
             Some((name.clone(), json.as_str()?.to_owned()))
         };
@@ -275,7 +287,8 @@ impl<'a> Fields<'a> {
 
     /// Reads a nested object. If it is absent, `read` sees an empty one.
     pub(super) fn object<T>(&mut self, key: &str, read: impl FnOnce(&mut Fields<'a>) -> T) -> T {
-        let (value, canonical) = within(self.place.key(key), self.remove(key), self.diagnostics, read);
+        let (value, canonical) =
+            parse_nested(self.field_path.key(key), self.remove(key), self.diagnostics, read);
         self.record(key, canonical);
         value
     }
@@ -287,9 +300,9 @@ impl<'a> Fields<'a> {
         mut read: impl FnMut(&mut Fields<'a>, usize) -> Option<T>,
     ) -> Vec<T> {
         let list = self.take(key, "a list", Json::as_array);
-        let place = self.place.key(key);
+        let place = self.field_path.key(key);
         let one = |(index, json): (usize, &'a Json)| {
-            within(place.item(index), Some(json), self.diagnostics, |fields| read(fields, index))
+            parse_nested(place.item(index), Some(json), self.diagnostics, |fields| read(fields, index))
         };
         let (values, canonical): (Vec<_>, Vec<_>) = list.into_iter().flatten().enumerate().map(one).unzip();
         if list.is_some() {
@@ -299,12 +312,12 @@ impl<'a> Fields<'a> {
     }
 }
 
-fn unknown(text: &str, all: &[&str]) -> String {
+fn unknown_value_message(text: &str, all: &[&str]) -> String {
     format!("invalid value `{text}`; expected {}", all.join(" or "))
 }
 
 /// A truncated value, for an error message.
-fn shown(json: &Json) -> String {
+fn truncate_for_error(json: &Json) -> String {
     format!("`{}`", json.to_string().chars().take(80).collect::<String>())
 }
 

@@ -14,7 +14,7 @@ shown! {
     };
 }
 
-pub(super) fn readiness(spec: &Option<Readiness>) -> Struct {
+pub(super) fn render_readiness(spec: &Option<Readiness>) -> Struct {
     spec.as_ref().map_or_else(|| Struct::new(Readiness::KIND), Readiness::keys)
 }
 

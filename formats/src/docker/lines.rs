@@ -1,6 +1,6 @@
 //! Finds the line numbers of field paths in JSON text that has already been parsed.
 
-use crate::note::{FieldPath, Step};
+use crate::note::{FieldPath, PathSegment};
 
 /// A JSON text and the positions of its line breaks.
 pub(super) struct Lines<'a> {
@@ -15,7 +15,7 @@ impl<'a> Lines<'a> {
     }
 
     /// The line of a byte, from 1.
-    pub(super) fn line(&self, at: usize) -> usize {
+    pub(super) fn line_number(&self, at: usize) -> usize {
         1 + self.breaks.partition_point(|line_break| *line_break < at)
     }
 
@@ -26,12 +26,12 @@ impl<'a> Lines<'a> {
     }
 
     /// The first bytes of the items of a list.
-    pub(super) fn items(&self, list: usize) -> Vec<usize> {
+    pub(super) fn item_offsets(&self, list: usize) -> Vec<usize> {
         let mut at = self.start(list + 1);
         let mut items = Vec::new();
         while !matches!(self.text.get(at), None | Some(b']')) {
             items.push(at);
-            at = self.end(at);
+            at = self.value_end(at);
             if self.text.get(at) == Some(&b',') {
                 at = self.start(at + 1);
             }
@@ -41,22 +41,26 @@ impl<'a> Lines<'a> {
 
     /// The offset of a field path within the value at `at`, or of its deepest existing ancestor.
     pub(super) fn find(&self, at: usize, place: &FieldPath) -> usize {
-        place.0.iter().try_fold(at, |at, step| self.step(at, step).ok_or(at)).unwrap_or_else(|last| last)
+        place
+            .0
+            .iter()
+            .try_fold(at, |at, step| self.child_offset(at, step).ok_or(at))
+            .unwrap_or_else(|last| last)
     }
 
-    fn step(&self, at: usize, step: &Step) -> Option<usize> {
+    fn child_offset(&self, at: usize, step: &PathSegment) -> Option<usize> {
         match (step, self.text.get(at)?) {
-            (Step::Item(index), b'[') => self.items(at).get(*index).copied(),
-            (Step::Key(key), b'{') => {
+            (PathSegment::Item(index), b'[') => self.item_offsets(at).get(*index).copied(),
+            (PathSegment::Key(key), b'{') => {
                 let mut at = self.start(at + 1);
                 while self.text.get(at) == Some(&b'"') {
-                    let end = self.quoted(at);
+                    let end = self.string_end(at);
                     let name: String = serde_json::from_slice(self.text.get(at..end)?).ok()?;
                     let value = self.start(self.start(end) + 1);
                     if name == *key {
                         return Some(value);
                     }
-                    at = self.start(self.end(value) + 1);
+                    at = self.start(self.value_end(value) + 1);
                 }
                 None
             }
@@ -65,12 +69,12 @@ impl<'a> Lines<'a> {
     }
 
     /// The byte after the value at `at` and its spaces: a comma, or the end of what contains the value.
-    fn end(&self, mut at: usize) -> usize {
+    fn value_end(&self, mut at: usize) -> usize {
         let mut depth = 0_usize;
         while let Some(byte) = self.text.get(at) {
             match byte {
                 b'"' => {
-                    at = self.quoted(at);
+                    at = self.string_end(at);
                     continue;
                 }
                 b'{' | b'[' => depth += 1,
@@ -84,7 +88,7 @@ impl<'a> Lines<'a> {
     }
 
     /// The offset after the quoted string at `at`.
-    fn quoted(&self, at: usize) -> usize {
+    fn string_end(&self, at: usize) -> usize {
         let mut next = at + 1;
         loop {
             match self.text.get(next) {
@@ -115,7 +119,7 @@ mod tests {
             (list.item(2).key("absent"), 5),
             (FieldPath::default().key("d"), 8),
         ] {
-            assert_eq!(lines.line(lines.find(root, &place)), line, "{place}");
+            assert_eq!(lines.line_number(lines.find(root, &place)), line, "{place}");
         }
     }
 }

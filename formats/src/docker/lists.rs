@@ -2,15 +2,15 @@
 //! equivalents: JSON arrays of objects.
 
 use super::lines::Lines;
-use super::read::{self, Absent};
+use super::read::{self, AbsentKeys};
 use crate::files::{Declared, Diagnostic, Files, Outcome};
-use crate::note::{FieldPath, Note, Rejection, Step};
+use crate::note::{FieldPath, Note, PathSegment, Rejection};
 use rswarm_control::model::HOST_NETWORK;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
 /// Reads the services and networks in all files. Variables are not interpolated.
-pub fn lists(files: &Files) -> Declared {
+pub fn parse_inspect_files(files: &Files) -> Declared {
     let mut declared = Declared::default();
     let mut names = BTreeMap::new();
     for (file, text) in &files.contents {
@@ -19,18 +19,19 @@ pub fn lists(files: &Files) -> Declared {
         loop {
             let start = lines.start(values.byte_offset());
             let Some(value) = values.next() else { break };
-            let mut source = Source { file, lines: &lines, start, place: FieldPath::default() };
+            let mut source = Source { file, lines: &lines, start, field_path: FieldPath::default() };
             match value {
                 Ok(Json::Array(objects)) => {
-                    for (index, (object, start)) in objects.iter().zip(lines.items(start)).enumerate() {
-                        (source.start, source.place) = (start, FieldPath::default().item(index));
+                    for (index, (object, start)) in objects.iter().zip(lines.item_offsets(start)).enumerate()
+                    {
+                        (source.start, source.field_path) = (start, FieldPath::default().item(index));
                         source.declare(object, &mut declared, &mut names);
                     }
                 }
                 Ok(object) => source.declare(&object, &mut declared, &mut names),
                 Err(error) => {
                     let (line, text) = (error.line(), error.to_string());
-                    declared.diagnostics.push(source.warning(
+                    declared.diagnostics.push(source.diagnostic_at_line(
                         line,
                         FieldPath::default(),
                         Outcome::Rejected,
@@ -57,7 +58,7 @@ struct Source<'a> {
     lines: &'a Lines<'a>,
     /// The object's first byte.
     start: usize,
-    place: FieldPath,
+    field_path: FieldPath,
 }
 
 impl Source<'_> {
@@ -68,29 +69,30 @@ impl Source<'_> {
         if let Some(spec) = object.get("Spec").filter(is_service) {
             // Docker has no revisions.
             let is_ours = object.get("Revision").is_some();
-            let absent = if is_ours { Absent::Empty } else { Absent::Default };
-            self.service(spec, absent, &FieldPath::default().key("Spec"), declared);
+            let absent = if is_ours { AbsentKeys::Empty } else { AbsentKeys::Default };
+            self.declare_service(spec, absent, &FieldPath::default().key("Spec"), declared);
         } else if is_service(&object) {
-            self.service(object, Absent::Default, &FieldPath::default(), declared);
+            self.declare_service(object, AbsentKeys::Default, &FieldPath::default(), declared);
         } else if object.get("IPAM").is_none() {
             let why = "expected a service or a network".to_owned();
-            declared.diagnostics.push(self.found(&FieldPath::default(), Outcome::Rejected, why));
+            declared.diagnostics.push(self.field_diagnostic(&FieldPath::default(), Outcome::Rejected, why));
         } else if text("Scope") == "local" || object.get("Ingress") == Some(&Json::Bool(true)) {
             let why =
                 format!("skipping Docker's built-in network {}, which rswarm does not need", text("Name"));
-            declared.diagnostics.push(self.found(&FieldPath::default(), Outcome::Noted, why));
+            declared.diagnostics.push(self.field_diagnostic(&FieldPath::default(), Outcome::Noted, why));
             if text("Name") == HOST_NETWORK {
                 names.insert(text("Id").to_owned(), HOST_NETWORK.to_owned());
             }
         } else {
             names.insert(text("Id").to_owned(), text("Name").to_owned());
-            let read = read::network(object).map(|(spec, notes)| (spec.name.clone(), spec, notes));
+            let read = read::parse_network(object).map(|(spec, notes)| (spec.name.clone(), spec, notes));
             self.add(read, "network", &FieldPath::default(), |declared| &mut declared.networks, declared);
         }
     }
 
-    fn service(&self, spec: &Json, absent: Absent, within: &FieldPath, declared: &mut Declared) {
-        let read = read::service(spec, absent).map(|(draft, notes)| (draft.spec.name.clone(), draft, notes));
+    fn declare_service(&self, spec: &Json, absent: AbsentKeys, within: &FieldPath, declared: &mut Declared) {
+        let read =
+            read::parse_service(spec, absent).map(|(draft, notes)| (draft.spec.name.clone(), draft, notes));
         self.add(read, "service", within, |declared| &mut declared.services, declared);
     }
 
@@ -112,28 +114,34 @@ impl Source<'_> {
                     false if name.is_empty() => (Outcome::Rejected, format!("the {kind} has no name")),
                     false => (Outcome::Rejected, format!("the {kind} {name} is declared twice")),
                 };
-                declared.diagnostics.push(self.found(&here, outcome, text));
+                declared.diagnostics.push(self.field_diagnostic(&here, outcome, text));
                 if is_new {
                     all(declared).insert(name, object);
                 }
                 (Outcome::Noted, notes)
             }
         };
-        for Note { place, text } in notes {
+        for Note { field_path: place, text } in notes {
             let place = FieldPath([&within.0[..], &place.0[..]].concat());
-            declared.diagnostics.push(self.found(&place, outcome, text));
+            declared.diagnostics.push(self.field_diagnostic(&place, outcome, text));
         }
     }
 
     /// Builds a diagnostic for a field of the object.
-    fn found(&self, place: &FieldPath, outcome: Outcome, text: String) -> Diagnostic {
-        let line = self.lines.line(self.lines.find(self.start, place));
-        let steps: Vec<Step> = [&self.place.0[..], &place.0[..]].concat();
-        self.warning(line, FieldPath(steps), outcome, text)
+    fn field_diagnostic(&self, place: &FieldPath, outcome: Outcome, text: String) -> Diagnostic {
+        let line = self.lines.line_number(self.lines.find(self.start, place));
+        let steps: Vec<PathSegment> = [&self.field_path.0[..], &place.0[..]].concat();
+        self.diagnostic_at_line(line, FieldPath(steps), outcome, text)
     }
 
-    fn warning(&self, line: usize, place: FieldPath, outcome: Outcome, text: String) -> Diagnostic {
-        Diagnostic { file: self.file.to_owned(), line, place, outcome, text }
+    fn diagnostic_at_line(
+        &self,
+        line: usize,
+        place: FieldPath,
+        outcome: Outcome,
+        text: String,
+    ) -> Diagnostic {
+        Diagnostic { file: self.file.to_owned(), line, field_path: place, outcome, text }
     }
 }
 
@@ -178,7 +186,7 @@ mod tests {
         let network = r#"{ "Name": "host", "Id": "k5", "Scope": "local", "Driver": "host", "IPAM": {} }"#;
         let contents = [("a.json", service), ("b.json", network)];
         let contents = contents.map(|(name, text)| (name.to_owned(), text.into()));
-        let declared = lists(&Files { contents: contents.into(), ..Files::default() });
+        let declared = parse_inspect_files(&Files { contents: contents.into(), ..Files::default() });
         assert!(declared.networks.is_empty());
         assert_eq!(declared.services["agent"].networks[0].network, HOST_NETWORK);
     }
@@ -187,7 +195,7 @@ mod tests {
     fn saved_lists_declare_their_objects() {
         let contents = [("a.json", SERVICES), ("b.json", NETWORKS)];
         let contents = contents.map(|(name, text)| (name.to_owned(), text.into()));
-        let declared = lists(&Files { contents: contents.into(), ..Files::default() });
+        let declared = parse_inspect_files(&Files { contents: contents.into(), ..Files::default() });
         assert_eq!(declared.services.keys().collect::<Vec<_>>(), ["web"]);
         assert_eq!(declared.networks.keys().collect::<Vec<_>>(), ["front"]);
         assert_eq!(declared.services["web"].networks[0].network, "front");

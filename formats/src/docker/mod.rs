@@ -22,12 +22,12 @@ mod lines;
 mod profile;
 
 pub use declared::Keys;
-pub use fields::field;
+pub use fields::get_ignoring_case;
 
 use rswarm_control::model::Meta;
 use value::Struct;
 
 /// A structure with the fields that every object has.
-pub fn object(kind: &'static str, id: impl std::fmt::Display, meta: &Meta) -> Struct {
+pub fn base_object(kind: &'static str, id: impl std::fmt::Display, meta: &Meta) -> Struct {
     meta.add_to(Struct::new(kind).with("ID", id.to_string()))
 }

@@ -7,11 +7,11 @@ use std::net::Ipv4Addr;
 /// An address in CIDR notation, as Docker's API writes it. Clients reject the whole response if the prefix length is
 /// missing.
 pub fn address(at: Ipv4Addr, network: Option<&Network>) -> String {
-    format!("{at}/{}", network.map_or(32, |network| network.subnet.prefix()))
+    format!("{at}/{}", network.map_or(32, |network| network.subnet.prefix_len()))
 }
 
 /// A network, as its tasks show it.
-pub fn joined(network: &Network) -> Struct {
+pub fn render_attached(network: &Network) -> Struct {
     let driver = Struct::new("Driver").with("Name", "overlay");
     let block = Struct::new("IPAMConfig")
         .with("Subnet", network.subnet.to_string())
@@ -20,29 +20,29 @@ pub fn joined(network: &Network) -> Struct {
         .with("Name", &network.name)
         .with("Labels", &network.labels)
         .with("DriverConfiguration", driver.clone())
-        .maybe("Internal", network.internal)
-        .maybe("Attachable", network.attachable)
+        .with_nonempty("Internal", network.internal)
+        .with_nonempty("Attachable", network.attachable)
         .with("Scope", "swarm");
     let ipam = Struct::new("IPAMOptions")
         .with("Driver", Struct::new("Driver").with("Name", "default"))
         .with("Configs", vec![block]);
-    super::object("Network", network.id, &network.meta)
+    super::base_object("Network", network.id, &network.meta)
         .with("Spec", spec)
         .with("DriverState", driver)
         .with("IPAMOptions", ipam)
 }
 
 /// A network, as `network inspect` shows it.
-pub fn network(network: &Network) -> Value {
-    described(network).into()
+pub fn render_network(network: &Network) -> Value {
+    network_struct(network).into()
 }
 
-/// As [`network`], for callers that add fields.
-pub fn described(network: &Network) -> Struct {
+/// As [`render_network`], for callers that add fields.
+pub fn network_struct(network: &Network) -> Struct {
     let config = Struct::new("IPAMConfig")
         .with("Subnet", network.subnet.to_string())
         .with("Gateway", network.gateway.to_string())
-        .maybe("IPRange", network.ip_range.map(|range| range.to_string()));
+        .with_nonempty("IPRange", network.ip_range.map(|range| range.to_string()));
     let ipam = Struct::new("IPAM").with("Driver", "default").with("Config", vec![config]);
     let options =
         [("com.docker.network.driver.mtu", network.mtu.to_string()), ("vni", network.vni.to_string())];

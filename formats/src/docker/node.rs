@@ -1,7 +1,7 @@
 //! Renders nodes in Docker's JSON.
 
 use super::value::{Struct, Value};
-use super::{Keys as _, object};
+use super::{Keys as _, base_object};
 use crate::named::Named as _;
 use rswarm_control::model::NodeStatus;
 use rswarm_control::model::{GenericResource, GenericResources, Node};
@@ -17,10 +17,10 @@ pub struct Manager {
 
 /// Renders a node. `state` is the name of its status, since Docker clients know fewer statuses than rswarm has. `root`
 /// is the root certificate that it trusts, or empty.
-pub fn node(node: &Node, manager: Option<Manager>, state: &str, root: &str) -> Struct {
+pub fn render_node(node: &Node, manager: Option<Manager>, state: &str, root: &str) -> Struct {
     let spec = Struct::new("NodeSpec")
         .with("Labels", &node.labels)
-        .maybe("Taints", node.taints.iter().map(ToString::to_string).collect::<Vec<_>>())
+        .with_nonempty("Taints", node.taints.iter().map(ToString::to_string).collect::<Vec<_>>())
         .with("Role", node.role.to_string())
         .with("Availability", node.availability.name());
     let description = &node.description;
@@ -34,37 +34,37 @@ pub fn node(node: &Node, manager: Option<Manager>, state: &str, root: &str) -> S
             description
                 .capacity
                 .keys()
-                .maybe("GenericResources", generic(&description.generic))
-                .maybe("Devices", description.devices.iter().cloned().collect::<Vec<_>>()),
+                .with_nonempty("GenericResources", render_generic_resources(&description.generic))
+                .with_nonempty("Devices", description.devices.iter().cloned().collect::<Vec<_>>()),
         )
         .with(
             "Engine",
             Struct::new("EngineDescription")
                 .with("EngineVersion", &description.engine_version)
-                .maybe("Labels", &description.labels),
+                .with_nonempty("Labels", &description.labels),
         )
-        .maybe("TLSInfo", Struct::new("TLSInfo").maybe("TrustRoot", root))
+        .with_nonempty("TLSInfo", Struct::new("TLSInfo").with_nonempty("TrustRoot", root))
         .with("Kernel", &description.kernel)
-        .maybe("Warnings", description.warnings.as_slice());
+        .with_nonempty("Warnings", description.warnings.as_slice());
     let status = Struct::new("NodeStatus")
         .with("State", state)
-        .maybe("Message", &node.message)
-        .with("Addr", host(&node.addr))
+        .with_nonempty("Message", &node.message)
+        .with("Addr", host_part(&node.addr))
         .with("Since", Value::time_ms(node.status_since.0));
     let manager = manager.map(|manager| {
         Struct::new("ManagerStatus")
-            .maybe("Leader", manager.leader)
+            .with_nonempty("Leader", manager.leader)
             .with("Reachability", if manager.reachable { "reachable" } else { "unreachable" })
             .with("Addr", &node.addr)
     });
-    object("Node", node.id, &node.meta)
+    base_object("Node", node.id, &node.meta)
         .with("Spec", spec)
         .with("Description", description)
         .with("Status", status)
-        .maybe("ManagerStatus", manager)
+        .with_nonempty("ManagerStatus", manager)
 }
 
-fn generic(stocks: &GenericResources) -> Vec<Struct> {
+fn render_generic_resources(stocks: &GenericResources) -> Vec<Struct> {
     let named = |kind: &String, value: &String| {
         let one = Struct::new("NamedGenericResource").with("Kind", kind).with("Value", value);
         Struct::new("GenericResource").with("NamedResourceSpec", one)
@@ -80,7 +80,7 @@ fn generic(stocks: &GenericResources) -> Vec<Struct> {
 }
 
 /// The host part of `host:port`, without the brackets around an IPv6 address.
-pub fn host(addr: &str) -> &str {
+pub fn host_part(addr: &str) -> &str {
     let (host, _) = addr.rsplit_once(':').unwrap_or((addr, ""));
     host.trim_start_matches('[').trim_end_matches(']')
 }
@@ -97,10 +97,13 @@ pub fn state(status: NodeStatus) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::host;
+    use super::host_part;
 
     #[test]
     fn a_host_has_neither_port_nor_brackets() {
-        assert_eq!([host("10.0.0.1:2377"), host("[fd00::1]:2377"), host("")], ["10.0.0.1", "fd00::1", ""]);
+        assert_eq!(
+            [host_part("10.0.0.1:2377"), host_part("[fd00::1]:2377"), host_part("")],
+            ["10.0.0.1", "fd00::1", ""]
+        );
     }
 }

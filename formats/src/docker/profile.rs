@@ -21,19 +21,21 @@ shown! {
     Userns => |mode| if *mode == Userns::Auto { "auto" } else { "" };
 }
 
-pub(super) fn limits(task: &TaskResources) -> Struct {
+pub(super) fn render_limits(task: &TaskResources) -> Struct {
     task.bounds.add_to(task.limits.keys())
 }
 
-pub(super) fn reservations(task: &TaskResources) -> Struct {
+pub(super) fn render_reservations(task: &TaskResources) -> Struct {
     let generic = |(kind, count): (&String, &u64)| {
         let amount = Struct::new("DiscreteGenericResource").with("Kind", kind).with("Value", *count);
         Struct::new("GenericResource").with("DiscreteResourceSpec", amount)
     };
-    task.reservations.keys().maybe("GenericResources", task.generic.iter().map(generic).collect::<Vec<_>>())
+    task.reservations
+        .keys()
+        .with_nonempty("GenericResources", task.generic.iter().map(generic).collect::<Vec<_>>())
 }
 
-pub(super) fn pids(limit: &Option<u64>) -> Option<Value> {
+pub(super) fn render_pids_limit(limit: &Option<u64>) -> Option<Value> {
     limit.map(|pids| if pids == 0 { Value::Int(-1) } else { pids.into() })
 }
 
@@ -44,16 +46,16 @@ pub(super) fn huge_page_limits(limits: &BTreeMap<u64, u64>) -> Vec<Struct> {
     limits.iter().map(limit).collect()
 }
 
-pub(super) fn hosts(hosts: &[(String, IpAddr)]) -> Vec<String> {
+pub(super) fn render_hosts(hosts: &[(String, IpAddr)]) -> Vec<String> {
     hosts.iter().map(|(name, at)| format!("{} {name}", host_address_text(*at))).collect()
 }
 
 /// Docker shows the full names of capabilities.
-pub(super) fn capabilities(names: &[String]) -> Vec<String> {
+pub(super) fn render_capabilities(names: &[String]) -> Vec<String> {
     names.iter().map(|name| format!("CAP_{name}")).collect()
 }
 
-pub(super) fn ulimits(limits: &BTreeMap<String, Ulimit>) -> Vec<Struct> {
+pub(super) fn render_ulimits(limits: &BTreeMap<String, Ulimit>) -> Vec<Struct> {
     let limit = |value: u64| Value::Int(i64::try_from(value).unwrap_or(-1));
     let ulimit = |(name, given): (&String, &Ulimit)| {
         Struct::new("Ulimit")
@@ -65,15 +67,15 @@ pub(super) fn ulimits(limits: &BTreeMap<String, Ulimit>) -> Vec<Struct> {
 }
 
 pub(super) fn secret_files(all: &[ContentFile]) -> Vec<Struct> {
-    files(["SecretID", "SecretName"], all)
+    render_file_references(["SecretID", "SecretName"], all)
 }
 
 pub(super) fn config_files(all: &[ContentFile]) -> Vec<Struct> {
-    files(["ConfigID", "ConfigName"], all)
+    render_file_references(["ConfigID", "ConfigName"], all)
 }
 
 /// Renders secret or config references: Docker's keys, plus the version and the action to take when it changes.
-fn files([id, name]: [&'static str; 2], files: &[ContentFile]) -> Vec<Struct> {
+fn render_file_references([id, name]: [&'static str; 2], files: &[ContentFile]) -> Vec<Struct> {
     let file = |file: &ContentFile| {
         let target = Struct::new("ReferenceFileTarget")
             .with("Name", file.display_target())
@@ -90,15 +92,17 @@ fn files([id, name]: [&'static str; 2], files: &[ContentFile]) -> Vec<Struct> {
             .with(id, file.content.to_string())
             .with(name, &file.name)
             .with("Version", file.version)
-            .maybe("OnChange", on_change)
+            .with_nonempty("OnChange", on_change)
     };
     files.iter().map(file).collect()
 }
 
-pub(super) fn privileges(profile: &RuntimeOptions) -> Struct {
+pub(super) fn render_privileges(profile: &RuntimeOptions) -> Struct {
     let disabled = || Struct::new("AppArmorOpts").with("Mode", "disabled");
     let apparmor = (profile.apparmor == RuntimeOptions::UNCONFINED).then(disabled);
-    Struct::new("Privileges").maybe("Seccomp", seccomp(&profile.seccomp)).maybe("AppArmor", apparmor)
+    Struct::new("Privileges")
+        .with_nonempty("Seccomp", render_seccomp(&profile.seccomp))
+        .with_nonempty("AppArmor", apparmor)
 }
 
 /// Docker's services have no key for a named profile.
@@ -106,7 +110,7 @@ pub(super) fn apparmor_profile(name: &str) -> &str {
     if name == RuntimeOptions::UNCONFINED { "" } else { name }
 }
 
-fn seccomp(filter: &Seccomp) -> Option<Struct> {
+fn render_seccomp(filter: &Seccomp) -> Option<Struct> {
     let mode = |name: &str| Struct::new("SeccompOpts").with("Mode", name);
     match filter {
         Seccomp::Default => None,

@@ -5,18 +5,18 @@ use super::value::{Struct, Value};
 use rswarm_control::NetworkId;
 use rswarm_control::model::{Affinity, AffinityRule, ContainerSpec, EndpointSpec, EnvVar, HOST_NETWORK};
 use rswarm_control::model::{
-    LogDriver, Mode, Mount, Platform, PortSpec, Preference, Propagation, PublishedPort,
+    LogDriver, Mode, Mount, PlacementPreference, Platform, PortSpec, Propagation, PublishedPort,
 };
 use rswarm_control::model::{RestartPolicy, Service, ServiceSpec, TaskSpec, UpdateConfig};
 use std::net::Ipv4Addr;
 
 /// A service, as `service inspect` shows it.
-pub fn service(service: &Service) -> Value {
-    described(service, spec, |_, address| address.to_string()).into()
+pub fn render_service(service: &Service) -> Value {
+    render_service_with(service, spec, |_, address| address.to_string()).into()
 }
 
 /// Renders a service, using the given functions for its specs and virtual IPs.
-pub fn described(
+pub fn render_service_with(
     service: &Service,
     spec: impl Fn(&ServiceSpec) -> Struct,
     address: impl Fn(NetworkId, Ipv4Addr) -> String,
@@ -27,17 +27,17 @@ pub fn described(
     };
     let endpoint = Struct::new("Endpoint")
         .with("Spec", service.spec.endpoint.keys())
-        .maybe("Ports", service.endpoint.ports.iter().map(published).collect::<Vec<_>>())
-        .maybe("VirtualIPs", service.endpoint.vips.iter().map(vip).collect::<Vec<_>>());
-    super::object("Service", service.id, &service.meta)
+        .with_nonempty("Ports", service.endpoint.ports.iter().map(render_published_port).collect::<Vec<_>>())
+        .with_nonempty("VirtualIPs", service.endpoint.vips.iter().map(vip).collect::<Vec<_>>());
+    super::base_object("Service", service.id, &service.meta)
         .with("Spec", spec(&service.spec))
-        .maybe("PreviousSpec", service.previous.last().map(|previous| spec(&previous.spec)))
-        .maybe("PendingSpec", service.pending.as_ref().map(|pending| spec(&pending.spec)))
+        .with_nonempty("PreviousSpec", service.previous.last().map(|previous| spec(&previous.spec)))
+        .with_nonempty("PendingSpec", service.pending.as_ref().map(|pending| spec(&pending.spec)))
         .with("Endpoint", endpoint)
         .with("Revision", service.revision)
-        .maybe("Author", Some(service.author.clone()).filter(|author| !author.is_empty()))
-        .maybe("JobStatus", service.spec.mode.is_job().then(|| job_status(service)))
-        .maybe("UpdateStatus", service.update_status.shown())
+        .with_nonempty("Author", Some(service.author.clone()).filter(|author| !author.is_empty()))
+        .with_nonempty("JobStatus", service.spec.mode.is_job().then(|| job_status(service)))
+        .with_nonempty("UpdateStatus", service.update_status.shown())
 }
 
 /// A service as its user specified it, without settings that have their default value anyway. Some clients compare
@@ -65,30 +65,31 @@ pub fn spec(spec: &ServiceSpec) -> Struct {
 }
 
 pub(super) fn task_template(spec: &ServiceSpec) -> Struct {
-    task(&spec.task, &spec.endpoint)
+    render_task_spec(&spec.task, &spec.endpoint)
 }
 
 /// The spec of a task, with what Docker keeps there and rswarm elsewhere: aliases and the log driver.
-pub(super) fn task(task: &TaskSpec, endpoint: &EndpointSpec) -> Struct {
+pub(super) fn render_task_spec(task: &TaskSpec, endpoint: &EndpointSpec) -> Struct {
     let mut rendered = task.keys();
     if !endpoint.aliases.is_empty() {
-        rendered.set("Networks", joined(task, endpoint));
+        rendered.set("Networks", render_attachments(task, endpoint));
     }
     let log =
         task.containers.first().map_or_else(|| LogDriver::default().keys(), |main| main.options.log.keys());
-    rendered.maybe("LogDriver", log).with("Runtime", "container")
+    rendered.with_nonempty("LogDriver", log).with("Runtime", "container")
 }
 
 pub(super) fn networks(task: &TaskSpec) -> Vec<Struct> {
-    joined(task, &EndpointSpec::default())
+    render_attachments(task, &EndpointSpec::default())
 }
 
-fn joined(task: &TaskSpec, endpoint: &EndpointSpec) -> Vec<Struct> {
+fn render_attachments(task: &TaskSpec, endpoint: &EndpointSpec) -> Vec<Struct> {
     let network = |id: &NetworkId| {
         let aliases = endpoint.aliases.get(id).into_iter().flatten().cloned().collect::<Vec<_>>();
-        let joined =
-            Struct::new("NetworkAttachmentConfig").with("Target", id.to_string()).maybe("Aliases", aliases);
-        joined.maybe("IPv4Address", task.addresses.get(id).map(ToString::to_string))
+        let joined = Struct::new("NetworkAttachmentConfig")
+            .with("Target", id.to_string())
+            .with_nonempty("Aliases", aliases);
+        joined.with_nonempty("IPv4Address", task.addresses.get(id).map(ToString::to_string))
     };
     let host = || Struct::new("NetworkAttachmentConfig").with("Target", HOST_NETWORK);
     task.networks.iter().map(network).chain(task.is_on_host().then(host)).collect()
@@ -98,7 +99,7 @@ pub(super) fn main_container(containers: &[ContainerSpec]) -> Option<Value> {
     containers.first().map(ToValue::shown)
 }
 
-pub(super) fn sidecars(containers: &[ContainerSpec]) -> Vec<Value> {
+pub(super) fn render_sidecars(containers: &[ContainerSpec]) -> Vec<Value> {
     containers.iter().skip(1).map(ToValue::shown).collect()
 }
 
@@ -106,19 +107,19 @@ pub(super) fn pinned_image(container: &ContainerSpec) -> String {
     container.pinned_image()
 }
 
-pub(super) fn together(affinities: &[Affinity]) -> Vec<String> {
-    of_rule(affinities, AffinityRule::Together)
+pub(super) fn affinity_services(affinities: &[Affinity]) -> Vec<String> {
+    services_with_rule(affinities, AffinityRule::Together)
 }
 
-pub(super) fn apart(affinities: &[Affinity]) -> Vec<String> {
-    of_rule(affinities, AffinityRule::Apart)
+pub(super) fn anti_affinity_services(affinities: &[Affinity]) -> Vec<String> {
+    services_with_rule(affinities, AffinityRule::Apart)
 }
 
-fn of_rule(affinities: &[Affinity], rule: AffinityRule) -> Vec<String> {
+fn services_with_rule(affinities: &[Affinity], rule: AffinityRule) -> Vec<String> {
     affinities.iter().filter(|affinity| affinity.rule == rule).map(ToString::to_string).collect()
 }
 
-pub(super) fn ratio(permille: &u16) -> Value {
+pub(super) fn render_ratio(permille: &u16) -> Value {
     Value::Float(f64::from(*permille) / 1000.0)
 }
 
@@ -128,33 +129,35 @@ pub(super) fn proxy_version(is_used: &bool) -> &'static str {
 
 shown! {
     EnvVar => |env| format!("{}={}", env.name, env.value);
-    Mode => |of| mode(of);
+    Mode => |of| render_mode(of);
     Mount => |of| mount(of);
     Platform => |of| Struct::new("Platform").with("Architecture", &of.arch).with("OS", &of.os);
-    Preference => |of| preference(of);
+    PlacementPreference => |of| render_preference(of);
 }
 
-fn mode(mode: &Mode) -> Struct {
+fn render_mode(mode: &Mode) -> Struct {
     let (key, details) = match *mode {
         Mode::Replicated { replicas } => {
             ("Replicated", Struct::new("ReplicatedService").with("Replicas", replicas))
         }
         Mode::Global => ("Global", Struct::new("GlobalService")),
         Mode::ReplicatedJob { completions, deadline, .. } => {
-            let job = Struct::new("ReplicatedJob").with("MaxConcurrent", mode.concurrency());
-            ("ReplicatedJob", job.with("TotalCompletions", completions).maybe("Deadline", deadline))
+            let job = Struct::new("ReplicatedJob").with("MaxConcurrent", mode.max_concurrency());
+            ("ReplicatedJob", job.with("TotalCompletions", completions).with_nonempty("Deadline", deadline))
         }
-        Mode::GlobalJob { deadline } => ("GlobalJob", Struct::new("GlobalJob").maybe("Deadline", deadline)),
+        Mode::GlobalJob { deadline } => {
+            ("GlobalJob", Struct::new("GlobalJob").with_nonempty("Deadline", deadline))
+        }
     };
     Struct::new("ServiceMode").with(key, details)
 }
 
-fn preference(preference: &Preference) -> Struct {
+fn render_preference(preference: &PlacementPreference) -> Struct {
     let (key, details) = match preference {
-        Preference::Spread(key) => {
+        PlacementPreference::Spread(key) => {
             ("Spread", Struct::new("SpreadOver").with("SpreadDescriptor", key.to_string()))
         }
-        Preference::Weighted { when, weight } => (
+        PlacementPreference::Weighted { when, weight } => (
             "Weighted",
             Struct::new("WeightedPreference").with("When", when.to_string()).with("Weight", *weight),
         ),
@@ -164,7 +167,7 @@ fn preference(preference: &Preference) -> Struct {
 
 fn mount(mount: &Mount) -> Struct {
     let scope = Some(mount.scope()).filter(|scope| *scope != Default::default());
-    docker_mount(mount).maybe("Scope", scope.map(|scope| scope.word()))
+    docker_mount(mount).with_nonempty("Scope", scope.map(|scope| scope.word()))
 }
 
 fn docker_mount(mount: &Mount) -> Struct {
@@ -176,8 +179,8 @@ fn docker_mount(mount: &Mount) -> Struct {
                 .with("Type", "bind")
                 .with("Source", source)
                 .with("Target", target)
-                .maybe("ReadOnly", *read_only)
-                .maybe("BindOptions", spreads)
+                .with_nonempty("ReadOnly", *read_only)
+                .with_nonempty("BindOptions", spreads)
         }
         Mount::Volume { source, target, read_only, no_copy, spec, upload, .. } => {
             let upload = upload
@@ -186,26 +189,29 @@ fn docker_mount(mount: &Mount) -> Struct {
             let driver = Struct::new("DriverConfig").with("Name", "local").with("Options", &spec.options);
             let driver = Some(driver).filter(|_| !spec.options.is_empty());
             let options = Struct::new("VolumeOptions")
-                .maybe("NoCopy", *no_copy)
-                .maybe("Labels", &spec.labels)
-                .maybe("DriverConfig", driver);
+                .with_nonempty("NoCopy", *no_copy)
+                .with_nonempty("Labels", &spec.labels)
+                .with_nonempty("DriverConfig", driver);
             Struct::new("Mount")
                 .with("Type", "volume")
-                .maybe("Source", source)
+                .with_nonempty("Source", source)
                 .with("Target", target)
-                .maybe("ReadOnly", *read_only)
-                .maybe("VolumeOptions", options)
-                .maybe("Upload", upload)
+                .with_nonempty("ReadOnly", *read_only)
+                .with_nonempty("VolumeOptions", options)
+                .with_nonempty("Upload", upload)
         }
         Mount::Tmpfs { target, size_bytes, mode, exec, uid, gid } => {
             let flags: Vec<Vec<&str>> = exec.then(|| vec!["exec"]).into_iter().collect();
             let options = Struct::new("TmpfsOptions")
-                .maybe("SizeBytes", *size_bytes)
-                .maybe("Mode", *mode)
-                .maybe("UID", *uid)
-                .maybe("GID", *gid)
-                .maybe("Options", flags);
-            Struct::new("Mount").with("Type", "tmpfs").with("Target", target).maybe("TmpfsOptions", options)
+                .with_nonempty("SizeBytes", *size_bytes)
+                .with_nonempty("Mode", *mode)
+                .with_nonempty("UID", *uid)
+                .with_nonempty("GID", *gid)
+                .with_nonempty("Options", flags);
+            Struct::new("Mount")
+                .with("Type", "tmpfs")
+                .with("Target", target)
+                .with_nonempty("TmpfsOptions", options)
         }
     }
 }
@@ -214,10 +220,10 @@ fn job_status(service: &Service) -> Struct {
     Struct::new("JobStatus")
         .with("JobIteration", version(&service.spec_version))
         .with("LastExecution", service.version_since.shown())
-        .maybe("ExpiredAt", service.expired_at.shown())
+        .with_nonempty("ExpiredAt", service.expired_at.shown())
 }
 
-pub(super) fn published(port: &PublishedPort) -> Struct {
+pub(super) fn render_published_port(port: &PublishedPort) -> Struct {
     let PublishedPort { published, target, protocol, mode, proxy_protocol, host_ip } = *port;
     PortSpec { protocol, target, published: Some(published), mode, proxy_protocol, host_ip }.keys()
 }

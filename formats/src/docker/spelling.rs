@@ -5,8 +5,8 @@
 //! clients stay visible. What the cluster adds after the request (the default network, a digest, platforms and secret
 //! versions) cannot be compared in advance, and has its own flags in [`Spelling`].
 
-use super::read::{self, Absent};
-use super::service::{described, sparse_spec, spec as full_spec};
+use super::read::{self, AbsentKeys};
+use super::service::{render_service_with, sparse_spec, spec as full_spec};
 use super::value::{Struct, Value};
 use rswarm_control::NetworkId;
 use rswarm_control::admission::{NetworkRef, apply_job_defaults};
@@ -16,13 +16,14 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-const NETWORKS: &str = "/TaskTemplate/Networks";
-const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
-const PLATFORMS: &str = "/TaskTemplate/Placement/Platforms";
-const FILES: [&str; 2] = ["/TaskTemplate/ContainerSpec/Secrets", "/TaskTemplate/ContainerSpec/Configs"];
+const NETWORKS_POINTER: &str = "/TaskTemplate/Networks";
+const IMAGE_POINTER: &str = "/TaskTemplate/ContainerSpec/Image";
+const PLATFORMS_POINTER: &str = "/TaskTemplate/Placement/Platforms";
+const FILE_POINTERS: [&str; 2] =
+    ["/TaskTemplate/ContainerSpec/Secrets", "/TaskTemplate/ContainerSpec/Configs"];
 
 /// Keys that are returned even if the client omitted them, because Docker fills them in too.
-const FILLED_IN: [&str; 18] = [
+const SERVER_SET_KEYS: [&str; 18] = [
     "Condition",
     "EndpointSpec",
     "FailureAction",
@@ -63,15 +64,18 @@ pub fn record(
     before: Option<&ServiceSpec>,
     network_id: impl Fn(&str) -> Option<NetworkId>,
 ) {
-    let has_legacy_networks = sent.get("Networks").is_some() && sent.pointer(NETWORKS).is_none();
+    let has_legacy_networks = sent.get("Networks").is_some() && sent.pointer(NETWORKS_POINTER).is_none();
     resolve_networks(&mut sent, network_id);
     let is_omitted = |path| sent.pointer(path).and_then(Json::as_array).is_none_or(Vec::is_empty);
     let files: Vec<&Json> =
-        FILES.iter().filter_map(|path| sent.pointer(path)?.as_array()).flatten().collect();
+        FILE_POINTERS.iter().filter_map(|path| sent.pointer(path)?.as_array()).flatten().collect();
     let mut spelling = Spelling {
         omits_networks: spec.task.networks.is_empty() && !spec.task.is_on_host(),
-        omits_digest: sent.pointer(IMAGE).and_then(Json::as_str).is_some_and(|image| !image.contains('@')),
-        omits_platforms: is_omitted(PLATFORMS),
+        omits_digest: sent
+            .pointer(IMAGE_POINTER)
+            .and_then(Json::as_str)
+            .is_some_and(|image| !image.contains('@')),
+        omits_platforms: is_omitted(PLATFORMS_POINTER),
         omits_versions: files.iter().any(|file| file.get("Version").is_none()),
         has_legacy_networks,
         updates: before.and_then(|it| it.spelling.as_ref()).map_or(0, |it| it.updates.wrapping_add(1)),
@@ -82,7 +86,7 @@ pub fn record(
     }
     // Settings that only other clients know are not compared, so they stay visible.
     let mut differences = Vec::new();
-    if let Some(meant) = meaning(&sent, Absent::Default) {
+    if let Some(meant) = parse_to_spec(&sent, AbsentKeys::Default) {
         compare("", &to_json(sparse_spec(&meant)), &sent, &mut differences);
     }
     if !differences.is_empty() {
@@ -93,7 +97,7 @@ pub fn record(
 
 /// What a client's view of a service depends on.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct View {
+pub struct ClientView {
     /// The client asks for the defaults of settings that were omitted.
     pub with_defaults: bool,
     /// The client supports the legacy `Networks` key outside the task template.
@@ -103,13 +107,17 @@ pub struct View {
 }
 
 /// A service for Docker's API. `address` formats its virtual IPs.
-pub fn service(service: &Service, view: View, address: impl Fn(NetworkId, Ipv4Addr) -> String) -> Struct {
+pub fn render_service(
+    service: &Service,
+    view: ClientView,
+    address: impl Fn(NetworkId, Ipv4Addr) -> String,
+) -> Struct {
     let render = |spec: &ServiceSpec| match &spec.spelling {
-        Some(spelling) => Struct::of_json("ServiceSpec", render(spec, spelling, view).to_string().into()),
+        Some(spelling) => Struct::from_json("ServiceSpec", render(spec, spelling, view).to_string().into()),
         None if view.with_defaults => full_spec(spec),
         None => sparse_spec(spec),
     };
-    let mut rendered = described(service, render, address);
+    let mut rendered = render_service_with(service, render, address);
     if !view.with_defaults {
         // In JSON with this key, an absent setting means none, and not the default one.
         rendered.remove(&["Revision"]);
@@ -134,17 +142,17 @@ fn with_port_names(endpoint: &Struct, spelling: &Spelling) -> Option<Struct> {
             set(json, path, name);
         }
     }
-    Some(Struct::of_json("Endpoint", json?.to_string().into()))
+    Some(Struct::from_json("Endpoint", json?.to_string().into()))
 }
 
-fn render(spec: &ServiceSpec, spelling: &Spelling, view: View) -> Json {
-    let mut json = respell(spec, &spelling.differences);
+fn render(spec: &ServiceSpec, spelling: &Spelling, view: ClientView) -> Json {
+    let mut json = apply_spelling(spec, &spelling.differences);
     let full = to_json(full_spec(spec));
     for (path, defaults) in DEFAULTS.iter().filter_map(|path| Some((path, full.pointer(path)?))) {
         match (json.pointer_mut(path), defaults) {
             // Terraform's provider crashes on an empty restart policy, which Docker never returns.
             (Some(Json::Object(given)), Json::Object(defaults)) => {
-                let is_wanted = |key: &String| view.with_defaults || FILLED_IN.contains(&key.as_str());
+                let is_wanted = |key: &String| view.with_defaults || SERVER_SET_KEYS.contains(&key.as_str());
                 for (key, value) in defaults.iter().filter(|(key, _)| is_wanted(key)) {
                     given.entry(key).or_insert_with(|| value.clone());
                 }
@@ -154,24 +162,24 @@ fn render(spec: &ServiceSpec, spelling: &Spelling, view: View) -> Json {
         }
     }
     let implicit = view.default_network.map(|id| json!([{ "Target": id.to_string() }]));
-    if spelling.omits_networks && json.pointer(NETWORKS) == implicit.as_ref() {
-        set(&mut json, NETWORKS, Json::Null);
+    if spelling.omits_networks && json.pointer(NETWORKS_POINTER) == implicit.as_ref() {
+        set(&mut json, NETWORKS_POINTER, Json::Null);
     }
     if let Some(container) = spec.task.containers.first().filter(|_| spelling.omits_digest) {
-        set(&mut json, IMAGE, container.image.as_str().into());
+        set(&mut json, IMAGE_POINTER, container.image.as_str().into());
     }
     if spelling.omits_platforms {
-        set(&mut json, PLATFORMS, Json::Null);
+        set(&mut json, PLATFORMS_POINTER, Json::Null);
     }
-    for path in FILES.into_iter().filter(|_| spelling.omits_versions) {
+    for path in FILE_POINTERS.into_iter().filter(|_| spelling.omits_versions) {
         for file in json.pointer_mut(path).and_then(Json::as_array_mut).into_iter().flatten() {
             set(file, "/Version", Json::Null);
         }
     }
     if spelling.has_legacy_networks && view.with_legacy_networks {
-        let networks = json.pointer(NETWORKS).cloned().unwrap_or_default();
+        let networks = json.pointer(NETWORKS_POINTER).cloned().unwrap_or_default();
         set(&mut json, "/Networks", networks);
-        set(&mut json, NETWORKS, Json::Null);
+        set(&mut json, NETWORKS_POINTER, Json::Null);
     }
     json
 }
@@ -192,7 +200,7 @@ fn keep_resolved_image(spec: &mut ServiceSpec, spelling: &Spelling, before: &Ser
 
 /// Docker returns networks by their IDs. Old clients list them outside of the task template.
 fn resolve_networks(sent: &mut Json, network_id: impl Fn(&str) -> Option<NetworkId>) {
-    let lists = [NETWORKS, "/Networks"].map(|path| {
+    let lists = [NETWORKS_POINTER, "/Networks"].map(|path| {
         let list = sent.pointer(path).and_then(Json::as_array).cloned().unwrap_or_default();
         set(sent, path, Json::Null);
         list
@@ -203,7 +211,7 @@ fn resolve_networks(sent: &mut Json, network_id: impl Fn(&str) -> Option<Network
             network["Target"] = id.to_string().into();
         }
     }
-    set(sent, NETWORKS, networks.into());
+    set(sent, NETWORKS_POINTER, networks.into());
 }
 
 fn compare(path: &str, model: &Json, sent: &Json, differences: &mut Vec<Difference>) {
@@ -211,7 +219,7 @@ fn compare(path: &str, model: &Json, sent: &Json, differences: &mut Vec<Differen
         _ if model == sent => {}
         (Json::Object(of_model), Json::Object(of_client)) => {
             for key in of_model.keys().chain(of_client.keys()).collect::<BTreeSet<_>>() {
-                let is_filled_in = FILLED_IN.contains(&key.as_str())
+                let is_filled_in = SERVER_SET_KEYS.contains(&key.as_str())
                     || model[key] == json!({})
                     || path.is_empty() && key == "Name";
                 if of_client.contains_key(key) || !is_filled_in {
@@ -227,13 +235,13 @@ fn compare(path: &str, model: &Json, sent: &Json, differences: &mut Vec<Differen
             }
         }
         // An empty list of platforms is the same as none, which has a flag.
-        _ if path == PLATFORMS => {}
+        _ if path == PLATFORMS_POINTER => {}
         _ => differences.push((path.to_owned(), model.clone(), sent.clone())),
     }
 }
 
 /// The JSON of a spec with the differences that still apply.
-fn respell(spec: &ServiceSpec, differences: &str) -> Json {
+fn apply_spelling(spec: &ServiceSpec, differences: &str) -> Json {
     let canonical = to_json(sparse_spec(spec));
     let mut differences: Vec<Difference> = serde_json::from_str(differences).unwrap_or_default();
     differences.retain(|(path, model, _)| canonical.pointer(path).unwrap_or(&Json::Null) == model);
@@ -243,7 +251,7 @@ fn respell(spec: &ServiceSpec, differences: &str) -> Json {
     let mut respelled = canonical.clone();
     differences.into_iter().for_each(|(path, _, sent)| set(&mut respelled, &path, sent));
     // A value's meaning can depend on adjacent fields, which another client may have changed.
-    let means = |json| meaning(json, Absent::Kept(spec));
+    let means = |json| parse_to_spec(json, AbsentKeys::Kept(spec));
     if means(&respelled).is_some_and(|meant| Some(meant) == means(&canonical)) {
         respelled
     } else {
@@ -251,8 +259,9 @@ fn respell(spec: &ServiceSpec, differences: &str) -> Json {
     }
 }
 
-fn meaning(json: &Json, absent: Absent) -> Option<ServiceSpec> {
-    let mut spec = read::service(json, absent).ok()?.0.resolved(str::parse::<NetworkRef>).ok()?;
+fn parse_to_spec(json: &Json, absent: AbsentKeys) -> Option<ServiceSpec> {
+    let mut spec =
+        read::parse_service(json, absent).ok()?.0.resolve_networks(str::parse::<NetworkRef>).ok()?;
     apply_job_defaults(&mut spec);
     Some(spec)
 }

@@ -1,8 +1,8 @@
 //! Renders tasks in Docker's JSON.
 
 use super::container_id::container_id;
-use super::network::{address, joined};
-use super::service::{self, published};
+use super::network::{address, render_attached};
+use super::service::{self, render_published_port};
 use super::value::{Struct, Value};
 use rswarm_control::NetworkId;
 use rswarm_control::model::{
@@ -12,18 +12,18 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 /// A task, as Docker's API shows it. It may outlive its service and its networks.
-pub fn task(task: &Task, service: Option<&Service>, networks: &BTreeMap<NetworkId, Network>) -> Value {
-    described(task, service, spec(task, service), networks, joined)
+pub fn render_task(task: &Task, service: Option<&Service>, networks: &BTreeMap<NetworkId, Network>) -> Value {
+    render_task_with(task, service, render_spec(task, service), networks, render_attached)
 }
 
 /// Renders a task's spec. Its network aliases come from its service's endpoint.
-pub(super) fn spec(task: &Task, service: Option<&Service>) -> Struct {
+pub(super) fn render_spec(task: &Task, service: Option<&Service>) -> Struct {
     let usual = EndpointSpec::default();
-    service::task(&task.spec, service.map_or(&usual, |service| &service.spec.endpoint))
+    service::render_task_spec(&task.spec, service.map_or(&usual, |service| &service.spec.endpoint))
 }
 
 /// Renders a task with the given spec, using the given function for its networks.
-pub(super) fn described(
+pub(super) fn render_task_with(
     task: &Task,
     service: Option<&Service>,
     spec: Struct,
@@ -42,17 +42,20 @@ pub(super) fn described(
             .with("Addresses", vec![address(*at, network)])
     };
     let is_job = service.is_some_and(|service| service.spec.mode.is_job());
-    super::object("Task", task.id, &task.meta)
+    super::base_object("Task", task.id, &task.meta)
         .with("Labels", &Labels::new())
         .with("Spec", spec)
         .with("ServiceID", task.service.to_string())
-        .maybe("Slot", slot)
-        .maybe("NodeID", task.node.map(|node| node.to_string()))
+        .with_nonempty("Slot", slot)
+        .with_nonempty("NodeID", task.node.map(|node| node.to_string()))
         .with("Status", status(task, service))
         .with("DesiredState", desired_state(task))
-        .maybe("NetworksAttachments", task.addresses.iter().map(attachment).collect::<Vec<_>>())
-        .maybe("GenericResources", generic(task))
-        .maybe("JobIteration", is_job.then(|| Struct::new("Version").with("Index", task.spec_version)))
+        .with_nonempty("NetworksAttachments", task.addresses.iter().map(attachment).collect::<Vec<_>>())
+        .with_nonempty("GenericResources", render_generic_resources(task))
+        .with_nonempty(
+            "JobIteration",
+            is_job.then(|| Struct::new("Version").with("Index", task.spec_version)),
+        )
         .into()
 }
 
@@ -94,11 +97,12 @@ fn status(task: &Task, service: Option<&Service>) -> Struct {
         .with("Timestamp", Value::time_ms(task.status.at.0))
         .with("State", state)
         .with("Message", message)
-        .maybe("Err", error(task))
-        .maybe("ContainerStatus", is_begun.then(container))
+        .with_nonempty("Err", error(task))
+        .with_nonempty("ContainerStatus", is_begun.then(container))
         .with(
             "PortStatus",
-            Struct::new("PortStatus").maybe("Ports", ports.map(published).collect::<Vec<_>>()),
+            Struct::new("PortStatus")
+                .with_nonempty("Ports", ports.map(render_published_port).collect::<Vec<_>>()),
         )
 }
 
@@ -114,7 +118,7 @@ fn error(task: &Task) -> String {
 }
 
 /// A task's generic resources: its named resources, and counts of the discrete ones.
-fn generic(task: &Task) -> Vec<Struct> {
+fn render_generic_resources(task: &Task) -> Vec<Struct> {
     let resource = |form: &'static str, kind: &String, value: Value| {
         let amount = Struct::new(form).with("Kind", kind).with("Value", value);
         Struct::new("GenericResource").with(form, amount)
@@ -129,7 +133,7 @@ fn generic(task: &Task) -> Vec<Struct> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::model::{Claims, ContainerSpec, Meta, TaskSpec, TaskStatus};
+    use rswarm_control::model::{ContainerSpec, Meta, ResourceClaims, TaskSpec, TaskStatus};
     use rswarm_control::{NodeId, ServiceId, TaskId, Timestamp};
     use std::sync::Arc;
 
@@ -147,7 +151,7 @@ mod tests {
             observed,
             status: TaskStatus { at: Timestamp(1_795_216_027_564), ..TaskStatus::default() },
             addresses: vec![(NetworkId(6), Ipv4Addr::new(10, 0, 1, 3)), (NetworkId(7), Ipv4Addr::LOCALHOST)],
-            claims: Claims::from([("gpu".to_owned(), ["gpu1".to_owned()].into())]),
+            claims: ResourceClaims::from([("gpu".to_owned(), ["gpu1".to_owned()].into())]),
             note: String::new(),
             start_at: Timestamp::default(),
             restarts: 0,
@@ -173,7 +177,7 @@ mod tests {
             ip_range: None,
         };
         let networks = BTreeMap::from([(network.id, network)]);
-        serde_json::from_str(&task(sample, None, &networks).to_json()).expect("it is JSON")
+        serde_json::from_str(&render_task(sample, None, &networks).to_json()).expect("it is JSON")
     }
 
     #[test]

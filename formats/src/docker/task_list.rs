@@ -1,7 +1,7 @@
 //! Renders task lists. Thousands of tasks share a few specs and networks, so each of those is serialized only once.
 
-use super::network::joined;
-use super::task::{described, spec};
+use super::network::render_attached;
+use super::task::{render_spec, render_task_with};
 use super::value::{Struct, Value};
 use rswarm_control::model::{Network, Service, Task, TaskSpec};
 use rswarm_control::{NetworkId, ServiceId};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct TaskList {
     networks: BTreeMap<NetworkId, Network>,
-    joined: BTreeMap<NetworkId, Struct>,
+    rendered_networks: BTreeMap<NetworkId, Struct>,
     /// The last spec of each service and version. Tasks that have both in common share it.
     specs: BTreeMap<(ServiceId, u64), (Arc<TaskSpec>, Struct)>,
 }
@@ -20,21 +20,24 @@ pub struct TaskList {
 impl TaskList {
     /// A list of tasks on these networks.
     pub fn new(networks: BTreeMap<NetworkId, Network>) -> Self {
-        let joined = networks.iter().map(|(id, network)| (*id, joined(network).written())).collect();
-        Self { networks, joined, specs: BTreeMap::new() }
+        let joined =
+            networks.iter().map(|(id, network)| (*id, render_attached(network).preserialize())).collect();
+        Self { networks, rendered_networks: joined, specs: BTreeMap::new() }
     }
 
     /// A task of the list. `service` is its service, if that still exists.
-    pub fn task(&mut self, task: &Task, service: Option<&Service>) -> Value {
+    pub fn render_task(&mut self, task: &Task, service: Option<&Service>) -> Value {
         let version = (task.service, task.spec_version);
         let spec = match self.specs.get(&version) {
             Some((known, written)) if Arc::ptr_eq(known, &task.spec) => written.clone(),
             _ => {
-                let written = spec(task, service).written();
+                let written = render_spec(task, service).preserialize();
                 self.specs.insert(version, (task.spec.clone(), written.clone()));
                 written
             }
         };
-        described(task, service, spec, &self.networks, |network| self.joined[&network.id].clone())
+        render_task_with(task, service, spec, &self.networks, |network| {
+            self.rendered_networks[&network.id].clone()
+        })
     }
 }

@@ -1,7 +1,7 @@
 //! Values with named fields, which templates and `--format json` print. A structure contains its empty fields
 //! too, so that a template can refer to them, and a misspelled field is an error.
 
-use crate::short::{duration, long_time, rfc3339};
+use crate::short::{format_duration, format_go_time, format_rfc3339};
 use serde_json::json;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -40,45 +40,45 @@ pub struct Struct {
     kind: Cow<'static, str>,
     fields: Vec<Field>,
     /// The structure's JSON, if it was serialized in advance.
-    written: Option<Arc<str>>,
+    serialized: Option<Arc<str>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 struct Field {
     name: Cow<'static, str>,
     value: Value,
-    always: bool,
+    is_always_shown: bool,
 }
 
 impl Struct {
     /// A structure without fields; `kind` names it in errors.
     pub fn new(kind: impl Into<Cow<'static, str>>) -> Self {
-        Self { kind: kind.into(), fields: Vec::new(), written: None }
+        Self { kind: kind.into(), fields: Vec::new(), serialized: None }
     }
 
     /// A structure from pre-serialized JSON. It only supports compact JSON output: templates see no fields.
-    pub fn of_json(kind: impl Into<Cow<'static, str>>, json: Arc<str>) -> Self {
-        Self { kind: kind.into(), fields: Vec::new(), written: Some(json) }
+    pub fn from_json(kind: impl Into<Cow<'static, str>>, json: Arc<str>) -> Self {
+        Self { kind: kind.into(), fields: Vec::new(), serialized: Some(json) }
     }
 
-    /// Pre-serializes the structure, for reuse in many objects; see [`Struct::of_json`].
+    /// Pre-serializes the structure, for reuse in many objects; see [`Struct::from_json`].
     #[must_use]
-    pub fn written(self) -> Self {
+    pub fn preserialize(self) -> Self {
         let kind = self.kind.clone();
-        Self::of_json(kind, Value::Struct(self).to_json().into())
+        Self::from_json(kind, Value::Struct(self).to_json().into())
     }
 
     /// Adds a field that JSON always shows.
     #[must_use]
     pub fn with(mut self, name: impl Into<Cow<'static, str>>, value: impl Into<Value>) -> Self {
-        self.fields.push(Field { name: name.into(), value: value.into(), always: true });
+        self.fields.push(Field { name: name.into(), value: value.into(), is_always_shown: true });
         self
     }
 
     /// Adds a field that JSON leaves out if it is empty.
     #[must_use]
-    pub fn maybe(mut self, name: impl Into<Cow<'static, str>>, value: impl Into<Value>) -> Self {
-        self.fields.push(Field { name: name.into(), value: value.into(), always: false });
+    pub fn with_nonempty(mut self, name: impl Into<Cow<'static, str>>, value: impl Into<Value>) -> Self {
+        self.fields.push(Field { name: name.into(), value: value.into(), is_always_shown: false });
         self
     }
 
@@ -115,7 +115,7 @@ impl Struct {
 
     /// The value that a template names. In Docker's templates every name begins with a capital letter, also where
     /// the key in JSON does not.
-    pub fn selected(&self, name: &str) -> Option<&Value> {
+    pub fn template_field(&self, name: &str) -> Option<&Value> {
         let is_key = |field: &&Field| {
             field.name.starts_with(char::is_lowercase) && field.name.eq_ignore_ascii_case(name)
         };
@@ -129,12 +129,13 @@ impl Struct {
 
     /// Whether JSON shows this field even if it is empty.
     pub fn always_shows(&self, name: &str) -> bool {
-        self.fields.iter().any(|field| field.name == name && field.always)
+        self.fields.iter().any(|field| field.name == name && field.is_always_shown)
     }
 
     /// Whether every field is empty, and JSON always shows none of them.
     fn is_empty(&self) -> bool {
-        self.written.is_none() && self.fields.iter().all(|field| !field.always && field.value.is_empty())
+        self.serialized.is_none()
+            && self.fields.iter().all(|field| !field.is_always_shown && field.value.is_empty())
     }
 }
 
@@ -185,22 +186,25 @@ impl Value {
             Self::Bool(yes) => write!(out, "{yes}"),
             Self::Int(number) => write!(out, "{number}"),
             Self::Float(number) => write!(out, "{}", json!(number)),
-            Self::Str(text) => quoted(out, text),
+            Self::Str(text) => write_quoted(out, text),
             Self::Duration(duration) => write!(out, "{}", duration.as_nanos()),
-            Self::Time(at) => quoted(out, &rfc3339(*at)),
+            Self::Time(at) => write_quoted(out, &format_rfc3339(*at)),
             Self::List(values) => {
-                block(out, indent, ['[', ']'], values.iter(), |out, value, deeper| value.json(out, deeper))
-            }
-            Self::Map(values) => {
-                block(out, indent, ['{', '}'], values.iter(), |out, (key, value), deeper| {
-                    entry(out, key, value, deeper)
+                write_block(out, indent, ['[', ']'], values.iter(), |out, value, deeper| {
+                    value.json(out, deeper)
                 })
             }
-            Self::Struct(Struct { written: Some(json), .. }) => out.write_str(json),
+            Self::Map(values) => {
+                write_block(out, indent, ['{', '}'], values.iter(), |out, (key, value), deeper| {
+                    write_entry(out, key, value, deeper)
+                })
+            }
+            Self::Struct(Struct { serialized: Some(json), .. }) => out.write_str(json),
             Self::Struct(object) => {
-                let rendered = object.fields.iter().filter(|field| field.always || !field.value.is_blank());
-                block(out, indent, ['{', '}'], rendered, |out, field, deeper| {
-                    entry(out, &field.name, &field.value, deeper)
+                let rendered =
+                    object.fields.iter().filter(|field| field.is_always_shown || !field.value.is_blank());
+                write_block(out, indent, ['{', '}'], rendered, |out, field, deeper| {
+                    write_entry(out, &field.name, &field.value, deeper)
                 })
             }
         }
@@ -214,14 +218,14 @@ impl Value {
     }
 }
 
-fn entry(out: &mut String, key: &str, value: &Value, indent: Option<usize>) -> fmt::Result {
-    quoted(out, key)?;
+fn write_entry(out: &mut String, key: &str, value: &Value, indent: Option<usize>) -> fmt::Result {
+    write_quoted(out, key)?;
     out.push_str(if indent.is_some() { ": " } else { ":" });
     value.json(out, indent)
 }
 
 /// Writes a JSON string as `serde_json` does, but without a copy. Lists contain hundreds of thousands of strings.
-fn quoted(out: &mut String, text: &str) -> fmt::Result {
+fn write_quoted(out: &mut String, text: &str) -> fmt::Result {
     let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
     out.push('"');
     let mut rest = text;
@@ -247,7 +251,7 @@ fn quoted(out: &mut String, text: &str) -> fmt::Result {
     Ok(())
 }
 
-fn block<T>(
+fn write_block<T>(
     out: &mut String,
     indent: Option<usize>,
     [open, close]: [char; 2],
@@ -285,28 +289,28 @@ impl fmt::Display for Value {
             Self::Int(number) => write!(f, "{number}"),
             Self::Float(number) => write!(f, "{number}"),
             Self::Str(text) => f.write_str(text),
-            Self::Duration(time) => f.write_str(&duration(*time)),
-            Self::Time(at) => f.write_str(&long_time(*at)),
+            Self::Duration(time) => f.write_str(&format_duration(*time)),
+            Self::Time(at) => f.write_str(&format_go_time(*at)),
             Self::List(values) => {
                 f.write_char('[')?;
-                spaced(f, values.iter(), |f, value| write!(f, "{value}"))?;
+                write_space_separated(f, values.iter(), |f, value| write!(f, "{value}"))?;
                 f.write_char(']')
             }
             Self::Map(values) => {
                 f.write_str("map[")?;
-                spaced(f, values.iter(), |f, (key, value)| write!(f, "{key}:{value}"))?;
+                write_space_separated(f, values.iter(), |f, (key, value)| write!(f, "{key}:{value}"))?;
                 f.write_char(']')
             }
             Self::Struct(object) => {
                 f.write_char('{')?;
-                spaced(f, object.fields.iter(), |f, field| write!(f, "{}", field.value))?;
+                write_space_separated(f, object.fields.iter(), |f, field| write!(f, "{}", field.value))?;
                 f.write_char('}')
             }
         }
     }
 }
 
-fn spaced<T>(
+fn write_space_separated<T>(
     f: &mut fmt::Formatter<'_>,
     items: impl Iterator<Item = T>,
     one: impl Fn(&mut fmt::Formatter<'_>, T) -> fmt::Result,
@@ -372,11 +376,11 @@ mod tests {
 
     #[test]
     fn a_structure_that_was_written_before_looks_the_same() {
-        let inner = Struct::new("inner").with("A", "\"").maybe("B", "").maybe("C", 3_u32);
+        let inner = Struct::new("inner").with("A", "\"").with_nonempty("B", "").with_nonempty("C", 3_u32);
         for inner in [inner, Struct::new("empty"), Struct::new("blank").with("A", "")] {
             let outer =
                 |inner: &Struct| Value::from(Struct::new("outer").with("Inner", inner.clone())).to_json();
-            assert_eq!(outer(&inner), outer(&inner.clone().written()));
+            assert_eq!(outer(&inner), outer(&inner.clone().preserialize()));
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// A duration such as `1h2m3s`, `1m30s`, `1.5s`, `250ms` or `0s`. Hours are the largest unit. Units of zero
 /// are left out, except between others.
-pub fn duration(duration: Duration) -> String {
+pub fn format_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     if nanos == 0 {
         return "0s".into();
@@ -15,10 +15,10 @@ pub fn duration(duration: Duration) -> String {
             1_000..1_000_000 => ("µs", 1_000),
             _ => ("ms", 1_000_000),
         };
-        return format!("{}{unit}", decimal(nanos, scale));
+        return format!("{}{unit}", format_decimal(nanos, scale));
     }
     let (minutes, rest) = (nanos / 60_000_000_000, nanos % 60_000_000_000);
-    let seconds = decimal(rest, 1_000_000_000);
+    let seconds = format_decimal(rest, 1_000_000_000);
     match (minutes / 60, minutes % 60) {
         (0, 0) => format!("{seconds}s"),
         (0, minutes) => format!("{minutes}m{seconds}s"),
@@ -27,7 +27,7 @@ pub fn duration(duration: Duration) -> String {
 }
 
 /// `value / scale`, exactly, without trailing zeros; `scale` is a power of ten.
-fn decimal(value: u128, scale: u128) -> String {
+fn format_decimal(value: u128, scale: u128) -> String {
     let (whole, rest) = (value / scale, value % scale);
     if rest == 0 {
         return whole.to_string();
@@ -36,7 +36,7 @@ fn decimal(value: u128, scale: u128) -> String {
     format!("{whole}.{}", digits.trim_end_matches('0'))
 }
 
-/// Parses the output of [`duration`], and any other sequence of numbers with units.
+/// Parses the output of [`format_duration`], and any other sequence of numbers with units.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let error = || format!("`{text}` is not a duration; use for example 10s, 1m30s or 250ms");
     let mut rest = text;
@@ -58,7 +58,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
             "h" => 3_600_000_000_000,
             _ => return Err(error()),
         };
-        nanos = fixed(number, scale).and_then(|part| nanos.checked_add(part)).ok_or_else(error)?;
+        nanos =
+            parse_fixed_point(number, scale).and_then(|part| nanos.checked_add(part)).ok_or_else(error)?;
         rest = tail;
     }
     let nanos = i64::try_from(nanos).ok().and_then(|nanos| u64::try_from(nanos).ok());
@@ -66,7 +67,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// `number * scale`, rounded down.
-pub(super) fn fixed(number: &str, scale: u128) -> Option<u128> {
+pub(super) fn parse_fixed_point(number: &str, scale: u128) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() || fraction.contains('.') || fraction.len() > 18 {
         return None;
@@ -78,7 +79,7 @@ pub(super) fn fixed(number: &str, scale: u128) -> Option<u128> {
 }
 
 /// A rough duration: `3 minutes`, `About an hour`.
-pub fn rough(duration: Duration) -> String {
+pub fn humanize_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let hours = (seconds + 1800) / 3600;
     match seconds {
@@ -112,7 +113,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         "p" | "pb" | "pib" => 5,
         _ => return Err(error()),
     };
-    let bytes = fixed(number, 1 << (10 * power)).ok_or_else(error)?;
+    let bytes = parse_fixed_point(number, 1 << (10 * power)).ok_or_else(error)?;
     i64::try_from(bytes).ok().and_then(|bytes| u64::try_from(bytes).ok()).ok_or_else(error)
 }
 
@@ -122,13 +123,13 @@ pub fn parse_cpus(text: &str) -> Result<u64, String> {
     if text.split_once('.').is_some_and(|(_, fraction)| fraction.len() > 9) {
         return Err(format!("`{text}` has more than nine decimals"));
     }
-    let nanos = fixed(text, 1_000_000_000).ok_or_else(error)?;
+    let nanos = parse_fixed_point(text, 1_000_000_000).ok_or_else(error)?;
     u64::try_from(nanos).ok().filter(|nanos| *nanos <= 1 << 60).ok_or_else(error)
 }
 
 /// Formats nano-CPUs as a CPU count such as `0.5`.
-pub fn cpus(nanos: u64) -> String {
-    decimal(u128::from(nanos), 1_000_000_000)
+pub fn format_cpus(nanos: u64) -> String {
+    format_decimal(u128::from(nanos), 1_000_000_000)
 }
 
 #[cfg(test)]
@@ -147,7 +148,7 @@ mod tests {
             ("2160h0m0s", 7_776_000_000_000_000),
             ("1h0m0.5s", 3_600_500_000_000),
         ] {
-            assert_eq!(duration(Duration::from_nanos(nanos)), text);
+            assert_eq!(format_duration(Duration::from_nanos(nanos)), text);
             assert_eq!(parse_duration(text), Ok(Duration::from_nanos(nanos)), "{text}");
         }
         assert_eq!(parse_duration("1.5h"), Ok(Duration::from_secs(5400)));
@@ -180,7 +181,7 @@ mod tests {
         {
             assert_eq!(parse_cpus(text), Ok(nanos), "{text}");
         }
-        assert_eq!(cpus(1_500_000_000), "1.5");
+        assert_eq!(format_cpus(1_500_000_000), "1.5");
         for text in ["", "x", "-1", "0.0000000001", "1e9"] {
             assert!(parse_cpus(text).is_err(), "{text}");
         }

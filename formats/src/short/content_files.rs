@@ -1,19 +1,19 @@
 //! Secrets and configs as files in containers.
 
-use super::fields;
+use super::split_fields;
 use rswarm_control::model::{ContentFile, OnChange, signal_number};
 
 /// A secret or a config as a file: its name alone, or a line of CSV such as
 /// `source=key,target=tls.key,uid=100,gid=100,mode=0400,on-change=signal=HUP`.
-pub fn content_file(text: &str) -> Result<ContentFile, String> {
-    let mut file = ContentFile { mode: ContentFile::MODE, ..ContentFile::default() };
-    for part in fields(text)? {
+pub fn parse_content_file(text: &str) -> Result<ContentFile, String> {
+    let mut file = ContentFile { mode: ContentFile::DEFAULT_MODE, ..ContentFile::default() };
+    for part in split_fields(text)? {
         match part.split_once('=') {
             Some(("source" | "src", name)) => file.name = name.to_owned(),
             Some(("target", path)) => file.target = path.to_owned(),
-            Some(("uid", id)) => file.uid = owner(id)?,
-            Some(("gid", id)) => file.gid = owner(id)?,
-            Some(("mode", bits)) => file.mode = permission_bits(bits)?,
+            Some(("uid", id)) => file.uid = parse_owner(id)?,
+            Some(("gid", id)) => file.gid = parse_owner(id)?,
+            Some(("mode", bits)) => file.mode = parse_permission_bits(bits)?,
             Some(("on-change", effect)) => file.on_change = on_change(effect)?,
             None if part == text => file.name = part,
             _ => {
@@ -44,12 +44,12 @@ pub fn on_change(text: &str) -> Result<OnChange, String> {
     }
 }
 
-fn owner(text: &str) -> Result<u32, String> {
+fn parse_owner(text: &str) -> Result<u32, String> {
     text.parse().map_err(|_| format!("`{text}` is not a numeric user or group ID"))
 }
 
 /// Permission bits in octal: `0440`, `0o440` or `440`.
-pub fn permission_bits(text: &str) -> Result<u32, String> {
+pub fn parse_permission_bits(text: &str) -> Result<u32, String> {
     let bits = u32::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8);
     let bits = bits.ok().filter(|bits| *bits <= 0o7777);
     bits.ok_or_else(|| format!("`{text}` is not a file mode; use octal, such as 0440"))
@@ -63,7 +63,7 @@ mod tests {
     fn files_are_read_in_both_forms() {
         let usual = ContentFile { name: "tls.key".into(), mode: 0o444, ..ContentFile::default() };
         for text in ["tls.key", "source=tls.key", "src=tls.key,target=tls.key"] {
-            assert_eq!(content_file(text).as_ref(), Ok(&usual), "{text}");
+            assert_eq!(parse_content_file(text).as_ref(), Ok(&usual), "{text}");
         }
         let text = "source=tls.key,target=/etc/key,uid=100,gid=101,mode=0440,on-change=signal=HUP";
         let all = ContentFile {
@@ -74,9 +74,9 @@ mod tests {
             on_change: OnChange::Signal("HUP".into()),
             ..usual.clone()
         };
-        assert_eq!(content_file(text), Ok(all));
+        assert_eq!(parse_content_file(text), Ok(all));
         let strict = ContentFile { mode: 0o400, on_change: OnChange::Nothing, ..usual };
-        assert_eq!(content_file("source=tls.key,mode=400,on-change=none"), Ok(strict));
+        assert_eq!(parse_content_file("source=tls.key,mode=400,on-change=none"), Ok(strict));
     }
 
     #[test]
@@ -91,7 +91,7 @@ mod tests {
             ("source=a,on-change=signal=NOPE", "unknown signal `NOPE`"),
             ("source=a,on-change=reload", "expected restart, signal=HUP or none"),
         ] {
-            let error = content_file(text).expect_err(text);
+            let error = parse_content_file(text).expect_err(text);
             assert!(error.contains(why), "{text}: {error}");
         }
     }
@@ -99,10 +99,10 @@ mod tests {
     #[test]
     fn permissions_are_octal() {
         for text in ["0440", "0o440", "440"] {
-            assert_eq!(permission_bits(text), Ok(0o440), "{text}");
+            assert_eq!(parse_permission_bits(text), Ok(0o440), "{text}");
         }
         for text in ["", "0o", "8", "rw", "77777", "-1"] {
-            assert!(permission_bits(text).is_err(), "{text}");
+            assert!(parse_permission_bits(text).is_err(), "{text}");
         }
     }
 }

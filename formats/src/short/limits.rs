@@ -4,7 +4,7 @@ use super::parse_bytes;
 use rswarm_control::model::Swap;
 
 /// A rate for a device, in bytes per second: `/dev/sda:1m`.
-pub fn rate(text: &str) -> Result<(String, u64), String> {
+pub fn parse_device_rate(text: &str) -> Result<(String, u64), String> {
     let (device, rate) = text
         .rsplit_once(':')
         .ok_or_else(|| format!("`{text}` is not DEVICE:RATE, for example /dev/sda:1m"))?;
@@ -12,7 +12,7 @@ pub fn rate(text: &str) -> Result<(String, u64), String> {
 }
 
 /// An amount of memory in huge pages of a size, both in bytes: `2MB=64m`, or `2MB=-1` for no limit.
-pub fn huge_pages(text: &str) -> Result<(u64, Option<u64>), String> {
+pub fn parse_huge_pages(text: &str) -> Result<(u64, Option<u64>), String> {
     let (size, most) =
         text.split_once('=').ok_or_else(|| format!("`{text}` is not PAGESIZE=BYTES, for example 2MB=64m"))?;
     let most = if most == "-1" { None } else { Some(parse_bytes(most)?) };
@@ -20,7 +20,7 @@ pub fn huge_pages(text: &str) -> Result<(u64, Option<u64>), String> {
 }
 
 /// An amount of swap space in bytes, or -1 for no limit.
-pub fn swap(text: &str) -> Result<Swap, String> {
+pub fn parse_swap(text: &str) -> Result<Swap, String> {
     match text {
         "-1" => Ok(Swap::Unlimited),
         text => Ok(match parse_bytes(text)? {
@@ -31,7 +31,7 @@ pub fn swap(text: &str) -> Result<Swap, String> {
 }
 
 /// A size limit for the container's writable layer: `size=10g`; zero means unlimited.
-pub fn storage(text: &str) -> Result<u64, String> {
+pub fn parse_storage_size(text: &str) -> Result<u64, String> {
     match text.split_once('=') {
         Some(("size", bytes)) => parse_bytes(bytes),
         _ => Err(format!("`{text}` is not size=BYTES, for example size=10g")),
@@ -39,7 +39,7 @@ pub fn storage(text: &str) -> Result<u64, String> {
 }
 
 /// A ratio from 0 to 1, in thousandths.
-pub fn permille(text: &str) -> Result<u16, String> {
+pub fn parse_permille(text: &str) -> Result<u16, String> {
     let wrong = || format!("`{text}` is not a ratio; use a number from 0 to 1, for example 0.25");
     let share: f64 = text.parse().map_err(|_| wrong())?;
     if !(0.0..=1.0).contains(&share) {
@@ -56,27 +56,31 @@ mod tests {
 
     #[test]
     fn a_ratio_lies_between_0_and_1() {
-        assert_eq!(permille("0.25"), Ok(250));
-        assert_eq!(permille("1"), Ok(1000));
-        assert_eq!(permille("0.3"), Ok(300));
+        assert_eq!(parse_permille("0.25"), Ok(250));
+        assert_eq!(parse_permille("1"), Ok(1000));
+        assert_eq!(parse_permille("0.3"), Ok(300));
         for text in ["", "-0.1", "1.1", "25%", "NaN"] {
-            assert!(permille(text).is_err(), "{text}");
+            assert!(parse_permille(text).is_err(), "{text}");
         }
     }
 
     #[test]
     fn limits_are_read() {
-        assert_eq!(rate("/dev/sda:1m"), Ok(("/dev/sda".into(), 1 << 20)));
-        assert_eq!(huge_pages("2MB=64m"), Ok((2 << 20, Some(64 << 20))));
-        assert_eq!(huge_pages("1g=-1"), Ok((1 << 30, None)));
-        assert_eq!((swap("-1"), swap("0")), (Ok(Swap::Unlimited), Ok(Swap::None)));
-        assert_eq!(swap("1g"), Ok(Swap::Bytes(1 << 30)));
-        assert_eq!(storage("size=10g"), Ok(10 << 30));
+        assert_eq!(parse_device_rate("/dev/sda:1m"), Ok(("/dev/sda".into(), 1 << 20)));
+        assert_eq!(parse_huge_pages("2MB=64m"), Ok((2 << 20, Some(64 << 20))));
+        assert_eq!(parse_huge_pages("1g=-1"), Ok((1 << 30, None)));
+        assert_eq!((parse_swap("-1"), parse_swap("0")), (Ok(Swap::Unlimited), Ok(Swap::None)));
+        assert_eq!(parse_swap("1g"), Ok(Swap::Bytes(1 << 30)));
+        assert_eq!(parse_storage_size("size=10g"), Ok(10 << 30));
     }
 
     #[test]
     fn malformed_limits_are_refused() {
-        assert!(rate("/dev/sda").is_err() && rate("/dev/sda:fast").is_err());
-        assert!(huge_pages("2MB").is_err() && swap("-2").is_err() && storage("10g").is_err());
+        assert!(parse_device_rate("/dev/sda").is_err() && parse_device_rate("/dev/sda:fast").is_err());
+        assert!(
+            parse_huge_pages("2MB").is_err()
+                && parse_swap("-2").is_err()
+                && parse_storage_size("10g").is_err()
+        );
     }
 }

@@ -6,21 +6,24 @@ mod containers;
 mod content_files;
 pub mod glob;
 mod limits;
-mod moments;
 mod mounts;
 mod ports;
 mod sizes;
 mod splitting;
+mod timestamps;
 
-pub use amounts::{cpus, duration, parse_bytes, parse_cpus, parse_duration, rough};
-pub use containers::{capability, device, host, host_address, host_address_text, label, ulimit, userns};
-pub use content_files::{content_file, on_change, permission_bits};
-pub use limits::{huge_pages, permille, rate, storage, swap};
-pub use moments::{long_time, parse_moment, parse_moment_in, rfc3339};
-pub(crate) use mounts::{ShortMount, scope};
-pub use mounts::{mount, tmpfs, volume};
-pub(crate) use ports::{host_ip, port_pairs, protocol};
+pub use amounts::{format_cpus, format_duration, humanize_duration, parse_bytes, parse_cpus, parse_duration};
+pub use containers::{
+    host_address_text, normalize_capability, parse_device, parse_extra_host, parse_host_address, parse_label,
+    parse_ulimit, parse_userns,
+};
+pub use content_files::{on_change, parse_content_file, parse_permission_bits};
+pub use limits::{parse_device_rate, parse_huge_pages, parse_permille, parse_storage_size, parse_swap};
+pub(crate) use mounts::{ShortMount, parse_scope};
+pub use mounts::{mount, parse_tmpfs, parse_volume};
+pub(crate) use ports::{parse_host_ip, parse_protocol, port_pairs};
 pub use ports::{port, port_range};
-pub use rswarm_control::csv::fields;
-pub use sizes::{memory, size};
+pub use rswarm_control::csv::split_fields;
+pub use sizes::{format_memory, size};
 pub use splitting::split;
+pub use timestamps::{format_go_time, format_rfc3339, parse_moment, parse_moment_in};

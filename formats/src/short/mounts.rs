@@ -1,8 +1,8 @@
 //! Mounts in containers.
 
-use super::{fields, parse_bytes, permission_bits};
+use super::{parse_bytes, parse_permission_bits, split_fields};
 use rswarm_control::model::{Mount, Propagation, VolumeScope, VolumeSpec};
-use rswarm_control::spelling::shown;
+use rswarm_control::spelling::sanitize_for_display;
 
 const KEYS: &str = "type, source, target, readonly, scope, bind-propagation, tmpfs-size, tmpfs-mode, tmpfs-exec, \
                     volume-driver, volume-label, volume-nocopy and volume-opt";
@@ -13,7 +13,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
     let (mut kind, mut source, mut target) = (None, None, None);
     let (mut read_only, mut no_copy, mut size_bytes, mut mode) = (false, false, None, None);
     let (mut spec, mut propagation, mut exec) = (VolumeSpec::default(), None, false);
-    let (parts, mut scope) = (fields(text)?, VolumeScope::Auto);
+    let (parts, mut scope) = (split_fields(text)?, VolumeScope::Auto);
     for part in &parts {
         let (key, value) =
             part.split_once('=').map_or((part.as_str(), None), |(key, value)| (key, Some(value)));
@@ -25,27 +25,27 @@ pub fn mount(text: &str) -> Result<Mount, String> {
             ("readonly" | "ro", Some("false" | "0")) => read_only = false,
             ("volume-nocopy", None | Some("true" | "1")) => no_copy = true,
             ("volume-nocopy", Some("false" | "0")) => no_copy = false,
-            ("scope", Some(value)) => scope = self::scope(value)?,
+            ("scope", Some(value)) => scope = self::parse_scope(value)?,
             ("volume-driver", Some("local")) => {}
             ("volume-driver", Some(other)) => {
                 return Err(format!("volume driver `{other}` is not supported; use local"));
             }
             ("volume-opt", Some(option)) => {
-                let (key, value) = super::label(option)?;
+                let (key, value) = super::parse_label(option)?;
                 spec.options.insert(key, value);
             }
             ("volume-label", Some(label)) => {
-                let (key, value) = super::label(label)?;
+                let (key, value) = super::parse_label(label)?;
                 spec.labels.insert(key, value);
             }
             ("bind-propagation", Some(value)) => {
-                let mode = Propagation::named(value);
+                let mode = Propagation::from_name(value);
                 propagation = Some(mode.ok_or("bind-propagation= must be rprivate, rslave or rshared")?);
             }
             // The first only applies to non-Linux hosts, and the second is always in effect.
             ("consistency", Some(_)) | ("bind-recursive", Some("enabled")) => {}
             ("tmpfs-size", Some(value)) => size_bytes = Some(parse_bytes(value)?),
-            ("tmpfs-mode", Some(value)) => mode = Some(permission_bits(value)?),
+            ("tmpfs-mode", Some(value)) => mode = Some(parse_permission_bits(value)?),
             ("tmpfs-exec", None | Some("true" | "1")) => exec = true,
             ("tmpfs-exec", Some("false" | "0")) => exec = false,
             _ => return Err(format!("unknown mount option `{part}`; expected one of {KEYS}")),
@@ -55,7 +55,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
         return Err(format!("mount type={kind} is not supported; expected volume, bind or tmpfs"));
     }
     let target = target.ok_or("target= is missing: the path in the container")?;
-    absolute(&target)?;
+    require_absolute(&target)?;
     if (no_copy || spec != VolumeSpec::default()) && !matches!(kind, Some("volume") | None) {
         return Err("options that begin with volume- are for type=volume".into());
     }
@@ -78,7 +78,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
         }
         Some("bind") => {
             let source = source.ok_or("source= is missing: the path on the node")?;
-            absolute(&source)?;
+            require_absolute(&source)?;
             Mount::Bind { source, target, read_only, propagation: propagation.unwrap_or_default(), scope }
         }
         Some("tmpfs") if source.is_some() || read_only || scope != VolumeScope::Auto => {
@@ -90,16 +90,17 @@ pub fn mount(text: &str) -> Result<Mount, String> {
 }
 
 /// A declared scope of a volume or a host path.
-pub(crate) fn scope(text: &str) -> Result<VolumeScope, String> {
+pub(crate) fn parse_scope(text: &str) -> Result<VolumeScope, String> {
     let declared =
         VolumeScope::of(text).filter(|scope| matches!(scope, VolumeScope::Node | VolumeScope::Shared));
-    declared.ok_or_else(|| format!("`{}` is not a scope; expected node or shared", shown(text)))
+    declared
+        .ok_or_else(|| format!("`{}` is not a scope; expected node or shared", sanitize_for_display(text)))
 }
 
-fn absolute(path: &str) -> Result<(), String> {
+fn require_absolute(path: &str) -> Result<(), String> {
     match path.starts_with('/') {
         true => Ok(()),
-        false => Err(format!("`{}` is not an absolute path", shown(path))),
+        false => Err(format!("`{}` is not an absolute path", sanitize_for_display(path))),
     }
 }
 
@@ -122,7 +123,7 @@ impl ShortMount {
             [target] => ("", target, ""),
             [source, target] => (source, target, ""),
             [source, target, options] => (source, target, options),
-            _ => return Err(format!("`{}` is not SOURCE:TARGET[:ro]", shown(text))),
+            _ => return Err(format!("`{}` is not SOURCE:TARGET[:ro]", sanitize_for_display(text))),
         };
         let mut mount = Self { source: source.to_owned(), target: target.to_owned(), ..Self::default() };
         for option in options.split(',') {
@@ -132,9 +133,13 @@ impl ShortMount {
                 // These apply to SELinux and to non-Linux hosts.
                 "" | "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
                 other => {
-                    let mode = Propagation::named(other);
-                    let wrong =
-                        || format!("unknown mount option `{}`; expected ro, nocopy or rslave", shown(other));
+                    let mode = Propagation::from_name(other);
+                    let wrong = || {
+                        format!(
+                            "unknown mount option `{}`; expected ro, nocopy or rslave",
+                            sanitize_for_display(other)
+                        )
+                    };
                     mount.propagation = mode.ok_or_else(wrong)?;
                 }
             }
@@ -149,11 +154,11 @@ impl ShortMount {
 }
 
 /// The value of `docker run --volume`: `data:/data`, `/srv/page:/page:ro`, `/cache`.
-pub fn volume(text: &str) -> Result<Mount, String> {
+pub fn parse_volume(text: &str) -> Result<Mount, String> {
     let short = ShortMount::read(text)?;
     let is_bind = short.is_bind();
     let ShortMount { source, target, read_only, no_copy, propagation } = short;
-    absolute(&target)?;
+    require_absolute(&target)?;
     if !is_bind {
         return Ok(Mount::Volume {
             source,
@@ -165,21 +170,23 @@ pub fn volume(text: &str) -> Result<Mount, String> {
             upload: None,
         });
     }
-    absolute(&source).map_err(|why| format!("{why} of the node that runs the container"))?;
+    require_absolute(&source).map_err(|why| format!("{why} of the node that runs the container"))?;
     Ok(Mount::Bind { source, target, read_only, propagation, scope: Default::default() })
 }
 
 /// The value of `docker run --tmpfs`: `/run`, `/run:size=64m,mode=1777,exec`.
-pub fn tmpfs(text: &str) -> Result<Mount, String> {
+pub fn parse_tmpfs(text: &str) -> Result<Mount, String> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
-    absolute(target)?;
+    require_absolute(target)?;
     let (mut size_bytes, mut mode, mut exec, mut uid, mut gid) = (None, None, false, 0, 0);
-    let id =
-        |text: &str| text.parse().map_err(|_| format!("`{}` is not a numeric user or group ID", shown(text)));
+    let id = |text: &str| {
+        text.parse()
+            .map_err(|_| format!("`{}` is not a numeric user or group ID", sanitize_for_display(text)))
+    };
     for option in options.split(',') {
         match option.split_once('=').unwrap_or((option, "")) {
             ("size", size) => size_bytes = Some(parse_bytes(size)?),
-            ("mode", bits) => mode = Some(permission_bits(bits)?),
+            ("mode", bits) => mode = Some(parse_permission_bits(bits)?),
             ("uid", number) => uid = id(number)?,
             ("gid", number) => gid = id(number)?,
             ("exec", "") => exec = true,
@@ -188,7 +195,7 @@ pub fn tmpfs(text: &str) -> Result<Mount, String> {
             _ => {
                 return Err(format!(
                     "unknown tmpfs option `{}`; expected size=, mode=, uid=, gid= or exec",
-                    shown(option)
+                    sanitize_for_display(option)
                 ));
             }
         }
@@ -299,7 +306,7 @@ mod tests {
             ("/srv:/page:cached", "type=bind,src=/srv,dst=/page"),
             ("/srv:/page:rslave", "type=bind,src=/srv,dst=/page,bind-propagation=rslave"),
         ] {
-            assert_eq!(volume(short), mount(long), "{short}");
+            assert_eq!(parse_volume(short), mount(long), "{short}");
         }
         for (text, why) in [
             ("data:/data:no", "expected ro, nocopy or rslave"),
@@ -307,13 +314,13 @@ mod tests {
             ("data:relative", "`relative` is not an absolute path"),
             ("./page:/page", "`./page` is not an absolute path of the node"),
         ] {
-            let error = volume(text).expect_err(text);
+            let error = parse_volume(text).expect_err(text);
             assert!(error.contains(why), "{text}: {error}");
         }
-        assert_eq!(tmpfs("/run"), mount("type=tmpfs,dst=/run"));
+        assert_eq!(parse_tmpfs("/run"), mount("type=tmpfs,dst=/run"));
         let (short, long) = ("/run:rw,exec,size=65536k", "type=tmpfs,dst=/run,tmpfs-size=64m,tmpfs-exec");
-        assert_eq!(tmpfs(short), mount(long));
-        assert_eq!(tmpfs("/run:noexec,mode=1770"), mount("type=tmpfs,dst=/run,tmpfs-mode=1770"));
-        assert!(tmpfs("run").is_err() && tmpfs("/run:uid=me").is_err());
+        assert_eq!(parse_tmpfs(short), mount(long));
+        assert_eq!(parse_tmpfs("/run:noexec,mode=1770"), mount("type=tmpfs,dst=/run,tmpfs-mode=1770"));
+        assert!(parse_tmpfs("run").is_err() && parse_tmpfs("/run:uid=me").is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! Published ports.
 
 use rswarm_control::model::{PortMode, PortSpec, Protocol};
-use rswarm_control::spelling::shown;
+use rswarm_control::spelling::sanitize_for_display;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
@@ -15,29 +15,30 @@ pub fn port_range(text: &str) -> Result<Vec<PortSpec>, String> {
     let (rest, targets) = ports.rsplit_once(':').unwrap_or(("", ports));
     let (address, published) = rest.rsplit_once(':').unwrap_or(("", rest));
     // The ports of a range share all other settings.
-    let like = PortSpec { host_ip: host_ip(address)?, ..port(&format!("1{protocol}"))? };
+    let like = PortSpec { host_ip: parse_host_ip(address)?, ..port(&format!("1{protocol}"))? };
     let pairs = port_pairs(published, targets)?.into_iter();
     Ok(pairs.map(|(published, target)| PortSpec { published, target, ..like.clone() }).collect())
 }
 
 /// The address to which a port is bound; `None` for all addresses.
-pub(crate) fn host_ip(text: &str) -> Result<Option<IpAddr>, String> {
+pub(crate) fn parse_host_ip(text: &str) -> Result<Option<IpAddr>, String> {
     if text.is_empty() {
         return Ok(None);
     }
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    let address: IpAddr = bare.parse().map_err(|_| format!("`{}` is not an IP address", shown(text)))?;
+    let address: IpAddr =
+        bare.parse().map_err(|_| format!("`{}` is not an IP address", sanitize_for_display(text)))?;
     Ok(Some(address.to_canonical()).filter(|address| !address.is_unspecified()))
 }
 
 /// Pairs the ports of a published range with those of a target range, which may be a single port. If `published` is
 /// empty, the managers assign the ports.
 pub(crate) fn port_pairs(published: &str, targets: &str) -> Result<Vec<(Option<u16>, u16)>, String> {
-    let targets = range(targets)?;
+    let targets = parse_range(targets)?;
     if published.is_empty() {
         return Ok(targets.map(|target| (None, target)).collect());
     }
-    let published = range(published)?;
+    let published = parse_range(published)?;
     match (published.len(), targets.len()) {
         (_, 1) => Ok(published.map(|published| (Some(published), *targets.start())).collect()),
         (these, those) if these == those => Ok(published.map(Some).zip(targets).collect()),
@@ -46,15 +47,17 @@ pub(crate) fn port_pairs(published: &str, targets: &str) -> Result<Vec<(Option<u
 }
 
 /// `80` or `8000-8010`
-fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
+fn parse_range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let number = |number: &str| {
         let port = number.parse::<u16>().ok().filter(|port| *port > 0);
-        port.ok_or_else(|| format!("`{}` is not a port; a port is a number from 1 to 65535", shown(number)))
+        port.ok_or_else(|| {
+            format!("`{}` is not a port; a port is a number from 1 to 65535", sanitize_for_display(number))
+        })
     };
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let range = number(first)?..=number(last)?;
     if range.is_empty() {
-        Err(format!("the range `{}` ends before it begins", shown(text)))
+        Err(format!("the range `{}` ends before it begins", sanitize_for_display(text)))
     } else {
         Ok(range)
     }
@@ -77,7 +80,7 @@ pub fn port(text: &str) -> Result<PortSpec, String> {
     };
     if !text.contains('=') {
         let (ports, named) = text.split_once('/').unwrap_or((text, "tcp"));
-        spec.protocol = protocol(named)?;
+        spec.protocol = parse_protocol(named)?;
         let (published, target) = match ports.split_once(':') {
             Some((_, rest)) if rest.contains(':') => {
                 return Err("expected PUBLISHED:TARGET, without an address".into());
@@ -92,7 +95,7 @@ pub fn port(text: &str) -> Result<PortSpec, String> {
         match part.split_once('=') {
             Some(("published", value)) => spec.published = Some(number(value)?),
             Some(("target", value)) => spec.target = number(value)?,
-            Some(("protocol", value)) => spec.protocol = protocol(value)?,
+            Some(("protocol", value)) => spec.protocol = parse_protocol(value)?,
             Some(("mode", "ingress")) => spec.mode = PortMode::Ingress,
             Some(("mode", "host")) => spec.mode = PortMode::Host,
             Some(("mode", value)) => {
@@ -113,11 +116,11 @@ pub fn port(text: &str) -> Result<PortSpec, String> {
 }
 
 /// `tcp` or `udp`, in either case.
-pub(crate) fn protocol(text: &str) -> Result<Protocol, String> {
+pub(crate) fn parse_protocol(text: &str) -> Result<Protocol, String> {
     match text.to_ascii_lowercase().as_str() {
         "tcp" => Ok(Protocol::Tcp),
         "udp" => Ok(Protocol::Udp),
-        _ => Err(format!("`{}` is not a protocol; expected tcp or udp", shown(text))),
+        _ => Err(format!("`{}` is not a protocol; expected tcp or udp", sanitize_for_display(text))),
     }
 }
 

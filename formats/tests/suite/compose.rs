@@ -8,9 +8,9 @@ use rswarm_control::model::{
     Seccomp, ServiceSpec, Swap, TaskSpec, Ulimit, UpdateOrder, Userns, VolumeSpec,
 };
 use rswarm_formats::compose::load::{load, write};
-use rswarm_formats::compose::{Loading, Options, keys, read};
+use rswarm_formats::compose::{LoadResult, Options, keys, read};
 use rswarm_formats::draft::ServiceDraft;
-use rswarm_formats::files::{Declared, Files, Outcome, Reading};
+use rswarm_formats::files::{Declared, Files, Outcome, ReadResult};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -42,8 +42,8 @@ fn declared(project: &str) -> Declared {
     let (mut files, options) = (files(project), options());
     for _ in 0..9 {
         let needs = match read(&files, &options) {
-            Reading::Done(declared) => return declared,
-            Reading::Needs(needs) => needs,
+            ReadResult::Done(declared) => return declared,
+            ReadResult::Needs(needs) => needs,
         };
         for name in needs {
             match OTHERS.iter().find(|(other, _)| *other == name) {
@@ -165,7 +165,7 @@ const CONTAINER: &[Case] = &[
     ("command:", |_| ()),
     ("configs: [site]", |s| container(s).options.configs = vec![file("shop_site", "site")]),
     ("devices: [nvidia.com/gpu=0]", |s| {
-        container(s).options.devices = vec![Device::named("nvidia.com/gpu=0")]
+        container(s).options.devices = vec![Device::from_cdi_name("nvidia.com/gpu=0")]
     }),
     ("dns: 192.0.2.53", |s| {
         container(s).options.dns.servers = vec!["192.0.2.53".parse().expect("an address")]
@@ -192,7 +192,7 @@ const CONTAINER: &[Case] = &[
     ("extra_hosts: ['host.docker.internal:host-gateway']", |s| {
         container(s).options.hosts = vec![("host.docker.internal".into(), HOST_GATEWAY_ADDR)];
     }),
-    ("gpus: all", |s| container(s).options.devices = vec![Device::named("nvidia.com/gpu=all")]),
+    ("gpus: all", |s| container(s).options.devices = vec![Device::from_cdi_name("nvidia.com/gpu=all")]),
     ("group_add: [audio, 44]", |s| container(s).options.groups = texts(&["audio", "44"])),
     ("healthcheck: {test: curl -f localhost, interval: 1m30s, retries: 5}", |s| {
         let health = &mut container(s).health;
@@ -358,7 +358,7 @@ fn keys_of_the_service_are_applied() {
 fn a_merged_file_declares_the_same() {
     for (line, _) in CONTAINER.iter().chain(SERVICE) {
         let text = project(line);
-        let Loading::Done(merged) = load(&files(&text), &options()) else { panic!("{line}") };
+        let LoadResult::Done(merged) = load(&files(&text), &options()) else { panic!("{line}") };
         let (first, again) = (declared(&text), declared(&write(&merged.root)));
         assert_eq!(first.services, again.services, "{line}");
         assert_eq!((first.networks, first.contents), (again.networks, again.contents), "{line}");
@@ -543,7 +543,9 @@ fn reading_takes_linear_time() {
         files.contents.insert("big.env".into(), variables.into());
         let once = |_| {
             let started = std::time::Instant::now();
-            assert!(matches!(read(&files, &options()), Reading::Done(it) if it.services.len() == services));
+            assert!(
+                matches!(read(&files, &options()), ReadResult::Done(it) if it.services.len() == services)
+            );
             started.elapsed()
         };
         (0..5).map(once).min().unwrap_or_default()

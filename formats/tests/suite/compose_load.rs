@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 use rswarm_formats::compose::load::{load, load_unresolved, write, write_unresolved};
-use rswarm_formats::compose::tree::{At, Key, Node, Value};
-use rswarm_formats::compose::{Loading, Options, Project};
+use rswarm_formats::compose::tree::{Key, Location, Node, Value};
+use rswarm_formats::compose::{LoadResult, Options, Project};
 use rswarm_formats::files::{Files, Outcome};
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ fn options(files: &[&str], profiles: &[&str]) -> Options {
 
 fn project(files: &Files, options: &Options) -> Project {
     match load(files, options) {
-        Loading::Done(project) => *project,
+        LoadResult::Done(project) => *project,
         other => panic!("{other:?}"),
     }
 }
@@ -43,7 +43,7 @@ fn whole(text: &str) -> String {
 /// The errors for one file, as the user sees them.
 fn refusals(text: &str) -> Vec<String> {
     match load(&files(&[("compose.yaml", text)]), &options(&["compose.yaml"], &[])) {
-        Loading::Rejected(diagnostics) => {
+        LoadResult::Rejected(diagnostics) => {
             let rejected = diagnostics.iter().filter(|warning| warning.outcome == Outcome::Rejected);
             rejected.map(ToString::to_string).collect()
         }
@@ -156,7 +156,7 @@ fn an_unset_variable_becomes_nothing_with_a_remark() {
 fn variables_can_stay_as_they_are_written() {
     let text = "services:\n  a:\n    image: \"x:${TAG:?which one}\"\n    command: echo $$HOME ${NONE}\n";
     let files = files(&[("compose.yaml", text)]);
-    let Loading::Done(project) = load_unresolved(&files, &options(&["compose.yaml"], &[])) else {
+    let LoadResult::Done(project) = load_unresolved(&files, &options(&["compose.yaml"], &[])) else {
         panic!("nothing is missing")
     };
     assert_eq!((write_unresolved(&project.root).as_str(), project.diagnostics.len()), (text, 0));
@@ -196,7 +196,7 @@ fn other_files_are_asked_for_and_their_paths_follow_them() {
         "parts/db/compose.yaml",
         "services:\n  db: {image: 'db:$DB', build: .}\nsecrets:\n  key: {file: ../key.txt}\nname: db\n",
     );
-    let Loading::Needs(needs) = load(&files, &options) else { panic!("the included file has variables") };
+    let LoadResult::Needs(needs) = load(&files, &options) else { panic!("the included file has variables") };
     assert_eq!(needs, BTreeSet::from(["parts/db/.env".to_owned()]));
     files.contents.insert("parts/db/.env".to_owned(), b"DB=$TAG-alpine\n".to_vec());
     let is = "\
@@ -219,9 +219,9 @@ secrets:
     files.contents.remove("parts/db/compose.yaml");
     files.contents.remove("base/web.yaml");
     let needs = ["base/web.yaml", "parts/db/compose.yaml"].map(str::to_owned);
-    assert_eq!(load(&files, &options), Loading::Needs(needs.into()));
+    assert_eq!(load(&files, &options), LoadResult::Needs(needs.into()));
     files.missing.insert("base/web.yaml".to_owned(), "no such file".to_owned());
-    let Loading::Rejected(diagnostics) = load(&files, &options) else { panic!("a file is missing") };
+    let LoadResult::Rejected(diagnostics) = load(&files, &options) else { panic!("a file is missing") };
     assert!(
         diagnostics[0].to_string().contains("compose.yaml:5: cannot read `base/web.yaml`: no such file"),
         "{diagnostics:?}"
@@ -243,12 +243,12 @@ fn services_without_a_wanted_profile_are_left_out() {
     }
 }
 
-fn nowhere() -> At {
-    At { file: "".into(), line: 0, column: 0 }
+fn nowhere() -> Location {
+    Location { file: "".into(), line: 0, column: 0 }
 }
 
 fn node(value: Value) -> Node {
-    Node { at: nowhere(), value }
+    Node { location: nowhere(), value }
 }
 
 /// The tree without source locations.
@@ -256,7 +256,7 @@ fn bare(tree: &Node) -> Node {
     node(match &tree.value {
         Value::List(items) => Value::List(items.iter().map(bare).collect()),
         Value::Map(entries) => {
-            let key = |key: &Key| Key { name: key.name.clone(), at: nowhere() };
+            let key = |key: &Key| Key { name: key.name.clone(), location: nowhere() };
             Value::Map(entries.iter().map(|(name, value)| (key(name), bare(value))).collect())
         }
         other => other.clone(),
@@ -284,12 +284,14 @@ fn tree() -> impl Strategy<Value = Node> {
     let tree = leaf.prop_map(node).prop_recursive(5, 60, 5, |inner| {
         let list = prop::collection::vec(inner.clone(), 0..5).prop_map(Value::List);
         let map = prop::collection::btree_map(odd_text(), inner, 0..5).prop_map(|entries| {
-            let key = |name| Key { name, at: nowhere() };
+            let key = |name| Key { name, location: nowhere() };
             Value::Map(entries.into_iter().map(|(name, value)| (key(name), value)).collect())
         });
         prop_oneof![list.prop_map(node), map.prop_map(node)]
     });
-    tree.prop_map(|tree| node(Value::Map(vec![(Key { name: "x-tree".to_owned(), at: nowhere() }, tree)])))
+    tree.prop_map(|tree| {
+        node(Value::Map(vec![(Key { name: "x-tree".to_owned(), location: nowhere() }, tree)]))
+    })
 }
 
 proptest! {
@@ -299,7 +301,7 @@ proptest! {
     fn a_written_tree_is_read_as_the_same_tree(tree in tree()) {
         let text = write(&tree);
         match load(&files(&[("compose.yaml", &text)]), &options(&["compose.yaml"], &[])) {
-            Loading::Done(project) => prop_assert_eq!(bare(&project.root), tree, "{}", text),
+            LoadResult::Done(project) => prop_assert_eq!(bare(&project.root), tree, "{}", text),
             other => panic!("{other:?}: {text}"),
         }
     }
@@ -317,7 +319,7 @@ proptest! {
         bytes.truncate(1 + length.index(bytes.len()));
         let mut files = files(&[]);
         files.contents.insert("compose.yaml".to_owned(), bytes);
-        if let Loading::Rejected(diagnostics) = load(&files, &options(&["compose.yaml"], &[])) {
+        if let LoadResult::Rejected(diagnostics) = load(&files, &options(&["compose.yaml"], &[])) {
             prop_assert!(diagnostics.iter().any(|warning| warning.outcome == Outcome::Rejected));
         }
     }

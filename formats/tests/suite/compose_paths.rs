@@ -2,28 +2,29 @@
 
 use rswarm_control::model::Mount;
 use rswarm_formats::compose::{Options, read};
-use rswarm_formats::files::{Declared, Existing, Files, Local, Outcome, Reading};
+use rswarm_formats::files::{Declared, ExistingObjects, Files, LocalPath, Outcome, ReadResult};
 
-fn declare(services: &str, existing: Existing) -> Declared {
-    let mut files = Files { existing: Existing { takes_uploads: true, ..existing }, ..Files::default() };
+fn declare(services: &str, existing: ExistingObjects) -> Declared {
+    let mut files =
+        Files { existing: ExistingObjects { takes_uploads: true, ..existing }, ..Files::default() };
     files.contents.insert("compose.yaml".into(), format!("services: {{{services}}}").into());
     let options =
         Options { files: vec!["compose.yaml".into()], name: Some("s".into()), ..Options::default() };
     loop {
         let needs = match read(&files, &options) {
-            Reading::Done(declared) => return declared,
-            Reading::Needs(needs) => needs,
+            ReadResult::Done(declared) => return declared,
+            ReadResult::Needs(needs) => needs,
         };
         for name in needs {
-            let file = |mode| Local::File { mode, uid: 7, gid: 8 };
+            let file = |mode| LocalPath::File { mode, uid: 7, gid: 8 };
             let (local, text) = match name.as_str() {
                 "./tool" => (file(0o755), Some("x")),
                 "./key" => (file(0o600), Some("x")),
                 "./acme" => (file(0o600), Some("")),
-                "." | "./conf" => (Local::Directory, None),
-                _ => (Local::Absent, None),
+                "." | "./conf" => (LocalPath::Directory, None),
+                _ => (LocalPath::Absent, None),
             };
-            files.local.insert(name.clone(), local);
+            files.local_paths.insert(name.clone(), local);
             match text {
                 Some(text) => drop(files.contents.insert(name, text.into())),
                 None => drop(files.missing.insert(name, "it is not a file".into())),
@@ -43,8 +44,10 @@ fn mounts(declared: &Declared) -> String {
         let upload = upload.as_ref().map(|upload| format!("<{}", upload.path)).unwrap_or_default();
         Some(format!("{target}={source}{upload}{}", if *read_only { ":ro" } else { "" }))
     });
-    let files =
-        container.options.files().map(|(kind, it)| format!("{}={kind},{:o},{}", it.target, it.mode, it.uid));
+    let files = container
+        .options
+        .content_files()
+        .map(|(kind, it)| format!("{}={kind},{:o},{}", it.target, it.mode, it.uid));
     volumes.chain(files).collect::<Vec<_>>().join(" ")
 }
 
@@ -68,39 +71,46 @@ fn a_path_is_a_volume_if_any_service_writes_to_it() {
         ("'./acme:/a'", "", "/a=s_file.acme<./acme"),
         ("'./acme:/a:ro'", "", "/a=<./acme:ro"),
     ] {
-        assert_eq!(mounts(&declare(&services(a, b), Existing::default())), expected, "{a}");
+        assert_eq!(mounts(&declare(&services(a, b), ExistingObjects::default())), expected, "{a}");
     }
 }
 
 #[test]
 fn a_nested_path_has_its_own_volume_inside_the_outer_one() {
-    let declared = declare(&services("'./data:/d'", "'./data/db:/db:ro'"), Existing::default());
+    let declared = declare(&services("'./data:/d'", "'./data/db:/db:ro'"), ExistingObjects::default());
     assert_eq!(mounts(&declared), "/d=s_path.data<./data /d/db=s_path.data.db<./data/db");
     assert_eq!(declared.paths["./data"].mount_points, [("db".to_owned(), false)].into());
-    let own = declare(&services("'./data:/d', './data/db:/d/db'", ""), Existing::default());
+    let own = declare(&services("'./data:/d', './data/db:/d/db'", ""), ExistingObjects::default());
     assert_eq!(mounts(&own), mounts(&declared));
 
-    let existing =
-        |name: &str| Existing { volumes: [(name.to_owned(), false)].into(), ..Existing::default() };
+    let existing = |name: &str| ExistingObjects {
+        volumes: [(name.to_owned(), false)].into(),
+        ..ExistingObjects::default()
+    };
     assert_eq!(mounts(&declare(&services("'./data:/d'", ""), existing("s_path.data.db"))), mounts(&declared));
     let split = declare(&services("'./data/db:/db'", ""), existing("s_path.data"));
-    assert_eq!(split.paths["./data/db"].surrounding, [("s_path.data".to_owned(), "db".to_owned())]);
+    assert_eq!(split.paths["./data/db"].ancestor_volumes, [("s_path.data".to_owned(), "db".to_owned())]);
 }
 
 #[test]
 fn a_writable_file_stays_a_config_in_an_earlier_stack_and_for_replicas() {
-    let earlier =
-        |name: &str| Existing { contents: [(name.to_owned(), false)].into(), ..Existing::default() };
+    let earlier = |name: &str| ExistingObjects {
+        contents: [(name.to_owned(), false)].into(),
+        ..ExistingObjects::default()
+    };
     assert_eq!(mounts(&declare(&services("'./tool:/t'", ""), earlier("s_tool"))), "/t=config,555,0");
     let replicas = "a: {image: x, scale: 2, volumes: ['./tool:/t']}";
-    assert_eq!(mounts(&declare(replicas, Existing::default())), "/t=config,755,7");
+    assert_eq!(mounts(&declare(replicas, ExistingObjects::default())), "/t=config,755,7");
     assert!(mounts(&declare(&services("'./gone:/t'", ""), earlier("s_gone"))).contains("deployed as a file"));
 }
 
 #[test]
 fn an_imported_path_is_not_uploaded() {
     for (a, expected) in [("'./conf:/c'", "/c=s_path.conf"), ("'./conf:/c:ro'", "/c=s_path.conf:ro")] {
-        let existing = Existing { volumes: [("s_path.conf".to_owned(), true)].into(), ..Existing::default() };
+        let existing = ExistingObjects {
+            volumes: [("s_path.conf".to_owned(), true)].into(),
+            ..ExistingObjects::default()
+        };
         assert_eq!(mounts(&declare(&services(a, ""), existing)), expected);
     }
 }
@@ -108,8 +118,8 @@ fn an_imported_path_is_not_uploaded() {
 #[test]
 fn a_reader_keeps_the_volume_to_which_containers_have_written() {
     let name = "s_path.conf".to_owned();
-    let unused = Existing { volumes: [(name.clone(), false)].into(), ..Existing::default() };
-    let written = Existing { written: [name].into(), ..unused.clone() };
+    let unused = ExistingObjects { volumes: [(name.clone(), false)].into(), ..ExistingObjects::default() };
+    let written = ExistingObjects { written_volumes: [name].into(), ..unused.clone() };
     let mounted =
         [unused, written].map(|existing| mounts(&declare(&services("'./conf:/c:ro'", ""), existing)));
     assert_eq!(mounted, ["/c=<./conf:ro", "/c=s_path.conf<./conf:ro"]);
@@ -119,8 +129,8 @@ fn a_reader_keeps_the_volume_to_which_containers_have_written() {
 fn a_read_only_copy_has_the_mount_points_of_other_mounts() {
     let declared = declare(
         &services("'./conf:/c:ro', /c/node_modules, './tool:/c/bin/tool:ro'", ""),
-        Existing::default(),
+        ExistingObjects::default(),
     );
     let expected = [("bin/tool".to_owned(), true), ("node_modules".to_owned(), false)];
-    assert_eq!(declared.paths["./conf"].covered, expected.into());
+    assert_eq!(declared.paths["./conf"].shadowed_paths, expected.into());
 }

@@ -98,9 +98,9 @@ fn add_samples<T: Sample>(rows: &mut Rows, show: impl Fn(&T) -> Value) {
 #[test]
 fn the_manual_has_the_keys_that_inspect_shows() {
     let mut rows = Rows::new();
-    add_samples::<Service>(&mut rows, service::service);
-    add_samples::<Content>(&mut rows, |config| content::content(config, None));
-    add_samples::<Network>(&mut rows, network::network);
+    add_samples::<Service>(&mut rows, service::render_service);
+    add_samples::<Content>(&mut rows, |config| content::render_content(config, None));
+    add_samples::<Network>(&mut rows, network::render_network);
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/json.md");
     let mut page = include_str!("../../../docs/json.md").to_owned();
     for (title, keys) in rows {

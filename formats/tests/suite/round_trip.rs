@@ -6,7 +6,7 @@ use rswarm_control::PayloadId;
 use rswarm_control::admission::NetworkRef;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::*;
-use rswarm_formats::docker::read::{self, Absent};
+use rswarm_formats::docker::read::{self, AbsentKeys};
 use rswarm_formats::docker::task_list::TaskList;
 use rswarm_formats::docker::value::Value;
 use rswarm_formats::docker::{network, service, task};
@@ -55,10 +55,10 @@ pub(crate) fn written(spec: &ServiceSpec) -> Json {
     serde_json::from_str(&Value::from(service::spec(spec)).to_json()).expect("it is JSON")
 }
 
-fn read(json: &Json, absent: Absent) -> ServiceSpec {
-    let (draft, notes) = read::service(json, absent).unwrap_or_else(|rejected| panic!("{rejected}"));
+fn read(json: &Json, absent: AbsentKeys) -> ServiceSpec {
+    let (draft, notes) = read::parse_service(json, absent).unwrap_or_else(|rejected| panic!("{rejected}"));
     assert!(notes.is_empty(), "{notes:?}");
-    draft.resolved(str::parse::<NetworkRef>).expect("networks are shown by their ids")
+    draft.resolve_networks(str::parse::<NetworkRef>).expect("networks are shown by their ids")
 }
 
 proptest! {
@@ -69,15 +69,15 @@ proptest! {
     fn a_client_that_sends_back_what_it_got_changes_nothing(spec in ServiceSpec::sample()) {
         let spec = possible(spec);
         let mut json = written(&spec);
-        prop_assert_eq!(&read(&json, Absent::Kept(&spec)), &spec);
+        prop_assert_eq!(&read(&json, AbsentKeys::Kept(&spec)), &spec);
         drop_keys(&mut json);
-        prop_assert_eq!(&read(&json, Absent::Kept(&spec)), &spec);
+        prop_assert_eq!(&read(&json, AbsentKeys::Kept(&spec)), &spec);
     }
 
     #[test]
     fn a_service_that_was_written_is_read_as_it_was(spec in ServiceSpec::sample()) {
         let spec = possible(spec);
-        prop_assert_eq!(read(&written(&spec), Absent::Empty), shown(spec));
+        prop_assert_eq!(read(&written(&spec), AbsentKeys::Empty), shown(spec));
     }
 
     /// Nothing that a client sends makes the reader panic.
@@ -91,14 +91,14 @@ proptest! {
         let mut values = Vec::new();
         places(&json, String::new(), &mut values);
         *json.pointer_mut(&values[at.index(values.len())]).expect("it was there") = value;
-        let _ = read::service(&json, Absent::Kept(&spec)).map_err(|rejected| rejected.to_string());
-        let _ = read::network(&json).map_err(|rejected| rejected.to_string());
+        let _ = read::parse_service(&json, AbsentKeys::Kept(&spec)).map_err(|rejected| rejected.to_string());
+        let _ = read::parse_network(&json).map_err(|rejected| rejected.to_string());
     }
 
     #[test]
     fn a_network_that_was_written_is_read_as_it_was(network in Network::sample()) {
-        let json = serde_json::from_str(&network::network(&network).to_json()).expect("it is JSON");
-        let (read, notes) = read::network(&json).expect("it is a network");
+        let json = serde_json::from_str(&network::render_network(&network).to_json()).expect("it is JSON");
+        let (read, notes) = read::parse_network(&json).expect("it is a network");
         let Network { name, subnet, gateway, mtu, labels, attachable, internal, isolated, ip_range, .. } = network;
         let (subnet, gateway, mtu) = (Some(subnet), Some(gateway), Some(mtu));
         let spec = NetworkSpec { name, labels, subnet, prefix: None, gateway, mtu, attachable, internal, isolated, ip_range };
@@ -125,8 +125,8 @@ proptest! {
         let networks = BTreeMap::from([(joined.id, joined)]);
         let mut list = TaskList::new(networks.clone());
         for rendered in &tasks {
-            let alone = task::task(rendered, owner, &networks);
-            prop_assert_eq!(list.task(rendered, owner).to_json(), alone.to_json());
+            let alone = task::render_task(rendered, owner, &networks);
+            prop_assert_eq!(list.render_task(rendered, owner).to_json(), alone.to_json());
         }
     }
 }
@@ -249,11 +249,11 @@ fn container(container: &mut ContainerSpec) {
     }
     for device in &mut profile.devices {
         *device = match device.access.is_empty() {
-            true => Device::named("vendor.com/gpu=0"),
+            true => Device::from_cdi_name("vendor.com/gpu=0"),
             false => Device { source: "/dev/a".into(), target: word(&device.target), access: "rw".into() },
         };
     }
-    for (_, file) in profile.files_mut() {
+    for (_, file) in profile.content_files_mut() {
         signed(&mut file.version);
         if file.target == file.name {
             file.target.clear();
@@ -313,7 +313,7 @@ fn shown(mut spec: ServiceSpec) -> ServiceSpec {
     let profile = &mut container.options;
     (profile.standalone, profile.awaits_listener) = (false, false);
     (profile.api, profile.replaces_any_socket) = (ApiSocket::default(), false);
-    for (_, file) in profile.files_mut() {
+    for (_, file) in profile.content_files_mut() {
         (file.payload, file.template) = (PayloadId::default(), false);
     }
     spec

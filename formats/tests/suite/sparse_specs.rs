@@ -1,16 +1,17 @@
 //! A Docker client gets a service back as it sent it, without settings that it did not specify.
 
-use rswarm_formats::docker::read::{self, Absent};
+use rswarm_formats::docker::read::{self, AbsentKeys};
 use rswarm_formats::docker::service::sparse_spec;
 use rswarm_formats::docker::value::Value;
 use serde_json::{Value as Json, json};
 
 /// Returns the response for a client that sent this spec, and checks that resending it gives the same spec.
 fn returned(sent: &Json) -> Json {
-    let (draft, _) = read::service(sent, Absent::Default).expect("it is a service");
+    let (draft, _) = read::parse_service(sent, AbsentKeys::Default).expect("it is a service");
     let text = Value::from(sparse_spec(&draft.spec)).to_json();
     let returned = serde_json::from_str(&text).expect("it is JSON");
-    let (again, _) = read::service(&returned, Absent::Kept(&draft.spec)).expect("it still is a service");
+    let (again, _) =
+        read::parse_service(&returned, AbsentKeys::Kept(&draft.spec)).expect("it still is a service");
     assert_eq!(again, draft, "{text}");
     returned
 }

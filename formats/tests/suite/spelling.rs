@@ -8,8 +8,8 @@ use proptest::test_runner::TestRunner;
 use rswarm_control::NetworkId;
 use rswarm_control::admission::{NetworkRef, apply_job_defaults};
 use rswarm_control::model::{Mode, Platform, Service, ServiceSpec};
-use rswarm_formats::docker::read::{self, Absent};
-use rswarm_formats::docker::spelling::{self, View};
+use rswarm_formats::docker::read::{self, AbsentKeys};
+use rswarm_formats::docker::spelling::{self, ClientView};
 use rswarm_formats::docker::value::Value;
 use serde_json::{Value as Json, json};
 use std::sync::Arc;
@@ -20,9 +20,10 @@ const MAPS: [&str; 4] = ["Labels", "Options", "Sysctls", "DependsOn"];
 
 /// The spec that the cluster stores for a request.
 fn submit(request: &Json, before: Option<&ServiceSpec>) -> ServiceSpec {
-    let absent = before.map_or(Absent::Default, Absent::Kept);
-    let (draft, sent, _) = read::submitted_service(request, absent).unwrap_or_else(|error| panic!("{error}"));
-    let mut spec = draft.resolved(str::parse::<NetworkRef>).expect("networks are named by their IDs");
+    let absent = before.map_or(AbsentKeys::Default, AbsentKeys::Kept);
+    let (draft, sent, _) =
+        read::parse_submitted_service(request, absent).unwrap_or_else(|error| panic!("{error}"));
+    let mut spec = draft.resolve_networks(str::parse::<NetworkRef>).expect("networks are named by their IDs");
     apply_job_defaults(&mut spec);
     spelling::record(&mut spec, sent, before, |name| name.parse().ok());
     let has_chosen_platforms = spec.has_chosen_platforms();
@@ -31,7 +32,7 @@ fn submit(request: &Json, before: Option<&ServiceSpec>) -> ServiceSpec {
         task.networks.push(DEFAULT_NETWORK);
     }
     let container = &mut task.containers[0];
-    for (_, file) in container.options.files_mut() {
+    for (_, file) in container.options.content_files_mut() {
         file.version = file.version.max(1);
     }
     if !container.image.is_empty() && !container.image.contains('@') && container.image_digest.is_none() {
@@ -46,8 +47,8 @@ fn submit(request: &Json, before: Option<&ServiceSpec>) -> ServiceSpec {
 fn returned(spec: &ServiceSpec, with_defaults: bool) -> Json {
     let any = Service::sample().new_tree(&mut TestRunner::deterministic()).expect("a service").current();
     let service = Service { spec: spec.clone(), ..any };
-    let view = View { with_defaults, default_network: Some(DEFAULT_NETWORK), ..View::default() };
-    let json = Value::from(spelling::service(&service, view, |_, at| at.to_string())).to_json();
+    let view = ClientView { with_defaults, default_network: Some(DEFAULT_NETWORK), ..ClientView::default() };
+    let json = Value::from(spelling::render_service(&service, view, |_, at| at.to_string())).to_json();
     serde_json::from_str::<Json>(&json).expect("it is JSON")["Spec"].take()
 }
 

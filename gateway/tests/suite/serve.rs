@@ -1,7 +1,9 @@
 //! A gateway between clients and tasks, all on the loopback device.
 
 use rswarm_gateway::table::{Certificate, HttpChallenge, Service, Table, Task};
-use rswarm_gateway::{Call, ClientTimeouts, Connector, Daemon, Gateway, REACHED, UNREACHABLE};
+use rswarm_gateway::{
+    ClientTimeouts, ConnectRequest, Connector, DaemonClient, Gateway, REACHED, UNREACHABLE,
+};
 use rswarm_routes::{BasicAuth, Middleware, Route};
 use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
@@ -205,7 +207,7 @@ async fn a_request_without_a_way_to_its_task_goes_to_the_task_of_the_next_table(
     let daemon = UnixListener::bind(&socket).expect("a socket");
     let mut table =
         Table { services: vec![service("web", vec![route("a.test", 80)], 1)], ..Table::default() };
-    let gateway = Gateway::new(Connector::Daemon(Daemon::at(socket)), ClientTimeouts::default());
+    let gateway = Gateway::new(Connector::Daemon(DaemonClient::at(socket)), ClientTimeouts::default());
     let listener = door_of(gateway, &table, false).await;
     let next = Task { network: 1, address: Ipv4Addr::new(127, 0, 0, 2) };
     let serve = async {
@@ -213,7 +215,7 @@ async fn a_request_without_a_way_to_its_task_goes_to_the_task_of_the_next_table(
             let mut stream = BufReader::new(daemon.accept().await.expect("a call").0);
             let mut line = String::new();
             stream.read_line(&mut line).await.expect("a line");
-            if serde_json::from_str::<Call>(&line).expect("a call").task == next {
+            if serde_json::from_str::<ConnectRequest>(&line).expect("a call").task == next {
                 stream.write_u8(REACHED).await.expect("it listens");
                 header(&mut stream).await.expect("a request");
                 stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("it listens");
@@ -291,7 +293,7 @@ async fn a_tunnel_outlives_other_routes_and_its_own() {
 
 #[tokio::test]
 async fn a_client_that_stops_within_a_head_is_left() {
-    let timeouts = ClientTimeouts { header: Duration::from_millis(50), ..ClientTimeouts::default() };
+    let timeouts = ClientTimeouts { header_timeout: Duration::from_millis(50), ..ClientTimeouts::default() };
     let listener = listener(&Table::default(), false, timeouts).await;
     let stream = TcpStream::connect(listener.port).await.expect("the gateway listens");
     assert_eq!(exchange(stream, "GET / HTTP/1.1\r\nhost: a").await, "");

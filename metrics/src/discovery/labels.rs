@@ -4,7 +4,7 @@ use rswarm_control::model::{self, Network, Node, PortMode, Protocol, Service, Sl
 use rswarm_control::scrape;
 use rswarm_formats::docker::container_id::container_id;
 use rswarm_formats::docker::node::state as node_state;
-use rswarm_formats::docker::node::{Manager, host};
+use rswarm_formats::docker::node::{Manager, host_part};
 use rswarm_formats::docker::task::{desired_state, state};
 use rswarm_formats::docker::value::Value;
 use rswarm_formats::named::Named as _;
@@ -35,7 +35,7 @@ impl Labels {
     }
 
     /// Adds the labels of a service, and its metrics path.
-    pub(super) fn service(self, service: &Service) -> Self {
+    pub(super) fn with_service(self, service: &Service) -> Self {
         let (spec, port) = (&service.spec, scrape::port(service));
         // Prometheus has no name for jobs.
         let mode = if spec.mode.is_job() { "" } else { spec.mode.name() };
@@ -59,7 +59,7 @@ impl Labels {
         labels
     }
 
-    pub(super) fn task(self, task: &Task) -> Self {
+    pub(super) fn with_task(self, task: &Task) -> Self {
         let slot = match task.slot {
             Slot::Replica(number) => number,
             Slot::Node(_) => 0,
@@ -76,7 +76,7 @@ impl Labels {
         }
     }
 
-    pub(super) fn network(self, network: &Network) -> Self {
+    pub(super) fn with_network(self, network: &Network) -> Self {
         self.with("network_id", network.id.to_string())
             .with("network_name", &network.name)
             .with("network_scope", "swarm")
@@ -85,10 +85,10 @@ impl Labels {
             .with_all("network", &network.labels)
     }
 
-    pub(super) fn node(self, node: &Node) -> Self {
+    pub(super) fn with_node(self, node: &Node) -> Self {
         self.with("node_id", node.id.to_string())
             .with("node_hostname", &node.hostname)
-            .with("node_address", host(&node.addr))
+            .with("node_address", host_part(&node.addr))
             .with("node_role", node.role.to_string())
             .with("node_status", node_state(node.status))
             .with("node_availability", node.availability.name())
@@ -98,8 +98,8 @@ impl Labels {
     }
 
     /// Adds the discovery labels for a scrape target that is a node.
-    pub(super) fn machine(self, node: &Node, manager: Option<Manager>) -> Self {
-        let labels = self.node(node).with("node_engine_version", &node.description.engine_version);
+    pub(super) fn with_node_target(self, node: &Node, manager: Option<Manager>) -> Self {
+        let labels = self.with_node(node).with("node_engine_version", &node.description.engine_version);
         let Some(Manager { leader, reachable }) = manager else { return labels };
         labels
             .with("node_manager_leader", leader.to_string())

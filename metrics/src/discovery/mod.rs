@@ -10,8 +10,8 @@ mod tests;
 use crate::Metrics;
 use labels::Labels;
 use rswarm_client::Error;
-use rswarm_client::checked;
-use rswarm_client::lists::{self, manager};
+use rswarm_client::decode_all;
+use rswarm_client::lists::{self, manager_status};
 use rswarm_control::model::{Network, Node, Service, Task};
 use rswarm_control::{NetworkId, NodeId, ServiceId, scrape};
 use rswarm_formats::docker::value::{Struct, Value};
@@ -28,7 +28,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The services that expose metrics, with their tasks.
 #[derive(Default)]
-pub(super) struct Scraped {
+pub(super) struct ScrapeTargets {
     services: BTreeMap<ServiceId, Service>,
     tasks: Vec<Task>,
     nodes: BTreeMap<NodeId, Node>,
@@ -38,7 +38,7 @@ pub(super) struct Scraped {
 /// The nodes, with the state of the managers.
 pub(super) struct Nodes {
     all: Vec<Node>,
-    rest: pb::ListNodesResponse,
+    managers: pb::ListNodesResponse,
 }
 
 /// Returns the tasks that expose metrics, at addresses that the client can reach.
@@ -46,9 +46,9 @@ pub async fn tasks(
     metrics: &Metrics,
     client: Option<IpAddr>,
 ) -> Result<impl Iterator<Item = Value> + Send + use<>, Error> {
-    let scraped = metrics.scraped.get(with_timeout(Scraped::fetch(metrics))).await?;
+    let scraped = metrics.scrape_targets.get(with_timeout(ScrapeTargets::fetch(metrics))).await?;
     let indexes = 0..scraped.tasks.len();
-    Ok(indexes.filter_map(move |at| scraped.group(&scraped.tasks[at], client)))
+    Ok(indexes.filter_map(move |at| scraped.target_group(&scraped.tasks[at], client)))
 }
 
 /// Returns all nodes. Their metrics are expected on `port`.
@@ -58,7 +58,7 @@ pub async fn nodes(
 ) -> Result<impl Iterator<Item = Value> + Send + use<>, Error> {
     let nodes = metrics.nodes.get(with_timeout(Nodes::fetch(metrics))).await?;
     let indexes = 0..nodes.all.len();
-    Ok(indexes.filter_map(move |at| nodes.group(&nodes.all[at], port)))
+    Ok(indexes.filter_map(move |at| nodes.target_group(&nodes.all[at], port)))
 }
 
 async fn with_timeout<T>(query: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
@@ -66,10 +66,10 @@ async fn with_timeout<T>(query: impl Future<Output = Result<T, Error>>) -> Resul
     timeout(QUERY_TIMEOUT, query).await.map_err(|_| late())?
 }
 
-impl Scraped {
+impl ScrapeTargets {
     async fn fetch(metrics: &Metrics) -> Result<Self, Error> {
         let mut client = metrics.client().await?;
-        let mut services = lists::owners(client.clone(), &[], false).await?;
+        let mut services = lists::fetch_task_services(client.clone(), &[], false).await?;
         services.retain(|_, service| scrape::port(service).is_some());
         if services.is_empty() {
             // Without names, the list would have the tasks of all services.
@@ -86,18 +86,18 @@ impl Scraped {
     }
 
     /// The target group of a task, if it currently exposes metrics.
-    fn group(&self, task: &Task, client: Option<IpAddr>) -> Option<Value> {
+    fn target_group(&self, task: &Task, client: Option<IpAddr>) -> Option<Value> {
         let service = self.services.get(&task.service)?;
         let node = task.node.and_then(|node| self.nodes.get(&node));
-        let target = scrape::target(service, task, node, &self.networks, client)?;
-        let mut labels = Labels::default().service(service).task(task);
+        let target = scrape::scrape_target(service, task, node, &self.networks, client)?;
+        let mut labels = Labels::default().with_service(service).with_task(task);
         if let Some(node) = node {
-            labels = labels.node(node);
+            labels = labels.with_node(node);
         }
         if let Some(network) = target.network.and_then(|network| self.networks.get(&network)) {
-            labels = labels.network(network);
+            labels = labels.with_network(network);
         }
-        Some(group(target.addr, labels))
+        Some(single_target_group(target.addr, labels))
     }
 }
 
@@ -105,17 +105,17 @@ impl Nodes {
     async fn fetch(metrics: &Metrics) -> Result<Self, Error> {
         let mut client = metrics.client().await?;
         let mut rest = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
-        Ok(Self { all: checked(std::mem::take(&mut rest.nodes))?, rest })
+        Ok(Self { all: decode_all(std::mem::take(&mut rest.nodes))?, managers: rest })
     }
 
-    fn group(&self, node: &Node, port: u16) -> Option<Value> {
+    fn target_group(&self, node: &Node, port: u16) -> Option<Value> {
         let addr: SocketAddr = node.addr.parse().ok()?;
-        let labels = Labels::default().machine(node, manager(node, &self.rest));
-        Some(group(SocketAddr::new(addr.ip(), port), labels))
+        let labels = Labels::default().with_node_target(node, manager_status(node, &self.managers));
+        Some(single_target_group(SocketAddr::new(addr.ip(), port), labels))
     }
 }
 
 /// A target group with a single target, because no two targets have the same labels.
-fn group(addr: SocketAddr, labels: Labels) -> Value {
+fn single_target_group(addr: SocketAddr, labels: Labels) -> Value {
     Struct::new("TargetGroup").with("targets", vec![addr.to_string()]).with("labels", labels).into()
 }

@@ -2,8 +2,8 @@
 
 use super::*;
 use rswarm_control::model::{
-    Availability, Claims, ContainerSpec, Description, Desired, Endpoint, Labels as Own, Meta, NodeStatus,
-    Observed, PortMode, Protocol, PublishedPort, Role, ServiceSpec, Slot, TaskSpec, TaskStatus,
+    Availability, ContainerSpec, Description, Desired, Endpoint, Labels as Own, Meta, NodeStatus, Observed,
+    PortMode, Protocol, PublishedPort, ResourceClaims, Role, ServiceSpec, Slot, TaskSpec, TaskStatus,
 };
 use rswarm_control::{TaskId, Timestamp};
 use rswarm_formats::docker;
@@ -108,7 +108,7 @@ fn task() -> Task {
         observed: Observed::Running,
         status: TaskStatus::default(),
         addresses: vec![(NetworkId(6), Ipv4Addr::new(10, 0, 1, 3))],
-        claims: Claims::new(),
+        claims: ResourceClaims::new(),
         note: String::new(),
         start_at: Timestamp::default(),
         restarts: 0,
@@ -139,18 +139,18 @@ fn compare(group: &Json, from_docker: &[(&str, &Json, &str)], others: &[(&str, &
 fn a_task_has_the_labels_that_prometheus_makes_of_dockers_api() {
     let networks = BTreeMap::from([(NetworkId(6), network())]);
     let of_docker = [
-        json(&docker::task::task(&task(), Some(&service()), &networks)),
-        json(&docker::service::service(&service())),
-        json(&docker::node::node(&node(), None, state(node().status), "").into()),
-        json(&docker::network::network(&network())),
+        json(&docker::task::render_task(&task(), Some(&service()), &networks)),
+        json(&docker::service::render_service(&service())),
+        json(&docker::node::render_node(&node(), None, state(node().status), "").into()),
+        json(&docker::network::render_network(&network())),
     ];
-    let scraped = Scraped {
+    let scraped = ScrapeTargets {
         services: BTreeMap::from([(ServiceId(2), service())]),
         tasks: vec![task()],
         nodes: BTreeMap::from([(NodeId(5), node())]),
         networks,
     };
-    let group = json(&scraped.group(&task(), None).expect("it gives metrics"));
+    let group = json(&scraped.target_group(&task(), None).expect("it gives metrics"));
     assert_eq!(group["targets"], serde_json::json!(["10.0.1.3:9090"]));
     let [task, service, node, network] = &of_docker;
     let from_docker = [
@@ -192,10 +192,11 @@ fn a_task_has_the_labels_that_prometheus_makes_of_dockers_api() {
 #[test]
 fn a_node_has_the_labels_that_prometheus_makes_of_dockers_api() {
     let rest = pb::ListNodesResponse { leader_id: NodeId(5).to_string(), ..Default::default() };
-    let of_docker = docker::node::node(&node(), manager(&node(), &rest), state(node().status), "");
+    let of_docker =
+        docker::node::render_node(&node(), manager_status(&node(), &rest), state(node().status), "");
     let of_docker = json(&of_docker.into());
-    let nodes = Nodes { all: vec![node()], rest };
-    let group = json(&nodes.group(&node(), 9324).expect("it has an address"));
+    let nodes = Nodes { all: vec![node()], managers: rest };
+    let group = json(&nodes.target_group(&node(), 9324).expect("it has an address"));
     assert_eq!(group["targets"], serde_json::json!(["192.0.2.1:9324"]));
     let from_docker = [
         ("node_id", "/ID"),

@@ -4,13 +4,13 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
-use rswarm_https::Https;
+use rswarm_https::HttpsClient;
 use std::collections::BTreeMap;
 
 /// An OTLP/HTTP endpoint.
 #[derive(Clone, Debug)]
 pub struct OtlpEndpoint {
-    https: Https,
+    https: HttpsClient,
     url: Uri,
     headers: HeaderMap,
 }
@@ -35,23 +35,23 @@ impl OtlpEndpoint {
             value.set_sensitive(true);
             known.insert(header, value);
         }
-        Ok(Self { https: Https::new()?, url: uri, headers: known })
+        Ok(Self { https: HttpsClient::new()?, url: uri, headers: known })
     }
 
     /// Sends a message. `kind` is `metrics`, `logs` or `traces`.
     pub(super) async fn send(&self, kind: &str, message: Vec<u8>) -> Result<()> {
         let server = self.url.host().unwrap_or_default();
-        self.exchange(kind, message).await.with_context(|| format!("cannot export {kind} to {server}"))
+        self.post_message(kind, message).await.with_context(|| format!("cannot export {kind} to {server}"))
     }
 
-    async fn exchange(&self, kind: &str, message: Vec<u8>) -> Result<()> {
+    async fn post_message(&self, kind: &str, message: Vec<u8>) -> Result<()> {
         let mut url = self.url.clone().into_parts();
         let path = self.url.path().trim_end_matches('/');
         url.path_and_query = Some(format!("{path}/v1/{kind}").parse()?);
         let mut request = Request::post(Uri::from_parts(url)?).body(Bytes::from(message))?;
         *request.headers_mut() = self.headers.clone();
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
-        let status = self.https.ask(request).await?.status();
+        let status = self.https.send_request(request).await?.status();
         ensure!(status.is_success(), "the server responded with {status}");
         Ok(())
     }

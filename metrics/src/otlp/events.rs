@@ -3,8 +3,8 @@
 use super::messages::{Attribute, LogRecord, Logs, Resource, Text, attributes};
 use rswarm_proto::v1 as pb;
 
-const INFORMATION: i32 = 9;
-const ERROR: i32 = 17;
+const SEVERITY_INFO: i32 = 9;
+const SEVERITY_ERROR: i32 = 17;
 
 /// A log record for each event.
 pub(super) fn logs(cluster: Resource, events: &[pb::Event]) -> Logs {
@@ -30,7 +30,7 @@ fn record(event: &pb::Event) -> LogRecord {
     let at_ns = event.at_ms.saturating_mul(1_000_000);
     LogRecord {
         at_ns,
-        severity: if event.attributes.iter().any(failed) { ERROR } else { INFORMATION },
+        severity: if event.attributes.iter().any(failed) { SEVERITY_ERROR } else { SEVERITY_INFO },
         body: Some(Text { text: format!("{kind} {action} {}", event.name) }),
         attributes: known.into_iter().chain(own).collect(),
         observed_at_ns: at_ns,

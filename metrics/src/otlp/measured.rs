@@ -1,21 +1,25 @@
 //! Container and host metrics under their OpenTelemetry names, and rswarm's own cluster metrics.
 
 use super::messages::{Attribute, Gauge, Metric, Metrics, Point, Resource, Sum, attributes};
-use crate::Facts;
+use crate::MetricsSnapshot;
 use crate::cluster::Cluster;
 use rswarm_control::problems::Kind as Problem;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::NodeStatus;
 
 /// A monotonic counter: its name suffix, its unit, and an attribute with its two values.
-type Count = (&'static str, &'static str, &'static str, [(&'static str, fn(&pb::TaskUsage) -> f64); 2]);
+type CounterMetric =
+    (&'static str, &'static str, &'static str, [(&'static str, fn(&pb::TaskUsage) -> f64); 2]);
 
-const COUNTS: [Count; 3] = [
+const COUNTERS: [CounterMetric; 3] = [
     (
         "cpu.time",
         "s",
         "cpu.mode",
-        [("user", |usage| seconds(usage.user_cpu_ns)), ("system", |usage| seconds(usage.system_cpu_ns))],
+        [
+            ("user", |usage| nanos_to_seconds(usage.user_cpu_ns)),
+            ("system", |usage| nanos_to_seconds(usage.system_cpu_ns)),
+        ],
     ),
     (
         "disk.io",
@@ -31,20 +35,20 @@ const COUNTS: [Count; 3] = [
     ),
 ];
 
-fn seconds(ns: u64) -> f64 {
+fn nanos_to_seconds(ns: u64) -> f64 {
     ns as f64 / 1e9
 }
 
 /// The metrics of this node, its containers and, on the leader, the cluster.
-pub(super) fn metrics(facts: &Facts) -> Metrics {
+pub(super) fn metrics(facts: &MetricsSnapshot) -> Metrics {
     let mut metrics = Metrics::default();
     let (containers, at_ns) = (&facts.containers, facts.now_ms.saturating_mul(1_000_000));
     let host = [("host.id", containers.node.as_str()), ("host.name", containers.hostname.as_str())];
-    let mut machine = of_usage("system", &facts.machine.usage(), 0, at_ns);
+    let mut machine = usage_metrics("system", &facts.machine.usage(), 0, at_ns);
     // The traffic of a machine is not measured in this way.
     machine.retain(|metric| metric.name != "system.network.io");
     metrics.add(Resource { attributes: attributes(host) }, machine);
-    for container in containers.all.iter().filter(|container| container.runs()) {
+    for container in containers.all.iter().filter(|container| container.is_running_or_paused()) {
         let Some(usage) = &container.state.usage else { continue };
         let labels = container.labels(&containers.node);
         let label = |name: &str| labels.get(name).map_or("", String::as_str);
@@ -58,23 +62,23 @@ pub(super) fn metrics(facts: &Facts) -> Metrics {
             ("rswarm.stack.name", &container.state.owner),
         ]);
         let resource = Resource { attributes: [of_container, attributes(host)].concat() };
-        metrics.add(resource, of_usage("container", usage, container.state.started_at_ns, at_ns));
+        metrics.add(resource, usage_metrics("container", usage, container.state.started_at_ns, at_ns));
     }
     if let Some(cluster) = &facts.cluster {
-        metrics.add(of_cluster(&facts.status), cluster_metrics(cluster, at_ns));
+        metrics.add(cluster_resource(&facts.status), cluster_metrics(cluster, at_ns));
     }
     metrics
 }
 
 /// The cluster as a resource.
-pub(super) fn of_cluster(status: &pb::StatusResponse) -> Resource {
+pub(super) fn cluster_resource(status: &pb::StatusResponse) -> Resource {
     Resource {
         attributes: attributes([("service.name", "rswarm"), ("rswarm.cluster.id", &status.cluster_id)]),
     }
 }
 
-fn of_usage(of: &str, usage: &pb::TaskUsage, start_ns: u64, at_ns: u64) -> Vec<Metric> {
-    let counts = COUNTS.iter().map(|(name, unit, key, values)| {
+fn usage_metrics(of: &str, usage: &pb::TaskUsage, start_ns: u64, at_ns: u64) -> Vec<Metric> {
+    let counts = COUNTERS.iter().map(|(name, unit, key, values)| {
         let point = |(word, value): &(&str, fn(&pb::TaskUsage) -> f64)| Point {
             start_ns,
             at_ns,

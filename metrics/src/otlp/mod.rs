@@ -13,8 +13,8 @@ mod tests;
 
 pub use endpoint::OtlpEndpoint;
 
-use super::Facts;
-use super::cluster::leads;
+use super::MetricsSnapshot;
+use super::cluster::is_leader;
 use crate::Metrics;
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
@@ -27,7 +27,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 const EXPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after which events and rollouts are considered complete, since Raft log entries may still be in flight.
-const SETTLED_MS: u64 = 5_000;
+const SETTLE_DELAY_MS: u64 = 5_000;
 
 /// Exports telemetry from the daemon at `daemon` to `endpoint`, until the future is dropped.
 pub fn export_otlp(endpoint: OtlpEndpoint, daemon: PathBuf) -> LocalBoxFuture<'static, ()> {
@@ -39,74 +39,74 @@ async fn export(endpoint: OtlpEndpoint, daemon: PathBuf) {
     let metrics = Metrics::new(daemon);
     let mut rounds = interval_at(Instant::now() + EXPORT_INTERVAL, EXPORT_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut progress = Progress { since_ms: now_ms(), is_failing: false };
+    let mut progress = ExportProgress { since_ms: now_ms(), is_failing: false };
     loop {
         rounds.tick().await;
-        let result = round(&metrics, &endpoint, progress.since_ms).await;
-        match progress.after(result) {
-            Some(Update::Fails(error)) => {
+        let result = export_once(&metrics, &endpoint, progress.since_ms).await;
+        match progress.record_result(result) {
+            Some(ExportChange::Fails(error)) => {
                 tracing::warn!(error, "OTLP export failed; retrying every minute");
             }
-            Some(Update::Works) => tracing::info!("OTLP export recovered"),
+            Some(ExportChange::Works) => tracing::info!("OTLP export recovered"),
             None => {}
         }
     }
 }
 
 /// The time since which events and rollouts are to be sent, and whether the last round has failed.
-struct Progress {
+struct ExportProgress {
     since_ms: u64,
     is_failing: bool,
 }
 
 /// A change in export status that should be logged.
 #[derive(Debug, PartialEq, Eq)]
-enum Update {
+enum ExportChange {
     Fails(String),
     Works,
 }
 
-impl Progress {
+impl ExportProgress {
     /// Records the result of a round, which is the start time for the next one. A failure keeps the previous time.
-    fn after(&mut self, round: Result<u64>) -> Option<Update> {
+    fn record_result(&mut self, round: Result<u64>) -> Option<ExportChange> {
         let was_failing = std::mem::replace(&mut self.is_failing, round.is_err());
         match round {
             Ok(next_ms) => {
                 self.since_ms = next_ms;
-                was_failing.then_some(Update::Works)
+                was_failing.then_some(ExportChange::Works)
             }
-            Err(error) => (!was_failing).then(|| Update::Fails(format!("{error:#}"))),
+            Err(error) => (!was_failing).then(|| ExportChange::Fails(format!("{error:#}"))),
         }
     }
 }
 
 /// Sends the metrics, and on the leader the events and rollouts since `since_ms`. Returns the time at which the next
 /// round begins.
-async fn round(metrics: &Metrics, endpoint: &OtlpEndpoint, since_ms: u64) -> Result<u64> {
-    let facts = Facts::now(metrics).await?;
+async fn export_once(metrics: &Metrics, endpoint: &OtlpEndpoint, since_ms: u64) -> Result<u64> {
+    let facts = MetricsSnapshot::collect(metrics).await?;
     endpoint.send("metrics", measured::metrics(&facts).encode_to_vec()).await?;
-    if !leads(&facts.status) {
+    if !is_leader(&facts.status) {
         // The previous leader may have sent nothing since its last round. If this node becomes the leader, some events
         // are sent twice, but none are lost.
-        return Ok(facts.now_ms.saturating_sub(EXPORT_INTERVAL.as_millis() as u64 + SETTLED_MS));
+        return Ok(facts.now_ms.saturating_sub(EXPORT_INTERVAL.as_millis() as u64 + SETTLE_DELAY_MS));
     }
     let Some(cluster) = &facts.cluster else { return Ok(since_ms) };
-    let until_ms = facts.now_ms.saturating_sub(SETTLED_MS).max(since_ms);
-    let resource = measured::of_cluster(&facts.status);
+    let until_ms = facts.now_ms.saturating_sub(SETTLE_DELAY_MS).max(since_ms);
+    let resource = measured::cluster_resource(&facts.status);
     let events = events_since(metrics, since_ms, until_ms).await?;
     if !events.is_empty() {
         endpoint.send("logs", events::logs(resource.clone(), &events).encode_to_vec()).await?;
     }
-    let ended = rollouts::ended(&cluster.services.services, &(since_ms..until_ms));
+    let ended = rollouts::finished_rollouts(&cluster.services.services, &(since_ms..until_ms));
     if !ended.is_empty() {
-        let tasks = tasks_of(metrics, &ended).await?;
+        let tasks = fetch_tasks(metrics, &ended).await?;
         endpoint.send("traces", rollouts::traces(resource, &ended, &tasks).encode_to_vec()).await?;
     }
     Ok(until_ms)
 }
 
 /// The tasks of these services with their histories, which the list for metrics leaves out.
-async fn tasks_of(metrics: &Metrics, services: &[&pb::Service]) -> Result<Vec<pb::Task>> {
+async fn fetch_tasks(metrics: &Metrics, services: &[&pb::Service]) -> Result<Vec<pb::Task>> {
     let mut client = metrics.client().await?;
     let services = services.iter().map(|service| service.id.clone()).collect();
     let request = pb::ListTasksRequest { services, ..Default::default() };

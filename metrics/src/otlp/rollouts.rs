@@ -2,14 +2,14 @@
 //! trace with the same IDs.
 
 use super::messages::{Resource, Span, Status, Traces, attributes};
-use crate::cluster::observed_word;
+use crate::cluster::state_name;
 use rswarm_control::{ServiceId, TaskId};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::{Observed, UpdateState};
 use std::ops::Range;
 
 /// The services whose rollout finished in this time range, in milliseconds since the Unix epoch.
-pub(super) fn ended<'a>(services: &'a [pb::Service], ms: &Range<u64>) -> Vec<&'a pb::Service> {
+pub(super) fn finished_rollouts<'a>(services: &'a [pb::Service], ms: &Range<u64>) -> Vec<&'a pb::Service> {
     let end_ms = |service: &pb::Service| service.update_status.as_ref()?.completed_at_ms;
     services.iter().filter(|service| end_ms(service).is_some_and(|end_ms| ms.contains(&end_ms))).collect()
 }
@@ -19,14 +19,19 @@ pub(super) fn traces(resource: Resource, services: &[&pb::Service], tasks: &[pb:
     let mut traces = Traces::default();
     let spans = services.iter().filter_map(|service| {
         let update = service.update_status.as_ref()?;
-        Some(rollout(service, update, update.completed_at_ms?, tasks))
+        Some(rollout_spans(service, update, update.completed_at_ms?, tasks))
     });
     traces.add(resource, spans.flatten().collect());
     traces
 }
 
 /// The span of a whole rollout, and those of the tasks that it has created.
-fn rollout(service: &pb::Service, update: &pb::UpdateStatus, end_ms: u64, tasks: &[pb::Task]) -> Vec<Span> {
+fn rollout_spans(
+    service: &pb::Service,
+    update: &pb::UpdateStatus,
+    end_ms: u64,
+    tasks: &[pb::Task],
+) -> Vec<Span> {
     let name = service.spec.as_ref().map_or("", |spec| spec.name.as_str());
     let id = service.id.parse().unwrap_or(ServiceId(0)).0;
     let trace = [id.to_be_bytes(), update.started_at_ms.to_be_bytes()].concat();
@@ -41,11 +46,11 @@ fn rollout(service: &pb::Service, update: &pb::UpdateStatus, end_ms: u64, tasks:
         let created_ms = task.meta.as_ref().map(|meta| meta.created_at_ms);
         task.service == service.id && created_ms.is_some_and(|created_ms| rollout.contains(&created_ms))
     });
-    std::iter::once(root).chain(created.flat_map(|task| of_task(&trace, id, task, end_ms))).collect()
+    std::iter::once(root).chain(created.flat_map(|task| task_spans(&trace, id, task, end_ms))).collect()
 }
 
 /// The span of a task until it runs, and one for each state on the way.
-fn of_task(trace: &[u8], parent: u64, task: &pb::Task, end_ms: u64) -> Vec<Span> {
+fn task_spans(trace: &[u8], parent: u64, task: &pb::Task, end_ms: u64) -> Vec<Span> {
     let id = task.id.parse().unwrap_or(TaskId(0)).0;
     let states: Vec<(Observed, u64)> = task
         .history
@@ -67,7 +72,7 @@ fn of_task(trace: &[u8], parent: u64, task: &pb::Task, end_ms: u64) -> Vec<Span>
     let phases = states.iter().zip(ends).take_while(|((state, _), _)| *state < Observed::Running);
     let phases = (1..).zip(phases).map(|(number, ((state, at_ms), end_ms))| {
         let phase_id = id.wrapping_add(number);
-        span(trace, phase_id, Some(id), observed_word(*state).to_owned(), *at_ms..end_ms)
+        span(trace, phase_id, Some(id), state_name(*state).to_owned(), *at_ms..end_ms)
     });
     std::iter::once(whole).chain(phases).collect()
 }

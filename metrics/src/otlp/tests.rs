@@ -1,7 +1,7 @@
 //! Tests the OTLP requests for the small cluster that the other metrics tests use.
 
 use super::messages::{Attribute, Metric, Point, Resource};
-use super::{Progress, Update, events, measured, rollouts};
+use super::{ExportChange, ExportProgress, events, measured, rollouts};
 use crate::tests::facts;
 use expect_test::expect;
 use rswarm_control::{ServiceId, TaskId};
@@ -97,7 +97,7 @@ fn a_rollout_is_one_trace_with_its_tasks() {
         ..Default::default()
     };
     let services = [service];
-    let ended = |ms: std::ops::Range<u64>| rollouts::ended(&services, &ms);
+    let ended = |ms: std::ops::Range<u64>| rollouts::finished_rollouts(&services, &ms);
     assert!(ended(0..2000).is_empty() && ended(2001..9000).is_empty());
 
     let tasks = [task(5, 500), task(70, 1100)];
@@ -123,23 +123,23 @@ fn a_rollout_is_one_trace_with_its_tasks() {
     let sender = |node: &str| {
         let status =
             pb::StatusResponse { node_id: node.into(), cluster_id: "c1".into(), ..Default::default() };
-        measured::of_cluster(&status)
+        measured::cluster_resource(&status)
     };
     assert_eq!(sender("n1"), sender("n2"));
 }
 
 #[test]
 fn a_silent_endpoint_is_reported_once_and_gets_everything_later() {
-    let mut progress = Progress { since_ms: 5, is_failing: false };
-    assert_eq!(progress.after(Ok(10)), None);
+    let mut progress = ExportProgress { since_ms: 5, is_failing: false };
+    assert_eq!(progress.record_result(Ok(10)), None);
     let failure = || Err(anyhow::anyhow!("no answer"));
-    assert_eq!(progress.after(failure()), Some(Update::Fails("no answer".into())));
+    assert_eq!(progress.record_result(failure()), Some(ExportChange::Fails("no answer".into())));
     for _ in 0..60 {
-        assert_eq!(progress.after(failure()), None);
+        assert_eq!(progress.record_result(failure()), None);
     }
     assert_eq!(progress.since_ms, 10);
-    assert_eq!(progress.after(Ok(70)), Some(Update::Works));
-    assert_eq!((progress.after(Ok(80)), progress.since_ms), (None, 80));
+    assert_eq!(progress.record_result(Ok(70)), Some(ExportChange::Works));
+    assert_eq!((progress.record_result(Ok(80)), progress.since_ms), (None, 80));
 }
 
 #[test]

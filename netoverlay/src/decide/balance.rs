@@ -11,18 +11,18 @@ use crate::table::{Backend, NodeId, PublishedPort};
 
 /// The backends on nodes that are not suspect, or all of them if none would be left, in the same order.
 /// `node_of` gives a backend's node.
-pub fn usable<B: Clone>(
+pub fn usable_backends<B: Clone>(
     backends: &[B],
     suspects: &BTreeSet<NodeId>,
     node_of: impl Fn(&B) -> Option<NodeId>,
 ) -> Vec<B> {
-    let trusted = responsive(backends, suspects, node_of);
+    let trusted = responsive_backends(backends, suspects, node_of);
     if trusted.is_empty() { backends.to_vec() } else { trusted }
 }
 
 /// The draining backends that in-progress connection attempts may still reach: those on nodes that are not suspect.
 /// An attempt to any other would get no response, and is redirected when its first packet is retransmitted.
-pub fn responsive<B: Clone>(
+pub fn responsive_backends<B: Clone>(
     draining: &[B],
     suspects: &BTreeSet<NodeId>,
     node_of: impl Fn(&B) -> Option<NodeId>,
@@ -33,7 +33,7 @@ pub fn responsive<B: Clone>(
 
 /// The order in which a connection tries its backends: round robin, starting at index `rotation`. Suspect backends come
 /// last, because one of them may still respond.
-pub fn order<B: Clone>(
+pub fn round_robin_order<B: Clone>(
     backends: &[B],
     rotation: usize,
     suspects: &BTreeSet<NodeId>,
@@ -43,8 +43,8 @@ pub fn order<B: Clone>(
         .iter()
         .cloned()
         .partition(|backend| node_of(backend).is_none_or(|node| !suspects.contains(&node)));
-    let mut order = rotated(trusted, rotation);
-    order.extend(rotated(suspect, rotation));
+    let mut order = rotate_list(trusted, rotation);
+    order.extend(rotate_list(suspect, rotation));
     order
 }
 
@@ -59,7 +59,7 @@ pub fn backend_order(
 ) -> Vec<Backend> {
     let node_of = |backend: &Backend| Some(backend.node.clone());
     if !port.client_affinity {
-        return order(&port.backends, rotation, suspects, node_of);
+        return round_robin_order(&port.backends, rotation, suspects, node_of);
     }
     let bucket = match client.to_canonical() {
         IpAddr::V4(client) => u32::from(client),
@@ -69,8 +69,8 @@ pub fn backend_order(
         }),
     };
     let mut backends = port.backends.clone();
-    backends.sort_by_key(|backend| Reverse((weight(bucket, backend.address), backend.address)));
-    order(&backends, 0, suspects, node_of)
+    backends.sort_by_key(|backend| Reverse((rendezvous_weight(bucket, backend.address), backend.address)));
+    round_robin_order(&backends, 0, suspects, node_of)
 }
 
 /// The number of hash buckets over which clients with affinity are spread.
@@ -79,13 +79,15 @@ const BUCKETS: u32 = 1024;
 /// The backend of each bucket, for services with client affinity (rendezvous hashing). A client's bucket depends only
 /// on its address, and a bucket's backend only on the set of backends: all nodes agree, nothing is stored, and adding
 /// or removing a backend moves only its own buckets.
-pub fn buckets(backends: &BTreeSet<Ipv4Addr>) -> Vec<Ipv4Addr> {
-    let best = |bucket| backends.iter().copied().max_by_key(|backend| (weight(bucket, *backend), *backend));
+pub fn assign_buckets(backends: &BTreeSet<Ipv4Addr>) -> Vec<Ipv4Addr> {
+    let best = |bucket| {
+        backends.iter().copied().max_by_key(|backend| (rendezvous_weight(bucket, *backend), *backend))
+    };
     (0..BUCKETS).filter_map(best).collect()
 }
 
 /// A pseudo-random weight that is the same on all nodes (the finalizer of SplitMix64).
-fn weight(bucket: u32, backend: Ipv4Addr) -> u64 {
+fn rendezvous_weight(bucket: u32, backend: Ipv4Addr) -> u64 {
     let mut mixed = u64::from(bucket) << 32 | u64::from(u32::from(backend));
     for (shift, factor) in [(30, 0xbf58_476d_1ce4_e5b9), (27, 0x94d0_49bb_1331_11eb), (31, 1)] {
         mixed = (mixed ^ mixed >> shift).wrapping_mul(factor);
@@ -93,7 +95,7 @@ fn weight(bucket: u32, backend: Ipv4Addr) -> u64 {
     mixed
 }
 
-fn rotated<B>(mut list: Vec<B>, rotation: usize) -> Vec<B> {
+fn rotate_list<B>(mut list: Vec<B>, rotation: usize) -> Vec<B> {
     if !list.is_empty() {
         let by = rotation % list.len();
         list.rotate_left(by);
@@ -118,31 +120,31 @@ mod tests {
 
     #[test]
     fn suspects_are_left_out() {
-        assert_eq!(usable(&["a1", "b1", "b2"], &suspects(&["b"]), node), ["a1"]);
+        assert_eq!(usable_backends(&["a1", "b1", "b2"], &suspects(&["b"]), node), ["a1"]);
     }
 
     #[test]
     fn suspicion_never_empties_a_service() {
-        assert_eq!(usable(&["a1", "b1"], &suspects(&["a", "b"]), node), ["a1", "b1"]);
+        assert_eq!(usable_backends(&["a1", "b1"], &suspects(&["a", "b"]), node), ["a1", "b1"]);
     }
 
     #[test]
     fn removing_a_backend_moves_only_its_own_places() {
         let address = |last| Ipv4Addr::new(10, 50, 0, last);
         let five: BTreeSet<_> = (2..7).map(address).collect();
-        let before = buckets(&five);
+        let before = assign_buckets(&five);
         for backend in &five {
             let share = before.iter().filter(|bucket| *bucket == backend).count();
             assert!((150..260).contains(&share), "{backend} has {share} of 1024 places");
         }
         let four: BTreeSet<_> = five.iter().copied().filter(|backend| *backend != address(4)).collect();
         let moved = |(old, new): (&Ipv4Addr, &Ipv4Addr)| old != new;
-        for (old, new) in before.iter().zip(&buckets(&four)).filter(|pair| moved(*pair)) {
+        for (old, new) in before.iter().zip(&assign_buckets(&four)).filter(|pair| moved(*pair)) {
             assert_eq!(*old, address(4), "{old} to {new}");
         }
-        assert_eq!(buckets(&five), before, "and back, when it is");
-        assert_eq!(buckets(&[address(9)].into()), [address(9); 1024]);
-        assert!(buckets(&BTreeSet::new()).is_empty());
+        assert_eq!(assign_buckets(&five), before, "and back, when it is");
+        assert_eq!(assign_buckets(&[address(9)].into()), [address(9); 1024]);
+        assert!(assign_buckets(&BTreeSet::new()).is_empty());
     }
 
     #[test]
@@ -189,16 +191,16 @@ mod tests {
 
     #[test]
     fn draining_backends_on_suspect_nodes_are_dropped_even_if_none_is_left() {
-        assert_eq!(responsive(&["a1", "b1"], &suspects(&["b"]), node), ["a1"]);
-        assert!(responsive(&["b1"], &suspects(&["b"]), node).is_empty());
+        assert_eq!(responsive_backends(&["a1", "b1"], &suspects(&["b"]), node), ["a1"]);
+        assert!(responsive_backends(&["b1"], &suspects(&["b"]), node).is_empty());
     }
 
     #[test]
     fn turns_go_round_and_suspects_come_last() {
         let all = ["a1", "b1", "c1"];
-        assert_eq!(order(&all, 0, &suspects(&[]), node), ["a1", "b1", "c1"]);
-        assert_eq!(order(&all, 4, &suspects(&[]), node), ["b1", "c1", "a1"]);
-        assert_eq!(order(&all, 1, &suspects(&["a"]), node), ["c1", "b1", "a1"]);
-        assert!(order(&[], 3, &suspects(&[]), node).is_empty());
+        assert_eq!(round_robin_order(&all, 0, &suspects(&[]), node), ["a1", "b1", "c1"]);
+        assert_eq!(round_robin_order(&all, 4, &suspects(&[]), node), ["b1", "c1", "a1"]);
+        assert_eq!(round_robin_order(&all, 1, &suspects(&["a"]), node), ["c1", "b1", "a1"]);
+        assert!(round_robin_order(&[], 3, &suspects(&[]), node).is_empty());
     }
 }

@@ -120,11 +120,11 @@ impl<C: Copy + Eq> PeerState<C> {
             Input::Connected(connection) if self.take_dial(connection) => {
                 // Only the dialer closes older connections, so both ends agree on the one that stays.
                 actions.extend(self.established.drain(..).map(Action::Close));
-                self.adopt(connection, now, &mut actions);
+                self.adopt_connection(connection, now, &mut actions);
             }
             // The dial was abandoned while this event was queued.
             Input::Connected(_) => {}
-            Input::Accepted(connection) => self.adopt(connection, now, &mut actions),
+            Input::Accepted(connection) => self.adopt_connection(connection, now, &mut actions),
             Input::Received { on, acknowledges } if self.established.contains(&on) => {
                 if let Some(change) = self.liveness.record_packet(now, acknowledges) {
                     actions.push(Action::Report(change));
@@ -151,17 +151,17 @@ impl<C: Copy + Eq> PeerState<C> {
             Some((_, deadline)) => Some(deadline),
             None => self.needs_dial().then_some(self.dial_at),
         };
-        self.liveness.next(self.current().is_some()).into_iter().chain(dial).min()
+        self.liveness.next(self.current_connection().is_some()).into_iter().chain(dial).min()
     }
 
     /// The newest established connection, even if the peer is suspect.
-    pub fn current(&self) -> Option<C> {
+    pub fn current_connection(&self) -> Option<C> {
         self.established.last().copied()
     }
 
     /// The connection for packets: none while the peer is suspect.
-    pub fn usable(&self) -> Option<C> {
-        self.current().filter(|_| !self.liveness.suspect())
+    pub fn usable_connection(&self) -> Option<C> {
+        self.current_connection().filter(|_| !self.liveness.is_suspect())
     }
 
     /// The established connections.
@@ -185,14 +185,14 @@ impl<C: Copy + Eq> PeerState<C> {
     }
 
     fn needs_dial(&self) -> bool {
-        self.is_dialer && self.dialing.is_none() && self.usable().is_none()
+        self.is_dialer && self.dialing.is_none() && self.usable_connection().is_none()
     }
 
     fn take_dial(&mut self, connection: C) -> bool {
         self.dialing.take_if(|(dial, _)| *dial == connection).is_some()
     }
 
-    fn adopt(&mut self, connection: C, now: Instant, actions: &mut Vec<Action<C>>) {
+    fn adopt_connection(&mut self, connection: C, now: Instant, actions: &mut Vec<Action<C>>) {
         if self.established.len() == ESTABLISHED_MAX {
             actions.push(Action::Close(self.established.remove(0)));
         }
@@ -217,7 +217,7 @@ impl<C: Copy + Eq> PeerState<C> {
 
     fn tick(&mut self, now: Instant, actions: &mut Vec<Action<C>>) {
         actions.extend(self.liveness.check(now).map(Action::Report));
-        if let Some(connection) = self.current()
+        if let Some(connection) = self.current_connection()
             && self.liveness.should_ping(now)
         {
             actions.push(Action::Ping(connection));

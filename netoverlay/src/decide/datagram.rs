@@ -1,35 +1,35 @@
 //! The format of datagrams between nodes: a four-byte header with flags and the network ID, followed by one packet.
 
-use super::{forward::Reason, segment::PARTIAL};
+use super::{forward::DropReason, segment::FLAG_PARTIAL_CHECKSUM};
 use crate::table::NetworkId;
 
 /// The length of the header before each packet: flags and network ID.
-pub const HEADER: usize = 4;
+pub const HEADER_LEN: usize = 4;
 /// A reserved network ID: the datagram carries a control message instead of a packet.
 const NO_NETWORK: u32 = 0;
-/// Control message flag: the payload is an [`Offer`] of an AEGIS-128L key. Versions that do not know the flag treat
+/// Control message flag: the payload is an [`KeyOffer`] of an AEGIS-128L key. Versions that do not know the flag treat
 /// the datagram as padding. This version does the same with flag 2, which offered a key for another cipher.
-const OFFER: u8 = 16;
+const FLAG_KEY_OFFER: u8 = 16;
 /// The control message flags of a [`Barrier`] and of its acknowledgment.
-const BARRIER: u8 = 4;
-const BARRIER_ACK: u8 = 8;
+const FLAG_BARRIER: u8 = 4;
+const FLAG_BARRIER_ACK: u8 = 8;
 // Flags 32 and 64 are reserved: older nodes with `trunk-port` send 32 to request a TCP transport. It is read as
 // padding, and without a response they keep using UDP.
 
 /// A key offer for packets that are encrypted outside of QUIC: the receiving node may use the key for packets to the
 /// sender. The key itself is not transmitted; both ends derive it from the offer and their session secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Offer {
+pub struct KeyOffer {
     /// The key's number, which sealed packets carry. Later offers have higher numbers, counted modulo 2³².
     pub index: u32,
     /// Random bytes.
     pub salt: [u8; 32],
 }
 
-impl Offer {
+impl KeyOffer {
     /// The offer as a datagram.
-    pub fn datagram(&self) -> Vec<u8> {
-        [&[OFFER, 0, 0, 0][..], &self.index.to_be_bytes(), &self.salt].concat()
+    pub fn to_datagram(&self) -> Vec<u8> {
+        [&[FLAG_KEY_OFFER, 0, 0, 0][..], &self.index.to_be_bytes(), &self.salt].concat()
     }
 }
 
@@ -45,8 +45,8 @@ pub struct Barrier {
 
 impl Barrier {
     /// The barrier as a datagram.
-    pub fn datagram(&self) -> Vec<u8> {
-        let flags = if self.is_ack { BARRIER_ACK } else { BARRIER };
+    pub fn to_datagram(&self) -> Vec<u8> {
+        let flags = if self.is_ack { FLAG_BARRIER_ACK } else { FLAG_BARRIER };
         [&[flags, 0, 0, 0][..], &self.number.to_be_bytes()].concat()
     }
 }
@@ -57,12 +57,12 @@ pub enum Datagram<'a> {
     /// A path MTU probe, without content.
     Padding,
     /// An offer of a key.
-    Offer(Offer),
+    Offer(KeyOffer),
     /// A barrier, or its acknowledgment.
     Barrier(Barrier),
     /// A packet, not yet checked.
     Packet {
-        /// [`PARTIAL`] or 0.
+        /// [`FLAG_PARTIAL_CHECKSUM`] or 0.
         flags: u8,
         /// The network that the packet claims to belong to.
         network: NetworkId,
@@ -72,7 +72,7 @@ pub enum Datagram<'a> {
 }
 
 /// The header before a packet.
-pub fn header(flags: u8, network: NetworkId) -> [u8; HEADER] {
+pub fn encode_header(flags: u8, network: NetworkId) -> [u8; HEADER_LEN] {
     (u32::from(flags) << 24 | network.number()).to_be_bytes()
 }
 
@@ -80,12 +80,13 @@ pub fn header(flags: u8, network: NetworkId) -> [u8; HEADER] {
 ///
 /// # Errors
 /// If it is shorter than its header, or has flags that this version does not know.
-pub fn read(datagram: &[u8]) -> Result<Datagram<'_>, Reason> {
-    let (&[flags, a, b, c], packet) = datagram.split_first_chunk::<HEADER>().ok_or(Reason::Malformed)?;
+pub fn read(datagram: &[u8]) -> Result<Datagram<'_>, DropReason> {
+    let (&[flags, a, b, c], packet) =
+        datagram.split_first_chunk::<HEADER_LEN>().ok_or(DropReason::Malformed)?;
     let network = NetworkId::new(u32::from_be_bytes([0, a, b, c])).expect("24 bits");
     match () {
         () if network.number() == NO_NETWORK => Ok(read_message(flags, packet).unwrap_or(Datagram::Padding)),
-        () if flags & !PARTIAL != 0 => Err(Reason::Malformed),
+        () if flags & !FLAG_PARTIAL_CHECKSUM != 0 => Err(DropReason::Malformed),
         () => Ok(Datagram::Packet { flags, network, packet }),
     }
 }
@@ -93,18 +94,18 @@ pub fn read(datagram: &[u8]) -> Result<Datagram<'_>, Reason> {
 /// Decodes a message between nodes; `None` if this version does not know it.
 fn read_message<'a>(flags: u8, message: &[u8]) -> Option<Datagram<'a>> {
     match flags {
-        OFFER => Some(Datagram::Offer(read_offer(message)?)),
-        BARRIER | BARRIER_ACK => {
+        FLAG_KEY_OFFER => Some(Datagram::Offer(read_offer(message)?)),
+        FLAG_BARRIER | FLAG_BARRIER_ACK => {
             let number = u64::from_be_bytes(message.try_into().ok()?);
-            Some(Datagram::Barrier(Barrier { number, is_ack: flags == BARRIER_ACK }))
+            Some(Datagram::Barrier(Barrier { number, is_ack: flags == FLAG_BARRIER_ACK }))
         }
         _ => None,
     }
 }
 
-fn read_offer(message: &[u8]) -> Option<Offer> {
+fn read_offer(message: &[u8]) -> Option<KeyOffer> {
     let (index, salt) = message.split_first_chunk()?;
-    Some(Offer { index: u32::from_be_bytes(*index), salt: salt.try_into().ok()? })
+    Some(KeyOffer { index: u32::from_be_bytes(*index), salt: salt.try_into().ok()? })
 }
 
 #[cfg(test)]
@@ -114,21 +115,21 @@ mod tests {
     #[test]
     fn headers_are_read_as_they_were_written() {
         let network = NetworkId::new(0x00c0_ffee).unwrap();
-        for flags in [0, PARTIAL] {
-            let datagram = [&header(flags, network)[..], b"packet"].concat();
+        for flags in [0, FLAG_PARTIAL_CHECKSUM] {
+            let datagram = [&encode_header(flags, network)[..], b"packet"].concat();
             assert_eq!(read(&datagram), Ok(Datagram::Packet { flags, network, packet: b"packet" }));
         }
-        assert_eq!(read(&header(2, network)), Err(Reason::Malformed), "of a later version");
+        assert_eq!(read(&encode_header(2, network)), Err(DropReason::Malformed), "of a later version");
         assert_eq!(read(&[0; 900]), Ok(Datagram::Padding));
-        let offer = Offer { index: 0x8000_0001, salt: [7; 32] };
-        assert_eq!(read(&offer.datagram()), Ok(Datagram::Offer(offer)));
-        assert_eq!(read(&offer.datagram()[..39]), Ok(Datagram::Padding), "of a later version");
+        let offer = KeyOffer { index: 0x8000_0001, salt: [7; 32] };
+        assert_eq!(read(&offer.to_datagram()), Ok(Datagram::Offer(offer)));
+        assert_eq!(read(&offer.to_datagram()[..39]), Ok(Datagram::Padding), "of a later version");
         assert_eq!(read(&[32, 0, 0, 0]), Ok(Datagram::Padding), "an older node requests a TCP transport");
         for is_ack in [false, true] {
             let mark = Barrier { number: 0x8000_0000_0000_0001, is_ack };
-            assert_eq!(read(&mark.datagram()), Ok(Datagram::Barrier(mark)));
-            assert_eq!(read(&mark.datagram()[..11]), Ok(Datagram::Padding), "of a later version");
+            assert_eq!(read(&mark.to_datagram()), Ok(Datagram::Barrier(mark)));
+            assert_eq!(read(&mark.to_datagram()[..11]), Ok(Datagram::Padding), "of a later version");
         }
-        assert_eq!(read(&[0; 3]), Err(Reason::Malformed));
+        assert_eq!(read(&[0; 3]), Err(DropReason::Malformed));
     }
 }

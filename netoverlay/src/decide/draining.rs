@@ -18,46 +18,46 @@ pub const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(900);
 const BATCH_WINDOW: Duration = Duration::from_millis(500);
 
 /// A virtual IP in its network.
-pub type Address = (NetworkId, Ipv4Addr);
+pub type VipAddress = (NetworkId, Ipv4Addr);
 /// A task, together with a virtual IP that it backs.
-pub type DrainingTask = (Address, Ipv4Addr);
+pub type DrainingTask = (VipAddress, Ipv4Addr);
 /// The tasks that have connections through a virtual IP, and their nodes where known.
 pub type Tasks = BTreeMap<Ipv4Addr, Option<NodeId>>;
 
 /// The tasks of each virtual IP, and those that have just left it.
 #[derive(Debug, Default)]
 pub struct DrainingTasks {
-    tasks: BTreeMap<Address, Tasks>,
+    tasks: BTreeMap<VipAddress, Tasks>,
     /// The tasks that are draining or have left, each with the deadline for the packets in flight to it.
     leaving: BTreeMap<DrainingTask, Instant>,
     /// The tasks among them that have just begun to leave, and for which no barrier has been sent yet.
-    begun: Vec<(DrainingTask, Option<NodeId>)>,
-    left: BTreeMap<DrainingTask, (Option<NodeId>, Instant)>,
-    seen: Option<Instant>,
+    newly_draining: Vec<(DrainingTask, Option<NodeId>)>,
+    removed: BTreeMap<DrainingTask, (Option<NodeId>, Instant)>,
+    updated_at: Option<Instant>,
 }
 
 impl DrainingTasks {
     /// Updates the tasks that have connections now, and which of them are draining. Tasks on `suspects` are removed
     /// as soon as they leave, because nothing arrives from those nodes.
-    pub fn see(
+    pub fn update(
         &mut self,
-        tasks: BTreeMap<Address, Tasks>,
+        tasks: BTreeMap<VipAddress, Tasks>,
         draining: impl IntoIterator<Item = DrainingTask>,
         suspects: &BTreeSet<NodeId>,
         now: Instant,
     ) {
-        self.seen = Some(now);
+        self.updated_at = Some(now);
         let together =
-            self.left.values().map(|(_, until)| *until).find(|until| *until >= now + LINGER_PERIOD);
+            self.removed.values().map(|(_, until)| *until).find(|until| *until >= now + LINGER_PERIOD);
         let until = together.unwrap_or(now + LINGER_PERIOD + BATCH_WINDOW);
         for (address, before) in &self.tasks {
             let after = tasks.get(address);
             let left = before.iter().filter(|(task, _)| !after.is_some_and(|after| after.contains_key(task)));
             for (task, node) in left {
-                self.left.entry((*address, *task)).or_insert_with(|| (node.clone(), until));
+                self.removed.entry((*address, *task)).or_insert_with(|| (node.clone(), until));
             }
         }
-        self.left.retain(|(address, task), (node, until)| {
+        self.removed.retain(|(address, task), (node, until)| {
             let there = tasks.get(address);
             let back = there.is_none_or(|tasks| tasks.contains_key(task));
             let is_suspect = node.as_ref().is_some_and(|node| suspects.contains(node));
@@ -68,10 +68,10 @@ impl DrainingTasks {
             let node = tasks.get(&address).and_then(|tasks| tasks.get(&task));
             (key, node.cloned().flatten())
         });
-        let left = self.left.iter().map(|(key, (node, _))| (*key, node.clone()));
+        let left = self.removed.iter().map(|(key, (node, _))| (*key, node.clone()));
         for (key, node) in drains.chain(left) {
             let arrives = before.remove(&key).unwrap_or_else(|| {
-                self.begun.push((key, node));
+                self.newly_draining.push((key, node));
                 now + IN_FLIGHT_TIMEOUT
             });
             self.leaving.insert(key, arrives);
@@ -80,32 +80,32 @@ impl DrainingTasks {
     }
 
     /// The tasks that have begun to leave since the last call, and their nodes where known. The caller
-    /// reports to [`DrainingTasks::arrived`] when the packets in flight to them have arrived.
-    pub fn begun(&mut self) -> Vec<(DrainingTask, Option<NodeId>)> {
-        std::mem::take(&mut self.begun)
+    /// reports to [`DrainingTasks::record_flushed`] when the packets in flight to them have arrived.
+    pub fn take_newly_draining(&mut self) -> Vec<(DrainingTask, Option<NodeId>)> {
+        std::mem::take(&mut self.newly_draining)
     }
 
     /// Notes that the packets in flight to this task when it began to leave have arrived.
-    pub fn arrived(&mut self, key: &DrainingTask, now: Instant) {
+    pub fn record_flushed(&mut self, key: &DrainingTask, now: Instant) {
         if let Some(arrives) = self.leaving.get_mut(key) {
             *arrives = now.min(*arrives);
         }
     }
 
     /// The tasks that have just left this virtual IP.
-    pub fn left(&self, network: NetworkId, vip: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
-        let of = move |((address, task), _): (&(Address, Ipv4Addr), _)| {
+    pub fn removed_backends(&self, network: NetworkId, vip: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
+        let of = move |((address, task), _): (&(VipAddress, Ipv4Addr), _)| {
             (*address == (network, vip)).then_some(*task)
         };
-        self.left.iter().filter_map(of)
+        self.removed.iter().filter_map(of)
     }
 
     /// The tasks of this virtual IP that are leaving or have left, and to which no packet is in flight anymore. Their
     /// unanswered connection attempts are redirected to another task. If that were done earlier, the reset from a
     /// killed task would not be routed back, and the client would wait a second before retrying.
-    pub fn closed(&self, network: NetworkId, vip: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
-        let closed = move |((address, task), arrived): (&(Address, Ipv4Addr), &Instant)| {
-            let is_due = self.seen.is_some_and(|seen| *arrived <= seen);
+    pub fn closed_backends(&self, network: NetworkId, vip: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
+        let closed = move |((address, task), arrived): (&(VipAddress, Ipv4Addr), &Instant)| {
+            let is_due = self.updated_at.is_some_and(|seen| *arrived <= seen);
             (*address == (network, vip) && is_due).then_some(*task)
         };
         self.leaving.iter().filter_map(closed)
@@ -113,8 +113,9 @@ impl DrainingTasks {
 
     /// The next deadline of any task.
     pub fn next(&self) -> Option<Instant> {
-        let arrives = self.leaving.values().filter(|arrived| self.seen.is_some_and(|seen| **arrived > seen));
-        self.left.values().map(|(_, until)| until).chain(arrives).min().copied()
+        let arrives =
+            self.leaving.values().filter(|arrived| self.updated_at.is_some_and(|seen| **arrived > seen));
+        self.removed.values().map(|(_, until)| until).chain(arrives).min().copied()
     }
 }
 
@@ -129,7 +130,7 @@ mod tests {
     }
 
     /// Builds tasks from the last octets of their addresses. Each runs on the node with the same number.
-    fn tasks(numbers: &[u8]) -> BTreeMap<Address, Tasks> {
+    fn tasks(numbers: &[u8]) -> BTreeMap<VipAddress, Tasks> {
         let task = |number: &u8| (task(*number), Some(NodeId::new(number.to_string())));
         BTreeMap::from([((net(), VIP), numbers.iter().map(task).collect())])
     }
@@ -139,25 +140,25 @@ mod tests {
     }
 
     fn left(draining_tasks: &DrainingTasks) -> Vec<Ipv4Addr> {
-        draining_tasks.left(net(), VIP).collect()
+        draining_tasks.removed_backends(net(), VIP).collect()
     }
 
     #[test]
     fn a_task_that_left_keeps_its_connections_for_a_moment() {
         let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
-        draining_tasks.see(tasks(&[2, 3]), [], &BTreeSet::new(), now);
+        draining_tasks.update(tasks(&[2, 3]), [], &BTreeSet::new(), now);
         assert!(left(&draining_tasks).is_empty());
-        draining_tasks.see(tasks(&[3]), [], &BTreeSet::new(), now);
+        draining_tasks.update(tasks(&[3]), [], &BTreeSet::new(), now);
         assert_eq!(left(&draining_tasks), [task(2)]);
         let end = now + LINGER_PERIOD + BATCH_WINDOW;
         assert_eq!(draining_tasks.next(), Some(now + IN_FLIGHT_TIMEOUT));
-        for (key, _) in draining_tasks.begun() {
-            draining_tasks.arrived(&key, now);
+        for (key, _) in draining_tasks.take_newly_draining() {
+            draining_tasks.record_flushed(&key, now);
         }
         assert_eq!(draining_tasks.next(), Some(end));
-        draining_tasks.see(tasks(&[]), [], &BTreeSet::new(), now + BATCH_WINDOW);
+        draining_tasks.update(tasks(&[]), [], &BTreeSet::new(), now + BATCH_WINDOW);
         assert_eq!(left(&draining_tasks), [task(2), task(3)], "and no longer if it is looked at again");
-        draining_tasks.see(tasks(&[]), [], &BTreeSet::new(), end);
+        draining_tasks.update(tasks(&[]), [], &BTreeSet::new(), end);
         assert!(
             left(&draining_tasks).is_empty(),
             "the two that have left shortly after each other are forgotten together"
@@ -169,57 +170,60 @@ mod tests {
     fn a_task_that_left_is_forgotten_if_it_returns_or_its_node_is_silent_or_its_address_gone() {
         let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
         let suspects = BTreeSet::from([NodeId::new("2")]);
-        draining_tasks.see(tasks(&[2, 3]), [], &BTreeSet::new(), now);
-        draining_tasks.see(tasks(&[]), [], &suspects, now);
+        draining_tasks.update(tasks(&[2, 3]), [], &BTreeSet::new(), now);
+        draining_tasks.update(tasks(&[]), [], &suspects, now);
         assert_eq!(left(&draining_tasks), [task(3)]);
-        draining_tasks.see(tasks(&[3]), [], &suspects, now);
+        draining_tasks.update(tasks(&[3]), [], &suspects, now);
         assert!(left(&draining_tasks).is_empty());
-        draining_tasks.see(BTreeMap::new(), [], &suspects, now);
+        draining_tasks.update(BTreeMap::new(), [], &suspects, now);
         assert!(left(&draining_tasks).is_empty(), "the address itself is gone");
     }
 
     #[test]
     fn unanswered_connections_move_once_the_packets_in_flight_have_arrived() {
         let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
-        let closed = |draining_tasks: &DrainingTasks| draining_tasks.closed(net(), VIP).collect::<Vec<_>>();
+        let closed =
+            |draining_tasks: &DrainingTasks| draining_tasks.closed_backends(net(), VIP).collect::<Vec<_>>();
         let leaving = || [((net(), VIP), task(2))];
-        draining_tasks.see(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now);
+        draining_tasks.update(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now);
         assert!(closed(&draining_tasks).is_empty());
-        assert_eq!(draining_tasks.begun(), [(leaving()[0], Some(NodeId::new("2")))]);
+        assert_eq!(draining_tasks.take_newly_draining(), [(leaving()[0], Some(NodeId::new("2")))]);
         assert_eq!(draining_tasks.next(), Some(now + IN_FLIGHT_TIMEOUT));
         let soon = now + IN_FLIGHT_TIMEOUT / 10;
-        draining_tasks.see(tasks(&[2, 3]), leaving(), &BTreeSet::new(), soon);
+        draining_tasks.update(tasks(&[2, 3]), leaving(), &BTreeSet::new(), soon);
         assert!(closed(&draining_tasks).is_empty());
-        assert_eq!(draining_tasks.begun(), [], "asked once");
-        draining_tasks.arrived(&leaving()[0], soon);
+        assert_eq!(draining_tasks.take_newly_draining(), [], "asked once");
+        draining_tasks.record_flushed(&leaving()[0], soon);
         assert_eq!(closed(&draining_tasks), [task(2)]);
-        draining_tasks.see(tasks(&[2, 3]), leaving(), &BTreeSet::new(), soon);
+        draining_tasks.update(tasks(&[2, 3]), leaving(), &BTreeSet::new(), soon);
         assert_eq!((closed(&draining_tasks), draining_tasks.next()), (vec![task(2)], None));
     }
 
     #[test]
     fn unanswered_connections_move_after_a_delay_without_a_barrier() {
         let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
-        let closed = |draining_tasks: &DrainingTasks| draining_tasks.closed(net(), VIP).collect::<Vec<_>>();
+        let closed =
+            |draining_tasks: &DrainingTasks| draining_tasks.closed_backends(net(), VIP).collect::<Vec<_>>();
         let leaving = || [((net(), VIP), task(2))];
-        draining_tasks.see(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now);
-        draining_tasks.see(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now + IN_FLIGHT_TIMEOUT);
+        draining_tasks.update(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now);
+        draining_tasks.update(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now + IN_FLIGHT_TIMEOUT);
         assert_eq!(closed(&draining_tasks), [task(2)]);
         assert_eq!(draining_tasks.next(), None);
-        draining_tasks.see(tasks(&[3]), [], &BTreeSet::new(), now + IN_FLIGHT_TIMEOUT);
+        draining_tasks.update(tasks(&[3]), [], &BTreeSet::new(), now + IN_FLIGHT_TIMEOUT);
         assert_eq!(closed(&draining_tasks), [task(2)], "it stays so when it has ended");
     }
 
     #[test]
     fn the_refusal_by_a_killed_task_reaches_its_client() {
         let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
-        let closed = |draining_tasks: &DrainingTasks| draining_tasks.closed(net(), VIP).collect::<Vec<_>>();
+        let closed =
+            |draining_tasks: &DrainingTasks| draining_tasks.closed_backends(net(), VIP).collect::<Vec<_>>();
         let key = ((net(), VIP), task(2));
-        draining_tasks.see(tasks(&[2, 3]), [], &BTreeSet::new(), now);
-        draining_tasks.see(tasks(&[3]), [], &BTreeSet::new(), now);
+        draining_tasks.update(tasks(&[2, 3]), [], &BTreeSet::new(), now);
+        draining_tasks.update(tasks(&[3]), [], &BTreeSet::new(), now);
         assert_eq!((left(&draining_tasks), closed(&draining_tasks)), (vec![task(2)], vec![]));
-        assert_eq!(draining_tasks.begun(), [(key, Some(NodeId::new("2")))]);
-        draining_tasks.arrived(&key, now);
+        assert_eq!(draining_tasks.take_newly_draining(), [(key, Some(NodeId::new("2")))]);
+        draining_tasks.record_flushed(&key, now);
         assert_eq!(closed(&draining_tasks), [task(2)]);
     }
 }

@@ -20,7 +20,7 @@ pub struct ExitedTasks(BTreeMap<(NetworkId, Ipv4Addr), Instant>);
 impl ExitedTasks {
     /// Records that node `by` reports the exit of its task at `address`. Returns `false` if the address does not
     /// belong to that node, or the report is a duplicate.
-    pub fn note(
+    pub fn record_exit(
         &mut self,
         table: &Table,
         by: &NodeId,
@@ -55,7 +55,7 @@ impl ExitedTasks {
         for port in &mut table.ports {
             port.backends.retain(|backend| !self.0.contains_key(&(port.network, backend.address)));
         }
-        for port in &mut table.routed {
+        for port in &mut table.routed_ports {
             port.backends.retain(|backend| !self.0.contains_key(&(port.network, backend.address)));
         }
         table
@@ -74,7 +74,7 @@ fn is_used(table: &Table, network: NetworkId, address: Ipv4Addr) -> bool {
         .filter(|service| service.network == network)
         .any(|service| service.backends.contains(&address) || service.draining.contains(&address));
     let mut ports = table.ports.iter().filter(|port| port.network == network);
-    let mut routed = table.routed.iter().filter(|port| port.network == network);
+    let mut routed = table.routed_ports.iter().filter(|port| port.network == network);
     let has = |backends: &[Backend]| backends.iter().any(|backend| backend.address == address);
     by_service || ports.any(|port| has(&port.backends)) || routed.any(|port| has(&port.backends))
 }
@@ -121,8 +121,8 @@ mod tests {
     fn an_ended_task_gets_no_connections_until_the_managers_have_spoken() {
         let (now, report) = (Instant::now(), table(&[FIRST, SECOND]));
         let mut ended = ExitedTasks::default();
-        assert!(ended.note(&report, &NodeId::new("a"), (net(), FIRST), now));
-        assert!(!ended.note(&report, &NodeId::new("a"), (net(), FIRST), now), "said once");
+        assert!(ended.record_exit(&report, &NodeId::new("a"), (net(), FIRST), now));
+        assert!(!ended.record_exit(&report, &NodeId::new("a"), (net(), FIRST), now), "said once");
         let used = ended.remove_from(report.clone());
         assert_eq!(used.services[0].backends, [SECOND]);
         assert_eq!(used.ports[0].backends.len(), 1);
@@ -138,7 +138,7 @@ mod tests {
     fn the_managers_table_takes_precedence() {
         let (now, report) = (Instant::now(), table(&[FIRST]));
         let mut ended = ExitedTasks::default();
-        ended.note(&report, &NodeId::new("a"), (net(), FIRST), now);
+        ended.record_exit(&report, &NodeId::new("a"), (net(), FIRST), now);
         assert_eq!(ended.next(), Some(now + CONFIRMATION_TIMEOUT));
         ended.prune(&report, now + CONFIRMATION_TIMEOUT / 2);
         assert!(ended.remove_from(report.clone()).services[0].backends.is_empty(), "refused, not tried");
@@ -150,8 +150,13 @@ mod tests {
     fn a_node_speaks_for_its_own_tasks_alone() {
         let report = table(&[FIRST, SECOND]);
         let mut ended = ExitedTasks::default();
-        assert!(!ended.note(&report, &NodeId::new("a"), (net(), SECOND), Instant::now()));
-        assert!(!ended.note(&report, &NodeId::new("a"), (net(), [10, 50, 0, 9].into()), Instant::now()));
+        assert!(!ended.record_exit(&report, &NodeId::new("a"), (net(), SECOND), Instant::now()));
+        assert!(!ended.record_exit(
+            &report,
+            &NodeId::new("a"),
+            (net(), [10, 50, 0, 9].into()),
+            Instant::now()
+        ));
         assert_eq!(ended.next(), None);
     }
 }

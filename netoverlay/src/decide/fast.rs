@@ -6,19 +6,19 @@ use std::{
 };
 
 /// A map whose keys are numbers or addresses.
-pub type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<Mix>>;
+pub type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<FastHasher>>;
 
 /// A multiplicative hash, at a fraction of the cost of one that resists hash flooding.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Mix(u64);
+pub struct FastHasher(u64);
 
-impl Mix {
+impl FastHasher {
     fn add(&mut self, word: u64) {
         self.0 = (self.0.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 }
 
-impl Hasher for Mix {
+impl Hasher for FastHasher {
     fn finish(&self) -> u64 {
         // The map uses the low bits, but the multiplication mixes into the high ones.
         self.0 ^ (self.0 >> 32)
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn neighbouring_addresses_are_spread() {
-        let build = BuildHasherDefault::<Mix>::default();
+        let build = BuildHasherDefault::<FastHasher>::default();
         let buckets: BTreeSet<u64> =
             (0..=255).map(|last| build.hash_one(Ipv4Addr::new(10, 50, 0, last)) % 1024).collect();
         assert!(buckets.len() > 150, "{} of 1024 buckets for 256 addresses", buckets.len());

@@ -80,7 +80,7 @@ impl<T, S: Default> Flows<T, S> {
         self.count += 1;
         let number = self.count;
         let mut value = None;
-        self.change(source_of(client), |source| {
+        self.update_source(source_of(client), |source| {
             source.flows += 1;
             source.evictable.insert(number, client);
             value = Some(make(number, &source.value));
@@ -90,19 +90,19 @@ impl<T, S: Default> Flows<T, S> {
     }
 
     /// Protects a flow from eviction, once its client has sent something after receiving a response.
-    pub fn hold(&mut self, client: SocketAddr) {
+    pub fn protect(&mut self, client: SocketAddr) {
         let Some(number) = self.flows.get(&client).map(|flow| flow.number) else { return };
         let is_evictable =
             self.sources.get(&source_of(client)).is_some_and(|source| source.evictable.contains_key(&number));
         if is_evictable {
-            self.change(source_of(client), |source| {
+            self.update_source(source_of(client), |source| {
                 source.evictable.remove(&number);
             });
         }
     }
 
     /// Removes the flow of that number, if it still exists.
-    pub fn end(&mut self, client: SocketAddr, number: u64) {
+    pub fn remove_flow(&mut self, client: SocketAddr, number: u64) {
         if self.flows.get(&client).is_some_and(|flow| flow.number == number) {
             self.remove(client);
         }
@@ -130,14 +130,14 @@ impl<T, S: Default> Flows<T, S> {
 
     fn remove(&mut self, client: SocketAddr) {
         let Some(flow) = self.flows.remove(&client) else { return };
-        self.change(source_of(client), |source| {
+        self.update_source(source_of(client), |source| {
             source.flows -= 1;
             source.evictable.remove(&flow.number);
         });
     }
 
     /// Updates a source and its rank. A source without flows is removed.
-    fn change(&mut self, address: IpAddr, change: impl FnOnce(&mut Source<S>)) {
+    fn update_source(&mut self, address: IpAddr, change: impl FnOnce(&mut Source<S>)) {
         let source = self.sources.entry(address).or_default();
         let before = source.rank(address);
         change(source);
@@ -211,7 +211,7 @@ mod tests {
         let mut flows = table();
         for source in 1..=3 {
             assert!(begin(&mut flows, source, 1));
-            flows.hold(client(source, 1));
+            flows.protect(client(source, 1));
         }
         for source in 10..=250 {
             assert!(begin(&mut flows, source, 1));
@@ -226,17 +226,17 @@ mod tests {
         let mut flows = table();
         for source in 1..=8 {
             assert!(begin(&mut flows, source, 1));
-            flows.hold(client(source, 1));
+            flows.protect(client(source, 1));
         }
         assert!(!begin(&mut flows, 9, 1));
         for source in 1..=4 {
-            flows.end(client(source, 1), u64::from(source));
+            flows.remove_flow(client(source, 1), u64::from(source));
         }
         for port in 1..=4 {
             assert!(begin(&mut flows, 9, port));
-            flows.hold(client(9, port));
+            flows.protect(client(9, port));
         }
-        flows.end(client(8, 1), 8);
+        flows.remove_flow(client(8, 1), 8);
         assert!(!begin(&mut flows, 9, 5), "one address has no more than its share");
         assert!(begin(&mut flows, 10, 1));
     }
@@ -245,9 +245,9 @@ mod tests {
     fn the_end_of_an_earlier_flow_does_not_end_a_later_one() {
         let mut flows = table();
         assert!(begin(&mut flows, 1, 1) && begin(&mut flows, 1, 1));
-        flows.end(client(1, 1), 1);
+        flows.remove_flow(client(1, 1), 1);
         assert_eq!(flows.get(client(1, 1)), Some(&2));
-        flows.end(client(1, 1), 2);
+        flows.remove_flow(client(1, 1), 2);
         assert!(flows.is_empty() && flows.sources.is_empty() && flows.ranks.is_empty());
     }
 
@@ -259,8 +259,8 @@ mod tests {
                 let at = client(source, port);
                 match step {
                     0 => drop(begin(&mut flows, source, port)),
-                    1 => flows.hold(at),
-                    _ => if let Some(number) = flows.get(at).copied() { flows.end(at, number) },
+                    1 => flows.protect(at),
+                    _ => if let Some(number) = flows.get(at).copied() { flows.remove_flow(at, number) },
                 }
                 prop_assert!(flows.len() <= 8);
                 prop_assert_eq!(flows.sources.values().map(|source| source.flows).sum::<usize>(), flows.len());

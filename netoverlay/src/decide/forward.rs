@@ -22,14 +22,14 @@ enum Owner {
 }
 
 #[derive(Debug, Clone)]
-struct Net {
+struct NetworkRoutes {
     gateway: Ipv4Addr,
     owners: FastMap<Ipv4Addr, Owner>,
     /// The peers that run a task on it.
     members: BTreeSet<Slot>,
 }
 
-impl Net {
+impl NetworkRoutes {
     fn new(gateway: Ipv4Addr) -> Self {
         Self { gateway, owners: FastMap::default(), members: BTreeSet::new() }
     }
@@ -40,13 +40,13 @@ impl Net {
 pub struct Routes {
     /// All nodes but this one, sorted by id.
     pub peers: Vec<(NodeId, SocketAddr)>,
-    nets: FastMap<NetworkId, Net>,
+    nets: FastMap<NetworkId, NetworkRoutes>,
 }
 
 /// The reason why a packet was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(usize)]
-pub enum Reason {
+pub enum DropReason {
     /// Not a whole IPv4 packet.
     Malformed,
     /// A network that this node's table does not list.
@@ -69,7 +69,7 @@ pub enum Reason {
     Device,
 }
 
-impl Reason {
+impl DropReason {
     /// All reasons, in the order of their numbers.
     pub const ALL: [Self; 10] = [
         Self::Malformed,
@@ -85,7 +85,7 @@ impl Reason {
     ];
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for DropReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Malformed => "malformed",
@@ -112,7 +112,8 @@ impl Routes {
             .map(|node| (node.id.clone(), node.underlay))
             .collect();
         peers.sort();
-        let nets = table.networks.iter().map(|network| (network.id, Net::new(network.gateway))).collect();
+        let nets =
+            table.networks.iter().map(|network| (network.id, NetworkRoutes::new(network.gateway))).collect();
         let mut routes = Self { peers, nets };
         for endpoint in &table.endpoints {
             let owner = routes.owner(&endpoint.node, own);
@@ -127,10 +128,10 @@ impl Routes {
     }
 
     /// Adds routes for recently released addresses, unless they have been reassigned to another task.
-    pub fn linger(&mut self, former: &ReleasedAddresses, own: &NodeId) {
+    pub fn add_released(&mut self, former: &ReleasedAddresses, own: &NodeId) {
         for (network, address, was) in former.addresses() {
             let Some(owner) = self.owner(&was.node, own) else { continue };
-            let net = self.nets.entry(network).or_insert_with(|| Net::new(was.gateway));
+            let net = self.nets.entry(network).or_insert_with(|| NetworkRoutes::new(was.gateway));
             net.owners.entry(address).or_insert(owner);
         }
     }
@@ -149,27 +150,27 @@ impl Routes {
     }
 
     /// The peer an outgoing packet goes to.
-    pub fn outgoing(&self, network: NetworkId, packet: &[u8]) -> Result<Slot, Reason> {
+    pub fn route_outgoing(&self, network: NetworkId, packet: &[u8]) -> Result<Slot, DropReason> {
         self.outgoing_by_headers(network, packet, packet.len())
     }
 
-    /// As [`Routes::outgoing`], for a packet of `length` bytes of which `packet` has at least the headers.
+    /// As [`Routes::route_outgoing`], for a packet of `length` bytes of which `packet` has at least the headers.
     pub fn outgoing_by_headers(
         &self,
         network: NetworkId,
         packet: &[u8],
         length: usize,
-    ) -> Result<Slot, Reason> {
-        let (source, destination) = addresses(packet, length)?;
-        let net = self.nets.get(&network).ok_or(Reason::UnknownNetwork)?;
+    ) -> Result<Slot, DropReason> {
+        let (source, destination) = parse_addresses(packet, length)?;
+        let net = self.nets.get(&network).ok_or(DropReason::UnknownNetwork)?;
         let from_here =
             net.owners.get(&source) == Some(&Owner::Local) || source == net.gateway && is_icmp_error(packet);
         if !from_here {
-            return Err(Reason::ForeignSource);
+            return Err(DropReason::ForeignSource);
         }
         match net.owners.get(&destination) {
             Some(Owner::Peer(slot)) => Ok(*slot),
-            Some(Owner::Local) | None => Err(Reason::NoRoute),
+            Some(Owner::Local) | None => Err(DropReason::NoRoute),
         }
     }
 
@@ -177,28 +178,28 @@ impl Routes {
     ///
     /// The gateway's address is the same on all nodes, so a peer with a task on the network may use it, but
     /// only to report errors.
-    pub fn incoming(&self, network: NetworkId, peer: Slot, packet: &[u8]) -> Result<(), Reason> {
-        let (source, destination) = addresses(packet, packet.len())?;
-        let net = self.nets.get(&network).ok_or(Reason::UnknownNetwork)?;
+    pub fn check_incoming(&self, network: NetworkId, peer: Slot, packet: &[u8]) -> Result<(), DropReason> {
+        let (source, destination) = parse_addresses(packet, packet.len())?;
+        let net = self.nets.get(&network).ok_or(DropReason::UnknownNetwork)?;
         let genuine = net.owners.get(&source) == Some(&Owner::Peer(peer))
             || source == net.gateway && net.members.contains(&peer) && is_icmp_error(packet);
         if !genuine {
-            return Err(Reason::Spoofed);
+            return Err(DropReason::Spoofed);
         }
         if net.owners.get(&destination) != Some(&Owner::Local) {
-            return Err(Reason::NotHere);
+            return Err(DropReason::NotHere);
         }
         Ok(())
     }
 }
 
 /// The source and destination of a packet of `whole` bytes, which may be truncated after its headers.
-fn addresses(packet: &[u8], whole: usize) -> Result<(Ipv4Addr, Ipv4Addr), Reason> {
-    let header: &[u8; 20] = packet.first_chunk().ok_or(Reason::Malformed)?;
+fn parse_addresses(packet: &[u8], whole: usize) -> Result<(Ipv4Addr, Ipv4Addr), DropReason> {
+    let header: &[u8; 20] = packet.first_chunk().ok_or(DropReason::Malformed)?;
     let header_length = usize::from(header[0] & 15) * 4;
     let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
     if header[0] >> 4 != 4 || header_length < 20 || length < header_length || length != whole {
-        return Err(Reason::Malformed);
+        return Err(DropReason::Malformed);
     }
     let address = |at: usize| Ipv4Addr::new(header[at], header[at + 1], header[at + 2], header[at + 3]);
     Ok((address(12), address(16)))

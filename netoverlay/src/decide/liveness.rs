@@ -8,7 +8,7 @@ pub const SUSPECT_AFTER: Duration = Duration::from_millis(500);
 /// is longer, because acknowledgments get lost on a lossy path.
 pub const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// A peer that has never responded since it was added is suspect after this long.
-pub const FIRST_CONTACT: Duration = Duration::from_millis(1500);
+pub const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A peer that sends nothing for this long is pinged.
 const IDLE_PING_DELAY: Duration = Duration::from_millis(200);
 /// A peer that keeps sending is pinged this long after its last acknowledgment.
@@ -86,17 +86,17 @@ impl Liveness {
     }
 
     /// Whether it is suspect.
-    pub fn suspect(&self) -> bool {
+    pub fn is_suspect(&self) -> bool {
         self.suspect
     }
 
     /// The time since its last packet.
-    pub fn silent(&self, now: Instant) -> Duration {
+    pub fn idle_time(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.received_at)
     }
 
     /// For how long it has acknowledged nothing.
-    pub fn unacknowledged(&self, now: Instant) -> Duration {
+    pub fn unacknowledged_for(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.acknowledged_at)
     }
 
@@ -108,7 +108,7 @@ impl Liveness {
     fn suspect_at(&self) -> Instant {
         match self.has_responded {
             true => (self.received_at + SUSPECT_AFTER).min(self.acknowledged_at + ACK_TIMEOUT),
-            false => self.acknowledged_at + FIRST_CONTACT,
+            false => self.acknowledged_at + FIRST_CONTACT_TIMEOUT,
         }
     }
 }

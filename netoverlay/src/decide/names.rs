@@ -49,7 +49,7 @@ pub enum Resolution {
 }
 
 #[derive(Debug, Clone)]
-struct Net {
+struct NetworkNames {
     network: Network,
     addresses: HashMap<String, Vec<NameEntry>>,
     names: HashMap<Ipv4Addr, String>,
@@ -67,11 +67,11 @@ struct NameEntry {
 
 /// A table, compiled for looking up names.
 #[derive(Debug, Clone, Default)]
-pub struct Names {
-    nets: HashMap<NetworkId, Net>,
+pub struct NameTable {
+    nets: HashMap<NetworkId, NetworkNames>,
 }
 
-impl Names {
+impl NameTable {
     /// Compiles `table`.
     pub fn new(table: &Table) -> Self {
         let mut nets: HashMap<_, _> = table
@@ -80,7 +80,7 @@ impl Names {
             .map(|network| {
                 (
                     network.id,
-                    Net {
+                    NetworkNames {
                         network: network.clone(),
                         addresses: HashMap::new(),
                         names: HashMap::new(),
@@ -118,7 +118,7 @@ impl Names {
     }
 
     /// Resolves a query for a container with these addresses in `networks`. Multiple results are rotated by `rotation`.
-    pub fn answer(
+    pub fn resolve(
         &self,
         networks: &[(NetworkId, Ipv4Addr)],
         query_bytes: &[u8],
@@ -126,7 +126,7 @@ impl Names {
         rotation: usize,
     ) -> Resolution {
         let Ok(request) = Message::from_vec(query_bytes) else {
-            return malformed(query_bytes);
+            return malformed_response(query_bytes);
         };
         if request.metadata.message_type != MessageType::Query {
             return Resolution::Ignore;
@@ -142,7 +142,7 @@ impl Names {
         }
         let nets = || networks.iter().filter_map(|(id, _)| self.nets.get(id));
         if query.query_type() == RecordType::PTR {
-            let Some(address) = reverse(query.name()) else { return Resolution::Forward };
+            let Some(address) = parse_reverse_name(query.name()) else { return Resolution::Forward };
             let name = nets().find_map(|net| net.names.get(&address));
             return match name.and_then(|name| Name::from_utf8(name).ok()) {
                 Some(mut name) => {
@@ -179,7 +179,7 @@ impl Names {
     /// The addresses of a name, for a container with these addresses.
     fn find(&self, networks: &[(NetworkId, Ipv4Addr)], name: &str) -> Option<Vec<Ipv4Addr>> {
         let nets = || networks.iter().filter_map(|(id, address)| Some((self.nets.get(id)?, address)));
-        let is_self = |(net, address): &(&Net, &Ipv4Addr)| {
+        let is_self = |(net, address): &(&NetworkNames, &Ipv4Addr)| {
             net.entries(name).iter().any(|it| it.is_task_name && it.addresses.contains(address))
         };
         if let Some((_, address)) = nets().find(is_self) {
@@ -204,7 +204,7 @@ impl Names {
     }
 }
 
-impl Net {
+impl NetworkNames {
     fn add(&mut self, name: &str, stack: Option<&Arc<str>>, is_task_name: bool, addresses: &[Ipv4Addr]) {
         let entries = self.addresses.entry(key(name)).or_default();
         match entries.iter_mut().find(|it| it.stack.as_ref() == stack && it.is_task_name == is_task_name) {
@@ -228,7 +228,7 @@ impl Net {
 }
 
 /// A SERVFAIL response.
-pub fn failure(query_bytes: &[u8]) -> Option<Vec<u8>> {
+pub fn servfail_response(query_bytes: &[u8]) -> Option<Vec<u8>> {
     let request = Message::from_vec(query_bytes).ok()?;
     match finish(&request, ResponseCode::ServFail, vec![], Transport::Udp) {
         Resolution::Reply(bytes) => Some(bytes),
@@ -240,7 +240,7 @@ fn key(name: &str) -> String {
     name.trim_end_matches('.').to_lowercase()
 }
 
-fn reverse(name: &Name) -> Option<Ipv4Addr> {
+fn parse_reverse_name(name: &Name) -> Option<Ipv4Addr> {
     if name.num_labels() != 6 {
         return None;
     }
@@ -291,7 +291,7 @@ fn finish(request: &Message, code: ResponseCode, records: Vec<Record>, transport
 }
 
 /// Responds to a malformed query that has an ID with FORMERR, and ignores anything shorter.
-fn malformed(query_bytes: &[u8]) -> Resolution {
+fn malformed_response(query_bytes: &[u8]) -> Resolution {
     let Some(&[high, low, flags, ..]) = query_bytes.first_chunk::<12>() else {
         return Resolution::Ignore;
     };
@@ -319,7 +319,7 @@ mod tests {
         NetworkId::new(number).unwrap()
     }
 
-    fn names() -> Names {
+    fn names() -> NameTable {
         let network = |number: u32| Network::new(net(number), [10, 50, number as u8, 0], 24);
         let endpoint = |number: u32, last: u8, name: &str| Endpoint {
             names: vec![name.into(), format!("host{last}")],
@@ -336,7 +336,7 @@ mod tests {
             draining: vec![],
             access: Access::Open,
         };
-        Names::new(&Table {
+        NameTable::new(&Table {
             nodes: vec![Node { id: NodeId::new("a"), underlay: "10.0.0.1:1".parse().unwrap() }],
             networks: vec![network(BLUE), network(GREEN)],
             endpoints: vec![
@@ -359,7 +359,7 @@ mod tests {
         request.metadata.recursion_desired = true;
         request.add_query(Query::query(Name::from_utf8(name).unwrap(), kind));
         let networks: Vec<_> = networks.iter().map(|number| (net(*number), Ipv4Addr::UNSPECIFIED)).collect();
-        match names().answer(&networks, &request.to_vec().unwrap(), Transport::Udp, 0) {
+        match names().resolve(&networks, &request.to_vec().unwrap(), Transport::Udp, 0) {
             Resolution::Reply(bytes) => {
                 let reply = Message::from_vec(&bytes).unwrap();
                 assert_eq!(reply.metadata.id, request.metadata.id);
@@ -419,7 +419,7 @@ mod tests {
             ..Endpoint::new(net(BLUE), at(last), NodeId::new("a"))
         };
         let nameless = |stack, last| Endpoint { names: Vec::new(), ..endpoint(stack, last) };
-        let names = Names::new(&Table {
+        let names = NameTable::new(&Table {
             networks: vec![Network { name: "Proxy".into(), ..Network::new(net(BLUE), at(0), 24) }],
             services: vec![service("foo", 100), service("bar", 101)],
             endpoints: vec![endpoint("foo", 3), endpoint("bar", 4), nameless("foo", 5), nameless("bar", 6)],
@@ -446,7 +446,7 @@ mod tests {
         let answered = |request: &Message, transport| {
             let bytes = request.to_vec().unwrap();
             let Resolution::Reply(reply) =
-                names().answer(&[(net(BLUE), Ipv4Addr::UNSPECIFIED)], &bytes, transport, 0)
+                names().resolve(&[(net(BLUE), Ipv4Addr::UNSPECIFIED)], &bytes, transport, 0)
             else {
                 panic!()
             };
@@ -467,8 +467,8 @@ mod tests {
     proptest! {
         #[test]
         fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
-            let _ = names().answer(&[(net(BLUE), Ipv4Addr::UNSPECIFIED)], &bytes, Transport::Udp, 1);
-            let _ = failure(&bytes);
+            let _ = names().resolve(&[(net(BLUE), Ipv4Addr::UNSPECIFIED)], &bytes, Transport::Udp, 1);
+            let _ = servfail_response(&bytes);
         }
     }
 }

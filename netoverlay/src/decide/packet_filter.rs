@@ -17,9 +17,9 @@ mod rule;
 mod xtables;
 
 /// The number of the input hook.
-pub const INPUT: u32 = 1;
+pub const HOOK_INPUT: u32 = 1;
 /// The number of the forward hook.
-pub const FORWARD: u32 = 2;
+pub const HOOK_FORWARD: u32 = 2;
 
 /// An nftables table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct Chain {
     /// Whether it is a NAT chain.
     pub is_nat: bool,
     /// Whether its policy is to drop.
-    pub drops: bool,
+    pub drops_by_default: bool,
     /// Its rules in order.
     pub rules: Vec<Vec<Expression>>,
 }
@@ -51,11 +51,11 @@ pub struct Chain {
 pub fn blocking_chain<'a>(tables: &'a [Table], hook: u32, packet: &Packet) -> Option<(&'a Table, &'a str)> {
     let family = if packet.is_ipv6 { "ip6" } else { "ip" };
     tables.iter().filter(|table| table.family == "inet" || table.family == family).find_map(|table| {
-        let mut walk = Walk { table, packet, visited: BTreeMap::new() };
+        let mut walk = ChainEvaluator { table, packet, visited: BTreeMap::new() };
         let mut base = table.chains.iter().filter(|(_, chain)| chain.hook == Some(hook) && !chain.is_nat);
         let (name, _) = base.find(|(name, chain)| {
-            let outcome = walk.chain(name);
-            !outcome.may_accept && (chain.drops || !outcome.may_return)
+            let outcome = walk.evaluate_chain(name);
+            !outcome.may_accept && (chain.drops_by_default || !outcome.may_return)
         })?;
         Some((table, name.as_str()))
     })
@@ -68,14 +68,14 @@ struct Outcome {
     may_return: bool,
 }
 
-struct Walk<'a> {
+struct ChainEvaluator<'a> {
     table: &'a Table,
     packet: &'a Packet,
     visited: BTreeMap<&'a str, Outcome>,
 }
 
-impl<'a> Walk<'a> {
-    fn chain(&mut self, name: &'a str) -> Outcome {
+impl<'a> ChainEvaluator<'a> {
+    fn evaluate_chain(&mut self, name: &'a str) -> Outcome {
         const UNKNOWN: Outcome = Outcome { may_accept: true, may_return: true };
         if let Some(outcome) = self.visited.get(name) {
             return *outcome;
@@ -88,7 +88,7 @@ impl<'a> Walk<'a> {
             let (matched, verdicts) = rule::evaluate(rule, self.packet, &self.table.sets);
             let mut continues = matched != Match::Yes || verdicts.is_empty();
             for verdict in verdicts {
-                continues |= self.follow(verdict, &mut outcome);
+                continues |= self.apply_verdict(verdict, &mut outcome);
             }
             continues
         });
@@ -98,19 +98,19 @@ impl<'a> Walk<'a> {
     }
 
     /// Adds the effect of a verdict to `outcome`; `true` if the packet may reach the next rule.
-    fn follow(&mut self, verdict: &'a Verdict, outcome: &mut Outcome) -> bool {
+    fn apply_verdict(&mut self, verdict: &'a Verdict, outcome: &mut Outcome) -> bool {
         match verdict {
             Verdict::Continue => return true,
             Verdict::Drop => {}
             Verdict::Accept => outcome.may_accept = true,
             Verdict::Return => outcome.may_return = true,
             Verdict::Jump(target) => {
-                let inner = self.chain(target);
+                let inner = self.evaluate_chain(target);
                 outcome.may_accept |= inner.may_accept;
                 return inner.may_return;
             }
             Verdict::Goto(target) => {
-                let inner = self.chain(target);
+                let inner = self.evaluate_chain(target);
                 outcome.may_accept |= inner.may_accept;
                 outcome.may_return |= inner.may_return;
             }

@@ -10,29 +10,29 @@ use std::{
     sync::Arc,
 };
 
-use crate::table::{Access, Allow, Endpoint, GATEWAYS, Network, NetworkId, Protocol, Table};
+use crate::table::{Access, AllowRule, Endpoint, GATEWAY_SERVICE, Network, NetworkId, Protocol, Table};
 
 /// The rules of one network. Without rules, every task may connect to every other.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Policy {
     /// The task addresses and virtual IPs that accept connections only by the rules of their service, each with that
     /// service.
-    pub guarded: BTreeMap<Ipv4Addr, Arc<str>>,
+    pub protected_addresses: BTreeMap<Ipv4Addr, Arc<str>>,
     /// The guarded addresses that belong to tasks.
     pub tasks: BTreeSet<Ipv4Addr>,
     /// The permitted clients of each service. Every service of a guarded address is listed.
-    pub rules: BTreeMap<Arc<str>, BTreeSet<Allow>>,
+    pub rules: BTreeMap<Arc<str>, BTreeSet<AllowRule>>,
     /// The tasks of each service that a rule permits as a client.
     pub members: BTreeMap<Arc<str>, BTreeSet<Ipv4Addr>>,
     /// Tasks of services that are gone, or have left the network, so that their rules are no longer known.
-    pub gone: BTreeSet<Ipv4Addr>,
+    pub orphaned_tasks: BTreeSet<Ipv4Addr>,
     /// Whether addresses without rules accept no connections either.
     pub isolated: bool,
 }
 
 /// A connection, described by its first packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Opening {
+pub struct NewConnection {
     /// The source address.
     pub source: Ipv4Addr,
     /// The destination address.
@@ -44,7 +44,7 @@ pub struct Opening {
 }
 
 /// The number of a protocol in an IP packet.
-pub fn number(protocol: Protocol) -> u8 {
+pub fn protocol_number(protocol: Protocol) -> u8 {
     match protocol {
         Protocol::Tcp => 6,
         Protocol::Udp => 17,
@@ -67,24 +67,24 @@ impl Policy {
             listed.insert(&service.name, is_closed);
             if is_closed {
                 let name: Arc<str> = service.name.as_str().into();
-                policy.guarded.extend(service.vip.map(|vip| (vip, name.clone())));
+                policy.protected_addresses.extend(service.vip.map(|vip| (vip, name.clone())));
                 policy.rules.insert(name, allowed.iter().cloned().collect());
             }
         }
         let closed = |endpoint: &Endpoint| match &endpoint.service {
             None => network.isolated,
             // Nothing listens there.
-            Some(service) if **service == *GATEWAYS => network.isolated,
+            Some(service) if **service == *GATEWAY_SERVICE => network.isolated,
             // The rules of a service that is gone, or has left the network, are no longer known.
             Some(service) => listed.get(&**service).copied().unwrap_or(true),
         };
         let is_gone = |service: &Arc<str>| !listed.contains_key(&**service);
         let gone = endpoints().filter(|endpoint| endpoint.service.as_ref().is_some_and(is_gone));
-        policy.gone = gone.map(|endpoint| endpoint.address).collect();
+        policy.orphaned_tasks = gone.map(|endpoint| endpoint.address).collect();
         for endpoint in endpoints().filter(|endpoint| closed(endpoint)) {
             let service = endpoint.service.clone().unwrap_or_default();
             policy.rules.entry(service.clone()).or_default();
-            policy.guarded.insert(endpoint.address, service);
+            policy.protected_addresses.insert(endpoint.address, service);
             policy.tasks.insert(endpoint.address);
         }
         let named: BTreeSet<Arc<str>> =
@@ -99,14 +99,14 @@ impl Policy {
 
     /// Whether there is nothing to enforce.
     pub fn is_empty(&self) -> bool {
-        !self.isolated && self.guarded.is_empty()
+        !self.isolated && self.protected_addresses.is_empty()
     }
 
     /// Whether a task may open this connection to an address of the network.
-    pub fn allows(&self, opening: Opening) -> bool {
-        let Some(service) = self.guarded.get(&opening.destination) else { return !self.isolated };
-        let is_meant = |allow: &Allow| {
-            let port = allow.port.map(|(protocol, port)| (number(protocol), port));
+    pub fn allows(&self, opening: NewConnection) -> bool {
+        let Some(service) = self.protected_addresses.get(&opening.destination) else { return !self.isolated };
+        let is_meant = |allow: &AllowRule| {
+            let port = allow.port.map(|(protocol, port)| (protocol_number(protocol), port));
             self.members.get(&allow.service).is_some_and(|members| members.contains(&opening.source))
                 && port.is_none_or(|port| port == (opening.protocol, opening.port))
         };
@@ -115,9 +115,9 @@ impl Policy {
 
     /// Whether an existing connection must be closed because it is no longer allowed. A connection of a task that is
     /// leaving stays open, because no rule about it has changed.
-    pub fn ends(&self, opening: Opening) -> bool {
-        let leaves = |address: &Ipv4Addr| self.gone.contains(address);
-        self.guarded.contains_key(&opening.destination)
+    pub fn must_close(&self, opening: NewConnection) -> bool {
+        let leaves = |address: &Ipv4Addr| self.orphaned_tasks.contains(address);
+        self.protected_addresses.contains_key(&opening.destination)
             && !leaves(&opening.destination)
             && !leaves(&opening.source)
             && !self.allows(opening)
@@ -147,7 +147,7 @@ mod tests {
 
     fn only(rules: &[(&str, Option<(Protocol, u16)>)]) -> Access {
         Access::Only(
-            rules.iter().map(|(name, port)| Allow { service: (*name).into(), port: *port }).collect(),
+            rules.iter().map(|(name, port)| AllowRule { service: (*name).into(), port: *port }).collect(),
         )
     }
 
@@ -205,7 +205,7 @@ mod tests {
         ];
         let (open, isolated) = (policy(false), policy(true));
         for (from, to, protocol, port, on_open, on_isolated) in table {
-            let opening = Opening { source: ip(from), destination: ip(to), protocol, port };
+            let opening = NewConnection { source: ip(from), destination: ip(to), protocol, port };
             assert_eq!(open.allows(opening), on_open, "{opening:?}");
             assert_eq!(isolated.allows(opening), on_isolated, "{opening:?} on an isolated network");
         }
@@ -224,9 +224,9 @@ mod tests {
             (10, 99, 80, false),
         ];
         for (from, to, port, ends) in table {
-            let opening = Opening { source: ip(from), destination: ip(to), protocol: TCP, port };
+            let opening = NewConnection { source: ip(from), destination: ip(to), protocol: TCP, port };
             for isolated in [false, true] {
-                assert_eq!(policy(isolated).ends(opening), ends, "{opening:?}, isolated: {isolated}");
+                assert_eq!(policy(isolated).must_close(opening), ends, "{opening:?}, isolated: {isolated}");
             }
         }
     }
@@ -237,14 +237,17 @@ mod tests {
             service: Some(service.into()),
             ..Endpoint::new(net(), ip(last), NodeId::new("a"))
         };
-        let db = service("db", 101, only(&[(GATEWAYS, Some((Protocol::Tcp, 80)))]));
-        let endpoints = vec![task(20, "db"), task(250, GATEWAYS)];
+        let db = service("db", 101, only(&[(GATEWAY_SERVICE, Some((Protocol::Tcp, 80)))]));
+        let endpoints = vec![task(20, "db"), task(250, GATEWAY_SERVICE)];
         let table = Table { endpoints, services: vec![db], ..Table::default() };
         let policy = Policy::new(&table, &Network::new(net(), ip(0), 24));
-        let opening = |port| Opening { source: ip(250), destination: ip(20), protocol: TCP, port };
+        let opening = |port| NewConnection { source: ip(250), destination: ip(20), protocol: TCP, port };
         assert!(policy.allows(opening(80)) && !policy.allows(opening(81)));
-        assert!(!policy.ends(opening(81)));
-        assert!(!policy.guarded.contains_key(&ip(250)), "without gateways, open networks need no rules");
+        assert!(!policy.must_close(opening(81)));
+        assert!(
+            !policy.protected_addresses.contains_key(&ip(250)),
+            "without gateways, open networks need no rules"
+        );
     }
 
     #[test]
@@ -252,6 +255,6 @@ mod tests {
         assert!(!policy(false).is_empty() && !policy(true).is_empty());
         assert!(Policy::default().is_empty());
         let (policy, anybody) = (Policy::default(), ip(7));
-        assert!(policy.allows(Opening { source: anybody, destination: anybody, protocol: 1, port: 0 }));
+        assert!(policy.allows(NewConnection { source: anybody, destination: anybody, protocol: 1, port: 0 }));
     }
 }

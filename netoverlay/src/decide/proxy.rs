@@ -11,14 +11,14 @@ const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
 
 /// The header of a TCP connection from `source` to `destination`.
-pub fn header(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
+pub fn encode_header(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     let mut bytes = SIGNATURE.to_vec();
     let (source_ip, destination_ip) = (source.ip().to_canonical(), destination.ip().to_canonical());
     let (family, addresses) = match (source_ip, destination_ip) {
         (IpAddr::V4(source), IpAddr::V4(destination)) => {
             (TCP4, [source.octets(), destination.octets()].concat())
         }
-        (source, destination) => (TCP6, [wide(source).octets(), wide(destination).octets()].concat()),
+        (source, destination) => (TCP6, [to_ipv6(source).octets(), to_ipv6(destination).octets()].concat()),
     };
     let length = addresses.len() as u16 + 4;
     bytes.extend([PROXY, family]);
@@ -29,7 +29,7 @@ pub fn header(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     bytes
 }
 
-fn wide(ip: IpAddr) -> Ipv6Addr {
+fn to_ipv6(ip: IpAddr) -> Ipv6Addr {
     match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),
         IpAddr::V6(ip) => ip,
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     fn of(source: &str, destination: &str) -> String {
-        let bytes = header(source.parse().unwrap(), destination.parse().unwrap());
+        let bytes = encode_header(source.parse().unwrap(), destination.parse().unwrap());
         let (signature, rest) = bytes.split_at(12);
         assert_eq!(signature, [0x0d, 0x0a, 0x0d, 0x0a, 0, 0x0d, 0x0a, 0x51, 0x55, 0x49, 0x54, 0x0a]);
         rest.iter().map(|byte| format!("{byte:02x}")).collect()

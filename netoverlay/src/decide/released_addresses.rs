@@ -28,14 +28,14 @@ pub struct Owner {
 /// The addresses of the latest table, and those that have left it.
 #[derive(Debug, Default)]
 pub struct ReleasedAddresses {
-    known: BTreeMap<NetworkAddress, Owner>,
-    left: BTreeMap<NetworkAddress, (Owner, Instant)>,
+    current: BTreeMap<NetworkAddress, Owner>,
+    released: BTreeMap<NetworkAddress, (Owner, Instant)>,
 }
 
 impl ReleasedAddresses {
     /// Updates from the latest table. An address is dropped immediately if another task has it now, or if its node
     /// is gone.
-    pub fn see(&mut self, table: &Table, now: Instant) {
+    pub fn update(&mut self, table: &Table, now: Instant) {
         let gateways: BTreeMap<NetworkId, Ipv4Addr> =
             table.networks.iter().map(|network| (network.id, network.gateway)).collect();
         let owned = |endpoint: &Endpoint| {
@@ -43,36 +43,36 @@ impl ReleasedAddresses {
             let owner = Owner { node: endpoint.node.clone(), gateway };
             Some(((endpoint.network, endpoint.address), owner))
         };
-        let before = std::mem::replace(&mut self.known, table.endpoints.iter().filter_map(owned).collect());
-        let left = before.into_iter().filter(|(key, _)| !self.known.contains_key(key));
-        self.left.extend(left.map(|(key, owner)| (key, (owner, now + LINGER_PERIOD))));
+        let before = std::mem::replace(&mut self.current, table.endpoints.iter().filter_map(owned).collect());
+        let left = before.into_iter().filter(|(key, _)| !self.current.contains_key(key));
+        self.released.extend(left.map(|(key, owner)| (key, (owner, now + LINGER_PERIOD))));
         let nodes: BTreeSet<&NodeId> = table.nodes.iter().map(|node| &node.id).collect();
-        let known = &self.known;
-        self.left.retain(|key, (owner, until)| {
+        let known = &self.current;
+        self.released.retain(|key, (owner, until)| {
             *until > now && !known.contains_key(key) && nodes.contains(&owner.node)
         });
     }
 
     /// Forgets addresses older than [`LINGER_PERIOD`]; `false` if there are none.
     pub fn prune(&mut self, now: Instant) -> bool {
-        let before = self.left.len();
-        self.left.retain(|_, (_, until)| *until > now);
-        self.left.len() < before
+        let before = self.released.len();
+        self.released.retain(|_, (_, until)| *until > now);
+        self.released.len() < before
     }
 
     /// The addresses still routed, and their former owners.
     pub fn addresses(&self) -> impl Iterator<Item = (NetworkId, Ipv4Addr, &Owner)> {
-        self.left.iter().map(|((network, address), (owner, _))| (*network, *address, owner))
+        self.released.iter().map(|((network, address), (owner, _))| (*network, *address, owner))
     }
 
     /// Whether this address is still routed.
-    pub fn has(&self, key: &NetworkAddress) -> bool {
-        self.left.contains_key(key)
+    pub fn contains(&self, key: &NetworkAddress) -> bool {
+        self.released.contains_key(key)
     }
 
     /// When to prune next.
     pub fn next(&self) -> Option<Instant> {
-        self.left.values().map(|(_, until)| *until).min()
+        self.released.values().map(|(_, until)| *until).min()
     }
 }
 
@@ -112,12 +112,12 @@ mod tests {
     #[test]
     fn an_address_that_left_the_table_is_kept_for_a_moment() {
         let (mut former, now) = (ReleasedAddresses::default(), Instant::now());
-        former.see(&table(&[(2, "a"), (3, "b")], &["a", "b"]), now);
+        former.update(&table(&[(2, "a"), (3, "b")], &["a", "b"]), now);
         assert!(lingering(&former).is_empty());
-        former.see(&table(&[(3, "b")], &["a", "b"]), now);
+        former.update(&table(&[(3, "b")], &["a", "b"]), now);
         assert_eq!(lingering(&former), [(2, "a".to_owned())]);
         // Another table does not extend the linger period.
-        former.see(&table(&[(3, "b")], &["a", "b"]), now + LINGER_PERIOD / 2);
+        former.update(&table(&[(3, "b")], &["a", "b"]), now + LINGER_PERIOD / 2);
         assert_eq!(former.next(), Some(now + LINGER_PERIOD));
         assert!(!former.prune(now + LINGER_PERIOD / 2));
         assert!(former.prune(now + LINGER_PERIOD));
@@ -127,18 +127,18 @@ mod tests {
     #[test]
     fn an_address_that_is_used_again_and_a_node_that_is_gone_do_not_linger() {
         let (mut former, now) = (ReleasedAddresses::default(), Instant::now());
-        former.see(&table(&[(2, "a"), (3, "b")], &["a", "b"]), now);
-        former.see(&table(&[], &["a"]), now);
+        former.update(&table(&[(2, "a"), (3, "b")], &["a", "b"]), now);
+        former.update(&table(&[], &["a"]), now);
         assert_eq!(lingering(&former), [(2, "a".to_owned())], "b is gone");
-        former.see(&table(&[(2, "c")], &["a", "c"]), now);
+        former.update(&table(&[(2, "c")], &["a", "c"]), now);
         assert!(lingering(&former).is_empty(), "it is c's now");
     }
 
     #[test]
     fn all_addresses_of_a_network_that_left_the_table_are_kept() {
         let (mut former, now) = (ReleasedAddresses::default(), Instant::now());
-        former.see(&table(&[(2, "a"), (3, "b")], &["a", "b"]), now);
-        former.see(&Table { networks: vec![], ..table(&[], &["a", "b"]) }, now);
+        former.update(&table(&[(2, "a"), (3, "b")], &["a", "b"]), now);
+        former.update(&Table { networks: vec![], ..table(&[], &["a", "b"]) }, now);
         assert_eq!(lingering(&former), [(2, "a".to_owned()), (3, "b".to_owned())]);
         assert!(former.addresses().all(|(_, _, owner)| owner.gateway == address(1)));
     }

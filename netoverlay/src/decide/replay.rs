@@ -1,29 +1,29 @@
 //! A sliding anti-replay window. Each packet number is accepted once; packets older than the window are rejected.
 
-const WORDS: usize = 64;
+const BITMAP_WORDS: usize = 64;
 /// The window size: how far a packet number may lag behind the highest one received.
-pub const WIDTH: u32 = (WORDS as u32 - 1) * 64;
+pub const WINDOW_SIZE: u32 = (BITMAP_WORDS as u32 - 1) * 64;
 
 /// The packets received under one key.
 #[derive(Debug, Clone)]
-pub struct Window {
+pub struct ReplayWindow {
     /// One above the highest number received.
     next: u32,
     /// One bit for each number, modulo the window's size.
-    seen: [u64; WORDS],
+    seen: [u64; BITMAP_WORDS],
 }
 
-impl Default for Window {
+impl Default for ReplayWindow {
     fn default() -> Self {
-        Self { next: 0, seen: [0; WORDS] }
+        Self { next: 0, seen: [0; BITMAP_WORDS] }
     }
 }
 
 fn bit_position(number: u32) -> (usize, u64) {
-    ((number / 64) as usize % WORDS, 1 << (number % 64))
+    ((number / 64) as usize % BITMAP_WORDS, 1 << (number % 64))
 }
 
-impl Window {
+impl ReplayWindow {
     /// The count of numbers used so far, those of lost packets included.
     pub fn next(&self) -> u32 {
         self.next
@@ -32,7 +32,7 @@ impl Window {
     /// Whether the packet may be accepted, provided that it is authentic.
     pub fn is_fresh(&self, number: u32) -> bool {
         let (word, bit) = bit_position(number);
-        number >= self.next || (self.next - number <= WIDTH && self.seen[word] & bit == 0)
+        number >= self.next || (self.next - number <= WINDOW_SIZE && self.seen[word] & bit == 0)
     }
 
     /// Records an authenticated packet; `false` if it must be rejected.
@@ -43,9 +43,9 @@ impl Window {
         if number >= self.next {
             // The words in between still hold bits from a whole window ago.
             let (first, last) = (self.next.div_ceil(64), number / 64);
-            let stale = if last < first { 0 } else { (last - first + 1).min(WORDS as u32) };
+            let stale = if last < first { 0 } else { (last - first + 1).min(BITMAP_WORDS as u32) };
             for word in 0..stale {
-                self.seen[(last - word) as usize % WORDS] = 0;
+                self.seen[(last - word) as usize % BITMAP_WORDS] = 0;
             }
             self.next = number + 1;
         }
@@ -65,10 +65,10 @@ mod tests {
 
     #[test]
     fn a_packet_is_taken_once() {
-        let mut window = Window::default();
+        let mut window = ReplayWindow::default();
         assert!(window.take(0) && !window.take(0));
         assert!(window.take(5) && window.take(3) && !window.take(5) && !window.take(3));
-        assert!(window.take(WIDTH + 5) && window.take(6), "as old as is known");
+        assert!(window.take(WINDOW_SIZE + 5) && window.take(6), "as old as is known");
         assert!(!window.take(4), "older than what is known");
         assert!(window.take(u32::MAX - 1) && !window.take(u32::MAX - 1) && !window.take(u32::MAX));
     }
@@ -81,14 +81,14 @@ mod tests {
             steps in proptest::collection::vec(-300i64..700, 1..600),
             jump in 0u32..20_000,
         ) {
-            let mut window = Window::default();
+            let mut window = ReplayWindow::default();
             let mut taken = BTreeSet::new();
             let mut at = i64::from(base);
             for (round, step) in steps.into_iter().enumerate() {
                 at = (at + step + if round % 97 == 96 { i64::from(jump) } else { 0 }).clamp(0, i64::from(u32::MAX));
                 let number = at as u32;
                 let newest = taken.last().copied();
-                let known = newest.is_none_or(|newest: u32| newest.saturating_sub(number) < WIDTH);
+                let known = newest.is_none_or(|newest: u32| newest.saturating_sub(number) < WINDOW_SIZE);
                 let fresh = known && !taken.contains(&number);
                 prop_assert_eq!(window.is_fresh(number), fresh);
                 let wanted = fresh && number != u32::MAX;

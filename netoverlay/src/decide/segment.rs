@@ -4,9 +4,9 @@
 //! protects them on the wire, and the kernel completes them where a packet leaves for a real network.
 
 /// Length of the virtio header before each packet of the device, in bytes.
-pub const VIRTIO: usize = 10;
+pub const VIRTIO_HEADER_LEN: usize = 10;
 /// Flag: the transport checksum covers the pseudo header only.
-pub const PARTIAL: u8 = 1;
+pub const FLAG_PARTIAL_CHECKSUM: u8 = 1;
 /// Longest header this module copies: IPv4 without options and TCP with all of them, in bytes.
 const HEADER_MAX: usize = 80;
 /// The maximum header length of a packet to segment: IPv4 and TCP with all their options, in bytes.
@@ -35,12 +35,12 @@ struct Layout {
     /// Length of the IP header.
     ip: usize,
     /// Length of the IP and transport headers.
-    all: usize,
+    headers_len: usize,
     protocol: u8,
 }
 
 impl Layout {
-    fn of(packet: &[u8]) -> Option<Self> {
+    fn parse(packet: &[u8]) -> Option<Self> {
         let first = *packet.first()?;
         let ip = usize::from(first & 15) * 4;
         if first >> 4 != 4 || ip < 20 || packet.len() < ip {
@@ -53,7 +53,7 @@ impl Layout {
             _ => ip,
         };
         let least = if protocol == TCP { ip + 20 } else { all };
-        (all >= least && packet.len() >= all).then_some(Self { ip, all, protocol })
+        (all >= least && packet.len() >= all).then_some(Self { ip, headers_len: all, protocol })
     }
 }
 
@@ -69,7 +69,7 @@ pub struct Headers<'p> {
 
 /// The lengths in a super-packet, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shape {
+pub struct SegmentSizes {
     /// Of the IP and transport headers.
     pub headers: usize,
     /// Of each segment's payload; the last one may be shorter.
@@ -79,26 +79,26 @@ pub struct Shape {
 impl<'p> Headers<'p> {
     /// Reads the headers that follow a packet's virtio header; `None` if the packet needs no segmentation. The
     /// payload may be missing.
-    pub fn of(virtio: &[u8; VIRTIO], packet: &'p [u8]) -> Result<Option<Self>, Malformed> {
+    pub fn parse(virtio: &[u8; VIRTIO_HEADER_LEN], packet: &'p [u8]) -> Result<Option<Self>, Malformed> {
         let wanted = match virtio[1] & 0x7f {
             GSO_NONE => return Ok(None),
             GSO_TCPV4 => TCP,
             GSO_UDP_L4 => UDP,
             _ => return Err(Malformed),
         };
-        let layout = Layout::of(packet).ok_or(Malformed)?;
+        let layout = Layout::parse(packet).ok_or(Malformed)?;
         let size = usize::from(u16::from_ne_bytes([virtio[4], virtio[5]]));
         let is_sound = layout.protocol == wanted
             && size != 0
-            && layout.all <= HEADERS_MAX
-            && layout.all + size <= usize::from(u16::MAX);
-        let headers = Self { bytes: &packet[..layout.all], ip: layout.ip, protocol: wanted, size };
+            && layout.headers_len <= HEADERS_MAX
+            && layout.headers_len + size <= usize::from(u16::MAX);
+        let headers = Self { bytes: &packet[..layout.headers_len], ip: layout.ip, protocol: wanted, size };
         if is_sound { Ok(Some(headers)) } else { Err(Malformed) }
     }
 
     /// The lengths of the packet's parts.
-    pub fn shape(&self) -> Shape {
-        Shape { headers: self.bytes.len(), size: self.size }
+    pub fn sizes(&self) -> SegmentSizes {
+        SegmentSizes { headers: self.bytes.len(), size: self.size }
     }
 
     /// Writes the headers of the segment with this index and payload length.
@@ -130,24 +130,24 @@ impl<'p> Headers<'p> {
 }
 
 /// Segments one read from the device, a virtio header and a packet, to the size that the header specifies.
-/// `emit` gets the flags ([`PARTIAL`] or 0), the headers and the payload of each.
+/// `emit` gets the flags ([`FLAG_PARTIAL_CHECKSUM`] or 0), the headers and the payload of each.
 pub fn split(read: &[u8], mut emit: impl FnMut(u8, &[u8], &[u8])) -> Result<(), Malformed> {
     let (virtio, packet) = read.split_first_chunk().ok_or(Malformed)?;
-    let Some(headers) = Headers::of(virtio, packet)? else {
+    let Some(headers) = Headers::parse(virtio, packet)? else {
         if packet.is_empty() {
             return Err(Malformed);
         }
         emit(virtio[0] & NEEDS_CSUM, packet, &[]);
         return Ok(());
     };
-    let Shape { headers: length, size } = headers.shape();
+    let SegmentSizes { headers: length, size } = headers.sizes();
     let payload = &packet[length..];
     let count = payload.len().div_ceil(size);
     let mut copy = [0; HEADERS_MAX];
     let copy = &mut copy[..length];
     for (index, part) in payload.chunks(size).enumerate() {
         headers.write(index, part.len(), index + 1 == count, copy);
-        emit(PARTIAL, copy, part);
+        emit(FLAG_PARTIAL_CHECKSUM, copy, part);
     }
     Ok(())
 }
@@ -155,7 +155,7 @@ pub fn split(read: &[u8], mut emit: impl FnMut(u8, &[u8], &[u8])) -> Result<(), 
 /// Coalesces consecutive packets of one flow into super-packets for the device, preserving their order.
 #[derive(Debug)]
 pub struct Coalescer<'p> {
-    header: [u8; VIRTIO + HEADER_MAX],
+    header: [u8; VIRTIO_HEADER_LEN + HEADER_MAX],
     /// Length of the headers of the packet being built, virtio excluded.
     headers: usize,
     parts: Vec<&'p [u8]>,
@@ -169,7 +169,7 @@ pub struct Coalescer<'p> {
 impl Default for Coalescer<'_> {
     fn default() -> Self {
         Self {
-            header: [0; VIRTIO + HEADER_MAX],
+            header: [0; VIRTIO_HEADER_LEN + HEADER_MAX],
             headers: 0,
             parts: Vec::new(),
             size: 0,
@@ -183,20 +183,20 @@ impl<'p> Coalescer<'p> {
     /// Takes one packet with its flags. Completed packets go to `write`: first the virtio header with the
     /// packet's own headers, then the parts of its payload.
     pub fn push(&mut self, flags: u8, packet: &'p [u8], mut write: impl FnMut(&[u8], &[&[u8]])) {
-        let Some((headers, tcp)) = joinable(flags, packet) else {
+        let Some((headers, tcp)) = coalescable_header(flags, packet) else {
             self.flush(&mut write);
             write(&virtio_for(flags, packet), &[packet]);
             return;
         };
         let (head, payload) = packet.split_at(headers);
         if !self.parts.is_empty() {
-            if self.continues(head, payload, tcp) {
+            if self.can_append(head, payload, tcp) {
                 self.parts.push(payload);
                 self.total += payload.len();
-                self.sequence = self.sequence.wrapping_add(length32(payload));
+                self.sequence = self.sequence.wrapping_add(len_u32(payload));
                 let pushed = tcp && head[33] & PSH != 0;
                 if pushed {
-                    self.header[VIRTIO + 33] |= PSH;
+                    self.header[VIRTIO_HEADER_LEN + 33] |= PSH;
                 }
                 if pushed || payload.len() < self.size || self.parts.len() == COALESCED_MAX {
                     self.flush(&mut write);
@@ -205,14 +205,14 @@ impl<'p> Coalescer<'p> {
             }
             self.flush(&mut write);
         }
-        self.header[VIRTIO..VIRTIO + headers].copy_from_slice(head);
+        self.header[VIRTIO_HEADER_LEN..VIRTIO_HEADER_LEN + headers].copy_from_slice(head);
         self.headers = headers;
         self.parts.push(payload);
         self.size = payload.len();
         self.total = payload.len();
         if tcp {
             let sequence = u32::from_be_bytes([head[24], head[25], head[26], head[27]]);
-            self.sequence = sequence.wrapping_add(length32(payload));
+            self.sequence = sequence.wrapping_add(len_u32(payload));
             if head[33] & PSH != 0 {
                 self.flush(&mut write);
             }
@@ -224,7 +224,7 @@ impl<'p> Coalescer<'p> {
         if self.parts.is_empty() {
             return;
         }
-        let (virtio, head) = self.header[..VIRTIO + self.headers].split_at_mut(VIRTIO);
+        let (virtio, head) = self.header[..VIRTIO_HEADER_LEN + self.headers].split_at_mut(VIRTIO_HEADER_LEN);
         let tcp = head[9] == TCP;
         virtio.copy_from_slice(&virtio_partial(20, tcp));
         if self.parts.len() > 1 {
@@ -242,12 +242,12 @@ impl<'p> Coalescer<'p> {
                 put(head, 26, pseudo);
             }
         }
-        write(&self.header[..VIRTIO + self.headers], &self.parts);
+        write(&self.header[..VIRTIO_HEADER_LEN + self.headers], &self.parts);
         self.parts.clear();
     }
 
-    fn continues(&self, head: &[u8], payload: &[u8], tcp: bool) -> bool {
-        let first = &self.header[VIRTIO..VIRTIO + self.headers];
+    fn can_append(&self, head: &[u8], payload: &[u8], tcp: bool) -> bool {
+        let first = &self.header[VIRTIO_HEADER_LEN..VIRTIO_HEADER_LEN + self.headers];
         let same_flow = self.headers == head.len()
             && first[9] == head[9]
             && first[1] == head[1]
@@ -270,8 +270,8 @@ impl<'p> Coalescer<'p> {
 
 /// Length of the headers, and whether it is TCP, of a packet that may be coalesced with its neighbors: IPv4
 /// without options or fragments, UDP or plain TCP data, with a partial checksum.
-fn joinable(flags: u8, packet: &[u8]) -> Option<(usize, bool)> {
-    let plain = flags & PARTIAL != 0
+fn coalescable_header(flags: u8, packet: &[u8]) -> Option<(usize, bool)> {
+    let plain = flags & FLAG_PARTIAL_CHECKSUM != 0
         && packet.len() > 28
         && packet[0] == 0x45
         && packet[6] & 0x3f == 0
@@ -280,27 +280,28 @@ fn joinable(flags: u8, packet: &[u8]) -> Option<(usize, bool)> {
     if !plain {
         return None;
     }
-    let layout = Layout::of(packet)?;
+    let layout = Layout::parse(packet)?;
     let tcp = match layout.protocol {
         TCP if packet[33] & !PSH == ACK => true,
         UDP if usize::from(u16::from_be_bytes([packet[24], packet[25]])) == packet.len() - 20 => false,
         _ => return None,
     };
-    (layout.all <= HEADER_MAX && packet.len() > layout.all).then_some((layout.all, tcp))
+    (layout.headers_len <= HEADER_MAX && packet.len() > layout.headers_len)
+        .then_some((layout.headers_len, tcp))
 }
 
 /// The virtio header for a single packet.
-fn virtio_for(flags: u8, packet: &[u8]) -> [u8; VIRTIO] {
-    match Layout::of(packet) {
-        Some(layout) if flags & PARTIAL != 0 && matches!(layout.protocol, TCP | UDP) => {
+fn virtio_for(flags: u8, packet: &[u8]) -> [u8; VIRTIO_HEADER_LEN] {
+    match Layout::parse(packet) {
+        Some(layout) if flags & FLAG_PARTIAL_CHECKSUM != 0 && matches!(layout.protocol, TCP | UDP) => {
             virtio_partial(layout.ip, layout.protocol == TCP)
         }
-        _ => [0; VIRTIO],
+        _ => [0; VIRTIO_HEADER_LEN],
     }
 }
 
-fn virtio_partial(ip: usize, tcp: bool) -> [u8; VIRTIO] {
-    let mut virtio = [0; VIRTIO];
+fn virtio_partial(ip: usize, tcp: bool) -> [u8; VIRTIO_HEADER_LEN] {
+    let mut virtio = [0; VIRTIO_HEADER_LEN];
     virtio[0] = NEEDS_CSUM;
     virtio[6..8].copy_from_slice(&low16(ip).to_ne_bytes());
     virtio[8..10].copy_from_slice(&(if tcp { 16u16 } else { 6 }).to_ne_bytes());
@@ -311,7 +312,7 @@ fn put(bytes: &mut [u8], at: usize, value: u16) {
     bytes[at..at + 2].copy_from_slice(&value.to_be_bytes());
 }
 
-fn length32(bytes: &[u8]) -> u32 {
+fn len_u32(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("a packet is shorter than 64 KiB")
 }
 
@@ -320,13 +321,13 @@ fn low16(value: usize) -> u16 {
     (value & 0xffff) as u16
 }
 
-fn sum(bytes: &[u8], start: u32) -> u32 {
+fn checksum_sum(bytes: &[u8], start: u32) -> u32 {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let sum = pairs.iter().fold(start, |sum, pair| sum + u32::from(u16::from_be_bytes(*pair)));
     rest.first().map_or(sum, |last| sum + (u32::from(*last) << 8))
 }
 
-fn fold(mut sum: u32) -> u16 {
+fn fold_checksum(mut sum: u32) -> u16 {
     while sum >> 16 != 0 {
         sum = (sum & 0xffff) + (sum >> 16);
     }
@@ -335,7 +336,7 @@ fn fold(mut sum: u32) -> u16 {
 
 /// The internet checksum of `bytes`; 0 if they include their correct checksum.
 pub(super) fn checksum(bytes: &[u8]) -> u16 {
-    !fold(sum(bytes, 0))
+    !fold_checksum(checksum_sum(bytes, 0))
 }
 
 /// Writes the checksum of an IPv4 header.
@@ -346,7 +347,7 @@ pub(super) fn seal_ip_header(header: &mut [u8]) {
 }
 
 fn pseudo_sum(header: &[u8], protocol: u8, length: u16) -> u16 {
-    fold(sum(&header[12..20], u32::from(protocol) + u32::from(length)))
+    fold_checksum(checksum_sum(&header[12..20], u32::from(protocol) + u32::from(length)))
 }
 
 #[cfg(test)]
@@ -423,8 +424,8 @@ mod tests {
         let packets = cut(&read);
         assert_eq!(packets.len(), 4);
         for (flags, packet) in &packets {
-            assert_eq!(*flags, PARTIAL);
-            assert_eq!(fold(sum(&packet[..20], 0)), 0xffff);
+            assert_eq!(*flags, FLAG_PARTIAL_CHECKSUM);
+            assert_eq!(fold_checksum(checksum_sum(&packet[..20], 0)), 0xffff);
             assert_eq!(usize::from(u16::from_be_bytes([packet[2], packet[3]])), packet.len());
             let pseudo = pseudo_sum(packet, TCP, (packet.len() - 20) as u16);
             assert_eq!(packet[36..38], pseudo.to_be_bytes());
@@ -453,7 +454,7 @@ mod tests {
         let mut packet = cut(&super_packet(false, 0, 100, 0, &[9; 50])).remove(0);
         packet.0 = 0;
         let written = join(&[packet.clone()]);
-        assert_eq!(written, [[&[0; VIRTIO][..], &packet.1].concat()]);
+        assert_eq!(written, [[&[0; VIRTIO_HEADER_LEN][..], &packet.1].concat()]);
     }
 
     proptest! {
@@ -494,7 +495,7 @@ mod tests {
                     (flags, packet)
                 })
                 .collect();
-            let written: usize = join(&packets).iter().map(|packet| packet.len() - VIRTIO).sum();
+            let written: usize = join(&packets).iter().map(|packet| packet.len() - VIRTIO_HEADER_LEN).sum();
             prop_assert_eq!(written, packets.iter().map(|(_, packet)| packet.len()).sum::<usize>());
         }
     }

@@ -16,9 +16,9 @@ const ROUTE_GROUPS: &[u32] = &[1, 5, 24];
 
 /// A subscription to changes. Only their occurrence is reported, so lost notifications do no harm.
 #[derive(Debug)]
-pub struct Changes([AsyncFd<OwnedFd>; 2]);
+pub struct ChangeListener([AsyncFd<OwnedFd>; 2]);
 
-impl Changes {
+impl ChangeListener {
     /// Subscribes in `netns`. Must be called within a tokio runtime.
     pub fn subscribe(netns: &Netns) -> Result<Self> {
         let open = |protocol, groups| {

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{
     Result,
-    netlink::{NLM_F_ACK, NLM_F_DUMP, Socket, Writer, attribute, number},
+    netlink::{NLM_F_ACK, NLM_F_DUMP, Socket, Writer, attribute, parse_u32},
     netns::Netns,
 };
 
@@ -56,7 +56,7 @@ pub struct Connection {
     /// Whether the destination was rewritten.
     pub dnat: bool,
     /// Whether a reply has been seen.
-    pub answered: bool,
+    pub has_reply: bool,
     /// Its mark.
     pub mark: u32,
     /// The reply tuple and the ID, as the kernel encoded them.
@@ -98,7 +98,7 @@ impl Conntrack {
             if !wanted(&listed) {
                 continue;
             }
-            let still = match listed.answered {
+            let still = match listed.has_reply {
                 true => Some(listed),
                 false => self.look_up(&listed)?.filter(&mut wanted),
             };
@@ -140,8 +140,8 @@ impl Connection {
         let mut request = Writer::default();
         let label = format!("{verb} the connection from {}", self.original.source);
         request.message(kind, NLM_F_ACK, family as u8, 0, label, |w| {
-            w.nest(TUPLE_REPLY, |w| w.raw(&self.raw_reply));
-            w.attribute(ID, &self.raw_id);
+            w.put_nested(TUPLE_REPLY, |w| w.put_raw(&self.raw_reply));
+            w.put_attribute(ID, &self.raw_id);
         });
         request
     }
@@ -149,12 +149,12 @@ impl Connection {
 
 fn parse(attributes: &[u8]) -> Option<Connection> {
     let raw_reply = attribute(attributes, TUPLE_REPLY)?;
-    let four = |kind| attribute(attributes, kind).map(number).unwrap_or_default();
+    let four = |kind| attribute(attributes, kind).map(parse_u32).unwrap_or_default();
     Some(Connection {
         original: parse_tuple(attribute(attributes, TUPLE_ORIGINAL)?)?,
         reply: parse_tuple(raw_reply)?,
         dnat: four(STATUS) & STATUS_DNAT != 0,
-        answered: four(STATUS) & STATUS_SEEN_REPLY != 0,
+        has_reply: four(STATUS) & STATUS_SEEN_REPLY != 0,
         mark: four(MARK),
         raw_reply: raw_reply.to_vec(),
         raw_id: attribute(attributes, ID)?.to_vec(),

@@ -137,13 +137,13 @@ impl Links {
     /// All links of the namespace.
     pub async fn list(&self) -> Result<Vec<Link>> {
         let links = self.handle.link().get().execute();
-        links.map_ok(Link::from).try_collect().await.map_err(self.failed("list links"))
+        links.map_ok(Link::from).try_collect().await.map_err(self.error_context("list links"))
     }
 
     /// The link called `name`, if there is one.
     pub async fn find(&self, name: &str) -> Result<Option<Link>> {
         let mut found = std::pin::pin!(self.handle.link().get().match_name(name).execute());
-        match found.try_next().await.map_err(self.failed(format!("look up link {name}"))) {
+        match found.try_next().await.map_err(self.error_context(format!("look up link {name}"))) {
             Ok(link) => Ok(link.map(Link::from)),
             Err(error) if error.is_missing() => Ok(None),
             Err(error) => Err(error),
@@ -209,14 +209,14 @@ impl Links {
     /// Makes link `name` a port of `bridge`.
     pub async fn set_bridge(&self, name: &str, bridge: &str) -> Result<()> {
         let bridge = self.get(bridge).await?;
-        self.change(name, "attach", |link| link.controller(bridge.index)).await
+        self.modify_link(name, "attach", |link| link.controller(bridge.index)).await
     }
 
     /// Deletes link `name`, if it exists. Deleting a veth also deletes its peer.
     pub async fn delete(&self, name: &str) -> Result<()> {
         let Some(link) = self.find(name).await? else { return Ok(()) };
         let done = self.handle.link().del(link.index).execute().await;
-        match done.map_err(self.failed(format!("delete link {name}"))) {
+        match done.map_err(self.error_context(format!("delete link {name}"))) {
             Err(error) if !error.is_missing() => Err(error),
             _ => Ok(()),
         }
@@ -224,17 +224,17 @@ impl Links {
 
     /// Renames a link. It must be down on kernels before 6.2.
     pub async fn rename(&self, name: &str, new_name: &str) -> Result<()> {
-        self.change(name, "rename", |link| link.name(new_name)).await
+        self.modify_link(name, "rename", |link| link.name(new_name)).await
     }
 
     /// Brings link `name` up.
     pub async fn set_up(&self, name: &str) -> Result<()> {
-        self.change(name, "set up", |link| link.up()).await
+        self.modify_link(name, "set up", |link| link.up()).await
     }
 
     /// Brings link `name` down.
     pub async fn set_down(&self, name: &str) -> Result<()> {
-        self.change(name, "set down", |link| link.down()).await
+        self.modify_link(name, "set down", |link| link.down()).await
     }
 
     /// Sets the MTU of link `name`, in bytes, if it differs.
@@ -242,12 +242,12 @@ impl Links {
         if self.get(name).await?.mtu == mtu {
             return Ok(());
         }
-        self.change(name, "set the mtu of", |link| link.mtu(mtu)).await
+        self.modify_link(name, "set the mtu of", |link| link.mtu(mtu)).await
     }
 
     /// Sets the maximum number of segments in a GSO packet on link `name`.
     pub async fn set_segments_max(&self, name: &str, segments: u32) -> Result<()> {
-        self.change(name, "set gso_max_segs of", |link| {
+        self.modify_link(name, "set gso_max_segs of", |link| {
             link.append_extra_attribute(LinkAttribute::GsoMaxSegs(segments))
         })
         .await
@@ -257,7 +257,7 @@ impl Links {
     pub async fn ensure_address(&self, name: &str, address: IpAddr, prefix_len: u8) -> Result<()> {
         let link = self.get(name).await?;
         let done = self.handle.address().add(link.index, address, prefix_len).execute().await;
-        match done.map_err(self.failed(format!("add address {address}/{prefix_len} to link {name}"))) {
+        match done.map_err(self.error_context(format!("add address {address}/{prefix_len} to link {name}"))) {
             Err(error) if !error.is_present() => Err(error),
             _ => Ok(()),
         }
@@ -271,12 +271,12 @@ impl Links {
             request.set_address_filter(address).set_prefix_length_filter(prefix_len).execute()
         );
         let action = format!("remove address {address}/{prefix_len} from link {name}");
-        let Some(message) = found.try_next().await.map_err(self.failed(action.clone()))? else {
+        let Some(message) = found.try_next().await.map_err(self.error_context(action.clone()))? else {
             return Ok(());
         };
         // The rest of the response has to be read before the next request.
         while found.next().await.is_some() {}
-        self.handle.address().del(message).execute().await.map_err(self.failed(action))
+        self.handle.address().del(message).execute().await.map_err(self.error_context(action))
     }
 
     /// The addresses of link `name`, with their prefix lengths.
@@ -290,8 +290,8 @@ impl Links {
             .execute()
             .try_collect()
             .await
-            .map_err(self.failed(format!("list the addresses of link {name}")))?;
-        Ok(messages.iter().filter_map(address_of).collect())
+            .map_err(self.error_context(format!("list the addresses of link {name}")))?;
+        Ok(messages.iter().filter_map(parse_address).collect())
     }
 
     /// The addresses of all links with their prefix lengths, by link index.
@@ -303,10 +303,10 @@ impl Links {
             .execute()
             .try_collect()
             .await
-            .map_err(self.failed("list addresses"))?;
+            .map_err(self.error_context("list addresses"))?;
         let mut addresses = BTreeMap::<u32, Vec<_>>::new();
         for message in &messages {
-            addresses.entry(message.header.index).or_default().extend(address_of(message));
+            addresses.entry(message.header.index).or_default().extend(parse_address(message));
         }
         Ok(addresses)
     }
@@ -315,7 +315,7 @@ impl Links {
     pub async fn ensure_route(&self, route: &Route) -> Result<()> {
         let message = self.route_message(route).await?;
         let done = self.handle.route().add(message).replace().execute().await;
-        done.map_err(self.failed(format!("set route {route}")))
+        done.map_err(self.error_context(format!("set route {route}")))
     }
 
     /// Deletes a route, if it exists.
@@ -325,7 +325,7 @@ impl Links {
             message => message?,
         };
         let done = self.handle.route().del(message).execute().await;
-        match done.map_err(self.failed(format!("delete route {route}"))) {
+        match done.map_err(self.error_context(format!("delete route {route}"))) {
             Err(error) if !error.is_missing() => Err(error),
             _ => Ok(()),
         }
@@ -346,8 +346,8 @@ impl Links {
             .execute()
             .try_collect()
             .await
-            .map_err(self.failed("list routes"))?;
-        let routes = messages.iter().map(|message| route_of(message, &links));
+            .map_err(self.error_context("list routes"))?;
+        let routes = messages.iter().map(|message| parse_route(message, &links));
         Ok(routes.filter(|route| table.is_none() || route.table == table).collect())
     }
 
@@ -356,7 +356,7 @@ impl Links {
         let rule = self.handle.rule().add().fw_mark(mark).table_id(table).priority(priority);
         let rule = rule.action(RuleAction::ToTable);
         let done = if ipv6 { rule.v6().execute().await } else { rule.v4().execute().await };
-        match done.map_err(self.failed(format!("add rule fwmark {mark} lookup {table}"))) {
+        match done.map_err(self.error_context(format!("add rule fwmark {mark} lookup {table}"))) {
             Err(error) if !error.is_present() => Err(error),
             _ => Ok(()),
         }
@@ -373,7 +373,7 @@ impl Links {
 
     /// Sends any other rtnetlink request and waits for its acknowledgment.
     pub async fn request(&self, message: NetlinkMessage<RouteNetlinkMessage>, action: &str) -> Result<()> {
-        let mut responses = self.handle.clone().request(message).map_err(self.failed(action))?;
+        let mut responses = self.handle.clone().request(message).map_err(self.error_context(action))?;
         while let Some(response) = responses.next().await {
             if let rtnetlink::packet_core::NetlinkPayload::Error(error) = response.payload {
                 return Err(Error::new(action, &self.netns, error.to_io()));
@@ -382,7 +382,7 @@ impl Links {
         Ok(())
     }
 
-    async fn change(
+    async fn modify_link(
         &self,
         name: &str,
         verb: &str,
@@ -391,7 +391,7 @@ impl Links {
         let link = self.get(name).await?;
         let message = with(LinkUnspec::new_with_index(link.index)).build();
         let done = self.handle.link().set(message).execute().await;
-        done.map_err(self.failed(format!("{verb} link {name}")))
+        done.map_err(self.error_context(format!("{verb} link {name}")))
     }
 
     async fn when_name_is_free<F>(&self, create: impl Fn() -> F, action: String) -> Result<()>
@@ -400,7 +400,7 @@ impl Links {
     {
         let mut delay = HELD_NAME_DELAY;
         for _ in 1..HELD_NAME_TRIES {
-            match create().await.map_err(self.failed(action.clone())) {
+            match create().await.map_err(self.error_context(action.clone())) {
                 Err(error) if error.is_present() => {
                     tokio::time::sleep(delay).await;
                     delay *= 2;
@@ -408,7 +408,7 @@ impl Links {
                 done => return done,
             }
         }
-        create().await.map_err(self.failed(action))
+        create().await.map_err(self.error_context(action))
     }
 
     async fn route_message(&self, route: &Route) -> Result<RouteMessage> {
@@ -445,7 +445,7 @@ impl Links {
         Ok(builder.build())
     }
 
-    fn failed(&self, action: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> Error {
+    fn error_context(&self, action: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> Error {
         let location = self.netns.to_string();
         let action = action.into();
         move |error| {
@@ -476,7 +476,7 @@ impl From<LinkMessage> for Link {
                 LinkAttribute::Controller(index) => link.controller = Some(index),
                 LinkAttribute::Link(index) => link.peer = Some(index),
                 LinkAttribute::LinkInfo(infos) => {
-                    link.kind = infos.iter().find_map(kind_of).unwrap_or_default();
+                    link.kind = infos.iter().find_map(link_kind).unwrap_or_default();
                 }
                 _ => {}
             }
@@ -486,7 +486,7 @@ impl From<LinkMessage> for Link {
 }
 
 /// The source address of the default route in the calling thread's namespace.
-pub(crate) fn outward(is_ipv4: bool) -> io::Result<IpAddr> {
+pub(crate) fn default_source_address(is_ipv4: bool) -> io::Result<IpAddr> {
     // These are documentation addresses. Nothing is sent: the kernel only does a route lookup.
     let (here, there) = if is_ipv4 { ("0.0.0.0:0", "192.0.2.1:9") } else { ("[::]:0", "[2001:db8::1]:9") };
     let socket = UdpSocket::bind(here)?;
@@ -494,7 +494,7 @@ pub(crate) fn outward(is_ipv4: bool) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-fn address_of(message: &AddressMessage) -> Option<(IpAddr, u8)> {
+fn parse_address(message: &AddressMessage) -> Option<(IpAddr, u8)> {
     let of = |local: bool| {
         message.attributes.iter().find_map(|attribute| match attribute {
             AddressAttribute::Local(address) if local => Some(*address),
@@ -505,7 +505,7 @@ fn address_of(message: &AddressMessage) -> Option<(IpAddr, u8)> {
     Some((of(true).or_else(|| of(false))?, message.header.prefix_len))
 }
 
-fn kind_of(info: &LinkInfo) -> Option<String> {
+fn link_kind(info: &LinkInfo) -> Option<String> {
     match info {
         LinkInfo::Kind(InfoKind::Tun) => Some("tun".to_owned()),
         LinkInfo::Kind(kind) => Some(kind.to_string()),
@@ -513,7 +513,7 @@ fn kind_of(info: &LinkInfo) -> Option<String> {
     }
 }
 
-fn route_of(message: &RouteMessage, links: &[Link]) -> Route {
+fn parse_route(message: &RouteMessage, links: &[Link]) -> Route {
     let mut route = Route {
         table: Some(message.header.table.into()),
         local: message.header.kind == RouteType::Local,

@@ -66,7 +66,7 @@ impl Writer {
         self.bytes[start..start + 4].copy_from_slice(&len.to_ne_bytes());
     }
 
-    pub(super) fn attribute(&mut self, kind: u16, value: &[u8]) {
+    pub(super) fn put_attribute(&mut self, kind: u16, value: &[u8]) {
         debug_assert!(value.len() <= ATTRIBUTE_LEN_MAX);
         self.bytes.extend_from_slice(&(value.len() as u16 + 4).to_ne_bytes());
         self.bytes.extend_from_slice(&kind.to_ne_bytes());
@@ -75,22 +75,22 @@ impl Writer {
     }
 
     /// Appends pre-encoded attributes, such as those received from the kernel.
-    pub(super) fn raw(&mut self, attributes: &[u8]) {
+    pub(super) fn put_raw(&mut self, attributes: &[u8]) {
         self.bytes.extend_from_slice(attributes);
         self.align();
     }
 
-    pub(super) fn number(&mut self, kind: u16, value: u32) {
-        self.attribute(kind, &value.to_be_bytes());
+    pub(super) fn put_u32(&mut self, kind: u16, value: u32) {
+        self.put_attribute(kind, &value.to_be_bytes());
     }
 
-    pub(super) fn text(&mut self, kind: u16, value: &str) {
+    pub(super) fn put_string(&mut self, kind: u16, value: &str) {
         let mut bytes = value.as_bytes().to_vec();
         bytes.push(0);
-        self.attribute(kind, &bytes);
+        self.put_attribute(kind, &bytes);
     }
 
-    pub(super) fn nest(&mut self, kind: u16, body: impl FnOnce(&mut Self)) {
+    pub(super) fn put_nested(&mut self, kind: u16, body: impl FnOnce(&mut Self)) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 2]);
         self.bytes.extend_from_slice(&(kind | NLA_F_NESTED).to_ne_bytes());
@@ -107,7 +107,7 @@ impl Writer {
     }
 
     /// Requests an acknowledgment of the message that begins at byte `start`.
-    pub(super) fn acknowledge(&mut self, start: usize) {
+    pub(super) fn request_ack(&mut self, start: usize) {
         let flags = u16::from_ne_bytes([self.bytes[start + 6], self.bytes[start + 7]]) | NLM_F_ACK;
         self.bytes[start + 6..start + 8].copy_from_slice(&flags.to_ne_bytes());
     }
@@ -123,14 +123,14 @@ pub(super) struct Socket {
     fd: OwnedFd,
     netns: Netns,
     /// Held from a request to its last response.
-    turn: Mutex<()>,
+    request_lock: Mutex<()>,
 }
 
 impl Socket {
     pub(super) fn open(netns: &Netns) -> Result<Self> {
         let fd = netns.run(open_socket)?;
         let fd = fd.map_err(|source| Error::new("open a netfilter netlink socket", netns, source))?;
-        Ok(Self { fd, netns: netns.clone(), turn: Mutex::new(()) })
+        Ok(Self { fd, netns: netns.clone(), request_lock: Mutex::new(()) })
     }
 
     /// Sends all messages and reads the responses, which are queued by the time `send` returns. Returns the first
@@ -148,7 +148,7 @@ impl Socket {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(failed(error)),
             };
-            for message in messages_of(&buffer[..len]) {
+            for message in parse_messages(&buffer[..len]) {
                 if message.kind != NLMSG_ERROR {
                     continue;
                 }
@@ -190,7 +190,7 @@ impl Socket {
             if len == 0 {
                 return Err(failed(io::ErrorKind::UnexpectedEof.into()));
             }
-            for message in messages_of(&buffer[..len]) {
+            for message in parse_messages(&buffer[..len]) {
                 match message.kind {
                     NLMSG_DONE => return Ok(()),
                     NLMSG_ERROR => match message.error() {
@@ -214,7 +214,7 @@ impl Socket {
 
     /// Waits until the socket is free, and discards what an earlier failure may have left unread.
     fn acquire(&self) -> MutexGuard<'_, ()> {
-        let turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = self.request_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let mut buffer = [0; 4096];
         while self.receive(&mut buffer, libc::MSG_DONTWAIT).is_ok() {}
         turn
@@ -251,12 +251,12 @@ pub(super) fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
 }
 
 /// A text attribute without its final zero byte.
-pub(super) fn text(value: &[u8]) -> String {
+pub(super) fn parse_string(value: &[u8]) -> String {
     String::from_utf8_lossy(value.strip_suffix(&[0]).unwrap_or(value)).into_owned()
 }
 
 /// Parses a four-byte big-endian number; 0 if the value is not one.
-pub(super) fn number(value: &[u8]) -> u32 {
+pub(super) fn parse_u32(value: &[u8]) -> u32 {
     value.try_into().map(u32::from_be_bytes).unwrap_or_default()
 }
 
@@ -277,13 +277,13 @@ impl Message<'_> {
         let mut detail = String::new();
         if self.flags & NLM_F_ACK_TLVS != 0 {
             let rest = self.body.get(4 + HEADER_LEN..).unwrap_or_default();
-            detail = attribute(rest, NLMSGERR_ATTR_MSG).map(text).unwrap_or_default();
+            detail = attribute(rest, NLMSGERR_ATTR_MSG).map(parse_string).unwrap_or_default();
         }
         Some((io::Error::from_raw_os_error(code.wrapping_neg()), detail))
     }
 }
 
-fn messages_of(mut bytes: &[u8]) -> impl Iterator<Item = Message<'_>> {
+fn parse_messages(mut bytes: &[u8]) -> impl Iterator<Item = Message<'_>> {
     std::iter::from_fn(move || {
         let (header, _) = bytes.split_at_checked(HEADER_LEN)?;
         let len = u32::from_ne_bytes(header[..4].try_into().ok()?) as usize;
@@ -308,19 +308,19 @@ fn open_socket() -> io::Result<OwnedFd> {
     // SAFETY: the descriptor is new and has no other owner.
     let fd = unsafe { OwnedFd::from_raw_fd(fd) };
     let timeout = libc::timeval { tv_sec: 5, tv_usec: 0 };
-    option(&fd, libc::SOL_SOCKET, libc::SO_RCVTIMEO, &timeout)?;
+    set_socket_option(&fd, libc::SOL_SOCKET, libc::SO_RCVTIMEO, &timeout)?;
     for (force, plain) in [(libc::SO_SNDBUFFORCE, libc::SO_SNDBUF), (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)] {
         // Without `CAP_NET_ADMIN` on the host, the system-wide limit applies.
-        option(&fd, libc::SOL_SOCKET, force, &BUFFER_LEN)
-            .or_else(|_| option(&fd, libc::SOL_SOCKET, plain, &BUFFER_LEN))?;
+        set_socket_option(&fd, libc::SOL_SOCKET, force, &BUFFER_LEN)
+            .or_else(|_| set_socket_option(&fd, libc::SOL_SOCKET, plain, &BUFFER_LEN))?;
     }
     for name in [libc::NETLINK_EXT_ACK, libc::NETLINK_CAP_ACK] {
-        option(&fd, libc::SOL_NETLINK, name, &1)?;
+        set_socket_option(&fd, libc::SOL_NETLINK, name, &1)?;
     }
     Ok(fd)
 }
 
-fn option<T>(fd: &OwnedFd, level: libc::c_int, name: libc::c_int, value: &T) -> io::Result<()> {
+fn set_socket_option<T>(fd: &OwnedFd, level: libc::c_int, name: libc::c_int, value: &T) -> io::Result<()> {
     // SAFETY: the pointer and length are those of `value`, a plain C value.
     let done = unsafe {
         let len = mem::size_of::<T>() as libc::socklen_t;
@@ -337,24 +337,24 @@ mod tests {
     fn written_attributes_are_read_back() {
         let mut writer = Writer::default();
         writer.message(7, 0, 2, 10, "x", |w| {
-            w.nest(1, |w| w.text(2, "abc"));
-            w.number(3, 5);
+            w.put_nested(1, |w| w.put_string(2, "abc"));
+            w.put_u32(3, 5);
         });
-        let messages: Vec<_> = messages_of(&writer.bytes).collect();
+        let messages: Vec<_> = parse_messages(&writer.bytes).collect();
         assert_eq!(messages.len(), 1);
         assert_eq!(messages[0].kind, 7);
         let body = &messages[0].body[4..];
-        assert_eq!(text(attribute(attribute(body, 1).unwrap(), 2).unwrap()), "abc");
-        assert_eq!(number(attribute(body, 3).unwrap()), 5);
+        assert_eq!(parse_string(attribute(attribute(body, 1).unwrap(), 2).unwrap()), "abc");
+        assert_eq!(parse_u32(attribute(body, 3).unwrap()), 5);
     }
 
     proptest::proptest! {
         #[test]
         fn nonsense_is_survived(bytes: Vec<u8>) {
-            for message in messages_of(&bytes) {
+            for message in parse_messages(&bytes) {
                 let _ = message.error();
                 for (_, value) in attributes(message.body) {
-                    let _ = (text(value), number(value));
+                    let _ = (parse_string(value), parse_u32(value));
                 }
             }
         }

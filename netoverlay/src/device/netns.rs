@@ -34,7 +34,8 @@ impl Netns {
 
     /// Like [`Netns::create`], but applies these sysctls before the namespace becomes visible.
     pub fn create_with(path: &Path, settings: &[(&str, &str)]) -> Result<Self> {
-        let failed = |source: io::Error| Error::new("create a network namespace", location_of(path), source);
+        let failed =
+            |source: io::Error| Error::new("create a network namespace", describe_location(path), source);
         if is_pinned(path) {
             return Err(failed(io::Error::from_raw_os_error(libc::EEXIST)));
         }
@@ -71,7 +72,7 @@ impl Netns {
 
     /// Opens the namespace at `path`: a pin, or a `/proc/…/ns/net` link.
     pub fn open(path: &Path) -> Result<Self> {
-        let location = location_of(path);
+        let location = describe_location(path);
         let file =
             fs::File::open(path).map_err(|source| Error::new("open the namespace", &location, source))?;
         if !is_nsfs(&file) {
@@ -82,11 +83,11 @@ impl Netns {
     }
 
     /// Opens the namespace pinned at `path`, creating it if necessary.
-    pub fn ensure(path: &Path) -> Result<Self> {
+    pub fn open_or_create(path: &Path) -> Result<Self> {
         Self::ensure_with(path, &[])
     }
 
-    /// Like [`Netns::ensure`], but applies these sysctls to a new namespace. An existing one is left unchanged.
+    /// Like [`Netns::open_or_create`], but applies these sysctls to a new namespace. An existing one is left unchanged.
     pub fn ensure_with(path: &Path, settings: &[(&str, &str)]) -> Result<Self> {
         match Self::open(path) {
             Err(error) if error.is_missing() => Self::create_with(path, settings),
@@ -105,7 +106,7 @@ impl Netns {
     /// Removes the pin at `path`, if any. The namespace is destroyed once nothing else references it. The kernel does
     /// that asynchronously, so its link names may stay in use for a few more milliseconds.
     pub fn remove(path: &Path) -> Result<()> {
-        let failed = |source: io::Error| Error::new("remove the bind mount", location_of(path), source);
+        let failed = |source: io::Error| Error::new("remove the bind mount", describe_location(path), source);
         while is_pinned(path) {
             match umount2(path, MntFlags::MNT_DETACH) {
                 Ok(()) => {}
@@ -182,7 +183,7 @@ impl fmt::Debug for Netns {
     }
 }
 
-fn location_of(path: &Path) -> String {
+fn describe_location(path: &Path) -> String {
     format!("netns {}", path.display())
 }
 

@@ -42,7 +42,7 @@ pub(super) fn iptables_rules() -> [String; 2] {
 pub(super) fn sync_iptables(program: &str, wanted: bool) -> io::Result<bool> {
     let mut changed = false;
     for chain in ["FORWARD", "OUTPUT"] {
-        for arguments in plan(chain, &run(program, &format!("-w 5 -S {chain}"))?, wanted) {
+        for arguments in plan_commands(chain, &run(program, &format!("-w 5 -S {chain}"))?, wanted) {
             run(program, &format!("-w 5 {arguments}"))?;
             changed = true;
         }
@@ -84,7 +84,7 @@ pub(super) fn sync_firewalld(table: &Table, interfaces: &[Interface]) -> io::Res
 ///
 /// In `FORWARD` the exceptions go right before the rules that catch everything else. They override the default, but
 /// not what an administrator or Docker has decided about specific traffic.
-fn plan(chain: &str, listing: &str, wanted: bool) -> Vec<String> {
+fn plan_commands(chain: &str, listing: &str, wanted: bool) -> Vec<String> {
     let prefix = format!("-A {chain} ");
     let rules: Vec<&str> = listing.lines().filter_map(|line| line.strip_prefix(&prefix)).collect();
     let (own, others): (Vec<&str>, Vec<&str>) =
@@ -186,7 +186,7 @@ mod tests {
                     .iter()
                     .fold(format!("-P FORWARD {policy}\n"), |all, rule| format!("{all}-A FORWARD {rule}\n"))
             };
-            let planned = plan("FORWARD", &list(&rules), true);
+            let planned = plan_commands("FORWARD", &list(&rules), true);
             let Some(at) = position else {
                 assert_eq!(planned, [""; 0], "{rules:?}");
                 continue;
@@ -197,9 +197,9 @@ mod tests {
             );
             let mut done = rules.clone();
             done.splice(at - 1..at - 1, [outgoing.as_str(), replies.as_str()]);
-            assert_eq!(plan("FORWARD", &list(&done), true), [""; 0], "{rules:?}");
+            assert_eq!(plan_commands("FORWARD", &list(&done), true), [""; 0], "{rules:?}");
             let removal = [format!("-D FORWARD {outgoing}"), format!("-D FORWARD {replies}")];
-            assert_eq!(plan("FORWARD", &list(&done), false), removal);
+            assert_eq!(plan_commands("FORWARD", &list(&done), false), removal);
         }
     }
 }

@@ -5,13 +5,14 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::blocking;
 use crate::device::{
-    Result, chain,
+    Result,
     conntrack::Conntrack,
+    format_error_chain,
     link::Links,
     netns::Netns,
     nft::{
-        Base, Chain, ChainKind, Family, Field, Hook, Nft, Pick, RejectWith, Rule, Ruleset, Statement, Table,
-        Target, Value, ct,
+        Base, Chain, ChainKind, Family, Field, Hook, Nft, RejectWith, Rule, Ruleset, Statement, Table,
+        Target, TargetSelection, Value, ct,
     },
     tun,
 };
@@ -49,14 +50,14 @@ pub async fn missing_features() -> Result<Vec<MissingFeature>> {
     ];
     results.extend(blocking(&scratch, |scratch| Ok(try_devices_and_rules(scratch))).await?);
     let missing = results.into_iter().filter_map(|(module, purpose, required, result)| {
-        Some(MissingFeature { module, purpose, required, error: chain(&result.err()?) })
+        Some(MissingFeature { module, purpose, required, error: format_error_chain(&result.err()?) })
     });
     Ok(missing.collect())
 }
 
-type Attempt = (&'static str, &'static str, bool, Result<()>);
+type FeatureProbe = (&'static str, &'static str, bool, Result<()>);
 
-fn try_devices_and_rules(scratch: &Netns) -> Vec<Attempt> {
+fn try_devices_and_rules(scratch: &Netns) -> Vec<FeatureProbe> {
     let options = tun::Options { persist: false, ..tun::Options::default() };
     let conntrack = Conntrack::open(scratch).and_then(|conntrack| conntrack.list());
     let mut attempts = vec![
@@ -84,8 +85,8 @@ fn try_devices_and_rules(scratch: &Netns) -> Vec<Attempt> {
         ),
         ("nft_reject_ipv4", "allow lists", true, filter, Statement::Reject(RejectWith::PortUnreachable)),
         ("nft_nat", "virtual IPs and DNS", true, nat, Statement::Dnat(Target::One(address, None))),
-        ("nft_numgen", "load balancing", true, nat, balance(Pick::RoundRobin)),
-        ("nft_hash", "client affinity", false, nat, balance(Pick::BySource)),
+        ("nft_numgen", "load balancing", true, nat, balance(TargetSelection::RoundRobin)),
+        ("nft_hash", "client affinity", false, nat, balance(TargetSelection::BySource)),
         ("nft_redir", "port redirection", false, nat, Statement::Redirect(1)),
         ("nft_masq", "egress", true, (ChainKind::Nat, Hook::Postrouting), Statement::Masquerade),
     ];

@@ -8,10 +8,10 @@ use super::{
     interfaces::{self, Interface},
 };
 use crate::{
-    decide::packet_filter::{self, Expression, FORWARD, INPUT, Packet, Table, Verdict},
+    decide::packet_filter::{self, Expression, HOOK_FORWARD, HOOK_INPUT, Packet, Table, Verdict},
     device::{
         Result,
-        link::{Links, outward},
+        link::{Links, default_source_address},
         netns::Netns,
         nft::Nft,
     },
@@ -47,9 +47,9 @@ impl fmt::Display for FirewallKind {
 
 /// Traffic that the host's firewall certainly stops.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Blocked {
+pub struct BlockedTraffic {
     /// The firewall, or the chain.
-    pub by: String,
+    pub blocked_by: String,
     /// The shell command that allows the traffic.
     pub fix: String,
 }
@@ -60,26 +60,26 @@ pub struct Firewall {
     tables: Vec<Table>,
     interfaces: Vec<Interface>,
     /// The source addresses of the default routes.
-    outward: Vec<IpAddr>,
+    default_sources: Vec<IpAddr>,
     has_legacy: bool,
 }
 
 impl Firewall {
     /// Reads the rules of the calling thread's namespace.
     pub async fn inspect() -> Result<Self> {
-        Self::of(&Netns::current()?).await
+        Self::read(&Netns::current()?).await
     }
 
     /// Reads the rules of `host`.
-    pub async fn of(host: &Netns) -> Result<Self> {
+    pub async fn read(host: &Netns) -> Result<Self> {
         let interfaces = interfaces::list(&Links::open(host)?).await?;
         blocking(host, |host| {
             let nft = Nft::open(host)?;
             let mut tables = nft.rules()?;
             tables.retain(|table| !table.name.starts_with("rswarm"));
             nft.read_sets(&mut tables)?;
-            let outward = [true, false].into_iter().flat_map(outward).collect();
-            Ok(Self { tables, interfaces, outward, has_legacy: has_legacy_filter() })
+            let outward = [true, false].into_iter().flat_map(default_source_address).collect();
+            Ok(Self { tables, interfaces, default_sources: outward, has_legacy: has_legacy_filter() })
         })
         .await
     }
@@ -91,9 +91,11 @@ impl Firewall {
             let has_docker = table.name.starts_with("docker") || table.chains.contains_key("DOCKER-USER");
             kinds.extend(has_docker.then_some(FirewallKind::Docker));
             for (name, chain) in &table.chains {
-                let filters = !chain.is_nat && (chain.drops || !chain.rules.is_empty());
-                if filters && (chain.hook == Some(INPUT) || (chain.hook == Some(FORWARD) && !has_docker)) {
-                    kinds.push(kind_of(table, name));
+                let filters = !chain.is_nat && (chain.drops_by_default || !chain.rules.is_empty());
+                if filters
+                    && (chain.hook == Some(HOOK_INPUT) || (chain.hook == Some(HOOK_FORWARD) && !has_docker))
+                {
+                    kinds.push(firewall_kind(table, name));
                 }
             }
         }
@@ -112,14 +114,18 @@ impl Firewall {
         port: u16,
         local: Option<IpAddr>,
         from: Option<IpAddr>,
-    ) -> Option<Blocked> {
-        let is_ipv6 = from.or(local).map_or(self.external(false).is_empty(), |address| address.is_ipv6());
+    ) -> Option<BlockedTraffic> {
+        let is_ipv6 =
+            from.or(local).map_or(self.external_interfaces(false).is_empty(), |address| address.is_ipv6());
         let holder = local.filter(|local| local.is_ipv6() == is_ipv6).and_then(|local| {
-            self.interfaces.iter().find(|interface| interface.has(local)).map(|interface| (interface, local))
+            self.interfaces
+                .iter()
+                .find(|interface| interface.has_address(local))
+                .map(|interface| (interface, local))
         });
-        let arrivals = holder.map_or_else(|| self.external(is_ipv6), |holder| vec![holder]);
+        let arrivals = holder.map_or_else(|| self.external_interfaces(is_ipv6), |holder| vec![holder]);
         let blocked = arrivals.iter().map(|&(interface, address)| {
-            let (input, destination) = (identify(interface), Some(address));
+            let (input, destination) = (to_filter_interface(interface), Some(address));
             let packet = Packet {
                 is_ipv6,
                 input,
@@ -130,10 +136,10 @@ impl Firewall {
                 port,
                 is_reply: false,
             };
-            packet_filter::blocking_chain(&self.tables, INPUT, &packet)
+            packet_filter::blocking_chain(&self.tables, HOOK_INPUT, &packet)
         });
         let (table, chain) = *blocked.collect::<Option<Vec<_>>>()?.first()?;
-        let fix = match kind_of(table, chain) {
+        let fix = match firewall_kind(table, chain) {
             FirewallKind::Firewalld => {
                 // Without a zone, `firewall-cmd` may suggest the uplinks' zone, which would not help.
                 let zone = firewalld_zone(table, &arrivals[0].0.link.name);
@@ -152,7 +158,7 @@ impl Firewall {
                 table.family, table.name
             ),
         };
-        Some(Blocked { by: describe(table, chain), fix })
+        Some(BlockedTraffic { blocked_by: describe(table, chain), fix })
     }
 
     /// Whether containers' connections to `destination` (`None`: to anywhere), or the replies, are blocked on every
@@ -162,14 +168,14 @@ impl Firewall {
         protocol: Protocol,
         port: u16,
         destination: Option<IpAddr>,
-    ) -> Option<Blocked> {
-        let uplink = identify(self.interfaces.iter().find(|interface| interface.is_uplink())?);
+    ) -> Option<BlockedTraffic> {
+        let uplink = to_filter_interface(self.interfaces.iter().find(|interface| interface.is_uplink())?);
         let container = Some(IpAddr::V4((u32::from(POOL) + 1).into()));
-        let blocked = self.external(false).into_iter().map(|(interface, _)| {
+        let blocked = self.external_interfaces(false).into_iter().map(|(interface, _)| {
             let request = Packet {
                 is_ipv6: false,
                 input: uplink.clone(),
-                output: Some(identify(interface)),
+                output: Some(to_filter_interface(interface)),
                 source: container,
                 destination,
                 protocol,
@@ -177,7 +183,7 @@ impl Firewall {
                 is_reply: false,
             };
             let reply = Packet {
-                input: identify(interface),
+                input: to_filter_interface(interface),
                 output: Some(uplink.clone()),
                 source: destination,
                 destination: container,
@@ -186,10 +192,10 @@ impl Firewall {
             };
             [request, reply]
                 .iter()
-                .find_map(|packet| packet_filter::blocking_chain(&self.tables, FORWARD, packet))
+                .find_map(|packet| packet_filter::blocking_chain(&self.tables, HOOK_FORWARD, packet))
         });
         let (table, chain) = *blocked.collect::<Option<Vec<_>>>()?.first()?;
-        let fix = match kind_of(table, chain) {
+        let fix = match firewall_kind(table, chain) {
             FirewallKind::Firewalld => {
                 format!("firewall-cmd --zone=trusted --change-interface={HOST_PREFIX}+")
             }
@@ -205,7 +211,7 @@ impl Firewall {
                 )
             }
         };
-        Some(Blocked { by: describe(table, chain), fix })
+        Some(BlockedTraffic { blocked_by: describe(table, chain), fix })
     }
 
     /// Whether the rules of `iptables-legacy` are in use, whose changes the kernel does not announce.
@@ -215,13 +221,13 @@ impl Firewall {
 
     /// The interfaces on which other machines reach the host, each with one address of the family. A bridge without
     /// the default route leads to local containers or virtual machines.
-    fn external(&self, is_ipv6: bool) -> Vec<(&Interface, IpAddr)> {
+    fn external_interfaces(&self, is_ipv6: bool) -> Vec<(&Interface, IpAddr)> {
         let is_usable = |address: &IpAddr| match address {
             IpAddr::V4(address) => !is_ipv6 && !address.is_loopback(),
             IpAddr::V6(address) => is_ipv6 && !address.is_loopback() && !address.is_unicast_link_local(),
         };
         let external = self.interfaces.iter().filter(|interface| {
-            let is_outward = self.outward.iter().any(|address| interface.has(*address));
+            let is_outward = self.default_sources.iter().any(|address| interface.has_address(*address));
             interface.link.name != "lo"
                 && !interface.is_uplink()
                 && (interface.link.kind != "bridge" || is_outward)
@@ -256,7 +262,7 @@ fn firewalld_zone<'a>(table: &'a Table, interface: &str) -> Option<&'a str> {
     })
 }
 
-fn kind_of(table: &Table, chain: &str) -> FirewallKind {
+fn firewall_kind(table: &Table, chain: &str) -> FirewallKind {
     let has_ufw = ["ufw-user-input", "ufw6-user-input"].iter().any(|name| table.chains.contains_key(*name));
     match (table.name.as_str(), chain) {
         ("firewalld", _) => FirewallKind::Firewalld,
@@ -267,13 +273,13 @@ fn kind_of(table: &Table, chain: &str) -> FirewallKind {
 }
 
 fn describe(table: &Table, chain: &str) -> String {
-    match kind_of(table, chain) {
+    match firewall_kind(table, chain) {
         FirewallKind::Iptables => format!("iptables chain {chain}"),
         FirewallKind::Nftables => format!("nftables chain {chain} of table {} {}", table.family, table.name),
         kind => kind.to_string(),
     }
 }
 
-fn identify(interface: &Interface) -> packet_filter::Interface {
+fn to_filter_interface(interface: &Interface) -> packet_filter::Interface {
     packet_filter::Interface { index: interface.link.index, name: interface.link.name.clone() }
 }

@@ -18,14 +18,14 @@ use crate::{
             Verdict, ct, priority,
         },
     },
-    network::uplink::{POOL, POOL_PREFIX_LEN, masquerade},
+    network::uplink::{POOL, POOL_PREFIX_LEN, masquerade_table},
 };
 
 const TABLE: &str = "rswarm";
 /// An empty table by which older versions recorded that they had turned the host-wide setting on.
 const INHERITED_TABLE: &str = "rswarm_forward_was_off";
-const HOST_WIDE: &str = "net/ipv4/ip_forward";
-const MARKED: &str = "2";
+const IP_FORWARD_SYSCTL: &str = "net/ipv4/ip_forward";
+const OWN_FORWARDING_VALUE: &str = "2";
 
 /// Enables forwarding while there are uplinks, and undoes that when there are none. `inherited` remembers across a
 /// flush of the ruleset that an older version has turned the host-wide setting on.
@@ -39,13 +39,13 @@ pub(super) fn sync(
     let find = |name: &str| tables.iter().find(|table| table.family == "ip" && table.name == name);
     let is_wanted = interfaces.iter().any(Interface::is_uplink);
     let is_recorded = find(INHERITED_TABLE).is_some();
-    *inherited = (*inherited || is_recorded) && host.sysctl(HOST_WIDE)? != "0";
+    *inherited = (*inherited || is_recorded) && host.sysctl(IP_FORWARD_SYSCTL)? != "0";
     let has_virtual_interfaces =
         interfaces.iter().any(|interface| interface.is_external() && !is_physical(interface));
     if *inherited && !has_virtual_interfaces {
         *inherited = false;
         if !has_foreign_nat(tables) {
-            host.set_sysctls(&[(HOST_WIDE, "0")])?;
+            host.set_sysctls(&[(IP_FORWARD_SYSCTL, "0")])?;
         }
     }
     *inherited &= is_wanted;
@@ -55,14 +55,16 @@ pub(super) fn sync(
         _ => {}
     }
 
-    let is_off = host.sysctl(HOST_WIDE)? == "0";
+    let is_off = host.sysctl(IP_FORWARD_SYSCTL)? == "0";
     let mut marked = Vec::new();
     for interface in interfaces {
         let is_needed = is_wanted && is_off && (interface.is_external() || interface.is_uplink());
-        match unless_missing(host.sysctl(&setting(interface)))?.as_deref() {
-            Some(MARKED) if is_off => marked.push(interface),
+        match ignore_missing(host.sysctl(&forwarding_sysctl(interface)))?.as_deref() {
+            Some(OWN_FORWARDING_VALUE) if is_off => marked.push(interface),
             // It was marked just when another program turned the host-wide setting on.
-            Some(MARKED) => drop(unless_missing(host.set_sysctls(&[(&setting(interface), "1")]))?),
+            Some(OWN_FORWARDING_VALUE) => {
+                ignore_missing(host.set_sysctls(&[(&forwarding_sysctl(interface), "1")]))?;
+            }
             Some("0") if is_needed => marked.push(interface),
             _ => {}
         }
@@ -70,10 +72,13 @@ pub(super) fn sync(
     // The filter is installed before forwarding is enabled, and stays until it is disabled.
     if is_wanted {
         let guard = if *inherited { guard_physical(interfaces) } else { guard_marked(&marked) };
-        ensure(nft, table(guard), find(TABLE))?;
+        ensure_table(nft, build_table(guard), find(TABLE))?;
     }
     for interface in marked {
-        unless_missing(host.set_sysctls(&[(&setting(interface), if is_wanted { MARKED } else { "0" })]))?;
+        ignore_missing(host.set_sysctls(&[(
+            &forwarding_sysctl(interface),
+            if is_wanted { OWN_FORWARDING_VALUE } else { "0" },
+        )]))?;
     }
     if !is_wanted && find(TABLE).is_some() {
         nft.remove(Family::Ip, TABLE)?;
@@ -81,12 +86,12 @@ pub(super) fn sync(
     Ok(())
 }
 
-fn setting(interface: &Interface) -> String {
+fn forwarding_sysctl(interface: &Interface) -> String {
     format!("net/ipv4/conf/{}/forwarding", interface.link.name)
 }
 
 /// An interface may disappear at any time.
-fn unless_missing<T>(result: Result<T>) -> Result<Option<T>> {
+fn ignore_missing<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if error.is_missing() => Ok(None),
         result => result.map(Some),
@@ -134,8 +139,8 @@ fn guard_physical(interfaces: &[Interface]) -> Vec<Rule> {
     pairs.map(rule).collect()
 }
 
-fn table(mut guard: Vec<Rule>) -> Table {
-    let mut table = masquerade(TABLE, Statement::Within(Field::IpSource, POOL.into(), POOL_PREFIX_LEN));
+fn build_table(mut guard: Vec<Rule>) -> Table {
+    let mut table = masquerade_table(TABLE, Statement::Within(Field::IpSource, POOL.into(), POOL_PREFIX_LEN));
     if !guard.is_empty() {
         let is_reply = Statement::AnyOf(Field::CtState, ct::ESTABLISHED | ct::RELATED);
         // A connection that started while another program had flushed the rules must not continue.
@@ -148,14 +153,14 @@ fn table(mut guard: Vec<Rule>) -> Table {
 }
 
 /// Installs the table unless it already exists. Flushing a table removes its rules but keeps its fingerprint.
-fn ensure(nft: &Nft, table: Table, present: Option<&packet_filter::Table>) -> Result<()> {
+fn ensure_table(nft: &Nft, table: Table, present: Option<&packet_filter::Table>) -> Result<()> {
     let has_rules = |chain: &Chain| {
         present
             .and_then(|table| table.chains.get(&chain.name))
             .is_some_and(|its| its.rules.len() == chain.rules.len())
     };
     if table.chains.iter().all(has_rules) {
-        nft.ensure(&table).map(drop)
+        nft.ensure_table(&table).map(drop)
     } else {
         nft.replace(&Ruleset { tables: vec![table] })
     }

@@ -68,7 +68,7 @@ pub(super) struct Interface {
 }
 
 impl Interface {
-    pub fn has(&self, address: IpAddr) -> bool {
+    pub fn has_address(&self, address: IpAddr) -> bool {
         self.addresses.iter().any(|(its, _)| *its == address)
     }
 

@@ -11,7 +11,7 @@ mod rules;
 mod watch;
 
 pub use features::{MissingFeature, missing_features};
-pub use firewall::{Blocked, Firewall, FirewallKind};
+pub use firewall::{BlockedTraffic, Firewall, FirewallKind};
 pub use interfaces::{Subnet, subnets};
 pub use probe::{Egress, probe_egress};
 pub use rules::HostRules;

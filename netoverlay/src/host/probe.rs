@@ -8,9 +8,9 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use super::{Blocked, Firewall, HostRules, blocking, firewall::iptables_egress_fix, interfaces};
+use super::{BlockedTraffic, Firewall, HostRules, blocking, firewall::iptables_egress_fix, interfaces};
 use crate::{
-    device::{Result, chain, link::Links, netns::Netns},
+    device::{Result, format_error_chain, link::Links, netns::Netns},
     network::uplink::{POOL, POOL_PREFIX_LEN, Uplink},
     table::Protocol,
 };
@@ -55,7 +55,7 @@ pub async fn probe_egress(target: SocketAddr, timeout: Duration) -> Result<Egres
         return Ok(Egress::Untestable { reason: "it is an IPv6 address, and container networks are IPv4" });
     }
     let host = Netns::current()?;
-    let is_own = interfaces::list(&Links::open(&host)?).await?.iter().any(|its| its.has(target.ip()));
+    let is_own = interfaces::list(&Links::open(&host)?).await?.iter().any(|its| its.has_address(target.ip()));
     if is_own || target.ip().is_loopback() || target.ip().is_unspecified() {
         return Ok(Egress::Untestable { reason: "it is an address of this host" });
     }
@@ -67,7 +67,7 @@ pub async fn probe_egress(target: SocketAddr, timeout: Duration) -> Result<Egres
         uplink.ensure_transient(&Links::open(&scratch)?).await?;
         rules.sync_forwarding().await?;
         if let Err(error) = rules.sync_exceptions().await {
-            tracing::debug!(error = chain(&error), "probing without firewall exceptions");
+            tracing::debug!(error = format_error_chain(&error), "probing without firewall exceptions");
         }
         compare(&host, &scratch, target, timeout).await
     }
@@ -75,24 +75,24 @@ pub async fn probe_egress(target: SocketAddr, timeout: Duration) -> Result<Egres
     uplink.remove(None).await?;
     rules.sync_forwarding().await?;
     if let Err(error) = rules.sync_exceptions().await {
-        tracing::debug!(error = chain(&error), "cannot remove the probe's firewall exceptions");
+        tracing::debug!(error = format_error_chain(&error), "cannot remove the probe's firewall exceptions");
     }
     probed
 }
 
 async fn compare(host: &Netns, scratch: &Netns, target: SocketAddr, timeout: Duration) -> Result<Egress> {
-    let from = |netns| blocking(netns, move |_| Ok(contact(target, timeout)));
+    let from = |netns| blocking(netns, move |_| Ok(try_connect(target, timeout)));
     let (from_host, from_container) = tokio::try_join!(from(host), from(scratch))?;
     let Err(error) = from_container else { return Ok(Egress::Reachable) };
     let is_rejection = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
     if let Some(error) = from_host.as_ref().err().filter(|error| !is_rejection(error)) {
         return Ok(Egress::HostUnreachable { error: error.to_string() });
     }
-    let firewall = Firewall::of(host).await?;
+    let firewall = Firewall::read(host).await?;
     let protocol = if target.port() == DNS_PORT { Protocol::Udp } else { Protocol::Tcp };
     // A firewall's reject looks like a refusal by the target, unless the host gets through or the rule is found.
     let (by, fix) = match firewall.blocks_egress(protocol, target.port(), Some(target.ip())) {
-        Some(Blocked { by, fix }) => (Some(by), fix),
+        Some(BlockedTraffic { blocked_by: by, fix }) => (Some(by), fix),
         None if is_rejection(&error) && from_host.is_err() => return Ok(Egress::Reachable),
         None if firewall.has_legacy() => (None, format!("try: {}", iptables_egress_fix("iptables-legacy"))),
         None => (
@@ -106,7 +106,7 @@ async fn compare(host: &Netns, scratch: &Netns, target: SocketAddr, timeout: Dur
     Ok(Egress::ContainersBlocked { error: error.to_string(), by, fix })
 }
 
-fn contact(target: SocketAddr, timeout: Duration) -> io::Result<()> {
+fn try_connect(target: SocketAddr, timeout: Duration) -> io::Result<()> {
     if target.port() != DNS_PORT {
         return TcpStream::connect_timeout(&target, timeout).map(drop);
     }

@@ -19,18 +19,18 @@ pub struct HostRules {
     inherited_forwarding: bool,
     had_uplinks: bool,
     /// The iptables chains when they last needed no change. Unrelated changes then start no process.
-    settled: Option<(bool, [Option<Chain>; 2])>,
+    last_synced: Option<(bool, [Option<Chain>; 2])>,
 }
 
 impl HostRules {
     /// The rules of `host`; nothing is changed before [`HostRules::sync`].
     pub fn new(host: Netns) -> Self {
-        Self { host, inherited_forwarding: false, had_uplinks: false, settled: None }
+        Self { host, inherited_forwarding: false, had_uplinks: false, last_synced: None }
     }
 
     /// Installs or repairs forwarding and masquerading if the host has uplinks, and removes them if it has none.
     pub async fn sync_forwarding(&mut self) -> Result<()> {
-        self.step(|rules, nft, tables, interfaces| {
+        self.run_step(|rules, nft, tables, interfaces| {
             forwarding::sync(&rules.host, nft, tables, interfaces, &mut rules.inherited_forwarding)
         })
         .await
@@ -38,7 +38,7 @@ impl HostRules {
 
     /// The same for the exceptions in the host's firewall. This may take seconds.
     pub async fn sync_exceptions(&mut self) -> Result<()> {
-        self.step(|rules, _, tables, interfaces| {
+        self.run_step(|rules, _, tables, interfaces| {
             let synced = rules.exceptions(tables, interfaces);
             synced.map_err(|source| crate::device::Error::new("update the firewall", "the host", source))
         })
@@ -51,7 +51,10 @@ impl HostRules {
         forwarding.and(self.sync_exceptions().await)
     }
 
-    async fn step(&mut self, step: fn(&mut Self, &Nft, &[Table], &[Interface]) -> Result<()>) -> Result<()> {
+    async fn run_step(
+        &mut self,
+        step: fn(&mut Self, &Nft, &[Table], &[Interface]) -> Result<()>,
+    ) -> Result<()> {
         let interfaces = interfaces::list(&Links::open(&self.host)?).await?;
         let mut rules = self.clone();
         let result;
@@ -73,10 +76,11 @@ impl HostRules {
         let mut result = Ok(());
         if let Some(table) = find("ip", "filter") {
             let state = Some((wanted, ["FORWARD", "OUTPUT"].map(|name| table.chains.get(name).cloned())));
-            if self.settled != state && table.chains.keys().any(|name| name == "FORWARD" || name == "OUTPUT")
+            if self.last_synced != state
+                && table.chains.keys().any(|name| name == "FORWARD" || name == "OUTPUT")
             {
                 let changed = exceptions::sync_iptables("iptables-nft", wanted);
-                self.settled = state.filter(|_| matches!(changed, Ok(false)));
+                self.last_synced = state.filter(|_| matches!(changed, Ok(false)));
                 result = changed.map(drop);
             }
         }

@@ -10,7 +10,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{Firewall, HostRules, exceptions::has_legacy_filter};
 use crate::{
-    device::{chain, changes::Changes, netns::Netns},
+    device::{changes::ChangeListener, format_error_chain, netns::Netns},
     supervisor::Supervised,
 };
 
@@ -55,7 +55,7 @@ impl HostWatch {
             let (host, state, stop) = (host.clone(), state.clone(), stop.clone());
             tracker.spawn(stop.run_until_cancelled_owned(async move {
                 let mut supervised = Supervised::new("host rules");
-                while supervised.panics(maintain(part, &host, &state, &mut requests)).await {}
+                while supervised.run_catching_panic(maintain(part, &host, &state, &mut requests)).await {}
             }));
             sender
         });
@@ -82,8 +82,8 @@ async fn maintain(
     state: &watch::Sender<HostState>,
     requests: &mut mpsc::Receiver<oneshot::Sender<()>>,
 ) {
-    let changes = Changes::subscribe(host).inspect_err(|error| {
-        tracing::debug!(error = chain(error), "polling the host's firewall for changes");
+    let changes = ChangeListener::subscribe(host).inspect_err(|error| {
+        tracing::debug!(error = format_error_chain(error), "polling the host's firewall for changes");
     });
     let mut rules = HostRules::new(host.clone());
     let (mut reply, mut last_error) = (None::<oneshot::Sender<()>>, None);
@@ -92,7 +92,7 @@ async fn maintain(
             Part::Forwarding => rules.sync_forwarding().await,
             Part::Exceptions => rules.sync_exceptions().await,
         };
-        let error = result.err().map(|error| chain(&error));
+        let error = result.err().map(|error| format_error_chain(&error));
         if let Some(error) = error.as_ref().filter(|_| error != last_error) {
             tracing::warn!(error, "cannot set up egress for containers");
         }
@@ -104,7 +104,7 @@ async fn maintain(
                 state.send_modify(|state| state.forwarding_error.clone_from(&last_error));
             }
             Part::Exceptions => {
-                let firewall = Arc::new(Firewall::of(host).await.unwrap_or_default());
+                let firewall = Arc::new(Firewall::read(host).await.unwrap_or_default());
                 polls |= firewall.has_legacy();
                 state.send_modify(|state| state.firewall = firewall);
             }

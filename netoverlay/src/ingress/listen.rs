@@ -16,7 +16,7 @@ use crate::table::{Protocol, PublishedPort};
 const BACKLOG: i32 = 4096;
 
 /// The addresses to bind for `listen`: the IPv4 wildcard stands for both families.
-pub(super) fn addresses(listen: IpAddr) -> impl Iterator<Item = IpAddr> {
+pub(super) fn bind_addresses(listen: IpAddr) -> impl Iterator<Item = IpAddr> {
     let is_wildcard = listen.is_ipv4() && listen.is_unspecified();
     [listen].into_iter().chain(is_wildcard.then_some(Ipv6Addr::UNSPECIFIED.into()))
 }

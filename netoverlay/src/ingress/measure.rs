@@ -33,13 +33,13 @@ pub struct Throughput {
     /// The number of bytes that arrived.
     pub bytes: u64,
     /// The time in which they arrived.
-    pub took: Duration,
+    pub elapsed: Duration,
 }
 
 impl Throughput {
     /// In bits per second.
     pub fn bits_per_second(&self) -> u64 {
-        let micros = self.took.as_micros().max(1);
+        let micros = self.elapsed.as_micros().max(1);
         u64::try_from(u128::from(self.bytes) * 8_000_000 / micros).unwrap_or(u64::MAX)
     }
 }
@@ -63,13 +63,13 @@ pub enum MeasureError {
 /// Measures the throughput to `peer`.
 pub(crate) async fn measure(mesh: &Mesh, peer: NodeId) -> Result<Throughput, MeasureError> {
     let Stream { mut sender, mut receiver, .. } = mesh.open(peer).await?;
-    sender.send(stream_header::measure()).await.map_err(|_| MeasureError::Declined)?;
+    sender.send(stream_header::measure_request()).await.map_err(|_| MeasureError::Declined)?;
     let ready = timeout(PEER_TIMEOUT, receiver.receive()).await.map_err(|_| MeasureError::Silent)?;
     match ready {
         Ok(Some(status)) if *status == [stream_header::CONNECTED] => {}
         _ => return Err(MeasureError::Declined),
     }
-    let response = timeout(PEER_TIMEOUT, answer(&mut receiver));
+    let response = timeout(PEER_TIMEOUT, read_result(&mut receiver));
     let response = tokio::select! {
         response = response => response,
         // This never completes.
@@ -87,13 +87,13 @@ async fn send_load<T>(sender: &mut Sender) -> T {
     std::future::pending().await
 }
 
-async fn answer(receiver: &mut Receiver) -> Option<Throughput> {
+async fn read_result(receiver: &mut Receiver) -> Option<Throughput> {
     let mut message = BytesMut::new();
     while message.len() < RESULT_BYTES {
         message.extend_from_slice(&receiver.receive().await.ok()??);
     }
     let (bytes, took) = (message.get_u64(), Duration::from_micros(message.get_u64()));
-    Some(Throughput { bytes, took })
+    Some(Throughput { bytes, elapsed: took })
 }
 
 /// Measures what a peer sends, and reports the result.

@@ -55,7 +55,7 @@ impl PortSocket {
     }
 
     /// Responds to `client` from `local`, the address that the client sent to.
-    pub async fn answer(&self, data: &[u8], client: SocketAddr, local: Option<IpAddr>) -> io::Result<()> {
+    pub async fn send_reply(&self, data: &[u8], client: SocketAddr, local: Option<IpAddr>) -> io::Result<()> {
         let send = || {
             let (v4, v6);
             let control = match local {
@@ -106,7 +106,7 @@ mod tests {
             client.send(b"who").await.unwrap();
             let (length, from, local) = door.receive(&mut [0; 9]).await.unwrap();
             assert_eq!((length, from), (3, client.local_addr().unwrap()));
-            door.answer(b"me", from, local).await.unwrap();
+            door.send_reply(b"me", from, local).await.unwrap();
             assert_eq!(client.recv(&mut [0; 9]).await.unwrap(), 2);
         }
     }

@@ -30,7 +30,7 @@ use crate::{
 const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A connection of a gateway to a task.
-pub enum Reached {
+pub enum TaskConnection {
     /// The socket is connected to the task, and no longer depends on the daemon.
     Here(TcpStream),
     /// The task is on another node, and the daemon relays the connection.
@@ -72,18 +72,18 @@ impl ReachError {
 }
 
 /// Whether gateways may reach a task of `node`.
-pub(super) fn has(table: &Table, request: &Request, node: &NodeId) -> bool {
+pub(super) fn is_routed_task(table: &Table, request: &Request, node: &NodeId) -> bool {
     request.protocol == Protocol::Tcp
         && node_of(table, request.network, request.target).is_some_and(|its| its == *node)
 }
 
-fn routed(table: &Table, network: NetworkId, target_port: u16) -> impl Iterator<Item = &RoutedPort> {
-    table.routed.iter().filter(move |port| port.network == network && port.target_port == target_port)
+fn routed_ports(table: &Table, network: NetworkId, target_port: u16) -> impl Iterator<Item = &RoutedPort> {
+    table.routed_ports.iter().filter(move |port| port.network == network && port.target_port == target_port)
 }
 
 /// The node of a task that gateways may reach at this port.
 fn node_of(table: &Table, network: NetworkId, task: SocketAddrV4) -> Option<NodeId> {
-    let mut backends = routed(table, network, task.port()).flat_map(|port| &port.backends);
+    let mut backends = routed_ports(table, network, task.port()).flat_map(|port| &port.backends);
     backends.find(|backend| backend.address == *task.ip()).map(|backend| backend.node.clone())
 }
 
@@ -100,39 +100,41 @@ impl Ingress {
     }
 
     /// Connects from the gateway's own address, if it has one.
-    async fn reach_directly(&self, network: NetworkId, task: SocketAddrV4) -> Option<TcpStream> {
+    async fn connect_directly(&self, network: NetworkId, task: SocketAddrV4) -> Option<TcpStream> {
         let socket = TcpSocket::from_std_stream(self.gateway_sockets(network, 1).ok()?.pop()?);
         timeout(DIRECT_CONNECT_TIMEOUT, socket.connect(task.into())).await.ok()?.ok()
     }
 
     /// Connects to a task of a routed service. The task sees the address of the HTTP gateway or of the network's
     /// gateway, because one connection carries many clients' requests. Client addresses are in the request headers.
-    pub(crate) async fn reach_routed(
+    pub(crate) async fn connect_routed(
         &self,
         network: NetworkId,
         task: SocketAddrV4,
-    ) -> Result<Reached, ReachError> {
+    ) -> Result<TaskConnection, ReachError> {
         let mut view = self.view.clone();
         // A daemon that has just started has no routes yet, although its gateway still has them.
-        let has_routes = view.wait_for(|view| routed(&view.table, network, task.port()).next().is_some());
+        let has_routes =
+            view.wait_for(|view| routed_ports(&view.table, network, task.port()).next().is_some());
         let _ = timeout(CONNECT_TIMEOUT, has_routes).await;
         let node = node_of(&self.view.borrow().table, network, task).ok_or(ReachError::Unknown)?;
-        if let Some(connected) = self.reach_directly(network, task).await {
-            return Ok(Reached::Here(connected));
+        if let Some(connected) = self.connect_directly(network, task).await {
+            return Ok(TaskConnection::Here(connected));
         }
         let client = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         if node == self.node {
             let connected = timeout(CONNECT_TIMEOUT, self.connector.connect(network, client, task)).await;
-            return Ok(Reached::Here(connected.map_err(|_| ReachError::Silent)??));
+            return Ok(TaskConnection::Here(connected.map_err(|_| ReachError::Silent)??));
         }
         let request = Request { protocol: Protocol::Tcp, network, target: task, client };
-        let opened =
-            timeout(CONNECT_TIMEOUT, self.ask(&node, request)).await.map_err(|_| ReachError::Silent)?;
+        let opened = timeout(CONNECT_TIMEOUT, self.open_remote_stream(&node, request))
+            .await
+            .map_err(|_| ReachError::Silent)?;
         let stream = opened.map_err(|error| match error {
             Unreachable::Open(error) => ReachError::Cut(error),
             Unreachable::Reset(_) | Unreachable::Refused => ReachError::There,
         })?;
-        Ok(Reached::There(RelayedStream(stream)))
+        Ok(TaskConnection::There(RelayedStream(stream)))
     }
 }
 
@@ -156,7 +158,7 @@ mod tests {
         let network = NetworkId::new(7).unwrap();
         let backend = Backend { node: NodeId::new("a"), address: [10, 50, 0, 2].into() };
         let routed = RoutedPort { network, target_port: 80, backends: vec![backend] };
-        let table = Table { routed: vec![routed], ..Table::default() };
+        let table = Table { routed_ports: vec![routed], ..Table::default() };
         let to = |number, text: &str| node_of(&table, NetworkId::new(number).unwrap(), text.parse().unwrap());
         assert_eq!(to(7, "10.50.0.2:80"), Some(NodeId::new("a")));
         for (number, text) in [(7, "10.50.0.2:81"), (7, "10.50.0.3:80"), (8, "10.50.0.2:80")] {
@@ -165,8 +167,8 @@ mod tests {
         let client = "127.0.0.1:0".parse().unwrap();
         let target = "10.50.0.2:80".parse().unwrap();
         let request = |protocol| Request { protocol, network, target, client };
-        assert!(has(&table, &request(Protocol::Tcp), &NodeId::new("a")));
-        assert!(!has(&table, &request(Protocol::Udp), &NodeId::new("a")));
-        assert!(!has(&table, &request(Protocol::Tcp), &NodeId::new("b")));
+        assert!(is_routed_task(&table, &request(Protocol::Tcp), &NodeId::new("a")));
+        assert!(!is_routed_task(&table, &request(Protocol::Udp), &NodeId::new("a")));
+        assert!(!is_routed_task(&table, &request(Protocol::Tcp), &NodeId::new("b")));
     }
 }

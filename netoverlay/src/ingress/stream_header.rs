@@ -16,7 +16,7 @@ const TCP: u8 = 6;
 const UDP: u8 = 17;
 
 /// In place of a protocol: the task has exited.
-const ENDED: u8 = 0;
+const TASK_EXITED: u8 = 0;
 /// In place of a protocol: the peer wants to measure its throughput to this node.
 const MEASURE: u8 = 1;
 
@@ -34,7 +34,7 @@ pub(super) enum StreamHeader {
 impl StreamHeader {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let kind = *bytes.get(1)?;
-        if kind != ENDED && kind != MEASURE {
+        if kind != TASK_EXITED && kind != MEASURE {
             return Request::decode(bytes).map(Self::Reach);
         }
         if bytes.len() != Request::LENGTH || bytes[0] != VERSION {
@@ -61,14 +61,14 @@ impl StreamHeader {
 pub(crate) fn exit_notice(network: NetworkId, address: Ipv4Addr) -> Bytes {
     let mut bytes = BytesMut::zeroed(Request::LENGTH);
     bytes[0] = VERSION;
-    bytes[1] = ENDED;
+    bytes[1] = TASK_EXITED;
     bytes[2..6].copy_from_slice(&network.number().to_be_bytes());
     bytes[6..10].copy_from_slice(&address.octets());
     bytes.freeze()
 }
 
 /// The message that asks a peer to measure.
-pub(super) fn measure() -> Bytes {
+pub(super) fn measure_request() -> Bytes {
     let mut bytes = BytesMut::zeroed(Request::LENGTH);
     bytes[0] = VERSION;
     bytes[1] = MEASURE;
@@ -133,7 +133,7 @@ mod tests {
         let notice = exit_notice(network, [10, 50, 0, 2].into());
         assert_eq!(StreamHeader::decode(&notice), Some(StreamHeader::Ended(network, [10, 50, 0, 2].into())));
         assert_eq!(StreamHeader::decode(&notice[..10]), None);
-        assert_eq!(StreamHeader::decode(&measure()), Some(StreamHeader::Measure));
+        assert_eq!(StreamHeader::decode(&measure_request()), Some(StreamHeader::Measure));
     }
 
     proptest::proptest! {

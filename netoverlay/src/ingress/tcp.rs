@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// Bytes read at once.
-const CHUNK: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 /// How long a client waits for disconnected nodes, if no other node has a task that accepts.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of failovers to another task for one client.
@@ -62,7 +62,7 @@ pub(super) enum Unreachable {
 
 /// A failed attempt to reach a task.
 struct FailedAttempt {
-    why: String,
+    reason: String,
     /// Whether there was no connection to the task's node.
     was_disconnected: bool,
 }
@@ -88,7 +88,7 @@ struct Excluded {
 }
 
 impl Excluded {
-    fn has(&self, backend: &Backend) -> bool {
+    fn contains(&self, backend: &Backend) -> bool {
         self.nodes.contains(&backend.node) || self.tasks.contains(&backend.address)
     }
 }
@@ -126,7 +126,7 @@ impl Ingress {
                         continue;
                     };
                     let ingress = self.clone();
-                    self.serving.spawn(async move {
+                    self.connection_tracker.spawn(async move {
                         tokio::select! {
                             () = ingress.stop.cancelled() => {}
                             () = ingress.serve_client(client, from, port) => {}
@@ -187,7 +187,7 @@ impl Ingress {
         let view = self.view.borrow();
         let mut others = view.port(Protocol::Tcp, port).into_iter().flat_map(|port| &port.backends);
         excluded.nodes.len() + excluded.tasks.len() < FAILOVERS_MAX
-            && others.any(|other| other != backend && !excluded.has(other))
+            && others.any(|other| other != backend && !excluded.contains(other))
     }
 
     /// Waits for the first byte of either side, or until the task is lost. If it is lost before the first
@@ -227,7 +227,7 @@ impl Ingress {
             tokio::select! {
                 biased;
                 first = &mut first_event => return first,
-                answered = timeout(retry_times.ping_timeout, self.mesh.ask(node.clone())) => {
+                answered = timeout(retry_times.ping_timeout, self.mesh.ping(node.clone())) => {
                     if !matches!(answered, Ok(true)) {
                         return FirstEvent::Unresponsive;
                     }
@@ -237,12 +237,12 @@ impl Ingress {
         tokio::select! {
             biased;
             first = first_event => first,
-            () = self.suspected(node) => FirstEvent::Unresponsive,
+            () = self.wait_until_suspect(node) => FirstEvent::Unresponsive,
         }
     }
 
     /// Returns when this node suspects `node`.
-    async fn suspected(&self, node: &NodeId) {
+    async fn wait_until_suspect(&self, node: &NodeId) {
         let mut view = self.view.clone();
         if view.wait_for(|view| view.suspects.contains(node)).await.is_err() {
             // The overlay stops, and this future is dropped with it.
@@ -263,10 +263,10 @@ impl Ingress {
         let Some(published) = view.port(Protocol::Tcp, port) else {
             return Err("the port is no longer published".into());
         };
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let turn = self.rotation.fetch_add(1, Ordering::Relaxed);
         let order = || -> VecDeque<Backend> {
             let order = balance::backend_order(published, call.from.ip(), turn, &view.suspects);
-            order.into_iter().filter(|backend| !excluded.has(backend)).collect()
+            order.into_iter().filter(|backend| !excluded.contains(backend)).collect()
         };
         let mut waiting = order();
         let (deadline, reconnect_deadline) =
@@ -277,7 +277,7 @@ impl Ingress {
         loop {
             if trying.is_empty() || Instant::now() >= next_at {
                 if let Some(backend) = waiting.pop_front() {
-                    trying.push(self.reach(published, backend, call));
+                    trying.push(self.connect_backend(published, backend, call));
                     next_at = Instant::now() + ATTEMPT_DELAY;
                 } else if trying.is_empty() {
                     let was_disconnected = errors.iter().any(|error| error.was_disconnected);
@@ -292,7 +292,7 @@ impl Ingress {
                     return Err(if errors.is_empty() {
                         format!("service {} has no task that accepts connections", published.service)
                     } else {
-                        errors.into_iter().map(|error| error.why).collect::<Vec<_>>().join("; ")
+                        errors.into_iter().map(|error| error.reason).collect::<Vec<_>>().join("; ")
                     });
                 }
             }
@@ -310,7 +310,7 @@ impl Ingress {
         }
     }
 
-    async fn reach(
+    async fn connect_backend(
         &self,
         port: &PublishedPort,
         backend: Backend,
@@ -318,7 +318,7 @@ impl Ingress {
     ) -> Result<(Backend, Upstream), FailedAttempt> {
         let target = SocketAddrV4::new(backend.address, port.target_port);
         let error = |why: &dyn std::fmt::Display| FailedAttempt {
-            why: format!("{target} on {}: {why}", backend.node),
+            reason: format!("{target} on {}: {why}", backend.node),
             was_disconnected: false,
         };
         let mut upstream = if backend.node == self.node {
@@ -327,7 +327,7 @@ impl Ingress {
         } else {
             let (network, client) = (port.network, call.from);
             let request = Request { protocol: Protocol::Tcp, network, target, client };
-            let stream = self.ask(&backend.node, request).await;
+            let stream = self.open_remote_stream(&backend.node, request).await;
             Upstream::There(stream.map_err(|source| {
                 let was_disconnected = matches!(source, Unreachable::Open(OpenError::NotConnected));
                 FailedAttempt { was_disconnected, ..error(&source) }
@@ -335,7 +335,7 @@ impl Ingress {
         };
         if port.proxy_protocol {
             // Sent at once, because a task that speaks first waits for this header.
-            let header = proxy::header(call.from, call.to).into();
+            let header = proxy::encode_header(call.from, call.to).into();
             upstream.send_bytes(header).await.map_err(|source| error(&source))?;
         }
         Ok((backend, upstream))
@@ -363,7 +363,11 @@ impl Ingress {
     }
 
     /// Opens a stream to a task on another node; returns when that node has reached the task.
-    pub(super) async fn ask(&self, node: &NodeId, request: Request) -> Result<Stream, Unreachable> {
+    pub(super) async fn open_remote_stream(
+        &self,
+        node: &NodeId,
+        request: Request,
+    ) -> Result<Stream, Unreachable> {
         let mut stream = self.mesh.open(node.clone()).await?;
         stream.sender.send(request.encode()).await?;
         match stream.receiver.receive().await? {
@@ -392,7 +396,15 @@ impl Upstream {
             Self::Here(task) => task,
         };
         let _ = task.set_nodelay(true);
-        if tokio::io::copy_bidirectional_with_sizes(&mut client, &mut task, CHUNK, CHUNK).await.is_err() {
+        if tokio::io::copy_bidirectional_with_sizes(
+            &mut client,
+            &mut task,
+            READ_BUFFER_BYTES,
+            READ_BUFFER_BYTES,
+        )
+        .await
+        .is_err()
+        {
             reset(&client);
             reset(&task);
         }
@@ -413,7 +425,7 @@ pub(super) struct RelayError;
 pub(super) async fn upload(mut read: impl AsyncRead + Unpin, mut sender: Sender) -> Result<(), RelayError> {
     let mut buffer = BytesMut::new();
     loop {
-        buffer.reserve(CHUNK);
+        buffer.reserve(READ_BUFFER_BYTES);
         match read.read_buf(&mut buffer).await {
             Ok(0) => return sender.finish().await.map_err(|_| RelayError),
             Ok(_) => sender.send(buffer.split().freeze()).await.map_err(|_| RelayError)?,

@@ -43,7 +43,7 @@ use crate::{
 /// A flow expires after this long without a datagram.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of concurrent flows per port.
-const FLOWS: Limits = Limits { flows: 4096, per_source: 1024 };
+const FLOW_LIMITS: Limits = Limits { flows: 4096, per_source: 1024 };
 /// The maximum number of queued datagrams per flow; more are dropped.
 const QUEUE_MAX: usize = 64;
 /// The maximum bytes queued per client address: a share of the node's limit.
@@ -52,7 +52,7 @@ const SOURCE_BYTES: usize = DATAGRAM_BYTES / 8;
 const DATAGRAM_COST: usize = 128;
 const DATAGRAM_MAX: usize = 1 << 16;
 /// Bytes before each datagram in a stream: its length.
-const PREFIX: usize = 2;
+const LENGTH_PREFIX_LEN: usize = 2;
 
 /// The connection to a task.
 enum Upstream {
@@ -62,7 +62,7 @@ enum Upstream {
 
 /// The flow of a client, as its port sees it.
 struct Flow {
-    waiting: mpsc::Sender<Bytes>,
+    queue: mpsc::Sender<Bytes>,
     state: Arc<FlowState>,
     budget: ByteBudget,
 }
@@ -73,7 +73,7 @@ struct FlowState {
     /// The address of this node that the client has used last.
     local_address: Mutex<Option<IpAddr>>,
     /// Whether the task has sent anything.
-    answered: AtomicBool,
+    has_reply: AtomicBool,
 }
 
 /// The budget for the queued datagrams of one client address, in bytes.
@@ -100,7 +100,7 @@ impl AsRef<[u8]> for QueuedDatagram {
 
 impl Flow {
     /// Queues a datagram, if the budgets allow it.
-    fn offer(&self, data: &[u8], all: &Arc<Semaphore>) {
+    fn try_enqueue(&self, data: &[u8], all: &Arc<Semaphore>) {
         let cost = u32::try_from(DATAGRAM_COST + data.len()).expect("a datagram is shorter than 4 GiB");
         let (Ok(own), Ok(all)) =
             (self.budget.0.clone().try_acquire_many_owned(cost), all.clone().try_acquire_many_owned(cost))
@@ -109,8 +109,8 @@ impl Flow {
         };
         // If the queue is full, the datagram is dropped and its permits are released.
         let _ = self
-            .waiting
-            .try_send(Bytes::from_owner(QueuedDatagram { frame: frame(data), _permits: [own, all] }));
+            .queue
+            .try_send(Bytes::from_owner(QueuedDatagram { frame: encode_frame(data), _permits: [own, all] }));
     }
 }
 
@@ -122,9 +122,9 @@ impl Ingress {
         port: Binding,
         stop: CancellationToken,
     ) {
-        let mut flows: Flows<Flow, ByteBudget> = Flows::new(FLOWS);
+        let mut flows: Flows<Flow, ByteBudget> = Flows::new(FLOW_LIMITS);
         let mut view = self.view.clone();
-        let (tasks, _) = watch::channel(Tasks::of(&view.borrow_and_update(), port));
+        let (tasks, _) = watch::channel(PortBackends::for_port(&view.borrow_and_update(), port));
         // Each flow reports its end once.
         let (ended, mut endings) = mpsc::unbounded_channel();
         let mut buffer = vec![0; DATAGRAM_MAX];
@@ -133,11 +133,11 @@ impl Ingress {
                 biased;
                 () = stop.cancelled() => return,
                 Some((client, number)) = endings.recv() => {
-                    flows.end(client, number);
+                    flows.remove_flow(client, number);
                     continue;
                 }
                 Ok(()) = view.changed() => {
-                    let now = Tasks::of(&view.borrow_and_update(), port);
+                    let now = PortBackends::for_port(&view.borrow_and_update(), port);
                     tasks.send_if_modified(|before| mem::replace(before, now.clone()) != now);
                     continue;
                 }
@@ -145,13 +145,13 @@ impl Ingress {
             };
             // An error refers to an earlier response, to a client that is gone.
             let Ok((length, from, local_address)) = received else { continue };
-            if flows.get(from).is_none_or(|flow| flow.waiting.is_closed()) {
+            if flows.get(from).is_none_or(|flow| flow.queue.is_closed()) {
                 let (waiting, queue) = mpsc::channel(QUEUE_MAX);
                 let state = Arc::<FlowState>::default();
                 let mut begun = None;
                 let fits = flows.begin(from, |number, budget: &ByteBudget| {
                     begun = Some(number);
-                    Flow { waiting, state: state.clone(), budget: budget.clone() }
+                    Flow { queue: waiting, state: state.clone(), budget: budget.clone() }
                 });
                 let Some(number) = begun.filter(|_| fits) else {
                     tracing::debug!(port = port.port, %from, "datagram dropped: too many flows");
@@ -171,9 +171,9 @@ impl Ingress {
             }
             let Some(flow) = flows.get(from) else { continue };
             *flow.state.local_address.lock().unwrap_or_else(PoisonError::into_inner) = local_address;
-            flow.offer(&buffer[..length], &self.limit.datagram_bytes);
-            if flow.state.answered.load(Ordering::Relaxed) {
-                flows.hold(from);
+            flow.try_enqueue(&buffer[..length], &self.limit.datagram_bytes);
+            if flow.state.has_reply.load(Ordering::Relaxed) {
+                flows.protect(from);
             }
         }
     }
@@ -185,15 +185,16 @@ impl Ingress {
         client: Client<'_>,
         port: Binding,
         waiting: mpsc::Receiver<Bytes>,
-        mut tasks: watch::Receiver<Tasks>,
+        mut tasks: watch::Receiver<PortBackends>,
     ) {
-        let Some((task, upstream)) = self.upstream(client.address, port).await else {
+        let Some((task, upstream)) = self.connect_upstream(client.address, port).await else {
             tracing::debug!(port = port.port, client = %client.address, "no task is available for the UDP flow");
             return;
         };
         // If the task's node was already suspect, it has responded nevertheless.
         let suspect = self.view.borrow().suspects.contains(&task.node);
-        let left = |tasks: &Tasks| !(if suspect { &tasks.listed } else { &tasks.usable }).contains(&task);
+        let left =
+            |tasks: &PortBackends| !(if suspect { &tasks.listed } else { &tasks.usable }).contains(&task);
         let carry = async {
             match upstream {
                 Upstream::Local(socket) => relay_local(client, waiting, socket).await,
@@ -207,14 +208,14 @@ impl Ingress {
     }
 
     /// Connects to a task on a responsive node.
-    async fn upstream(&self, client: SocketAddr, port: Binding) -> Option<(Backend, Upstream)> {
+    async fn connect_upstream(&self, client: SocketAddr, port: Binding) -> Option<(Backend, Upstream)> {
         let view = self.view.borrow().clone();
         let published = view.port(Protocol::Udp, port)?;
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let turn = self.rotation.fetch_add(1, Ordering::Relaxed);
         for backend in balance::backend_order(published, client.ip(), turn, &view.suspects) {
             let target = SocketAddrV4::new(backend.address, published.target_port);
             if backend.node == self.node {
-                if let Ok(task) = self.local(published.network, client, target) {
+                if let Ok(task) = self.connect_local(published.network, client, target) {
                     return Some((backend, Upstream::Local(task)));
                 }
                 continue;
@@ -222,20 +223,26 @@ impl Ingress {
             let request = Request { protocol: Protocol::Udp, network: published.network, target, client };
             // The node responds before anything is sent to the task, so trying the next node is harmless.
             let time_limit = ATTEMPT_DELAY * 5;
-            if let Ok(Ok(stream)) = timeout(time_limit, self.ask(&backend.node, request)).await {
+            if let Ok(Ok(stream)) = timeout(time_limit, self.open_remote_stream(&backend.node, request)).await
+            {
                 return Some((backend, Upstream::Remote(stream)));
             }
         }
         None
     }
 
-    fn local(&self, network: NetworkId, client: SocketAddr, target: SocketAddrV4) -> io::Result<UdpSocket> {
+    fn connect_local(
+        &self,
+        network: NetworkId,
+        client: SocketAddr,
+        target: SocketAddrV4,
+    ) -> io::Result<UdpSocket> {
         UdpSocket::from_std(self.connector.connect_udp(network, client, target)?)
     }
 
     /// Serves a flow between another node's client and a task on this node.
     pub(super) async fn serve_datagrams(&self, request: Request, stream: Stream) {
-        let task = match self.local(request.network, request.client, request.target) {
+        let task = match self.connect_local(request.network, request.client, request.target) {
             Ok(task) => task,
             Err(error) => {
                 tracing::debug!(target = %request.target, %error, "cannot open a UDP socket to the task");
@@ -272,17 +279,17 @@ impl Ingress {
 
 /// The tasks behind a port.
 #[derive(Clone, Default, PartialEq, Eq)]
-struct Tasks {
+struct PortBackends {
     listed: Vec<Backend>,
     /// The listed tasks to which a new flow would go.
     usable: Vec<Backend>,
 }
 
-impl Tasks {
-    fn of(view: &View, port: Binding) -> Self {
+impl PortBackends {
+    fn for_port(view: &View, port: Binding) -> Self {
         let Some(published) = view.port(Protocol::Udp, port) else { return Self::default() };
         let node_of = |backend: &Backend| Some(backend.node.clone());
-        let usable = balance::usable(&published.backends, &view.suspects, node_of);
+        let usable = balance::usable_backends(&published.backends, &view.suspects, node_of);
         Self { listed: published.backends.clone(), usable }
     }
 }
@@ -296,13 +303,13 @@ async fn relay_local(client: Client<'_>, mut waiting: mpsc::Receiver<Bytes>, tas
             data = waiting.recv() => {
                 // Without a sender, the flow was evicted.
                 let Some(data) = data else { return };
-                if task.send(&data[PREFIX..]).await.is_err() {
+                if task.send(&data[LENGTH_PREFIX_LEN..]).await.is_err() {
                     return;
                 }
             }
             response = next_frame(&task) => {
                 let Ok(response) = response else { return };
-                client.answer(&response[PREFIX..]).await;
+                client.send_reply(&response[LENGTH_PREFIX_LEN..]).await;
             }
         }
         idle_at = Instant::now() + IDLE_TIMEOUT;
@@ -325,7 +332,7 @@ async fn relay_remote(client: Client<'_>, mut waiting: mpsc::Receiver<Bytes>, st
             }
             response = responses.next() => {
                 let Ok(Some(response)) = response else { return };
-                client.answer(&response).await;
+                client.send_reply(&response).await;
             }
         }
         idle_at = Instant::now() + IDLE_TIMEOUT;
@@ -340,11 +347,11 @@ struct Client<'a> {
 }
 
 impl Client<'_> {
-    async fn answer(&self, data: &[u8]) {
-        self.state.answered.store(true, Ordering::Relaxed);
+    async fn send_reply(&self, data: &[u8]) {
+        self.state.has_reply.store(true, Ordering::Relaxed);
         let local_address = *self.state.local_address.lock().unwrap_or_else(PoisonError::into_inner);
         // A client that is gone makes the flow idle.
-        let _ = self.port_socket.answer(data, self.address, local_address).await;
+        let _ = self.port_socket.send_reply(data, self.address, local_address).await;
     }
 }
 
@@ -358,7 +365,7 @@ async fn next_frame(task: &UdpSocket) -> io::Result<Bytes> {
         task.readable().await?;
         let taken = BUFFER.with_borrow_mut(|buffer| {
             let length = task.try_recv(buffer)?;
-            Ok(frame(&buffer[..length]))
+            Ok(encode_frame(&buffer[..length]))
         });
         match taken {
             Err(error) if io::Error::kind(&error) == io::ErrorKind::WouldBlock => {}
@@ -367,8 +374,8 @@ async fn next_frame(task: &UdpSocket) -> io::Result<Bytes> {
     }
 }
 
-fn frame(data: &[u8]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(PREFIX + data.len());
+fn encode_frame(data: &[u8]) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(LENGTH_PREFIX_LEN + data.len());
     bytes.put_u16(u16::try_from(data.len()).expect("a UDP payload is shorter than 64 KiB"));
     bytes.put_slice(data);
     bytes.freeze()
@@ -386,8 +393,8 @@ impl Datagrams {
         loop {
             if let Some(&[high, low]) = self.bytes.first_chunk() {
                 let length = usize::from(u16::from_be_bytes([high, low]));
-                if self.bytes.len() >= PREFIX + length {
-                    self.bytes.advance(PREFIX);
+                if self.bytes.len() >= LENGTH_PREFIX_LEN + length {
+                    self.bytes.advance(LENGTH_PREFIX_LEN);
                     return Ok(Some(self.bytes.split_to(length).freeze()));
                 }
             }
@@ -410,10 +417,10 @@ mod tests {
         let budget = ByteBudget::default();
         let mut queues = vec![];
         // One address with the maximum number of flows, each with a full queue.
-        for _ in 0..FLOWS.per_source {
+        for _ in 0..FLOW_LIMITS.per_source {
             let (waiting, queue) = mpsc::channel(QUEUE_MAX);
-            let flow = Flow { waiting, state: Arc::default(), budget: budget.clone() };
-            (0..3).for_each(|_| flow.offer(&largest, &all));
+            let flow = Flow { queue: waiting, state: Arc::default(), budget: budget.clone() };
+            (0..3).for_each(|_| flow.try_enqueue(&largest, &all));
             queues.push(queue);
         }
         let taken = DATAGRAM_BYTES - all.available_permits();
@@ -425,16 +432,16 @@ mod tests {
         let mut others = vec![];
         for _ in 0..20 {
             let (waiting, queue) = mpsc::channel(QUEUE_MAX);
-            let flow = Flow { waiting, state: Arc::default(), budget: ByteBudget::default() };
-            (0..QUEUE_MAX + 5).for_each(|_| flow.offer(&largest, &all));
+            let flow = Flow { queue: waiting, state: Arc::default(), budget: ByteBudget::default() };
+            (0..QUEUE_MAX + 5).for_each(|_| flow.try_enqueue(&largest, &all));
             others.push(queue);
         }
         assert!(others[0].len() > 60);
         assert!(all.available_permits() < 70_000);
 
         let first = others[0].try_recv().unwrap();
-        assert_eq!(first[..PREFIX], [255, 227]);
-        assert_eq!(first.len(), PREFIX + largest.len());
+        assert_eq!(first[..LENGTH_PREFIX_LEN], [255, 227]);
+        assert_eq!(first.len(), LENGTH_PREFIX_LEN + largest.len());
         let part = first.slice(5..9);
         let before = all.available_permits();
         drop(first);

@@ -9,13 +9,13 @@ use super::{Backends, Spec, TRANSPARENT_MARK, gateway_rules, policy_rules};
 use crate::{
     decide::{
         balance,
-        policy::{Opening, Policy},
+        policy::{NewConnection, Policy},
     },
     device::{
         conntrack::{Connection, TCP, UDP},
         nft::{
-            Base, Chain, ChainKind, Elements, Family, Field, Hook, Pick, RejectWith, Rule, Set, Statement,
-            Table, Target, Value, Verdict, ct, priority,
+            Base, Chain, ChainKind, Elements, Family, Field, Hook, RejectWith, Rule, Set, Statement, Table,
+            Target, TargetSelection, Value, Verdict, ct, priority,
         },
     },
 };
@@ -37,7 +37,7 @@ pub struct Vip {
 }
 
 /// The table of network `spec` with these services.
-pub(super) fn table(spec: &Spec, backends: &Backends) -> Table {
+pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
     let mut table = Table::new(Family::Ip, "rswarm");
     let chain_of = |vip: &Vip| format!("vip-{}", vip.address);
 
@@ -71,14 +71,14 @@ pub(super) fn table(spec: &Spec, backends: &Backends) -> Table {
 
     for vip in served {
         let (pick, tasks) = match vip.affinity {
-            true => (Pick::BySource, balance::buckets(&vip.backends)),
-            false => (Pick::RoundRobin, vip.backends.iter().copied().collect()),
+            true => (TargetSelection::BySource, balance::assign_buckets(&vip.backends)),
+            false => (TargetSelection::RoundRobin, vip.backends.iter().copied().collect()),
         };
         let tasks = tasks.into_iter().map(IpAddr::V4).collect();
         let rules = vec![Rule(vec![Statement::Dnat(Target::Of(pick, tasks))])];
         table.chains.push(Chain::regular(chain_of(vip), rules));
     }
-    table.chains.push(refusal("refuse", RejectWith::PortUnreachable));
+    table.chains.push(reject_chain("refuse", RejectWith::PortUnreachable));
     let mut first = vec![
         // Packets of TCP and UDP, and errors that belong to them.
         Rule(vec![
@@ -132,7 +132,7 @@ pub(super) fn table(spec: &Spec, backends: &Backends) -> Table {
 
 /// A chain that rejects immediately, so that clients do not wait for a timeout: TCP with a reset, other protocols with
 /// `otherwise`.
-pub(super) fn refusal(name: &str, otherwise: RejectWith) -> Chain {
+pub(super) fn reject_chain(name: &str, otherwise: RejectWith) -> Chain {
     let is_tcp = Statement::Is(Field::Protocol, Value::Byte(TCP));
     let rules = vec![
         Rule(vec![is_tcp, Statement::Reject(RejectWith::TcpReset)]),
@@ -142,7 +142,7 @@ pub(super) fn refusal(name: &str, otherwise: RejectWith) -> Chain {
 }
 
 /// Whether there may be connections that were allowed before and are not any more.
-pub(super) fn ends_connections(before: &Backends, now: &Backends) -> bool {
+pub(super) fn revokes_connections(before: &Backends, now: &Backends) -> bool {
     let vips: BTreeMap<Ipv4Addr, &Vip> = now.vips.iter().map(|vip| (vip.address, vip)).collect();
     let ends = |old: &Vip| {
         vips.get(&old.address).is_none_or(|new| {
@@ -162,7 +162,7 @@ pub(super) struct ConntrackRules<'a> {
 }
 
 impl<'a> ConntrackRules<'a> {
-    pub(super) fn of(spec: &'a Spec, backends: &'a Backends) -> Self {
+    pub(super) fn from_backends(spec: &'a Spec, backends: &'a Backends) -> Self {
         let vips = backends.vips.iter().map(|vip| (vip.address, vip)).collect();
         Self { spec, vips, policy: &backends.policy, outdated: backends.outdated }
     }
@@ -175,26 +175,26 @@ impl<'a> ConntrackRules<'a> {
         else {
             return false;
         };
-        if self.outdated && connection.answered {
+        if self.outdated && connection.has_reply {
             return false;
         }
         let is_retained = self.vips.get(&destination).is_some_and(|vip| {
             vip.backends.contains(&task)
                 || (vip.draining.contains(&task)
                     && (!vip.closed.contains(&task)
-                        || (connection.answered && connection.original.protocol != UDP)))
+                        || (connection.has_reply && connection.original.protocol != UDP)))
         });
         (connection.dnat && !is_retained)
             || (self.is_between_tasks(source, destination) && {
                 let (protocol, port) = (connection.original.protocol, connection.original.destination_port);
-                self.policy.ends(Opening { source, destination, protocol, port })
+                self.policy.must_close(NewConnection { source, destination, protocol, port })
             })
     }
 
     /// Whether both ends are tasks. A connection from elsewhere comes through a published port, for which
     /// there is no policy.
     fn is_between_tasks(&self, source: Ipv4Addr, destination: Ipv4Addr) -> bool {
-        let is_task = |address| self.spec.holds(address) && address != self.spec.gateway;
+        let is_task = |address| self.spec.contains(address) && address != self.spec.gateway;
         is_task(source) && is_task(destination)
     }
 }
@@ -218,7 +218,7 @@ mod tests {
     fn services_become_a_table() {
         let ip = |last| Ipv4Addr::new(10, 50, 0, last);
         let spec = Spec {
-            pin: "/run/x".into(),
+            netns_path: "/run/x".into(),
             subnet: ip(0),
             prefix_len: 24,
             gateway: ip(1),
@@ -284,7 +284,7 @@ mod tests {
               }
             }
         "#]]
-        .assert_eq(&places_cut(&table(&spec, &backends).to_string()));
+        .assert_eq(&places_cut(&build_table(&spec, &backends).to_string()));
     }
 
     #[test]
@@ -313,12 +313,12 @@ mod tests {
             (of(&[2, 3], &[4], &[4]), true),
             (Backends::default(), true),
         ] {
-            assert_eq!(ends_connections(&before, &now), ends, "{now:?}");
+            assert_eq!(revokes_connections(&before, &now), ends, "{now:?}");
         }
-        assert!(!ends_connections(&Backends::default(), &before), "a service that is new");
+        assert!(!revokes_connections(&Backends::default(), &before), "a service that is new");
         let outdated = Backends { outdated: true, ..before.clone() };
-        assert!(ends_connections(&outdated, &before), "those that were left alone");
+        assert!(revokes_connections(&outdated, &before), "those that were left alone");
         let other = Policy { isolated: true, ..Policy::default() };
-        assert!(ends_connections(&before, &Backends { policy: other, ..before.clone() }));
+        assert!(revokes_connections(&before, &Backends { policy: other, ..before.clone() }));
     }
 }

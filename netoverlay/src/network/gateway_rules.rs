@@ -21,7 +21,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GatewayPorts {
     /// The gateway's own address.
-    pub own: Ipv4Addr,
+    pub address: Ipv4Addr,
     /// The tasks at each port.
     pub tasks: BTreeMap<u16, BTreeSet<Ipv4Addr>>,
 }
@@ -31,11 +31,11 @@ impl GatewayPorts {
     pub fn new(table: &table::Table, node: &NodeId, network: NetworkId) -> Option<Self> {
         let own = table.gateway_of(node, network)?;
         let mut tasks: BTreeMap<u16, BTreeSet<Ipv4Addr>> = BTreeMap::new();
-        for port in table.routed.iter().filter(|port| port.network == network) {
+        for port in table.routed_ports.iter().filter(|port| port.network == network) {
             let addresses = port.backends.iter().map(|backend| backend.address);
             tasks.entry(port.target_port).or_default().extend(addresses);
         }
-        Some(Self { own, tasks })
+        Some(Self { address: own, tasks })
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) fn add(table: &mut Table, ports: &GatewayPorts) {
     table.sets.push(Set {
         name: "gateway".to_owned(),
         key: vec![Field::IpSource],
-        elements: Elements::Keys(vec![vec![Value::Address(ports.own.into())]]),
+        elements: Elements::Keys(vec![vec![Value::Address(ports.address.into())]]),
     });
     table.chains.push(Chain::base(
         "gateways",
@@ -90,7 +90,7 @@ mod tests {
         let ip = |last| Ipv4Addr::new(10, 50, 0, last);
         let tasks = [(80, [ip(3), ip(4)].into()), (8080, [ip(4)].into())].into();
         let mut table = Table::new(Family::Ip, "t");
-        add(&mut table, &GatewayPorts { own: ip(250), tasks });
+        add(&mut table, &GatewayPorts { address: ip(250), tasks });
         expect![[r#"
             table ip t {
               set routed-80 {

@@ -4,9 +4,9 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
-use super::{Spec, filter::refusal};
+use super::{Spec, filter::reject_chain};
 use crate::{
-    decide::policy::{Policy, number},
+    decide::policy::{Policy, protocol_number},
     device::{
         conntrack::TCP,
         nft::{
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The states of packets that belong to no tracked connection. A reply always belongs to one.
-const UNKNOWN: u32 = ct::NEW | ct::INVALID | ct::UNTRACKED;
+const UNTRACKED_STATES: u32 = ct::NEW | ct::INVALID | ct::UNTRACKED;
 
 /// Adds the sets and chains of the policy to the table; returns the rules that lead to them.
 pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> {
@@ -35,7 +35,7 @@ pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> 
         name: "guarded".to_owned(),
         key: vec![Field::IpDestination],
         elements: Elements::Verdicts(
-            policy.guarded.iter().map(|(address, service)| goto((address, &**service))).collect(),
+            policy.protected_addresses.iter().map(|(address, service)| goto((address, &**service))).collect(),
         ),
     });
     table.sets.push(Set {
@@ -52,17 +52,17 @@ pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> 
             .map(|allow| {
                 let mut rule = vec![Statement::In(vec![Field::IpSource], of(&allow.service))];
                 if let Some((protocol, port)) = allow.port {
-                    rule.push(Statement::Is(Field::Protocol, Value::Byte(number(protocol))));
+                    rule.push(Statement::Is(Field::Protocol, Value::Byte(protocol_number(protocol))));
                     rule.push(Statement::Is(Field::DestinationPort, Value::Port(port)));
                 }
                 rule.push(Statement::Verdict(Verdict::Accept));
                 Rule(rule)
             })
             .collect();
-        rules.push(forbid());
+        rules.push(deny_rule());
         table.chains.push(Chain::regular(to(service), rules));
     }
-    table.chains.push(refusal("forbid", RejectWith::Prohibited));
+    table.chains.push(reject_chain("forbid", RejectWith::Prohibited));
     // Mid-stream packets of an untracked connection. The kernel would treat such a packet as the start of a connection
     // in the other direction, and a forbidden connection would continue as the replies to it.
     table.chains.push(Chain::regular(
@@ -72,10 +72,10 @@ pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> 
                 Statement::AnyOf(Field::TcpFlags, tcp_flags::SYN),
                 Statement::Verdict(Verdict::Return),
             ]),
-            forbid(),
+            deny_rule(),
         ],
     ));
-    let unknown = || Statement::AnyOf(Field::CtState, UNKNOWN);
+    let unknown = || Statement::AnyOf(Field::CtState, UNTRACKED_STATES);
     let mut rules = vec![
         Rule(vec![
             Statement::AnyOf(Field::CtState, ct::NEW),
@@ -98,7 +98,7 @@ pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> 
     rules
 }
 
-fn forbid() -> Rule {
+fn deny_rule() -> Rule {
     Rule(vec![Statement::Verdict(Verdict::Goto("forbid".to_owned()))])
 }
 
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
     use crate::{
         device::nft::Family,
-        table::{Allow, Protocol},
+        table::{AllowRule, Protocol},
     };
 
     fn ip(last: u8) -> Ipv4Addr {
@@ -121,28 +121,32 @@ mod tests {
     #[test]
     fn a_policy_becomes_sets_and_chains() {
         let spec = Spec {
-            pin: "/run/x".into(),
+            netns_path: "/run/x".into(),
             subnet: ip(0),
             prefix_len: 24,
             gateway: ip(1),
             mtu: 1400,
             queues: 1,
         };
-        let allow = |service: &str, port| Allow { service: service.into(), port };
+        let allow = |service: &str, port| AllowRule { service: service.into(), port };
         let db = BTreeSet::from([
             allow("web", Some((Protocol::Tcp, 5432))),
             allow("cache", None),
             allow("x", None),
         ]);
         let policy = Policy {
-            guarded: BTreeMap::from([(ip(20), "db".into()), (ip(101), "db".into()), (ip(40), "gone".into())]),
+            protected_addresses: BTreeMap::from([
+                (ip(20), "db".into()),
+                (ip(101), "db".into()),
+                (ip(40), "gone".into()),
+            ]),
             tasks: BTreeSet::from([ip(20), ip(40)]),
             rules: BTreeMap::from([("db".into(), db), ("gone".into(), BTreeSet::new())]),
             members: BTreeMap::from([
                 ("web".into(), BTreeSet::from([ip(10), ip(11)])),
                 ("cache".into(), BTreeSet::from([ip(30)])),
             ]),
-            gone: BTreeSet::from([ip(40)]),
+            orphaned_tasks: BTreeSet::from([ip(40)]),
             isolated: true,
         };
         let mut table = Table::new(Family::Ip, "t");

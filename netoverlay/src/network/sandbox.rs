@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{failed, forget_connections_to, remove_with_links};
+use super::{error_context, forget_connections_to, remove_with_links};
 use crate::device::{
     Result,
     conntrack::{TCP, UDP},
@@ -28,7 +28,7 @@ const DNS_TABLE: &str = "rswarm_dns";
 #[derive(Clone, Debug)]
 pub struct Sandbox {
     id: String,
-    pin: PathBuf,
+    netns_path: PathBuf,
     netns: Netns,
     links: Links,
 }
@@ -45,17 +45,17 @@ pub struct DnsSockets {
 impl Sandbox {
     /// Creates the namespace of container `id` pinned at `pin`, or adopts an existing one. `id` must never be reused
     /// on this node, because links are named after it.
-    pub async fn ensure(id: &str, pin: &Path) -> Result<Self> {
+    pub async fn open_or_create(id: &str, pin: &Path) -> Result<Self> {
         let netns = Netns::ensure_with(
             pin,
             &[
-                ("net/ipv4/ping_group_range", &format!("0 {}", last_group())),
+                ("net/ipv4/ping_group_range", &format!("0 {}", max_mapped_gid())),
                 ("net/ipv4/ip_unprivileged_port_start", "0"),
             ],
         )?;
         let links = Links::open(&netns)?;
         links.set_up("lo").await?;
-        Ok(Self { id: id.to_owned(), pin: pin.to_owned(), netns, links })
+        Ok(Self { id: id.to_owned(), netns_path: pin.to_owned(), netns, links })
     }
 
     /// Removes the namespace pinned at `pin` and all its links, if it exists.
@@ -70,8 +70,8 @@ impl Sandbox {
     }
 
     /// Where its namespace is pinned.
-    pub fn pin(&self) -> &Path {
-        &self.pin
+    pub fn netns_path(&self) -> &Path {
+        &self.netns_path
     }
 
     /// Its namespace.
@@ -99,10 +99,14 @@ impl Sandbox {
         };
         let sockets = match left {
             Some(sockets) => sockets,
-            None => self.netns.run(open)?.map_err(failed("open sockets for DNS queries", &self.netns))?,
+            None => {
+                self.netns.run(open)?.map_err(error_context("open sockets for DNS queries", &self.netns))?
+            }
         };
         let port = |address: io::Result<std::net::SocketAddr>| {
-            address.map(|address| address.port()).map_err(failed("get the port of a socket", &self.netns))
+            address
+                .map(|address| address.port())
+                .map_err(error_context("get the port of a socket", &self.netns))
         };
         let table = dns_table(port(sockets.udp.local_addr())?, port(sockets.tcp.local_addr())?);
         let nft = Nft::open(&self.netns)?;
@@ -118,7 +122,7 @@ impl Sandbox {
 
 /// The highest GID in the contiguous range from 0 that is mapped here. A user namespace may not map all GIDs, and the
 /// kernel rejects a range that ends at an unmapped one.
-fn last_group() -> u32 {
+fn max_mapped_gid() -> u32 {
     let map = fs::read_to_string("/proc/self/gid_map").unwrap_or_default();
     last_group_of(&map).unwrap_or(0)
 }

@@ -7,7 +7,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use super::{failed, short_name};
+use super::{error_context, short_name};
 use crate::device::{
     Error, Result,
     link::{Links, Route},
@@ -16,11 +16,11 @@ use crate::device::{
 };
 
 /// The network's end of the veth.
-const NEAR: &str = "up0";
+const NETWORK_SIDE_LINK: &str = "up0";
 /// The prefix of the host's ends.
 pub(crate) const HOST_PREFIX: &str = "ru";
 /// The network's table.
-const NEAR_TABLE: &str = "rswarm_uplink";
+const NETWORK_SIDE_TABLE: &str = "rswarm_uplink";
 /// Addresses between host and networks, in pairs: 169.254.128.0/19, which no cloud provider uses.
 pub(crate) const POOL: Ipv4Addr = Ipv4Addr::new(169, 254, 128, 0);
 pub(crate) const POOL_PREFIX_LEN: u8 = 19;
@@ -49,20 +49,20 @@ impl Uplink {
     async fn connect(&self, near: &Links, mtu: u32, from_end: bool) -> Result<()> {
         let host = Links::open(&self.host)?;
         let name = self.link_name();
-        host.ensure_veth(&name, mtu, NEAR, near).await?;
-        let (host_end, near_end) = match pair_of(&host, &name).await? {
+        host.ensure_veth(&name, mtu, NETWORK_SIDE_LINK, near).await?;
+        let (host_end, near_end) = match link_addresses(&host, &name).await? {
             Some(pair) => pair,
             None => self.free_pair(&host, from_end).await?,
         };
         host.ensure_address(&name, host_end.into(), 31).await?;
-        near.ensure_address(NEAR, near_end.into(), 31).await?;
+        near.ensure_address(NETWORK_SIDE_LINK, near_end.into(), 31).await?;
         host.set_up(&name).await?;
-        near.set_up(NEAR).await?;
+        near.set_up(NETWORK_SIDE_LINK).await?;
         near.ensure_route(&Route::default_via(host_end.into())).await?;
 
-        Nft::open(near.netns())?.ensure(&masquerade(
-            NEAR_TABLE,
-            Statement::Is(Field::OutputLink, Value::Link(NEAR.to_owned())),
+        Nft::open(near.netns())?.ensure_table(&masquerade_table(
+            NETWORK_SIDE_TABLE,
+            Statement::Is(Field::OutputLink, Value::Link(NETWORK_SIDE_LINK.to_owned())),
         ))?;
         Ok(())
     }
@@ -70,7 +70,7 @@ impl Uplink {
     /// Removes the uplink, if it exists. `near` are the links of the network, if the network remains.
     pub async fn remove(&self, near: Option<&Links>) -> Result<()> {
         if let Some(near) = near {
-            Nft::open(near.netns())?.remove(Family::Ip, NEAR_TABLE)?;
+            Nft::open(near.netns())?.remove(Family::Ip, NETWORK_SIDE_TABLE)?;
         }
         Links::open(&self.host)?.delete(&self.link_name()).await
     }
@@ -84,7 +84,7 @@ impl Uplink {
         let mut taken = BTreeSet::new();
         for link in host.list().await? {
             if is_uplink(&link.name) {
-                taken.extend(pair_of(host, &link.name).await?);
+                taken.extend(link_addresses(host, &link.name).await?);
             }
         }
         let pairs = 1_u32 << (31 - u32::from(POOL_PREFIX_LEN));
@@ -94,7 +94,9 @@ impl Uplink {
             .map(|pair| (address(pair * 2), address(pair * 2 + 1)))
             .find(|pair| !taken.contains(pair))
             .ok_or_else(|| -> Error {
-                failed("find free addresses for an uplink", &self.host)(std::io::ErrorKind::AddrInUse.into())
+                error_context("find free addresses for an uplink", &self.host)(
+                    std::io::ErrorKind::AddrInUse.into(),
+                )
             })
     }
 }
@@ -104,7 +106,7 @@ pub(crate) fn is_uplink(name: &str) -> bool {
 }
 
 /// The addresses of the uplink whose host end is `name`: the host's, and the network's.
-async fn pair_of(host: &Links, name: &str) -> Result<Option<(Ipv4Addr, Ipv4Addr)>> {
+async fn link_addresses(host: &Links, name: &str) -> Result<Option<(Ipv4Addr, Ipv4Addr)>> {
     let addresses = match host.addresses(name).await {
         Err(error) if error.is_missing() => return Ok(None),
         addresses => addresses?,
@@ -115,7 +117,7 @@ async fn pair_of(host: &Links, name: &str) -> Result<Option<(Ipv4Addr, Ipv4Addr)
     }))
 }
 
-pub(crate) fn masquerade(name: &str, which: Statement) -> Table {
+pub(crate) fn masquerade_table(name: &str, which: Statement) -> Table {
     let mut table = Table::new(Family::Ip, name);
     let base = Base::new(ChainKind::Nat, Hook::Postrouting, priority::SRCNAT);
     // Not a keyword of nft, or a saved ruleset could not be loaded again.

@@ -62,7 +62,7 @@ impl Networks {
         let get = |id| self.get(id).ok_or_else(|| io::Error::from(io::ErrorKind::NetworkUnreachable));
         let network = get(id)?;
         let source = source_address(client, &network);
-        if network.spec().holds(*source.ip()) {
+        if network.spec().contains(*source.ip()) {
             return Ok((network, source, target));
         }
         let endpoint = (id, *target.ip());
@@ -90,7 +90,7 @@ impl Connect for Networks {
         target: SocketAddrV4,
     ) -> io::Result<std::net::UdpSocket> {
         let (network, source, target) = self.path(network, client, target)?;
-        network.datagrams_from(source, target)
+        network.transparent_udp_socket(source, target)
     }
 
     fn sockets(
@@ -100,7 +100,7 @@ impl Connect for Networks {
         count: usize,
     ) -> io::Result<Vec<std::net::TcpStream>> {
         let network = self.get(network).ok_or_else(|| io::Error::from(io::ErrorKind::NetworkUnreachable))?;
-        network.sockets_from(own, count)
+        network.gateway_sockets(own, count)
     }
 }
 
@@ -109,7 +109,9 @@ fn source_address(client: SocketAddr, network: &network::Network) -> SocketAddrV
     match client {
         // A loopback address has no meaning in a container: replies to it would not leave. And a client that spoofs
         // an address of the network must not pass for a container.
-        SocketAddr::V4(client) if !client.ip().is_loopback() && !network.spec().holds(*client.ip()) => client,
+        SocketAddr::V4(client) if !client.ip().is_loopback() && !network.spec().contains(*client.ip()) => {
+            client
+        }
         SocketAddr::V4(_) | SocketAddr::V6(_) => SocketAddrV4::new(network.spec().gateway, 0),
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     decide::path_health::{PathHealth, Sample},
-    host::{Blocked, Firewall, HostState},
+    host::{BlockedTraffic, Firewall, HostState},
     ingress::PortState,
     peer::{Fault, PeerStatus},
     table::{NetworkId, NodeId, Protocol, Table},
@@ -91,7 +91,7 @@ pub(super) struct Observation {
     pub restarts: u64,
 }
 
-type PortVerdicts = BTreeMap<(Protocol, u16), Option<Blocked>>;
+type PortVerdicts = BTreeMap<(Protocol, u16), Option<BlockedTraffic>>;
 
 /// Turns successive observations into problems.
 #[derive(Debug, Default)]
@@ -107,7 +107,7 @@ impl Monitor {
     pub fn problems(&mut self, seen: &Observation, now: Instant) -> Vec<Problem> {
         let mut problems = self.path_problems(seen, now);
         let unreachable =
-            seen.peers.iter().filter(|peer| peer.suspect && peer.unacknowledged >= UNREACHABLE_AFTER);
+            seen.peers.iter().filter(|peer| peer.suspect && peer.unacknowledged_for >= UNREACHABLE_AFTER);
         problems.extend(unreachable.map(|peer| unreachable_peer(peer, seen.listen, &seen.host.firewall)));
         if !Arc::ptr_eq(&self.verdicts.0, &seen.host.firewall) {
             self.verdicts = (seen.host.firewall.clone(), PortVerdicts::new());
@@ -178,7 +178,7 @@ fn unreachable_peer(peer: &PeerStatus, listen: SocketAddr, firewall: &Firewall) 
             "compare both nodes' clocks; a node that was removed must join again".into(),
         )
     } else if let Some(blocked) = firewall.blocks_port(Protocol::Udp, port, local, Some(address.ip())) {
-        (format!("{} blocks port {port}/udp on this node", blocked.by), blocked.fix)
+        (format!("{} blocks port {port}/udp on this node", blocked.blocked_by), blocked.fix)
     } else {
         let fix = format!(
             "check that its daemon runs, and allow UDP to {address} and back in every firewall and security group"
@@ -206,7 +206,7 @@ fn port_problems(seen: &Observation, verdicts: &mut PortVerdicts) -> impl Iterat
                 let evaluate = || seen.host.firewall.blocks_port(protocol, port, None, None);
  let blocked = verdicts.entry((protocol, port)).or_insert_with(evaluate).clone()?;
                 Problem {
-                    message: format!("{} blocks port {port}/{protocol} of service {service}", blocked.by),
+                    message: format!("{} blocks port {port}/{protocol} of service {service}", blocked.blocked_by),
                     fix: blocked.fix,
                     kind: ProblemKind::PortBlocked { protocol, port, service },
                 }
@@ -220,7 +220,7 @@ fn egress_problem(host: &HostState) -> Option<Problem> {
         Some(error) => (error.clone(), "run `rswarm doctor` to check the kernel's features".into()),
         None => {
             let blocked = host.firewall.blocks_egress(Protocol::Tcp, HTTPS, None)?;
-            (format!("{} does not forward their packets", blocked.by), blocked.fix)
+            (format!("{} does not forward their packets", blocked.blocked_by), blocked.fix)
         }
     };
     Some(Problem {

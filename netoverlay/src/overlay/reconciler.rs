@@ -18,24 +18,24 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Call, Error, Event, Status, networks::Networks, sandbox_pin};
+use super::{Call, Error, Event, Status, networks::Networks, sandbox_netns_path};
 use crate::{
     decide::{
         balance,
         draining::{self, DrainingTasks, Tasks},
         exited_tasks::ExitedTasks,
-        forward::{Reason, Routes},
+        forward::{DropReason, Routes},
         policy::Policy,
         released_addresses::ReleasedAddresses,
     },
-    device::{chain, netns::Netns},
+    device::{format_error_chain, netns::Netns},
     host::HostWatch,
     ingress::{self, PortEvent, Ports},
     network::{self, Backends, GatewayPorts, Sandbox, Vip},
     peer::{self, Mesh},
     resolver::Resolver,
     supervisor::Supervised,
-    table::{Invalid, NetworkId, NodeId, REMEMBERED, Table},
+    table::{CACHED_GENERATION, InvalidTable, NetworkId, NodeId, Table},
     view::View,
 };
 
@@ -53,12 +53,12 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The node of each address.
 type AddressNodes<'a> = BTreeMap<(NetworkId, Ipv4Addr), &'a NodeId>;
 
-pub(super) struct Attached {
+pub(super) struct AttachedSandbox {
     networks: Vec<(NetworkId, Ipv4Addr)>,
     /// Stops its DNS server.
     dns: CancellationToken,
     /// The task that starts its DNS server.
-    opening: JoinHandle<()>,
+    dns_startup: JoinHandle<()>,
 }
 
 /// The owner of all parts.
@@ -80,12 +80,12 @@ pub(super) struct Reconciler {
     pub exited_tasks: ExitedTasks,
     pub draining_tasks: DrainingTasks,
     pub released_addresses: ReleasedAddresses,
-    /// The sending end of [`Inbox::arrived`].
-    pub arrived: mpsc::Sender<Vec<draining::DrainingTask>>,
+    /// The sending end of [`Inbox::flushed`].
+    pub flushed: mpsc::Sender<Vec<draining::DrainingTask>>,
     pub tracker: TaskTracker,
     pub events: mpsc::UnboundedSender<Event>,
     pub stop: CancellationToken,
-    pub sandboxes: BTreeMap<String, Attached>,
+    pub sandboxes: BTreeMap<String, AttachedSandbox>,
     /// Sandboxes whose containers have exited, with their addresses.
     pub retired: BTreeMap<String, Vec<(NetworkId, Ipv4Addr)>>,
     pub problems: BTreeMap<NetworkId, String>,
@@ -100,15 +100,15 @@ pub(super) struct Inbox {
     pub peers: mpsc::UnboundedReceiver<peer::Event>,
     pub ports: mpsc::UnboundedReceiver<PortEvent>,
     /// Reports from nodes that one of their tasks has exited.
-    pub ended: mpsc::Receiver<(NodeId, NetworkId, Ipv4Addr)>,
+    pub exit_reports: mpsc::Receiver<(NodeId, NetworkId, Ipv4Addr)>,
     /// Tasks that are leaving, once the packets then in flight to them have arrived.
-    pub arrived: mpsc::Receiver<Vec<draining::DrainingTask>>,
+    pub flushed: mpsc::Receiver<Vec<draining::DrainingTask>>,
 }
 
 impl Reconciler {
     pub async fn run(mut self, mut calls: mpsc::Receiver<Call>, mut inbox: Inbox) {
         let mut part = Supervised::new("networks");
-        while part.panics(self.listen(&mut calls, &mut inbox)).await {
+        while part.run_catching_panic(self.listen(&mut calls, &mut inbox)).await {
             // Reconciliation completes any interrupted work.
             self.reconcile_at = Instant::now();
         }
@@ -140,12 +140,12 @@ impl Reconciler {
                     }
                 },
                 Some(event) = inbox.ports.recv() => self.emit(Event::Port(event)),
-                Some((node, network, address)) = inbox.ended.recv() => {
+                Some((node, network, address)) = inbox.exit_reports.recv() => {
                     self.record_exits(&node, &[(network, address)]).await;
                 }
-                Some(addresses) = inbox.arrived.recv() => {
+                Some(addresses) = inbox.flushed.recv() => {
                     let now = std::time::Instant::now();
-                    addresses.iter().for_each(|entry| self.draining_tasks.arrived(entry, now));
+                    addresses.iter().for_each(|entry| self.draining_tasks.record_flushed(entry, now));
                     self.render().await;
                 }
                 () = sleep_until(self.reconcile_at) => self.repair().await,
@@ -190,12 +190,12 @@ impl Reconciler {
         table.check()?;
         let current = self.view.borrow().table.generation;
         if table.generation < current {
-            return Err(Invalid::Stale { given: table.generation, current }.into());
+            return Err(InvalidTable::Stale { given: table.generation, current }.into());
         }
         self.desired = Arc::new(table);
-        self.released_addresses.see(&self.desired, std::time::Instant::now());
-        self.route();
-        self.see();
+        self.released_addresses.update(&self.desired, std::time::Instant::now());
+        self.send_routes();
+        self.publish_view();
         self.reconcile().await;
         if let Some(ready) = self.ready.take() {
             // The receiver is gone only while the overlay stops.
@@ -205,14 +205,14 @@ impl Reconciler {
     }
 
     /// Sends the current routes to the data thread.
-    fn route(&self) {
+    fn send_routes(&self) {
         let mut routes = Routes::new(&self.desired, &self.node);
-        routes.linger(&self.released_addresses, &self.node);
-        self.mesh.route(routes);
+        routes.add_released(&self.released_addresses, &self.node);
+        self.mesh.set_routes(routes);
     }
 
     /// Publishes the managers' table, without the tasks known to have exited.
-    fn see(&mut self) {
+    fn publish_view(&mut self) {
         self.exited_tasks.prune(&self.desired, std::time::Instant::now());
         let table = self.exited_tasks.remove_from((*self.desired).clone());
         let suspects: BTreeSet<NodeId> = {
@@ -226,9 +226,9 @@ impl Reconciler {
     /// Handles expired deadlines: a task reported as exited is used again if the managers still list it.
     async fn refresh(&mut self) {
         if self.released_addresses.prune(std::time::Instant::now()) {
-            self.route();
+            self.send_routes();
         }
-        self.see();
+        self.publish_view();
         self.remove_retired().await;
         self.render().await;
     }
@@ -240,11 +240,15 @@ impl Reconciler {
         }
         let endpoints = self.desired.endpoints.iter().filter(|endpoint| endpoint.node == self.node);
         let own: BTreeSet<_> = endpoints.map(|endpoint| (endpoint.network, endpoint.address)).collect();
-        let is_over = |entry| !own.contains(entry) && !self.released_addresses.has(entry);
+        let is_over = |entry| !own.contains(entry) && !self.released_addresses.contains(entry);
         let over = self.retired.iter().filter(|(_, addresses)| addresses.iter().all(is_over));
         for name in over.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             if let Err(error) = self.remove_sandbox(&name).await {
-                tracing::warn!(sandbox = name, error = chain(&error), "cannot remove the sandbox yet");
+                tracing::warn!(
+                    sandbox = name,
+                    error = format_error_chain(&error),
+                    "cannot remove the sandbox yet"
+                );
             }
         }
     }
@@ -254,7 +258,7 @@ impl Reconciler {
         let now = std::time::Instant::now();
         let mut changed = false;
         for entry in addresses {
-            changed |= self.exited_tasks.note(&self.desired, node, *entry, now);
+            changed |= self.exited_tasks.record_exit(&self.desired, node, *entry, now);
         }
         if changed {
             tracing::debug!(%node, ?addresses, "tasks exited and receive no new connections");
@@ -293,7 +297,7 @@ impl Reconciler {
         for id in self.networks.ids() {
             let Some(network) = self.networks.get(id) else { continue };
             if let Err(error) = self.repair_network(id, &network).await {
-                self.problem(id, &error);
+                self.record_problem(id, &error);
                 // The network is recreated, below or at the next attempt.
                 self.mesh.remove_device(id);
                 self.networks.remove(id);
@@ -303,7 +307,7 @@ impl Reconciler {
     }
 
     async fn repair_network(&mut self, id: NetworkId, network: &network::Network) -> Result<(), Error> {
-        network.settle().await?;
+        network.repair_settings().await?;
         let internal = self.desired.network(id).is_some_and(|network| network.internal);
         if let Some(uplink) = self.uplink(id).filter(|_| !internal) {
             uplink.ensure(network.links(), network.spec().mtu).await?;
@@ -317,12 +321,13 @@ impl Reconciler {
         for (name, attached) in &self.sandboxes {
             let addresses = attached.networks.iter().zip(0..);
             for (_, number) in addresses.filter(|((network, _), _)| *network == id) {
-                let attached = match Sandbox::ensure(name, &sandbox_pin(&self.run_dir, name)).await {
-                    Ok(sandbox) => {
-                        network.attach(&sandbox, &self.attachment(&attached.networks, number)).await
-                    }
-                    Err(error) => Err(error),
-                };
+                let attached =
+                    match Sandbox::open_or_create(name, &sandbox_netns_path(&self.run_dir, name)).await {
+                        Ok(sandbox) => {
+                            network.attach(&sandbox, &self.attachment(&attached.networks, number)).await
+                        }
+                        Err(error) => Err(error),
+                    };
                 // A broken container must not keep the others off the network.
                 all = all.and(attached);
             }
@@ -370,30 +375,30 @@ impl Reconciler {
             if let Err(error) = ensured
                 && table.network(*id).is_some()
             {
-                self.problem(*id, &error);
+                self.record_problem(*id, &error);
             } else {
                 self.problems.remove(id);
             }
         }
         for id in self.networks.ids().difference(&needed) {
             if let Err(error) = self.remove_network(*id).await {
-                self.problem(*id, &error);
+                self.record_problem(*id, &error);
             }
         }
         // Networks left by an earlier daemon that are no longer in the cluster.
         for id in self.pinned_networks() {
-            if !needed.contains(&id) && table.network(id).is_none() && table.generation != REMEMBERED {
+            if !needed.contains(&id) && table.network(id).is_none() && table.generation != CACHED_GENERATION {
                 tracing::info!(network = %id, "removing a network left by an earlier daemon");
                 if let Err(error) = self.remove_network(id).await {
-                    self.problem(id, &error);
+                    self.record_problem(id, &error);
                 }
             }
         }
         self.render().await;
     }
 
-    fn problem(&mut self, network: NetworkId, error: &dyn std::error::Error) {
-        let why = chain(error);
+    fn record_problem(&mut self, network: NetworkId, error: &dyn std::error::Error) {
+        let why = format_error_chain(error);
         if self.problems.get(&network) != Some(&why) {
             tracing::warn!(%network, why, "cannot configure the network");
             self.emit(Event::Network { network, why: why.clone() });
@@ -417,8 +422,8 @@ impl Reconciler {
                 Ok(Ok(rendered)) => {
                     tracing::debug!(network = %id, rendered.changed, rendered.forgotten, "updated virtual IPs");
                 }
-                Ok(Err(error)) => self.problem(id, &error),
-                Err(error) => self.problem(id, &error),
+                Ok(Err(error)) => self.record_problem(id, &error),
+                Err(error) => self.record_problem(id, &error),
             }
         }
         self.send_barriers();
@@ -446,12 +451,13 @@ impl Reconciler {
         let vips = rendered.iter().flat_map(|(id, backends)| backends.vips.iter().map(|vip| (*id, vip)));
         let draining =
             vips.flat_map(|(id, vip)| vip.draining.iter().map(move |task| ((id, vip.address), *task)));
-        self.draining_tasks.see(tasks.collect(), draining, &view.suspects, std::time::Instant::now());
+        self.draining_tasks.update(tasks.collect(), draining, &view.suspects, std::time::Instant::now());
         for (id, backends) in rendered {
             for vip in &mut backends.vips {
-                vip.draining
-                    .extend(self.draining_tasks.left(*id, vip.address).chain(vip.closed.iter().copied()));
-                vip.closed.extend(self.draining_tasks.closed(*id, vip.address));
+                vip.draining.extend(
+                    self.draining_tasks.removed_backends(*id, vip.address).chain(vip.closed.iter().copied()),
+                );
+                vip.closed.extend(self.draining_tasks.closed_backends(*id, vip.address));
             }
         }
     }
@@ -460,18 +466,18 @@ impl Reconciler {
     /// they have arrived.
     fn send_barriers(&mut self) {
         let mut by_node: BTreeMap<NodeId, Vec<draining::DrainingTask>> = BTreeMap::new();
-        for (entry, node) in self.draining_tasks.begun() {
+        for (entry, node) in self.draining_tasks.take_newly_draining() {
             // The node is unknown, so only the timeout applies.
             let Some(node) = node else { continue };
             by_node.entry(node).or_default().push(entry);
         }
         for (node, addresses) in by_node {
-            let (mesh, stop, arrived) = (self.mesh.clone(), self.stop.clone(), self.arrived.clone());
+            let (mesh, stop, arrived) = (self.mesh.clone(), self.stop.clone(), self.flushed.clone());
             let is_here = node == self.node;
             self.tracker.spawn(async move {
                 let settled = async {
                     // On this node, a packet is delivered before its sender continues.
-                    is_here || mesh.settle(&node).await
+                    is_here || mesh.flush_barrier(&node).await
                 };
                 tokio::select! {
                     () = stop.cancelled() => {}
@@ -502,7 +508,7 @@ impl Reconciler {
             sandboxes: self.sandboxes.keys().cloned().collect(),
             packets_sent: counters.sent(),
             packets_received: counters.received(),
-            packets_dropped: Reason::ALL
+            packets_dropped: DropReason::ALL
                 .into_iter()
                 .map(|reason| (reason, counters.dropped(reason)))
                 .filter(|(_, count)| *count > 0)
@@ -518,8 +524,8 @@ fn backends(view: &View, address_nodes: &AddressNodes<'_>, node: &NodeId, networ
     let vips = services.filter_map(|service| {
         let node_of = |address: &Ipv4Addr| address_nodes.get(&(network, *address)).copied().cloned();
         let set = |tasks: Vec<Ipv4Addr>| tasks.into_iter().collect::<BTreeSet<_>>();
-        let backends = set(balance::usable(&service.backends, &view.suspects, node_of));
-        let draining = set(balance::responsive(&service.draining, &view.suspects, node_of));
+        let backends = set(balance::usable_backends(&service.backends, &view.suspects, node_of));
+        let draining = set(balance::responsive_backends(&service.draining, &view.suspects, node_of));
         let all = set([&service.backends[..], &service.draining].concat());
         Some(Vip {
             address: service.vip?,
@@ -535,6 +541,6 @@ fn backends(view: &View, address_nodes: &AddressNodes<'_>, node: &NodeId, networ
         vips: vips.collect(),
         policy: policy.unwrap_or_default(),
         gateway: GatewayPorts::new(&view.table, node, network),
-        outdated: view.table.generation == REMEMBERED,
+        outdated: view.table.generation == CACHED_GENERATION,
     }
 }

@@ -27,19 +27,19 @@ use tokio::sync::{mpsc, oneshot};
 pub(crate) use self::socket::{DATAGRAM_MAX, ipv4_source, ipv6_source};
 pub use self::{
     stream::{Receiver, Reset, Sender, Stream},
-    tls::{Identity, provider},
+    tls::{Identity, crypto_provider},
     underlay::Underlay,
 };
 pub use crate::decide::{
     connection::Fault,
-    liveness::{FIRST_CONTACT, SUSPECT_AFTER},
+    liveness::{FIRST_CONTACT_TIMEOUT, SUSPECT_AFTER},
 };
 use crate::{
-    decide::forward::{Reason, Routes},
+    decide::forward::{DropReason, Routes},
     table::{NetworkId, NodeId},
 };
 
-/// The maximum number of streams from peers that are queued for [`Accept`].
+/// The maximum number of streams from peers that are queued for [`IncomingStreams`].
 const BACKLOG: usize = 256;
 
 /// The retry interval for an unacknowledged barrier.
@@ -112,9 +112,9 @@ pub struct PeerStatus {
     /// Whether it is suspected to be gone.
     pub suspect: bool,
     /// Time since its last packet.
-    pub silent: Duration,
+    pub idle_time: Duration,
     /// Time since it last acknowledged a packet of this node.
-    pub unacknowledged: Duration,
+    pub unacknowledged_for: Duration,
     /// Measured round trip, while connected.
     pub rtt: Option<Duration>,
     /// The largest packet of a network that the path carries, in bytes, while connected.
@@ -132,7 +132,7 @@ pub struct PeerStatus {
 pub struct Counters {
     sent: AtomicU64,
     received: AtomicU64,
-    dropped: [AtomicU64; Reason::ALL.len()],
+    dropped: [AtomicU64; DropReason::ALL.len()],
     restarts: AtomicU64,
 }
 
@@ -148,7 +148,7 @@ impl Counters {
     }
 
     /// Packets dropped for `reason`.
-    pub fn dropped(&self, reason: Reason) -> u64 {
+    pub fn dropped(&self, reason: DropReason) -> u64 {
         self.dropped[reason as usize].load(Ordering::Relaxed)
     }
 
@@ -157,7 +157,7 @@ impl Counters {
         self.restarts.load(Ordering::Relaxed)
     }
 
-    fn count(&self, reason: Reason) {
+    fn count(&self, reason: DropReason) {
         self.dropped[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -218,7 +218,7 @@ enum Command {
 }
 
 /// Streams that peers have opened.
-pub type Accept = mpsc::Receiver<(NodeId, Stream)>;
+pub type IncomingStreams = mpsc::Receiver<(NodeId, Stream)>;
 
 /// Handle of the data thread. Dropping the last one stops the thread and tells the peers.
 #[derive(Debug, Clone)]
@@ -226,19 +226,21 @@ pub struct Mesh(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    wake: Arc<wake::Wake<Command>>,
+    wake: Arc<wake::WakeQueue<Command>>,
     counters: Arc<Counters>,
     listen: SocketAddr,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Mesh {
-    /// Binds the socket and starts the thread. No peer is reachable before [`Mesh::route`].
-    pub fn start(config: Config) -> Result<(Self, mpsc::UnboundedReceiver<Event>, Accept), StartError> {
+    /// Binds the socket and starts the thread. No peer is reachable before [`Mesh::set_routes`].
+    pub fn start(
+        config: Config,
+    ) -> Result<(Self, mpsc::UnboundedReceiver<Event>, IncomingStreams), StartError> {
         let socket = socket::Udp::bind(config.listen)
             .map_err(|source| StartError::Listen { listen: config.listen, source })?;
         let listen = socket.local_addr().map_err(StartError::Thread)?;
-        let wake = Arc::new(wake::Wake::new().map_err(StartError::Thread)?);
+        let wake = Arc::new(wake::WakeQueue::new().map_err(StartError::Thread)?);
         let counters = Arc::new(Counters::default());
         // Bounded in practice: each peer change causes two events, and rejections are rate-limited.
         let (events, event_receiver) = mpsc::unbounded_channel();
@@ -259,7 +261,7 @@ impl Mesh {
     }
 
     /// Replaces the routes and the peers.
-    pub fn route(&self, routes: Routes) {
+    pub fn set_routes(&self, routes: Routes) {
         self.0.wake.send(Command::Routes(routes));
     }
 
@@ -282,17 +284,17 @@ impl Mesh {
 
     /// Pings `node`, and waits for the response. Returns `false` immediately if there is no connection to the node.
     /// Has no timeout of its own.
-    pub async fn ask(&self, node: NodeId) -> bool {
-        self.question(node, PingKind::Alive).await
+    pub async fn ping(&self, node: NodeId) -> bool {
+        self.send_ping(node, PingKind::Alive).await
     }
 
-    /// As [`Mesh::ask`], along with a packet of the size of the assumed path MTU. The loss of a few of these shows
+    /// As [`Mesh::ping`], along with a packet of the size of the assumed path MTU. The loss of a few of these shows
     /// that the path MTU has shrunk.
     pub async fn probe(&self, node: NodeId) -> bool {
-        self.question(node, PingKind::Path).await
+        self.send_ping(node, PingKind::Path).await
     }
 
-    async fn question(&self, node: NodeId, question: PingKind) -> bool {
+    async fn send_ping(&self, node: NodeId, question: PingKind) -> bool {
         let (reply, response) = oneshot::channel();
         self.0.wake.send(Command::Ask(node, question, reply));
         response.await.is_ok()
@@ -301,7 +303,7 @@ impl Mesh {
     /// Waits until the packets that this node's containers have sent to `node` have arrived there, and the
     /// immediate replies have arrived here; `false` if there is no connection to the node, or it ends. Has no
     /// timeout of its own: a version that does not support barriers never responds.
-    pub async fn settle(&self, node: &NodeId) -> bool {
+    pub async fn flush_barrier(&self, node: &NodeId) -> bool {
         let (reply, mut back) = mpsc::channel(1);
         loop {
             self.0.wake.send(Command::Barrier(node.clone(), reply.clone()));

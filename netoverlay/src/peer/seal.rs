@@ -12,25 +12,25 @@ use aegis::aegis128l::Aegis128L;
 use quinn_proto::{Connection, Side};
 
 use crate::decide::{
-    datagram::{HEADER, Offer},
-    replay::Window,
+    datagram::{HEADER_LEN, KeyOffer},
+    replay::ReplayWindow,
 };
 
 /// The header length before the ciphertext: kind, key number and packet number.
-pub const HEAD: usize = 9;
+pub const SEALED_HEADER_LEN: usize = 9;
 /// The length of the authentication tag after it.
-pub const TAG: usize = 16;
+pub const TAG_LEN: usize = 16;
 /// The bytes that sealing adds to a packet of a network.
-pub const OVERHEAD: usize = HEAD + HEADER + TAG;
+pub const OVERHEAD: usize = SEALED_HEADER_LEN + HEADER_LEN + TAG_LEN;
 /// The kinds, in the first byte. QUIC's packets have one of its two highest bits set.
-const SEALED: u8 = 1;
-const UNKNOWN: u8 = 2;
+const KIND_SEALED: u8 = 1;
+const KIND_UNKNOWN_KEY: u8 = 2;
 
-const LABEL: &[u8] = b"EXPORTER-rswarm-overlay-packet";
+const EXPORTER_LABEL: &[u8] = b"EXPORTER-rswarm-overlay-packet";
 /// Bytes of a key, and of a nonce.
 const KEY_LEN: usize = 16;
 /// The size of the key material, in bytes.
-pub const MATERIAL: usize = 2 * KEY_LEN;
+pub const KEY_MATERIAL_LEN: usize = 2 * KEY_LEN;
 
 /// The maximum number of packets per key. The cipher would allow as many as there are packet numbers (RFC 10032); a
 /// lower limit exposes fewer packets to an attacker who learns a key.
@@ -41,17 +41,17 @@ const KEY_LIFETIME: Duration = Duration::from_secs(600);
 const RENEW_PACKETS: u32 = 1 << 22;
 const RENEW_AFTER: Duration = Duration::from_secs(120);
 /// How long a key still decrypts in-flight packets after its successor's first use.
-const LINGER: Duration = Duration::from_secs(3);
+const OLD_KEY_GRACE: Duration = Duration::from_secs(3);
 /// An unaccepted offer is resent after this long, with exponential backoff.
-const REPEAT: Duration = Duration::from_millis(100);
-const REPEAT_DOUBLINGS: u32 = 7;
+const OFFER_RETRY_DELAY: Duration = Duration::from_millis(100);
+const OFFER_BACKOFF_STEPS: u32 = 7;
 /// After this many attempts, a new key is offered: the peer may have accepted this one and lost it since, and never
 /// accepts the same offer twice.
 const OFFERED_MAX: u32 = 3;
 
 /// A non-QUIC datagram, classified by its header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outer {
+pub enum OuterPacket {
     /// A packet sealed with that key.
     Sealed {
         /// The key's number.
@@ -74,32 +74,32 @@ pub fn is_foreign(datagram: &[u8]) -> bool {
 }
 
 /// Parses the header of a non-QUIC datagram.
-pub fn read(datagram: &[u8]) -> Outer {
+pub fn read(datagram: &[u8]) -> OuterPacket {
     let number = |at: usize| Some(u32::from_be_bytes(*datagram.get(at..)?.first_chunk()?));
     match (datagram.first(), number(1), number(5)) {
-        (Some(&SEALED), Some(index), Some(packet)) if datagram.len() >= HEAD + TAG => {
-            Outer::Sealed { index, packet }
+        (Some(&KIND_SEALED), Some(index), Some(packet)) if datagram.len() >= SEALED_HEADER_LEN + TAG_LEN => {
+            OuterPacket::Sealed { index, packet }
         }
-        (Some(&UNKNOWN), Some(index), None) if datagram.len() == 5 => Outer::Unknown { index },
-        _ => Outer::Other,
+        (Some(&KIND_UNKNOWN_KEY), Some(index), None) if datagram.len() == 5 => OuterPacket::Unknown { index },
+        _ => OuterPacket::Other,
     }
 }
 
 /// The response to a packet whose key is unknown here; it is shorter than any such packet.
-pub fn unknown(index: u32) -> [u8; 5] {
+pub fn unknown_key_response(index: u32) -> [u8; 5] {
     let [a, b, c, d] = index.to_be_bytes();
-    [UNKNOWN, a, b, c, d]
+    [KIND_UNKNOWN_KEY, a, b, c, d]
 }
 
 /// Derives the key material for `offer`, which the `receiver` side of an established connection has sent. `label`
 /// provides domain separation.
-pub(super) fn exported(
+pub(super) fn export_key_material(
     connection: &Connection,
     label: &[u8],
     receiver: Side,
-    offer: &Offer,
-) -> Option<[u8; MATERIAL]> {
-    let mut material = [0; MATERIAL];
+    offer: &KeyOffer,
+) -> Option<[u8; KEY_MATERIAL_LEN]> {
+    let mut material = [0; KEY_MATERIAL_LEN];
     let side = [u8::from(receiver.is_client())];
     let context = [&side[..], &offer.index.to_be_bytes(), &offer.salt].concat();
     connection.crypto_session().export_keying_material(&mut material, label, &context).ok()?;
@@ -114,7 +114,7 @@ pub struct Key {
 
 impl Key {
     /// Creates a key from key material.
-    pub fn new(material: &[u8; MATERIAL]) -> Self {
+    pub fn new(material: &[u8; KEY_MATERIAL_LEN]) -> Self {
         let (mut key, mut iv) = ([0; KEY_LEN], [0; KEY_LEN]);
         key.copy_from_slice(&material[..KEY_LEN]);
         iv.copy_from_slice(&material[KEY_LEN..]);
@@ -122,29 +122,29 @@ impl Key {
     }
 
     /// Derives the key for `offer`, which the `receiver` side of an established connection has sent.
-    fn of(connection: &Connection, receiver: Side, offer: &Offer) -> Option<Self> {
-        exported(connection, LABEL, receiver, offer).map(|material| Self::new(&material))
+    fn derive(connection: &Connection, receiver: Side, offer: &KeyOffer) -> Option<Self> {
+        export_key_material(connection, EXPORTER_LABEL, receiver, offer).map(|material| Self::new(&material))
     }
 
     /// The cipher for one packet.
-    fn cipher(&self, packet: u32) -> Aegis128L<TAG> {
+    fn cipher(&self, packet: u32) -> Aegis128L<TAG_LEN> {
         let nonce = u128::from_be_bytes(self.iv) ^ u128::from(packet);
         Aegis128L::new(&self.key, &nonce.to_be_bytes())
     }
 }
 
 /// A key for decrypting the peer's packets.
-struct Opening {
-    offer: Offer,
+struct OpeningKey {
+    offer: KeyOffer,
     key: Key,
-    window: Window,
-    made: Instant,
+    window: ReplayWindow,
+    created_at: Instant,
     /// When the key expires; set once its successor is in use.
-    until: Option<Instant>,
+    expires_at: Option<Instant>,
 }
 
 /// A key for encrypting outgoing packets.
-struct Sealing {
+struct SealingKey {
     index: u32,
     key: Key,
     /// The next packet number. It only increases, and each offer is accepted once, so no nonce is ever reused.
@@ -154,98 +154,105 @@ struct Sealing {
 
 /// An offer that is due.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Due {
+pub enum DueOffer {
     /// The same offer again.
-    Again(Offer),
+    Again(KeyOffer),
     /// An offer of another key.
     Another,
 }
 
 /// The keys of one connection, in both directions.
 #[derive(Default)]
-pub struct Seals {
+pub struct PacketKeys {
     /// The keys that this side has offered, oldest first; two at most.
-    opening: Vec<Opening>,
-    sealing: Option<Sealing>,
+    opening_keys: Vec<OpeningKey>,
+    sealing_key: Option<SealingKey>,
     /// The number of the last accepted offer.
-    taken: Option<u32>,
-    offered: Option<Instant>,
+    last_accepted_offer: Option<u32>,
+    offered_at: Option<Instant>,
     /// How many offers there have been since a key was used.
-    offers: u32,
+    offer_count: u32,
     /// Whether packets have arrived that did not use the newest key.
     needs_offer: bool,
     /// The number of packets decrypted, across all keys.
-    opened: u64,
+    decrypted_count: u64,
 }
 
-impl Seals {
+impl PacketKeys {
     /// The number of packets decrypted.
-    pub fn opened(&self) -> u64 {
-        self.opened
+    pub fn decrypted_count(&self) -> u64 {
+        self.decrypted_count
     }
 
     /// Derives a key for the peer's packets from `offer`. Returns the number of the key that it evicts, if any.
-    pub fn offer(&mut self, connection: &Connection, offer: Offer, now: Instant) -> Option<u32> {
-        let key = Key::of(connection, connection.side(), &offer)?;
+    pub fn add_opening_key(&mut self, connection: &Connection, offer: KeyOffer, now: Instant) -> Option<u32> {
+        let key = Key::derive(connection, connection.side(), &offer)?;
         self.add(key, offer, now)
     }
 
-    /// Like [`Seals::offer`], with the key already derived.
-    pub fn add(&mut self, key: Key, offer: Offer, now: Instant) -> Option<u32> {
-        let unused = self.opening.last().is_some_and(|newest| newest.window.next() == 0);
+    /// Like [`PacketKeys::offer`], with the key already derived.
+    pub fn add(&mut self, key: Key, offer: KeyOffer, now: Instant) -> Option<u32> {
+        let unused = self.opening_keys.last().is_some_and(|newest| newest.window.next() == 0);
         // A key in use stays.
-        let over = if unused { self.opening.len() - 1 } else { 0 };
-        let dropped = if self.opening.len() > 1 { Some(self.opening.remove(over).offer.index) } else { None };
-        self.opening.push(Opening { offer, key, window: Window::default(), made: now, until: None });
+        let over = if unused { self.opening_keys.len() - 1 } else { 0 };
+        let dropped =
+            if self.opening_keys.len() > 1 { Some(self.opening_keys.remove(over).offer.index) } else { None };
+        self.opening_keys.push(OpeningKey {
+            offer,
+            key,
+            window: ReplayWindow::default(),
+            created_at: now,
+            expires_at: None,
+        });
         // If the last key was never used, the counter keeps growing, so that offers back off.
-        self.offers = if unused { self.offers.saturating_add(1) } else { 1 };
-        (self.offered, self.needs_offer) = (Some(now), false);
+        self.offer_count = if unused { self.offer_count.saturating_add(1) } else { 1 };
+        (self.offered_at, self.needs_offer) = (Some(now), false);
         dropped
     }
 
     /// Accepts a key that the other side offers. An offer older than the last accepted one is rejected: it may have
     /// been sent twice, and no packet number may be used twice with a key. Returns whether the key replaces
     /// another.
-    pub fn take_offer(&mut self, connection: &Connection, offer: &Offer, now: Instant) -> bool {
-        self.take(offer, now, || Key::of(connection, !connection.side(), offer))
+    pub fn take_offer(&mut self, connection: &Connection, offer: &KeyOffer, now: Instant) -> bool {
+        self.take(offer, now, || Key::derive(connection, !connection.side(), offer))
     }
 
-    fn is_newer(&self, offer: &Offer) -> bool {
-        self.taken.is_none_or(|taken| (1..1 << 31).contains(&offer.index.wrapping_sub(taken)))
+    fn is_newer(&self, offer: &KeyOffer) -> bool {
+        self.last_accepted_offer.is_none_or(|taken| (1..1 << 31).contains(&offer.index.wrapping_sub(taken)))
     }
 
-    /// Like [`Seals::take_offer`], with a function that derives the key.
-    pub fn take(&mut self, offer: &Offer, now: Instant, key: impl FnOnce() -> Option<Key>) -> bool {
+    /// Like [`PacketKeys::take_offer`], with a function that derives the key.
+    pub fn take(&mut self, offer: &KeyOffer, now: Instant, key: impl FnOnce() -> Option<Key>) -> bool {
         if self.is_newer(offer)
             && let Some(key) = key()
         {
-            self.sealing = Some(Sealing { index: offer.index, key, next: 0, since: now });
-            return self.taken.replace(offer.index).is_some();
+            self.sealing_key = Some(SealingKey { index: offer.index, key, next: 0, since: now });
+            return self.last_accepted_offer.replace(offer.index).is_some();
         }
         false
     }
 
     /// Forgets the key of that number, because the other side does not know it.
-    pub fn forget(&mut self, index: u32) {
-        self.sealing.take_if(|sealing| sealing.index == index);
+    pub fn drop_key(&mut self, index: u32) {
+        self.sealing_key.take_if(|sealing| sealing.index == index);
     }
 
     /// Whether packets can be sealed at `now`. Until the next call, only the limit on their number is checked.
-    pub fn ready(&mut self, now: Instant) -> bool {
+    pub fn can_seal(&mut self, now: Instant) -> bool {
         let spent =
-            |key: &mut Sealing| now.duration_since(key.since) >= KEY_LIFETIME || key.next >= PACKETS_MAX;
-        self.sealing.take_if(spent);
-        self.sealing.is_some()
+            |key: &mut SealingKey| now.duration_since(key.since) >= KEY_LIFETIME || key.next >= PACKETS_MAX;
+        self.sealing_key.take_if(spent);
+        self.sealing_key.is_some()
     }
 
     /// Appends a sealed packet made of `parts` to `out`; `false`, with nothing appended, if there is no key.
     pub fn seal(&mut self, parts: [&[u8]; 3], out: &mut Vec<u8>) -> bool {
         let start = out.len();
-        out.extend_from_slice(&[0; HEAD]);
+        out.extend_from_slice(&[0; SEALED_HEADER_LEN]);
         for part in parts {
             out.extend_from_slice(part);
         }
-        out.extend_from_slice(&[0; TAG]);
+        out.extend_from_slice(&[0; TAG_LEN]);
         let is_sealed = self.seal_in_place(&mut out[start..]);
         if !is_sealed {
             out.truncate(start);
@@ -253,106 +260,117 @@ impl Seals {
         is_sealed
     }
 
-    /// Seals the content of `frame`, which has space for [`HEAD`] bytes before and [`TAG`] bytes after. `false`, with
+    /// Seals the content of `frame`, which has space for [`SEALED_HEADER_LEN`] bytes before and [`TAG_LEN`] bytes after. `false`, with
     /// the content as it was, if there is no key.
     pub fn seal_in_place(&mut self, frame: &mut [u8]) -> bool {
-        let sealing = self.sealing.as_mut().filter(|sealing| sealing.next < PACKETS_MAX);
-        let (Some(sealing), Some((head, rest))) = (sealing, frame.split_first_chunk_mut::<HEAD>()) else {
+        let sealing = self.sealing_key.as_mut().filter(|sealing| sealing.next < PACKETS_MAX);
+        let (Some(sealing), Some((head, rest))) =
+            (sealing, frame.split_first_chunk_mut::<SEALED_HEADER_LEN>())
+        else {
             return false;
         };
-        let Some((body, tag)) = rest.split_last_chunk_mut::<TAG>() else { return false };
+        let Some((body, tag)) = rest.split_last_chunk_mut::<TAG_LEN>() else { return false };
         let number = sealing.next;
         sealing.next += 1;
-        head[0] = SEALED;
+        head[0] = KIND_SEALED;
         head[1..5].copy_from_slice(&sealing.index.to_be_bytes());
         head[5..].copy_from_slice(&number.to_be_bytes());
         *tag = sealing.key.cipher(number).encrypt_in_place(body, head);
         true
     }
 
-    /// Decrypts a sealed packet in place; its content follows [`HEAD`] bytes. `None` if it fails authentication, or
+    /// Decrypts a sealed packet in place; its content follows [`SEALED_HEADER_LEN`] bytes. `None` if it fails authentication, or
     /// is a replay.
-    pub fn open(&mut self, index: u32, number: u32, datagram: &mut [u8], now: Instant) -> Option<Opened> {
-        let at = self.opening.iter().rposition(|opening| opening.offer.index == index)?;
-        let is_newest = at + 1 == self.opening.len();
-        let opening = &mut self.opening[at];
+    pub fn open(
+        &mut self,
+        index: u32,
+        number: u32,
+        datagram: &mut [u8],
+        now: Instant,
+    ) -> Option<DecryptedPacket> {
+        let at = self.opening_keys.iter().rposition(|opening| opening.offer.index == index)?;
+        let is_newest = at + 1 == self.opening_keys.len();
+        let opening = &mut self.opening_keys[at];
         if !opening.window.is_fresh(number) {
             return None;
         }
-        let (head, rest) = datagram.split_at_mut_checked(HEAD)?;
+        let (head, rest) = datagram.split_at_mut_checked(SEALED_HEADER_LEN)?;
         let (body, tag) = rest.split_last_chunk_mut()?;
         opening.key.cipher(number).decrypt_in_place(body, tag, head).ok()?;
         let length = body.len();
         let first = opening.window.next() == 0;
         opening.window.take(number).then_some(())?;
-        self.opened += 1;
+        self.decrypted_count += 1;
         self.needs_offer |= !is_newest;
         if is_newest && first {
-            for older in &mut self.opening[..at] {
-                older.until = Some(now + LINGER);
+            for older in &mut self.opening_keys[..at] {
+                older.expires_at = Some(now + OLD_KEY_GRACE);
             }
         }
-        Some(Opened { length, replaced: is_newest && first && at > 0 })
+        Some(DecryptedPacket { length, replaces_key: is_newest && first && at > 0 })
     }
 
     /// Notes that a packet has arrived as a QUIC datagram.
-    pub fn bypassed(&mut self) {
+    pub fn record_quic_datagram(&mut self) {
         self.needs_offer = true;
     }
 
     /// The offer that is due now, if any.
-    pub fn due(&mut self, now: Instant) -> Option<Due> {
-        let newest = self.opening.last()?;
+    pub fn due_offer(&mut self, now: Instant) -> Option<DueOffer> {
+        let newest = self.opening_keys.last()?;
         let used = newest.window.next();
-        let old = used >= RENEW_PACKETS || (used > 0 && now.duration_since(newest.made) >= RENEW_AFTER);
+        let old = used >= RENEW_PACKETS || (used > 0 && now.duration_since(newest.created_at) >= RENEW_AFTER);
         if !self.needs_offer && !old {
             return None;
         }
-        let pause = REPEAT * (1 << self.offers.saturating_sub(1).min(REPEAT_DOUBLINGS));
-        if self.offered.is_some_and(|last| now.duration_since(last) < pause) {
+        let pause = OFFER_RETRY_DELAY * (1 << self.offer_count.saturating_sub(1).min(OFFER_BACKOFF_STEPS));
+        if self.offered_at.is_some_and(|last| now.duration_since(last) < pause) {
             return None;
         }
         self.needs_offer = false;
-        if used > 0 || self.offers >= OFFERED_MAX {
-            return Some(Due::Another);
+        if used > 0 || self.offer_count >= OFFERED_MAX {
+            return Some(DueOffer::Another);
         }
-        (self.offered, self.offers) = (Some(now), self.offers.saturating_add(1));
-        Some(Due::Again(newest.offer))
+        (self.offered_at, self.offer_count) = (Some(now), self.offer_count.saturating_add(1));
+        Some(DueOffer::Again(newest.offer))
     }
 
     /// Removes an expired key; returns its number.
-    pub fn retire(&mut self, now: Instant) -> Option<u32> {
-        let over = self.opening.iter().position(|opening| opening.until.is_some_and(|until| until <= now))?;
-        Some(self.opening.remove(over).offer.index)
+    pub fn remove_expired_key(&mut self, now: Instant) -> Option<u32> {
+        let over = self
+            .opening_keys
+            .iter()
+            .position(|opening| opening.expires_at.is_some_and(|until| until <= now))?;
+        Some(self.opening_keys.remove(over).offer.index)
     }
 
     /// Permanently discards all keys; returns the numbers of the offered ones.
     pub fn clear(&mut self) -> impl Iterator<Item = u32> {
-        self.sealing = None;
-        self.opening.drain(..).map(|opening| opening.offer.index)
+        self.sealing_key = None;
+        self.opening_keys.drain(..).map(|opening| opening.offer.index)
     }
 }
 
 #[cfg(test)]
-impl Seals {
+impl PacketKeys {
     /// Advances the packet number, as if this many packets had been sealed.
     pub fn skip_to(&mut self, packets: u32) {
-        self.sealing.as_mut().expect("there is a key").next = packets;
+        self.sealing_key.as_mut().expect("there is a key").next = packets;
     }
 
     /// The number of the key that this side seals with.
-    pub fn seals_with(&self) -> Option<u32> {
-        self.sealing.as_ref().map(|sealing| sealing.index)
+    pub fn sealing_key_index(&self) -> Option<u32> {
+        self.sealing_key.as_ref().map(|sealing| sealing.index)
     }
 }
 
 /// A decrypted packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Opened {
+pub struct DecryptedPacket {
     /// Its length, in bytes.
     pub length: usize,
     /// Whether it is the first one with a key that replaces another.
-    pub replaced: bool,
+    pub replaces_key: bool,
 }
 
 #[cfg(test)]
@@ -362,33 +380,33 @@ mod tests {
     use super::*;
 
     fn key(number: u8) -> Key {
-        Key::new(&[number; MATERIAL])
+        Key::new(&[number; KEY_MATERIAL_LEN])
     }
 
-    fn offer(index: u32) -> Offer {
-        Offer { index, salt: [0; 32] }
+    fn offer(index: u32) -> KeyOffer {
+        KeyOffer { index, salt: [0; 32] }
     }
 
     /// Both ends of one direction, with one key.
-    fn pair(now: Instant) -> (Seals, Seals) {
-        let (mut from, mut to) = (Seals::default(), Seals::default());
+    fn pair(now: Instant) -> (PacketKeys, PacketKeys) {
+        let (mut from, mut to) = (PacketKeys::default(), PacketKeys::default());
         assert_eq!(to.add(key(1), offer(7), now), None);
         from.take(&offer(7), now, || Some(key(1)));
         (from, to)
     }
 
-    fn sealed(from: &mut Seals, packet: &[u8]) -> Vec<u8> {
+    fn sealed(from: &mut PacketKeys, packet: &[u8]) -> Vec<u8> {
         let mut out = vec![];
         assert!(from.seal([b"head", b"", packet], &mut out));
         assert!(is_foreign(&out));
         out
     }
 
-    fn open(to: &mut Seals, datagram: &[u8], now: Instant) -> Option<Vec<u8>> {
+    fn open(to: &mut PacketKeys, datagram: &[u8], now: Instant) -> Option<Vec<u8>> {
         let mut datagram = datagram.to_vec();
-        let Outer::Sealed { index, packet } = read(&datagram) else { return None };
+        let OuterPacket::Sealed { index, packet } = read(&datagram) else { return None };
         let opened = to.open(index, packet, &mut datagram, now)?;
-        Some(datagram[HEAD..HEAD + opened.length].to_vec())
+        Some(datagram[SEALED_HEADER_LEN..SEALED_HEADER_LEN + opened.length].to_vec())
     }
 
     #[test]
@@ -405,7 +423,7 @@ mod tests {
         assert_eq!(open(&mut to, &second, now).unwrap(), b"headtwo");
         assert_eq!(open(&mut to, &first, now).unwrap(), b"headone", "late, but not lost");
         assert_eq!((open(&mut to, &first, now), open(&mut to, &second, now)), (None, None), "again");
-        assert_eq!(to.opened(), 2);
+        assert_eq!(to.decrypted_count(), 2);
     }
 
     /// A change of the cipher or of the format needs a new kind of offer.
@@ -420,15 +438,15 @@ mod tests {
     #[test]
     fn no_number_is_used_twice_with_a_key() {
         let now = Instant::now();
-        let mut from = Seals::default();
+        let mut from = PacketKeys::default();
         from.take(&offer(u32::MAX), now, || Some(key(1)));
         let first = sealed(&mut from, b"packet");
         assert!(!from.is_newer(&offer(u32::MAX)), "an offer that is sent twice is taken once");
         assert!(from.is_newer(&offer(0)), "numbers go round");
         from.take(&offer(0), now, || Some(key(2)));
         assert!(!from.is_newer(&offer(u32::MAX)), "an older one comes too late");
-        from.forget(0);
-        assert!(!from.ready(now) && !from.seal([b"", b"", b""], &mut vec![]));
+        from.drop_key(0);
+        assert!(!from.can_seal(now) && !from.seal([b"", b"", b""], &mut vec![]));
         assert!(!from.is_newer(&offer(0)), "nor is it taken again after it was forgotten");
         assert_ne!(first, sealed(&mut pair(now).0, b"packet"));
         let mut from = pair(now).0;
@@ -440,32 +458,36 @@ mod tests {
     fn a_key_ends_by_number_and_by_time() {
         let now = Instant::now();
         let (mut from, _) = pair(now);
-        assert!(from.ready(now) && !from.ready(now + KEY_LIFETIME), "by time");
+        assert!(from.can_seal(now) && !from.can_seal(now + KEY_LIFETIME), "by time");
         let (mut from, _) = pair(now);
-        from.sealing.as_mut().unwrap().next = PACKETS_MAX - 1;
+        from.sealing_key.as_mut().unwrap().next = PACKETS_MAX - 1;
         let mut out = vec![];
         assert!(from.seal([b"", b"", b"last"], &mut out) && !from.seal([b"", b"", b"more"], &mut out));
-        assert_eq!(out.len(), HEAD + 4 + TAG, "nothing is left behind by what was not sealed");
-        assert!(!from.ready(now), "by number");
+        assert_eq!(
+            out.len(),
+            SEALED_HEADER_LEN + 4 + TAG_LEN,
+            "nothing is left behind by what was not sealed"
+        );
+        assert!(!from.can_seal(now), "by number");
     }
 
     #[test]
     fn an_offer_is_repeated_ever_more_rarely_while_it_is_not_taken() {
         let now = Instant::now();
-        let mut to = Seals::default();
-        assert_eq!(to.due(now), None, "before the first");
+        let mut to = PacketKeys::default();
+        assert_eq!(to.due_offer(now), None, "before the first");
         to.add(key(1), offer(7), now);
-        assert_eq!(to.due(now + KEY_LIFETIME), None, "nobody sends anything");
+        assert_eq!(to.due_offer(now + KEY_LIFETIME), None, "nobody sends anything");
         let (mut repeated, mut others) = (0, 0);
         for ms in 0..60_000 {
             let now = now + Duration::from_millis(ms);
-            to.bypassed();
-            match to.due(now) {
-                Some(Due::Again(again)) => {
+            to.record_quic_datagram();
+            match to.due_offer(now) {
+                Some(DueOffer::Again(again)) => {
                     assert_eq!(again, offer(7));
                     repeated += 1;
                 }
-                Some(Due::Another) => {
+                Some(DueOffer::Another) => {
                     others += 1;
                     to.add(key(1), offer(7 + others), now);
                 }
@@ -483,22 +505,26 @@ mod tests {
         let (mut from, mut to) = pair(now);
         let (early, late) = (sealed(&mut from, b"early"), sealed(&mut from, b"late"));
         open(&mut to, &early, now).unwrap();
-        assert_eq!(to.due(now + REPEAT), None);
-        assert_eq!(to.due(now + RENEW_AFTER), Some(Due::Another), "in time");
+        assert_eq!(to.due_offer(now + OFFER_RETRY_DELAY), None);
+        assert_eq!(to.due_offer(now + RENEW_AFTER), Some(DueOffer::Another), "in time");
         let (mut other, mut bypass) = pair(now);
         open(&mut bypass, &sealed(&mut other, b""), now).unwrap();
-        bypass.bypassed();
-        assert_eq!(bypass.due(now), None, "not at once: what was under way is no sign");
-        assert_eq!(bypass.due(now + REPEAT), Some(Due::Another), "the other side has lost it");
+        bypass.record_quic_datagram();
+        assert_eq!(bypass.due_offer(now), None, "not at once: what was under way is no sign");
+        assert_eq!(
+            bypass.due_offer(now + OFFER_RETRY_DELAY),
+            Some(DueOffer::Another),
+            "the other side has lost it"
+        );
 
         to.add(key(2), offer(8), now);
         from.take(&offer(8), now, || Some(key(2)));
-        assert_eq!(to.retire(now + KEY_LIFETIME), None, "as long as the new one is not in use");
+        assert_eq!(to.remove_expired_key(now + KEY_LIFETIME), None, "as long as the new one is not in use");
         let next = sealed(&mut from, b"next");
         let mut datagram = next.clone();
-        assert!(to.open(8, 0, &mut datagram, now).unwrap().replaced);
+        assert!(to.open(8, 0, &mut datagram, now).unwrap().replaces_key);
         assert_eq!(open(&mut to, &late, now).unwrap(), b"headlate");
-        assert_eq!((to.retire(now), to.retire(now + LINGER)), (None, Some(7)));
+        assert_eq!((to.remove_expired_key(now), to.remove_expired_key(now + OLD_KEY_GRACE)), (None, Some(7)));
         assert_eq!(open(&mut to, &late, now), None);
         to.add(key(3), offer(9), now);
         assert_eq!(to.add(key(4), offer(10), now), Some(9), "two at most, and the one in use stays");
@@ -509,18 +535,18 @@ mod tests {
         let now = Instant::now();
         let (mut from, mut to) = pair(now);
         // The key is lost, either through expiry or through a forged "unknown key" message.
-        from.forget(7);
+        from.drop_key(7);
         let mut at = now;
         let another = loop {
-            at += REPEAT;
+            at += OFFER_RETRY_DELAY;
             assert!(at < now + KEY_LIFETIME, "never another");
-            to.bypassed();
-            match to.due(at) {
-                Some(Due::Again(offer)) => assert!(!from.take(&offer, at, || Some(key(1)))),
-                Some(Due::Another) => break at,
+            to.record_quic_datagram();
+            match to.due_offer(at) {
+                Some(DueOffer::Again(offer)) => assert!(!from.take(&offer, at, || Some(key(1)))),
+                Some(DueOffer::Another) => break at,
                 None => {}
             }
-            assert!(!from.ready(at), "none is taken twice");
+            assert!(!from.can_seal(at), "none is taken twice");
         };
         assert!(another < now + Duration::from_secs(2), "after {:?}", another - now);
         to.add(key(2), offer(8), at);
@@ -534,7 +560,7 @@ mod tests {
         fn no_bytes_make_it_panic_or_pass(bytes in proptest::collection::vec(any::<u8>(), 0..80), ours: bool) {
             let now = Instant::now();
             let (_, mut to) = pair(now);
-            let head = if ours { vec![SEALED, 0, 0, 0, 7] } else { vec![] };
+            let head = if ours { vec![KIND_SEALED, 0, 0, 0, 7] } else { vec![] };
             prop_assert_eq!(open(&mut to, &[head, bytes].concat(), now), None);
         }
     }

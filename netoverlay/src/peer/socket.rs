@@ -12,13 +12,13 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use socket2::{Domain, Socket, Type};
 
 /// The requested size of the socket buffers, in bytes. Bursts from many peers can arrive at once.
-const BUFFER: libc::c_int = 8 << 20;
+const BUFFER_BYTES: libc::c_int = 8 << 20;
 /// How long one send may wait for space in the socket's buffer.
 const SEND_TIMEOUT: Duration = Duration::from_millis(5);
 /// Largest UDP payload, in bytes.
 pub const DATAGRAM_MAX: usize = 65507;
 /// The size of the control message buffer for one call, in 8-byte words.
-const CONTROL: usize = 12;
+const CMSG_BUFFER_WORDS: usize = 12;
 
 /// A non-blocking UDP socket with segmentation offload.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct Udp {
     /// Whether IPv4 addresses have to be mapped into IPv6 (RFC 4291, 2.5.5.2).
     is_ipv6: bool,
     /// Cleared when the kernel or the device refuses to segment.
-    segments: AtomicBool,
+    supports_gso: AtomicBool,
 }
 
 /// The result of one read: datagrams of `segment` bytes from one sender; the last one may be shorter.
@@ -70,9 +70,9 @@ impl Udp {
         for (forced, plain) in
             [(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF), (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)]
         {
-            if set(&socket, libc::SOL_SOCKET, forced, BUFFER).is_err() {
+            if set(&socket, libc::SOL_SOCKET, forced, BUFFER_BYTES).is_err() {
                 // Without `CAP_NET_ADMIN`, the kernel caps the size at the system limit.
-                set(&socket, libc::SOL_SOCKET, plain, BUFFER)?;
+                set(&socket, libc::SOL_SOCKET, plain, BUFFER_BYTES)?;
             }
         }
         // QUIC probes the path MTU; the kernel must neither fragment nor trust a forged ICMP error.
@@ -90,7 +90,11 @@ impl Udp {
         let segments = set(&socket, libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok();
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
-        Ok(Self { socket: socket.into(), is_ipv6: address.is_ipv6(), segments: AtomicBool::new(segments) })
+        Ok(Self {
+            socket: socket.into(),
+            is_ipv6: address.is_ipv6(),
+            supports_gso: AtomicBool::new(segments),
+        })
     }
 
     /// The address it is bound to.
@@ -100,12 +104,12 @@ impl Udp {
 
     /// Sends `bytes` as datagrams of `segment` bytes. Datagrams that cannot be sent are dropped.
     pub fn send(&self, to: Path, bytes: &[u8], segment: usize) {
-        if bytes.len() > segment && self.segments.load(Ordering::Relaxed) {
+        if bytes.len() > segment && self.supports_gso.load(Ordering::Relaxed) {
             match self.send_with_retry(to, bytes, Some(segment)) {
                 // EIO means that the device cannot segment at all. After any other error, which may be temporary, the
                 // datagrams are sent one by one this time.
                 Err(error) if error.raw_os_error() == Some(libc::EIO) => {
-                    self.segments.store(false, Ordering::Relaxed);
+                    self.supports_gso.store(false, Ordering::Relaxed);
                 }
                 Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EMSGSIZE)) => {}
                 _ => return,
@@ -142,7 +146,7 @@ impl Udp {
         remote.set_ip(mapped(remote.ip()));
         let to = socket2::SockAddr::from(remote);
         let mut iov = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
-        let mut control = [0u64; CONTROL];
+        let mut control = [0u64; CMSG_BUFFER_WORDS];
         // SAFETY: all-zero is a valid msghdr.
         let mut message: libc::msghdr = unsafe { mem::zeroed() };
         message.msg_name = to.as_ptr().cast_mut().cast();
@@ -189,7 +193,7 @@ impl Udp {
 
     fn receive_once(&self, buffer: &mut [u8]) -> io::Result<Option<Received>> {
         let mut iov = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
-        let mut control = [0u64; CONTROL];
+        let mut control = [0u64; CMSG_BUFFER_WORDS];
         // SAFETY: all-zero is valid for both.
         let (mut message, mut from): (libc::msghdr, libc::sockaddr_storage) = unsafe { mem::zeroed() };
         message.msg_name = (&raw mut from).cast();

@@ -13,10 +13,10 @@ use bytes::Bytes;
 use quinn_proto::{ConnectionHandle, StreamId};
 use tokio::sync::mpsc;
 
-use super::{Command, wake::Wake};
+use super::{Command, wake::WakeQueue};
 
 /// The maximum number of chunks in flight in one direction of a stream.
-const CHUNKS: usize = 8;
+const CHUNKS_IN_FLIGHT_MAX: usize = 8;
 /// The maximum size of a chunk that [`Sender::send`] passes on, in bytes.
 const CHUNK_MAX: usize = 64 << 10;
 
@@ -37,7 +37,7 @@ pub(super) struct Key {
 #[derive(Debug)]
 struct Shared {
     key: Key,
-    wake: Arc<Wake<Command>>,
+    wake: Arc<WakeQueue<Command>>,
     /// Whether the data thread has been notified and has not polled the stream yet.
     notified: AtomicBool,
     /// Whether the data thread holds back data because the channel was full.
@@ -53,7 +53,7 @@ impl Shared {
 }
 
 #[derive(Debug)]
-enum Out {
+enum Outgoing {
     Data(Bytes),
     Finish,
 }
@@ -61,7 +61,7 @@ enum Out {
 /// The sending half.
 #[derive(Debug)]
 pub struct Sender {
-    channel: Option<mpsc::Sender<Out>>,
+    channel: Option<mpsc::Sender<Outgoing>>,
     shared: Arc<Shared>,
 }
 
@@ -71,17 +71,17 @@ impl Sender {
     pub async fn send(&mut self, mut data: Bytes) -> Result<(), Reset> {
         while !data.is_empty() {
             let part = data.split_to(data.len().min(CHUNK_MAX));
-            self.push(Out::Data(part)).await?;
+            self.push(Outgoing::Data(part)).await?;
         }
         Ok(())
     }
 
     /// Closes the sending half: the peer reads all data that was sent, and then EOF.
     pub async fn finish(mut self) -> Result<(), Reset> {
-        self.push(Out::Finish).await
+        self.push(Outgoing::Finish).await
     }
 
-    async fn push(&mut self, item: Out) -> Result<(), Reset> {
+    async fn push(&mut self, item: Outgoing) -> Result<(), Reset> {
         let channel = self.channel.as_ref().ok_or(Reset)?;
         channel.send(item).await.map_err(|_| Reset)?;
         self.shared.notify();
@@ -148,17 +148,21 @@ pub struct Stream {
 
 /// The data thread's end of a stream.
 #[derive(Debug)]
-pub(super) struct End {
+pub(super) struct DriverStream {
     to_app: Option<mpsc::Sender<Result<Option<Bytes>, Reset>>>,
-    from_app: Option<mpsc::Receiver<Out>>,
+    from_app: Option<mpsc::Receiver<Outgoing>>,
     pending: Option<Bytes>,
     shared: Arc<Shared>,
 }
 
 /// Creates both ends of the stream `key`.
-pub(super) fn pair(key: Key, wake: Arc<Wake<Command>>, round_trip: Duration) -> (Stream, End) {
-    let (out, from_app) = mpsc::channel(CHUNKS);
-    let (to_app, incoming) = mpsc::channel(CHUNKS);
+pub(super) fn stream_pair(
+    key: Key,
+    wake: Arc<WakeQueue<Command>>,
+    round_trip: Duration,
+) -> (Stream, DriverStream) {
+    let (out, from_app) = mpsc::channel(CHUNKS_IN_FLIGHT_MAX);
+    let (to_app, incoming) = mpsc::channel(CHUNKS_IN_FLIGHT_MAX);
     let shared =
         Arc::new(Shared { key, wake, notified: AtomicBool::new(false), held_back: AtomicBool::new(false) });
     let stream = Stream {
@@ -166,15 +170,15 @@ pub(super) fn pair(key: Key, wake: Arc<Wake<Command>>, round_trip: Duration) -> 
         receiver: Receiver { channel: Some(incoming), shared: shared.clone(), ended: false, put_back: None },
         round_trip,
     };
-    (stream, End { to_app: Some(to_app), from_app: Some(from_app), pending: None, shared })
+    (stream, DriverStream { to_app: Some(to_app), from_app: Some(from_app), pending: None, shared })
 }
 
 /// The code for a direction that its owner has dropped.
 const ABANDONED: quinn_proto::VarInt = quinn_proto::VarInt::from_u32(0);
 
-impl End {
+impl DriverStream {
     /// Transfers as much data as possible in both directions. Returns `true` when both are closed.
-    pub fn turn(&mut self, connection: &mut quinn_proto::Connection) -> bool {
+    pub fn transfer(&mut self, connection: &mut quinn_proto::Connection) -> bool {
         self.shared.notified.store(false, Ordering::Release);
         self.write(connection);
         self.read(connection);
@@ -182,7 +186,7 @@ impl End {
     }
 
     /// Records that the peer has stopped reading (`STOP_SENDING`).
-    pub fn stopped(&mut self) {
+    pub fn handle_stop_sending(&mut self) {
         self.from_app = None;
     }
 
@@ -193,8 +197,8 @@ impl End {
             let data = match self.pending.take() {
                 Some(data) => data,
                 None => match channel.try_recv() {
-                    Ok(Out::Data(data)) => data,
-                    Ok(Out::Finish) => {
+                    Ok(Outgoing::Data(data)) => data,
+                    Ok(Outgoing::Finish) => {
                         // Fails only if the peer has stopped the stream, in which case the FIN does not matter.
                         let _ = stream.finish();
                         self.from_app = None;

@@ -20,17 +20,17 @@ use tokio::sync::mpsc;
 use self::{
     barriers::Barriers,
     frames::{Frames, Read},
-    link::{Link, Watched, transmit_out},
+    link::{Link, TrackedConnection, transmit_out},
     outgoing::Batch,
     peers::{CODE_DONE, Peer},
     restart::Failure,
 };
 use super::{
     Command, Config, Counters, Event, OpenError, Stream,
-    seal::Seals,
+    seal::PacketKeys,
     socket::{DATAGRAM_MAX, Udp},
     tls,
-    wake::Wake,
+    wake::WakeQueue,
 };
 use crate::{
     decide::{
@@ -38,7 +38,7 @@ use crate::{
         datagram::{self, Datagram},
         fast::FastMap,
         forward::Routes,
-        segment::VIRTIO,
+        segment::VIRTIO_HEADER_LEN,
         too_big,
     },
     table::{NetworkId, NodeId},
@@ -58,7 +58,7 @@ mod tests;
 /// The number of reads from each device per iteration, each up to 64 KiB.
 const DEVICE_READS: usize = 4;
 /// With more handshakes in progress than this, unknown clients must validate their address first (QUIC Retry).
-const HANDSHAKES: usize = 64;
+const HANDSHAKES_BEFORE_RETRY: usize = 64;
 /// The thread's nice value. All container traffic depends on it, so it has priority over the daemon's other threads.
 const NICE: i32 = -10;
 /// How long peers may take to acknowledge the last bytes of streams during shutdown.
@@ -78,14 +78,14 @@ pub(super) struct Driver {
     config: Config,
     quic: Quic,
     socket: Udp,
-    wake: Arc<Wake<Command>>,
+    wake: Arc<WakeQueue<Command>>,
     counters: Arc<Counters>,
     events: mpsc::UnboundedSender<Event>,
     accepted: mpsc::Sender<(NodeId, Stream)>,
     /// Commands that were received but not yet executed.
     pending: VecDeque<Command>,
     /// The shutdown deadline, once a stop was requested.
-    stopping: Option<Instant>,
+    stop_deadline: Option<Instant>,
     endpoint: Endpoint,
     routes: Routes,
     /// In the order of `routes.peers`.
@@ -127,13 +127,13 @@ impl Driver {
     pub fn new(
         config: Config,
         socket: Udp,
-        wake: Arc<Wake<Command>>,
+        wake: Arc<WakeQueue<Command>>,
         counters: Arc<Counters>,
         events: mpsc::UnboundedSender<Event>,
         accepted: mpsc::Sender<(NodeId, Stream)>,
     ) -> Result<Self, NoInitialCipherSuite> {
-        let (server, client) = tls::configs(&config.server, &config.client, config.underlay)?;
-        let endpoint = Arc::new(tls::endpoint(config.reset_key, config.underlay));
+        let (server, client) = tls::quic_configs(&config.server, &config.client, config.underlay)?;
+        let endpoint = Arc::new(tls::endpoint_config(config.reset_key, config.underlay));
         let quic = Quic { endpoint, server, client };
         Ok(Self::begin(config, quic, socket, wake, counters, events, accepted))
     }
@@ -143,7 +143,7 @@ impl Driver {
         config: Config,
         quic: Quic,
         socket: Udp,
-        wake: Arc<Wake<Command>>,
+        wake: Arc<WakeQueue<Command>>,
         counters: Arc<Counters>,
         events: mpsc::UnboundedSender<Event>,
         accepted: mpsc::Sender<(NodeId, Stream)>,
@@ -163,7 +163,7 @@ impl Driver {
             events,
             accepted,
             pending: VecDeque::new(),
-            stopping: None,
+            stop_deadline: None,
             routes: Routes::default(),
             peers: Vec::new(),
             links: FastMap::default(),
@@ -186,31 +186,34 @@ impl Driver {
     }
 
     /// Runs until the thread is told to stop, or fails.
-    fn go(&mut self) -> Result<(), Failure> {
+    fn run_loop(&mut self) -> Result<(), Failure> {
         let mut now = Instant::now();
         loop {
             // An overdue deadline is measured from the previous iteration, so that no pause is discounted twice.
-            let alarm =
-                if mem::take(&mut self.busy) { Some(now) } else { self.alarm().map(|at| at.max(now)) };
+            let alarm = if mem::take(&mut self.busy) {
+                Some(now)
+            } else {
+                self.next_deadline().map(|at| at.max(now))
+            };
             self.sleep(alarm).map_err(Failure::Poll)?;
             now = Instant::now();
             if let Some(late) = alarm.and_then(|alarm| now.checked_duration_since(alarm))
                 && late > STALL_THRESHOLD
             {
-                (0..self.peers.len()).for_each(|slot| self.feed(slot, Input::Paused(late), now));
+                (0..self.peers.len()).for_each(|slot| self.handle_input(slot, Input::Paused(late), now));
             }
-            if !self.turn(now) {
+            if !self.run_iteration(now) {
                 return Ok(());
             }
         }
     }
 
     /// Runs one iteration: handles the timers due at `now` and the last poll's events. Returns `false` to stop.
-    fn turn(&mut self, now: Instant) -> bool {
+    fn run_iteration(&mut self, now: Instant) -> bool {
         if self.ready.eventfd {
             self.pending.extend(self.wake.take());
         }
-        self.commands(now);
+        self.execute_commands(now);
         if self.ready.socket {
             self.read_socket(now);
         }
@@ -225,7 +228,7 @@ impl Driver {
         self.barriers.notify_callers();
         self.busy |= self.barriers.are_due();
         self.check_peers(now);
-        if self.stopping.is_some_and(|at| at <= now || self.is_flushed()) {
+        if self.stop_deadline.is_some_and(|at| at <= now || self.is_flushed()) {
             self.stop(now);
             return false;
         }
@@ -238,8 +241,8 @@ impl Driver {
     }
 
     /// When to wake even if nothing arrives.
-    fn alarm(&mut self) -> Option<Instant> {
-        let mut alarm = self.stopping;
+    fn next_deadline(&mut self) -> Option<Instant> {
+        let mut alarm = self.stop_deadline;
         let mut at = |when: Option<Instant>| alarm = alarm.into_iter().chain(when).min();
         for link in self.links.values_mut() {
             at(link.connection.next_timeout());
@@ -278,11 +281,11 @@ impl Driver {
     }
 
     /// Executes the pending commands, up to the first stop command.
-    fn commands(&mut self, now: Instant) {
+    fn execute_commands(&mut self, now: Instant) {
         // One at a time, so that a command that panics does not lose the commands queued after it.
         while let Some(command) = self.pending.pop_front() {
             match command {
-                Command::Routes(routes) => self.route(routes, now),
+                Command::Routes(routes) => self.set_routes(routes, now),
                 Command::AddDevice(network, device) => {
                     if let Err(error) = rustix::io::ioctl_fionbio(&device, true) {
                         tracing::warn!(%network, %error, "cannot make the network's device non-blocking");
@@ -300,16 +303,16 @@ impl Driver {
                     if let Some(link) =
                         self.links.get_mut(&key.handle).filter(|link| link.serial == key.serial)
                     {
-                        link.turn(key.id);
+                        link.drive_stream(key.id);
                     }
                 }
-                Command::Ask(node, question, reply) => self.ask(&node, question, reply, now),
+                Command::Ask(node, question, reply) => self.ping_peer(&node, question, reply, now),
                 Command::Barrier(node, reply) => self.send_barrier(&node, reply),
                 Command::Status(reply) => {
                     let _ = reply.send(self.status(now));
                 }
                 Command::Stop => {
-                    self.stopping = Some(now + STOP_GRACE_PERIOD);
+                    self.stop_deadline = Some(now + STOP_GRACE_PERIOD);
                     return;
                 }
             }
@@ -318,17 +321,17 @@ impl Driver {
 
     fn open(&mut self, node: &NodeId) -> Result<Stream, OpenError> {
         let slot = self.slot_of(node).ok_or(OpenError::NotConnected)?;
-        let handle = self.peers[slot].state.current().ok_or(OpenError::NotConnected)?;
+        let handle = self.peers[slot].state.current_connection().ok_or(OpenError::NotConnected)?;
         let link = self.links.get_mut(&handle).ok_or(OpenError::NotConnected)?;
         let id = link.connection.streams().open(Dir::Bi).ok_or(OpenError::Exhausted)?;
-        Ok(link.adopt(handle, id, &self.wake))
+        Ok(link.adopt_stream(handle, id, &self.wake))
     }
 
     fn accept(&mut self, incoming: quinn_proto::Incoming, now: Instant) {
         self.out.clear();
         let from = incoming.remote_address();
         let handshakes = self.links.values().filter(|link| link.peer.is_none()).count();
-        if handshakes >= HANDSHAKES {
+        if handshakes >= HANDSHAKES_BEFORE_RETRY {
             if incoming.may_retry()
                 && let Ok(transmit) = self.endpoint.retry(incoming, &mut self.out)
             {
@@ -342,7 +345,7 @@ impl Driver {
                 if let Some(transmit) = error.response {
                     transmit_out(&self.socket, &transmit, &self.out);
                 }
-                self.refuse(from, error.cause.to_string(), now);
+                self.record_rejection(from, error.cause.to_string(), now);
             }
         }
     }
@@ -353,17 +356,17 @@ impl Driver {
         self.links.insert(
             handle,
             Link {
-                connection: Watched::new(connection),
+                connection: TrackedConnection::new(connection),
                 serial,
                 since: now,
                 peer: None,
-                heard: 0,
-                opened: 0,
-                acknowledged: 0,
+                last_received_count: 0,
+                last_decrypted_count: 0,
+                last_acked_count: 0,
                 streams: HashMap::new(),
-                seals: Seals::default(),
-                tried: now,
-                untried: false,
+                keys: PacketKeys::default(),
+                mtu_probed_at: now,
+                needs_mtu_probe: false,
                 update_at: None,
             },
         );
@@ -389,10 +392,11 @@ impl Driver {
                 // The packet exceeds the path MTU, so its sender gets an ICMP error.
                 if let Some(fits) = self.send(network, &buffer[..length], now)
                     && let Some(gateway) = self.routes.gateway(network)
-                    && let Some(report) = too_big::report(&buffer[VIRTIO..length], gateway, fits)
+                    && let Some(report) =
+                        too_big::build_icmp_error(&buffer[VIRTIO_HEADER_LEN..length], gateway, fits)
                     && let Some(device) = self.devices.get(&network)
                 {
-                    self.write(network, device, &[0; VIRTIO], &[&report]);
+                    self.write(network, device, &[0; VIRTIO_HEADER_LEN], &[&report]);
                 }
             }
             all_read &= is_empty;
@@ -419,7 +423,7 @@ impl Driver {
                 }
                 self.take_datagrams(handle, now);
             }
-            self.hear(handle, now);
+            self.record_activity(handle, now);
             self.renew_keys(handle, now);
             if self.links.get(&handle).is_some_and(|link| link.connection.is_dirty()) {
                 self.transmit(handle, now);
@@ -432,7 +436,7 @@ impl Driver {
         if link.transmit(&self.socket, &mut self.out, now) {
             self.busy = true;
         } else {
-            link.connection.rest();
+            link.connection.mark_clean();
         }
         while let Some(event) = link.connection.next_endpoint_event() {
             if let Some(event) = self.endpoint.handle_event(handle, event) {
@@ -442,7 +446,7 @@ impl Driver {
         if link.connection.is_drained() {
             self.links.remove(&handle);
             self.keys.retain(|_, whose| *whose != handle);
-            self.barriers.forget(handle);
+            self.barriers.remove_connection(handle);
             // QUIC reuses the handle, and does not emit an event for every close.
             self.report_closed(handle, Fault::Transport("the connection was closed".into()), now);
         }
@@ -457,13 +461,13 @@ impl Driver {
             match datagram::read(&datagram) {
                 Ok(Datagram::Padding) => {}
                 Ok(Datagram::Offer(offer)) => {
-                    if link.seals.take_offer(&link.connection, &offer, now) {
+                    if link.keys.take_offer(&link.connection, &offer, now) {
                         link.update_soon(now);
                     }
                 }
                 Ok(Datagram::Barrier(mark)) => self.barriers.take(handle, mark),
                 Ok(Datagram::Packet { .. }) => {
-                    link.seals.bypassed();
+                    link.keys.record_quic_datagram();
                     arrived.push((slot, datagram));
                 }
                 Err(reason) => self.counters.count(reason),
@@ -477,12 +481,12 @@ impl Driver {
         let peer = link.peer.and_then(|slot| self.peers.get(slot as usize)).map(|peer| peer.id.clone());
         while let Some(id) = link.connection.streams().accept(Dir::Bi) {
             let Some(peer) = &peer else { continue };
-            let stream = link.adopt(handle, id, &self.wake);
+            let stream = link.adopt_stream(handle, id, &self.wake);
             // If the stream cannot be queued, its halves are dropped here, which resets it.
             if self.accepted.try_send((peer.clone(), stream)).is_err() {
                 tracing::debug!(%peer, "stream rejected: the accept queue is full");
             }
-            link.turn(id);
+            link.drive_stream(id);
         }
     }
 

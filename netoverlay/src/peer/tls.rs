@@ -29,7 +29,7 @@ const INITIAL_MTU: u16 = 1452;
 const MTU_STEP: u16 = 1;
 /// The idle timeout, after which a connection is closed and its clients are reset. The peer becomes suspect much
 /// earlier.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The QUIC keepalive interval. QUIC does not see sealed packets, so it would otherwise consider a busy connection
 /// idle, and its path measurements would be outdated.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 const INITIAL_RTT: Duration = Duration::from_millis(50);
 /// The congestion window, in bytes. The inner flows have their own congestion control, and a second one beneath them
 /// halves the throughput at 0.5% loss. A window above `u32::MAX` also disables pacing.
-const WINDOW: u64 = 1 << 33;
+const CONGESTION_WINDOW: u64 = 1 << 33;
 
 /// Finds the node that a certificate belongs to.
 pub trait Identity: Send + Sync + 'static {
@@ -52,7 +52,7 @@ impl<F: Fn(&[CertificateDer<'_>]) -> Option<NodeId> + Send + Sync + 'static> Ide
 }
 
 /// The provider to build the overlay's TLS configurations with: *ring*, its fastest cipher first.
-pub fn provider() -> CryptoProvider {
+pub fn crypto_provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider
@@ -60,7 +60,7 @@ pub fn provider() -> CryptoProvider {
 
 /// The configuration of all endpoints of this node. With the same secret as before a restart, the node
 /// recognizes packets of its earlier connections, and responds with a stateless reset.
-pub(super) fn endpoint(secret: Option<[u8; 32]>, underlay: Underlay) -> EndpointConfig {
+pub(super) fn endpoint_config(secret: Option<[u8; 32]>, underlay: Underlay) -> EndpointConfig {
     let mut config = EndpointConfig::default();
     let made = || {
         let mut secret = [0; 32];
@@ -75,17 +75,17 @@ pub(super) fn endpoint(secret: Option<[u8; 32]>, underlay: Underlay) -> Endpoint
     }
     // So that QUIC packets can be distinguished from those sealed without QUIC.
     config.grease_quic_bit(false);
-    config.max_udp_payload_size(underlay.payload()).expect("a link carries what QUIC needs");
+    config.max_udp_payload_size(underlay.payload_max()).expect("a link carries what QUIC needs");
     config
 }
 
 /// The caller's TLS configurations, adapted to the overlay.
-pub(super) fn configs(
+pub(super) fn quic_configs(
     server: &rustls::ServerConfig,
     client: &rustls::ClientConfig,
     underlay: Underlay,
 ) -> Result<(Arc<ServerConfig>, ClientConfig), NoInitialCipherSuite> {
-    let transport = Arc::new(transport(underlay));
+    let transport = Arc::new(transport_config(underlay));
     let mut server = server.clone();
     server.alpn_protocols = vec![ALPN.to_vec()];
     let mut server = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server)?));
@@ -98,22 +98,22 @@ pub(super) fn configs(
 }
 
 /// The node named by the chain that the peer has presented.
-pub(super) fn node_of(identity: &dyn Identity, presented: Option<Box<dyn Any>>) -> Option<NodeId> {
+pub(super) fn peer_node_id(identity: &dyn Identity, presented: Option<Box<dyn Any>>) -> Option<NodeId> {
     let chain = presented?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     identity.node_of(&chain)
 }
 
-fn transport(underlay: Underlay) -> TransportConfig {
+fn transport_config(underlay: Underlay) -> TransportConfig {
     let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(underlay.payload()).minimum_change(MTU_STEP);
+    discovery.upper_bound(underlay.payload_max()).minimum_change(MTU_STEP);
     let mut ack = AckFrequencyConfig::default();
     ack.ack_eliciting_threshold(VarInt::from_u32(100)).max_ack_delay(Some(Duration::from_millis(10)));
     let mut transport = TransportConfig::default();
     transport
-        .initial_mtu(INITIAL_MTU.min(underlay.payload()))
+        .initial_mtu(INITIAL_MTU.min(underlay.payload_max()))
         .mtu_discovery_config(Some(discovery))
         .initial_rtt(INITIAL_RTT)
-        .max_idle_timeout(Some(IdleTimeout::try_from(IDLE).expect("10 s fit")))
+        .max_idle_timeout(Some(IdleTimeout::try_from(IDLE_TIMEOUT).expect("10 s fit")))
         .keep_alive_interval(Some(KEEP_ALIVE))
         .ack_frequency_config(Some(ack))
         .datagram_receive_buffer_size(Some(16 << 20))
@@ -136,7 +136,7 @@ struct FixedWindow {
 
 /// How many packets the peer has acknowledged, each counted once. The number of ACK frames would
 /// not do: they are repeated with other frames, and do not prove that the peer still receives packets.
-pub fn acknowledged(connection: &Connection) -> u64 {
+pub fn acked_packets(connection: &Connection) -> u64 {
     let state = connection.congestion_state().clone_box().into_any();
     state.downcast::<FixedWindow>().map_or(0, |window| window.acknowledged)
 }
@@ -151,7 +151,7 @@ impl congestion::Controller for FixedWindow {
     fn on_mtu_update(&mut self, _: u16) {}
 
     fn window(&self) -> u64 {
-        WINDOW
+        CONGESTION_WINDOW
     }
 
     fn clone_box(&self) -> Box<dyn congestion::Controller> {
@@ -159,7 +159,7 @@ impl congestion::Controller for FixedWindow {
     }
 
     fn initial_window(&self) -> u64 {
-        WINDOW
+        CONGESTION_WINDOW
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {

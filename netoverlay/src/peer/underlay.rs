@@ -3,24 +3,24 @@
 use std::net::{IpAddr, SocketAddr};
 
 use crate::{
-    decide::datagram::HEADER,
+    decide::datagram::HEADER_LEN,
     device::{
-        link::{Links, outward},
+        link::{Links, default_source_address},
         netns::Netns,
     },
 };
 
 /// The Ethernet MTU, in bytes.
-const ETHERNET: u32 = 1500;
+const ETHERNET_MTU: u32 = 1500;
 /// The maximum MTU that is trusted, in bytes: jumbo frames. The loopback and some fabrics claim more.
-const JUMBO: u32 = 9000;
+const JUMBO_MTU: u32 = 9000;
 /// The UDP payload size that every QUIC path must support (RFC 9000, section 14), in bytes.
 const PAYLOAD_MIN: u32 = 1200;
 /// The headers of IP and UDP, with IPv4 and with IPv6, in bytes.
-const UDP_IPV4: u32 = 28;
-const UDP_IPV6: u32 = 48;
+const UDP_IPV4_OVERHEAD: u32 = 28;
+const UDP_IPV6_OVERHEAD: u32 = 48;
 /// The overhead of QUIC in a datagram, with the connection ids that are used here, in bytes.
-const QUIC: u32 = 38;
+const QUIC_OVERHEAD: u32 = 38;
 
 /// The size limits for packets between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,29 +31,29 @@ pub struct Underlay {
 impl Underlay {
     /// From the link of the calling thread's network namespace that has `address`. If no link has it, it
     /// belongs to a NAT gateway in front of this machine, and the link with the default route is used.
-    pub async fn of(address: IpAddr) -> Self {
+    pub async fn for_address(address: IpAddr) -> Self {
         let mut mtu = link_mtu(address).await;
-        if let (None, Ok(address)) = (mtu, outward(address.is_ipv4())) {
+        if let (None, Ok(address)) = (mtu, default_source_address(address.is_ipv4())) {
             mtu = link_mtu(address).await;
         }
-        Self::with_mtu(mtu.unwrap_or(ETHERNET), address)
+        Self::with_mtu(mtu.unwrap_or(ETHERNET_MTU), address)
     }
 
     /// From a link's MTU, in bytes, limited to between QUIC's minimum and jumbo frames.
     pub fn with_mtu(mtu: u32, address: IpAddr) -> Self {
-        let udp = if address.is_ipv4() { UDP_IPV4 } else { UDP_IPV6 };
-        let payload = (mtu.min(JUMBO).saturating_sub(udp)).max(PAYLOAD_MIN);
+        let udp = if address.is_ipv4() { UDP_IPV4_OVERHEAD } else { UDP_IPV6_OVERHEAD };
+        let payload = (mtu.min(JUMBO_MTU).saturating_sub(udp)).max(PAYLOAD_MIN);
         Self { payload: u16::try_from(payload).expect("jumbo frames are shorter") }
     }
 
     /// The largest UDP payload, in bytes.
-    pub fn payload(self) -> u16 {
+    pub fn payload_max(self) -> u16 {
         self.payload
     }
 
     /// The largest packet of a container, in bytes.
-    pub fn packet(self) -> u16 {
-        self.payload - QUIC as u16 - HEADER as u16
+    pub fn packet_max(self) -> u16 {
+        self.payload - QUIC_OVERHEAD as u16 - HEADER_LEN as u16
     }
 }
 
@@ -90,7 +90,7 @@ mod tests {
             (65_536, v4, 8930),
             (576, v4, 1158),
         ] {
-            assert_eq!(Underlay::with_mtu(mtu, address).packet(), packet, "{mtu} bytes, {address}");
+            assert_eq!(Underlay::with_mtu(mtu, address).packet_max(), packet, "{mtu} bytes, {address}");
         }
     }
 

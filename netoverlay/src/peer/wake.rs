@@ -10,13 +10,13 @@ use rustix::event::EventfdFlags;
 
 /// The queue. It is bounded by its senders: at most one entry per stream, and one per call in progress.
 #[derive(Debug)]
-pub(super) struct Wake<T> {
+pub(super) struct WakeQueue<T> {
     eventfd: OwnedFd,
     /// `None` once the thread has exited.
     queue: Mutex<Option<Vec<T>>>,
 }
 
-impl<T> Wake<T> {
+impl<T> WakeQueue<T> {
     pub fn new() -> io::Result<Self> {
         let eventfd = rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         Ok(Self { eventfd, queue: Mutex::new(Some(Vec::new())) })
@@ -52,7 +52,7 @@ impl<T> Wake<T> {
     }
 }
 
-impl<T> AsFd for Wake<T> {
+impl<T> AsFd for WakeQueue<T> {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.eventfd.as_fd()
     }

@@ -32,7 +32,7 @@ impl Queue {
     }
 
     /// Enqueues a query, unless the queue is full.
-    pub fn enter(&self) -> Option<QueueEntry> {
+    pub fn try_enqueue(&self) -> Option<QueueEntry> {
         let permit = self.capacity.clone().try_acquire_owned().ok()?;
         Some(QueueEntry { in_flight_permits: self.in_flight_permits.clone(), _permit: permit })
     }
@@ -40,7 +40,7 @@ impl Queue {
 
 impl QueueEntry {
     /// Waits until the query may be sent. It is in flight until the result is dropped.
-    pub async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+    pub async fn acquire_permit(&self) -> Option<SemaphorePermit<'_>> {
         timeout(QUEUE_TIMEOUT, self.in_flight_permits.acquire()).await.ok()?.ok()
     }
 }
@@ -54,15 +54,15 @@ mod tests {
     #[tokio::test]
     async fn a_question_waits_until_another_one_is_answered() {
         let queue = Queue::new(1, 1);
-        let (first, second) = (queue.enter().unwrap(), queue.enter().unwrap());
-        assert!(queue.enter().is_none(), "there is no third place");
-        let turn = first.turn().await.unwrap();
-        let mut waiting = std::pin::pin!(second.turn());
+        let (first, second) = (queue.try_enqueue().unwrap(), queue.try_enqueue().unwrap());
+        assert!(queue.try_enqueue().is_none(), "there is no third place");
+        let turn = first.acquire_permit().await.unwrap();
+        let mut waiting = std::pin::pin!(second.acquire_permit());
         let is_waiting = poll_fn(|cx| Poll::Ready(waiting.as_mut().poll(cx).is_pending())).await;
         assert!(is_waiting, "the first question is under way");
         drop(turn);
         assert!(waiting.await.is_some());
         drop(first);
-        assert!(queue.enter().is_some());
+        assert!(queue.try_enqueue().is_some());
     }
 }

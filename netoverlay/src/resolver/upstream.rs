@@ -19,7 +19,11 @@ use crate::decide::names::Transport;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Queries `servers` in order. If all that reply return an error, this returns the first error.
-pub(super) async fn ask(servers: &[SocketAddr], query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+pub(super) async fn query_upstreams(
+    servers: &[SocketAddr],
+    query: &[u8],
+    transport: Transport,
+) -> Option<Vec<u8>> {
     let mut refusal = None;
     for server in servers {
         let requested = async {
@@ -105,7 +109,7 @@ mod tests {
             }
         };
         let reply = move |query: &[u8]| {
-            let mut reply = names::failure(query).unwrap();
+            let mut reply = names::servfail_response(query).unwrap();
             reply[3] = (reply[3] & 0xf0) | code.low();
             reply
         };
@@ -142,7 +146,7 @@ mod tests {
         ] {
             let servers = [server(codes[0]).await, server(codes[1]).await];
             for transport in [Transport::Udp, Transport::Tcp] {
-                let reply = ask(&servers, &query, transport).await.unwrap();
+                let reply = query_upstreams(&servers, &query, transport).await.unwrap();
                 let code = Message::from_vec(&reply).unwrap().metadata.response_code;
                 assert_eq!(code, response, "{codes:?} over {transport:?}");
             }

@@ -3,13 +3,13 @@
 
 use rswarm_netoverlay::{
     decide::{
-        datagram::{self, Datagram, Offer},
+        datagram::{self, Datagram, KeyOffer},
         forward::{Routes, Slot},
-        names::{self, Names, Resolution, Transport},
-        segment::{Coalescer, VIRTIO, split},
+        names::{self, NameTable, Resolution, Transport},
+        segment::{Coalescer, VIRTIO_HEADER_LEN, split},
         too_big,
     },
-    peer::seal::{self, HEAD, Key, MATERIAL, Outer, Seals},
+    peer::seal::{self, KEY_MATERIAL_LEN, Key, OuterPacket, PacketKeys, SEALED_HEADER_LEN},
     table::{Access, Endpoint, Network, NetworkId, Node, NodeId, Service, Table},
 };
 
@@ -52,7 +52,7 @@ fn table() -> Table {
             stack: String::new(),
         }],
         ports: vec![],
-        routed: vec![],
+        routed_ports: vec![],
     }
 }
 
@@ -66,9 +66,9 @@ pub fn datagrams(mut bytes: &[u8]) {
         let (datagram, rest) = rest.split_at(usize::from(u16::from_be_bytes(*length)).min(rest.len()));
         bytes = rest;
         if let Ok(Datagram::Packet { flags, network, packet }) = datagram::read(datagram)
-            && routes.incoming(network, PEER, packet).is_ok()
+            && routes.check_incoming(network, PEER, packet).is_ok()
         {
-            assert_eq!(datagram[..datagram::HEADER], datagram::header(flags, network));
+            assert_eq!(datagram[..datagram::HEADER_LEN], datagram::encode_header(flags, network));
             assert!(packet[12..16] == [10, 50, 0, 11] || packet[12..16] == GATEWAY, "it is the peer's own");
             assert_eq!(packet[16..20], [10, 50, 0, 10], "and for a task here");
             taken.push((flags, packet));
@@ -83,7 +83,7 @@ pub fn datagrams(mut bytes: &[u8]) {
     coalescer.flush(&mut write);
     let payload = |packets: &[Vec<u8>]| packets.iter().map(Vec::len).sum::<usize>();
     assert!(joined.len() <= taken.len());
-    assert!(payload(&joined) <= taken.iter().map(|(_, packet)| packet.len() + VIRTIO).sum());
+    assert!(payload(&joined) <= taken.iter().map(|(_, packet)| packet.len() + VIRTIO_HEADER_LEN).sum());
     // The kernel receives only packets that it could have produced itself.
     let mut again = 0;
     for packet in &joined {
@@ -94,8 +94,8 @@ pub fn datagrams(mut bytes: &[u8]) {
 
 /// The key material. It depends on the whole input, so that the fuzzer cannot learn a sealed packet
 /// in one run and pass it as a forgery in another.
-fn material(bytes: &[u8], number: u32) -> [u8; MATERIAL] {
-    let mut material = [0; MATERIAL];
+fn material(bytes: &[u8], number: u32) -> [u8; KEY_MATERIAL_LEN] {
+    let mut material = [0; KEY_MATERIAL_LEN];
     for (at, part) in (0u32..).zip(material.chunks_mut(8)) {
         let mut hasher = DefaultHasher::new();
         hasher.write_u32(number);
@@ -110,7 +110,7 @@ fn material(bytes: &[u8], number: u32) -> [u8; MATERIAL] {
 /// always have been sealed by the sender, and is accepted only once.
 pub fn sealed(bytes: &[u8]) {
     let now = Instant::now();
-    let (mut from, mut to) = (Seals::default(), Seals::default());
+    let (mut from, mut to) = (PacketKeys::default(), PacketKeys::default());
     let mut index = 0u32;
     let mut sent: Vec<(Vec<u8>, Vec<u8>, bool)> = Vec::new();
     let mut steps = bytes;
@@ -120,9 +120,9 @@ pub fn sealed(bytes: &[u8]) {
         match what % 6 {
             // Another key, whose offer may be lost, repeated or late.
             0 => {
-                let offer = Offer { index: u32::MAX - 1, salt: [0; 32] };
+                let offer = KeyOffer { index: u32::MAX - 1, salt: [0; 32] };
                 let offers = [index, index.saturating_sub(1)]
-                    .map(|n| Offer { index: offer.index.wrapping_add(n), ..offer });
+                    .map(|n| KeyOffer { index: offer.index.wrapping_add(n), ..offer });
                 if which & 1 == 0 {
                     to.add(Key::new(&material(bytes, index)), offers[0], now);
                     index += 1;
@@ -134,10 +134,11 @@ pub fn sealed(bytes: &[u8]) {
             1 => {
                 let packet = vec![which; usize::from(which)];
                 let mut datagram = vec![];
-                if from.ready(now) && from.seal([b"", &packet, &[]], &mut datagram) {
+                if from.can_seal(now) && from.seal([b"", &packet, &[]], &mut datagram) {
                     assert!(seal::is_foreign(&datagram));
                     assert!(
-                        sent.iter().all(|(other, ..)| other[..HEAD] != datagram[..HEAD]),
+                        sent.iter()
+                            .all(|(other, ..)| other[..SEALED_HEADER_LEN] != datagram[..SEALED_HEADER_LEN]),
                         "a number is used twice"
                     );
                     sent.push((datagram, packet, false));
@@ -153,19 +154,19 @@ pub fn sealed(bytes: &[u8]) {
             }
             4 => arrives = Some(rest[..rest.len().min(usize::from(which))].to_vec()),
             _ => {
-                to.bypassed();
-                if let Some(index) = to.retire(now + Duration::from_secs(u64::from(which))) {
-                    from.forget(index);
+                to.record_quic_datagram();
+                if let Some(index) = to.remove_expired_key(now + Duration::from_secs(u64::from(which))) {
+                    from.drop_key(index);
                 }
             }
         }
         let Some(mut datagram) = arrives else { continue };
         let original = datagram.clone();
-        if let Outer::Sealed { index, packet } = seal::read(&original)
+        if let OuterPacket::Sealed { index, packet } = seal::read(&original)
             && let Some(opened) = to.open(index, packet, &mut datagram, now)
         {
             let known = sent.iter_mut().find(|(sealed, ..)| *sealed == original).expect("it was sealed");
-            assert_eq!(datagram[HEAD..HEAD + opened.length], known.1);
+            assert_eq!(datagram[SEALED_HEADER_LEN..SEALED_HEADER_LEN + opened.length], known.1);
             assert!(!std::mem::replace(&mut known.2, true), "it is opened once");
         }
     }
@@ -174,8 +175,8 @@ pub fn sealed(bytes: &[u8]) {
 /// A packet from the device: checks its segmentation, its routing, and the ICMP error if it is too large.
 pub fn packet(bytes: &[u8]) {
     let routes = Routes::new(&table(), &NodeId::new("a"));
-    let whole = bytes.get(VIRTIO..).unwrap_or_default();
-    let slot = routes.outgoing(net(), whole);
+    let whole = bytes.get(VIRTIO_HEADER_LEN..).unwrap_or_default();
+    let slot = routes.route_outgoing(net(), whole);
     let mut cut = 0;
     let _ = split(bytes, |_, head, payload| {
         cut += payload.len();
@@ -186,8 +187,8 @@ pub fn packet(bytes: &[u8]) {
         }
     });
     assert!(cut <= bytes.len());
-    if let Some(packet) = bytes.get(VIRTIO..)
-        && let Some(report) = too_big::report(packet, GATEWAY.into(), 1200)
+    if let Some(packet) = bytes.get(VIRTIO_HEADER_LEN..)
+        && let Some(report) = too_big::build_icmp_error(packet, GATEWAY.into(), 1200)
     {
         assert!(report.len() <= 576 && report[12..16] == GATEWAY && report[9] == 1);
     }
@@ -195,10 +196,10 @@ pub fn packet(bytes: &[u8]) {
 
 /// A container's query to its DNS server.
 pub fn question(bytes: &[u8]) {
-    let names = Names::new(&table());
+    let names = NameTable::new(&table());
     for transport in [Transport::Udp, Transport::Tcp] {
         let Resolution::Reply(reply) =
-            names.answer(&[(net(), std::net::Ipv4Addr::UNSPECIFIED)], bytes, transport, 1)
+            names.resolve(&[(net(), std::net::Ipv4Addr::UNSPECIFIED)], bytes, transport, 1)
         else {
             continue;
         };
@@ -207,7 +208,7 @@ pub fn question(bytes: &[u8]) {
         assert_eq!(reply[..2], bytes[..2], "it answers the question");
         assert!(transport == Transport::Tcp || reply.len() <= 1232);
     }
-    if let Some(failure) = names::failure(bytes) {
+    if let Some(failure) = names::servfail_response(bytes) {
         Message::from_vec(&failure).expect("a failure is a message");
     }
 }

@@ -6,7 +6,7 @@ use std::{net::Ipv4Addr, time::Instant};
 use proptest::prelude::*;
 use rswarm_netoverlay::{
     decide::{
-        forward::{Reason, Routes, Slot},
+        forward::{DropReason, Routes, Slot},
         released_addresses::{LINGER_PERIOD, ReleasedAddresses},
     },
     table::{Endpoint, Network, NetworkId, Node, NodeId, Table},
@@ -72,19 +72,22 @@ fn the_last_packets_of_a_task_are_routed_after_it_left_the_table() {
     after.networks.retain(|network| network.id != net(1));
     after.endpoints.retain(|endpoint| endpoint.network != net(1));
     let mut former = ReleasedAddresses::default();
-    former.see(&whole, now);
-    former.see(&after, now);
+    former.update(&whole, now);
+    former.update(&after, now);
     let routes = |former: &ReleasedAddresses| {
         let mut routes = Routes::new(&after, &a);
-        routes.linger(former, &a);
+        routes.add_released(former, &a);
         routes
     };
     let response = packet(TCP, 10, 11, b"bye");
-    assert_eq!(routes(&former).outgoing(net(1), &response), Ok(B));
-    assert_eq!(routes(&former).incoming(net(1), B, &packet(TCP, 11, 10, b"ok")), Ok(()));
-    assert_eq!(routes(&former).incoming(net(1), C, &packet(TCP, 11, 10, b"ok")), Err(Reason::Spoofed));
+    assert_eq!(routes(&former).route_outgoing(net(1), &response), Ok(B));
+    assert_eq!(routes(&former).check_incoming(net(1), B, &packet(TCP, 11, 10, b"ok")), Ok(()));
+    assert_eq!(
+        routes(&former).check_incoming(net(1), C, &packet(TCP, 11, 10, b"ok")),
+        Err(DropReason::Spoofed)
+    );
     assert!(former.prune(now + LINGER_PERIOD));
-    assert_eq!(routes(&former).outgoing(net(1), &response), Err(Reason::UnknownNetwork));
+    assert_eq!(routes(&former).route_outgoing(net(1), &response), Err(DropReason::UnknownNetwork));
 }
 
 #[test]
@@ -97,17 +100,17 @@ fn an_outgoing_packet_goes_to_the_owner_of_its_destination() {
         (1, TCP, 10, 12, Ok(C)),
         (2, TCP, 20, 10, Ok(B)),
         // The source belongs to a task of this node in the other network, but not in this one.
-        (2, TCP, 10, 10, Err(Reason::ForeignSource)),
-        (1, TCP, 99, 11, Err(Reason::ForeignSource)),
-        (1, TCP, 10, 99, Err(Reason::NoRoute)),
+        (2, TCP, 10, 10, Err(DropReason::ForeignSource)),
+        (1, TCP, 99, 11, Err(DropReason::ForeignSource)),
+        (1, TCP, 10, 99, Err(DropReason::NoRoute)),
         // Local packets never leave the namespace, so a route back here would be a loop.
-        (1, TCP, 10, 10, Err(Reason::NoRoute)),
-        (3, TCP, 10, 11, Err(Reason::UnknownNetwork)),
+        (1, TCP, 10, 10, Err(DropReason::NoRoute)),
+        (3, TCP, 10, 11, Err(DropReason::UnknownNetwork)),
         // The gateway may only report errors.
-        (1, TCP, 1, 11, Err(Reason::ForeignSource)),
+        (1, TCP, 1, 11, Err(DropReason::ForeignSource)),
     ];
     for (network, protocol, source, destination, expected) in table {
-        let verdict = routes.outgoing(net(network), &packet(protocol, source, destination, &[8; 8]));
+        let verdict = routes.route_outgoing(net(network), &packet(protocol, source, destination, &[8; 8]));
         assert_eq!(verdict, expected, "{source} to {destination} in network {network}");
     }
 }
@@ -119,16 +122,16 @@ fn an_incoming_packet_must_come_from_the_owner_of_its_source() {
         (1, B, 11, 10, Ok(())),
         (1, C, 12, 10, Ok(())),
         (2, B, 10, 20, Ok(())),
-        (1, C, 11, 10, Err(Reason::Spoofed)),
-        (1, B, 10, 10, Err(Reason::Spoofed)),
-        (1, B, 99, 10, Err(Reason::Spoofed)),
-        (2, C, 10, 20, Err(Reason::Spoofed)),
-        (1, B, 11, 12, Err(Reason::NotHere)),
-        (1, B, 11, 1, Err(Reason::NotHere)),
-        (3, B, 11, 10, Err(Reason::UnknownNetwork)),
+        (1, C, 11, 10, Err(DropReason::Spoofed)),
+        (1, B, 10, 10, Err(DropReason::Spoofed)),
+        (1, B, 99, 10, Err(DropReason::Spoofed)),
+        (2, C, 10, 20, Err(DropReason::Spoofed)),
+        (1, B, 11, 12, Err(DropReason::NotHere)),
+        (1, B, 11, 1, Err(DropReason::NotHere)),
+        (3, B, 11, 10, Err(DropReason::UnknownNetwork)),
     ];
     for (network, peer, source, destination, expected) in table {
-        let verdict = routes.incoming(net(network), peer, &packet(TCP, source, destination, &[0; 20]));
+        let verdict = routes.check_incoming(net(network), peer, &packet(TCP, source, destination, &[0; 20]));
         assert_eq!(verdict, expected, "{source} to {destination} in network {network} from peer {peer}");
     }
 }
@@ -147,14 +150,18 @@ fn a_source_of_another_network_is_not_believed() {
     let routes = Routes::new(&table, &NodeId::new("a"));
     let mut forged = packet(TCP, 0, 10, &[0; 20]);
     forged[12..16].copy_from_slice(&elsewhere.octets());
-    assert_eq!(routes.incoming(net(1), B, &forged), Err(Reason::Spoofed), "it is another network's");
+    assert_eq!(
+        routes.check_incoming(net(1), B, &forged),
+        Err(DropReason::Spoofed),
+        "it is another network's"
+    );
     forged[16..20].copy_from_slice(&[10, 60, 0, 6]);
-    assert_eq!(routes.incoming(net(1), B, &forged), Err(Reason::Spoofed));
-    assert_eq!(routes.incoming(net(4), B, &forged), Ok(()));
+    assert_eq!(routes.check_incoming(net(1), B, &forged), Err(DropReason::Spoofed));
+    assert_eq!(routes.check_incoming(net(4), B, &forged), Ok(()));
     // And this node does not send it for one of its own containers.
     let mut ours = packet(TCP, 0, 11, &[0; 20]);
     ours[12..16].copy_from_slice(&[10, 60, 0, 6]);
-    assert_eq!(routes.outgoing(net(1), &ours), Err(Reason::ForeignSource));
+    assert_eq!(routes.route_outgoing(net(1), &ours), Err(DropReason::ForeignSource));
 }
 
 #[test]
@@ -162,9 +169,9 @@ fn a_gateway_may_report_errors_to_other_nodes() {
     let routes = routes();
     for (kind, allowed) in [(3, true), (11, true), (12, true), (0, false), (5, false), (8, false)] {
         let report = packet(ICMP, 1, 10, &[kind, 4, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(routes.incoming(net(1), B, &report).is_ok(), allowed, "ICMP type {kind}");
+        assert_eq!(routes.check_incoming(net(1), B, &report).is_ok(), allowed, "ICMP type {kind}");
         let report = packet(ICMP, 1, 11, &[kind, 4, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(routes.outgoing(net(1), &report).is_ok(), allowed, "ICMP type {kind}");
+        assert_eq!(routes.route_outgoing(net(1), &report).is_ok(), allowed, "ICMP type {kind}");
     }
 }
 
@@ -172,8 +179,12 @@ fn a_gateway_may_report_errors_to_other_nodes() {
 fn a_node_without_a_task_on_a_network_sends_nothing_into_it() {
     let routes = routes();
     let report = packet(ICMP, 1, 20, &[3, 4, 0, 0, 0, 0, 0, 0]);
-    assert_eq!(routes.incoming(net(2), B, &report), Ok(()));
-    assert_eq!(routes.incoming(net(2), C, &report), Err(Reason::Spoofed), "not even in the gateway's name");
+    assert_eq!(routes.check_incoming(net(2), B, &report), Ok(()));
+    assert_eq!(
+        routes.check_incoming(net(2), C, &report),
+        Err(DropReason::Spoofed),
+        "not even in the gateway's name"
+    );
 }
 
 #[test]
@@ -187,8 +198,8 @@ fn bytes_that_are_no_packet_are_dropped() {
     let mut headerless = good.clone();
     headerless[0] = 0x44;
     for bad in [&good[..19], &good[..30], &longer, &six, &headerless, &[]] {
-        assert_eq!(routes.outgoing(net(1), bad), Err(Reason::Malformed));
-        assert_eq!(routes.incoming(net(1), B, bad), Err(Reason::Malformed));
+        assert_eq!(routes.route_outgoing(net(1), bad), Err(DropReason::Malformed));
+        assert_eq!(routes.check_incoming(net(1), B, bad), Err(DropReason::Malformed));
     }
 }
 
@@ -201,8 +212,8 @@ proptest! {
             bytes[2..4].copy_from_slice(&length.to_be_bytes());
         }
         let routes = routes();
-        let _ = routes.outgoing(net(1), &bytes);
-        if routes.incoming(net(1), peer, &bytes).is_ok() {
+        let _ = routes.route_outgoing(net(1), &bytes);
+        if routes.check_incoming(net(1), peer, &bytes).is_ok() {
             let source = Ipv4Addr::new(bytes[12], bytes[13], bytes[14], bytes[15]);
             let own = [Ipv4Addr::new(10, 50, 0, 11), Ipv4Addr::new(10, 50, 0, 12)];
             prop_assert!(own.get(peer as usize) == Some(&source) || source == Ipv4Addr::new(10, 50, 0, 1));

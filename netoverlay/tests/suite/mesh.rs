@@ -14,10 +14,10 @@ use crate::testing::{SERVER_NAME, TestCa, eventually};
 use bytes::Bytes;
 use rswarm_netoverlay::{
     decide::{
-        forward::{Reason, Routes},
-        segment::VIRTIO,
+        forward::{DropReason, Routes},
+        segment::VIRTIO_HEADER_LEN,
     },
-    peer::{self, Accept, Config, Event, Mesh, OpenError, Underlay},
+    peer::{self, Config, Event, IncomingStreams, Mesh, OpenError, Underlay},
     table::{Endpoint, Network, NetworkId, Node, NodeId, Table},
 };
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 struct Member {
     mesh: Mesh,
     events: mpsc::UnboundedReceiver<Event>,
-    accept: Accept,
+    accept: IncomingStreams,
     id: NodeId,
 }
 
@@ -49,7 +49,7 @@ fn start_as(authority: &TestCa, name: &str, holder: &str, listen: SocketAddr) ->
 
 /// The same on a link of that MTU.
 fn start_on(authority: &TestCa, name: &str, holder: &str, listen: SocketAddr, mtu: u32) -> Member {
-    let keys = authority.keys(holder, peer::provider());
+    let keys = authority.keys(holder, peer::crypto_provider());
     let id = NodeId::new(name);
     let (mesh, events, accept) = Mesh::start(Config {
         node: id.clone(),
@@ -83,7 +83,7 @@ fn table(nodes: &[(&str, SocketAddr)]) -> Table {
 fn introduce(members: &[&Member]) {
     let nodes: Vec<_> = members.iter().map(|member| (member.id.as_str(), member.mesh.listen())).collect();
     for member in members {
-        member.mesh.route(Routes::new(&table(&nodes), &member.id));
+        member.mesh.set_routes(Routes::new(&table(&nodes), &member.id));
     }
 }
 
@@ -97,13 +97,14 @@ fn device(mesh: &Mesh) -> OwnedFd {
 }
 
 fn packet(source: [u8; 4], destination: [u8; 4], payload: &[u8]) -> Vec<u8> {
-    let mut packet = vec![0; VIRTIO + 20];
-    packet[VIRTIO] = 0x45;
-    packet[VIRTIO + 2..VIRTIO + 4].copy_from_slice(&((20 + payload.len()) as u16).to_be_bytes());
-    packet[VIRTIO + 8] = 64;
-    packet[VIRTIO + 9] = 253;
-    packet[VIRTIO + 12..VIRTIO + 16].copy_from_slice(&source);
-    packet[VIRTIO + 16..VIRTIO + 20].copy_from_slice(&destination);
+    let mut packet = vec![0; VIRTIO_HEADER_LEN + 20];
+    packet[VIRTIO_HEADER_LEN] = 0x45;
+    packet[VIRTIO_HEADER_LEN + 2..VIRTIO_HEADER_LEN + 4]
+        .copy_from_slice(&((20 + payload.len()) as u16).to_be_bytes());
+    packet[VIRTIO_HEADER_LEN + 8] = 64;
+    packet[VIRTIO_HEADER_LEN + 9] = 253;
+    packet[VIRTIO_HEADER_LEN + 12..VIRTIO_HEADER_LEN + 16].copy_from_slice(&source);
+    packet[VIRTIO_HEADER_LEN + 16..VIRTIO_HEADER_LEN + 20].copy_from_slice(&destination);
     packet.extend_from_slice(payload);
     packet
 }
@@ -145,7 +146,7 @@ async fn packets_sent_before_there_is_a_connection_arrive() {
     // A mesh executes commands in order: `b` knows `a` before `a` dials, and `a` has routes for the packet.
     let table = table(&[("a", a.mesh.listen()), ("b", b.mesh.listen())]);
     for member in [&b, &a] {
-        member.mesh.route(Routes::new(&table, &member.id));
+        member.mesh.set_routes(Routes::new(&table, &member.id));
     }
     let at_a = device(&a.mesh);
     let there = packet([10, 50, 0, 10], [10, 50, 0, 11], &[1; 1380]);
@@ -164,19 +165,19 @@ async fn a_packet_too_large_for_the_path_is_answered_with_the_size_that_fits() {
     introduce(&[&a, &b]);
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
     let mut large = packet([10, 50, 0, 10], [10, 50, 0, 11], &[1; 1600]);
-    large[VIRTIO + 6] = 0x40;
+    large[VIRTIO_HEADER_LEN + 6] = 0x40;
     let mut report = vec![0; 2000];
     eventually("the path is known, and the packet answered", async || {
         rustix::io::write(&at_a, &large).unwrap();
         rustix::io::read(&at_a, &mut report[..]).is_ok()
     })
     .await;
-    let report = &report[VIRTIO..];
+    let report = &report[VIRTIO_HEADER_LEN..];
     assert_eq!((report[9], report[12..20].to_vec()), (1, vec![10, 50, 0, 1, 10, 50, 0, 10]));
     assert_eq!(report[20..22], [3, 4], "fragmentation needed");
     let fits = u16::from_be_bytes([report[26], report[27]]);
     assert_eq!(fits, 1430);
-    assert!(a.mesh.counters().dropped(Reason::TooBig) > 0);
+    assert!(a.mesh.counters().dropped(DropReason::TooBig) > 0);
 }
 
 #[tokio::test]
@@ -210,17 +211,17 @@ async fn packets_with_wrong_addresses_are_dropped_and_counted() {
     rustix::io::write(&at_a, b"junk").unwrap();
     eventually("they are counted", async || {
         let dropped = |reason| a.mesh.counters().dropped(reason);
-        dropped(Reason::ForeignSource) == 1
-            && dropped(Reason::NoRoute) == 1
-            && dropped(Reason::Malformed) == 1
+        dropped(DropReason::ForeignSource) == 1
+            && dropped(DropReason::NoRoute) == 1
+            && dropped(DropReason::Malformed) == 1
     })
     .await;
     // A compromised node does; its peers drop them.
     let mut lie = table(&[("a", a.mesh.listen()), ("b", b.mesh.listen()), ("c", c.mesh.listen())]);
     lie.endpoints[2].node = NodeId::new("a");
-    a.mesh.route(Routes::new(&lie, &a.id));
+    a.mesh.set_routes(Routes::new(&lie, &a.id));
     rustix::io::write(&at_a, &packet([10, 50, 0, 12], [10, 50, 0, 11], b"spoofed")).unwrap();
-    eventually("the spoofed packet is dropped", async || b.mesh.counters().dropped(Reason::Spoofed) == 1)
+    eventually("the spoofed packet is dropped", async || b.mesh.counters().dropped(DropReason::Spoofed) == 1)
         .await;
     // Nor are packets accepted that use the address of one of its tasks on another network.
     let (other, elsewhere) = (NetworkId::new(7).unwrap(), [10, 60, 0, 10]);
@@ -230,10 +231,10 @@ async fn packets_with_wrong_addresses_are_dropped_and_counted() {
     let (lies, true_one) = (on(net()), on(other));
     lie.endpoints.push(lies);
     both.endpoints.push(true_one);
-    b.mesh.route(Routes::new(&both, &b.id));
-    a.mesh.route(Routes::new(&lie, &a.id));
+    b.mesh.set_routes(Routes::new(&both, &b.id));
+    a.mesh.set_routes(Routes::new(&lie, &a.id));
     rustix::io::write(&at_a, &packet(elsewhere, [10, 50, 0, 11], b"spoofed")).unwrap();
-    eventually("it is dropped, too", async || b.mesh.counters().dropped(Reason::Spoofed) == 2).await;
+    eventually("it is dropped, too", async || b.mesh.counters().dropped(DropReason::Spoofed) == 2).await;
     assert_eq!(b.mesh.counters().received(), 0);
     assert!(rustix::io::read(&at_b, &mut [0; 100][..]).is_err(), "nothing has come through");
 }
@@ -280,7 +281,7 @@ async fn a_node_taken_from_the_table_is_disconnected() {
     let (mut a, b) = (start(&authority, "a"), start(&authority, "b"));
     introduce(&[&a, &b]);
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
-    b.mesh.route(Routes::new(&table(&[("b", b.mesh.listen())]), &b.id));
+    b.mesh.set_routes(Routes::new(&table(&[("b", b.mesh.listen())]), &b.id));
     eventually("a notices", async || {
         let status = a.mesh.status().await;
         !status[0].connected && status[0].error.is_some()
@@ -418,8 +419,8 @@ async fn silence_is_noticed_within_a_second_and_the_first_packet_heals_it() {
     let wire = Wire::new(b.mesh.listen());
     let (at_a, at_b) = (device(&a.mesh), device(&b.mesh));
     let nodes = table(&[("a", a.mesh.listen()), ("b", wire.address)]);
-    a.mesh.route(Routes::new(&nodes, &a.id));
-    b.mesh.route(Routes::new(&nodes, &b.id));
+    a.mesh.set_routes(Routes::new(&nodes, &a.id));
+    b.mesh.set_routes(Routes::new(&nodes, &b.id));
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
     wait_for(&mut b, Event::Connected(a.id.clone())).await;
 
@@ -451,8 +452,8 @@ async fn a_path_that_carries_less_is_noticed_by_asking() {
     let (mut a, b) = (start(&authority, "a"), start(&authority, "b"));
     let wire = Wire::new(b.mesh.listen());
     let nodes = table(&[("a", a.mesh.listen()), ("b", wire.address)]);
-    a.mesh.route(Routes::new(&nodes, &a.id));
-    b.mesh.route(Routes::new(&nodes, &b.id));
+    a.mesh.set_routes(Routes::new(&nodes, &a.id));
+    b.mesh.set_routes(Routes::new(&nodes, &b.id));
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
     let carried = async || a.mesh.status().await[0].packet_max.unwrap();
     assert!(a.mesh.probe(b.id.clone()).await);
@@ -463,9 +464,9 @@ async fn a_path_that_carries_less_is_noticed_by_asking() {
         carried().await < 1300
     })
     .await;
-    let dropped: u64 = Reason::ALL.iter().map(|reason| b.mesh.counters().dropped(*reason)).sum();
+    let dropped: u64 = DropReason::ALL.iter().map(|reason| b.mesh.counters().dropped(*reason)).sum();
     assert_eq!(dropped, 0, "what only fills a packet is nobody's");
-    assert!(!a.mesh.ask(NodeId::new("c")).await, "nobody of that name");
+    assert!(!a.mesh.ping(NodeId::new("c")).await, "nobody of that name");
 }
 
 /// Two nodes with devices and a path between them. Sends packets from a to b until one is sealed outside of QUIC.
@@ -474,8 +475,8 @@ async fn sealed_pair(authority: &TestCa) -> ([Member; 2], Wire, [OwnedFd; 2]) {
     let wire = Wire::new(b.mesh.listen());
     let devices = [device(&a.mesh), device(&b.mesh)];
     let nodes = table(&[("a", a.mesh.listen()), ("b", wire.address)]);
-    a.mesh.route(Routes::new(&nodes, &a.id));
-    b.mesh.route(Routes::new(&nodes, &b.id));
+    a.mesh.set_routes(Routes::new(&nodes, &a.id));
+    b.mesh.set_routes(Routes::new(&nodes, &b.id));
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
     seal_one(&wire, &devices).await;
     ([a, b], wire, devices)
@@ -511,7 +512,7 @@ async fn a_sealed_packet_is_taken_once_and_only_as_it_was_sealed() {
         wire.forged.send((true, forgery.clone())).unwrap();
     }
     let rejected =
-        || b.mesh.counters().dropped(Reason::Forged) + b.mesh.counters().dropped(Reason::Malformed);
+        || b.mesh.counters().dropped(DropReason::Forged) + b.mesh.counters().dropped(DropReason::Malformed);
     eventually("all are counted", async || rejected() == forgeries.len() as u64).await;
     assert_eq!(b.mesh.counters().received(), before);
     assert!(rustix::io::read(&devices[1], &mut [0; 100][..]).is_err(), "nothing has come through");
@@ -537,7 +538,7 @@ async fn a_path_that_carries_less_than_both_links_is_measured() {
     wire.carries.store(1492 - 28, Ordering::Relaxed);
     let nodes = table(&[("a", a.mesh.listen()), ("b", wire.address)]);
     for node in [&a, &b] {
-        node.mesh.route(Routes::new(&nodes, &node.id));
+        node.mesh.set_routes(Routes::new(&nodes, &node.id));
     }
     for node in [&a, &b] {
         eventually("the path is known", async || node.mesh.status().await[0].packet_max == Some(1422)).await;

@@ -24,7 +24,7 @@ use rswarm_netoverlay::{
         tun,
     },
     network::{Attachment, Backends, Network, Sandbox, Spec, TUN_NAME, Uplink, Vip},
-    table::{self, Access, Allow, Endpoint, NetworkId, NodeId, Service, Table},
+    table::{self, Access, AllowRule, Endpoint, NetworkId, NodeId, Service, Table},
 };
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -75,7 +75,7 @@ fn a_namespace_is_pinned_opened_and_removed() {
     assert!(Netns::create(&path).unwrap_err().is_present());
     assert!(Netns::open(&path).unwrap().is_same(&netns));
     assert!(!Netns::current().unwrap().is_same(&netns));
-    assert!(Netns::ensure(&path).unwrap().is_same(&netns));
+    assert!(Netns::open_or_create(&path).unwrap().is_same(&netns));
     netns.set_sysctls(&[("net/ipv4/ip_forward", "1")]).unwrap();
     assert_eq!(netns.sysctl("net/ipv4/ip_forward").unwrap(), "1");
     let error = netns.set_sysctls(&[("net/ipv4/no_such_thing", "1")]).unwrap_err();
@@ -178,17 +178,24 @@ fn v4(last: u8) -> Ipv4Addr {
 
 impl Pins {
     fn spec(&self, name: &str) -> Spec {
-        Spec { pin: self.path(name), subnet: v4(0), prefix_len: 24, gateway: v4(1), mtu: 1400, queues: 1 }
+        Spec {
+            netns_path: self.path(name),
+            subnet: v4(0),
+            prefix_len: 24,
+            gateway: v4(1),
+            mtu: 1400,
+            queues: 1,
+        }
     }
 
     async fn network(&self, name: &str) -> (Network, OwnedFd) {
-        let (network, mut queues) = spawnable(Network::ensure(self.spec(name))).await.unwrap();
+        let (network, mut queues) = spawnable(Network::open_or_create(self.spec(name))).await.unwrap();
         (network, queues.pop().unwrap())
     }
 
     async fn container(&self, network: &Network, last: u8) -> Sandbox {
         let name = format!("c{last}");
-        let sandbox = spawnable(Sandbox::ensure(&name, &self.path(&name))).await.unwrap();
+        let sandbox = spawnable(Sandbox::open_or_create(&name, &self.path(&name))).await.unwrap();
         spawnable(network.attach(&sandbox, &attachment("eth0", last))).await.unwrap();
         sandbox
     }
@@ -279,13 +286,13 @@ async fn two_containers_reach_each_other() {
     ping(a.netns(), v4(3)).unwrap();
     ping(a.netns(), v4(1)).unwrap();
     assert_eq!(call(a.netns(), v4(3)).unwrap(), "b saw 10.50.0.2");
-    assert_eq!(network.attached().await.unwrap(), BTreeSet::from([v4(2), v4(3)]));
+    assert_eq!(network.attached_addresses().await.unwrap(), BTreeSet::from([v4(2), v4(3)]));
     assert_eq!(a.links().get("eth0").await.unwrap().mtu, 1400);
 
     network.detach(a.id(), "eth0").await.unwrap();
     network.detach(a.id(), "eth0").await.unwrap();
     assert_eq!(a.links().find("eth0").await.unwrap(), None);
-    assert_eq!(network.attached().await.unwrap(), BTreeSet::from([v4(3)]));
+    assert_eq!(network.attached_addresses().await.unwrap(), BTreeSet::from([v4(3)]));
 }
 
 #[tokio::test]
@@ -314,7 +321,7 @@ async fn a_container_may_change_its_address() {
     let (network, _tun) = pins.network("net").await;
     let (a, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
     network.attach(&a, &attachment("eth0", 4)).await.unwrap();
-    assert_eq!(network.attached().await.unwrap(), BTreeSet::from([v4(3), v4(4)]));
+    assert_eq!(network.attached_addresses().await.unwrap(), BTreeSet::from([v4(3), v4(4)]));
     ping(b.netns(), v4(4)).unwrap();
     ping(a.netns(), v4(3)).unwrap();
 }
@@ -322,7 +329,7 @@ async fn a_container_may_change_its_address() {
 #[tokio::test]
 async fn a_container_without_network_has_the_loopback_only() {
     let Some(pins) = Pins::new() else { return };
-    let alone = Sandbox::ensure("alone", &pins.path("alone")).await.unwrap();
+    let alone = Sandbox::open_or_create("alone", &pins.path("alone")).await.unwrap();
     let links = alone.links().list().await.unwrap();
     assert!(links.iter().all(|link| link.name == "lo" || !link.up), "{links:?}");
     ping(alone.netns(), Ipv4Addr::LOCALHOST).unwrap();
@@ -335,7 +342,7 @@ async fn a_container_in_two_networks_has_one_default_route() {
     let (first, _tun) = pins.network("net1").await;
     let mut spec = pins.spec("net2");
     (spec.subnet, spec.gateway) = (Ipv4Addr::new(10, 60, 0, 0), Ipv4Addr::new(10, 60, 0, 1));
-    let (second, _tun) = Network::ensure(spec).await.unwrap();
+    let (second, _tun) = Network::open_or_create(spec).await.unwrap();
     let sandbox = pins.container(&first, 2).await;
     let other =
         Attachment { link: "eth1".into(), address: Ipv4Addr::new(10, 60, 0, 2), default_route: false };
@@ -512,7 +519,7 @@ async fn a_connection_answered_during_the_scan_is_kept() {
     let conntrack = Conntrack::open(network.netns()).unwrap();
     let mut answered = false;
     let unanswered = |found: &conntrack::Connection| {
-        let is_stale = found.dnat && !found.answered;
+        let is_stale = found.dnat && !found.has_reply;
         if is_stale && !std::mem::replace(&mut answered, true) {
             server.send_to(b"!", from).unwrap();
             let (_, by) = asking.recv_from(&mut [0; 8]).unwrap();
@@ -528,7 +535,7 @@ async fn a_connection_answered_during_the_scan_is_kept() {
     let other = client.netns().run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     other.send_to(b"?", (v4(100), PORT)).unwrap();
     server.recv_from(&mut [0; 8]).unwrap();
-    assert_eq!(conntrack.delete(|found| found.dnat && !found.answered).unwrap(), 1);
+    assert_eq!(conntrack.delete(|found| found.dnat && !found.has_reply).unwrap(), 1);
 }
 
 #[tokio::test]
@@ -577,7 +584,7 @@ fn policy(isolated: bool, db: Access) -> Policy {
 }
 
 fn only(service: &str, port: Option<(table::Protocol, u16)>) -> Access {
-    Access::Only(vec![Allow { service: service.into(), port }])
+    Access::Only(vec![AllowRule { service: service.into(), port }])
 }
 
 /// Whether a connection is refused at once.
@@ -846,7 +853,7 @@ async fn a_published_connection_shows_the_clients_address() {
 #[tokio::test]
 async fn name_queries_arrive_at_our_sockets() {
     let Some(pins) = Pins::new() else { return };
-    let alone = Sandbox::ensure("alone", &pins.path("alone")).await.unwrap();
+    let alone = Sandbox::open_or_create("alone", &pins.path("alone")).await.unwrap();
     let old = alone.open_dns(None).unwrap();
     let dns = alone.open_dns(None).unwrap();
     drop(old);
@@ -880,23 +887,23 @@ async fn a_restarted_daemon_finds_everything_as_it_was() {
     network.render(&backends).unwrap();
     let before = network.links().list().await.unwrap();
 
-    let busy = Network::ensure(pins.spec("net")).await.unwrap_err();
+    let busy = Network::open_or_create(pins.spec("net")).await.unwrap_err();
     assert_eq!(busy.errno(), Some(libc::EBUSY), "{busy}");
     drop((network, tun));
     let (network, _tun) = pins.network("net").await;
-    let a = Sandbox::ensure(a.id(), &pins.path("c2")).await.unwrap();
+    let a = Sandbox::open_or_create(a.id(), &pins.path("c2")).await.unwrap();
     network.attach(&a, &attachment("eth0", 2)).await.unwrap();
     assert!(!network.render(&backends).unwrap().changed);
     assert_eq!(network.links().list().await.unwrap(), before);
     assert_eq!(call(a.netns(), v4(100)).unwrap(), "b saw 10.50.0.2");
 
     network.detach(b.id(), "eth0").await.unwrap();
-    assert_eq!(network.attached().await.unwrap(), BTreeSet::from([v4(2)]));
+    assert_eq!(network.attached_addresses().await.unwrap(), BTreeSet::from([v4(2)]));
     assert_eq!(b.links().find("eth0").await.unwrap(), None);
 
     drop((network, _tun));
     let spec = Spec { queues: 2, ..pins.spec("net") };
-    let (_network, queues) = Network::ensure(spec).await.unwrap();
+    let (_network, queues) = Network::open_or_create(spec).await.unwrap();
     assert_eq!(queues.len(), 2);
 }
 
@@ -904,11 +911,11 @@ async fn a_restarted_daemon_finds_everything_as_it_was() {
 async fn a_gateway_outside_of_the_subnet_is_refused() {
     let Some(pins) = Pins::new() else { return };
     let spec = Spec { gateway: Ipv4Addr::new(10, 51, 0, 1), ..pins.spec("net") };
-    let error = Network::ensure(spec).await.unwrap_err();
+    let error = Network::open_or_create(spec).await.unwrap_err();
     assert!(error.to_string().starts_with("cannot use gateway 10.51.0.1 in 10.50.0.0/24"), "{error}");
     assert!(!pins.path("net").exists());
     let spec = Spec { subnet: v4(7), ..pins.spec("net") };
-    Network::ensure(spec).await.unwrap();
+    Network::open_or_create(spec).await.unwrap();
 }
 
 #[tokio::test]
@@ -974,8 +981,8 @@ async fn an_uplink_leads_out_and_leaves_nothing() {
 #[test]
 fn every_statement_is_understood_by_the_kernel() {
     use nft::{
-        Base, Chain, ChainKind, Elements, Family, Field, Hook, Pick, RejectWith, Rule, Set, Statement as S,
-        Table, Target, Value, Verdict,
+        Base, Chain, ChainKind, Elements, Family, Field, Hook, RejectWith, Rule, Set, Statement as S, Table,
+        Target, TargetSelection, Value, Verdict,
     };
     let Some(pins) = Pins::new() else { return };
     let nft = Nft::open(&pins.netns("one")).unwrap();
@@ -1032,9 +1039,9 @@ fn every_statement_is_understood_by_the_kernel() {
                 nat(Hook::Prerouting),
                 vec![
                     rule(&[tcp.clone(), S::Dnat(Target::One(address, Some(53)))]),
-                    rule(&[S::Dnat(Target::Of(Pick::RoundRobin, many.clone()))]),
-                    rule(&[S::Dnat(Target::Of(Pick::Random, vec![address]))]),
-                    rule(&[S::Dnat(Target::Of(Pick::BySource, many))]),
+                    rule(&[S::Dnat(Target::Of(TargetSelection::RoundRobin, many.clone()))]),
+                    rule(&[S::Dnat(Target::Of(TargetSelection::Random, vec![address]))]),
+                    rule(&[S::Dnat(Target::Of(TargetSelection::BySource, many))]),
                     rule(&[tcp.clone(), S::Redirect(80)]),
                 ],
             ));
@@ -1048,15 +1055,15 @@ fn every_statement_is_understood_by_the_kernel() {
             ));
         }
         nft.replace(&nft::Ruleset { tables: vec![table.clone()] }).unwrap();
-        assert!(!nft.ensure(&table).unwrap());
+        assert!(!nft.ensure_table(&table).unwrap());
         nft.replace_rules(family, "all", &table.chains[0]).unwrap();
         nft.replace_elements(family, "all", &table.sets[0]).unwrap();
         nft.replace_elements(family, "all", &table.sets[1]).unwrap();
         table.chains.truncate(2);
-        assert!(nft.ensure(&table).unwrap());
+        assert!(nft.ensure_table(&table).unwrap());
 
         table.chains[0].rules.push(rule(&[S::Verdict(Verdict::Jump("nowhere".into()))]));
-        let error = nft.ensure(&table).unwrap_err();
+        let error = nft.ensure_table(&table).unwrap_err();
         assert!(error.to_string().contains("`jump nowhere` to chain regular of table"), "{error}");
         assert!(error.is_missing());
     }

@@ -5,7 +5,7 @@ use super::nearest;
 use crate::Cli;
 use clap::CommandFactory as _;
 use clap::error::ErrorKind;
-use rswarm_cli::parser::translated;
+use rswarm_cli::parser::expand_alias;
 use rswarm_formats::short;
 use std::collections::BTreeSet;
 
@@ -147,7 +147,7 @@ impl Known {
         if words.len() == 1 {
             return None;
         }
-        let words = translated(&self.program, words.iter().map(Into::into).collect());
+        let words = expand_alias(&self.program, words.iter().map(Into::into).collect());
         let error = self.program.clone().try_get_matches_from(words).err()?;
         match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => return None,

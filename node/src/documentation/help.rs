@@ -3,7 +3,7 @@
 use super::commands::Known;
 use crate::Cli;
 use clap::CommandFactory as _;
-use rswarm_cli::parser::help::{EXAMPLES, GROUPS};
+use rswarm_cli::parser::help::{COMMAND_GROUPS, EXAMPLES};
 use rswarm_cli::parser::parse;
 use std::ffi::OsString;
 
@@ -12,7 +12,7 @@ fn every_command_is_in_one_group() {
     let program = Cli::command();
     let rendered = program.get_subcommands().filter(|command| !command.is_hide_set());
     let mut commands: Vec<&str> = rendered.map(clap::Command::get_name).collect();
-    let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    let mut grouped: Vec<&str> = COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
     commands.sort_unstable();
     grouped.sort_unstable();
     assert_eq!(grouped, commands);

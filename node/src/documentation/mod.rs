@@ -8,11 +8,11 @@ mod help;
 mod keys;
 mod links;
 
-use rswarm_control::spelling::edits;
+use rswarm_control::spelling::edit_distance;
 
 /// The known word with the smallest edit distance.
 fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a String>) -> &'a str {
-    known.into_iter().min_by_key(|known| edits(word, known)).map_or("", String::as_str)
+    known.into_iter().min_by_key(|known| edit_distance(word, known)).map_or("", String::as_str)
 }
 
 #[test]

@@ -1,21 +1,21 @@
 //! The reference as man pages, for the packages.
 
-use super::{CONFIGURATION, Page, examples, full_name, spans, tree, usage};
+use super::{CONFIGURATION_INTRO, Page, examples, full_name, split_code_spans, usage, visible_commands};
 use anyhow::Result;
 use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Inline, Roff, bold, roman};
 
 /// A page in section 1 for each command, and one in section 5 for the configuration file.
-pub fn pages(root: &Command) -> Result<Vec<Page>> {
+pub fn render_pages(root: &Command) -> Result<Vec<Page>> {
     let source = format!("rswarm {}", env!("CARGO_PKG_VERSION"));
-    let commands = tree(root).into_iter().map(|command| command_page(command, &source));
+    let commands = visible_commands(root).into_iter().map(|command| command_page(command, &source));
     commands.chain([configuration_page(&source)]).collect()
 }
 
 fn command_page(command: &Command, source: &str) -> Result<Page> {
     // The default synopsis lists every option, and some commands have more than a hundred.
-    let man = titled(command.clone().override_usage(usage(command)), source);
+    let man = with_title(command.clone().override_usage(usage(command)), source);
     let mut text = Vec::new();
     man.render(&mut text)?;
     let mut roff = Roff::new();
@@ -36,19 +36,19 @@ fn command_page(command: &Command, source: &str) -> Result<Page> {
 fn configuration_page(source: &str) -> Result<Page> {
     let mut text = Vec::new();
     let file = Command::new("rswarm.toml").about("Configuration file of the rswarm daemon");
-    let man = titled(file, source).section("5");
+    let man = with_title(file, source).section("5");
     man.render_title(&mut text)?;
     man.render_name_section(&mut text)?;
     let mut roff = Roff::new();
-    roff.control("SH", ["DESCRIPTION"]).text(styled(CONFIGURATION)).control("SH", ["KEYS"]);
-    for (header, keys) in rswarm::config::tables() {
+    roff.control("SH", ["DESCRIPTION"]).text(style_code_spans(CONFIGURATION_INTRO)).control("SH", ["KEYS"]);
+    for (header, keys) in rswarm::config::documented_tables() {
         if let Some(header) = header {
             // The heading is on a line of its own, because an argument cannot contain quotes.
             roff.control("SS", []).text([roman(header)]);
         }
         for key in keys {
-            roff.control("TP", []).text([bold(key.name)]).text(styled(key.description));
-            roff.control("br", []).text(styled(&format!("Default: {}", key.default)));
+            roff.control("TP", []).text([bold(key.name)]).text(style_code_spans(key.description));
+            roff.control("br", []).text(style_code_spans(&format!("Default: {}", key.default)));
         }
     }
     roff.control("SH", ["SEE ALSO"]).text([roman("rswarm(1), rswarm-daemon(1)")]);
@@ -57,11 +57,11 @@ fn configuration_page(source: &str) -> Result<Page> {
 }
 
 /// Sets the header and footer. The date is empty for reproducible builds, and quoted so that roff does not skip it.
-fn titled(command: Command, source: &str) -> Man {
+fn with_title(command: Command, source: &str) -> Man {
     Man::new(command).date("\"\"").source(source).manual("rswarm manual")
 }
 
 /// Text with its code spans in bold.
-fn styled(text: &str) -> Vec<Inline> {
-    spans(text).map(|(span, is_code)| if is_code { bold(span) } else { roman(span) }).collect()
+fn style_code_spans(text: &str) -> Vec<Inline> {
+    split_code_spans(text).map(|(span, is_code)| if is_code { bold(span) } else { roman(span) }).collect()
 }

@@ -1,47 +1,51 @@
 //! The reference as Markdown pages, for the documentation site.
 
-use super::{CONFIGURATION, Page, examples, full_name, spans, subcommands, tree, usage};
+use super::{
+    CONFIGURATION_INTRO, Page, examples, full_name, split_code_spans, subcommands, usage, visible_commands,
+};
 use clap::builder::StyledStr;
 use clap::{Arg, ArgAction, Command};
-use rswarm_cli::parser::NAMES;
-use rswarm_cli::parser::help::GROUPS;
+use rswarm_cli::parser::ALIASES;
+use rswarm_cli::parser::help::COMMAND_GROUPS;
 
 /// The index, the configuration, and a page for each top-level command.
-pub fn pages(root: &Command) -> Vec<Page> {
+pub fn render_pages(root: &Command) -> Vec<Page> {
     let commands = subcommands(root).map(|command| {
-        let sections = tree(command).into_iter().enumerate();
+        let sections = visible_commands(command).into_iter().enumerate();
         let sections: Vec<_> =
-            sections.map(|(at, it)| section(it, if at == 0 { "#" } else { "##" })).collect();
+            sections.map(|(at, it)| render_command(it, if at == 0 { "#" } else { "##" })).collect();
         (format!("{}.md", command.get_name()), sections.join("\n"))
     });
-    [("index.md".into(), index(root)), ("configuration.md".into(), configuration())]
+    [("index.md".into(), render_index(root)), ("configuration.md".into(), render_configuration())]
         .into_iter()
         .chain(commands)
         .collect()
 }
 
-fn index(root: &Command) -> String {
+fn render_index(root: &Command) -> String {
     let mut text = String::from(
         "# Command reference\n\nRun `rswarm help COMMAND` to read the same in a terminal. The daemon's settings are in the \
          [configuration file](configuration.md).\n",
     );
-    for (group, names) in GROUPS {
+    for (group, names) in COMMAND_GROUPS {
         text += &format!("\n## {group}\n\n");
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
-            text += &link(command, &format!("{}.md", command.get_name()));
+            text += &render_link(command, &format!("{}.md", command.get_name()));
         }
     }
     text += "\n## Global options\n\n";
-    text.extend(root.get_arguments().filter(|arg| !arg.is_hide_set()).map(argument));
+    text.extend(root.get_arguments().filter(|arg| !arg.is_hide_set()).map(render_argument));
     text += "\n## Aliases\n\nThese names, most of them from Docker and kubectl, also work. Each takes the options of the command \
              that it runs.\n\n| Alias | Runs |\n|---|---|\n";
-    text.extend(NAMES.iter().map(|(alias, command)| format!("| `rswarm {alias}` | `rswarm {command}` |\n")));
+    text.extend(
+        ALIASES.iter().map(|(alias, command)| format!("| `rswarm {alias}` | `rswarm {command}` |\n")),
+    );
     text
 }
 
-fn configuration() -> String {
-    let mut text = format!("# Configuration file\n\n{}\n", escape(CONFIGURATION));
-    for (header, keys) in rswarm::config::tables() {
+fn render_configuration() -> String {
+    let mut text = format!("# Configuration file\n\n{}\n", escape(CONFIGURATION_INTRO));
+    for (header, keys) in rswarm::config::documented_tables() {
         text += &header.map_or("\n## Top-level keys\n".into(), |header| format!("\n## Keys of `{header}`\n"));
         for key in keys {
             let (description, default) = (escape(key.description), escape(key.default));
@@ -52,8 +56,8 @@ fn configuration() -> String {
 }
 
 /// One command, without the details of its subcommands.
-fn section(command: &Command, level: &str) -> String {
-    let about = prose(command.get_long_about().or(command.get_about()));
+fn render_command(command: &Command, level: &str) -> String {
+    let about = render_help(command.get_long_about().or(command.get_about()));
     let mut text = format!("{level} {}\n\n{about}\n\n```text\n{}\n```\n", full_name(command), usage(command));
     let mut add = |heading: &str, body: String| {
         if !body.is_empty() {
@@ -65,9 +69,9 @@ fn section(command: &Command, level: &str) -> String {
         add("Examples", format!("```sh\n{}\n```\n", examples(command).join("\n")));
     }
     let anchor = |command: &Command| format!("#{}", full_name(command).replace(' ', "-"));
-    add("Commands", subcommands(command).map(|command| link(command, &anchor(command))).collect());
+    add("Commands", subcommands(command).map(|command| render_link(command, &anchor(command))).collect());
     for (heading, args) in argument_groups(command) {
-        add(heading, args.into_iter().map(argument).collect());
+        add(heading, args.into_iter().map(render_argument).collect());
     }
     if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {
         add("Notes", format!("```text\n{notes}\n```\n"));
@@ -93,18 +97,18 @@ fn argument_groups(command: &Command) -> Vec<(&str, Vec<&Arg>)> {
 }
 
 /// A list item that links to a command.
-fn link(command: &Command, target: &str) -> String {
-    format!("- [`{}`]({target}): {}\n", full_name(command), prose(command.get_about()))
+fn render_link(command: &Command, target: &str) -> String {
+    format!("- [`{}`]({target}): {}\n", full_name(command), render_help(command.get_about()))
 }
 
 /// A list item for an option or a positional argument.
-fn argument(arg: &Arg) -> String {
+fn render_argument(arg: &Arg) -> String {
     let short = arg.get_short().filter(|_| arg.get_long().is_some());
     let short = short.map(|short| format!("-{short}, ")).unwrap_or_default();
-    let help = prose(arg.get_long_help().or(arg.get_help())).replace('\n', "\n  ");
+    let help = render_help(arg.get_long_help().or(arg.get_help())).replace('\n', "\n  ");
     let mut text = format!("- `{short}{arg}`: {help}\n");
     for value in arg.get_possible_values().iter().filter(|value| !value.is_hide_set()) {
-        let help = value.get_help().map(|help| format!(": {}", prose(Some(help)))).unwrap_or_default();
+        let help = value.get_help().map(|help| format!(": {}", render_help(Some(help)))).unwrap_or_default();
         text += &format!("  - `{}`{help}\n", value.get_name());
     }
     let defaults: Vec<_> = arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
@@ -121,7 +125,7 @@ fn argument(arg: &Arg) -> String {
     text
 }
 
-fn prose(help: Option<&StyledStr>) -> String {
+fn render_help(help: Option<&StyledStr>) -> String {
     help.map(|help| escape(&help.to_string())).unwrap_or_default()
 }
 
@@ -134,7 +138,7 @@ fn escape(text: &str) -> String {
         let escaped = r"\*_<[]~".chars().fold(span.to_owned(), |span, c| span.replace(c, &format!("\\{c}")));
         escaped.replace("--", r"\-\-")
     };
-    spans(text).map(escape_span).collect()
+    split_code_spans(text).map(escape_span).collect()
 }
 
 #[cfg(test)]

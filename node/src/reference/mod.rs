@@ -32,7 +32,7 @@ enum Format {
 type Page = (String, String);
 
 /// The introduction to the configuration keys.
-const CONFIGURATION: &str = "The daemon reads `/etc/rswarm/rswarm.toml`, or the file given to `rswarm daemon --config`, when it \
+const CONFIGURATION_INTRO: &str = "The daemon reads `/etc/rswarm/rswarm.toml`, or the file given to `rswarm daemon --config`, when it \
     starts. The file and its keys are optional, and unknown keys are rejected. An option of `rswarm daemon` overrides the key \
     with the same name.";
 
@@ -41,8 +41,8 @@ impl Reference {
     pub fn run(self, mut root: Command) -> Result<ExitCode> {
         root.build();
         let pages = match self.format {
-            Format::Markdown => markdown::pages(&root),
-            Format::Man => man::pages(&root)?,
+            Format::Markdown => markdown::render_pages(&root),
+            Format::Man => man::render_pages(&root)?,
         };
         let output = self.output;
         std::fs::create_dir_all(&output).with_context(|| format!("cannot create {}", output.display()))?;
@@ -59,8 +59,8 @@ fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
 }
 
 /// A command and all visible commands below it, depth first.
-fn tree(command: &Command) -> Vec<&Command> {
-    std::iter::once(command).chain(subcommands(command).flat_map(tree)).collect()
+fn visible_commands(command: &Command) -> Vec<&Command> {
+    std::iter::once(command).chain(subcommands(command).flat_map(visible_commands)).collect()
 }
 
 /// The words that select a command: `rswarm service create`.
@@ -80,7 +80,7 @@ fn examples(command: &Command) -> &'static [&'static str] {
 }
 
 /// Splits text at its backticks, and says for each part whether it is code.
-fn spans(text: &str) -> impl Iterator<Item = (&str, bool)> {
+fn split_code_spans(text: &str) -> impl Iterator<Item = (&str, bool)> {
     text.split('`').zip([false, true].into_iter().cycle())
 }
 

@@ -54,7 +54,7 @@ fn serve(manager: &Node<'_>, on: &Node<'_>, secrets: Vec<ContentFile>, configs: 
 }
 
 fn file(name: &str) -> ContentFile {
-    ContentFile { name: name.into(), mode: ContentFile::MODE, ..ContentFile::default() }
+    ContentFile { name: name.into(), mode: ContentFile::DEFAULT_MODE, ..ContentFile::default() }
 }
 
 /// The root of the only container that runs on a node, as this machine sees it.
@@ -185,11 +185,12 @@ fn a_planned_update_names_bytes_without_containing_them() {
     let (kind, payload) = (pb::ContentKind::Secret.into(), payload(node, CANARY));
     let request = pb::UpdateContentRequest { kind, content: "key".into(), payload, ..Default::default() };
     let planned = pb::PlannedRequest { what: Some(What::UpdateContent(request)) };
-    let rehearsed = node.ask(async |mut client| client.insight.rehearse(planned).await);
+    let rehearsed = node.ask(async |mut client| client.diagnostics.rehearse(planned).await);
     let plan = rehearsed.expect("it is admitted").into_inner().plan;
     assert!(!contains(&plan, CANARY), "the plan shows the secret");
     assert!(has(node, "run/secrets/key", "one"), "a dry run changes nothing");
-    let applied = node.ask(async |mut client| client.insight.apply_plan(pb::ApplyPlanRequest { plan }).await);
+    let applied =
+        node.ask(async |mut client| client.diagnostics.apply_plan(pb::ApplyPlanRequest { plan }).await);
     let updated = applied.expect("the plan still holds").into_inner().content.expect("a content");
     assert_eq!(updated.services, ["web"]);
     node.until("another task has the new secret", |node| has(node, "run/secrets/key", CANARY));

@@ -169,16 +169,16 @@ fn callers_without_the_right_certificate_are_turned_away() {
     let codes = |of: Option<&Identity>| {
         sandbox.inside(async |_| {
             let channel = match of {
-                None => dial::joining("127.0.0.1:2377", &digest).await.expect("joiners are let in"),
+                None => dial::join_channel("127.0.0.1:2377", &digest).await.expect("joiners are let in"),
                 Some(identity) => {
-                    let (_, dialer) = member::connections(identity).expect("a sound identity");
+                    let (_, dialer) = member::create_connections(identity).expect("a sound identity");
                     dialer.channel(&head, "127.0.0.1:2377", Purpose::Calls).expect("an id")
                 }
             };
             let frame = pb::Frame { data: vec![0xff; 64].into() };
             let certificate = pb::IssueCertificateRequest { csr_pem: "x".into(), ..Default::default() };
             let local = pb::InitRequest::default();
-            let blob = pb::BlobRequest { digest: Digest::of(b"nobody has this").to_string() };
+            let blob = pb::BlobRequest { digest: Digest::compute(b"nobody has this").to_string() };
             [
                 ControlClient::new(channel.clone()).list_nodes(pb::ListNodesRequest {}).await.map(drop),
                 ControlClient::new(channel.clone())
@@ -273,7 +273,7 @@ fn garbage_on_the_control_port_does_no_harm() {
     let digest = token.split('-').nth(2).expect("a digest");
     let began = Instant::now();
     sandbox.inside(async |_| {
-        while dial::joining("127.0.0.1:2377", digest).await.is_err() {
+        while dial::join_channel("127.0.0.1:2377", digest).await.is_err() {
             assert!(began.elapsed() < Duration::from_secs(15), "nobody gets in any more");
         }
     });
@@ -414,7 +414,7 @@ fn archive(entries: &[Vec<u8>]) -> Vec<u8> {
 
 /// A docker archive of one layer. `diff_id` may state a wrong digest.
 fn image(name: &str, layer: &[u8], diff_id: Option<&str>) -> Vec<u8> {
-    let diff_id = diff_id.map_or_else(|| Digest::of(layer).to_string(), str::to_owned);
+    let diff_id = diff_id.map_or_else(|| Digest::compute(layer).to_string(), str::to_owned);
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let config = json!({
         "architecture": architecture, "os": "linux", "config": {"Cmd": ["/bin/x"]},
@@ -453,7 +453,7 @@ fn a_hostile_archive_is_refused() {
         ("no image", archive(&[file("x")]), &["cannot load the archive"]),
         (
             "a wrong digest",
-            image("bad:1", b"not a layer", Some(&Digest::of(b"another").to_string())),
+            image("bad:1", b"not a layer", Some(&Digest::compute(b"another").to_string())),
             &["cannot load"],
         ),
         ("a layer that is none", image("bad:1", &[7; 5000], None), &["cannot load the archive"]),

@@ -48,7 +48,7 @@ fn a_set_is_rehearsed_applied_and_pruned_as_a_whole() {
     let set = shop(vec![service("shop_db", "rswarm/demo", &[]), service("shop_web", "rswarm/demo", &[])]);
 
     let planned = pb::PlannedRequest { what: Some(What::ApplySet(set.clone())) };
-    let rehearsed = node.ask(async |mut client| client.insight.rehearse(planned).await);
+    let rehearsed = node.ask(async |mut client| client.diagnostics.rehearse(planned).await);
     let rehearsed = rehearsed.expect("it is admitted").into_inner();
     assert!(rehearsed.settled && rehearsed.places.len() == 2, "{rehearsed:?}");
     assert!(names(node, "service").is_empty(), "a dry run changes nothing");
@@ -60,7 +60,7 @@ fn a_set_is_rehearsed_applied_and_pruned_as_a_whole() {
     assert!(names(node, "service").is_empty(), "nothing of it is applied");
 
     let plan = pb::ApplyPlanRequest { plan: rehearsed.plan };
-    let applied = node.ask(async |mut client| client.insight.apply_plan(plan).await);
+    let applied = node.ask(async |mut client| client.diagnostics.apply_plan(plan).await);
     let applied = applied.expect("the plan still holds").into_inner();
     assert_eq!((applied.name.as_str(), applied.set.map(|set| set.objects.len())), ("shop", Some(3)));
     assert_eq!(names(node, "service"), ["shop_db", "shop_web"]);

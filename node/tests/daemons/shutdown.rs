@@ -3,7 +3,7 @@
 use crate::sandbox::{Node, Sandbox, cluster};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rswarm_shim::protocol::{Exit, Running};
+use rswarm_shim::protocol::{ExitRecord, RunningRecord};
 use std::fs;
 
 /// Creates a service whose task exits with 0 on SIGTERM, and would then never be restarted.
@@ -26,7 +26,7 @@ fn is_replaced(manager: &Node<'_>, service: &str, old: &str) -> bool {
     running(manager, service).is_some_and(|(task, _)| task != old)
 }
 
-fn exit(node: &Node<'_>, task: &str) -> Option<Exit> {
+fn exit(node: &Node<'_>, task: &str) -> Option<ExitRecord> {
     rswarm_shim::record::read(&node.state.join("containers/containers").join(task))
 }
 
@@ -104,10 +104,13 @@ fn a_shim_that_gets_sigterm_sends_the_stop_signal_and_waits_for_the_grace_period
     let stubborn = create(&node, "stubborn", &["--stop-grace-period", "500ms"], &["--ignore-sigterm"]);
     for (service, task, code) in [("polite", &polite, 0), ("stubborn", &stubborn, 137)] {
         let state = fs::read(sandbox.path("n1/containers").join(task).join("state.json")).expect("it runs");
-        let state: Running = serde_json::from_slice(&state).expect("a record");
+        let state: RunningRecord = serde_json::from_slice(&state).expect("a record");
         kill(Pid::from_raw(state.shim_pid), Signal::SIGTERM).expect("the shim runs");
         node.until("the task is replaced", |node| is_replaced(node, service, task));
         let exit = exit(&node, task).expect("the shim has recorded the exit");
-        assert_eq!((exit.code, exit.error.as_deref()), (code, Some(rswarm_shim::protocol::SHUT_DOWN)));
+        assert_eq!(
+            (exit.code, exit.error.as_deref()),
+            (code, Some(rswarm_shim::protocol::NODE_SHUTDOWN_ERROR))
+        );
     }
 }

@@ -33,7 +33,7 @@ pub fn load(sandbox: &Sandbox, node: &Node<'_>) {
     let config = json!({
         "architecture": this_architecture(), "os": "linux",
         "config": {"Entrypoint": ["/program"], "Volumes": {"/data": {}, "/srv/new": {}}, "StopSignal": "SIGKILL"},
-        "rootfs": {"type": "layers", "diff_ids": [Digest::of(&layer)]},
+        "rootfs": {"type": "layers", "diff_ids": [Digest::compute(&layer)]},
     });
     let manifest = json!([{"Config": "config.json", "RepoTags": [IMAGE], "Layers": ["layer.tar"]}]);
     let archive = tarball(&[

@@ -36,7 +36,7 @@ pub fn archive(name: &str) -> Vec<u8> {
         "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
         "os": "linux",
         "config": { "Cmd": ["sleep", "100000"], "Env": ["PATH=/bin"] },
-        "rootfs": { "type": "layers", "diff_ids": [Digest::of(&layer).to_string()] },
+        "rootfs": { "type": "layers", "diff_ids": [Digest::compute(&layer).to_string()] },
     });
     let manifest = json!([{ "Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"] }]);
     let mut archive = Builder::new(Vec::new());

@@ -31,7 +31,7 @@ fn checkouts_and_archives_have_a_commit_and_other_trees_have_none() {
     git(root, &["commit", "--message", "first"]);
     let head = git(root, &["rev-parse", "--short=12", "HEAD"]);
     assert_eq!(commit::find(root).as_ref(), Some(&head));
-    assert!(commit::inputs(root).contains(&root.join(".git/refs/heads")));
+    assert!(commit::watched_paths(root).contains(&root.join(".git/refs/heads")));
 
     git(root, &["worktree", "add", "worktree"]);
     assert_eq!(commit::find(&root.join("worktree")).as_ref(), Some(&head));

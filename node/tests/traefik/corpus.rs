@@ -47,7 +47,8 @@ async fn compare(sandbox: &Sandbox, entry: &Value) -> (&'static str, String) {
     let mut result = ("not routed by Traefik", String::new());
     for probe in &probes {
         let (traefik, ours) = proxies.compare(probe).await;
-        let detail = format!("{probe:?} {traefik:?} {ours:?} {:?}", routes.iter().find_map(Route::blocked));
+        let detail =
+            format!("{probe:?} {traefik:?} {ours:?} {:?}", routes.iter().find_map(Route::blocked_reason));
         let is_same =
             traefik == ours || ours.0 != 503 && explanation(probe, &routes, &traefik, &ours).is_some();
         result = match (traefik.0, result.0) {

@@ -178,7 +178,7 @@ pub fn explanation(
     ours: &Outcome,
 ) -> Option<&'static str> {
     let path = rswarm_routes::address::path(probe.target.split('?').next()?).ok()?;
-    let has_blocked = routes.iter().any(|route| route.blocked().is_some());
+    let has_blocked = routes.iter().any(|route| route.blocked_reason().is_some());
     let is_ambiguous = path.contains(['%', ';']) && routes.iter().any(Route::restricts_access);
     let backend =
         |outcome: &Outcome| outcome.1.get("x-backend").map(|it| it.split(' ').next().map(str::to_owned));

@@ -8,7 +8,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use rswarm_control::http::{Candidate, HttpSource, compile};
+use rswarm_control::http::{HttpSource, RouteCandidate, compile_routes};
 use rswarm_control::model::{HttpSettings, LabelSettings, Labels};
 use rswarm_gateway::table::{Certificate, Service, Table, Task};
 use rswarm_gateway::{ClientTimeouts, Connector, Gateway};
@@ -99,12 +99,12 @@ pub fn routes(apps: &[App], entry_points: &BTreeMap<String, u16>) -> Vec<Vec<Rou
         ..HttpSource::default()
     };
     let sources: Vec<HttpSource> = apps.iter().map(source).collect();
-    let candidates = apps.iter().zip(&sources).map(|(app, source)| Candidate {
+    let candidates = apps.iter().zip(&sources).map(|(app, source)| RouteCandidate {
         name: &app.name,
         source,
         exposed_port: app.port,
     });
-    compile(&candidates.collect::<Vec<_>>()).into_iter().map(|reading| reading.routes).collect()
+    compile_routes(&candidates.collect::<Vec<_>>()).into_iter().map(|reading| reading.routes).collect()
 }
 
 impl Proxies {

@@ -1,7 +1,7 @@
 //! A new volume with the files of an image, on a distribution's own kernel: before Linux 6.8, overlayfs takes the
 //! image's layers in another form.
 
-use rswarm_containers::volume::Volumes;
+use rswarm_containers::volume::VolumeStore;
 use rswarm_control::model::VolumeSpec;
 use std::error::Error;
 use std::fs;
@@ -28,9 +28,9 @@ pub fn inside() -> Result<(), Box<dyn Error>> {
         fs::create_dir_all(layer.join("srv"))?;
         fs::write(layer.join("srv").join(number.to_string()), "")?;
     }
-    let volumes = Arc::new(Volumes::open("/tmp/volumes".into(), "/tmp/mounts".into())?);
+    let volumes = Arc::new(VolumeStore::open("/tmp/volumes".into(), "/tmp/mounts".into())?);
     let (path, _hold) =
-        volumes.ready("data", &VolumeSpec::default(), ("c1", "/srv"), Some(&layers), (0, 0))?;
+        volumes.prepare_volume("data", &VolumeSpec::default(), ("c1", "/srv"), Some(&layers), (0, 0))?;
     match fs::read_dir(path)?.count() {
         LAYERS => Ok(()),
         files => Err(format!("the volume has {files} files of {LAYERS} layers").into()),

@@ -1,6 +1,6 @@
 //! The key of a backup: a recovery key, printed when the backup was made, or a passphrase.
 
-use crate::secret::{base36, random};
+use crate::secret::{encode_base36, random_bytes};
 use crate::v1 as pb;
 use anyhow::{Result, ensure};
 use argon2::{Algorithm, Argon2, Params, Version};
@@ -10,10 +10,10 @@ use std::str::FromStr;
 
 const PREFIX: &str = "RSWKEY-1-";
 /// 256 bits in base 36.
-const CHARS: usize = 50;
+const KEY_CHARS: usize = 50;
 
 /// The Argon2id cost parameters: RFC 9106's second recommended option.
-const COST: pb::Argon2id =
+const ARGON2_COST: pb::Argon2id =
     pb::Argon2id { salt: bytes::Bytes::new(), memory_kib: 64 << 10, passes: 3, lanes: 4 };
 /// The highest cost that is accepted from a file.
 const MEMORY_KIB_MAX: u32 = 1 << 20;
@@ -22,19 +22,19 @@ const LANES_MAX: u32 = 64;
 
 /// 256 bits from which a backup's keys are derived. Written as text, they are a recovery key.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Key([u8; 32]);
+pub struct BackupKey([u8; 32]);
 
 /// The error for a string that is not a recovery key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is not a recovery key: expected {PREFIX} and {CHARS} characters, as `rswarm backup` printed it"
+    "this is not a recovery key: expected {PREFIX} and {KEY_CHARS} characters, as `rswarm backup` printed it"
 )]
 pub struct NotAKey;
 
-impl Key {
+impl BackupKey {
     /// A new random key.
     pub fn generate() -> Self {
-        Self(random())
+        Self(random_bytes())
     }
 
     /// The key with these 32 bytes.
@@ -58,7 +58,7 @@ impl Key {
     /// # Errors
     /// If the passphrase is empty.
     pub fn from_new_passphrase(passphrase: &[u8]) -> Result<(Self, pb::Argon2id)> {
-        let kdf = pb::Argon2id { salt: random::<16>().to_vec().into(), ..COST };
+        let kdf = pb::Argon2id { salt: random_bytes::<16>().to_vec().into(), ..ARGON2_COST };
         Ok((Self::from_passphrase(passphrase, &kdf)?, kdf))
     }
 
@@ -95,24 +95,24 @@ impl Key {
     }
 }
 
-impl fmt::Display for Key {
+impl fmt::Display for BackupKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX}{}", base36(&self.0, CHARS))
+        write!(f, "{PREFIX}{}", encode_base36(&self.0, KEY_CHARS))
     }
 }
 
-impl fmt::Debug for Key {
+impl fmt::Debug for BackupKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{PREFIX}…")
     }
 }
 
-impl FromStr for Key {
+impl FromStr for BackupKey {
     type Err = NotAKey;
 
     fn from_str(text: &str) -> Result<Self, NotAKey> {
         let digits =
-            text.trim().strip_prefix(PREFIX).filter(|digits| digits.len() == CHARS).ok_or(NotAKey)?;
+            text.trim().strip_prefix(PREFIX).filter(|digits| digits.len() == KEY_CHARS).ok_or(NotAKey)?;
         let mut key = [0u8; 32];
         for digit in digits.bytes() {
             let digit = match digit {
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_recovery_key_survives_being_printed_and_typed() {
-        for key in [Key([0; 32]), Key([0xff; 32]), Key::generate()] {
+        for key in [BackupKey([0; 32]), BackupKey([0xff; 32]), BackupKey::generate()] {
             assert_eq!(format!(" {key}\n").parse(), Ok(key.clone()));
             assert!(!format!("{key:?}").contains(&key.to_string()[PREFIX.len()..]), "it is not logged");
         }
@@ -148,31 +148,31 @@ mod tests {
 
     #[test]
     fn a_text_that_is_no_recovery_key_is_refused() {
-        let good = Key([7; 32]).to_string();
-        let large = format!("{PREFIX}{}", "z".repeat(CHARS));
+        let good = BackupKey([7; 32]).to_string();
+        let large = format!("{PREFIX}{}", "z".repeat(KEY_CHARS));
         for bad in ["", &good[1..], &good[..good.len() - 1], &good.to_uppercase(), &large] {
-            assert_eq!(bad.parse::<Key>(), Err(NotAKey), "{bad}");
+            assert_eq!(bad.parse::<BackupKey>(), Err(NotAKey), "{bad}");
         }
     }
 
     #[test]
     fn a_passphrase_gives_the_same_key_with_the_same_salt_only() {
-        let (key, kdf) = Key::from_new_passphrase(b"a long walk").unwrap();
-        assert_eq!(Key::from_passphrase(b"a long walk", &kdf).unwrap(), key);
-        assert_ne!(Key::from_passphrase(b"a long talk", &kdf).unwrap(), key);
-        assert_ne!(Key::from_new_passphrase(b"a long walk").unwrap().0, key);
-        Key::from_passphrase(b"", &kdf).expect_err("it is empty");
+        let (key, kdf) = BackupKey::from_new_passphrase(b"a long walk").unwrap();
+        assert_eq!(BackupKey::from_passphrase(b"a long walk", &kdf).unwrap(), key);
+        assert_ne!(BackupKey::from_passphrase(b"a long talk", &kdf).unwrap(), key);
+        assert_ne!(BackupKey::from_new_passphrase(b"a long walk").unwrap().0, key);
+        BackupKey::from_passphrase(b"", &kdf).expect_err("it is empty");
     }
 
     #[test]
     fn a_file_cannot_ask_for_all_the_memory() {
         for greedy in [
-            pb::Argon2id { memory_kib: u32::MAX, ..COST },
-            pb::Argon2id { passes: u32::MAX, ..COST },
-            pb::Argon2id { lanes: 1 << 20, ..COST },
-            pb::Argon2id { memory_kib: 0, passes: 0, lanes: 0, ..COST },
+            pb::Argon2id { memory_kib: u32::MAX, ..ARGON2_COST },
+            pb::Argon2id { passes: u32::MAX, ..ARGON2_COST },
+            pb::Argon2id { lanes: 1 << 20, ..ARGON2_COST },
+            pb::Argon2id { memory_kib: 0, passes: 0, lanes: 0, ..ARGON2_COST },
         ] {
-            Key::from_passphrase(b"x", &pb::Argon2id { salt: vec![1; 16].into(), ..greedy })
+            BackupKey::from_passphrase(b"x", &pb::Argon2id { salt: vec![1; 16].into(), ..greedy })
                 .expect_err("it costs too much, or nothing");
         }
     }

@@ -14,7 +14,7 @@ pub mod key;
 use crate::store::{self, SnapshotError};
 use crate::v1::store::BackupHeader;
 use anyhow::{Context as _, Result};
-use key::Key;
+use key::BackupKey;
 use prost::Message;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::digest::{SHA256, digest};
@@ -31,11 +31,11 @@ const SUM_BYTES: usize = 32;
 /// The plaintext size of a chunk.
 const CHUNK_BYTES: usize = 256 << 10;
 const TAG_BYTES: usize = 16;
-const LAST: u32 = 1 << 31;
+const LAST_CHUNK_FLAG: u32 = 1 << 31;
 
 /// The reasons why a file cannot be used as a backup.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unusable {
+pub enum InvalidBackup {
     /// The file does not begin with the magic number.
     #[error("this is not a backup made by `rswarm backup`")]
     Foreign,
@@ -63,22 +63,22 @@ pub enum Unusable {
     WrongPassphrase,
 }
 
-impl From<Unusable> for io::Error {
-    fn from(unusable: Unusable) -> Self {
+impl From<InvalidBackup> for io::Error {
+    fn from(unusable: InvalidBackup) -> Self {
         io::Error::new(io::ErrorKind::InvalidData, unusable)
     }
 }
 
 /// The part of a file before the chunks.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Head {
+pub struct Preamble {
     /// The header.
     pub header: BackupHeader,
     /// Everything up to the first chunk.
     pub bytes: Vec<u8>,
 }
 
-impl Head {
+impl Preamble {
     fn new(header: BackupHeader) -> Self {
         let body = header.encode_to_vec();
         let length = u32::try_from(body.len()).expect("a header is far below 4 GiB");
@@ -92,16 +92,16 @@ impl Head {
     /// Reads a file up to the first chunk.
     ///
     /// # Errors
-    /// [`Unusable`], or an error of `from`.
+    /// [`InvalidBackup`], or an error of `from`.
     pub fn read(from: &mut dyn Read) -> Result<Self> {
-        let mut from = CountingReader { from, at: 0 };
+        let mut from = CountingReader { reader: from, offset: 0 };
         let mut bytes = vec![0; MAGIC.len() + 4];
         let begun = from.fill(&mut bytes[..MAGIC.len()]);
-        anyhow::ensure!(bytes.starts_with(MAGIC), Unusable::Foreign);
+        anyhow::ensure!(bytes.starts_with(MAGIC), InvalidBackup::Foreign);
         begun?;
         from.fill(&mut bytes[MAGIC.len()..])?;
         let length = u32::from_le_bytes(bytes[MAGIC.len()..].try_into().expect("four bytes")) as usize;
-        let damaged = |at: usize, what: &str| Unusable::Damaged { at: at as u64, what: what.into() };
+        let damaged = |at: usize, what: &str| InvalidBackup::Damaged { at: at as u64, what: what.into() };
         anyhow::ensure!(length <= HEADER_BYTES_MAX, damaged(MAGIC.len(), "invalid header length"));
         let start = bytes.len();
         bytes.resize(start + length + SUM_BYTES, 0);
@@ -110,24 +110,24 @@ impl Head {
         anyhow::ensure!(digest(&SHA256, body).as_ref() == sum, damaged(start, "header checksum mismatch"));
         let header =
             BackupHeader::decode(&body[start..]).map_err(|_| damaged(start, "cannot decode the header"))?;
-        if header.format > FORMAT || newer(&header.version) {
-            return Err(Unusable::Newer(header.version).into());
+        if header.format > FORMAT || is_newer_version(&header.version) {
+            return Err(InvalidBackup::Newer(header.version).into());
         }
         Ok(Self { header, bytes })
     }
 
-    fn chunk_key(&self, key: &Key) -> LessSafeKey {
+    fn chunk_key(&self, key: &BackupKey) -> LessSafeKey {
         let file = key.derive(&[b"rswarm backup file", digest(&SHA256, &self.bytes).as_ref()]);
         LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &file).expect("the key has the cipher's length"))
     }
 }
 
-fn proof(key: &Key, salt: &[u8]) -> Vec<u8> {
+fn key_check_value(key: &BackupKey, salt: &[u8]) -> Vec<u8> {
     key.derive(&[b"rswarm backup proof", salt])[..16].to_vec()
 }
 
 /// Whether `version` is newer than this binary's. A version that cannot be parsed is treated as newer.
-fn newer(version: &str) -> bool {
+fn is_newer_version(version: &str) -> bool {
     let parts = |text: &str| -> Option<[u64; 3]> {
         let plain = text.split(['-', '+']).next()?;
         let parts: Vec<u64> = plain.split('.').map(|part| part.parse().ok()).collect::<Option<_>>()?;
@@ -150,53 +150,53 @@ fn nonce(chunk: u64) -> Nonce {
 ///
 /// # Errors
 /// Errors of `to`.
-pub fn write(state: &State, header: BackupHeader, key: &Key, to: &mut dyn Write) -> io::Result<()> {
-    write_with(state, header, key, crate::secret::random::<16>(), to)
+pub fn write(state: &State, header: BackupHeader, key: &BackupKey, to: &mut dyn Write) -> io::Result<()> {
+    write_with(state, header, key, crate::secret::random_bytes::<16>(), to)
 }
 
 fn write_with(
     state: &State,
     header: BackupHeader,
-    key: &Key,
+    key: &BackupKey,
     salt: [u8; 16],
     to: &mut dyn Write,
 ) -> io::Result<()> {
     let cluster = state.cluster();
-    let head = Head::new(BackupHeader {
+    let head = Preamble::new(BackupHeader {
         format: FORMAT,
         version: VERSION.into(),
         cluster_id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
         cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
-        index: state.index(),
+        index: state.applied_index(),
         epoch: cluster.map_or(0, |cluster| cluster.epoch),
         salt: salt.to_vec().into(),
-        proof: proof(key, &salt).into(),
+        proof: key_check_value(key, &salt).into(),
         ..header
     });
-    seal(&head, key, to, |to| store::write_snapshot(state, to))
+    write_encrypted(&head, key, to, |to| store::write_snapshot(state, to))
 }
 
-fn seal(
-    head: &Head,
-    key: &Key,
+fn write_encrypted(
+    head: &Preamble,
+    key: &BackupKey,
     to: &mut dyn Write,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<()> {
     to.write_all(&head.bytes)?;
     let mut chunks = ChunkEncryptor {
-        to,
+        writer: to,
         key: head.chunk_key(key),
         chunk: Vec::with_capacity(CHUNK_BYTES + TAG_BYTES),
         count: 0,
     };
     write(&mut chunks)?;
     chunks.put(true)?;
-    chunks.to.flush()
+    chunks.writer.flush()
 }
 
 /// A writer that encrypts its input chunk by chunk.
 struct ChunkEncryptor<'a> {
-    to: &'a mut dyn Write,
+    writer: &'a mut dyn Write,
     key: LessSafeKey,
     chunk: Vec<u8>,
     count: u64,
@@ -208,9 +208,10 @@ impl ChunkEncryptor<'_> {
             .seal_in_place_append_tag(nonce(self.count), Aad::from([last.into()]), &mut self.chunk)
             .map_err(|_| io::Error::other("cannot encrypt a chunk"))?;
         self.count += 1;
-        let length = u32::try_from(self.chunk.len()).expect("a chunk is small") | if last { LAST } else { 0 };
-        self.to.write_all(&length.to_le_bytes())?;
-        self.to.write_all(&self.chunk)?;
+        let length = u32::try_from(self.chunk.len()).expect("a chunk is small")
+            | if last { LAST_CHUNK_FLAG } else { 0 };
+        self.writer.write_all(&length.to_le_bytes())?;
+        self.writer.write_all(&self.chunk)?;
         self.chunk.clear();
         Ok(())
     }
@@ -234,55 +235,55 @@ impl Write for ChunkEncryptor<'_> {
 /// Reads a backup: its header and the state. Blocks.
 ///
 /// # Errors
-/// [`Unusable`], or an error of `from`. Never panics, whatever the bytes.
-pub fn read(from: &mut dyn Read, key: &Key) -> Result<(BackupHeader, State)> {
-    let head = Head::read(from)?;
+/// [`InvalidBackup`], or an error of `from`. Never panics, whatever the bytes.
+pub fn read(from: &mut dyn Read, key: &BackupKey) -> Result<(BackupHeader, State)> {
+    let head = Preamble::read(from)?;
     let header = &head.header;
-    if proof(key, &header.salt) != header.proof {
+    if key_check_value(key, &header.salt) != header.proof {
         return Err(match header.passphrase {
-            Some(_) => Unusable::WrongPassphrase.into(),
-            None => Unusable::WrongKey.into(),
+            Some(_) => InvalidBackup::WrongPassphrase.into(),
+            None => InvalidBackup::WrongKey.into(),
         });
     }
     let mut chunks = ChunkDecryptor {
-        from: CountingReader { from, at: head.bytes.len() as u64 },
+        reader: CountingReader { reader: from, offset: head.bytes.len() as u64 },
         key: head.chunk_key(key),
         chunk: Vec::new(),
-        plain: 0..0,
+        plaintext_range: 0..0,
         count: 0,
         ended: false,
     };
-    let state = store::read_snapshot(&mut chunks).map_err(|error| chunks.explain(error))?;
+    let state = store::read_snapshot(&mut chunks).map_err(|error| chunks.to_backup_error(error))?;
     chunks.finish()?;
     Ok((head.header, state))
 }
 
 /// A reader that decrypts chunks one by one.
 struct ChunkDecryptor<'a> {
-    from: CountingReader<'a>,
+    reader: CountingReader<'a>,
     key: LessSafeKey,
     chunk: Vec<u8>,
-    plain: std::ops::Range<usize>,
+    plaintext_range: std::ops::Range<usize>,
     count: u64,
     ended: bool,
 }
 
 impl ChunkDecryptor<'_> {
     fn next(&mut self) -> io::Result<()> {
-        let at = self.from.at;
-        let damaged = |what: &str| Unusable::Damaged { at, what: what.into() };
+        let at = self.reader.offset;
+        let damaged = |what: &str| InvalidBackup::Damaged { at, what: what.into() };
         let mut length = [0; 4];
-        self.from.fill(&mut length)?;
+        self.reader.fill(&mut length)?;
         let length = u32::from_le_bytes(length);
-        let (last, length) = (length & LAST != 0, (length & !LAST) as usize);
+        let (last, length) = (length & LAST_CHUNK_FLAG != 0, (length & !LAST_CHUNK_FLAG) as usize);
         if length > CHUNK_BYTES + TAG_BYTES {
             return Err(damaged("invalid chunk length").into());
         }
         self.chunk.resize(length, 0);
-        self.from.fill(&mut self.chunk)?;
+        self.reader.fill(&mut self.chunk)?;
         let opened = self.key.open_in_place(nonce(self.count), Aad::from([last.into()]), &mut self.chunk);
         let plain = opened.map_err(|_| damaged("a chunk failed authentication"))?.len();
-        (self.plain, self.ended) = (0..plain, last);
+        (self.plaintext_range, self.ended) = (0..plain, last);
         self.count += 1;
         Ok(())
     }
@@ -290,22 +291,24 @@ impl ChunkDecryptor<'_> {
     /// Checks that nothing follows the state.
     fn finish(&mut self) -> Result<()> {
         let what = "unexpected data after the state";
-        let at = self.from.at;
-        let over = Unusable::Damaged { at, what: what.into() };
+        let at = self.reader.offset;
+        let over = InvalidBackup::Damaged { at, what: what.into() };
         anyhow::ensure!(self.read(&mut [0])? == 0, over);
-        let more = self.from.from.read(&mut [0]).context("cannot read the backup")?;
+        let more = self.reader.reader.read(&mut [0]).context("cannot read the backup")?;
         anyhow::ensure!(more == 0, over);
         Ok(())
     }
 
     /// Maps a snapshot error to the backup file error that caused it, if there is one.
-    fn explain(&self, error: SnapshotError) -> anyhow::Error {
+    fn to_backup_error(&self, error: SnapshotError) -> anyhow::Error {
         let SnapshotError::Io(error) = error else {
             return anyhow::Error::new(error).context("the backup is intact, but its state cannot be read");
         };
-        match error.get_ref().and_then(|inner| inner.downcast_ref::<Unusable>()) {
+        match error.get_ref().and_then(|inner| inner.downcast_ref::<InvalidBackup>()) {
             Some(unusable) => unusable.clone().into(),
-            None if error.kind() == io::ErrorKind::UnexpectedEof => Unusable::Cut(self.from.at).into(),
+            None if error.kind() == io::ErrorKind::UnexpectedEof => {
+                InvalidBackup::Cut(self.reader.offset).into()
+            }
             None => anyhow::Error::new(error).context("cannot read the backup"),
         }
     }
@@ -313,23 +316,24 @@ impl ChunkDecryptor<'_> {
 
 impl Read for ChunkDecryptor<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.plain.is_empty() {
+        while self.plaintext_range.is_empty() {
             if self.ended {
                 return Ok(0);
             }
             self.next()?;
         }
-        let length = out.len().min(self.plain.len());
-        out[..length].copy_from_slice(&self.chunk[self.plain.start..self.plain.start + length]);
-        self.plain.start += length;
+        let length = out.len().min(self.plaintext_range.len());
+        out[..length]
+            .copy_from_slice(&self.chunk[self.plaintext_range.start..self.plaintext_range.start + length]);
+        self.plaintext_range.start += length;
         Ok(length)
     }
 }
 
 /// A reader that counts its bytes.
 struct CountingReader<'a> {
-    from: &'a mut dyn Read,
-    at: u64,
+    reader: &'a mut dyn Read,
+    offset: u64,
 }
 
 impl CountingReader<'_> {
@@ -337,11 +341,11 @@ impl CountingReader<'_> {
     fn fill(&mut self, out: &mut [u8]) -> io::Result<()> {
         let mut filled = 0;
         while filled < out.len() {
-            match self.from.read(&mut out[filled..]) {
-                Ok(0) => return Err(Unusable::Cut(self.at).into()),
+            match self.reader.read(&mut out[filled..]) {
+                Ok(0) => return Err(InvalidBackup::Cut(self.offset).into()),
                 Ok(read) => {
                     filled += read;
-                    self.at += read as u64;
+                    self.offset += read as u64;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),

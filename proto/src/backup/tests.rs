@@ -5,7 +5,7 @@
 use super::*;
 use crate::v1 as pb;
 use rswarm_control::admission;
-use rswarm_control::model::{Availability, Description, JoinTokens, Secret, Settings};
+use rswarm_control::model::{Availability, Description, JoinTokens, SecretString, Settings};
 use rswarm_control::state::{Proposal, Snapshot};
 use rswarm_control::time::Timestamp;
 use std::collections::BTreeMap;
@@ -17,18 +17,18 @@ fn files() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/backups")
 }
 
-fn key() -> Key {
-    Key::from_bytes(&[7; 32]).unwrap()
+fn key() -> BackupKey {
+    BackupKey::from_bytes(&[7; 32]).unwrap()
 }
 
 fn cluster() -> State {
     let mut state = State::default();
-    let init = admission::Init {
+    let init = admission::ClusterInit {
         name: "corpus".into(),
         id_seed: 7,
         ca_cert_pem: "cert".into(),
-        ca_key_pem: Secret("key".into()),
-        tokens: JoinTokens { worker: Secret("w".repeat(16)), manager: Secret("m".repeat(16)) },
+        ca_key_pem: SecretString("key".into()),
+        tokens: JoinTokens { worker: SecretString("w".repeat(16)), manager: SecretString("m".repeat(16)) },
         settings: Settings::default(),
         hostname: "n1".into(),
         addr: "192.0.2.1:2377".into(),
@@ -36,7 +36,7 @@ fn cluster() -> State {
         description: Description::default(),
     };
     let (changes, _) = admission::init(&state, &init, NOW).unwrap();
-    state.apply(1, &Proposal { changes, at: NOW }).unwrap();
+    state.apply(1, &Proposal { changes, proposed_at: NOW }).unwrap();
     state
 }
 
@@ -46,9 +46,9 @@ fn plain() -> Vec<u8> {
     bytes
 }
 
-fn head() -> Head {
+fn head() -> Preamble {
     let salt = [9; 16];
-    Head::new(BackupHeader {
+    Preamble::new(BackupHeader {
         format: FORMAT,
         version: VERSION.into(),
         made_at_ms: NOW.0,
@@ -56,15 +56,16 @@ fn head() -> Head {
         index: 1,
         epoch: 1,
         salt: salt.to_vec().into(),
-        proof: proof(&key(), &salt).into(),
+        proof: key_check_value(&key(), &salt).into(),
         ..Default::default()
     })
 }
 
 /// A file with this header, whose chunks contain the given plaintext.
-fn sealed(head: &Head, chunks: &[&[u8]]) -> Vec<u8> {
+fn sealed(head: &Preamble, chunks: &[&[u8]]) -> Vec<u8> {
     let mut bytes = head.bytes.clone();
-    let mut to = ChunkEncryptor { to: &mut bytes, key: head.chunk_key(&key()), chunk: Vec::new(), count: 0 };
+    let mut to =
+        ChunkEncryptor { writer: &mut bytes, key: head.chunk_key(&key()), chunk: Vec::new(), count: 0 };
     for (at, chunk) in chunks.iter().enumerate() {
         to.chunk.extend_from_slice(chunk);
         to.put(at + 1 == chunks.len()).unwrap();
@@ -85,7 +86,7 @@ fn cases() -> BTreeMap<&'static str, Vec<u8>> {
     let altered = |change: &dyn Fn(&mut BackupHeader)| {
         let mut header = head().header;
         change(&mut header);
-        sealed(&Head::new(header), &[&plain])
+        sealed(&Preamble::new(header), &[&plain])
     };
     let changed = |change: &dyn Fn(&mut Vec<u8>)| {
         let mut bytes = good.clone();
@@ -189,9 +190,12 @@ fn no_bit_can_be_changed_and_no_byte_cut_off_unnoticed() {
         bad[at] ^= 1 << (at % 8);
         assert!(read(&mut &*bad, &key()).is_err(), "a flip at {at}");
         let cut = read(&mut &good[..at], &key()).unwrap_err();
-        let output = cut.downcast_ref::<Unusable>();
+        let output = cut.downcast_ref::<InvalidBackup>();
         let output = output.or_else(|| cut.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref());
-        assert!(matches!(output, Some(Unusable::Cut(_) | Unusable::Foreign)), "a cut at {at}: {cut:#}");
+        assert!(
+            matches!(output, Some(InvalidBackup::Cut(_) | InvalidBackup::Foreign)),
+            "a cut at {at}: {cut:#}"
+        );
     }
 }
 
@@ -203,9 +207,9 @@ fn a_backup_can_be_read_back_and_reveals_nothing_without_its_key() {
     assert_eq!((restored, header.made_at_ms, header.index), (state, 5, 1));
     let secret = "m".repeat(16);
     assert!(!bytes.windows(16).any(|window| window == secret.as_bytes()), "the token stands there");
-    let other = Key::generate();
+    let other = BackupKey::generate();
     let wrong = read(&mut &*bytes, &other).unwrap_err();
-    assert_eq!(wrong.downcast_ref(), Some(&Unusable::WrongKey));
+    assert_eq!(wrong.downcast_ref(), Some(&InvalidBackup::WrongKey));
 }
 
 #[test]
@@ -213,13 +217,13 @@ fn a_large_state_is_many_chunks() {
     let plain: Vec<u8> = (0..3 * CHUNK_BYTES + 5).map(|n| n as u8).collect();
     let head = head();
     let mut bytes = Vec::new();
-    seal(&head, &key(), &mut bytes, |to| to.write_all(&plain)).unwrap();
+    write_encrypted(&head, &key(), &mut bytes, |to| to.write_all(&plain)).unwrap();
     let mut from = &bytes[head.bytes.len()..];
     let mut chunks = ChunkDecryptor {
-        from: CountingReader { from: &mut from, at: 0 },
+        reader: CountingReader { reader: &mut from, offset: 0 },
         key: head.chunk_key(&key()),
         chunk: Vec::new(),
-        plain: 0..0,
+        plaintext_range: 0..0,
         count: 0,
         ended: false,
     };
@@ -233,6 +237,6 @@ fn versions_are_numbers() {
     for (version, is_newer) in
         [("0.0.9", false), (VERSION, false), ("0.10.0", true), ("1.0.0-rc.1", true), ("tomorrow", true)]
     {
-        assert_eq!(newer(version), is_newer, "{version}");
+        assert_eq!(is_newer_version(version), is_newer, "{version}");
     }
 }

@@ -1,29 +1,29 @@
 //! Assignments of nodes. Generations belong to the session: the sender sets them on the message, and the
 //! receiver reads them from it.
 
-use super::{Invalid, OnWire, by_key, choices, field, messages};
+use super::{Invalid, OnWire, choices, decode_map, field, messages};
 use crate::v1 as pb;
-use rswarm_control::assignment::{AssignedTask, Assignment, Difference, RouteFiles, TaskStorage};
+use rswarm_control::assignment::{AssignedTask, Assignment, AssignmentDelta, RouteFiles, TaskStorage};
 use rswarm_control::model::{GatewaySettings, Network};
 use rswarm_control::volume_copies::{AssignedMove, AssignedVolume, MoveImage, VolumeRole};
 use std::sync::Arc;
 
 messages! {
     AssignedTask = pb::AssignedTask {
-        id, service, service_name, slot, spec, desired, ended, started, unhealthy, addresses, claims,
-        credential, depends_on, storage
+        id, service, service_name, slot, spec, desired_state [desired], is_terminal [ended], was_started [started], is_unhealthy [unhealthy], addresses, resource_claims [claims],
+        registry_credential [credential], depends_on, storage
     }
-    Difference = pb::AssignmentDifference {
+    AssignmentDelta = pb::AssignmentDifference {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
         removed_certificates, route_files, gateway, volumes, removed_volumes
     }
-    TaskStorage = pb::TaskStorage [unless default] { current, create_paths, anonymous_prefix, superseded }
+    TaskStorage = pb::TaskStorage [unless default] { needs_current_copy [current], create_paths, anonymous_prefix, superseded_uploads [superseded] }
     AssignedVolume = pb::AssignedVolume {
-        name, role, generation, origin, source_generation, aborted, discard, transfer
+        name, role, generation, origin, source_generation, aborted_generation [aborted], discarded_generations [discard], active_move [transfer]
     }
-    AssignedMove = pb::AssignedMove { generation, peer, peer_addr, finalizing, base, images }
-    MoveImage = pb::MoveImage { image, digest, credential }
-    RouteFiles = pb::RouteFiles [unless default] { passwords, pages, own_certificates }
+    AssignedMove = pb::AssignedMove { generation, peer, peer_addr, is_finalizing [finalizing], base_generation [base], images }
+    MoveImage = pb::MoveImage { image, digest, registry_credential [credential] }
+    RouteFiles = pb::RouteFiles [unless default] { password_files [passwords], maintenance_pages [pages], own_certificates }
     GatewaySettings = pb::GatewaySettings [unless default] { trusted, log }
 }
 
@@ -33,8 +33,15 @@ choices! {
 
 impl From<&Assignment> for pb::Assignment {
     fn from(assignment: &Assignment) -> Self {
-        let Assignment { tasks, networks, payloads, certificates, route_files, gateway, volumes } =
-            assignment;
+        let Assignment {
+            tasks,
+            networks,
+            payload_ids: payloads,
+            certificate_ids: certificates,
+            route_files,
+            gateway,
+            volumes,
+        } = assignment;
         Self {
             generation: 0,
             tasks: tasks.values().map(OnWire::to_wire).collect(),
@@ -53,13 +60,13 @@ impl TryFrom<pb::Assignment> for Assignment {
 
     fn try_from(wire: pb::Assignment) -> Result<Self, Invalid> {
         Ok(Self {
-            tasks: by_key("tasks", wire.tasks, |task: &AssignedTask| task.id)?,
-            networks: by_key("networks", wire.networks, |network: &Arc<Network>| network.id)?,
-            payloads: field("payloads", wire.payloads)?,
-            certificates: field("certificates", wire.certificates)?,
+            tasks: decode_map("tasks", wire.tasks, |task: &AssignedTask| task.id)?,
+            networks: decode_map("networks", wire.networks, |network: &Arc<Network>| network.id)?,
+            payload_ids: field("payloads", wire.payloads)?,
+            certificate_ids: field("certificates", wire.certificates)?,
             route_files: field("route_files", wire.route_files)?,
             gateway: field("gateway", wire.gateway)?,
-            volumes: by_key("volumes", wire.volumes, |volume: &AssignedVolume| volume.name.clone())?,
+            volumes: decode_map("volumes", wire.volumes, |volume: &AssignedVolume| volume.name.clone())?,
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Brief lists, for clients that frequently read many objects. They omit previous specs, histories, and specs that
 //! were already sent with another task.
 
-use super::task::{task, without_spec_and_history};
+use super::task::{decode_task, without_spec_and_history};
 use super::{Invalid, OnWire, field, required};
 use crate::v1 as pb;
 use prost::Message;
@@ -101,7 +101,7 @@ impl TryFrom<Vec<pb::Task>> for Tasks {
                 specs.insert(version, field("spec", wire.spec.take())?);
             }
             let spec = required("spec", specs.get(&version))?.clone();
-            task(wire, spec)
+            decode_task(wire, spec)
         };
         wire.into_iter().map(whole).collect::<Result<_, _>>().map(Self)
     }

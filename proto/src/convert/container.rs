@@ -17,7 +17,7 @@ impl OnWire<String> for Propagation {
         }
         let unknown =
             || Problem::Malformed(format!("`{wire}` is unknown; the sender may be running a newer version"));
-        Ok(Self::named(&wire).ok_or_else(unknown)?)
+        Ok(Self::from_name(&wire).ok_or_else(unknown)?)
     }
 }
 
@@ -34,15 +34,15 @@ impl OnWire<String> for VolumeScope {
     }
 }
 
-type Texts = BTreeMap<String, String>;
+type StringMap = BTreeMap<String, String>;
 
-impl OnWire<(Texts, Texts)> for VolumeSpec {
-    fn to_wire(&self) -> (Texts, Texts) {
+impl OnWire<(StringMap, StringMap)> for VolumeSpec {
+    fn to_wire(&self) -> (StringMap, StringMap) {
         let Self { labels, options } = self.clone();
         (labels, options)
     }
 
-    fn from_wire((labels, options): (Texts, Texts)) -> Result<Self, Invalid> {
+    fn from_wire((labels, options): (StringMap, StringMap)) -> Result<Self, Invalid> {
         Ok(Self { labels, options })
     }
 }

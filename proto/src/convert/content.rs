@@ -3,10 +3,10 @@
 use super::{Invalid, OnWire};
 use crate::v1 as pb;
 use bytes::Bytes;
-use rswarm_control::model::{OnChange, Opaque};
+use rswarm_control::model::{OnChange, RedactedBytes};
 use std::fmt;
 
-impl OnWire<Bytes> for Opaque {
+impl OnWire<Bytes> for RedactedBytes {
     fn to_wire(&self) -> Bytes {
         Bytes::copy_from_slice(&self.0)
     }

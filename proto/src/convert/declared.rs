@@ -1,6 +1,6 @@
 //! Conversions generated from the declarations of stored types (`control/src/declare.rs`).
 
-use super::{Invalid, OnWire, at_most, choices, messages, nested, put, required, take};
+use super::{Invalid, OnWire, choices, messages, nested, put, require_at_most, required, take};
 use crate::v1::store::change;
 use crate::v1::{self as pb, mode, mount};
 use rswarm_control::model::*;
@@ -15,7 +15,7 @@ macro_rules! convert {
         messages! { $name = pb::$($message)::+ $([$($absent)+])? {
             $($field $parts),+;
             |_value| {
-                $($(at_most($max, stringify!($field), _value.$field)?;)?)+
+                $($(require_at_most($max, stringify!($field), _value.$field)?;)?)+
                 Ok(())
             }
         } }

@@ -5,8 +5,8 @@ use crate::v1 as pb;
 use bytes::Bytes;
 use prost::Message;
 use rswarm_control::endpoints::{
-    Discovery, NetworkAddress, NodeEntry, NodesDelta, Part, PartDelta, SectionDelta, ServiceAccess,
-    TaskEntry, TrafficState,
+    DirectoryPart, DiscoverySettings, NetworkAddress, NodeEntry, NodesDelta, PartDelta, SectionDelta,
+    ServiceAccess, TaskEntry, TrafficState,
 };
 use rswarm_control::model::Slot;
 use rswarm_control::{NetworkId, NodeId, ServiceId, TaskId};
@@ -16,29 +16,29 @@ use std::net::Ipv4Addr;
 choices! { TrafficState = pb::TableStanding { Routed, Serving, Draining } }
 
 messages! {
-    NodesDelta = pb::NodesDelta { whole, places [nodes], gone }
+    NodesDelta = pb::NodesDelta { is_snapshot [whole], upserted [nodes], removed [gone] }
     NodeEntry = pb::TableNode { id, addr, status, without_http, hostname }
     SectionDelta = pb::SectionDelta {
-        whole, network, services, services_gone, rows, turned, rows_gone [gone], challenge_responses, answers_gone
+        is_snapshot [whole], network, services, services_gone, upserted_tasks [rows], traffic_changes [turned], rows_gone [gone], challenge_responses, answers_gone
     }
     ServiceAccess = pb::TableService {
-        name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow, http, http_labels,
+        name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list [allow], legacy_http_routes [http], http_labels,
         http_source
     }
-    Discovery = pb::table_service::Discovery [unless default] { stack, hostname, domainname }
+    DiscoverySettings = pb::table_service::Discovery [unless default] { stack, hostname, domainname }
 }
 
 pair!((u64, NodeEntry) = pb::TableNode { number, .. });
 pair!((ServiceId, ServiceAccess) = pb::TableService { id, .. });
 
 /// Encodes the delta of one part, in the form that is sent to all nodes.
-pub fn part(chunk: &PartDelta) -> Bytes {
+pub fn encode_part(chunk: &PartDelta) -> Bytes {
     let what = match chunk {
         PartDelta::Nodes(delta) => pb::table_part::What::Nodes(delta.into()),
         PartDelta::Section(part, delta) => {
             let part = match part {
-                Part::Network(network) => Some(network.0),
-                Part::Nodes | Part::Published => None,
+                DirectoryPart::Network(network) => Some(network.0),
+                DirectoryPart::Nodes | DirectoryPart::Published => None,
             };
             pb::table_part::What::Section(pb::SectionDelta { part, ..delta.into() })
         }
@@ -50,24 +50,26 @@ pub fn part(chunk: &PartDelta) -> Bytes {
 ///
 /// # Errors
 /// If one of them is invalid.
-pub fn chunks(delta: &pb::TableUpdate) -> Result<Vec<PartDelta>, Invalid> {
+pub fn decode_parts(delta: &pb::TableUpdate) -> Result<Vec<PartDelta>, Invalid> {
     let read = |(index, bytes): (usize, &Bytes)| {
-        chunk(bytes.clone()).map_err(|error| error.within(format_args!("parts[{index}]")))
+        decode_part(bytes.clone()).map_err(|error| error.within_field(format_args!("parts[{index}]")))
     };
     delta.parts.iter().enumerate().map(read).collect()
 }
 
-/// Decodes what [`part`] has encoded.
+/// Decodes what [`encode_part`] has encoded.
 ///
 /// # Errors
 /// If the bytes are invalid.
-pub fn chunk(bytes: Bytes) -> Result<PartDelta, Invalid> {
+pub fn decode_part(bytes: Bytes) -> Result<PartDelta, Invalid> {
     let part = pb::TablePart::decode(bytes)
         .map_err(|error| Invalid::new("part", Problem::Malformed(error.to_string())))?;
     match required("what", part.what)? {
         pb::table_part::What::Nodes(delta) => field("nodes", delta).map(PartDelta::Nodes),
         pb::table_part::What::Section(delta) => {
-            let part = delta.part.map_or(Part::Published, |network| Part::Network(NetworkId(network)));
+            let part = delta
+                .part
+                .map_or(DirectoryPart::Published, |network| DirectoryPart::Network(NetworkId(network)));
             Ok(PartDelta::Section(part, field("section", delta)?))
         }
     }
@@ -83,7 +85,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                 service,
                 slot,
                 node,
-                standing,
+                traffic_state: standing,
                 spec_version,
                 fails_startup_probe,
                 task,
@@ -129,13 +131,13 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
     fn from_wire(wire: Vec<pb::TableRows>) -> Result<Self, Invalid> {
         let mut all = Self::new();
         for (index, group) in wire.iter().enumerate() {
-            rows(group, &mut all).map_err(|error| error.within(format_args!("[{index}]")))?;
+            decode_rows(group, &mut all).map_err(|error| error.within_field(format_args!("[{index}]")))?;
         }
         Ok(all)
     }
 }
 
-fn rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> Result<(), Invalid> {
+fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> Result<(), Invalid> {
     let standing = field("standing", group.standing)?;
     let exposed_port = field("exposed_port", group.exposed_port)?;
     let count = group.nodes.len();
@@ -168,7 +170,7 @@ fn rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> R
                 service,
                 slot,
                 node: *node,
-                standing,
+                traffic_state: standing,
                 spec_version,
                 fails_startup_probe,
                 task,
@@ -198,8 +200,8 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TrafficState)> {
     fn from_wire(wire: Vec<pb::TableRows>) -> Result<Self, Invalid> {
         let mut all = Self::new();
         for (index, group) in wire.iter().enumerate() {
-            let standing: TrafficState =
-                field("standing", group.standing).map_err(|error| error.within(format_args!("[{index}]")))?;
+            let standing: TrafficState = field("standing", group.standing)
+                .map_err(|error| error.within_field(format_args!("[{index}]")))?;
             all.extend(network_addresses(group).map(|address| (address, standing)));
         }
         Ok(all)

@@ -1,7 +1,9 @@
 //! The wire forms of the model's field types.
 
 use super::{Invalid, Problem};
-use rswarm_control::model::{AddressBlock, Constraint, Preference, Secret, Subnet, Taint, Toleration};
+use rswarm_control::model::{
+    AddressBlock, Constraint, PlacementPreference, SecretString, Subnet, Taint, Toleration,
+};
 use rswarm_control::{
     ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId, Timestamp,
 };
@@ -20,7 +22,7 @@ pub(crate) trait OnWire<W>: Sized {
 }
 
 pub(crate) fn field<M: OnWire<W>, W>(name: &str, wire: W) -> Result<M, Invalid> {
-    M::from_wire(wire).map_err(|error| error.within(name))
+    M::from_wire(wire).map_err(|error| error.within_field(name))
 }
 
 /// Types whose wire form is the type itself.
@@ -67,7 +69,7 @@ macro_rules! texts {
     )+};
 }
 texts!(ClusterId, ContentId, NetworkId, NodeId, PayloadId, ServiceId, TaskId);
-texts!(AddressBlock, Constraint, IpAddr, Ipv4Addr, Preference, Subnet, Taint, Toleration);
+texts!(AddressBlock, Constraint, IpAddr, Ipv4Addr, PlacementPreference, Subnet, Taint, Toleration);
 
 /// Types that are encoded as numbers, with a conversion function for each direction.
 macro_rules! numbers {
@@ -119,7 +121,7 @@ macro_rules! small {
 }
 small!(u8, u16);
 
-impl OnWire<String> for Secret {
+impl OnWire<String> for SecretString {
     fn to_wire(&self) -> String {
         self.0.clone()
     }
@@ -171,7 +173,7 @@ impl<M: OnWire<W>, W> OnWire<Vec<W>> for Vec<M> {
     }
 
     fn from_wire(wire: Vec<W>) -> Result<Self, Invalid> {
-        each::<M, _, _>(wire)
+        decode_list::<M, _, _>(wire)
     }
 }
 
@@ -181,7 +183,7 @@ impl<M: OnWire<W> + Ord, W> OnWire<Vec<W>> for BTreeSet<M> {
     }
 
     fn from_wire(wire: Vec<W>) -> Result<Self, Invalid> {
-        each::<M, _, _>(wire)
+        decode_list::<M, _, _>(wire)
     }
 }
 
@@ -195,7 +197,7 @@ where
     }
 
     fn from_wire(wire: Vec<W>) -> Result<Self, Invalid> {
-        each::<(K, V), _, _>(wire)
+        decode_list::<(K, V), _, _>(wire)
     }
 }
 
@@ -210,13 +212,14 @@ impl<K: OnWire<A> + Ord, V: OnWire<B>, A: Ord, B> OnWire<BTreeMap<A, B>> for BTr
 }
 
 /// Reads a list. The path of an error begins with the element's index.
-fn each<M: OnWire<W>, W, C: FromIterator<M>>(wire: Vec<W>) -> Result<C, Invalid> {
-    let one = |(index, wire)| M::from_wire(wire).map_err(|error| error.within(format_args!("[{index}]")));
+fn decode_list<M: OnWire<W>, W, C: FromIterator<M>>(wire: Vec<W>) -> Result<C, Invalid> {
+    let one =
+        |(index, wire)| M::from_wire(wire).map_err(|error| error.within_field(format_args!("[{index}]")));
     wire.into_iter().enumerate().map(one).collect()
 }
 
 /// Decodes a list into a map, taking each key from its element.
-pub(crate) fn by_key<K: Ord, V: OnWire<W>, W>(
+pub(crate) fn decode_map<K: Ord, V: OnWire<W>, W>(
     name: &str,
     wire: Vec<W>,
     key: impl Fn(&V) -> K,

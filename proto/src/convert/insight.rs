@@ -2,12 +2,12 @@
 
 use super::{Invalid, OnWire, Problem, choices, field, messages, nested, pair};
 use crate::v1 as pb;
-use rswarm_control::dry_run::changes::{Action as ChangeAction, ObjectChange, ValueChange};
+use rswarm_control::dry_run::changes::{ChangeKind as ChangeAction, ObjectChange, ValueChange};
 use rswarm_control::dry_run::difference::Difference;
-use rswarm_control::dry_run::{Outcome, PeakReservation, SlotChange, SlotPlacement};
+use rswarm_control::dry_run::{DryRunOutcome, PeakReservation, SlotChange, SlotPlacement};
 use rswarm_control::events::{Action, Event, Subject};
-use rswarm_control::explain::{Choice, Explanation, Past, Wait};
-use rswarm_control::headroom::{Headroom, Loss, Shortfall};
+use rswarm_control::explain::{Explanation, HistoryEntry, PlacementRank, Wait};
+use rswarm_control::headroom::{Headroom, NodeLoss, Shortfall};
 use rswarm_control::model::ContentKind;
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ messages! {
     Difference = pb::rehearsal::Difference { of, path, before, after }
     ObjectChange = pb::rehearsal::ObjectChange { object, action, values }
     ValueChange = pb::rehearsal::ValueChange { key, action, before, after }
-    SlotPlacement = pb::rehearsal::Place { name, before, after, fate, note }
-    PeakReservation = pb::rehearsal::Peak { node, before, most, after, capacity }
+    SlotPlacement = pb::rehearsal::Place { name, node_before [before], node_after [after], change [fate], pending_reason [note] }
+    PeakReservation = pb::rehearsal::Peak { node, before, peak [most], after, capacity }
 }
 
 pair!((String, String) = pb::event::Attribute { name, value });
@@ -86,7 +86,17 @@ nested! { Event = pb::Event; }
 impl From<Explanation> for pb::Explanation {
     fn from(explanation: Explanation) -> Self {
         use pb::explanation::{Fact, FilterFailure};
-        let Explanation { id, name, summary, facts, waits, refusals, nearest, choice, past } = explanation;
+        let Explanation {
+            id,
+            name,
+            summary,
+            facts,
+            waits,
+            node_rejections: refusals,
+            closest_node: nearest,
+            placement: choice,
+            history: past,
+        } = explanation;
         let fact = |(name, text): (&str, String)| Fact { name: name.into(), text };
         let refusal = |(reason, nodes)| FilterFailure { reason, nodes };
         Self {
@@ -106,42 +116,48 @@ impl From<Explanation> for pb::Explanation {
 
 impl From<Wait> for pb::explanation::Wait {
     fn from(wait: Wait) -> Self {
-        let Wait { who, what, since, next } = wait;
+        let Wait { subject: who, condition: what, since, next } = wait;
         let ms = |at: Option<rswarm_control::Timestamp>| at.map_or(0, |at| at.0);
         Self { who, what, since_ms: ms(since), next_ms: ms(next) }
     }
 }
 
-impl From<Choice> for pb::explanation::Choice {
-    fn from(choice: Choice) -> Self {
-        let Choice { rank, of, other, criteria, refused: rejected } = choice;
+impl From<PlacementRank> for pb::explanation::Choice {
+    fn from(choice: PlacementRank) -> Self {
+        let PlacementRank {
+            rank,
+            eligible_nodes: of,
+            best_alternative: other,
+            criteria,
+            rejection_reason: rejected,
+        } = choice;
         let criteria = criteria.into_iter().map(|criterion| pb::explanation::Criterion {
-            what: criterion.what,
-            here: criterion.here,
-            there: criterion.there,
-            decides: criterion.decides,
+            what: criterion.description,
+            here: criterion.current_value,
+            there: criterion.alternative_value,
+            decides: criterion.is_decisive,
         });
         Self { rank, of, other: other.unwrap_or_default(), criteria: criteria.collect(), refused: rejected }
     }
 }
 
-impl From<Past> for pb::explanation::Past {
-    fn from(past: Past) -> Self {
-        let Past { at, index, subject, what, by, why } = past;
+impl From<HistoryEntry> for pb::explanation::Past {
+    fn from(past: HistoryEntry) -> Self {
+        let HistoryEntry { at, index, subject, event: what, author: by, reason: why } = past;
         Self { at_ms: at.0, index, whom: subject, what, by, why }
     }
 }
 
 impl From<&Headroom> for pb::Spare {
     fn from(spare: &Headroom) -> Self {
-        let Headroom { losses, examined, of } = spare;
+        let Headroom { intolerable_losses: losses, examined_nodes: examined, candidate_nodes: of } = spare;
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let short = |short: &Shortfall| pb::spare::Shortfall {
             service: short.name.clone(),
             tasks: count(short.tasks),
-            why: short.why.clone(),
+            why: short.reason.clone(),
         };
-        let loss = |loss: &Loss| pb::spare::Loss {
+        let loss = |loss: &NodeLoss| pb::spare::Loss {
             node_id: loss.node.to_string(),
             hostname: loss.hostname.clone(),
             shortfalls: loss.shortfalls.iter().map(short).collect(),
@@ -150,9 +166,16 @@ impl From<&Headroom> for pb::Spare {
     }
 }
 
-impl From<&Outcome> for pb::Rehearsal {
-    fn from(outcome: &Outcome) -> Self {
-        let Outcome { differences, changes, places, peaks, took, settled } = outcome;
+impl From<&DryRunOutcome> for pb::Rehearsal {
+    fn from(outcome: &DryRunOutcome) -> Self {
+        let DryRunOutcome {
+            differences,
+            changes,
+            placements: places,
+            peak_reservations: peaks,
+            min_duration: took,
+            converges: settled,
+        } = outcome;
         Self {
             differences: differences.to_wire(),
             changes: changes.to_wire(),
@@ -167,17 +190,17 @@ impl From<&Outcome> for pb::Rehearsal {
     }
 }
 
-impl TryFrom<pb::Rehearsal> for Outcome {
+impl TryFrom<pb::Rehearsal> for DryRunOutcome {
     type Error = Invalid;
 
     fn try_from(wire: pb::Rehearsal) -> Result<Self, Invalid> {
         Ok(Self {
             differences: field("differences", wire.differences)?,
             changes: field("changes", wire.changes)?,
-            places: field("places", wire.places)?,
-            peaks: field("peaks", wire.peaks)?,
-            took: Duration::from_millis(wire.took_ms),
-            settled: wire.settled,
+            placements: field("places", wire.places)?,
+            peak_reservations: field("peaks", wire.peaks)?,
+            min_duration: Duration::from_millis(wire.took_ms),
+            converges: wire.settled,
         })
     }
 }

@@ -31,7 +31,7 @@ macro_rules! messages {
 
             fn try_from(wire: $wire) -> Result<Self, $crate::Invalid> {
                 let value = Self { $($field: $crate::convert::take!(wire, $field $($($part)*)?)),+ };
-                $(let value = $crate::convert::complete(value, $check)?;)?
+                $(let value = $crate::convert::finish_decoding(value, $check)?;)?
                 Ok(value)
             }
         }

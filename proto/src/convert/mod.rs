@@ -22,11 +22,11 @@ mod table;
 mod task;
 
 pub use brief::{Tasks, brief_service, brief_tasks, service_bytes};
-pub use delta::{chunk, chunks, part};
-pub(crate) use field::{OnWire, by_key, field};
+pub use delta::{decode_part, decode_parts, encode_part};
+pub(crate) use field::{OnWire, decode_map, field};
 pub(crate) use message::{choices, messages, nested, pair, put, take};
-pub use task::report;
-pub(crate) use task::{task, task_without_spec};
+pub use task::decode_report;
+pub(crate) use task::{decode_task, task_without_spec};
 
 use std::convert::Infallible;
 use std::fmt;
@@ -69,7 +69,7 @@ impl Invalid {
     }
 
     /// The same error, with the name of the enclosing field or message added to the path.
-    pub(crate) fn within(mut self, outer: impl fmt::Display) -> Self {
+    pub(crate) fn within_field(mut self, outer: impl fmt::Display) -> Self {
         let dot = if self.field.is_empty() || self.field.starts_with('[') { "" } else { "." };
         self.field = format!("{outer}{dot}{}", self.field);
         self
@@ -93,7 +93,7 @@ pub(crate) fn required<T>(field: &str, value: Option<T>) -> Result<T, Invalid> {
     value.ok_or_else(|| Invalid::new(field, Problem::Missing))
 }
 
-pub(crate) fn at_most(max: u16, field: &str, value: impl Into<u16>) -> Result<(), Invalid> {
+pub(crate) fn require_at_most(max: u16, field: &str, value: impl Into<u16>) -> Result<(), Invalid> {
     let value = value.into();
     if value > max {
         return Err(Invalid::new(field, Problem::TooLarge { value: value.into(), max: max.into() }));
@@ -102,7 +102,7 @@ pub(crate) fn at_most(max: u16, field: &str, value: impl Into<u16>) -> Result<()
 }
 
 /// Checks an object that was read from a message, or completes it.
-pub(crate) fn complete<M>(
+pub(crate) fn finish_decoding<M>(
     mut value: M,
     check: impl FnOnce(&mut M) -> Result<(), Invalid>,
 ) -> Result<M, Invalid> {

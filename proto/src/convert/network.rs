@@ -9,7 +9,7 @@ nested! { Subnet = pb::Subnet; }
 
 impl From<&Subnet> for pb::Subnet {
     fn from(subnet: &Subnet) -> Self {
-        Self { base: u32::from(subnet.base()), prefix: u32::from(subnet.prefix()) }
+        Self { base: u32::from(subnet.base()), prefix: u32::from(subnet.prefix_len()) }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Generic resources of nodes.
 
 use super::{Invalid, OnWire, Problem};
-use rswarm_control::model::{GenericResources, format_generic_resources, stocks};
+use rswarm_control::model::{GenericResources, format_generic_resources, parse_node_resources};
 
 impl OnWire<Vec<String>> for GenericResources {
     fn to_wire(&self) -> Vec<String> {
@@ -9,6 +9,6 @@ impl OnWire<Vec<String>> for GenericResources {
     }
 
     fn from_wire(wire: Vec<String>) -> Result<Self, Invalid> {
-        Ok(stocks(&wire).map_err(|error| Problem::Malformed(error.to_string()))?)
+        Ok(parse_node_resources(&wire).map_err(|error| Problem::Malformed(error.to_string()))?)
     }
 }

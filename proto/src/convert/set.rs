@@ -2,15 +2,15 @@
 
 use super::{OnWire, choices};
 use crate::v1::apply_set_response;
-use rswarm_control::admission::{Done, Outcome};
+use rswarm_control::admission::{Done, ObjectOutcome};
 
 choices! {
     Done = apply_set_response::Done { Created, Updated, Unchanged, Removed, Leaving }
 }
 
-impl From<&Outcome> for apply_set_response::Object {
-    fn from(outcome: &Outcome) -> Self {
-        let Outcome { kind, name, id, done } = outcome;
+impl From<&ObjectOutcome> for apply_set_response::Object {
+    fn from(outcome: &ObjectOutcome) -> Self {
+        let ObjectOutcome { kind, name, id, change: done } = outcome;
         Self {
             kind: (*kind).to_owned(),
             id: id.clone(),

@@ -1,10 +1,10 @@
 //! Complete endpoint tables. Nodes store them on disk, and those that do not support
 //! [deltas](super::delta) receive them. Generations are handled as for assignments.
 
-use super::{Invalid, OnWire, by_key, field, messages, nested, pair};
+use super::{Invalid, OnWire, decode_map, field, messages, nested, pair};
 use crate::v1 as pb;
 use rswarm_control::endpoints::{
-    Backend, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry, Table,
+    Backend, EndpointTable, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry,
 };
 use rswarm_control::http::HttpSource;
 use rswarm_control::model::LabelSettings;
@@ -12,17 +12,17 @@ use rswarm_control::{NetworkId, TaskId};
 use std::net::Ipv4Addr;
 
 messages! {
-    Route = pb::Route { node, service, names }
+    Route = pb::Route { node, service, dns_names [names] }
     // Services without a virtual IP are listed separately, and their zero is ignored.
     ServiceEntry = pb::ServiceEntry {
-        service, name, aliases, vip, client_affinity, backends, draining, allow, stack
+        service, name, aliases, vip, client_affinity, backends, draining, allow_list [allow], stack
     }
     PublishedPort = pb::TablePort {
-        published, protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
+        published_port [published], protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
         backends, host_ip
     }
-    RoutedService = pb::RoutedService { service, name, http, labels, source, exposed_port, vni, backends }
-    HttpSource = pb::HttpSource { routes, labels, settings, port, names }
+    RoutedService = pb::RoutedService { service, name, legacy_http_routes [http], labels, source, exposed_port, vni, backends }
+    HttpSource = pb::HttpSource { routes, labels, settings, port, names_by_network [names] }
     LabelSettings = pb::LabelSettings {
         requires_enable, constraints, http_entry_points, https_entry_points, unserved_entry_points,
         default_middlewares, ignored_tls_options
@@ -31,9 +31,16 @@ messages! {
 
 pair!((Ipv4Addr, Route) = pb::Route { address, .. });
 
-impl From<&Table> for pb::Table {
-    fn from(table: &Table) -> Self {
-        let Table { peers, networks, ports, routed, challenge_responses, without_http } = table;
+impl From<&EndpointTable> for pb::Table {
+    fn from(table: &EndpointTable) -> Self {
+        let EndpointTable {
+            peers,
+            networks,
+            ports,
+            routed_services: routed,
+            challenge_responses,
+            without_http,
+        } = table;
         Self {
             generation: 0,
             without_http: *without_http,
@@ -47,16 +54,16 @@ impl From<&Table> for pb::Table {
     }
 }
 
-impl TryFrom<pb::Table> for Table {
+impl TryFrom<pb::Table> for EndpointTable {
     type Error = Invalid;
 
     fn try_from(wire: pb::Table) -> Result<Self, Invalid> {
         Ok(Self {
             without_http: wire.without_http,
             peers: field("peers", wire.peers)?,
-            networks: by_key("networks", wire.networks, |table: &NetworkTable| table.network.id)?,
+            networks: decode_map("networks", wire.networks, |table: &NetworkTable| table.network.id)?,
             ports: field("ports", [wire.ports, wire.bound_ports].concat())?,
-            routed: field("routed", wire.routed)?,
+            routed_services: field("routed", wire.routed)?,
             challenge_responses: field("answers", wire.challenge_responses)?,
         })
     }

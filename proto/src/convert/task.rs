@@ -3,7 +3,7 @@
 use super::{Invalid, OnWire, field, nested, pair, required};
 use crate::v1 as pb;
 use rswarm_control::model::{
-    Actor, Claims, PendingReason, Slot, Step, Task, TaskReason, TaskSpec, TaskStatus,
+    Actor, PendingReason, ResourceClaims, Slot, Step, Task, TaskReason, TaskSpec, TaskStatus,
 };
 use rswarm_control::{NetworkId, NodeId, Report};
 use std::net::Ipv4Addr;
@@ -86,12 +86,12 @@ impl TryFrom<pb::Task> for Task {
 
     fn try_from(mut wire: pb::Task) -> Result<Self, Invalid> {
         let spec = field("spec", wire.spec.take())?;
-        task(wire, spec)
+        decode_task(wire, spec)
     }
 }
 
 /// A task with the given spec; the message's own is ignored.
-pub(crate) fn task(wire: pb::Task, spec: Arc<TaskSpec>) -> Result<Task, Invalid> {
+pub(crate) fn decode_task(wire: pb::Task, spec: Arc<TaskSpec>) -> Result<Task, Invalid> {
     Ok(Task {
         id: field("id", wire.id)?,
         meta: field("meta", wire.meta)?,
@@ -139,7 +139,7 @@ impl TryFrom<pb::Slot> for Slot {
     }
 }
 
-impl OnWire<Vec<pb::Claim>> for Claims {
+impl OnWire<Vec<pb::Claim>> for ResourceClaims {
     fn to_wire(&self) -> Vec<pb::Claim> {
         let one = |kind: &String, name: &String| pb::Claim { kind: kind.clone(), name: name.clone() };
         self.iter().flat_map(|(kind, names)| names.iter().map(move |name| one(kind, name))).collect()
@@ -219,7 +219,7 @@ impl From<&Report> for pb::TaskReport {
 ///
 /// # Errors
 /// If the message names no task, or has an invalid state.
-pub fn report(node: NodeId, wire: pb::TaskReport) -> Result<Report, Invalid> {
+pub fn decode_report(node: NodeId, wire: pb::TaskReport) -> Result<Report, Invalid> {
     let TaskStatus { message, error, exit_code, pid, health, exposed_port, closed_ports, reason, .. } =
         field("status", wire.status)?;
     let (task, observed) = (field("task_id", wire.task_id)?, field("observed", wire.observed)?);
@@ -254,7 +254,7 @@ mod tests {
                 status: Some(pb::TaskStatus { reason: name.into(), ..Default::default() }),
                 ready: None,
             };
-            assert_eq!(report(NodeId(1), wire).expect("the report is valid").reason, reason);
+            assert_eq!(decode_report(NodeId(1), wire).expect("the report is valid").reason, reason);
         }
     }
 }

@@ -33,7 +33,7 @@ pub enum DecodeError {
 
 /// Encodes a proposal for the log. Equal proposals have equal bytes.
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
-    let Proposal { changes, at } = proposal;
+    let Proposal { changes, proposed_at: at } = proposal;
     let wire = disk::Proposal { format: PROPOSAL_FORMAT, at_ms: at.0, changes: changes.to_wire() };
     wire.encode_to_vec().into()
 }
@@ -47,5 +47,5 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
     if wire.format != PROPOSAL_FORMAT {
         return Err(DecodeError::Format(wire.format));
     }
-    Ok(Proposal { changes: field("changes", wire.changes)?, at: Timestamp(wire.at_ms) })
+    Ok(Proposal { changes: field("changes", wire.changes)?, proposed_at: Timestamp(wire.at_ms) })
 }

@@ -5,7 +5,7 @@
 //! 4-byte little-endian length and a message. The last record contains the number of preceding records. There are no
 //! checksums here; the log protects the files that it stores against corruption.
 
-use crate::convert::{Invalid, OnWire, Problem, field, task, task_without_spec};
+use crate::convert::{Invalid, OnWire, Problem, decode_task, field, task_without_spec};
 use crate::v1::store as disk;
 use crate::v1::store::record::{
     End, Forgotten, Gateway, Happened, Head, RemovedNode, Request, SharedSpec, Volumes, What,
@@ -57,7 +57,7 @@ pub fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<()> {
     let snapshot = state.snapshot();
     let Snapshot { index, clock, next_number, next_raft, forgotten, .. } = snapshot;
     to.write_all(&MAGIC)?;
-    let mut to = Records { to, written: 0, buffer: Vec::new() };
+    let mut to = RecordWriter { writer: to, written: 0, buffer: Vec::new() };
     to.put(What::Head(Head { index, clock_ms: clock.0, next_number, next_raft }))?;
     if let Some(cluster) = &snapshot.cluster {
         to.put(What::Cluster(cluster.to_wire()))?;
@@ -73,8 +73,8 @@ pub fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<()> {
         let (node, network) = (node.to_wire(), network.to_wire());
         to.put(What::Gateway(Gateway { node, network, address: address.to_wire() }))?;
     }
-    let mut specs = Specs::default();
-    snapshot.services.iter().for_each(|service| specs.of_service(service));
+    let mut specs = SpecCache::default();
+    snapshot.services.iter().for_each(|service| specs.add_service(service));
     for task in snapshot.tasks {
         let key = (task.service, task.spec_version);
         if !specs.0.get(&key).is_some_and(|known| Arc::ptr_eq(known, &task.spec) || *known == task.spec) {
@@ -114,7 +114,7 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<State, SnapshotError> {
         return Err(SnapshotError::Format);
     }
     let mut snapshot = Snapshot::default();
-    let mut specs = Specs::default();
+    let mut specs = SpecCache::default();
     let mut buffer = Vec::new();
     for record in 0.. {
         let damaged = |why: String| SnapshotError::Damaged { record, why };
@@ -141,14 +141,14 @@ macro_rules! records {
         $table:ident: $key:ty => $kind:ident $([record $record:ident])? $([key $field:ident])? $([put $put:ident])?,
     )+) => {
         /// Writes the objects of all tables that have a record of their own.
-        fn put_objects(snapshot: &Snapshot, to: &mut Records) -> io::Result<()> {
+        fn put_objects(snapshot: &Snapshot, to: &mut RecordWriter) -> io::Result<()> {
             $($(for object in &snapshot.$table {
                 to.put(What::$record(object.to_wire()))?;
             })?)+
             Ok(())
         }
 
-        fn take(snapshot: &mut Snapshot, specs: &mut Specs, what: What) -> Result<(), Invalid> {
+        fn take(snapshot: &mut Snapshot, specs: &mut SpecCache, what: What) -> Result<(), Invalid> {
             let is_service = matches!(what, What::Service(_));
             match what {
                 $($(What::$record(object) => snapshot.$table.push(OnWire::from_wire(object)?),)?)+
@@ -179,7 +179,7 @@ macro_rules! records {
                     let service: ServiceId = field("service", wire.service.clone())?;
                     let spec = specs.0.get(&(service, wire.spec_version));
                     let spec = spec.ok_or_else(|| Invalid::new("spec", Problem::Missing))?;
-                    snapshot.tasks.push(Arc::new(task(wire, spec.clone())?));
+                    snapshot.tasks.push(Arc::new(decode_task(wire, spec.clone())?));
                 }
                 What::Request(Request { request, at_ms, answer: response }) => {
                     let (request, response) = (field("request", request)?, field("answer", response)?);
@@ -190,7 +190,7 @@ macro_rules! records {
                 What::End(_) => {}
             }
             if let Some(service) = snapshot.services.last().filter(|_| is_service) {
-                specs.of_service(service);
+                specs.add_service(service);
             }
             Ok(())
         }
@@ -200,21 +200,21 @@ each_table!(records);
 
 /// The task specs read so far, by service and `spec_version`.
 #[derive(Default)]
-struct Specs(HashMap<(ServiceId, u64), Arc<TaskSpec>>);
+struct SpecCache(HashMap<(ServiceId, u64), Arc<TaskSpec>>);
 
-impl Specs {
-    fn of_service(&mut self, service: &Service) {
+impl SpecCache {
+    fn add_service(&mut self, service: &Service) {
         self.0.insert((service.id, service.spec_version), service.spec.task.clone());
     }
 }
 
-struct Records<'a> {
-    to: &'a mut dyn Write,
+struct RecordWriter<'a> {
+    writer: &'a mut dyn Write,
     written: u64,
     buffer: Vec<u8>,
 }
 
-impl Records<'_> {
+impl RecordWriter<'_> {
     fn put(&mut self, what: What) -> io::Result<()> {
         let record = disk::Record { what: Some(what) };
         let length = record.encoded_len();
@@ -226,7 +226,7 @@ impl Records<'_> {
         self.buffer.extend(u32::try_from(length).expect("RECORD_BYTES_MAX is below 2^32").to_le_bytes());
         record.encode(&mut self.buffer).expect("a Vec grows as needed");
         self.written += 1;
-        self.to.write_all(&self.buffer)
+        self.writer.write_all(&self.buffer)
     }
 }
 

@@ -9,13 +9,13 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use prost::Message;
-use rswarm_control::assignment::{Assignment, Difference};
-use rswarm_control::endpoints::{NodesDelta, Part, PartDelta, SectionDelta, Table};
+use rswarm_control::assignment::{Assignment, AssignmentDelta};
+use rswarm_control::endpoints::{DirectoryPart, EndpointTable, NodesDelta, PartDelta, SectionDelta};
 use rswarm_control::model::Node;
 use rswarm_control::{
     Change, NetworkId, NodeId, PayloadId, Proposal, Report, Snapshot, State, TaskId, Timestamp,
 };
-use rswarm_proto::convert::{chunks, part};
+use rswarm_proto::convert::{decode_parts, encode_part};
 use rswarm_proto::store::{decode_proposal, encode_proposal, read_snapshot, write_snapshot};
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,7 +119,10 @@ fn forms_of_proposals_are_read_for_good() {
     };
     complete("proposal", &wanted, || {
         let at = Timestamp(1_795_000_000_000);
-        longest(Change::sample().prop_map(move |change| Proposal { changes: vec![change], at }), of_change)
+        longest(
+            Change::sample().prop_map(move |change| Proposal { changes: vec![change], proposed_at: at }),
+            of_change,
+        )
     });
     for (version, name, bytes) in stored("proposal") {
         let proposal = decode_proposal(&bytes).unwrap_or_else(|error| panic!("{name} of {version}: {error}"));
@@ -211,11 +214,12 @@ fn from_node() -> BTreeMap<String, Vec<u8>> {
 fn to_node() -> BTreeMap<String, Vec<u8>> {
     use pb::to_node::What;
     let assignment = drawn(Assignment::sample(), |all| pb::Assignment::from(all).encoded_len());
-    let difference = drawn(Difference::sample(), |all| pb::AssignmentDifference::from(all).encoded_len());
-    let table = drawn(Table::sample(), |table| pb::Table::from(table).encoded_len());
-    let size = |chunk: &_| part(chunk).len();
+    let difference =
+        drawn(AssignmentDelta::sample(), |all| pb::AssignmentDifference::from(all).encoded_len());
+    let table = drawn(EndpointTable::sample(), |table| pb::Table::from(table).encoded_len());
+    let size = |chunk: &_| encode_part(chunk).len();
     let section =
-        <(Part, SectionDelta)>::sample().prop_map(|(part, update)| PartDelta::Section(part, update));
+        <(DirectoryPart, SectionDelta)>::sample().prop_map(|(part, update)| PartDelta::Section(part, update));
     let chunks = [drawn(NodesDelta::sample().prop_map(PartDelta::Nodes), size), drawn(section, size)];
     let manager = pb::Manager {
         node_id: NodeId(7).to_string(),
@@ -243,7 +247,7 @@ fn to_node() -> BTreeMap<String, Vec<u8>> {
         What::Update(pb::TableUpdate {
             follows: 11,
             generation: 12,
-            parts: chunks.iter().map(part).collect(),
+            parts: chunks.iter().map(encode_part).collect(),
             left: vec![7],
         }),
         What::Roots(pb::Roots { ca_pem: "root".into(), also: vec!["next".into()], wanted: "d2".into() }),
@@ -286,7 +290,7 @@ fn forms_of_sessions_are_read_for_good() {
         // Messages that are converted to the model are also converted back.
         if let Some(pb::from_node::What::Reports(all)) = &mut message.what {
             for wire in &mut all.reports {
-                let report: Report = rswarm_proto::convert::report(NodeId(1), wire.clone())
+                let report: Report = rswarm_proto::convert::decode_report(NodeId(1), wire.clone())
                     .unwrap_or_else(|error| panic!("{name} of {version}: {error}"));
                 *wire = (&report).into();
             }
@@ -302,11 +306,13 @@ fn forms_of_sessions_are_read_for_good() {
                 *wire = (&Assignment::try_from(wire.clone()).unwrap_or_else(|error| wrong(error))).into();
             }
             Some(What::Difference(wire)) => {
-                *wire = (&Difference::try_from(wire.clone()).unwrap_or_else(|error| wrong(error))).into();
+                *wire =
+                    (&AssignmentDelta::try_from(wire.clone()).unwrap_or_else(|error| wrong(error))).into();
             }
             Some(What::Table(wire)) => {
-                let again =
-                    pb::Table::from(&Table::try_from(wire.clone()).unwrap_or_else(|error| wrong(error)));
+                let again = pb::Table::from(
+                    &EndpointTable::try_from(wire.clone()).unwrap_or_else(|error| wrong(error)),
+                );
                 // Two fields of a backend only exist for older nodes, which read but do not use them.
                 let mut output = wire.clone();
                 let entries = output.networks.iter_mut().flat_map(|network| &mut network.services);
@@ -317,8 +323,8 @@ fn forms_of_sessions_are_read_for_good() {
                 assert_eq!(again, output, "{name} of {version} says something else today");
             }
             Some(What::Update(wire)) => {
-                let chunks = chunks(wire).unwrap_or_else(|error| wrong(error));
-                let again: Vec<_> = chunks.iter().map(part).collect();
+                let chunks = decode_parts(wire).unwrap_or_else(|error| wrong(error));
+                let again: Vec<_> = chunks.iter().map(encode_part).collect();
                 // In the older form, rows contain their addresses and slots without delta encoding.
                 let said_so = name == "update";
                 wire.parts =

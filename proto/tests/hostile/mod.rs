@@ -4,8 +4,8 @@
 
 use prost::Message;
 use rswarm_control::NodeId;
-use rswarm_control::assignment::{Assignment, Difference};
-use rswarm_control::endpoints::Table;
+use rswarm_control::assignment::{Assignment, AssignmentDelta};
+use rswarm_control::endpoints::EndpointTable;
 use rswarm_proto::store::{decode_proposal, encode_proposal, read_snapshot, write_snapshot};
 use rswarm_proto::v1 as pb;
 
@@ -32,8 +32,8 @@ pub fn session(bytes: &[u8]) {
         let Ok(message) = pb::FromNode::decode(bytes) else { return };
         if let Some(pb::from_node::What::Reports(all)) = message.what {
             for wire in all.reports {
-                let Ok(report) = rswarm_proto::convert::report(NodeId(1), wire) else { continue };
-                let again = rswarm_proto::convert::report(NodeId(1), (&report).into());
+                let Ok(report) = rswarm_proto::convert::decode_report(NodeId(1), wire) else { continue };
+                let again = rswarm_proto::convert::decode_report(NodeId(1), (&report).into());
                 assert_eq!(again.ok(), Some(report));
             }
         }
@@ -47,14 +47,14 @@ pub fn session(bytes: &[u8]) {
             }
         }
         Some(pb::to_node::What::Difference(wire)) => {
-            if let Ok(difference) = Difference::try_from(wire) {
-                let again = Difference::try_from(pb::AssignmentDifference::from(&difference));
+            if let Ok(difference) = AssignmentDelta::try_from(wire) {
+                let again = AssignmentDelta::try_from(pb::AssignmentDifference::from(&difference));
                 assert_eq!(again.ok(), Some(difference));
             }
         }
         Some(pb::to_node::What::Table(wire)) => {
-            if let Ok(table) = Table::try_from(wire) {
-                assert_eq!(Table::try_from(pb::Table::from(&table)).ok(), Some(table));
+            if let Ok(table) = EndpointTable::try_from(wire) {
+                assert_eq!(EndpointTable::try_from(pb::Table::from(&table)).ok(), Some(table));
             }
         }
         _ => {}

@@ -55,11 +55,11 @@ fn valid<T: Any>(mut value: T) -> T {
     fn make_valid<T: Any>(value: &mut dyn Any, make_valid: impl FnOnce(&mut T)) {
         value.downcast_mut().map(make_valid);
     }
-    let claimed = |claims: &mut Claims| claims.retain(|_, names| !names.is_empty());
+    let claimed = |claims: &mut ResourceClaims| claims.retain(|_, names| !names.is_empty());
     make_valid(&mut value, |cluster: &mut Cluster| cluster.level = cluster.level.max(1));
     make_valid(&mut value, |node: &mut Description| {
-        node.generic =
-            stocks(&["gpu=4", "nic=eth1", "nic=eth2"][..node.generic.len()]).expect("they make sense");
+        node.generic = parse_node_resources(&["gpu=4", "nic=eth1", "nic=eth2"][..node.generic.len()])
+            .expect("they make sense");
     });
     make_valid(&mut value, |task: &mut Task| claimed(&mut task.claims));
     make_valid(&mut value, |change: &mut Change| {

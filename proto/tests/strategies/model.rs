@@ -19,7 +19,7 @@ samples! {
     TaskId = wrapped(TaskId);
     RaftId = (1..=u64::MAX).prop_map(RaftId);
     Timestamp = wrapped(Timestamp);
-    Secret = wrapped(Secret);
+    SecretString = wrapped(SecretString);
 }
 
 structs! {
@@ -31,11 +31,11 @@ structs! {
 }
 
 samples! {
-    Opaque = vec(any::<u8>(), 0..20).prop_map(|bytes| Opaque(bytes.into()));
+    RedactedBytes = vec(any::<u8>(), 0..20).prop_map(|bytes| RedactedBytes(bytes.into()));
     GenericResource = wrapped(GenericResource::Count);
     Taint = written(&["gpu:no-schedule", "a=b:no-execute", "gpu=x:prefer-no-schedule"]);
     Toleration = written(&["*", "gpu", "a=b:no-execute"]);
-    Preference = written(&["spread=node.labels.zone", "prefer=node.role==worker,weight=-7"]);
+    PlacementPreference = written(&["spread=node.labels.zone", "prefer=node.role==worker,weight=-7"]);
     Affinity = {
         let rules = ["db", "web,over=engine.labels.rack", "cache,over=node.labels.zone,weight=9"];
         let affinity = (AffinityRule::sample(), prop::sample::select(rules.to_vec()));
@@ -62,6 +62,6 @@ samples! {
 }
 
 /// Generic resources of a task, by name.
-pub fn claims() -> impl Strategy<Value = Claims> {
+pub fn claims() -> impl Strategy<Value = ResourceClaims> {
     btree_map("[a-z]{1,4}", btree_set("[a-z]{1,4}", 1..3), 0..3)
 }

@@ -3,7 +3,7 @@
 use super::model::claims;
 use super::sample::{Sample, keyed, wrapped};
 use proptest::prelude::*;
-use rswarm_control::assignment::{AssignedTask, Assignment, Difference, TaskStorage};
+use rswarm_control::assignment::{AssignedTask, Assignment, AssignmentDelta, TaskStorage};
 use rswarm_control::events::{Action, Event, Subject};
 use rswarm_control::model::Network;
 use rswarm_control::state::Object;
@@ -14,24 +14,24 @@ use std::sync::Arc;
 choices! { Action { Create, Update, Healthy, Orphan } VolumeRole { Home, Away, Unknown, Independent } }
 
 structs! {
-    Proposal { changes, at }
+    Proposal { changes, proposed_at }
     Event { index, at, subject, action, name, attributes }
     AssignedTask {
-        id, service, service_name, slot, spec, desired, ended, started, unhealthy, addresses,
-        claims: claims(), credential, depends_on, storage
+        id, service, service_name, slot, spec, desired_state, is_terminal, was_started, is_unhealthy, addresses,
+        resource_claims: claims(), registry_credential, depends_on, storage
     }
     Assignment {
         tasks: keyed(|task: &AssignedTask| task.id), networks: keyed(|network: &Arc<Network>| network.id),
-        payloads, certificates, route_files, gateway, volumes: keyed(|volume: &AssignedVolume| volume.name.clone())
+        payload_ids, certificate_ids, route_files, gateway, volumes: keyed(|volume: &AssignedVolume| volume.name.clone())
     }
-    Difference {
+    AssignmentDelta {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
         removed_certificates, route_files, gateway, volumes, removed_volumes
     }
-    TaskStorage { current, create_paths, anonymous_prefix, superseded }
-    AssignedVolume { name, role, generation, origin, source_generation, aborted, discard, transfer }
-    AssignedMove { generation, peer, peer_addr, finalizing, base, images }
-    MoveImage { image, digest, credential }
+    TaskStorage { needs_current_copy, create_paths, anonymous_prefix, superseded_uploads }
+    AssignedVolume { name, role, generation, origin, source_generation, aborted_generation, discarded_generations, active_move }
+    AssignedMove { generation, peer, peer_addr, is_finalizing, base_generation, images }
+    MoveImage { image, digest, registry_credential }
 }
 
 samples! {
@@ -46,4 +46,4 @@ samples! {
 }
 
 use rswarm_control::assignment::RouteFiles;
-structs! { RouteFiles { passwords, pages, own_certificates } }
+structs! { RouteFiles { password_files, maintenance_pages, own_certificates } }

@@ -4,8 +4,8 @@ use super::sample::{Sample, keyed, wrapped};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use rswarm_control::endpoints::{
-    Backend, Discovery, NetworkTable, NodeEntry, NodesDelta, Part, PartDelta, PublishedPort, Route,
-    RoutedService, SectionDelta, ServiceAccess, ServiceEntry, Table, TaskEntry, TrafficState,
+    Backend, DirectoryPart, DiscoverySettings, EndpointTable, NetworkTable, NodeEntry, NodesDelta, PartDelta,
+    PublishedPort, Route, RoutedService, SectionDelta, ServiceAccess, ServiceEntry, TaskEntry, TrafficState,
 };
 use rswarm_control::http::HttpSource;
 use rswarm_control::model::Slot;
@@ -13,8 +13,8 @@ use rswarm_control::model::Slot;
 choices! { TrafficState { Routed, Serving, Draining } }
 
 structs! {
-    Table {
-        peers, networks: keyed(|table: &NetworkTable| table.network.id), routed, challenge_responses, without_http,
+    EndpointTable {
+        peers, networks: keyed(|table: &NetworkTable| table.network.id), routed_services, challenge_responses, without_http,
         ports: <Vec<PublishedPort>>::sample().prop_map(|mut ports| {
             ports.sort_by_key(|port| port.host_ip.is_some());
             ports
@@ -27,47 +27,47 @@ structs! {
             services
         })
     }
-    Route { node, service, names }
-    ServiceEntry { service, name, aliases, vip, client_affinity, backends, draining, allow, stack }
+    Route { node, service, dns_names }
+    ServiceEntry { service, name, aliases, vip, client_affinity, backends, draining, allow_list, stack }
     Backend { slot, node, address, spec_version }
     PublishedPort {
-        published, protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
+        published_port, protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
         backends, host_ip
     }
-    RoutedService { service, name, http, labels, source, exposed_port, vni, backends }
-    HttpSource { routes, labels, settings, port, names }
-    NodesDelta { whole, places: pairs(4), gone }
+    RoutedService { service, name, legacy_http_routes, labels, source, exposed_port, vni, backends }
+    HttpSource { routes, labels, settings, port, names_by_network }
+    NodesDelta { is_snapshot, upserted: pairs(4), removed }
     NodeEntry { id, addr, status, without_http, hostname }
-    ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow, http, http_labels, http_source }
-    Discovery { stack, hostname, domainname }
-    TaskEntry { service, slot, node, standing, spec_version, fails_startup_probe, task, exposed_port }
+    ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list, legacy_http_routes, http_labels, http_source }
+    DiscoverySettings { stack, hostname, domainname }
+    TaskEntry { service, slot, node, traffic_state, spec_version, fails_startup_probe, task, exposed_port }
 }
 
 samples! {
-    Part = prop_oneof![Just(Part::Published), wrapped(Part::Network)];
+    DirectoryPart = prop_oneof![Just(DirectoryPart::Published), wrapped(DirectoryPart::Network)];
     SectionDelta = fields!(SectionDelta {
-        whole,
+        is_snapshot,
         network,
         services,
         services_gone,
-        rows: pairs(9),
-        turned: pairs(9),
+        upserted_tasks: pairs(9),
+        traffic_changes: pairs(9),
         rows_gone: vec(Sample::sample(), 0..9),
         challenge_responses,
         answers_gone,
     })
     .prop_map(|mut update| {
-        update.rows.sort_by_key(|((vni, _), row)| {
+        update.upserted_tasks.sort_by_key(|((vni, _), row)| {
             let is_global = matches!(row.slot, Slot::Node(_));
-            (row.service, *vni, row.standing, is_global, row.spec_version, row.fails_startup_probe, row.task.0 != 0)
+            (row.service, *vni, row.traffic_state, is_global, row.spec_version, row.fails_startup_probe, row.task.0 != 0)
         });
-        update.turned.sort_by_key(|((vni, _), standing)| (*vni, *standing));
+        update.traffic_changes.sort_by_key(|((vni, _), standing)| (*vni, *standing));
         update.rows_gone.sort_by_key(|(vni, _)| *vni);
         update
     });
     PartDelta = prop_oneof![
         wrapped(PartDelta::Nodes),
-        (Part::sample(), SectionDelta::sample()).prop_map(|(part, update)| PartDelta::Section(part, update)),
+        (DirectoryPart::sample(), SectionDelta::sample()).prop_map(|(part, update)| PartDelta::Section(part, update)),
     ];
 }
 

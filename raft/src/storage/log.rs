@@ -11,8 +11,8 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::oneshot;
 
-use super::wal::{Done, Op, Recovered, Wal};
-use crate::disk::Gauge;
+use super::wal::{Completion, Op, Recovered, Wal};
+use crate::disk::DiskGauge;
 use crate::format::payload_len;
 use crate::types::{Entry, LogId, Types, Vote};
 
@@ -29,7 +29,7 @@ pub(crate) struct LogStore(Arc<Shared>);
 struct Shared {
     memory: RwLock<Memory>,
     wal: Wal,
-    gauge: Gauge,
+    gauge: DiskGauge,
 }
 
 /// The part of the log in memory. **Invariant:** `entries` are consecutive, and the first follows `purged`.
@@ -38,14 +38,14 @@ struct Memory {
     vote: Option<Vote>,
     committed: Option<LogId>,
     /// Whether `committed` still has to be written, which is already scheduled.
-    unmarked: bool,
+    commit_pending: bool,
     purged: Option<LogId>,
     entries: VecDeque<Entry>,
     bytes: usize,
 }
 
 impl Memory {
-    fn first(&self) -> u64 {
+    fn first_index(&self) -> u64 {
         match self.purged {
             Some(id) => id.index + 1,
             None => self.entries.front().map_or(0, |entry| entry.log_id.index),
@@ -54,15 +54,15 @@ impl Memory {
 
     /// The index that the next entry must have.
     fn next(&self) -> Option<u64> {
-        self.last().map(|id| id.index + 1)
+        self.last_log_id().map(|id| id.index + 1)
     }
 
-    fn last(&self) -> Option<LogId> {
+    fn last_log_id(&self) -> Option<LogId> {
         self.entries.back().map(|entry| entry.log_id).or(self.purged)
     }
 
     fn range(&self, range: &impl RangeBounds<u64>) -> std::ops::Range<usize> {
-        let first = self.first();
+        let first = self.first_index();
         let start = match range.start_bound() {
             Bound::Included(index) => *index,
             Bound::Excluded(index) => index + 1,
@@ -81,14 +81,14 @@ impl Memory {
 }
 
 impl LogStore {
-    pub(crate) fn new(wal: Wal, recovered: Recovered, gauge: Gauge) -> Self {
+    pub(crate) fn new(wal: Wal, recovered: Recovered, gauge: DiskGauge) -> Self {
         let Recovered { vote, committed, purged, mut entries, .. } = recovered;
         let first = purged.map_or(0, |id| id.index + 1);
         while entries.front().is_some_and(|entry| entry.log_id.index < first) {
             entries.pop_front();
         }
         let bytes = entries.iter().map(payload_len).sum();
-        let memory = Memory { vote, committed, unmarked: false, purged, entries, bytes };
+        let memory = Memory { vote, committed, commit_pending: false, purged, entries, bytes };
         Self(Arc::new(Shared { memory: RwLock::new(memory), wal, gauge }))
     }
 
@@ -120,7 +120,7 @@ impl LogStore {
         before.checked_sub(1).and_then(|at| memory.entries.get(at)).map_or(0, |entry| entry.log_id.index)
     }
 
-    pub(crate) fn gauge(&self) -> &Gauge {
+    pub(crate) fn gauge(&self) -> &DiskGauge {
         &self.0.gauge
     }
 
@@ -134,7 +134,7 @@ impl LogStore {
 
     /// Syncs the log, stops the writer and closes the files; later writes fail. Blocks.
     pub(crate) fn close(&self) {
-        self.0.mark();
+        self.0.write_commit_index();
         self.0.wal.close();
     }
 
@@ -153,9 +153,9 @@ impl Shared {
     }
 
     /// Writes the committed index if it has changed.
-    fn mark(&self) {
+    fn write_commit_index(&self) {
         let mut memory = self.write();
-        if std::mem::take(&mut memory.unmarked) {
+        if std::mem::take(&mut memory.commit_pending) {
             self.wal.push(Op::Committed(memory.committed));
         }
     }
@@ -200,7 +200,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let memory = self.read();
-        Ok(LogState { last_purged_log_id: memory.purged, last_log_id: memory.last() })
+        Ok(LogState { last_purged_log_id: memory.purged, last_log_id: memory.last_log_id() })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -212,7 +212,7 @@ impl RaftLogStorage<Types> for LogStore {
         {
             let mut memory = self.write();
             memory.vote = Some(*vote);
-            self.0.wal.push(Op::Vote { vote: *vote, done: Done::Notify(done) });
+            self.0.wal.push(Op::Vote { vote: *vote, done: Completion::Notify(done) });
         }
         await_completion(response).await
     }
@@ -221,12 +221,12 @@ impl RaftLogStorage<Types> for LogStore {
         let mut memory = self.write();
         if memory.committed != committed {
             memory.committed = committed;
-            if !std::mem::replace(&mut memory.unmarked, true) {
+            if !std::mem::replace(&mut memory.commit_pending, true) {
                 let shared = Arc::downgrade(&self.0);
                 tokio::spawn(async move {
                     tokio::time::sleep(COMMIT_MARK_DELAY).await;
                     if let Some(shared) = shared.upgrade() {
-                        shared.mark();
+                        shared.write_commit_index();
                     }
                 });
             }
@@ -237,7 +237,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let memory = self.read();
         // The stored index may refer to entries that were truncated or replaced by a snapshot.
-        Ok(memory.committed.min(memory.last()))
+        Ok(memory.committed.min(memory.last_log_id()))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -257,7 +257,7 @@ impl RaftLogStorage<Types> for LogStore {
         }
         memory.bytes += entries.iter().map(payload_len).sum::<usize>();
         memory.entries.extend(entries.iter().cloned());
-        self.0.wal.push(Op::Append { entries, done: Done::Flushed(callback) });
+        self.0.wal.push(Op::Append { entries, done: Completion::Flushed(callback) });
         Ok(())
     }
 
@@ -270,7 +270,7 @@ impl RaftLogStorage<Types> for LogStore {
                 let entry = memory.entries.pop_back().expect("there is a last one");
                 memory.bytes -= payload_len(&entry);
             }
-            self.0.wal.push(Op::Truncate { after: last, done: Done::Notify(done) });
+            self.0.wal.push(Op::Truncate { after: last, done: Completion::Notify(done) });
         }
         await_completion(response).await
     }
@@ -287,7 +287,7 @@ impl RaftLogStorage<Types> for LogStore {
                 memory.bytes -= payload_len(&entry);
             }
             memory.purged = Some(upto);
-            self.0.wal.push(Op::Purge { upto, done: Done::Notify(done) });
+            self.0.wal.push(Op::Purge { upto, done: Completion::Notify(done) });
         }
         await_completion(response).await
     }

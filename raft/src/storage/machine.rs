@@ -11,7 +11,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, S
 use tokio::sync::watch;
 
 use super::snapshot::{SnapshotFile, Snapshots};
-use crate::failpoint::reach;
+use crate::failpoint::check_failpoint;
 use crate::types::{LogId, Payload, SnapshotMeta, StoredMembership, Types};
 use crate::{Entry, Frozen, StateMachine};
 
@@ -47,7 +47,7 @@ impl Machine {
         self.applied.subscribe()
     }
 
-    fn reached(&self, id: Option<LogId>) {
+    fn publish_applied(&self, id: Option<LogId>) {
         self.applied.send_replace(id.map_or(0, |id| id.index));
     }
 
@@ -58,7 +58,11 @@ impl Machine {
 }
 
 impl State {
-    fn guarded<T>(&mut self, what: &str, act: impl FnOnce(&mut dyn StateMachine) -> T) -> io::Result<T> {
+    fn run_catching_panic<T>(
+        &mut self,
+        what: &str,
+        act: impl FnOnce(&mut dyn StateMachine) -> T,
+    ) -> io::Result<T> {
         if self.poisoned {
             return Err(io::Error::other("the state machine panicked before; the log must be reopened"));
         }
@@ -90,7 +94,7 @@ impl State {
             }
         }
         if !entries.is_empty() {
-            let given = self.guarded("apply entries", |machine| machine.apply(entries))?;
+            let given = self.run_catching_panic("apply entries", |machine| machine.apply(entries))?;
             if given.len() != positions.len() {
                 self.poisoned = true;
                 return Err(io::Error::other("the state machine did not return a response for each entry"));
@@ -126,7 +130,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
             let mut writer = snapshots.create_waiting_for_space(meta)?;
             frozen.write(&mut writer)?;
             writer.flush()?;
-            snapshots.adopt(writer.finish()?)
+            snapshots.install(writer.finish()?)
         })
         .await?;
         Ok(Snapshot { meta: file.meta.clone(), snapshot: file })
@@ -155,13 +159,13 @@ impl RaftStateMachine<Types> for Machine {
                 entries.push(entry);
                 responders.push(responder);
             }
-            reach("apply")?;
+            check_failpoint("apply")?;
             let (responses, applied) = {
                 let mut state = self.state();
                 (state.apply(entries)?, state.applied)
             };
-            self.reached(applied);
-            reach("applied")?;
+            self.publish_applied(applied);
+            check_failpoint("applied")?;
             for (responder, response) in responders.into_iter().zip(responses) {
                 if let Some(responder) = responder {
                     responder.send(response);
@@ -174,30 +178,30 @@ impl RaftStateMachine<Types> for Machine {
     async fn get_snapshot_builder(&mut self) -> Builder {
         let mut state = self.state();
         let meta = SnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() };
-        let frozen = state.guarded("freeze its state", |machine| machine.freeze());
+        let frozen = state.run_catching_panic("freeze its state", |machine| machine.freeze());
         Builder { frozen: Mutex::new(Some(frozen)), meta, snapshots: self.snapshots.clone() }
     }
 
     async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: SnapshotFile) -> io::Result<()> {
         let machine = self.clone();
         blocking(move || {
-            let file = machine.snapshots.adopt(snapshot)?;
+            let file = machine.snapshots.install(snapshot)?;
             let mut reader = machine.snapshots.read(&file)?;
             let index = file.meta.last_log_id.map_or(0, |id| id.index);
             let mut state = machine.state();
-            reach("state.restore")?;
-            let restored =
-                state.guarded("restore a snapshot", |machine| machine.restore(index, &mut reader))?;
+            check_failpoint("state.restore")?;
+            let restored = state
+                .run_catching_panic("restore a snapshot", |machine| machine.restore(index, &mut reader))?;
             if let Err(error) = restored {
                 // The state may be partly restored.
                 state.poisoned = true;
                 let path = file.path.display();
                 return Err(io::Error::new(error.kind(), format!("cannot restore {path}: {error}")));
             }
-            reach("state.restored")?;
+            check_failpoint("state.restored")?;
             state.applied = file.meta.last_log_id;
             state.membership = file.meta.last_membership;
-            machine.reached(state.applied);
+            machine.publish_applied(state.applied);
             Ok(())
         })
         .await
@@ -214,5 +218,5 @@ impl RaftStateMachine<Types> for Machine {
 pub(crate) async fn blocking<T: Send + 'static>(
     act: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    super::off_thread(act).await.unwrap_or_else(|error| Err(io::Error::other(error)))
+    super::run_blocking(act).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }

@@ -5,25 +5,25 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use crate::disk::Gauge;
+use crate::disk::DiskGauge;
 
 /// The storage backend for the files of a log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Media {
     /// The measurements of the disk.
-    pub(crate) gauge: Gauge,
+    pub(crate) gauge: DiskGauge,
     #[cfg(feature = "sim")]
     pub(crate) sim: crate::sim::Sim,
 }
 
 pub(crate) struct Medium {
     file: Arc<File>,
-    gauge: Gauge,
+    gauge: DiskGauge,
     #[cfg(feature = "sim")]
     disk: Option<crate::sim::Disk>,
 }
 
-pub(crate) fn no_space(error: &io::Error) -> bool {
+pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
@@ -48,7 +48,7 @@ impl Medium {
     pub(crate) fn sync_data(&self) -> io::Result<()> {
         self.gauge.begin();
         let synced = self.sync_file();
-        self.gauge.end();
+        self.gauge.end_sync();
         synced
     }
 

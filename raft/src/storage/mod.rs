@@ -18,7 +18,7 @@ use tokio::task::JoinError;
 
 pub(crate) use seal::{MasterKey, sync_dir};
 
-use crate::disk::Gauge;
+use crate::disk::DiskGauge;
 use crate::{ClusterTag, OpenError, RaftId};
 
 /// The format version of all files. Files with another version are rejected.
@@ -58,7 +58,7 @@ pub(crate) struct Dir {
     pub(crate) identity: Identity,
     pub(crate) key: Arc<MasterKey>,
     /// The measurements of the disk that holds the directory.
-    pub(crate) gauge: Gauge,
+    pub(crate) gauge: DiskGauge,
     lock: Mutex<Option<File>>,
 }
 
@@ -70,13 +70,13 @@ impl Dir {
             .create(path)
             .map_err(|error| OpenError::io(path, error))?;
         let lock = lock(path)?;
-        let used = !wal::segments(path).map_err(|error| OpenError::io(path, error))?.is_empty();
+        let used = !wal::segment_numbers(path).map_err(|error| OpenError::io(path, error))?.is_empty();
         let key = MasterKey::load_or_create(path, !used)?;
         Ok(Self {
             path: path.to_owned(),
             identity,
             key: Arc::new(key),
-            gauge: Gauge::default(),
+            gauge: DiskGauge::default(),
             lock: Mutex::new(Some(lock)),
         })
     }
@@ -104,16 +104,16 @@ fn lock(dir: &Path) -> Result<File, OpenError> {
 }
 
 /// Runs a blocking disk operation on another thread, or inline in a simulation, which is single-threaded.
-pub(crate) async fn off_thread<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     act: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    match simulated() {
+    match is_simulated() {
         true => Ok(act()),
         false => tokio::task::spawn_blocking(act).await,
     }
 }
 
-pub(crate) fn simulated() -> bool {
+pub(crate) fn is_simulated() -> bool {
     cfg!(feature = "sim") && Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn simulated() -> bool {
 /// # Errors
 /// If the directory exists and cannot be read.
 pub fn exists(dir: &Path) -> io::Result<bool> {
-    match wal::segments(dir) {
+    match wal::segment_numbers(dir) {
         Ok(segments) => Ok(!segments.is_empty()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
@@ -140,7 +140,7 @@ pub fn wipe(dir: &Path) -> Result<(), OpenError> {
     }
     let _lock = lock(dir)?;
     let remove = || -> io::Result<()> {
-        seal::forget(dir)?;
+        seal::delete_key(dir)?;
         for file in std::fs::read_dir(dir)? {
             let file = file?;
             let name = file.file_name();
@@ -170,7 +170,7 @@ mod tests {
     use super::wal::Wal;
     use super::*;
     use crate::ClusterEpoch;
-    use crate::memory::Nothing;
+    use crate::memory::NullStateMachine;
     use crate::types::{LeaderId, LogId, SnapshotMeta, StoredMembership, Types};
 
     const IDENTITY: Identity = Identity { cluster: ClusterTag(1), id: RaftId(0) };
@@ -193,7 +193,7 @@ mod tests {
                 &Media::default(),
             )
             .unwrap();
-            let machine = Machine::new(Box::new(Nothing), snapshots);
+            let machine = Machine::new(Box::new(NullStateMachine), snapshots);
             Ok((root, LogStore::new(wal, recovered, dir.gauge.clone()), machine))
         }
     }
@@ -213,7 +213,7 @@ mod tests {
     fn make(snapshots: &Snapshots, index: u64, bytes: &[u8]) -> snapshot::SnapshotFile {
         let mut writer = snapshots.create(snapshot_of(index)).unwrap();
         writer.write_all(bytes).unwrap();
-        snapshots.adopt(writer.finish().unwrap()).unwrap()
+        snapshots.install(writer.finish().unwrap()).unwrap()
     }
 
     #[test]
@@ -267,7 +267,7 @@ mod tests {
         let snapshots = Snapshots::open(dir).unwrap();
         let late = snapshots.create(snapshot_of(3)).unwrap().finish().unwrap();
         snapshots.close();
-        assert!(snapshots.adopt(late).is_err());
+        assert!(snapshots.install(late).is_err());
         let next = Dir::open(root.path(), IDENTITY).expect("the directory is free");
         assert!(Snapshots::open(Arc::new(next)).unwrap().newest().is_none());
     }

@@ -67,7 +67,7 @@ impl MasterKey {
     }
 
     fn create(dir: &Path, path: &Path) -> Result<Self, OpenError> {
-        let key = random::<32>();
+        let key = random_bytes::<32>();
         let mut bytes = Vec::with_capacity(KEY_FILE_BYTES);
         bytes.extend_from_slice(KEY_MAGIC);
         bytes.extend_from_slice(&WRAP_NONE.to_le_bytes());
@@ -100,7 +100,7 @@ impl MasterKey {
 }
 
 /// Deletes the key, which makes all sealed files unreadable.
-pub(crate) fn forget(dir: &Path) -> io::Result<()> {
+pub(crate) fn delete_key(dir: &Path) -> io::Result<()> {
     match std::fs::remove_file(dir.join(KEY_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => sync_dir(dir),
@@ -131,7 +131,7 @@ fn nonce(number: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-pub(crate) fn random<const N: usize>() -> [u8; N] {
+pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     SystemRandom::new().fill(&mut bytes).expect("the kernel's random source does not fail once seeded");
     bytes

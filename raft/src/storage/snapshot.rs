@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use prost::Message;
 
-use super::medium::no_space;
-use super::seal::{FileKey, SALT_BYTES, TAG_BYTES, random, sync_dir};
+use super::medium::is_out_of_space;
+use super::seal::{FileKey, SALT_BYTES, TAG_BYTES, random_bytes, sync_dir};
 use super::{Dir, FORMAT};
 use crate::OpenError;
-use crate::failpoint::reach;
+use crate::failpoint::check_failpoint;
 use crate::format::SnapshotMetaPb;
 use crate::types::{LogId, SnapshotMeta};
 
@@ -60,7 +60,7 @@ impl Snapshots {
         }
         let mut newest = None;
         let mut last_error = None;
-        for path in complete(&dir.path).map_err(io)?.into_iter().rev() {
+        for path in complete_files(&dir.path).map_err(io)?.into_iter().rev() {
             match Reader::verify(&dir, &path) {
                 Ok(meta) => {
                     newest = Some(SnapshotFile { path, meta });
@@ -91,7 +91,7 @@ impl Snapshots {
 
     /// Checks that the newest readable snapshot covers all entries that are no longer in the log. The only
     /// one that does may be among the unreadable ones.
-    pub(crate) fn reach(&self, purged: Option<LogId>) -> Result<(), OpenError> {
+    pub(crate) fn check_covers(&self, purged: Option<LogId>) -> Result<(), OpenError> {
         let newest = self.newest();
         if newest.as_ref().and_then(|file| file.meta.last_log_id) >= purged {
             return Ok(());
@@ -112,19 +112,19 @@ impl Snapshots {
     }
 
     fn create_file(&self, meta: SnapshotMeta, until: Option<Arc<Mutex<State>>>) -> io::Result<Writer> {
-        reach("snapshot.create")?;
+        check_failpoint("snapshot.create")?;
         // The name is random, because a writer that outlives its log must not touch a file of the next one.
-        let name = format!("snapshot-{:016x}.tmp", u64::from_le_bytes(random()));
+        let name = format!("snapshot-{:016x}.tmp", u64::from_le_bytes(random_bytes()));
         Writer::create(&self.dir, self.dir.path.join(name), meta, until)
     }
 
     pub(crate) fn read(&self, file: &SnapshotFile) -> io::Result<Reader> {
-        reach("snapshot.read")?;
+        check_failpoint("snapshot.read")?;
         Reader::open(&self.dir, &file.path).map_err(io::Error::other)
     }
 
     /// Makes a file completed by [`Writer::finish`] the newest snapshot, unless a newer one exists.
-    pub(crate) fn adopt(&self, file: SnapshotFile) -> io::Result<SnapshotFile> {
+    pub(crate) fn install(&self, file: SnapshotFile) -> io::Result<SnapshotFile> {
         let mut state = self.state();
         if state.closed {
             drop(std::fs::remove_file(&file.path));
@@ -139,18 +139,18 @@ impl Snapshots {
             return Ok(newest.clone());
         }
         let path = self.dir.path.join(file_name(&file.meta));
-        reach("snapshot.adopt")?;
+        check_failpoint("snapshot.adopt")?;
         std::fs::rename(&file.path, &path)?;
-        reach("snapshot.named")?;
+        check_failpoint("snapshot.named")?;
         sync_dir(&self.dir.path)?;
-        reach("snapshot.durable")?;
+        check_failpoint("snapshot.durable")?;
         let file = SnapshotFile { path, meta: file.meta };
         state.newest = Some(file.clone());
-        let mut old = complete(&self.dir.path)?;
+        let mut old = complete_files(&self.dir.path)?;
         old.truncate(old.len().saturating_sub(RETAINED_MAX));
         for path in old {
             std::fs::remove_file(path)?;
-            reach("snapshot.old")?;
+            check_failpoint("snapshot.old")?;
         }
         Ok(file)
     }
@@ -173,7 +173,7 @@ fn file_name(meta: &SnapshotMeta) -> String {
 }
 
 /// The complete files in `dir`, oldest first.
-fn complete(dir: &Path) -> io::Result<Vec<PathBuf>> {
+fn complete_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for file in std::fs::read_dir(dir)? {
         let path = file?.path();
@@ -200,19 +200,19 @@ fn aad(last: bool) -> [u8; 1] {
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The file to which a [`Writer`] writes.
-struct Out {
+struct SnapshotOutput {
     file: File,
     /// The state that shows whether the log is closed, for a writer that waits for space.
-    until: Option<Arc<Mutex<State>>>,
+    shutdown_state: Option<Arc<Mutex<State>>>,
 }
 
-impl Write for Out {
+impl Write for SnapshotOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         loop {
             let written = self.file.write(bytes);
-            let (Err(error), Some(until)) = (&written, &self.until) else { return written };
+            let (Err(error), Some(until)) = (&written, &self.shutdown_state) else { return written };
             let closed = || until.lock().expect("nothing panics while it holds this lock").closed;
-            if !no_space(error) || closed() {
+            if !is_out_of_space(error) || closed() {
                 return written;
             }
             tracing::warn!("no space left for a snapshot; waiting for free space");
@@ -227,7 +227,7 @@ impl Write for Out {
 
 /// Writes a snapshot. Dropping an unfinished writer removes the file.
 pub(crate) struct Writer {
-    file: Option<BufWriter<Out>>,
+    file: Option<BufWriter<SnapshotOutput>>,
     path: PathBuf,
     meta: SnapshotMeta,
     key: FileKey,
@@ -242,7 +242,7 @@ impl Writer {
         meta: SnapshotMeta,
         until: Option<Arc<Mutex<State>>>,
     ) -> io::Result<Self> {
-        let salt = random();
+        let salt = random_bytes();
         let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(MAGIC);
         header[8..12].copy_from_slice(&FORMAT.to_le_bytes());
@@ -253,7 +253,7 @@ impl Writer {
 
         let file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&path)?;
         let mut writer = Self {
-            file: Some(BufWriter::new(Out { file, until })),
+            file: Some(BufWriter::new(SnapshotOutput { file, shutdown_state: until })),
             path,
             key: file_key(dir, &salt),
             chunk: Vec::with_capacity(CHUNK_BYTES + TAG_BYTES),
@@ -262,22 +262,22 @@ impl Writer {
         };
         writer.out().write_all(&header)?;
         SnapshotMetaPb::from(&writer.meta).encode(&mut writer.chunk).map_err(io::Error::other)?;
-        writer.seal(false)?;
+        writer.seal_chunk(false)?;
         Ok(writer)
     }
 
     /// Completes the file and makes it durable, still under its temporary name.
     pub(crate) fn finish(mut self) -> io::Result<SnapshotFile> {
-        reach("snapshot.finish")?;
-        self.seal(true)?;
+        check_failpoint("snapshot.finish")?;
+        self.seal_chunk(true)?;
         let file = self.file.take().expect("only finish takes it");
         file.into_inner().map_err(io::IntoInnerError::into_error)?.file.sync_all()?;
-        reach("snapshot.synced")?;
+        check_failpoint("snapshot.synced")?;
         Ok(SnapshotFile { path: std::mem::take(&mut self.path), meta: self.meta.clone() })
     }
 
-    fn seal(&mut self, last: bool) -> io::Result<()> {
-        reach("snapshot.chunk")?;
+    fn seal_chunk(&mut self, last: bool) -> io::Result<()> {
+        check_failpoint("snapshot.chunk")?;
         let mut chunk = std::mem::take(&mut self.chunk);
         self.key.seal(self.chunks, &aad(last), &mut chunk, 0);
         self.chunks += 1;
@@ -290,7 +290,7 @@ impl Writer {
         Ok(())
     }
 
-    fn out(&mut self) -> &mut BufWriter<Out> {
+    fn out(&mut self) -> &mut BufWriter<SnapshotOutput> {
         self.file.as_mut().expect("only finish takes it")
     }
 }
@@ -298,7 +298,7 @@ impl Writer {
 impl Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.chunk.len() == CHUNK_BYTES {
-            self.seal(false)?;
+            self.seal_chunk(false)?;
         }
         let len = bytes.len().min(CHUNK_BYTES - self.chunk.len());
         self.chunk.extend_from_slice(&bytes[..len]);
@@ -318,7 +318,7 @@ impl Drop for Writer {
     }
 }
 
-fn unreadable(path: &Path, error: io::Error) -> OpenError {
+fn unreadable_error(path: &Path, error: io::Error) -> OpenError {
     match error.kind() {
         io::ErrorKind::InvalidData => {
             OpenError::damaged(path, 0, "a chunk is truncated or fails authentication")
@@ -333,7 +333,7 @@ pub(crate) struct Reader {
     path: PathBuf,
     key: FileKey,
     chunk: Vec<u8>,
-    at: usize,
+    offset: usize,
     chunks: u64,
     ended: bool,
     pub(crate) meta: SnapshotMeta,
@@ -360,19 +360,19 @@ impl Reader {
             path: path.to_owned(),
             key: file_key(dir, &salt),
             chunk: Vec::new(),
-            at: 0,
+            offset: 0,
             chunks: 0,
             ended: false,
             meta: SnapshotMeta::default(),
         };
-        reader.next_chunk().map_err(|error| unreadable(path, error))?;
+        reader.next_chunk().map_err(|error| unreadable_error(path, error))?;
         if reader.chunk.len() > META_BYTES_MAX {
             return Err(damaged("the snapshot metadata is too long"));
         }
         let meta = SnapshotMetaPb::decode(&*reader.chunk)
             .map_err(|_| damaged("cannot decode the snapshot metadata"))?;
         reader.meta = meta.try_into().map_err(|_| damaged("invalid snapshot metadata"))?;
-        reader.at = reader.chunk.len();
+        reader.offset = reader.chunk.len();
         Ok(reader)
     }
 
@@ -380,7 +380,7 @@ impl Reader {
     fn verify(dir: &Dir, path: &Path) -> Result<SnapshotMeta, OpenError> {
         let mut reader = Self::open(dir, path)?;
         while !reader.ended {
-            reader.next_chunk().map_err(|error| unreadable(path, error))?;
+            reader.next_chunk().map_err(|error| unreadable_error(path, error))?;
         }
         Ok(reader.meta)
     }
@@ -409,7 +409,7 @@ impl Reader {
             .ok_or_else(|| damaged(&self.path, self.chunks))?
             .len();
         self.chunk.truncate(plain);
-        self.at = 0;
+        self.offset = 0;
         self.chunks += 1;
         self.ended = last;
         Ok(())
@@ -418,15 +418,15 @@ impl Reader {
 
 impl Read for Reader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.at == self.chunk.len() {
+        while self.offset == self.chunk.len() {
             if self.ended {
                 return Ok(0);
             }
             self.next_chunk()?;
         }
-        let len = out.len().min(self.chunk.len() - self.at);
-        out[..len].copy_from_slice(&self.chunk[self.at..self.at + len]);
-        self.at += len;
+        let len = out.len().min(self.chunk.len() - self.offset);
+        out[..len].copy_from_slice(&self.chunk[self.offset..self.offset + len]);
+        self.offset += len;
         Ok(len)
     }
 }

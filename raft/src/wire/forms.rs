@@ -89,7 +89,7 @@ fn bodies() -> Vec<Body> {
             id: 4,
             addr: "192.0.2.4:2377".into(),
             node: "node4".into(),
-            what: 1,
+            action: 1,
             within_ms: 5000,
         }),
         Body::ChangeDone(ChangeDonePb { error: 4, detail: "no".into() }),
@@ -136,7 +136,7 @@ fn forms_of_messages_are_understood_for_good() {
             .unwrap_or_else(|why| panic!("{path:?}: {}", why.message));
         assert_eq!(name(&body), stored);
         assert_eq!(
-            seal(IDENTITY, from, RaftId(3), understood(body)),
+            encode_envelope(IDENTITY, from, RaftId(3), understood(body)),
             bytes,
             "{path:?} says something else today"
         );
@@ -145,8 +145,11 @@ fn forms_of_messages_are_understood_for_good() {
     if std::env::var_os("ADD_FORMS").is_some() {
         std::fs::create_dir_all(&here).unwrap();
         for (name, body) in std::mem::take(&mut missing) {
-            std::fs::write(here.join(name).with_extension("bin"), seal(IDENTITY, RaftId(2), RaftId(3), body))
-                .unwrap();
+            std::fs::write(
+                here.join(name).with_extension("bin"),
+                encode_envelope(IDENTITY, RaftId(2), RaftId(3), body),
+            )
+            .unwrap();
         }
     }
     assert!(missing.is_empty(), "run this with ADD_FORMS=1 and commit what it adds: {:?}", missing.keys());

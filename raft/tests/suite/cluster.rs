@@ -9,8 +9,8 @@ use super::journal::{Journal, member};
 use bytes::Bytes;
 use rswarm_raft::memory::Network;
 use rswarm_raft::{
-    ChangeError, ClusterTag, Config, Log, Member, MemberRole, OpenError, ProposeError, Proposed, RaftId,
-    ReadError, Role, Status, exists, wipe,
+    ChangeError, ClusterTag, Config, Log, Member, MemberRole, OpenError, ProposalResult, ProposeError,
+    RaftId, ReadError, Role, Status, exists, wipe,
 };
 
 const CLUSTER: ClusterTag = ClusterTag(7);
@@ -92,7 +92,7 @@ impl Cluster {
 
     /// Kills a manager without a graceful shutdown.
     fn kill(&mut self, id: u64) {
-        self.network.unplug(RaftId(id));
+        self.network.disconnect(RaftId(id));
         self.managers.remove(&id).unwrap();
     }
 
@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     /// Proposes a command to the leader among these managers until it is accepted.
-    async fn propose_among(&self, among: &[u64], command: &str) -> Proposed {
+    async fn propose_among(&self, among: &[u64], command: &str) -> ProposalResult {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let leader = self.leader_among(among).await;
@@ -135,7 +135,7 @@ impl Cluster {
         }
     }
 
-    async fn propose(&self, command: &str) -> Proposed {
+    async fn propose(&self, command: &str) -> ProposalResult {
         self.propose_among(&self.ids(), command).await
     }
 
@@ -170,7 +170,7 @@ async fn a_single_manager_remembers_across_restarts() {
     let mut cluster = Cluster::start(1).await;
     assert!(exists(&cluster.dir(1)).unwrap());
     let proposed = cluster.propose("hello").await;
-    assert_eq!(proposed.answer, "1");
+    assert_eq!(proposed.response, "1");
     for _ in 0..3 {
         cluster.kill(1);
         cluster.open(1).await;
@@ -404,7 +404,7 @@ async fn reads_on_any_member_see_acknowledged_entries() {
     }
     let leader = cluster.leader().await;
     let follower = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
-    let requested = || cluster.network.calls(RaftId(follower), RaftId(leader));
+    let requested = || cluster.network.call_count(RaftId(follower), RaftId(leader));
     let before = requested();
     let mut reads = tokio::task::JoinSet::new();
     for _ in 0..500 {
@@ -428,7 +428,7 @@ async fn a_read_that_waits_for_a_leader_that_is_lost_is_answered_by_its_successo
     let cluster = Cluster::start(3).await;
     let proposed = cluster.propose("before").await;
     let leader = cluster.leader().await;
-    cluster.network.silence(&[RaftId(leader)]);
+    cluster.network.blackhole(&[RaftId(leader)]);
     let followers = cluster.ids().into_iter().filter(|id| *id != leader);
     let mut reads = tokio::task::JoinSet::new();
     for log in followers.map(|id| cluster.log(id).clone()) {
@@ -450,16 +450,16 @@ async fn leadership_is_handed_over_in_an_instant() {
             continue;
         }
         let begun = Instant::now();
-        let now = cluster.log(from).transfer(Some(RaftId(to))).await.unwrap();
+        let now = cluster.log(from).transfer_leadership(Some(RaftId(to))).await.unwrap();
         assert_eq!(now, member(to));
         // An election would first wait for the lease of 400 ms to end.
         assert!(begun.elapsed() < Duration::from_millis(400), "it took {:?}", begun.elapsed());
         cluster.propose("after").await;
     }
     let old = cluster.leader().await;
-    let new = cluster.log(old).transfer(None).await.unwrap();
+    let new = cluster.log(old).transfer_leadership(None).await.unwrap();
     assert_ne!(new.id.0, old);
-    assert!(cluster.log(old).transfer(None).await.is_err());
+    assert!(cluster.log(old).transfer_leadership(None).await.is_err());
     cluster.agreed().await;
 }
 
@@ -516,7 +516,7 @@ async fn members_come_and_go() {
     let other = cluster.ids().into_iter().find(|id| *id != now).unwrap();
     cluster.open(5).await;
     cluster.log(now).add(member(5), MemberRole::Voter, TIMEOUT).await.unwrap();
-    cluster.network.unplug(RaftId(other));
+    cluster.network.disconnect(RaftId(other));
     let rejected = cluster.log(now).remove(RaftId(5)).await;
     assert_eq!(rejected, Err(ChangeError::WouldLoseQuorum));
     // … but the unresponsive one can.
@@ -541,10 +541,10 @@ async fn a_removed_manager_hears_of_it_and_may_join_again_under_a_new_id() {
     let mut cluster = Cluster::start(3).await;
     cluster.propose("before").await;
     if cluster.leader().await == 3 {
-        cluster.log(3).transfer(Some(RaftId(1))).await.unwrap();
+        cluster.log(3).transfer_leadership(Some(RaftId(1))).await.unwrap();
     }
     // The manager is disconnected while it is removed, so that the leader cannot tell it.
-    cluster.network.unplug(RaftId(3));
+    cluster.network.disconnect(RaftId(3));
     cluster.log(1).remove(RaftId(3)).await.unwrap();
     cluster.network.plug(RaftId(3), cluster.log(3).clone());
     cluster.log(3).wait(TIMEOUT, |status| status.removed).await.expect("it hears that it was removed");
@@ -582,7 +582,7 @@ async fn a_state_machine_that_panics_stops_the_log_and_says_so() {
     let mut cluster = Cluster::start(1).await;
     let kept = cluster.propose("kept").await;
     assert!(cluster.log(1).propose("panic".into()).await.is_err());
-    let failed = cluster.log(1).wait(TIMEOUT, |status| status.failed.is_some()).await.unwrap();
+    let failed = cluster.log(1).wait(TIMEOUT, |status| status.fatal_error.is_some()).await.unwrap();
     assert_eq!(failed.role, Role::Stopped);
     assert!(matches!(cluster.log(1).propose("no".into()).await, Err(ProposeError::Stopped(_))));
     assert!(matches!(cluster.log(1).read_index().await, Err(ReadError::Stopped(_))));

@@ -64,7 +64,7 @@ fn config(dir: &Path) -> Config {
     let mut config = Config::new(dir, RaftId(1), ClusterTag(7));
     config.segment_bytes = 64 << 10;
     config.keep_entries = 5;
-    config.heartbeat = Duration::from_millis(10);
+    config.heartbeat_interval = Duration::from_millis(10);
     config.election_min = Duration::from_millis(20);
     config.election_max = Duration::from_millis(40);
     config
@@ -180,9 +180,9 @@ async fn read_or_refused(corpus: &Path) {
             opened += 1;
             // The manager is the only member, so its whole log gets committed.
             let deadline = Instant::now() + TIMEOUT;
-            let led = log.wait(TIMEOUT, |status| status.is_leader() || status.failed.is_some()).await;
+            let led = log.wait(TIMEOUT, |status| status.is_leader() || status.fatal_error.is_some()).await;
             let status = led.expect("it leads or says why not");
-            assert_eq!(status.failed, None, "{name:?}, damage {seed}");
+            assert_eq!(status.fatal_error, None, "{name:?}, damage {seed}");
             while log.read_index().await.is_err() {
                 assert!(Instant::now() < deadline, "{name:?}, damage {seed}: it cannot be read");
             }

@@ -9,7 +9,7 @@ use super::journal::member;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use rswarm_raft::memory::{Network, Nothing};
+use rswarm_raft::memory::{Network, NullStateMachine};
 use rswarm_raft::{
     ClusterTag, Config, Exchange, Frames, Log, Member, MemberRole, RaftId, ResponseStream, Transport,
 };
@@ -68,7 +68,7 @@ async fn a_new_leader_finds_out_what_the_others_have_in_a_few_exchanges() {
             streams: AtomicUsize::default(),
             bytes: Arc::default(),
         });
-        let log = Log::open(config, Nothing, counted.clone()).await.unwrap();
+        let log = Log::open(config, NullStateMachine, counted.clone()).await.unwrap();
         network.plug(RaftId(id), log.clone());
         logs.push(log);
         counts.push(counted);
@@ -86,7 +86,7 @@ async fn a_new_leader_finds_out_what_the_others_have_in_a_few_exchanges() {
         log.wait(TIMEOUT, |status| status.last_log >= last).await.expect("everybody follows");
     }
 
-    logs[0].transfer(Some(RaftId(2))).await.unwrap();
+    logs[0].transfer_leadership(Some(RaftId(2))).await.unwrap();
     logs[1].wait(TIMEOUT, |status| status.is_leader()).await.expect("it has taken over");
     let index = taken(&logs[1], &command).await;
     for log in &logs {
@@ -97,7 +97,7 @@ async fn a_new_leader_finds_out_what_the_others_have_in_a_few_exchanges() {
     assert!(streams <= 2 * 4, "{streams} streams to two followers");
     assert!(bytes < ENTRIES * ENTRY_BYTES / 10, "{bytes} bytes to followers that had everything");
     for log in logs {
-        network.unplug(log.status().id);
+        network.disconnect(log.status().id);
         log.shutdown().await;
     }
 }

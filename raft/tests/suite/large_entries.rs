@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::TIMEOUT;
 use bytes::Bytes;
-use rswarm_raft::memory::{Network, Nothing};
+use rswarm_raft::memory::{Network, NullStateMachine};
 use rswarm_raft::{ClusterTag, Config, Log, Member, RaftId};
 
 const ENTRIES: usize = 60;
@@ -20,7 +20,7 @@ fn size(dir: &Path) -> u64 {
 /// The log of a single manager, after this many entries.
 async fn log_of(config: Config, entries: usize) -> (Network, Log) {
     let network = Network::new();
-    let log = Log::open(config, Nothing, network.transport(RaftId(1))).await.expect("an empty log");
+    let log = Log::open(config, NullStateMachine, network.transport(RaftId(1))).await.expect("an empty log");
     network.plug(RaftId(1), log.clone());
     let member = Member { id: RaftId(1), addr: "10.0.0.1:2377".into(), node: "n1".into() };
     log.bootstrap(member).await.expect("it leads");
@@ -49,7 +49,7 @@ async fn many_large_entries_take_the_room_of_a_few() {
     // Followers that are slightly behind still find the last entries.
     let status = log.status();
     assert!(status.purged < status.applied, "{status:?}");
-    network.unplug(RaftId(1));
+    network.disconnect(RaftId(1));
     log.shutdown().await;
 }
 
@@ -57,7 +57,7 @@ async fn many_large_entries_take_the_room_of_a_few() {
 async fn a_quiet_log_does_not_hold_the_entries_of_busier_times() {
     let root = tempfile::tempdir().expect("a directory");
     let mut config = Config::new(root.path(), RaftId(1), ClusterTag(7));
-    (config.quiet, config.quiet_bytes_max) = (Duration::from_millis(50), 2 << 20);
+    (config.quiet_after, config.quiet_bytes_max) = (Duration::from_millis(50), 2 << 20);
     // Far less than a busy log may hold.
     let (network, log) = log_of(config, 8).await;
     let deadline = Instant::now() + TIMEOUT;
@@ -65,6 +65,6 @@ async fn a_quiet_log_does_not_hold_the_entries_of_busier_times() {
         assert!(Instant::now() < deadline, "{} bytes in memory", log.bytes_in_memory());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    network.unplug(RaftId(1));
+    network.disconnect(RaftId(1));
     log.shutdown().await;
 }

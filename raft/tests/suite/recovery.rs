@@ -50,7 +50,7 @@ impl Site {
     }
 
     async fn close(&self, manager: Manager) {
-        self.network.unplug(manager.log.status().id);
+        self.network.disconnect(manager.log.status().id);
         manager.log.shutdown().await;
     }
 
@@ -182,7 +182,7 @@ async fn a_leader_lost_in_the_midst_of_a_change_leaves_none_half_done() {
         let changing = leader.log.clone();
         let change = tokio::spawn(async move { changing.add(member(4), MemberRole::Voter, TIMEOUT).await });
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        site.network.unplug(RaftId(1));
+        site.network.disconnect(RaftId(1));
         change.abort();
         drop(leader);
 

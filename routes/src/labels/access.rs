@@ -6,13 +6,13 @@ use crate::{BasicAuth, ClientKey, ForwardAuth, IpAllowList, IpStrategy, Limit, M
 use crate::{htpasswd, units};
 use std::time::Duration;
 
-pub(super) fn basic_auth(options: &mut Options<'_>) -> Result<Middleware, String> {
-    if options.has("usersfile") {
+pub(super) fn parse_basic_auth(options: &mut Options<'_>) -> Result<Middleware, String> {
+    if options.has_prefix("usersfile") {
         return Err("usersFile is not supported; list the users in `users`".into());
     }
     let realm = options.text("realm");
     Ok(Middleware::BasicAuth(BasicAuth {
-        users: htpasswd::users(options.list("users").iter().map(String::as_str))?,
+        users: htpasswd::parse_users(options.list("users").iter().map(String::as_str))?,
         secret: None,
         realm: if realm.is_empty() { "restricted".into() } else { realm.replace(['"', '\\'], "") },
         removes_header: options.flag("removeheader")?.unwrap_or_default(),
@@ -52,11 +52,16 @@ pub(super) fn ip_allow_list(options: &mut Options<'_>) -> Result<Middleware, Str
     }
     let reject_status =
         options.number("rejectstatuscode")?.filter(|it| (200..600).contains(it)).unwrap_or(403);
-    Ok(Middleware::IpAllowList(IpAllowList { ranges, strategy: ip_strategy(options, "")?, reject_status }))
+    Ok(Middleware::IpAllowList(IpAllowList {
+        ranges,
+        strategy: parse_ip_strategy(options, "")?,
+        reject_status,
+    }))
 }
 
-pub(super) fn rate_limit(options: &mut Options<'_>) -> Result<Option<Middleware>, String> {
-    let period = options.raw("period").map_or(Ok(Duration::from_secs(1)), |it| units::duration(it.trim()))?;
+pub(super) fn parse_rate_limit(options: &mut Options<'_>) -> Result<Option<Middleware>, String> {
+    let period =
+        options.raw("period").map_or(Ok(Duration::from_secs(1)), |it| units::parse_duration(it.trim()))?;
     let amount = options.number::<u32>("burst")?.unwrap_or(1).max(1);
     let key = client_key(options)?.unwrap_or(ClientKey::Ip(IpStrategy::Peer));
     let average = options.number::<u32>("average")?.filter(|average| *average > 0);
@@ -71,15 +76,15 @@ pub(super) fn in_flight_limit(options: &mut Options<'_>) -> Result<Middleware, S
 }
 
 fn client_key(options: &mut Options<'_>) -> Result<Option<ClientKey>, String> {
-    if options.has("sourcecriterion.ipstrategy") {
-        return Ok(Some(ClientKey::Ip(ip_strategy(options, "sourcecriterion.")?)));
+    if options.has_prefix("sourcecriterion.ipstrategy") {
+        return Ok(Some(ClientKey::Ip(parse_ip_strategy(options, "sourcecriterion.")?)));
     }
     let header =
         options.raw("sourcecriterion.requestheadername").map(|it| ClientKey::Header(it.trim().into()));
     Ok(header.or(options.is_on("sourcecriterion.requesthost").then_some(ClientKey::Host)))
 }
 
-fn ip_strategy(options: &mut Options<'_>, prefix: &str) -> Result<IpStrategy, String> {
+fn parse_ip_strategy(options: &mut Options<'_>, prefix: &str) -> Result<IpStrategy, String> {
     options.raw(&format!("{prefix}ipstrategy"));
     let depth = options.number::<usize>(&format!("{prefix}ipstrategy.depth"))?.filter(|depth| *depth > 0);
     let excluded = options.parsed_list(&format!("{prefix}ipstrategy.excludedips"))?;

@@ -4,13 +4,13 @@ use super::options::Options;
 use crate::{Cors, HeaderChanges, Middleware, Pattern};
 
 /// Flags, with the response header and the value that they set.
-const FLAGS: [(&str, &str, &str); 3] = [
+const FLAG_HEADERS: [(&str, &str, &str); 3] = [
     ("framedeny", "x-frame-options", "DENY"),
     ("contenttypenosniff", "x-content-type-options", "nosniff"),
     ("browserxssfilter", "x-xss-protection", "1; mode=block"),
 ];
 /// Options whose value is that of a response header.
-const VALUES: [(&str, &str); 7] = [
+const VALUE_HEADERS: [(&str, &str); 7] = [
     ("customframeoptionsvalue", "x-frame-options"),
     ("contentsecuritypolicy", "content-security-policy"),
     ("contentsecuritypolicyreportonly", "content-security-policy-report-only"),
@@ -30,16 +30,16 @@ pub(super) fn read(options: &mut Options<'_>) -> Result<Vec<Middleware>, String>
     for (prefix, into) in
         [("customrequestheaders.", &mut changes.request), ("customresponseheaders.", &mut changes.response)]
     {
-        let custom = options.below(prefix).into_iter().filter(|(name, _)| !is_framing_header(name));
+        let custom = options.take_prefixed(prefix).into_iter().filter(|(name, _)| !is_framing_header(name));
         into.extend(custom.map(|(name, value)| (name, value.to_owned())));
     }
-    let flags = FLAGS.into_iter().filter(|(option, ..)| options.is_on(option));
+    let flags = FLAG_HEADERS.into_iter().filter(|(option, ..)| options.is_on(option));
     changes.response.extend(flags.map(|(_, name, value)| (name.to_owned(), value.to_owned())));
-    let values = VALUES.map(|(option, name)| (name.to_owned(), options.text(option).to_owned()));
+    let values = VALUE_HEADERS.map(|(option, name)| (name.to_owned(), options.text(option).to_owned()));
     changes.response.extend(values.into_iter().filter(|(_, value)| !value.is_empty()));
-    changes.response.extend(hsts(options).map(|value| ("strict-transport-security".to_owned(), value)));
-    let (hosts, cors) = (options.list("allowedhosts"), cors(options)?);
-    if options.has("allow") {
+    changes.response.extend(parse_hsts(options).map(|value| ("strict-transport-security".to_owned(), value)));
+    let (hosts, cors) = (options.list("allowedhosts"), parse_cors(options)?);
+    if options.has_prefix("allow") {
         return Err("an option looks like a misspelled allowedHosts".into());
     }
     let middlewares = [
@@ -50,7 +50,7 @@ pub(super) fn read(options: &mut Options<'_>) -> Result<Vec<Middleware>, String>
     Ok(middlewares.into_iter().flatten().collect())
 }
 
-fn hsts(options: &mut Options<'_>) -> Option<String> {
+fn parse_hsts(options: &mut Options<'_>) -> Option<String> {
     let subdomains = if options.is_on("stsincludesubdomains") { "; includeSubDomains" } else { "" };
     let preload = if options.is_on("stspreload") { "; preload" } else { "" };
     // The header is always sent; browsers ignore it without TLS (RFC 6797, section 8.1).
@@ -59,7 +59,7 @@ fn hsts(options: &mut Options<'_>) -> Option<String> {
     Some(format!("max-age={seconds}{subdomains}{preload}"))
 }
 
-fn cors(options: &mut Options<'_>) -> Result<Cors, String> {
+fn parse_cors(options: &mut Options<'_>) -> Result<Cors, String> {
     let patterns = options.list("accesscontrolalloworiginlistregex");
     Ok(Cors {
         origins: options.list("accesscontrolalloworiginlist"),

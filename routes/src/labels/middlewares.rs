@@ -5,9 +5,9 @@ use super::{Warning, access, headers};
 use crate::{Middleware, PathRewrite, Pattern, Redirect};
 
 /// The kinds that are safe to ignore, because they do not affect whether a request is allowed.
-const WITHOUT_EFFECT: [&str; 5] = ["circuitbreaker", "contenttype", "errors", "grpcweb", "retry"];
+const IGNORED_KINDS: [&str; 5] = ["circuitbreaker", "contenttype", "errors", "grpcweb", "retry"];
 /// The kinds that release b9d63a4a applied. It blocked routers with others.
-const RELEASED: [&str; 10] = [
+const LEGACY_KINDS: [&str; 10] = [
     "addprefix",
     "basicauth",
     "chain",
@@ -24,7 +24,7 @@ const CHAIN_MAX: usize = 100;
 
 /// The definition of a middleware.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Definition {
+pub struct MiddlewareDefinition {
     steps: Vec<Middleware>,
     /// The names of the middlewares that follow.
     chain: Vec<String>,
@@ -33,13 +33,13 @@ pub struct Definition {
 
 /// The middlewares of a router.
 #[derive(Default)]
-pub(super) struct Resolved {
+pub(super) struct ResolvedMiddlewares {
     pub(super) middlewares: Vec<Middleware>,
     /// Whether release b9d63a4a blocked one of them.
     pub(super) is_new: bool,
 }
 
-impl Definition {
+impl MiddlewareDefinition {
     pub(super) fn blocked(name: &str, reason: &str) -> Self {
         Self { steps: vec![Middleware::Blocked(format!("middleware {name}: {reason}"))], ..Self::default() }
     }
@@ -51,14 +51,14 @@ impl Definition {
         warnings: &mut Vec<Warning>,
     ) -> Self {
         let chain = if kind == "chain" { options.list("middlewares") } else { Vec::new() };
-        let steps = match access_control(kind, &mut options) {
-            Some(step) => step.and_then(|step| options.deny_rest().map(|()| Vec::from_iter(step))),
-            None => transformation(kind, &mut options),
+        let steps = match parse_access_control(kind, &mut options) {
+            Some(step) => step.and_then(|step| options.reject_unread().map(|()| Vec::from_iter(step))),
+            None => parse_transformation(kind, &mut options),
         };
         match steps {
             Ok(steps) => {
                 options.warn("", "this option has no effect", warnings);
-                Self { steps, chain, is_new: !RELEASED.contains(&kind) }
+                Self { steps, chain, is_new: !LEGACY_KINDS.contains(&kind) }
             }
             Err(reason) => Self::blocked(name, &reason),
         }
@@ -66,42 +66,43 @@ impl Definition {
 }
 
 /// Reads a middleware that controls access; `None` for other kinds.
-fn access_control(kind: &str, options: &mut Options<'_>) -> Option<Result<Option<Middleware>, String>> {
+fn parse_access_control(kind: &str, options: &mut Options<'_>) -> Option<Result<Option<Middleware>, String>> {
     Some(match kind {
-        "basicauth" => access::basic_auth(options).map(Some),
+        "basicauth" => access::parse_basic_auth(options).map(Some),
         "forwardauth" => access::forward_auth(options).map(Some),
         "ipallowlist" | "ipwhitelist" => access::ip_allow_list(options).map(Some),
         "inflightreq" => access::in_flight_limit(options).map(Some),
-        "ratelimit" => access::rate_limit(options),
+        "ratelimit" => access::parse_rate_limit(options),
         "chain" => Ok(None),
         _ => return None,
     })
 }
 
-fn transformation(kind: &str, options: &mut Options<'_>) -> Result<Vec<Middleware>, String> {
+fn parse_transformation(kind: &str, options: &mut Options<'_>) -> Result<Vec<Middleware>, String> {
     let step = match kind {
         "headers" => return headers::read(options),
         "buffering" => {
             let limit = options.number("maxrequestbodybytes")?.filter(|bytes| *bytes > 0);
             return Ok(Vec::from_iter(limit.map(Middleware::BodyLimit)));
         }
-        _ if WITHOUT_EFFECT.contains(&kind) => return Ok(Vec::new()),
+        _ if IGNORED_KINDS.contains(&kind) => return Ok(Vec::new()),
         "compress" => {
             options.raw("");
             Middleware::Compress
         }
-        "redirectscheme" | "redirectregex" => {
-            Middleware::Redirect { to: redirect(kind, options)?, is_permanent: options.is_on("permanent") }
-        }
-        _ => Middleware::Rewrite(rewrite(kind, options)?),
+        "redirectscheme" | "redirectregex" => Middleware::Redirect {
+            to: parse_redirect(kind, options)?,
+            is_permanent: options.is_on("permanent"),
+        },
+        _ => Middleware::Rewrite(parse_rewrite(kind, options)?),
     };
     Ok(vec![step])
 }
 
-fn redirect(kind: &str, options: &mut Options<'_>) -> Result<Redirect, String> {
+fn parse_redirect(kind: &str, options: &mut Options<'_>) -> Result<Redirect, String> {
     if kind == "redirectregex" {
         return Ok(Redirect::Regex {
-            pattern: regex(options)?,
+            pattern: parse_regex(options)?,
             replacement: options.text("replacement").into(),
         });
     }
@@ -114,7 +115,7 @@ fn redirect(kind: &str, options: &mut Options<'_>) -> Result<Redirect, String> {
     Ok(Redirect::Scheme { scheme, port })
 }
 
-fn rewrite(kind: &str, options: &mut Options<'_>) -> Result<PathRewrite, String> {
+fn parse_rewrite(kind: &str, options: &mut Options<'_>) -> Result<PathRewrite, String> {
     let mut path = |name: &str| {
         let path = Some(options.text(name)).filter(|path| path.starts_with('/'));
         path.map(str::to_owned).ok_or(format!("its {name} does not begin with `/`"))
@@ -123,7 +124,7 @@ fn rewrite(kind: &str, options: &mut Options<'_>) -> Result<PathRewrite, String>
         "addprefix" => path("prefix").map(PathRewrite::AddPrefix),
         "replacepath" => path("path").map(PathRewrite::Replace),
         "replacepathregex" => {
-            Ok(PathRewrite::ReplaceRegex(regex(options)?, options.text("replacement").into()))
+            Ok(PathRewrite::ReplaceRegex(parse_regex(options)?, options.text("replacement").into()))
         }
         "stripprefix" => {
             options.raw("forceslash");
@@ -137,7 +138,7 @@ fn rewrite(kind: &str, options: &mut Options<'_>) -> Result<PathRewrite, String>
     }
 }
 
-fn regex(options: &mut Options<'_>) -> Result<Pattern, String> {
+fn parse_regex(options: &mut Options<'_>) -> Result<Pattern, String> {
     Pattern::new(Some(options.text("regex")).filter(|it| !it.is_empty()).ok_or("its regex is missing")?)
 }
 
@@ -147,15 +148,15 @@ fn regex(options: &mut Options<'_>) -> Result<Pattern, String> {
 pub(super) fn resolve<'a>(
     names: &[String],
     scope: &str,
-    find: impl Fn(&str) -> Option<&'a Definition>,
-) -> Resolved {
-    let mut resolved = Resolved::default();
+    find: impl Fn(&str) -> Option<&'a MiddlewareDefinition>,
+) -> ResolvedMiddlewares {
+    let mut resolved = ResolvedMiddlewares::default();
     // A stack: the next name is on top, so that a chain expands in place.
     let mut waiting: Vec<&str> = names.iter().rev().map(String::as_str).collect();
     for _ in 0..CHAIN_MAX {
         let Some(name) = waiting.pop() else { return resolved };
         let key = name.strip_suffix("@swarm").or_else(|| name.strip_suffix("@docker")).unwrap_or(name);
-        let undefined = Definition::blocked(name, "no service defines it");
+        let undefined = MiddlewareDefinition::blocked(name, "no service defines it");
         let definition = find(&key.to_ascii_lowercase());
         waiting.extend(definition.into_iter().flat_map(|it| &it.chain).rev().map(String::as_str));
         let definition = definition.unwrap_or(&undefined);

@@ -15,10 +15,10 @@ mod syntax;
 
 pub use constraints::satisfies;
 pub(crate) use headers::is_framing_header;
-pub use middlewares::Definition;
+pub use middlewares::MiddlewareDefinition;
 
 use crate::{HostRule, LabelSettings, Middleware, Route};
-use options::{Options, boolean};
+use options::{Options, parse_bool};
 use routers::{Router, Scope};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,10 +26,10 @@ use std::collections::{BTreeMap, BTreeSet};
 type Labels = BTreeMap<String, String>;
 
 /// Middlewares by their lowercase names.
-pub type Definitions = BTreeMap<String, Definition>;
+pub type Definitions = BTreeMap<String, MiddlewareDefinition>;
 
 /// Labels that request the default behavior, or that only constraints read.
-const SATISFIED: [&str; 5] =
+const NO_OP_LABELS: [&str; 5] =
     ["constraint-label", "docker.network", "docker.lbswarm", "swarm.network", "swarm.lbswarm"];
 /// The maximum number of routes from the labels of one service.
 const ROUTES_MAX: usize = 4_096;
@@ -48,7 +48,7 @@ pub struct Context<'a> {
 
 /// The routes in a service's labels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reading {
+pub struct LabelRoutes {
     /// The routes, in the order of their routers' names.
     pub routes: Vec<Route>,
     /// The labels without an effect.
@@ -70,7 +70,7 @@ pub fn has_any(labels: &Labels) -> bool {
 }
 
 /// Traefik's labels, without the others of a service.
-pub fn only(labels: &Labels) -> Labels {
+pub fn traefik_labels(labels: &Labels) -> Labels {
     let ours = labels.iter().filter(|(label, _)| is_traefik(label));
     ours.map(|(label, value)| (label.clone(), value.clone())).collect()
 }
@@ -78,7 +78,7 @@ pub fn only(labels: &Labels) -> Labels {
 /// The value of `traefik.enable`. One that is not a boolean disables the service, as in Traefik.
 pub fn is_enabled(labels: &Labels) -> Option<bool> {
     let (_, value) = labels.iter().find(|(label, _)| label.eq_ignore_ascii_case("traefik.enable"))?;
-    Some(boolean(value).unwrap_or_default())
+    Some(parse_bool(value).unwrap_or_default())
 }
 
 /// The URLs of the forwardAuth middlewares that these labels define.
@@ -90,13 +90,13 @@ pub fn forward_auth_urls(labels: &Labels) -> impl Iterator<Item = &str> {
 
 /// The middlewares that services define for the whole cluster. If two services define a name differently, other
 /// services' routes that use it are blocked, because one of the definitions might not require a password.
-pub fn shared<'a>(services: impl IntoIterator<Item = &'a Labels>) -> Definitions {
+pub fn shared_middlewares<'a>(services: impl IntoIterator<Item = &'a Labels>) -> Definitions {
     let mut shared = Definitions::new();
-    let of_service = |labels| Objects::new(labels).middlewares(&mut Vec::new());
+    let of_service = |labels| LabelGroups::new(labels).parse_middlewares(&mut Vec::new());
     for (name, definition) in services.into_iter().flat_map(of_service) {
         let existing = shared.entry(name.clone()).or_insert_with(|| definition.clone());
         if *existing != definition {
-            *existing = Definition::blocked(&name, "services define it differently");
+            *existing = MiddlewareDefinition::blocked(&name, "services define it differently");
         }
     }
     shared
@@ -111,12 +111,12 @@ pub fn check_middleware(name: &str, shared: &Definitions) -> Option<String> {
 }
 
 /// The routes in a service's labels. `shared` are the middlewares of all services.
-pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> Reading {
+pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> LabelRoutes {
     if is_enabled(labels) == Some(false) {
-        return Reading::default();
+        return LabelRoutes::default();
     }
-    let (mut objects, mut warnings) = (Objects::new(labels), Vec::new());
-    let own = objects.middlewares(&mut warnings);
+    let (mut objects, mut warnings) = (LabelGroups::new(labels), Vec::new());
+    let own = objects.parse_middlewares(&mut warnings);
     objects.others.warn("", "this label has no effect", &mut warnings);
     let backend =
         |(name, mut options)| (name, services::read(&mut options, context.default_port, &mut warnings));
@@ -140,7 +140,7 @@ pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> Rea
         routes.iter_mut().for_each(|route| route.middlewares = vec![blocked.clone()]);
     }
     routers::release_restrictions(&mut routes, &routers);
-    Reading { routes, warnings }
+    LabelRoutes { routes, warnings }
 }
 
 fn is_traefik(label: &str) -> bool {
@@ -149,7 +149,7 @@ fn is_traefik(label: &str) -> bool {
 
 /// The labels of one service, grouped by the object that they describe, with lowercase names.
 #[derive(Default)]
-struct Objects<'a> {
+struct LabelGroups<'a> {
     routers: BTreeMap<String, Options<'a>>,
     services: BTreeMap<String, Options<'a>>,
     /// By name and kind.
@@ -159,7 +159,7 @@ struct Objects<'a> {
     malformed: Option<&'a str>,
 }
 
-impl<'a> Objects<'a> {
+impl<'a> LabelGroups<'a> {
     fn new(labels: &'a Labels) -> Self {
         let mut objects = Self::default();
         for (label, value) in labels {
@@ -184,7 +184,7 @@ impl<'a> Objects<'a> {
                     objects.malformed = Some(label);
                     (&mut objects.others, name)
                 }
-                _ if name == "enable" || SATISFIED.contains(&name) => continue,
+                _ if name == "enable" || NO_OP_LABELS.contains(&name) => continue,
                 _ => (&mut objects.others, name),
             };
             options.insert(option, label, value);
@@ -192,12 +192,12 @@ impl<'a> Objects<'a> {
         objects
     }
 
-    fn middlewares(&mut self, warnings: &mut Vec<Warning>) -> Definitions {
+    fn parse_middlewares(&mut self, warnings: &mut Vec<Warning>) -> Definitions {
         let mut found = Definitions::new();
         for ((name, kind), options) in std::mem::take(&mut self.middlewares) {
-            let mut definition = Definition::read(&name, &kind, options, warnings);
+            let mut definition = MiddlewareDefinition::read(&name, &kind, options, warnings);
             if found.contains_key(&name) {
-                definition = Definition::blocked(&name, "it has more than one kind");
+                definition = MiddlewareDefinition::blocked(&name, "it has more than one kind");
             }
             found.insert(name, definition);
         }

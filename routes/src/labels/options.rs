@@ -33,7 +33,7 @@ impl<'a> Options<'a> {
     }
 
     pub(super) fn flag(&mut self, name: &str) -> Result<Option<bool>, String> {
-        self.parsed(name, boolean, "true or false")
+        self.parse_with(name, parse_bool, "true or false")
     }
 
     pub(super) fn is_on(&mut self, name: &str) -> bool {
@@ -41,21 +41,21 @@ impl<'a> Options<'a> {
     }
 
     pub(super) fn number<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, String> {
-        self.parsed(name, |text| text.parse().ok(), "a valid number")
+        self.parse_with(name, |text| text.parse().ok(), "a valid number")
     }
 
     /// Removes the options below a prefix, and returns them without it.
-    pub(super) fn below(&mut self, prefix: &str) -> Vec<(String, &'a str)> {
+    pub(super) fn take_prefixed(&mut self, prefix: &str) -> Vec<(String, &'a str)> {
         let found = self.0.extract_if(.., |name, _| name.starts_with(prefix));
         found.map(|(name, (_, value))| (name[prefix.len()..].to_owned(), value.trim())).collect()
     }
 
-    pub(super) fn has(&self, prefix: &str) -> bool {
+    pub(super) fn has_prefix(&self, prefix: &str) -> bool {
         self.0.keys().any(|name| name.starts_with(prefix))
     }
 
     /// Fails if any option is unread. Used for objects whose options may be security-relevant.
-    pub(super) fn deny_rest(&self) -> Result<(), String> {
+    pub(super) fn reject_unread(&self) -> Result<(), String> {
         self.0.values().next().map_or(Ok(()), |(label, _)| Err(format!("{label} is not supported")))
     }
 
@@ -66,7 +66,7 @@ impl<'a> Options<'a> {
             .extend(found.map(|(_, (label, _))| Warning { label: label.to_owned(), text: text.to_owned() }));
     }
 
-    fn parsed<T>(
+    fn parse_with<T>(
         &mut self,
         name: &str,
         parse: fn(&str) -> Option<T>,
@@ -78,7 +78,7 @@ impl<'a> Options<'a> {
 }
 
 /// Parses a boolean as Go does.
-pub(super) fn boolean(text: &str) -> Option<bool> {
+pub(super) fn parse_bool(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "t" | "1" => Some(true),
         "false" | "f" | "0" => Some(false),

@@ -1,7 +1,7 @@
 //! The routers among Traefik's labels, `traefik.http.routers.NAME.OPTION`. A router that cannot be applied is not
 //! dropped, since another would then serve the requests that it protects: it becomes a route that blocks them.
 
-use super::middlewares::{self, Definition};
+use super::middlewares::{self, MiddlewareDefinition};
 use super::options::Options;
 use super::services::{self, Backends};
 use super::{Context, rule};
@@ -28,7 +28,7 @@ pub(super) struct Router {
 pub(super) struct Scope<'a> {
     pub(super) context: &'a Context<'a>,
     pub(super) backends: &'a Backends,
-    pub(super) middlewares: &'a dyn Fn(&str) -> Option<&'a Definition>,
+    pub(super) middlewares: &'a dyn Fn(&str) -> Option<&'a MiddlewareDefinition>,
     /// An error in the labels that affects all routers.
     pub(super) error: Option<String>,
 }
@@ -48,8 +48,8 @@ impl Router {
         let settings = scope.context.settings.unwrap_or(&defaults);
         let parsed = rule::parse(text);
         let (priority, tls) = (options.number("priority"), options.flag("tls"));
-        let is_tls = tls == Ok(Some(true)) || tls != Ok(Some(false)) && options.has("tls.");
-        let tls_options = tls_options(options, settings);
+        let is_tls = tls == Ok(Some(true)) || tls != Ok(Some(false)) && options.has_prefix("tls.");
+        let tls_options = check_tls_options(options, settings);
         let mut template = Route::new(Rule { host: HostRule::Any, path: PathRule::default() }, 0);
         let (backend, is_new) = connect(name, options, settings, scope, &mut template);
         let names = options.list("entrypoints");
@@ -64,17 +64,17 @@ impl Router {
             condition: parsed.condition,
             priority: priority.clone().ok().flatten().unwrap_or_default(),
             rule_length: text.len().try_into().unwrap_or(i64::MAX),
-            domains: domains(options),
+            domains: parse_domains(options),
             is_legacy: scope.context.settings.is_none(),
             is_held: scope.context.settings.is_none() && (was_dropped || is_new),
         };
         options.raw("rulesyntax");
         options.raw("tls.certresolver");
-        options.below("observability.");
+        options.take_prefixed("observability.");
         let is_approximate = parsed.error.is_some();
         let invalid = parsed.error.map(|error| format!("its rule is invalid: {error}"));
         let errors =
-            [invalid, scope.error.clone(), priority.clone().err(), tls.err(), options.deny_rest().err()];
+            [invalid, scope.error.clone(), priority.clone().err(), tls.err(), options.reject_unread().err()];
         let error = errors.into_iter().flatten().next().or(tls_options.clone().err()).or(backend.err());
         let protects = error.is_some() || template.middlewares.iter().any(Middleware::may_protect);
         let mut alternatives = parsed.alternatives;
@@ -135,7 +135,7 @@ pub(super) fn release_restrictions(routes: &mut [Route], routers: &[Router]) {
         only_held.filter_map(|router| Some(&router.template.router.as_ref()?.name)).collect();
     let is_held = |route: &Route| route.router.as_ref().is_some_and(|router| router.is_held);
     let served: Vec<Route> =
-        routes.iter().filter(|it| !is_held(it) && it.blocked().is_none()).cloned().collect();
+        routes.iter().filter(|it| !is_held(it) && it.blocked_reason().is_none()).cloned().collect();
     for route in
         routes.iter_mut().filter(|route| route.router.as_ref().is_some_and(|it| names.contains(&&it.name)))
     {
@@ -186,7 +186,7 @@ fn connect(
     (backend, resolved.is_new)
 }
 
-fn tls_options(options: &mut Options<'_>, settings: &LabelSettings) -> Result<(), String> {
+fn check_tls_options(options: &mut Options<'_>, settings: &LabelSettings) -> Result<(), String> {
     let name = options.text("tls.options");
     let short = |name: &str| name.split('@').next().unwrap_or_default().to_owned();
     let is_ignored = settings.ignored_tls_options.iter().any(|ignored| short(ignored) == short(name));
@@ -199,8 +199,8 @@ fn tls_options(options: &mut Options<'_>, settings: &LabelSettings) -> Result<()
     ))
 }
 
-fn domains(options: &mut Options<'_>) -> Vec<String> {
-    let lists = options.below("tls.domains").into_iter();
+fn parse_domains(options: &mut Options<'_>) -> Vec<String> {
+    let lists = options.take_prefixed("tls.domains").into_iter();
     lists.flat_map(|(_, list)| list.split(',')).map(|name| name.trim().to_ascii_lowercase()).collect()
 }
 

@@ -27,7 +27,7 @@ pub(super) fn parse(text: &str) -> ParsedRule {
             mentioned_hosts(text)
         }
     };
-    let (alternatives, is_exact) = alternatives(&matcher);
+    let (alternatives, is_exact) = expand_alternatives(&matcher);
     ParsedRule { alternatives, condition: (!is_exact).then_some(matcher), error }
 }
 
@@ -52,9 +52,9 @@ fn call(function: &str, arguments: &[String]) -> Result<Matcher, String> {
     };
     let any = |one| each(one).map(|mut all| if all.len() == 1 { all.remove(0) } else { Matcher::Any(all) });
     match (function.to_ascii_lowercase().as_str(), arguments) {
-        ("host" | "hostheader", _) => any(&|text| host(text).map(Matcher::Host)),
+        ("host" | "hostheader", _) => any(&|text| parse_host(text).map(Matcher::Host)),
         ("hostregexp", _) => any(&|text| match has_variables(text) {
-            true => template(text, "[^.]+", "$").map(Matcher::HostRegexp),
+            true => template_to_regex(text, "[^.]+", "$").map(Matcher::HostRegexp),
             false => Pattern::new(text).map(Matcher::HostRegexp),
         }),
         ("path", _) => any(&|text| path(text, PathMatch::Exact)),
@@ -74,7 +74,7 @@ fn call(function: &str, arguments: &[String]) -> Result<Matcher, String> {
     }
 }
 
-fn host(text: &str) -> Result<HostRule, String> {
+fn parse_host(text: &str) -> Result<HostRule, String> {
     let host = match text.strip_prefix("*.") {
         _ if text == "*" => Ok(HostRule::Any),
         Some(domain) => name(domain).map(HostRule::Wildcard),
@@ -85,7 +85,7 @@ fn host(text: &str) -> Result<HostRule, String> {
 
 fn path(text: &str, kind: PathMatch) -> Result<Matcher, String> {
     if has_variables(text) {
-        return template(text, "[^/]+", if kind == PathMatch::Exact { "$" } else { "" })
+        return template_to_regex(text, "[^/]+", if kind == PathMatch::Exact { "$" } else { "" })
             .map(Matcher::PathRegexp);
     }
     let path = address::path(text).map_err(|_| format!("`{text}` is not a path"))?;
@@ -97,7 +97,7 @@ fn path(text: &str, kind: PathMatch) -> Result<Matcher, String> {
 /// `key=value`, as Traefik 2 writes a query. An empty value matches every value.
 fn query_pair(text: &str) -> Result<Matcher, String> {
     let (key, value) = text.split_once('=').ok_or(format!("`{text}` is not key=value"))?;
-    let pattern = if value.is_empty() { Pattern::new("") } else { template(value, ".*", "$") };
+    let pattern = if value.is_empty() { Pattern::new("") } else { template_to_regex(value, ".*", "$") };
     Ok(Matcher::QueryRegexp(key.to_owned(), pattern?))
 }
 
@@ -107,7 +107,7 @@ fn has_variables(text: &str) -> bool {
 }
 
 /// Builds the regular expression for a template. `default` is used for variables without their own expression.
-fn template(text: &str, default: &str, end: &str) -> Result<Pattern, String> {
+fn template_to_regex(text: &str, default: &str, end: &str) -> Result<Pattern, String> {
     let (mut pattern, mut rest) = (String::from("^"), text);
     while let Some((literal, inner)) = rest.split_once('{') {
         let mut depth = 1;
@@ -126,13 +126,13 @@ fn template(text: &str, default: &str, end: &str) -> Result<Pattern, String> {
 /// Matches the hostnames in a rule that cannot be parsed, or everything if it has none.
 fn mentioned_hosts(text: &str) -> Matcher {
     let tokens = text.split(|c: char| !c.is_ascii_alphanumeric() && !"-_.*/".contains(c));
-    let hosts = tokens.filter(|token| token.contains('.')).filter_map(|token| host(token).ok());
+    let hosts = tokens.filter(|token| token.contains('.')).filter_map(|token| parse_host(token).ok());
     let hosts: Vec<Matcher> = hosts.take(ALTERNATIVES_MAX).map(Matcher::Host).collect();
     if hosts.is_empty() { Matcher::All(hosts) } else { Matcher::Any(hosts) }
 }
 
 /// Rules that together match every request that the matcher does, and whether they match no others.
-fn alternatives(matcher: &Matcher) -> (Vec<Rule>, bool) {
+fn expand_alternatives(matcher: &Matcher) -> (Vec<Rule>, bool) {
     let everything = Rule { host: HostRule::Any, path: PathRule::default() };
     match matcher {
         Matcher::Host(host) => (vec![Rule { host: host.clone(), ..everything }], true),
@@ -141,15 +141,15 @@ fn alternatives(matcher: &Matcher) -> (Vec<Rule>, bool) {
         }
         Matcher::Path(path) => (vec![Rule { path: path.clone(), ..everything }], true),
         Matcher::Any(all) => {
-            let (rules, exact): (Vec<_>, Vec<_>) = all.iter().map(alternatives).unzip();
-            let rules = distinct(rules.concat());
+            let (rules, exact): (Vec<_>, Vec<_>) = all.iter().map(expand_alternatives).unzip();
+            let rules = deduplicate(rules.concat());
             if rules.len() > ALTERNATIVES_MAX {
                 (vec![everything], false)
             } else {
                 (rules, !exact.contains(&false))
             }
         }
-        Matcher::All(all) => all.iter().map(alternatives).fold((vec![everything], true), intersect),
+        Matcher::All(all) => all.iter().map(expand_alternatives).fold((vec![everything], true), intersect),
         _ => (vec![everything], false),
     }
 }
@@ -165,10 +165,10 @@ fn intersect(left: (Vec<Rule>, bool), right: (Vec<Rule>, bool)) -> (Vec<Rule>, b
         let path = std::cmp::max_by_key(&one.path, &other.path, |it| it.path.len()).clone();
         rules.push(Rule { host: (&one.host).min(&other.host).clone(), path });
     }
-    (distinct(rules), is_exact)
+    (deduplicate(rules), is_exact)
 }
 
-fn distinct(mut rules: Vec<Rule>) -> Vec<Rule> {
+fn deduplicate(mut rules: Vec<Rule>) -> Vec<Rule> {
     let mut seen = std::collections::BTreeSet::new();
     rules.retain(|rule| seen.insert(rule.clone()));
     rules

@@ -6,7 +6,7 @@ use crate::{Protocol, Target};
 use std::collections::BTreeMap;
 
 /// The name of the sticky cookie unless the labels give one.
-const COOKIE: &str = "_task";
+const DEFAULT_COOKIE: &str = "_task";
 
 /// A port of the tasks.
 #[derive(Clone)]
@@ -34,28 +34,29 @@ pub(super) fn read(
         "https" => Protocol::Https,
         other => return Err(format!("the scheme {other} is not http, https or h2c")),
     };
-    if options.has("loadbalancer.server.url") {
+    if options.has_prefix("loadbalancer.server.url") {
         return Err("loadbalancer.server.url is not supported: routes lead to tasks only".into());
     }
     let keeps_host = options.flag("loadbalancer.passhostheader") != Ok(Some(false));
     let backend = Backend {
         target: Target { port: port.map_or(default_port, Into::into), protocol, keeps_host },
-        cookie: cookie(options),
+        cookie: parse_sticky_cookie(options),
         middlewares: options.list("middlewares"),
         is_new: port.is_none() || protocol == Protocol::Https,
     };
     options.warn("loadbalancer.", "this option has no effect", warnings);
-    options.deny_rest().map(|()| backend)
+    options.reject_unread().map(|()| backend)
 }
 
 /// The sticky cookie. It is always `HttpOnly`, and `Secure` where the client uses TLS.
-fn cookie(options: &mut Options<'_>) -> Option<String> {
-    let is_on = options.is_on("loadbalancer.sticky.cookie") || options.has("loadbalancer.sticky.cookie.");
+fn parse_sticky_cookie(options: &mut Options<'_>) -> Option<String> {
+    let is_on =
+        options.is_on("loadbalancer.sticky.cookie") || options.has_prefix("loadbalancer.sticky.cookie.");
     let name = options.text("loadbalancer.sticky.cookie.name");
     options.raw("loadbalancer.sticky.cookie.httponly");
     options.raw("loadbalancer.sticky.cookie.secure");
     let is_token = |c: u8| c.is_ascii_alphanumeric() || b"-_.".contains(&c);
-    let name = if !name.is_empty() && name.bytes().all(is_token) { name } else { COOKIE };
+    let name = if !name.is_empty() && name.bytes().all(is_token) { name } else { DEFAULT_COOKIE };
     is_on.then(|| name.to_owned())
 }
 

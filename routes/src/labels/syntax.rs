@@ -20,7 +20,7 @@ pub(super) fn parse(text: &str) -> Result<Expression, String> {
         return Err(format!("it is longer than {TEXT_MAX} bytes"));
     }
     let mut parser = Parser { rest: text.trim() };
-    let expression = parser.any(0)?;
+    let expression = parser.parse_or(0)?;
     if parser.rest.is_empty() { Ok(expression) } else { Err(format!("unexpected `{}`", parser.rest)) }
 }
 
@@ -36,30 +36,30 @@ impl Parser<'_> {
         true
     }
 
-    fn any(&mut self, depth: usize) -> Result<Expression, String> {
-        let mut operands = vec![self.all(depth)?];
+    fn parse_or(&mut self, depth: usize) -> Result<Expression, String> {
+        let mut operands = vec![self.parse_and(depth)?];
         while self.eat("||") {
-            operands.push(self.all(depth)?);
+            operands.push(self.parse_and(depth)?);
         }
         Ok(if operands.len() == 1 { operands.remove(0) } else { Expression::Any(operands) })
     }
 
-    fn all(&mut self, depth: usize) -> Result<Expression, String> {
-        let mut operands = vec![self.operand(depth)?];
+    fn parse_and(&mut self, depth: usize) -> Result<Expression, String> {
+        let mut operands = vec![self.parse_operand(depth)?];
         while self.eat("&&") {
-            operands.push(self.operand(depth)?);
+            operands.push(self.parse_operand(depth)?);
         }
         Ok(if operands.len() == 1 { operands.remove(0) } else { Expression::All(operands) })
     }
 
-    fn operand(&mut self, depth: usize) -> Result<Expression, String> {
+    fn parse_operand(&mut self, depth: usize) -> Result<Expression, String> {
         if depth > DEPTH_MAX {
             return Err(format!("it is nested more than {DEPTH_MAX} levels deep"));
         }
         if self.eat("!") {
-            return Ok(Expression::Not(Box::new(self.operand(depth + 1)?)));
+            return Ok(Expression::Not(Box::new(self.parse_operand(depth + 1)?)));
         }
-        let expression = if self.eat("(") { self.any(depth + 1)? } else { self.call()? };
+        let expression = if self.eat("(") { self.parse_or(depth + 1)? } else { self.call()? };
         if self.eat(")") { Ok(expression) } else { Err("a `)` is missing".into()) }
     }
 
@@ -71,15 +71,15 @@ impl Parser<'_> {
         if name.is_empty() || !self.eat("(") {
             return Err(format!("expected a matcher such as Host(`example.com`) at `{name}{rest}`"));
         }
-        let mut arguments = vec![self.string()?];
+        let mut arguments = vec![self.parse_string()?];
         while self.eat(",") && !self.rest.starts_with(')') {
-            arguments.push(self.string()?);
+            arguments.push(self.parse_string()?);
         }
         Ok(Expression::Call(name.to_owned(), arguments))
     }
 
     /// Parses a Go string literal.
-    fn string(&mut self) -> Result<String, String> {
+    fn parse_string(&mut self) -> Result<String, String> {
         let mut chars = self.rest.chars();
         let missing = || format!("expected a string in backticks at `{}`", self.rest);
         let quote = chars.next().filter(|c| ['`', '"'].contains(c)).ok_or_else(missing)?;

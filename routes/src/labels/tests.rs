@@ -14,9 +14,9 @@ fn labels(text: &str) -> Labels {
     text.lines().filter_map(label).collect()
 }
 
-fn reading(text: &str, settings: Option<&LabelSettings>, others: &str) -> Reading {
+fn reading(text: &str, settings: Option<&LabelSettings>, others: &str) -> LabelRoutes {
     let context = Context { service: "shop_web", settings, default_port: 3000 };
-    read(&labels(text), &context, &shared([&labels(others)]))
+    read(&labels(text), &context, &shared_middlewares([&labels(others)]))
 }
 
 /// The outcome of a request such as `GET https://a.test/x?y=1`, which has the header `X-Key: 1`.
@@ -29,7 +29,7 @@ fn outcome(routes: &[Route], line: &str) -> String {
     let request = Request { method, query, headers: &headers, ..Request::get(scheme == "https", host, path) };
     match Router::new(routes.iter().map(|route| (route, route))).find(&request) {
         None => "not found".into(),
-        Some(route) if route.blocked().is_some() => "blocked".into(),
+        Some(route) if route.blocked_reason().is_some() => "blocked".into(),
         Some(route) if route.restricts_access() => "protected".into(),
         Some(route) => format!("port {}", route.target.port),
     }
@@ -215,10 +215,10 @@ fn middlewares_of_other_services_can_be_used() {
 fn no_service_changes_the_password_of_others() {
     let auth = |hash: &str| labels(&format!("http.middlewares.auth.basicauth.users=ann:{{SHA}}{hash}"));
     let (first, second) = (auth("x"), auth("y"));
-    assert_eq!(shared([&first, &first]), shared([&first]));
+    assert_eq!(shared_middlewares([&first, &first]), shared_middlewares([&first]));
     assert_eq!(
-        shared([&first, &second, &second])["auth"],
-        Definition::blocked("auth", "services define it differently")
+        shared_middlewares([&first, &second, &second])["auth"],
+        MiddlewareDefinition::blocked("auth", "services define it differently")
     );
 }
 
@@ -278,7 +278,7 @@ proptest! {
         rule in "(Host|Path|Query|\\(|\\)|`|\"|\\\\|&&|\\|\\||!|,|/|a|ü|=|\\{|\\}|:| ){0,20}",
     ) {
         labels.insert("traefik.http.routers.a.rule".into(), rule);
-        let routes = read(&labels, &Context::default(), &shared([&labels])).routes;
+        let routes = read(&labels, &Context::default(), &shared_middlewares([&labels])).routes;
         outcome(&routes, "GET http://a/a");
     }
 }

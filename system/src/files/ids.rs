@@ -1,6 +1,6 @@
 //! File ownership in a container with a user namespace: a range of host IDs is mapped to container IDs from 0.
 
-use super::bad;
+use super::invalid_input;
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -10,14 +10,14 @@ const NOBODY: u32 = 65534;
 
 /// A range of host IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ids {
+pub struct IdRange {
     /// The host ID for container ID 0.
     pub first: u32,
     /// The number of ids.
     pub count: u32,
 }
 
-impl Ids {
+impl IdRange {
     /// Maps a host ID to a container ID.
     pub(super) fn container_id(self, id: u32) -> u32 {
         id.checked_sub(self.first).filter(|id| *id < self.count).unwrap_or(NOBODY)
@@ -27,7 +27,7 @@ impl Ids {
     pub fn host_id(self, id: u32) -> io::Result<u32> {
         match id < self.count {
             true => Ok(self.first + id),
-            false => Err(bad(format!("user or group {id} is not mapped in the container"))),
+            false => Err(invalid_input(format!("user or group {id} is not mapped in the container"))),
         }
     }
 

@@ -5,7 +5,7 @@ mod ids;
 mod pack;
 mod unpack;
 
-pub use ids::Ids;
+pub use ids::IdRange;
 pub use pack::{pack, pack_as};
 pub use unpack::{Target, unpack};
 
@@ -21,13 +21,13 @@ const DEPTH_MAX: usize = 200;
 #[derive(Debug)]
 pub struct Root {
     directory: OwnedFd,
-    ids: Option<Ids>,
+    ids: Option<IdRange>,
 }
 
 impl Root {
     /// Sets the range of host IDs that owns the files under this root.
     #[must_use]
-    pub fn with_ids(self, ids: Option<Ids>) -> Self {
+    pub fn with_ids(self, ids: Option<IdRange>) -> Self {
         Self { ids, ..self }
     }
 }
@@ -40,11 +40,11 @@ impl From<OwnedFd> for Root {
 
 /// Opens the root directory of this machine.
 pub fn root() -> io::Result<Root> {
-    directory(Path::new("/")).map(Root::from)
+    open_directory(Path::new("/")).map(Root::from)
 }
 
 /// Opens a directory as a base for resolving paths.
-pub fn directory(path: &Path) -> io::Result<OwnedFd> {
+pub fn open_directory(path: &Path) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(rustix::fs::open(path, flags, Mode::empty())?)
 }
@@ -56,7 +56,7 @@ fn find(root: &OwnedFd, path: &Path, flags: OFlags) -> rustix::io::Result<OwnedF
     openat2(root, path, OFlags::PATH | OFlags::CLOEXEC | flags, Mode::empty(), resolve)
 }
 
-fn bad(why: impl Into<String>) -> io::Error {
+fn invalid_input(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }
 

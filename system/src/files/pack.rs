@@ -1,6 +1,6 @@
 //! Packs files of a root directory into an archive.
 
-use super::{DEPTH_MAX, Ids, Root, bad, find};
+use super::{DEPTH_MAX, IdRange, Root, find, invalid_input};
 use rustix::fs::{Dir, FileType, Mode, OFlags, Stat, fstat, openat, readlinkat};
 use rustix::io::Errno;
 use std::fs::File;
@@ -27,23 +27,23 @@ pub fn pack_as(root: &Root, path: &Path, name: &Path, follow: bool, out: impl Wr
         io::Error::new(error.kind(), format!("{}: {error}", path.display()))
     })?;
     let mut builder = Builder::new(out);
-    entry(&mut builder, &found, name, 0, root.ids)?;
+    pack_entry(&mut builder, &found, name, 0, root.ids)?;
     builder.finish()?;
     builder.get_mut().flush()
 }
 
-fn entry(
+fn pack_entry(
     builder: &mut Builder<impl Write>,
     found: &OwnedFd,
     name: &Path,
     depth: usize,
-    ids: Option<Ids>,
+    ids: Option<IdRange>,
 ) -> io::Result<()> {
     if depth > DEPTH_MAX {
-        return Err(bad(format!("{} is deeper than {DEPTH_MAX} directories", name.display())));
+        return Err(invalid_input(format!("{} is deeper than {DEPTH_MAX} directories", name.display())));
     }
     let stat = fstat(found)?;
-    let mut header = header(&stat, ids);
+    let mut header = build_header(&stat, ids);
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::Directory => {
             header.set_entry_type(EntryType::Directory);
@@ -59,7 +59,7 @@ fn entry(
                 match openat(&directory, inner, flags, Mode::empty()) {
                     Ok(child) => {
                         let name = name.join(std::ffi::OsStr::from_bytes(inner.to_bytes()));
-                        entry(builder, &child, &name, depth + 1, ids)?;
+                        pack_entry(builder, &child, &name, depth + 1, ids)?;
                     }
                     // The file was removed after it was listed.
                     Err(Errno::NOENT) => {}
@@ -97,7 +97,7 @@ fn entry(
     }
 }
 
-fn header(stat: &Stat, ids: Option<Ids>) -> Header {
+fn build_header(stat: &Stat, ids: Option<IdRange>) -> Header {
     let to_container = |id: u32| ids.map_or(id, |ids| ids.container_id(id));
     let mut header = Header::new_gnu();
     header.set_mode(stat.st_mode & 0o7777);

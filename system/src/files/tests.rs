@@ -4,7 +4,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 
 fn packed(root: &Path, path: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
-    pack(&directory(root).unwrap().into(), Path::new(path), false, &mut bytes).unwrap();
+    pack(&open_directory(root).unwrap().into(), Path::new(path), false, &mut bytes).unwrap();
     bytes
 }
 
@@ -13,7 +13,7 @@ fn named(name: &str) -> Target {
 }
 
 fn put(root: &Path, path: &str, target: &Target, archive: &[u8]) -> io::Result<()> {
-    unpack(&directory(root).unwrap().into(), Path::new(path), target, archive)
+    unpack(&open_directory(root).unwrap().into(), Path::new(path), target, archive)
 }
 
 /// A directory `src` with a file, a link and a directory.
@@ -43,7 +43,7 @@ fn copied_files_are_named_as_by_cp() {
     assert_eq!(fs::read_link(there("dir/src/link")).unwrap(), Path::new("file"));
     put(to.path(), "/renamed", &named("src"), &tree).unwrap();
     assert!(there("renamed/deep/file").exists());
-    put(to.path(), "/dir", &Target { contents: true, ..named("src") }, &tree).unwrap();
+    put(to.path(), "/dir", &Target { contents_only: true, ..named("src") }, &tree).unwrap();
     assert!(there("dir/deep/file").exists());
     put(to.path(), "/dir", &Target::default(), &file).unwrap();
     for (path, target, archive, message) in [
@@ -60,7 +60,7 @@ fn copied_files_are_named_as_by_cp() {
 #[test]
 fn the_content_of_a_directory_can_be_packed_without_its_name() {
     let (from, to) = (tree(), tempfile::tempdir().unwrap());
-    let (root, mut bytes) = (directory(from.path()).unwrap().into(), Vec::new());
+    let (root, mut bytes) = (open_directory(from.path()).unwrap().into(), Vec::new());
     pack_as(&root, Path::new("/src"), Path::new("."), true, &mut bytes).unwrap();
     put(to.path(), "/", &Target::default(), &bytes).unwrap();
     assert_eq!(fs::read_to_string(to.path().join("file")).unwrap(), "one");
@@ -70,7 +70,7 @@ fn the_content_of_a_directory_can_be_packed_without_its_name() {
 fn a_copied_root_keeps_the_names_of_the_files_in_it() {
     let from = tree();
     let whole = packed(from.path(), "/");
-    let root = |contents| Target { contents, ..named(".") };
+    let root = |contents| Target { contents_only: contents, ..named(".") };
     for (path, contents) in [("/into", false), ("/contents", true), ("/new", false)] {
         let to = tempfile::tempdir().unwrap();
         let there = to.path().join(&path[1..]);
@@ -116,7 +116,7 @@ fn neither_links_nor_names_lead_out_of_the_root() {
     assert!(to.path().join("climbed").exists());
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 1);
     let mut bytes = Vec::new();
-    let root = directory(to.path()).unwrap().into();
+    let root = open_directory(to.path()).unwrap().into();
     assert!(pack(&root, Path::new("/out/secret"), true, &mut bytes).is_err());
     // A symlink at a file's destination is replaced, not followed.
     symlink(outside.path().join("secret"), to.path().join("in/x")).unwrap();

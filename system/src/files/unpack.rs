@@ -1,6 +1,6 @@
 //! Unpacks an archive into a root directory.
 
-use super::{DEPTH_MAX, Ids, Root, bad, find};
+use super::{DEPTH_MAX, IdRange, Root, find, invalid_input};
 use crate::tarball::{Entry, Kind, Reader};
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, chownat, fchmod, fchown,
@@ -21,9 +21,9 @@ pub struct Target {
     /// If `None`, the archive is unpacked into the directory at the path.
     pub name: Option<OsString>,
     /// Only the contents of the archive's directory are unpacked, without the directory itself.
-    pub contents: bool,
+    pub contents_only: bool,
     /// Files keep their owners and special permissions. Otherwise they belong to the user that unpacks them.
-    pub archive: bool,
+    pub preserves_owners: bool,
     /// A file may replace a directory with all of its contents, and a directory may replace a file.
     pub replace: bool,
 }
@@ -59,14 +59,14 @@ fn put_all(root: &Root, path: &Path, target: &Target, archive: impl Read) -> io:
     }
     // Adding files to a directory changes its time, so directories come last.
     for (directory, mtime) in dated.iter().rev() {
-        let _ = futimens(directory, &times(*mtime));
+        let _ = futimens(directory, &timestamps(*mtime));
     }
     // Drain the input, so that the sender does not fail while writing the archive's last block.
     io::copy(&mut reader.into_inner(), &mut io::sink()).map(drop)
 }
 
 /// How to treat the first component of each path in the archive.
-enum First {
+enum FirstComponent {
     Kept,
     Renamed(OsString),
     Dropped,
@@ -74,10 +74,10 @@ enum First {
 
 struct Base {
     directory: OwnedFd,
-    first: First,
+    first: FirstComponent,
     /// The archive was created from a root directory, so its paths have no common first component.
-    nameless: bool,
-    ids: Option<Ids>,
+    has_no_prefix: bool,
+    ids: Option<IdRange>,
 }
 
 /// The maximum number of directories whose mtime is restored; each stays open until unpacking finishes.
@@ -99,49 +99,64 @@ impl Base {
         let existing = found.as_ref().map(fstat).transpose()?;
         let existing = existing.map(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
         match (found, existing, &target.name) {
-            (Some(directory), Some(true), None) => Ok(Self { directory, first: First::Kept, nameless, ids }),
-            (_, _, None) => Err(bad(format!("cannot unpack the archive: {display_path} is not a directory"))),
-            (Some(directory), Some(true), Some(_)) if target.contents => {
-                Ok(Self { directory, first: First::Dropped, nameless, ids })
+            (Some(directory), Some(true), None) => {
+                Ok(Self { directory, first: FirstComponent::Kept, has_no_prefix: nameless, ids })
             }
-            (Some(directory), Some(true), Some(name)) => {
-                Ok(Self { directory, first: First::Renamed(name.clone()), nameless, ids })
+            (_, _, None) => {
+                Err(invalid_input(format!("cannot unpack the archive: {display_path} is not a directory")))
             }
+            (Some(directory), Some(true), Some(_)) if target.contents_only => {
+                Ok(Self { directory, first: FirstComponent::Dropped, has_no_prefix: nameless, ids })
+            }
+            (Some(directory), Some(true), Some(name)) => Ok(Self {
+                directory,
+                first: FirstComponent::Renamed(name.clone()),
+                has_no_prefix: nameless,
+                ids,
+            }),
             (Some(_), _, Some(_)) if is_directory || as_directory => {
-                Err(bad(format!("{display_path} is not a directory")))
+                Err(invalid_input(format!("{display_path} is not a directory")))
             }
             (None, _, Some(_)) if as_directory && !is_directory => {
-                Err(bad(format!("no such directory: {display_path}")))
+                Err(invalid_input(format!("no such directory: {display_path}")))
             }
             (_, _, Some(_)) => {
-                let name = path.file_name().ok_or_else(|| bad(format!("{display_path} has no file name")))?;
+                let name = path
+                    .file_name()
+                    .ok_or_else(|| invalid_input(format!("{display_path} has no file name")))?;
                 let parent = path.parent().unwrap_or(Path::new("/"));
                 let directory = find(root, parent, OFlags::DIRECTORY).map_err(|error| {
                     io::Error::new(error.kind(), format!("{}: {error}", parent.display()))
                 })?;
-                Ok(Self { directory, first: First::Renamed(name.to_owned()), nameless, ids })
+                Ok(Self {
+                    directory,
+                    first: FirstComponent::Renamed(name.to_owned()),
+                    has_no_prefix: nameless,
+                    ids,
+                })
             }
         }
     }
 
     /// The components of a path, relative to the base.
-    fn names<'a>(&'a self, path: &'a [u8]) -> io::Result<Vec<&'a [u8]>> {
+    fn components<'a>(&'a self, path: &'a [u8]) -> io::Result<Vec<&'a [u8]>> {
         let mut names: Vec<&[u8]> =
             path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).collect();
         if names.contains(&&b".."[..]) {
-            return Err(bad("its path contains `..`"));
+            return Err(invalid_input("its path contains `..`"));
         }
         if names.len() > DEPTH_MAX {
-            return Err(bad(format!("it is deeper than {DEPTH_MAX} directories")));
+            return Err(invalid_input(format!("it is deeper than {DEPTH_MAX} directories")));
         }
         // The root of a file system has no name, and neither has a directory that was packed as `.`.
-        let has_name = !self.nameless && !matches!(path, b"." | b"./" | b"/") && !path.starts_with(b"./");
+        let has_name =
+            !self.has_no_prefix && !matches!(path, b"." | b"./" | b"/") && !path.starts_with(b"./");
         match &self.first {
-            First::Kept => {}
-            First::Renamed(name) if has_name && !names.is_empty() => names[0] = name.as_bytes(),
-            First::Renamed(name) => names.insert(0, name.as_bytes()),
-            First::Dropped if has_name && !names.is_empty() => drop(names.remove(0)),
-            First::Dropped => {}
+            FirstComponent::Kept => {}
+            FirstComponent::Renamed(name) if has_name && !names.is_empty() => names[0] = name.as_bytes(),
+            FirstComponent::Renamed(name) => names.insert(0, name.as_bytes()),
+            FirstComponent::Dropped if has_name && !names.is_empty() => drop(names.remove(0)),
+            FirstComponent::Dropped => {}
         }
         Ok(names)
     }
@@ -150,12 +165,12 @@ impl Base {
         &self,
         entry: &Entry,
         data: &mut impl Read,
-        &Target { archive, replace, .. }: &Target,
+        &Target { preserves_owners: archive, replace, .. }: &Target,
         dated: &mut Vec<(OwnedFd, i64)>,
     ) -> io::Result<()> {
-        let names = self.names(&entry.path)?;
+        let names = self.components(&entry.path)?;
         let Some((name, parents)) = names.split_last() else { return Ok(()) };
-        let parent = self.parent(parents)?;
+        let parent = self.open_parent(parents)?;
         let mut present = match statat(&parent, *name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => Some(FileType::from_raw_mode(stat.st_mode)),
             Err(Errno::NOENT) => None,
@@ -169,10 +184,10 @@ impl Base {
                 present = None;
             }
             (Some(FileType::Directory), _) => {
-                return Err(bad("cannot overwrite a directory with a non-directory"));
+                return Err(invalid_input("cannot overwrite a directory with a non-directory"));
             }
             (Some(_), Kind::Directory) => {
-                return Err(bad("cannot overwrite a non-directory with a directory"));
+                return Err(invalid_input("cannot overwrite a non-directory with a directory"));
             }
             (Some(_), _) => unlinkat(&parent, *name, AtFlags::empty())?,
         }
@@ -183,21 +198,21 @@ impl Base {
             Kind::File => {
                 let flags =
                     OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let file = openat2(&parent, *name, flags, Mode::from_raw_mode(0o600), CONTAINED)?;
+                let file = openat2(&parent, *name, flags, Mode::from_raw_mode(0o600), RESOLVE_FLAGS)?;
                 let mut file = File::from(file);
                 io::copy(data, &mut file)?;
                 if archive {
                     fchown(&file, uid, gid)?;
                 }
                 fchmod(&file, mode)?;
-                Ok(futimens(&file, &times(entry.mtime))?)
+                Ok(futimens(&file, &timestamps(entry.mtime))?)
             }
             Kind::Directory => {
                 if present.is_none() {
                     mkdirat(&parent, *name, Mode::from_raw_mode(0o700))?;
                 }
                 let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let directory = openat2(&parent, *name, flags, Mode::empty(), CONTAINED)?;
+                let directory = openat2(&parent, *name, flags, Mode::empty(), RESOLVE_FLAGS)?;
                 if archive {
                     fchown(&directory, uid, gid)?;
                 }
@@ -215,26 +230,28 @@ impl Base {
                 if archive {
                     chownat(&parent, *name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)?;
                 }
-                Ok(utimensat(&parent, *name, &times(entry.mtime), AtFlags::SYMLINK_NOFOLLOW)?)
+                Ok(utimensat(&parent, *name, &timestamps(entry.mtime), AtFlags::SYMLINK_NOFOLLOW)?)
             }
             Kind::HardLink => {
-                let names = self.names(&entry.link)?;
-                let (target, parents) = names.split_last().ok_or_else(|| bad("the link has no target"))?;
-                Ok(linkat(&self.parent(parents)?, *target, &parent, *name, AtFlags::empty())?)
+                let names = self.components(&entry.link)?;
+                let (target, parents) =
+                    names.split_last().ok_or_else(|| invalid_input("the link has no target"))?;
+                Ok(linkat(&self.open_parent(parents)?, *target, &parent, *name, AtFlags::empty())?)
             }
             Kind::Fifo => Ok(mknodat(&parent, *name, FileType::Fifo, mode, 0)?),
-            Kind::Device => Err(bad("devices are not copied")),
+            Kind::Device => Err(invalid_input("devices are not copied")),
         }
     }
 
     /// Opens a directory beneath the base, creating missing ones. Fails if the path contains a symlink.
-    fn parent(&self, names: &[&[u8]]) -> io::Result<OwnedFd> {
+    fn open_parent(&self, names: &[&[u8]]) -> io::Result<OwnedFd> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let mut directory = rustix::io::fcntl_dupfd_cloexec(&self.directory, 3)?;
         if names.is_empty() {
             return Ok(directory);
         }
-        match openat2(&directory, OsStr::from_bytes(&names.join(&b'/')), flags, Mode::empty(), CONTAINED) {
+        match openat2(&directory, OsStr::from_bytes(&names.join(&b'/')), flags, Mode::empty(), RESOLVE_FLAGS)
+        {
             Err(Errno::NOENT) => {}
             found => return Ok(found?),
         }
@@ -243,26 +260,27 @@ impl Base {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
-            directory = openat2(&directory, *name, flags, Mode::empty(), CONTAINED)?;
+            directory = openat2(&directory, *name, flags, Mode::empty(), RESOLVE_FLAGS)?;
         }
         Ok(directory)
     }
 }
 
-const CONTAINED: ResolveFlags =
+const RESOLVE_FLAGS: ResolveFlags =
     ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS).union(ResolveFlags::NO_MAGICLINKS);
 
-fn times(mtime: i64) -> Timestamps {
+fn timestamps(mtime: i64) -> Timestamps {
     let time = Timespec { tv_sec: mtime, tv_nsec: 0 };
     Timestamps { last_access: time, last_modification: time }
 }
 
 /// Removes a directory with its contents. It fails at a mount point, so that the files of a volume stay.
 fn remove_tree(parent: &OwnedFd, name: &[u8], depth_max: usize) -> io::Result<()> {
-    let depth_max = depth_max.checked_sub(1).ok_or_else(|| bad("its directories are nested too deeply"))?;
+    let depth_max =
+        depth_max.checked_sub(1).ok_or_else(|| invalid_input("its directories are nested too deeply"))?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let directory = match openat2(parent, name, flags, Mode::empty(), CONTAINED | ResolveFlags::NO_XDEV) {
-        Err(Errno::XDEV) => return Err(bad("cannot overwrite a mount point")),
+    let directory = match openat2(parent, name, flags, Mode::empty(), RESOLVE_FLAGS | ResolveFlags::NO_XDEV) {
+        Err(Errno::XDEV) => return Err(invalid_input("cannot overwrite a mount point")),
         opened => opened?,
     };
     for entry in rustix::fs::Dir::read_from(&directory)? {

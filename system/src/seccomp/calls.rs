@@ -30,7 +30,7 @@ pub static ARCHITECTURES: [Architecture; 2] = [
 pub const NATIVE_NAME: &str = if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" };
 
 /// System calls from this number on are architecture-private or belong to another ABI.
-pub const PRIVATE_FROM: u32 = 0xf_0000;
+pub const PRIVATE_SYSCALLS_START: u32 = 0xf_0000;
 
 type Numbers = [Option<u32>; 4];
 
@@ -45,7 +45,7 @@ static CALLS: LazyLock<BTreeMap<&'static str, Numbers>> = LazyLock::new(|| {
 
 impl Architecture {
     /// The number of a system call; `None` if the architecture does not have it.
-    pub fn number(self, call: &str) -> Option<u32> {
+    pub fn syscall_number(self, call: &str) -> Option<u32> {
         CALLS.get(call).and_then(|numbers| numbers[self.column])
     }
 }
@@ -53,7 +53,7 @@ impl Architecture {
 /// The number of a system call on the native architecture, for tests.
 #[cfg(test)]
 pub fn here(call: &str) -> u32 {
-    ARCHITECTURES[0].number(call).unwrap_or_else(|| panic!("{call} is in the table"))
+    ARCHITECTURES[0].syscall_number(call).unwrap_or_else(|| panic!("{call} is in the table"))
 }
 
 #[cfg(test)]
@@ -72,7 +72,7 @@ mod tests {
         ] {
             assert_eq!(i64::from(here(name)), number, "{name}");
         }
-        assert_eq!(ARCHITECTURES[1].number("restart_syscall"), Some(0));
-        assert_eq!(ARCHITECTURES[0].number("socketcall"), None);
+        assert_eq!(ARCHITECTURES[1].syscall_number("restart_syscall"), Some(0));
+        assert_eq!(ARCHITECTURES[0].syscall_number("socketcall"), None);
     }
 }

@@ -94,11 +94,11 @@ const ALLOWED_WITH_CAPABILITY: [(&str, &str); 14] = [
 ];
 
 /// Whether the policy depends on a capability.
-pub(super) fn knows(capability: &str) -> bool {
+pub(super) fn depends_on_capability(capability: &str) -> bool {
     ALLOWED_WITH_CAPABILITY.iter().any(|(name, _)| *name == capability)
 }
 
-pub(super) fn policy() -> Policy {
+pub(super) fn default_policy() -> Policy {
     let rule = |names: &str, verdict| Rule {
         names: names.split(' ').map(str::to_owned).collect(),
         verdict,
@@ -118,8 +118,11 @@ pub(super) fn policy() -> Policy {
     rules.extend(PERSONALITIES.map(|value| when("personality", lower, value)));
     rules.extend(FAMILIES_ABOVE.map(|family| when("socket", lower, family)));
     rules.extend(ALLOWED_WITH_CAPABILITY.map(|(capability, names)| match capability {
-        "" => Rule { without: vec!["SYS_ADMIN".into()], ..rule(names, ERRNO | libc::ENOSYS as u32) },
-        _ => Rule { with: vec![capability.into()], ..rule(names, ALLOW) },
+        "" => Rule {
+            excluded_capabilities: vec!["SYS_ADMIN".into()],
+            ..rule(names, ERRNO | libc::ENOSYS as u32)
+        },
+        _ => Rule { required_capabilities: vec![capability.into()], ..rule(names, ALLOW) },
     }));
     Policy::new(ERRNO | libc::EPERM as u32, rules)
 }

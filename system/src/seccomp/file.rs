@@ -59,7 +59,7 @@ struct Where {
 ///
 /// # Errors
 /// A message, if the text is not a valid profile or uses an unsupported feature.
-pub(super) fn policy(text: &str) -> Result<Policy, String> {
+pub(super) fn parse_policy(text: &str) -> Result<Policy, String> {
     let file: File = serde_json::from_str(text).map_err(|error| error.to_string())?;
     if file.listener_path.is_some_and(|path| !path.is_empty()) {
         return Err("listenerPath is not supported".into());
@@ -68,7 +68,7 @@ pub(super) fn policy(text: &str) -> Result<Policy, String> {
     for entry in file.syscalls.into_iter().flatten() {
         rules.extend(entry.rules()?);
     }
-    let mut policy = Policy::new(verdict(&file.default_action, file.default_errno_ret)?, rules);
+    let mut policy = Policy::new(parse_action(&file.default_action, file.default_errno_ret)?, rules);
     let mapped = file.arch_map.into_iter().flatten().filter(|map| map.architecture == ARCHITECTURES[0].name);
     let mapped = mapped.flat_map(|map| map.sub_architectures.into_iter().flatten());
     let other: Vec<String> = file.architectures.into_iter().flatten().chain(mapped).collect();
@@ -82,7 +82,7 @@ impl Entry {
         let names: Vec<String> = self.name.into_iter().chain(self.names.into_iter().flatten()).collect();
         let first_name = names.first().cloned().unwrap_or_default();
         let about = |why: String| format!("the rule for {first_name}: {why}");
-        let verdict = verdict(&self.action, self.errno_ret).map_err(about)?;
+        let verdict = parse_action(&self.action, self.errno_ret).map_err(about)?;
         let (only, never) = (self.includes.unwrap_or_default(), self.excludes.unwrap_or_default());
         let applies =
             only.arches.is_none_or(|list| list.is_empty() || list.iter().any(|at| at == NATIVE_NAME))
@@ -94,7 +94,13 @@ impl Entry {
         let bare = |caps: Option<Vec<String>>| -> Vec<String> {
             caps.into_iter().flatten().map(|name| name.trim_start_matches("CAP_").to_owned()).collect()
         };
-        let rule = Rule { names, verdict, conditions, with: bare(only.caps), without: bare(never.caps) };
+        let rule = Rule {
+            names,
+            verdict,
+            conditions,
+            required_capabilities: bare(only.caps),
+            excluded_capabilities: bare(never.caps),
+        };
         let indexes: std::collections::BTreeSet<u8> =
             rule.conditions.iter().map(|condition| condition.index).collect();
         Ok(match applies {
@@ -129,7 +135,7 @@ impl Argument {
     }
 }
 
-fn verdict(action: &str, errno: Option<u32>) -> Result<u32, String> {
+fn parse_action(action: &str, errno: Option<u32>) -> Result<u32, String> {
     let number = errno.unwrap_or(libc::EPERM as u32);
     if number > 0xffff {
         return Err(format!("errnoRet: {number} is not a valid errno"));

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use calls::{ARCHITECTURES, Architecture, PRIVATE_FROM};
+use calls::{ARCHITECTURES, Architecture, PRIVATE_SYSCALLS_START};
 use nix::libc::{self, sock_filter};
 use program::{Comparison, Condition, Program, Target};
 use rswarm_control::model::Seccomp;
@@ -24,20 +24,20 @@ const TRACE: u32 = 0x7ff0_0000;
 const LOG: u32 = 0x7ffc_0000;
 const ALLOW: u32 = 0x7fff_0000;
 /// The bits of a verdict that hold the errno.
-const DATA: u32 = 0xffff;
+const ERRNO_MASK: u32 = 0xffff;
 
 /// The kernel's limit on filter length, in instructions.
 const LENGTH_MAX: usize = 4096;
 /// From this number on, system calls on x86-64 belong to the x32 ABI.
 const X32_SYSCALL_BIT: u32 = 0x4000_0000;
 /// The offsets of the system call number and the architecture in `seccomp_data`.
-const NUMBER: u32 = 0;
-const ARCHITECTURE: u32 = 4;
+const NUMBER_OFFSET: u32 = 0;
+const ARCHITECTURE_OFFSET: u32 = 4;
 
 /// A seccomp policy: the actions for system calls.
 pub struct Policy {
     /// The default action, for system calls that match no rule.
-    otherwise: u32,
+    default_action: u32,
     /// Whether 32-bit binaries may run. They are killed otherwise.
     allows_32_bit: bool,
     rules: Vec<Rule>,
@@ -51,20 +51,22 @@ struct Rule {
     /// Conditions on the arguments, which must all hold.
     conditions: Vec<Condition>,
     /// Capabilities that the container must have, without `CAP_`.
-    with: Vec<String>,
+    required_capabilities: Vec<String>,
     /// Capabilities that it must not have.
-    without: Vec<String>,
+    excluded_capabilities: Vec<String>,
 }
 
 impl Policy {
     fn new(otherwise: u32, rules: Vec<Rule>) -> Self {
-        Self { otherwise, allows_32_bit: true, rules }
+        Self { default_action: otherwise, allows_32_bit: true, rules }
     }
 
     /// The rules for a container with these capabilities.
     fn rules(&self, capabilities: &BTreeSet<&str>) -> impl Iterator<Item = &Rule> {
         let has = |name: &String| capabilities.contains(name.as_str());
-        self.rules.iter().filter(move |rule| rule.with.iter().all(has) && !rule.without.iter().any(has))
+        self.rules.iter().filter(move |rule| {
+            rule.required_capabilities.iter().all(has) && !rule.excluded_capabilities.iter().any(has)
+        })
     }
 
     fn architectures(&self) -> &'static [Architecture] {
@@ -74,13 +76,13 @@ impl Policy {
     /// The filter for a container with these capabilities.
     fn filter(&self, capabilities: &BTreeSet<&str>) -> Result<Vec<sock_filter>, String> {
         let mut program = Program::default();
-        let mut next = program.verdict(KILL_PROCESS);
+        let mut next = program.emit_return(KILL_PROCESS);
         for architecture in self.architectures().iter().rev() {
-            let calls = self.calls(&mut program, *architecture, capabilities);
-            let calls = program.load(NUMBER, calls);
+            let calls = self.emit_syscalls(&mut program, *architecture, capabilities);
+            let calls = program.load(NUMBER_OFFSET, calls);
             next = program.if_equal(architecture.audit, calls, next);
         }
-        program.load(ARCHITECTURE, next);
+        program.load(ARCHITECTURE_OFFSET, next);
         let filter = program.finish();
         match filter.len() {
             0..=LENGTH_MAX => Ok(filter),
@@ -91,22 +93,27 @@ impl Policy {
     }
 
     /// Emits the filter code for the system calls of one architecture.
-    fn calls(&self, to: &mut Program, on: Architecture, capabilities: &BTreeSet<&str>) -> program::Label {
+    fn emit_syscalls(
+        &self,
+        to: &mut Program,
+        on: Architecture,
+        capabilities: &BTreeSet<&str>,
+    ) -> program::Label {
         let mut calls: BTreeMap<u32, Vec<&Rule>> = BTreeMap::new();
         for rule in self.rules(capabilities) {
-            for number in rule.names.iter().filter_map(|name| on.number(name)) {
+            for number in rule.names.iter().filter_map(|name| on.syscall_number(name)) {
                 calls.entry(number).or_default().push(rule);
             }
         }
         // System calls newer than those in the policy return ENOSYS, so that the C library falls back to older
         // ones. EPERM would make the process fail.
-        let known = self.rules.iter().flat_map(|rule| &rule.names).filter_map(|name| on.number(name));
-        let newest = known.filter(|number| *number < PRIVATE_FROM).max().unwrap_or(0);
-        let newer = match self.otherwise {
-            ALLOW | LOG => self.otherwise,
+        let known = self.rules.iter().flat_map(|rule| &rule.names).filter_map(|name| on.syscall_number(name));
+        let newest = known.filter(|number| *number < PRIVATE_SYSCALLS_START).max().unwrap_or(0);
+        let newer = match self.default_action {
+            ALLOW | LOG => self.default_action,
             _ => ERRNO | libc::ENOSYS as u32,
         };
-        let mut spans = vec![(0, Target::Verdict(self.otherwise))];
+        let mut spans = vec![(0, Target::Verdict(self.default_action))];
         let mut start_span = |number: u32, target: Target| {
             if spans.last().is_some_and(|(begins, _)| *begins == number) {
                 spans.pop();
@@ -115,30 +122,30 @@ impl Policy {
                 spans.push((number, target));
             }
         };
-        for (number, rules) in calls.range(..PRIVATE_FROM) {
-            start_span(*number, self.target(to, rules));
-            start_span(number + 1, Target::Verdict(self.otherwise));
+        for (number, rules) in calls.range(..PRIVATE_SYSCALLS_START) {
+            start_span(*number, self.compile_rules(to, rules));
+            start_span(number + 1, Target::Verdict(self.default_action));
         }
         start_span(newest + 1, Target::Verdict(newer));
-        for (number, rules) in calls.range(PRIVATE_FROM..) {
-            start_span(*number, self.target(to, rules));
+        for (number, rules) in calls.range(PRIVATE_SYSCALLS_START..) {
+            start_span(*number, self.compile_rules(to, rules));
             start_span(number + 1, Target::Verdict(newer));
         }
         // The x32 ABI has its own system call numbers, which would bypass the rules.
         start_span(X32_SYSCALL_BIT, Target::Verdict(ERRNO | libc::ENOSYS as u32));
-        to.search(&spans)
+        to.emit_binary_search(&spans)
     }
 
     /// Compiles the rules for one system call. An unconditional rule takes precedence over all others.
-    fn target(&self, to: &mut Program, rules: &[&Rule]) -> Target {
+    fn compile_rules(&self, to: &mut Program, rules: &[&Rule]) -> Target {
         if let Some(rule) = rules.iter().find(|rule| rule.conditions.is_empty()) {
             return Target::Verdict(rule.verdict);
         }
-        let mut next = to.verdict(self.otherwise);
+        let mut next = to.emit_return(self.default_action);
         for rule in rules.iter().rev() {
-            let mut holds = to.verdict(rule.verdict);
+            let mut holds = to.emit_return(rule.verdict);
             for condition in rule.conditions.iter().rev() {
-                holds = to.condition(condition, holds, next);
+                holds = to.emit_condition(condition, holds, next);
             }
             next = holds;
         }
@@ -146,7 +153,7 @@ impl Policy {
     }
 
     /// The policy in the form of the OCI specification, for runtimes that compile it themselves.
-    pub fn named(&self, capabilities: &BTreeSet<&str>) -> Value {
+    pub fn to_oci_json(&self, capabilities: &BTreeSet<&str>) -> Value {
         let condition = |condition: &Condition| {
             let Condition { index, comparison, value } = *condition;
             let (op, value, other) = match comparison {
@@ -160,12 +167,12 @@ impl Policy {
             };
             json!({"index": index, "op": op, "value": value, "valueTwo": other})
         };
-        let calls = self.rules(capabilities).filter(|rule| rule.verdict != self.otherwise).map(|rule| {
-            let (action, errno) = action(rule.verdict);
+        let calls = self.rules(capabilities).filter(|rule| rule.verdict != self.default_action).map(|rule| {
+            let (action, errno) = action_name(rule.verdict);
             let args: Vec<Value> = rule.conditions.iter().map(condition).collect();
             json!({"names": rule.names, "action": action, "errnoRet": errno, "args": args})
         });
-        let (action, errno) = action(self.otherwise);
+        let (action, errno) = action_name(self.default_action);
         json!({
             "defaultAction": action,
             "defaultErrnoRet": errno,
@@ -176,10 +183,10 @@ impl Policy {
 }
 
 /// The action's name in profiles, and its errno.
-fn action(verdict: u32) -> (&'static str, Option<u32>) {
-    match verdict & !DATA {
-        ERRNO => ("SCMP_ACT_ERRNO", Some(verdict & DATA)),
-        TRACE => ("SCMP_ACT_TRACE", Some(verdict & DATA)),
+fn action_name(verdict: u32) -> (&'static str, Option<u32>) {
+    match verdict & !ERRNO_MASK {
+        ERRNO => ("SCMP_ACT_ERRNO", Some(verdict & ERRNO_MASK)),
+        TRACE => ("SCMP_ACT_TRACE", Some(verdict & ERRNO_MASK)),
         ALLOW => ("SCMP_ACT_ALLOW", None),
         LOG => ("SCMP_ACT_LOG", None),
         TRAP => ("SCMP_ACT_TRAP", None),
@@ -192,11 +199,11 @@ fn action(verdict: u32) -> (&'static str, Option<u32>) {
 ///
 /// # Errors
 /// A message, if the custom policy is invalid.
-pub fn policy(chosen: &Seccomp) -> Result<Option<Policy>, String> {
+pub fn resolve_policy(chosen: &Seccomp) -> Result<Option<Policy>, String> {
     match chosen {
-        Seccomp::Default => Ok(Some(default::policy())),
+        Seccomp::Default => Ok(Some(default::default_policy())),
         Seccomp::Unconfined => Ok(None),
-        Seccomp::Custom(text) => file::policy(text).map(Some),
+        Seccomp::Custom(text) => file::parse_policy(text).map(Some),
     }
 }
 
@@ -205,19 +212,19 @@ pub fn policy(chosen: &Seccomp) -> Result<Option<Policy>, String> {
 ///
 /// # Errors
 /// A message, if the custom policy is invalid.
-pub fn encoded(
+pub fn encode_filters(
     chosen: &Seccomp,
     capabilities: &BTreeSet<&str>,
 ) -> Result<Option<Cow<'static, [u8]>>, String> {
     static DEFAULT_FILTER: LazyLock<Vec<u8>> = LazyLock::new(|| {
-        let filter = default::policy().filter(&BTreeSet::new());
+        let filter = default::default_policy().filter(&BTreeSet::new());
         encode(&filter.expect("the default policy compiles"))
     });
     // Most containers have no capability that matters here.
-    if *chosen == Seccomp::Default && !capabilities.iter().any(|name| default::knows(name)) {
+    if *chosen == Seccomp::Default && !capabilities.iter().any(|name| default::depends_on_capability(name)) {
         return Ok(Some(Cow::Borrowed(DEFAULT_FILTER.as_slice())));
     }
-    let Some(policy) = policy(chosen)? else { return Ok(None) };
+    let Some(policy) = resolve_policy(chosen)? else { return Ok(None) };
     Ok(Some(Cow::Owned(encode(&policy.filter(capabilities)?))))
 }
 
@@ -241,7 +248,7 @@ pub fn check_seccomp(text: &str) -> Result<(), String> {
 /// # Errors
 /// A message, if the policy is invalid.
 pub fn seccomp_filter(text: &str) -> Result<Vec<sock_filter>, String> {
-    file::policy(text)?.filter(&BTreeSet::new())
+    file::parse_policy(text)?.filter(&BTreeSet::new())
 }
 
 #[cfg(test)]
@@ -255,7 +262,7 @@ mod tests {
 
     /// The default policy's verdict on a call of an architecture.
     fn verdict(capabilities: &[&str], on: Architecture, number: u32, argument: u64) -> u32 {
-        let filter = default::policy().filter(&capabilities.iter().copied().collect()).unwrap();
+        let filter = default::default_policy().filter(&capabilities.iter().copied().collect()).unwrap();
         assert!(filter.len() < 700, "{} instructions", filter.len());
         run(&filter, (on.audit, number), [argument, 0, 0, 0, 0, 0])
     }
@@ -274,7 +281,7 @@ mod tests {
             .split_whitespace()
         {
             assert_eq!(by_name(&[], name, 0), EPERM, "{name}");
-            if let Some(number) = ARCHITECTURES[1].number(name) {
+            if let Some(number) = ARCHITECTURES[1].syscall_number(name) {
                 assert_eq!(verdict(&[], ARCHITECTURES[1], number, 0), EPERM, "{name} of a 32-bit program");
             }
         }
@@ -299,7 +306,7 @@ mod tests {
         for number in [470, 9_999, X32_SYSCALL_BIT, X32_SYSCALL_BIT + here("read"), u32::MAX] {
             assert_eq!(verdict(&[], ARCHITECTURES[0], number, 0), ENOSYS, "{number}");
         }
-        let filter = default::policy().filter(&BTreeSet::new()).unwrap();
+        let filter = default::default_policy().filter(&BTreeSet::new()).unwrap();
         assert_eq!(run(&filter, (7, 0), [0; 6]), KILL_PROCESS);
     }
 
@@ -338,7 +345,7 @@ mod tests {
         }"#;
         check_seccomp(text).unwrap();
         let filter = |capabilities: &[&str]| {
-            let policy = file::policy(text).unwrap();
+            let policy = file::parse_policy(text).unwrap();
             policy.filter(&capabilities.iter().copied().collect()).unwrap()
         };
         let verdict = |name: &str, argument| {

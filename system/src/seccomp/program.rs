@@ -13,7 +13,7 @@ const JUMP_GREATER_EQUAL: u16 = 0x35;
 const RETURN: u16 = 0x06;
 
 /// The offset of the first argument in `seccomp_data`. Each argument is 64 bits, low half first.
-const ARGUMENTS: u32 = 16;
+const ARGUMENTS_OFFSET: u32 = 16;
 
 /// A comparison of an argument with a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct Label(usize);
 /// target is known when the jump is written.
 #[derive(Default)]
 pub struct Program {
-    backwards: Vec<sock_filter>,
+    reversed: Vec<sock_filter>,
     /// The most recently emitted return instruction for each verdict.
     returns: BTreeMap<u32, Label>,
 }
@@ -55,12 +55,12 @@ pub struct Program {
 impl Program {
     /// The finished filter, which begins with the instruction written last.
     pub fn finish(mut self) -> Vec<sock_filter> {
-        self.backwards.reverse();
-        self.backwards
+        self.reversed.reverse();
+        self.reversed
     }
 
     /// Emits a return instruction with this verdict.
-    pub fn verdict(&mut self, verdict: u32) -> Label {
+    pub fn emit_return(&mut self, verdict: u32) -> Label {
         match self.returns.get(&verdict) {
             Some(label) if self.distance(*label) < 250 => *label,
             _ => {
@@ -73,40 +73,40 @@ impl Program {
 
     /// Loads four bytes of the data, and continues at `then`.
     pub fn load(&mut self, offset: u32, then: Label) -> Label {
-        self.before(then);
+        self.fall_through_to(then);
         self.write(LOAD, 0, 0, offset)
     }
 
     /// Continues at `yes` if the loaded number equals `value`, or else at `no`.
     pub fn if_equal(&mut self, value: u32, yes: Label, no: Label) -> Label {
-        self.test(JUMP_EQUAL, value, yes, no)
+        self.emit_conditional_jump(JUMP_EQUAL, value, yes, no)
     }
 
     /// Emits a binary search for the last span that starts at or below the loaded number. The first span starts at
     /// zero. On load, the kernel evaluates a filter for every system call number; with a linear list of 400 calls,
     /// that would be a fifth of a shim's work.
-    pub fn search(&mut self, spans: &[(u32, Target)]) -> Label {
+    pub fn emit_binary_search(&mut self, spans: &[(u32, Target)]) -> Label {
         let middle = spans.len() / 2;
         if middle == 0 {
             return match spans[0].1 {
-                Target::Verdict(verdict) => self.verdict(verdict),
+                Target::Verdict(verdict) => self.emit_return(verdict),
                 Target::Rules(label) => label,
             };
         }
-        let above = self.search(&spans[middle..]);
-        let below = self.search(&spans[..middle]);
-        self.test(JUMP_GREATER_EQUAL, spans[middle].0, above, below)
+        let above = self.emit_binary_search(&spans[middle..]);
+        let below = self.emit_binary_search(&spans[..middle]);
+        self.emit_conditional_jump(JUMP_GREATER_EQUAL, spans[middle].0, above, below)
     }
 
     /// Continues at `yes` if the condition holds, or else at `no`.
-    pub fn condition(&mut self, condition: &Condition, yes: Label, no: Label) -> Label {
-        let offset = ARGUMENTS + 8 * u32::from(condition.index);
+    pub fn emit_condition(&mut self, condition: &Condition, yes: Label, no: Label) -> Label {
+        let offset = ARGUMENTS_OFFSET + 8 * u32::from(condition.index);
         let (low, high) = (condition.value as u32, (condition.value >> 32) as u32);
         let mut ordered = |code: u16, yes: Label, no: Label| {
-            let lower = self.test(code, low, yes, no);
+            let lower = self.emit_conditional_jump(code, low, yes, no);
             let lower = self.load(offset, lower);
-            let equal = self.test(JUMP_EQUAL, high, lower, no);
-            let higher = self.test(JUMP_GREATER, high, yes, equal);
+            let equal = self.emit_conditional_jump(JUMP_EQUAL, high, lower, no);
+            let higher = self.emit_conditional_jump(JUMP_GREATER, high, yes, equal);
             self.load(offset + 4, higher)
         };
         match condition.comparison {
@@ -114,20 +114,20 @@ impl Program {
             Comparison::LessOrEqual => ordered(JUMP_GREATER, no, yes),
             Comparison::GreaterOrEqual => ordered(JUMP_GREATER_EQUAL, yes, no),
             Comparison::Less => ordered(JUMP_GREATER_EQUAL, no, yes),
-            Comparison::Equal => self.masked(offset, u64::MAX, condition.value, yes, no),
-            Comparison::NotEqual => self.masked(offset, u64::MAX, condition.value, no, yes),
-            Comparison::Masked { mask } => self.masked(offset, mask, condition.value, yes, no),
+            Comparison::Equal => self.emit_masked_compare(offset, u64::MAX, condition.value, yes, no),
+            Comparison::NotEqual => self.emit_masked_compare(offset, u64::MAX, condition.value, no, yes),
+            Comparison::Masked { mask } => self.emit_masked_compare(offset, mask, condition.value, yes, no),
         }
     }
 
-    fn masked(&mut self, offset: u32, mask: u64, value: u64, yes: Label, no: Label) -> Label {
+    fn emit_masked_compare(&mut self, offset: u32, mask: u64, value: u64, yes: Label, no: Label) -> Label {
         let mut next = yes;
         for (offset, shift) in [(offset, 0), (offset + 4, 32)] {
             let (mask, value) = ((mask >> shift) as u32, (value >> shift) as u32);
             if mask == 0 && value == 0 {
                 continue;
             }
-            next = self.test(JUMP_EQUAL, value, next, no);
+            next = self.emit_conditional_jump(JUMP_EQUAL, value, next, no);
             if mask != u32::MAX {
                 next = self.write(AND, 0, 0, mask);
             }
@@ -138,30 +138,30 @@ impl Program {
 
     /// The count of instructions between the next one to be written and `label`.
     fn distance(&self, label: Label) -> usize {
-        self.backwards.len() - label.0
+        self.reversed.len() - label.0
     }
 
     fn write(&mut self, code: u16, jt: u8, jf: u8, k: u32) -> Label {
-        self.backwards.push(sock_filter { code, jt, jf, k });
-        Label(self.backwards.len())
+        self.reversed.push(sock_filter { code, jt, jf, k });
+        Label(self.reversed.len())
     }
 
     /// Makes `label` the instruction that follows the next one to be written.
-    fn before(&mut self, label: Label) {
+    fn fall_through_to(&mut self, label: Label) {
         if self.distance(label) > 0 {
-            self.jump(label);
+            self.emit_jump(label);
         }
     }
 
-    fn jump(&mut self, label: Label) -> Label {
+    fn emit_jump(&mut self, label: Label) -> Label {
         self.write(JUMP, 0, 0, self.distance(label) as u32)
     }
 
     /// Emits a conditional jump. It can skip at most 255 instructions, so farther targets need an unconditional jump.
-    fn test(&mut self, code: u16, k: u32, yes: Label, no: Label) -> Label {
+    fn emit_conditional_jump(&mut self, code: u16, k: u32, yes: Label, no: Label) -> Label {
         // The second jump moves the first target away by one.
-        let no = if self.distance(no) < 255 { no } else { self.jump(no) };
-        let yes = if self.distance(yes) < 256 { yes } else { self.jump(yes) };
+        let no = if self.distance(no) < 255 { no } else { self.emit_jump(no) };
+        let yes = if self.distance(yes) < 256 { yes } else { self.emit_jump(yes) };
         let (jt, jf) = (self.distance(yes) as u8, self.distance(no) as u8);
         self.write(code, jt, jf, k)
     }
@@ -188,7 +188,7 @@ pub fn run(filter: &[sock_filter], (architecture, number): (u32, u32), arguments
                     0 => number,
                     4 => architecture,
                     argument => {
-                        let place = (argument - ARGUMENTS) as usize;
+                        let place = (argument - ARGUMENTS_OFFSET) as usize;
                         (arguments[place / 8] >> (8 * (place % 8))) as u32
                     }
                 };
@@ -232,8 +232,8 @@ mod tests {
         for (comparison, holds) in comparisons {
             for (value, given) in values.iter().flat_map(|value| values.map(|given| (*value, given))) {
                 let mut program = Program::default();
-                let (yes, no) = (program.verdict(1), program.verdict(0));
-                program.condition(&Condition { index: 2, comparison, value }, yes, no);
+                let (yes, no) = (program.emit_return(1), program.emit_return(0));
+                program.emit_condition(&Condition { index: 2, comparison, value }, yes, no);
                 let verdict = run(&program.finish(), (0, 0), [9, 9, given, 9, 9, 9]);
                 assert_eq!(verdict == 1, holds(given, value), "{given} {comparison:?} {value}");
             }
@@ -245,7 +245,7 @@ mod tests {
         for count in [1, 2, 3, 300, 1500] {
             let spans: Vec<_> = (0..count).map(|at| (at * 3, Target::Verdict(at % 700))).collect();
             let mut program = Program::default();
-            let found = program.search(&spans);
+            let found = program.emit_binary_search(&spans);
             program.load(0, found);
             let filter = program.finish();
             for number in 0..count * 3 {

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use crate::process::usage;
-use rswarm_formats::short::memory;
+use rswarm_formats::short::format_memory;
 
 /// The interval over which CPU usage is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -65,7 +65,7 @@ pub fn top(lab: &Lab, out: &mut impl Write) -> Result<()> {
         let of = |used: &BTreeMap<String, (u64, u64)>| used.get(&node.name).copied().unwrap_or_default();
         let spent = of(&after).0.saturating_sub(of(&before).0);
         let cpu_percent = format!("{:.1}%", 100.0 * spent as f64 / elapsed_ticks);
-        let memory = memory(of(&after).1);
+        let memory = format_memory(of(&after).1);
         writeln!(
             out,
             "{:<6} {:<8} {cpu_percent:>8} {memory:>10} {:>10}",

@@ -69,7 +69,9 @@ pub(super) fn run(arguments: &[OsString]) -> Result<ExitCode> {
         let (switch, subnet) = connected(&Record::read(directory)?.context("there is no lab here")?)?;
         let network = wire::network_of(switch)?;
         let proxy = network.run(|| Proxy::bind(subnet))?.context("cannot listen on the switch")?;
-        Nft::open(&network)?.ensure(&redirects(subnet)).context("cannot redirect the nodes' traffic")?;
+        Nft::open(&network)?
+            .ensure_table(&redirects(subnet))
+            .context("cannot redirect the nodes' traffic")?;
         announce_ready()?;
         // The proxy's sockets would keep the namespace of a dead switch alive, and with it the link to the host.
         proxy.serve_until_exit_of(switch)?;

@@ -2,12 +2,12 @@
 
 /// Expands `\t` and `\n` in a template, because the shell passes them through literally. Actions are left unchanged,
 /// since their string literals have their own escapes.
-pub fn unescaped(template: &str) -> String {
+pub fn expand_escapes(template: &str) -> String {
     let characters = |text: &str| text.replace("\\t", "\t").replace("\\n", "\n");
     let (mut done, mut rest) = (String::new(), template);
     while let Some(open) = rest.find("{{") {
         let (text, action) = rest.split_at(open);
-        let (action, after) = action.split_at(length(action));
+        let (action, after) = action.split_at(action_length(action));
         done += &characters(text);
         done += action;
         rest = after;
@@ -16,7 +16,7 @@ pub fn unescaped(template: &str) -> String {
 }
 
 /// The length of the action at the start of `text`. A string literal may contain `}}`.
-fn length(text: &str) -> usize {
+fn action_length(text: &str) -> usize {
     let mut quote = None;
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
@@ -45,7 +45,7 @@ mod tests {
             (r#"{{join .A "}}\n\""}}\t"#, "{{join .A \"}}\\n\\\"\"}}\t"),
             (r"{{.A", "{{.A"),
         ] {
-            assert_eq!(unescaped(template), expected, "{template}");
+            assert_eq!(expand_escapes(template), expected, "{template}");
         }
     }
 }

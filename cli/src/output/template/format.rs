@@ -21,12 +21,12 @@ pub(super) fn print(values: &[Value]) -> String {
 const WIDTH_MAX: usize = 4096;
 
 #[derive(Default)]
-struct Spec {
-    minus: bool,
-    plus: bool,
-    zero: bool,
-    space: bool,
-    sharp: bool,
+struct FormatSpec {
+    left_align: bool,
+    force_sign: bool,
+    zero_pad: bool,
+    space_for_sign: bool,
+    alternate_form: bool,
     width: Option<usize>,
     precision: Option<usize>,
 }
@@ -41,14 +41,14 @@ pub(super) fn printf(format: &str, values: &[Value]) -> String {
             out.push(c);
             continue;
         }
-        let mut spec = Spec::default();
+        let mut spec = FormatSpec::default();
         while let Some(flag) = chars.next_if(|c| matches!(c, '-' | '+' | '0' | ' ' | '#')) {
             match flag {
-                '-' => spec.minus = true,
-                '+' => spec.plus = true,
-                '0' => spec.zero = true,
-                ' ' => spec.space = true,
-                _ => spec.sharp = true,
+                '-' => spec.left_align = true,
+                '+' => spec.force_sign = true,
+                '0' => spec.zero_pad = true,
+                ' ' => spec.space_for_sign = true,
+                _ => spec.alternate_form = true,
             }
         }
         let number = |chars: &mut std::iter::Peekable<std::str::Chars<'_>>| {
@@ -68,7 +68,7 @@ pub(super) fn printf(format: &str, values: &[Value]) -> String {
             Some('%') => out.push('%'),
             Some(verb) => match values.next() {
                 None => write!(out, "%!{verb}(MISSING)").expect("writing to a String cannot fail"),
-                Some(value) => pad(&mut out, &spec, &one(verb, &spec, value)),
+                Some(value) => write_padded(&mut out, &spec, &format_value(verb, &spec, value)),
             },
         }
     }
@@ -80,14 +80,15 @@ pub(super) fn printf(format: &str, values: &[Value]) -> String {
 }
 
 #[allow(clippy::cast_precision_loss, reason = "matches Go's conversion")]
-fn one(verb: char, spec: &Spec, value: &Value) -> String {
-    let sign = |negative: bool, digits: String| match (negative, spec.plus, spec.space) {
+fn format_value(verb: char, spec: &FormatSpec, value: &Value) -> String {
+    let sign = |negative: bool, digits: String| match (negative, spec.force_sign, spec.space_for_sign) {
         (true, _, _) => format!("-{digits}"),
         (false, true, _) => format!("+{digits}"),
         (false, false, true) => format!(" {digits}"),
         (false, false, false) => digits,
     };
-    let hash = |prefix: &str, digits: String| if spec.sharp { format!("{prefix}{digits}") } else { digits };
+    let hash =
+        |prefix: &str, digits: String| if spec.alternate_form { format!("{prefix}{digits}") } else { digits };
     let whole = |number: i64, digits: String| sign(number < 0, digits);
     match (verb, value) {
         ('v', Value::Int(number)) | ('d', Value::Int(number)) => {
@@ -127,12 +128,12 @@ fn one(verb: char, spec: &Spec, value: &Value) -> String {
     }
 }
 
-fn pad(out: &mut String, spec: &Spec, text: &str) {
+fn write_padded(out: &mut String, spec: &FormatSpec, text: &str) {
     let missing = spec.width.unwrap_or(0).saturating_sub(text.chars().count());
-    if spec.minus {
+    if spec.left_align {
         out.push_str(text);
         out.extend(std::iter::repeat_n(' ', missing));
-    } else if spec.zero {
+    } else if spec.zero_pad {
         let (sign, digits) = text.split_at(usize::from(text.starts_with(['-', '+', ' '])));
         out.push_str(sign);
         out.extend(std::iter::repeat_n('0', missing));

@@ -29,39 +29,41 @@ pub(super) fn call(name: &str, arguments: &[Value], heading: bool) -> Result {
                 _ => order.is_ge(),
             }))
         }
-        ("len", [value]) => length(value),
-        ("index", [value, keys @ ..]) => keys.iter().try_fold(value.clone(), |value, key| index(&value, key)),
-        ("slice", [value, bounds @ ..]) if bounds.len() <= 2 => slice(value, bounds),
+        ("len", [value]) => builtin_len(value),
+        ("index", [value, keys @ ..]) => {
+            keys.iter().try_fold(value.clone(), |value, key| builtin_index(&value, key))
+        }
+        ("slice", [value, bounds @ ..]) if bounds.len() <= 2 => builtin_slice(value, bounds),
         ("print", all) => text(format::print(all)),
         ("println", all) => text(all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ") + "\n"),
         ("printf", [Value::Str(format), rest @ ..]) => text(format::printf(format, rest)),
         ("html", all) => text(escape(&format::print(all))),
-        ("urlquery", all) => text(urlquery(&format::print(all))),
+        ("urlquery", all) => text(url_encode(&format::print(all))),
         ("json", [value]) => text(value.to_json()),
-        ("lower", [value]) => text(string(value)?.to_lowercase()),
-        ("upper", [value]) => text(string(value)?.to_uppercase()),
-        ("title", [value]) => text(title(string(value)?)),
+        ("lower", [value]) => text(expect_string(value)?.to_lowercase()),
+        ("upper", [value]) => text(expect_string(value)?.to_uppercase()),
+        ("title", [value]) => text(title_case(expect_string(value)?)),
         ("split", [value, separator]) => {
-            Ok(string(value)?.split(string(separator)?).collect::<Vec<_>>().into())
+            Ok(expect_string(value)?.split(expect_string(separator)?).collect::<Vec<_>>().into())
         }
         ("join", [Value::List(values), separator]) => {
-            text(values.iter().map(ToString::to_string).collect::<Vec<_>>().join(string(separator)?))
+            text(values.iter().map(ToString::to_string).collect::<Vec<_>>().join(expect_string(separator)?))
         }
         ("join", [Value::Nil, _]) => text(String::new()),
         ("pad", [value, before, after]) => {
             let (before, after) = (count(before)?, count(after)?);
-            match string(value)? {
+            match expect_string(value)? {
                 "" => text(String::new()),
                 inner => text(format!("{:before$}{inner}{:after$}", "", "")),
             }
         }
-        ("truncate", [value, length]) => text(string(value)?.chars().take(count(length)?).collect()),
-        _ if NAMES.contains(&name) => Err("wrong number or type of arguments".into()),
+        ("truncate", [value, length]) => text(expect_string(value)?.chars().take(count(length)?).collect()),
+        _ if FUNCTION_NAMES.contains(&name) => Err("wrong number or type of arguments".into()),
         _ => Err(format!("function {name:?} not defined")),
     }
 }
 
-pub(super) const NAMES: [&str; 25] = [
+pub(super) const FUNCTION_NAMES: [&str; 25] = [
     "and", "eq", "ge", "gt", "html", "index", "join", "json", "le", "len", "lower", "lt", "ne", "not", "or",
     "pad", "print", "printf", "println", "slice", "split", "title", "truncate", "upper", "urlquery",
 ];
@@ -75,7 +77,7 @@ fn count(value: &Value) -> std::result::Result<usize, String> {
     .ok_or_else(|| "expected a number from 0 to 4096".into())
 }
 
-fn string(value: &Value) -> std::result::Result<&str, String> {
+fn expect_string(value: &Value) -> std::result::Result<&str, String> {
     match value {
         Value::Str(text) => Ok(text),
         other => Err(format!("expected string; got {other}")),
@@ -97,7 +99,7 @@ fn compare(one: &Value, other: &Value) -> Option<Ordering> {
     }
 }
 
-fn length(value: &Value) -> Result {
+fn builtin_len(value: &Value) -> Result {
     let length = match value {
         Value::Str(text) => text.len(),
         Value::List(values) => values.len(),
@@ -108,7 +110,7 @@ fn length(value: &Value) -> Result {
     Ok(Value::Int(i64::try_from(length).expect("a length fits")))
 }
 
-fn index(value: &Value, key: &Value) -> Result {
+fn builtin_index(value: &Value, key: &Value) -> Result {
     match (value, key) {
         // A missing label is an empty string, because label values are strings.
         (Value::Map(values), Value::Str(key)) => {
@@ -128,7 +130,7 @@ fn index(value: &Value, key: &Value) -> Result {
     }
 }
 
-fn slice(value: &Value, bounds: &[Value]) -> Result {
+fn builtin_slice(value: &Value, bounds: &[Value]) -> Result {
     let bound = |at: usize, default: usize| match bounds.get(at) {
         None => Ok(default),
         Some(Value::Int(bound)) => {
@@ -159,7 +161,7 @@ fn slice(value: &Value, bounds: &[Value]) -> Result {
     }
 }
 
-fn title(text: &str) -> String {
+fn title_case(text: &str) -> String {
     let mut start = true;
     let mut titled = String::new();
     for c in text.chars() {
@@ -188,7 +190,7 @@ fn escape(text: &str) -> String {
     escaped
 }
 
-fn urlquery(text: &str) -> String {
+fn url_encode(text: &str) -> String {
     let mut query = String::new();
     for byte in text.bytes() {
         match byte {

@@ -29,10 +29,10 @@ pub(super) enum Token {
 }
 
 /// A token and its position, in bytes.
-pub(super) type Located = (usize, Token);
+pub(super) type LocatedToken = (usize, Token);
 
 /// Splits a template into tokens. Comments are removed, as is the space that trim markers refer to.
-pub(super) fn lex(source: &str) -> Result<Vec<Located>, SyntaxError> {
+pub(super) fn lex(source: &str) -> Result<Vec<LocatedToken>, SyntaxError> {
     let mut tokens = Vec::new();
     let mut at = 0;
     let mut trim = false;
@@ -53,14 +53,14 @@ pub(super) fn lex(source: &str) -> Result<Vec<Located>, SyntaxError> {
             inside += 1;
         }
         push_text(&mut tokens, at, text);
-        (at, trim) = match comment(source, inside)? {
+        (at, trim) = match skip_comment(source, inside)? {
             Some(end) => end,
-            None => action(source, inside, &mut tokens)?,
+            None => lex_action(source, inside, &mut tokens)?,
         };
     }
 }
 
-fn push_text(tokens: &mut Vec<Located>, at: usize, text: &str) {
+fn push_text(tokens: &mut Vec<LocatedToken>, at: usize, text: &str) {
     if !text.is_empty() {
         tokens.push((at, Token::Text(text.into())));
     }
@@ -72,7 +72,7 @@ fn is_trim_marker_after(rest: &str) -> bool {
 }
 
 /// Skips a comment that begins at `at`. Returns where the text continues, and whether it is trimmed.
-fn comment(source: &str, at: usize) -> Result<Option<(usize, bool)>, SyntaxError> {
+fn skip_comment(source: &str, at: usize) -> Result<Option<(usize, bool)>, SyntaxError> {
     let body = source[at..].trim_start();
     if !body.starts_with("/*") {
         return Ok(None);
@@ -87,7 +87,11 @@ fn comment(source: &str, at: usize) -> Result<Option<(usize, bool)>, SyntaxError
 }
 
 /// Reads one action up to its end. Returns where the text continues, and whether it is trimmed.
-fn action(source: &str, mut at: usize, tokens: &mut Vec<Located>) -> Result<(usize, bool), SyntaxError> {
+fn lex_action(
+    source: &str,
+    mut at: usize,
+    tokens: &mut Vec<LocatedToken>,
+) -> Result<(usize, bool), SyntaxError> {
     tokens.push((at, Token::Open));
     loop {
         let rest = &source[at..];
@@ -101,13 +105,13 @@ fn action(source: &str, mut at: usize, tokens: &mut Vec<Located>) -> Result<(usi
             tokens.push((at, Token::Close));
             return Ok((at + 2, false));
         }
-        let (length, token) = token(source, at)?;
+        let (length, token) = lex_token(source, at)?;
         tokens.push((at, token));
         at += length;
     }
 }
 
-fn token(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
+fn lex_token(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
     let rest = &source[at..];
     let error = |why: &str| Err(SyntaxError::new(source, at, why));
     let name = |from: usize| {
@@ -121,7 +125,7 @@ fn token(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
         ')' => (1, Token::Right),
         '=' => (1, Token::Assign),
         ':' if rest.starts_with(":=") => (2, Token::Declare),
-        '"' => quoted(source, at)?,
+        '"' => lex_quoted(source, at)?,
         '`' => match rest[1..].find('`') {
             Some(end) => (end + 2, Token::Str(rest[1..=end].into())),
             None => return error("unterminated raw quoted string"),
@@ -139,12 +143,12 @@ fn token(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
         }
         '.' if name(1) == 1 => (1, Token::Dot),
         c if c.is_alphabetic() || c == '_' => (name(0), Token::Word(rest[..name(0)].into())),
-        c if c.is_ascii_digit() || matches!(c, '-' | '+' | '.') => number(source, at)?,
+        c if c.is_ascii_digit() || matches!(c, '-' | '+' | '.') => lex_number(source, at)?,
         c => return error(&format!("unexpected {c:?} in an action")),
     })
 }
 
-fn number(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
+fn lex_number(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
     let rest = &source[at..];
     let end = rest
         .char_indices()
@@ -164,7 +168,7 @@ fn number(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
     }
 }
 
-fn quoted(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
+fn lex_quoted(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
     let mut text = String::new();
     let mut chars = source[at..].char_indices().skip(1);
     while let Some((index, c)) = chars.next() {

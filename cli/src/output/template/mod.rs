@@ -7,7 +7,7 @@ mod functions;
 mod lex;
 mod parse;
 
-pub use escapes::unescaped;
+pub use escapes::expand_escapes;
 
 use super::value::Value;
 use std::fmt;
@@ -16,55 +16,58 @@ use std::fmt;
 #[derive(Clone, Debug)]
 pub struct Template {
     source: String,
-    tree: parse::Tree,
+    tree: parse::SyntaxTree,
 }
 
 /// An error in the syntax of a template.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("template parsing error: template: :{place}: {why}")]
+#[error("template parsing error: template: :{position}: {reason}")]
 pub struct SyntaxError {
-    place: Position,
-    why: String,
+    position: Position,
+    reason: String,
 }
 
 /// An error from executing a template.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("template parsing error: template: :{place}: executing \"\" at <{what}>: {why}")]
+#[error("template parsing error: template: :{position}: executing \"\" at <{expression}>: {reason}")]
 pub struct ExecError {
-    place: Position,
-    what: String,
-    why: String,
+    position: Position,
+    expression: String,
+    reason: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Position {
     line: usize,
-    byte: usize,
+    byte_offset: usize,
 }
 
 impl Position {
-    fn of(source: &str, at: usize) -> Self {
+    fn from_offset(source: &str, at: usize) -> Self {
         let before = &source.as_bytes()[..at.min(source.len())];
         let start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
-        Self { line: before.iter().filter(|byte| **byte == b'\n').count() + 1, byte: before.len() - start }
+        Self {
+            line: before.iter().filter(|byte| **byte == b'\n').count() + 1,
+            byte_offset: before.len() - start,
+        }
     }
 }
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.line, self.byte)
+        write!(f, "{}:{}", self.line, self.byte_offset)
     }
 }
 
 impl SyntaxError {
     fn new(source: &str, at: usize, why: &str) -> Self {
-        Self { place: Position::of(source, at), why: why.into() }
+        Self { position: Position::from_offset(source, at), reason: why.into() }
     }
 }
 
 impl ExecError {
     fn new(source: &str, at: usize, what: &str, why: &str) -> Self {
-        Self { place: Position::of(source, at), what: what.into(), why: why.into() }
+        Self { position: Position::from_offset(source, at), expression: what.into(), reason: why.into() }
     }
 }
 
@@ -81,7 +84,7 @@ impl Template {
     ///
     /// # Errors
     /// If the template refers to something that the value does not have.
-    pub fn fill(&self, value: &Value) -> Result<String, ExecError> {
+    pub fn render(&self, value: &Value) -> Result<String, ExecError> {
         self.run(value, false)
     }
 
@@ -89,13 +92,20 @@ impl Template {
     ///
     /// # Errors
     /// If the template refers to something that the headings do not have.
-    pub fn heading(&self, headings: &Value) -> Result<String, ExecError> {
+    pub fn render_header(&self, headings: &Value) -> Result<String, ExecError> {
         self.run(headings, true)
     }
 
     fn run(&self, value: &Value, heading: bool) -> Result<String, ExecError> {
         let (out, variables) = (String::new(), Vec::new());
-        let mut run = eval::Run { source: &self.source, tree: &self.tree, out, heading, variables, calls: 0 };
+        let mut run = eval::Evaluator {
+            source: &self.source,
+            tree: &self.tree,
+            out,
+            is_header: heading,
+            variables,
+            call_depth: 0,
+        };
         run.main(value)?;
         Ok(run.out)
     }

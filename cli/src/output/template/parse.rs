@@ -1,7 +1,7 @@
 //! Parses the tokens of a template into a tree.
 
 use super::SyntaxError;
-use super::lex::{Located, Token, lex};
+use super::lex::{LocatedToken, Token, lex};
 use std::collections::BTreeMap;
 
 /// Nodes that are executed in order.
@@ -23,22 +23,22 @@ pub(super) enum Node {
 pub(super) struct Pipeline {
     /// Variables that the result is assigned to, and whether they are new.
     pub variables: Vec<String>,
-    pub declares: bool,
+    pub is_declaration: bool,
     /// Commands; each gets the result of the previous one as its last argument.
     pub commands: Vec<Vec<Operand>>,
-    pub at: usize,
+    pub offset: usize,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Operand {
-    pub kind: Kind,
+    pub kind: OperandKind,
     /// The fields that are selected, in order.
     pub fields: Vec<String>,
-    pub at: usize,
+    pub offset: usize,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Kind {
+pub(super) enum OperandKind {
     Dot,
     Nil,
     Bool(bool),
@@ -52,41 +52,47 @@ pub(super) enum Kind {
 
 /// A template and the templates defined in it.
 #[derive(Clone, Debug)]
-pub(super) struct Tree {
+pub(super) struct SyntaxTree {
     pub main: Block,
-    pub defined: BTreeMap<String, Block>,
+    pub definitions: BTreeMap<String, Block>,
 }
 
 /// Maximum nesting depth.
 const DEPTH_MAX: usize = 100;
 
-pub(super) fn parse(source: &str) -> Result<Tree, SyntaxError> {
+pub(super) fn parse(source: &str) -> Result<SyntaxTree, SyntaxError> {
     let tokens = lex(source)?;
-    let mut parser =
-        Parser { source, tokens: &tokens, next: 0, depth: 0, loops: 0, defined: BTreeMap::new() };
-    let (main, end) = parser.block()?;
+    let mut parser = Parser {
+        source,
+        tokens: &tokens,
+        next: 0,
+        nesting_depth: 0,
+        loop_depth: 0,
+        definitions: BTreeMap::new(),
+    };
+    let (main, end) = parser.parse_block()?;
     match end {
-        End::Source => Ok(Tree { main, defined: parser.defined }),
-        End::Block => Err(parser.error("unexpected {{end}}")),
-        End::Else(_) => Err(parser.error("unexpected {{else}}")),
+        BlockTerminator::Source => Ok(SyntaxTree { main, definitions: parser.definitions }),
+        BlockTerminator::Block => Err(parser.error("unexpected {{end}}")),
+        BlockTerminator::Else(_) => Err(parser.error("unexpected {{else}}")),
     }
 }
 
 struct Parser<'a> {
     source: &'a str,
-    tokens: &'a [Located],
+    tokens: &'a [LocatedToken],
     next: usize,
-    depth: usize,
-    loops: usize,
-    defined: BTreeMap<String, Block>,
+    nesting_depth: usize,
+    loop_depth: usize,
+    definitions: BTreeMap<String, Block>,
 }
 
-enum End {
+enum BlockTerminator {
     Source,
     /// `end`
     Block,
     /// `else`, `else if`, `else with`
-    Else(Option<Located>),
+    Else(Option<LocatedToken>),
 }
 
 impl Parser<'_> {
@@ -94,7 +100,7 @@ impl Parser<'_> {
         self.tokens.get(self.next).map(|(_, token)| token)
     }
 
-    fn at(&self) -> usize {
+    fn current_offset(&self) -> usize {
         self.tokens.get(self.next).map_or(self.source.len(), |(at, _)| *at)
     }
 
@@ -105,10 +111,10 @@ impl Parser<'_> {
     }
 
     fn error(&self, why: &str) -> SyntaxError {
-        SyntaxError::new(self.source, self.at(), why)
+        SyntaxError::new(self.source, self.current_offset(), why)
     }
 
-    fn expect(&mut self, token: &Token, what: &str) -> Result<(), SyntaxError> {
+    fn expect_token(&mut self, token: &Token, what: &str) -> Result<(), SyntaxError> {
         if self.peek() == Some(token) {
             self.next += 1;
             return Ok(());
@@ -117,34 +123,34 @@ impl Parser<'_> {
     }
 
     fn close(&mut self) -> Result<(), SyntaxError> {
-        self.expect(&Token::Close, "}}")
+        self.expect_token(&Token::Close, "}}")
     }
 
-    fn block(&mut self) -> Result<(Block, End), SyntaxError> {
-        self.depth += 1;
-        if self.depth > DEPTH_MAX {
+    fn parse_block(&mut self) -> Result<(Block, BlockTerminator), SyntaxError> {
+        self.nesting_depth += 1;
+        if self.nesting_depth > DEPTH_MAX {
             return Err(self.error("the template is nested too deeply"));
         }
         let mut block = Block::new();
         let end = loop {
             match self.take() {
-                None => break End::Source,
+                None => break BlockTerminator::Source,
                 Some(Token::Text(text)) => block.push(Node::Text(text)),
-                Some(_) => match self.action(&mut block)? {
+                Some(_) => match self.parse_action(&mut block)? {
                     Some(end) => break end,
                     None => continue,
                 },
             }
         };
-        self.depth -= 1;
+        self.nesting_depth -= 1;
         Ok((block, end))
     }
 
     /// Parses one action, after its opening delimiter.
-    fn action(&mut self, block: &mut Block) -> Result<Option<End>, SyntaxError> {
-        let at = self.at();
+    fn parse_action(&mut self, block: &mut Block) -> Result<Option<BlockTerminator>, SyntaxError> {
+        let at = self.current_offset();
         let Some(Token::Word(word)) = self.peek().cloned() else {
-            block.push(Node::Action(self.pipeline()?));
+            block.push(Node::Action(self.parse_pipeline()?));
             self.close()?;
             return Ok(None);
         };
@@ -152,7 +158,7 @@ impl Parser<'_> {
         match word.as_str() {
             "end" => {
                 self.close()?;
-                return Ok(Some(End::Block));
+                return Ok(Some(BlockTerminator::Block));
             }
             "else" => {
                 let follows = match self.peek().cloned() {
@@ -165,60 +171,61 @@ impl Parser<'_> {
                         None
                     }
                 };
-                return Ok(Some(End::Else(follows)));
+                return Ok(Some(BlockTerminator::Else(follows)));
             }
             "if" | "with" | "range" => {
-                let node = self.control(&word)?;
+                let node = self.parse_control(&word)?;
                 block.push(node);
             }
             "break" | "continue" => {
-                if self.loops == 0 {
+                if self.loop_depth == 0 {
                     return Err(self.error(&format!("{{{{{word}}}}} outside of a range")));
                 }
                 self.close()?;
                 block.push(if word == "break" { Node::Break } else { Node::Continue });
             }
-            "define" => self.define()?,
+            "define" => self.parse_define()?,
             "block" => {
                 let name = self.name()?;
-                let pipe = Some(self.pipeline()?);
+                let pipe = Some(self.parse_pipeline()?);
                 self.close()?;
-                let body = self.body()?;
-                self.defined.insert(name.clone(), body);
+                let body = self.parse_body()?;
+                self.definitions.insert(name.clone(), body);
                 block.push(Node::Template { name, pipe, at });
             }
             "template" => {
                 let name = self.name()?;
-                let pipe = if self.peek() == Some(&Token::Close) { None } else { Some(self.pipeline()?) };
+                let pipe =
+                    if self.peek() == Some(&Token::Close) { None } else { Some(self.parse_pipeline()?) };
                 self.close()?;
                 block.push(Node::Template { name, pipe, at });
             }
             _ => {
                 self.next -= 1;
-                block.push(Node::Action(self.pipeline()?));
+                block.push(Node::Action(self.parse_pipeline()?));
                 self.close()?;
             }
         }
         Ok(None)
     }
 
-    fn control(&mut self, word: &str) -> Result<Node, SyntaxError> {
-        let pipe = self.pipeline()?;
+    fn parse_control(&mut self, word: &str) -> Result<Node, SyntaxError> {
+        let pipe = self.parse_pipeline()?;
         self.close()?;
-        self.loops += usize::from(word == "range");
-        let (then, end) = self.block()?;
-        self.loops -= usize::from(word == "range");
+        self.loop_depth += usize::from(word == "range");
+        let (then, end) = self.parse_block()?;
+        self.loop_depth -= usize::from(word == "range");
         let other = match end {
-            End::Block => Block::new(),
-            End::Source => return Err(self.error(&format!("{{{{{word}}}}} has no {{{{end}}}}"))),
-            End::Else(None) => self.body()?,
-            End::Else(Some((_, Token::Word(next)))) => {
-                self.depth += 1;
-                let node = self.control(&next)?;
-                self.depth -= 1;
+            BlockTerminator::Block => Block::new(),
+            BlockTerminator::Source => return Err(self.error(&format!("{{{{{word}}}}} has no {{{{end}}}}"))),
+            BlockTerminator::Else(None) => self.parse_body()?,
+            BlockTerminator::Else(Some((_, Token::Word(next)))) => {
+                self.nesting_depth += 1;
+                let node = self.parse_control(&next)?;
+                self.nesting_depth -= 1;
                 vec![node]
             }
-            End::Else(Some(_)) => return Err(self.error("unexpected {{else}}")),
+            BlockTerminator::Else(Some(_)) => return Err(self.error("unexpected {{else}}")),
         };
         Ok(match word {
             "if" => Node::If { pipe, then, other },
@@ -228,18 +235,18 @@ impl Parser<'_> {
     }
 
     /// Parses a block up to its `end`.
-    fn body(&mut self) -> Result<Block, SyntaxError> {
-        match self.block()? {
-            (block, End::Block) => Ok(block),
+    fn parse_body(&mut self) -> Result<Block, SyntaxError> {
+        match self.parse_block()? {
+            (block, BlockTerminator::Block) => Ok(block),
             _ => Err(self.error("expected {{end}}")),
         }
     }
 
-    fn define(&mut self) -> Result<(), SyntaxError> {
+    fn parse_define(&mut self) -> Result<(), SyntaxError> {
         let name = self.name()?;
         self.close()?;
-        let body = self.body()?;
-        self.defined.insert(name, body);
+        let body = self.parse_body()?;
+        self.definitions.insert(name, body);
         Ok(())
     }
 
@@ -253,24 +260,24 @@ impl Parser<'_> {
         }
     }
 
-    fn pipeline(&mut self) -> Result<Pipeline, SyntaxError> {
-        self.depth += 1;
-        if self.depth > DEPTH_MAX {
+    fn parse_pipeline(&mut self) -> Result<Pipeline, SyntaxError> {
+        self.nesting_depth += 1;
+        if self.nesting_depth > DEPTH_MAX {
             return Err(self.error("the template is nested too deeply"));
         }
-        let at = self.at();
-        let (variables, declares) = self.variables();
+        let at = self.current_offset();
+        let (variables, declares) = self.parse_variables();
         let mut commands = vec![self.command()?];
         while self.peek() == Some(&Token::Pipe) {
             self.next += 1;
             commands.push(self.command()?);
         }
-        self.depth -= 1;
-        Ok(Pipeline { variables, declares, commands, at })
+        self.nesting_depth -= 1;
+        Ok(Pipeline { variables, is_declaration: declares, commands, offset: at })
     }
 
     /// Parses `$x :=`, `$x =`, `$i, $e :=`, or nothing.
-    fn variables(&mut self) -> (Vec<String>, bool) {
+    fn parse_variables(&mut self) -> (Vec<String>, bool) {
         let start = self.next;
         let mut variables = Vec::new();
         while let Some(Token::Variable(name)) = self.peek().cloned() {
@@ -289,7 +296,7 @@ impl Parser<'_> {
 
     fn command(&mut self) -> Result<Vec<Operand>, SyntaxError> {
         let mut operands = Vec::new();
-        while let Some(operand) = self.operand()? {
+        while let Some(operand) = self.parse_operand()? {
             operands.push(operand);
         }
         if operands.is_empty() {
@@ -298,33 +305,39 @@ impl Parser<'_> {
         Ok(operands)
     }
 
-    fn operand(&mut self) -> Result<Option<Operand>, SyntaxError> {
-        let mut at = self.at();
+    fn parse_operand(&mut self) -> Result<Option<Operand>, SyntaxError> {
+        let mut at = self.current_offset();
         let start = self.next;
         let mut fields = Vec::new();
         let kind = match self.take() {
-            Some(Token::Dot) => return Ok(Some(Operand { kind: Kind::Dot, fields, at })),
+            Some(Token::Dot) => return Ok(Some(Operand { kind: OperandKind::Dot, fields, offset: at })),
             Some(Token::Field(name)) => {
                 fields.push(name);
-                Kind::Dot
+                OperandKind::Dot
             }
-            Some(Token::Variable(name)) => Kind::Variable(name),
-            Some(Token::Int(number)) => return Ok(Some(Operand { kind: Kind::Int(number), fields, at })),
-            Some(Token::Float(number)) => return Ok(Some(Operand { kind: Kind::Float(number), fields, at })),
-            Some(Token::Str(text)) => return Ok(Some(Operand { kind: Kind::Str(text), fields, at })),
+            Some(Token::Variable(name)) => OperandKind::Variable(name),
+            Some(Token::Int(number)) => {
+                return Ok(Some(Operand { kind: OperandKind::Int(number), fields, offset: at }));
+            }
+            Some(Token::Float(number)) => {
+                return Ok(Some(Operand { kind: OperandKind::Float(number), fields, offset: at }));
+            }
+            Some(Token::Str(text)) => {
+                return Ok(Some(Operand { kind: OperandKind::Str(text), fields, offset: at }));
+            }
             Some(Token::Word(word)) => {
                 let kind = match word.as_str() {
-                    "true" => Kind::Bool(true),
-                    "false" => Kind::Bool(false),
-                    "nil" => Kind::Nil,
-                    _ => Kind::Function(word),
+                    "true" => OperandKind::Bool(true),
+                    "false" => OperandKind::Bool(false),
+                    "nil" => OperandKind::Nil,
+                    _ => OperandKind::Function(word),
                 };
-                return Ok(Some(Operand { kind, fields, at }));
+                return Ok(Some(Operand { kind, fields, offset: at }));
             }
             Some(Token::Left) => {
-                let pipe = self.pipeline()?;
-                self.expect(&Token::Right, ")")?;
-                Kind::Pipe(Box::new(pipe))
+                let pipe = self.parse_pipeline()?;
+                self.expect_token(&Token::Right, ")")?;
+                OperandKind::Pipe(Box::new(pipe))
             }
             _ => {
                 self.next = start;
@@ -336,12 +349,12 @@ impl Parser<'_> {
             if self.source[..*field_at].ends_with(char::is_whitespace) {
                 break;
             }
-            if fields.len() == usize::from(matches!(kind, Kind::Dot)) {
+            if fields.len() == usize::from(matches!(kind, OperandKind::Dot)) {
                 at = *field_at;
             }
             fields.push(name.clone());
             self.next += 1;
         }
-        Ok(Some(Operand { kind, fields, at }))
+        Ok(Some(Operand { kind, fields, offset: at }))
     }
 }

@@ -11,10 +11,10 @@ use clap::{Arg, Command};
 use std::error::Error as _;
 use std::ffi::OsString;
 
-const COMMANDS: &str = include_str!("commands.txt");
-const KUBECTL: &str = include_str!("kubectl.txt");
-const OPTIONS: &str = include_str!("options.txt");
-const CONFLICTS: &str = include_str!("conflicts.txt");
+const COMMAND_TIPS: &str = include_str!("commands.txt");
+const KUBECTL_TIPS: &str = include_str!("kubectl.txt");
+const OPTION_TIPS: &str = include_str!("options.txt");
+const CONFLICT_TIPS: &str = include_str!("conflicts.txt");
 
 /// Commands that are never suggested as a correction.
 const NEVER_SUGGESTED: [&str; 6] = ["down", "drill", "leave", "rejoin", "restore", "update"];
@@ -37,9 +37,9 @@ pub fn replace(mut error: Error, root: &Command, args: &[OsString]) -> Error {
     let unknown = unknown.split(' ').next().unwrap_or_default();
     let (path, command) = command_before(unknown, root, args);
     let tip = match error.kind() {
-        ErrorKind::InvalidSubcommand => of_command(root, &path, command, unknown, args),
-        ErrorKind::UnknownArgument => of_option(&path, unknown, command),
-        _ => listed(CONFLICTS, &path, unknown).or_else(|| listed(CONFLICTS, "", unknown)),
+        ErrorKind::InvalidSubcommand => tip_for_command(root, &path, command, unknown, args),
+        ErrorKind::UnknownArgument => tip_for_option(&path, unknown, command),
+        _ => find_tip(CONFLICT_TIPS, &path, unknown).or_else(|| find_tip(CONFLICT_TIPS, "", unknown)),
     };
     for kind in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::Suggested] {
         error.remove(kind);
@@ -64,9 +64,9 @@ fn command_before<'a>(unknown: &str, root: &'a Command, args: &[OsString]) -> (S
 }
 
 /// Docker command groups whose subcommands get the same tips as the top-level commands of the same name.
-const GROUPS: [&str; 2] = ["compose", "container"];
+const DOCKER_GROUPS: [&str; 2] = ["compose", "container"];
 
-fn of_command(
+fn tip_for_command(
     root: &Command,
     path: &str,
     command: &Command,
@@ -75,26 +75,26 @@ fn of_command(
 ) -> Option<String> {
     let next = args.iter().skip(1).skip_while(|word| *word != unknown).nth(1);
     let next = next.map(|word| word.to_string_lossy()).unwrap_or_default();
-    let tip = |group: &str, word: &str| listed(COMMANDS, group, word);
+    let tip = |group: &str, word: &str| find_tip(COMMAND_TIPS, group, word);
     if path.is_empty() {
         // kubectl also accepts `pod/NAME` for `pod NAME`.
-        let tip = listed(KUBECTL, unknown, next.split('/').next().unwrap_or_default())
-            .or_else(|| elsewhere::reversed(root, unknown, &next))
-            .or_else(|| GROUPS.contains(&unknown).then(|| tip("", &next)).flatten())
+        let tip = find_tip(KUBECTL_TIPS, unknown, next.split('/').next().unwrap_or_default())
+            .or_else(|| elsewhere::suggest_reversed(root, unknown, &next))
+            .or_else(|| DOCKER_GROUPS.contains(&unknown).then(|| tip("", &next)).flatten())
             .or_else(|| tip("", unknown))
-            .or_else(|| tip("", elsewhere::canonical(unknown)));
-        let is_harmless = !NEVER_SUGGESTED.contains(&elsewhere::canonical(unknown));
+            .or_else(|| tip("", elsewhere::canonical_name(unknown)));
+        let is_harmless = !NEVER_SUGGESTED.contains(&elsewhere::canonical_name(unknown));
         return tip
             .or_else(|| suggest_typo(command, unknown))
             .or_else(|| is_harmless.then(|| elsewhere::synonym_in_group(root, unknown)).flatten())
-            .or_else(|| elsewhere::in_groups(root, unknown));
+            .or_else(|| elsewhere::suggest_in_groups(root, unknown));
     }
     tip(path, unknown)
         .or_else(|| elsewhere::synonym_in_group(command, unknown))
-        .or_else(|| tip(path, elsewhere::canonical(unknown)))
+        .or_else(|| tip(path, elsewhere::canonical_name(unknown)))
         .or_else(|| tip("", unknown))
         .or_else(|| suggest_typo(command, unknown))
-        .or_else(|| elsewhere::top_level(root, path, unknown))
+        .or_else(|| elsewhere::suggest_top_level(root, path, unknown))
 }
 
 /// Suggests the command that was probably mistyped.
@@ -104,11 +104,11 @@ fn suggest_typo(command: &Command, unknown: &str) -> Option<String> {
     Some(format!("did you mean `{}`?", known.find(|known| is_typo(unknown, known))?))
 }
 
-fn of_option(path: &str, unknown: &str, command: &Command) -> Option<String> {
+fn tip_for_option(path: &str, unknown: &str, command: &Command) -> Option<String> {
     let known = |name: &str| command.get_arguments().any(|known| known.get_long() == Some(name));
     let Some(name) = unknown.strip_prefix("--").or_else(|| unknown.strip_prefix('-')) else {
         let tip = || known("filter").then(|| format!("`--filter name={unknown}` selects by name"));
-        return listed(OPTIONS, path, unknown).or_else(tip);
+        return find_tip(OPTION_TIPS, path, unknown).or_else(tip);
     };
     if known(&format!("{name}-add")) {
         return Some(format!("`--{name}-add` adds one, and `--{name}-rm` removes one"));
@@ -116,14 +116,14 @@ fn of_option(path: &str, unknown: &str, command: &Command) -> Option<String> {
     let path = if path.is_empty() { "rswarm" } else { path };
     let group = path.split(' ').next().unwrap_or_default();
     let mut names = command.get_arguments().filter(|known| !known.is_hide_set()).filter_map(Arg::get_long);
-    listed(OPTIONS, path, unknown)
-        .or_else(|| listed(OPTIONS, group, unknown))
-        .or_else(|| listed(OPTIONS, "", unknown).filter(|tip| fits(tip, command)))
+    find_tip(OPTION_TIPS, path, unknown)
+        .or_else(|| find_tip(OPTION_TIPS, group, unknown))
+        .or_else(|| find_tip(OPTION_TIPS, "", unknown).filter(|tip| is_applicable(tip, command)))
         .or_else(|| Some(format!("did you mean `--{}`?", names.find(|known| is_typo(name, known))?)))
 }
 
 /// Whether the command has all the options that a generic tip mentions.
-fn fits(tip: &str, command: &Command) -> bool {
+fn is_applicable(tip: &str, command: &Command) -> bool {
     let named = tip.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("--"));
     let names: Vec<&str> = command.get_arguments().filter_map(Arg::get_long).collect();
     // `service update` has `--mount-add` for `--mount`.
@@ -132,7 +132,9 @@ fn fits(tip: &str, command: &Command) -> bool {
 }
 
 /// The rows of a table: a command or a group, words after it, and the tip.
-fn rows(table: &'static str) -> impl Iterator<Item = (&'static str, Vec<&'static str>, &'static str)> {
+fn parse_tip_table(
+    table: &'static str,
+) -> impl Iterator<Item = (&'static str, Vec<&'static str>, &'static str)> {
     table.lines().filter_map(|line| {
         let (path, rest) = line.split_once(" | ")?;
         let (args, tip) = rest.split_once(" | ")?;
@@ -141,8 +143,8 @@ fn rows(table: &'static str) -> impl Iterator<Item = (&'static str, Vec<&'static
 }
 
 /// The tip for a word after a command.
-fn listed(table: &'static str, path: &str, word: &str) -> Option<String> {
-    let row = rows(table).find(|(command, args, _)| *command == path && args.contains(&word));
+fn find_tip(table: &'static str, path: &str, word: &str) -> Option<String> {
+    let row = parse_tip_table(table).find(|(command, args, _)| *command == path && args.contains(&word));
     row.map(|(_, _, tip)| tip.to_owned())
 }
 
@@ -312,10 +314,10 @@ mod tests {
 
     #[test]
     fn every_command_in_a_tip_can_be_typed() {
-        let tables = [COMMANDS, KUBECTL, OPTIONS, CONFLICTS];
+        let tables = [COMMAND_TIPS, KUBECTL_TIPS, OPTION_TIPS, CONFLICT_TIPS];
         let lines = tables.iter().flat_map(|table| table.lines()).filter(|line| !line.starts_with('#'));
-        assert_eq!(tables.into_iter().flat_map(rows).count(), lines.count(), "a line is no row");
-        for (_, _, tip) in tables.into_iter().flat_map(rows) {
+        assert_eq!(tables.into_iter().flat_map(parse_tip_table).count(), lines.count(), "a line is no row");
+        for (_, _, tip) in tables.into_iter().flat_map(parse_tip_table) {
             for code in tip.split('`').skip(1).step_by(2) {
                 let lines = match code.strip_prefix("--") {
                     None if code.starts_with("rswarm ") => vec![code.to_owned()],
@@ -337,7 +339,7 @@ mod tests {
     #[test]
     fn words_with_a_tip_are_no_commands() {
         let root = <Program as clap::CommandFactory>::command();
-        for (group, args, _) in rows(COMMANDS) {
+        for (group, args, _) in parse_tip_table(COMMAND_TIPS) {
             let group = if group.is_empty() { &root } else { root.find_subcommand(group).expect(group) };
             for word in args {
                 assert!(group.find_subcommand(word).is_none(), "{word} exists now; remove its tip");

@@ -1,9 +1,12 @@
 //! Waits until all of several services run as specified, and shows the progress of those that do not yet.
 
-use super::stream::messages;
-use super::{Options, TASKS_SHOWN_MAX, follow, lines, print_log_tail, print_outcome, timed_out, verdict};
-use crate::failure::report;
-use crate::{Client, Context, Exit, Failure, pb};
+use super::stream::progress_stream;
+use super::{
+    TASKS_SHOWN_MAX, WaitOptions, final_outcome, follow_up_hint, print_log_tail, print_outcome,
+    progress_lines, timeout_failure,
+};
+use crate::failure::format_error;
+use crate::{Client, Context, ExitStatus, Failure, pb};
 use anyhow::Result;
 use futures_util::stream::{self, StreamExt};
 use pb::service_progress::State;
@@ -12,9 +15,9 @@ use std::io::Write as _;
 use std::time::Instant;
 
 /// The number of services that are watched at the same time: a connection carries at most 200 calls.
-const CONCURRENCY: usize = 64;
+const MAX_CONCURRENT_WATCHES: usize = 64;
 
-impl Options {
+impl WaitOptions {
     /// Whether output is kept to a minimum.
     pub fn is_quiet(&self) -> bool {
         self.quiet
@@ -28,14 +31,14 @@ impl Options {
 
 /// A service to wait for.
 #[derive(Clone, Debug)]
-pub struct Awaited {
+pub struct WaitTarget {
     name: String,
     request: pb::WatchServiceRequest,
 }
 
-impl Awaited {
+impl WaitTarget {
     /// A service that must converge on this version and revision of its spec. Revision 0 accepts any.
-    pub fn changed(name: &str, version: u64, revision: u64) -> Self {
+    pub fn for_update(name: &str, version: u64, revision: u64) -> Self {
         let request = pb::WatchServiceRequest {
             service: name.into(),
             version,
@@ -47,14 +50,14 @@ impl Awaited {
     }
 
     /// A service of a deployment, whose new spec may wait for other services.
-    pub fn deployed(name: &str, version: u64, revision: u64) -> Self {
-        let mut awaited = Self::changed(name, version, revision);
+    pub fn for_deployment(name: &str, version: u64, revision: u64) -> Self {
+        let mut awaited = Self::for_update(name, version, revision);
         awaited.request.ignores_pending = false;
         awaited
     }
 
     /// A removed service whose tasks must stop.
-    pub fn removed(name: &str, id: &str) -> Self {
+    pub fn for_removal(name: &str, id: &str) -> Self {
         let request = pb::WatchServiceRequest { service: id.into(), removal: true, ..Default::default() };
         Self { name: name.into(), request }
     }
@@ -65,11 +68,11 @@ impl Awaited {
 /// # Errors
 /// If a service cannot converge without another request, the wait times out, or the user interrupts. If there are
 /// several errors, the one with the most significant exit code is returned, and the others are printed.
-pub async fn all(
+pub async fn wait_for_all(
     cx: &mut Context,
     client: &mut Client,
-    services: Vec<Awaited>,
-    options: &Options,
+    services: Vec<WaitTarget>,
+    options: &WaitOptions,
 ) -> Result<()> {
     if options.detach {
         return Ok(());
@@ -79,15 +82,15 @@ pub async fn all(
         .iter()
         .enumerate()
         .map(|(at, service)| {
-            messages(client.clone(), service.request.clone()).map(move |message| (at, message))
+            progress_stream(client.clone(), service.request.clone()).map(move |message| (at, message))
         })
         .collect();
-    let mut messages = std::pin::pin!(stream::iter(streams).flatten_unordered(CONCURRENCY));
-    let mut waiting: Waiting =
+    let mut messages = std::pin::pin!(stream::iter(streams).flatten_unordered(MAX_CONCURRENT_WATCHES));
+    let mut waiting: PendingServices =
         services.into_iter().map(|service| (service, pb::ServiceProgress::default())).enumerate().collect();
-    let (mut progress, mut last_error) = (cx.progress(), None);
+    let (mut progress, mut last_error) = (cx.new_progress(), None);
     // A terminal shows a limited number of lines; elsewhere each line is printed once.
-    let max_lines = if cx.live { TASKS_SHOWN_MAX + 2 } else { usize::MAX };
+    let max_lines = if cx.is_terminal { TASKS_SHOWN_MAX + 2 } else { usize::MAX };
     let deadline = tokio::time::sleep(options.timeout);
     tokio::pin!(deadline);
     while !waiting.is_empty() {
@@ -98,29 +101,29 @@ pub async fn all(
             },
             () = &mut deadline => {
                 for (service, last) in waiting.values() {
-                    let late = timed_out(&service.name, last, options.timeout, service.request.removal);
-                    keep(cx, &mut last_error, late)?;
+                    let late = timeout_failure(&service.name, last, options.timeout, service.request.removal);
+                    keep_worst_failure(cx, &mut last_error, late)?;
                 }
                 break;
             }
             _ = tokio::signal::ctrl_c() => {
-                let failure = Failure::new(Exit::Interrupted, "interrupted; the operation continues in the background");
-                let first = waiting.values().next().map(|(it, _)| follow(&it.name, it.request.removal));
-                let failure = first.into_iter().fold(failure, Failure::help);
-                keep(cx, &mut last_error, failure)?;
+                let failure = Failure::new(ExitStatus::Interrupted, "interrupted; the operation continues in the background");
+                let first = waiting.values().next().map(|(it, _)| follow_up_hint(&it.name, it.request.removal));
+                let failure = first.into_iter().fold(failure, Failure::with_help);
+                keep_worst_failure(cx, &mut last_error, failure)?;
                 break;
             }
         };
         let Some(waited) = waiting.get_mut(&at) else { continue };
         if let Some(end) = record_progress(waited, message) {
-            if cx.live {
+            if cx.is_terminal {
                 progress.clear(&mut cx.err)?;
             }
             if end.is_err() && !options.quiet {
                 // A failure is shown with the tasks that it concerns.
-                match waiting.get(&at).filter(|_| cx.live) {
-                    Some(failed) => writeln!(cx.err, "{}", about(failed).join("\n"))?,
-                    None => progress.show(&mut cx.err, frame(&waiting, max_lines))?,
+                match waiting.get(&at).filter(|_| cx.is_terminal) {
+                    Some(failed) => writeln!(cx.err, "{}", service_lines(failed).join("\n"))?,
+                    None => progress.redraw(&mut cx.err, render_frame(&waiting, max_lines))?,
                 }
             }
             let Some((service, last)) = waiting.remove(&at) else { continue };
@@ -129,28 +132,28 @@ pub async fn all(
                 Ok(_) => {}
                 Err(failure) => {
                     print_log_tail(cx, client, &last).await?;
-                    keep(cx, &mut last_error, failure)?;
+                    keep_worst_failure(cx, &mut last_error, failure)?;
                 }
             }
         }
         if !options.quiet {
-            progress.show(&mut cx.err, frame(&waiting, max_lines))?;
+            progress.redraw(&mut cx.err, render_frame(&waiting, max_lines))?;
         }
     }
     last_error.map_or(Ok(()), |failure| Err(failure.into()))
 }
 
 /// Keeps the more significant failure, so that the exit code does not depend on the order of events. Prints the other.
-fn keep(cx: &mut Context, kept: &mut Option<Failure>, mut failure: Failure) -> Result<()> {
-    const ORDER: [Exit; 6] = [
-        Exit::TimedOut,
-        Exit::Superseded,
-        Exit::NotConverged,
-        Exit::Paused,
-        Exit::RolledBack,
-        Exit::Interrupted,
+fn keep_worst_failure(cx: &mut Context, kept: &mut Option<Failure>, mut failure: Failure) -> Result<()> {
+    const SEVERITY_ORDER: [ExitStatus; 6] = [
+        ExitStatus::TimedOut,
+        ExitStatus::Superseded,
+        ExitStatus::NotConverged,
+        ExitStatus::Paused,
+        ExitStatus::RolledBack,
+        ExitStatus::Interrupted,
     ];
-    let rank = |failure: &Failure| ORDER.iter().position(|exit| *exit == failure.exit);
+    let rank = |failure: &Failure| SEVERITY_ORDER.iter().position(|exit| *exit == failure.exit_status);
     let Some(kept) = kept else {
         *kept = Some(failure);
         return Ok(());
@@ -158,34 +161,34 @@ fn keep(cx: &mut Context, kept: &mut Option<Failure>, mut failure: Failure) -> R
     if rank(&failure) >= rank(kept) {
         std::mem::swap(kept, &mut failure);
     }
-    Ok(cx.err.write_all(report(&failure.into()).as_bytes())?)
+    Ok(cx.err.write_all(format_error(&failure.into()).as_bytes())?)
 }
 
 /// Records a progress message, and returns the result of the wait if the message is final.
 fn record_progress(
-    (service, last): &mut (Awaited, pb::ServiceProgress),
+    (service, last): &mut (WaitTarget, pb::ServiceProgress),
     message: Result<pb::ServiceProgress, Failure>,
 ) -> Option<Result<String, Failure>> {
     match message {
         Ok(message) => *last = message,
         Err(failure) => return Some(Err(failure)),
     }
-    verdict(&service.name, last, service.request.removal)
+    final_outcome(&service.name, last, service.request.removal)
 }
 
 /// The services that have not converged, each with its latest progress message.
-type Waiting = BTreeMap<usize, (Awaited, pb::ServiceProgress)>;
+type PendingServices = BTreeMap<usize, (WaitTarget, pb::ServiceProgress)>;
 
 /// The lines about a service and its tasks.
-fn about((service, last): &(Awaited, pb::ServiceProgress)) -> Vec<String> {
+fn service_lines((service, last): &(WaitTarget, pb::ServiceProgress)) -> Vec<String> {
     let wanted = if service.request.revision == 0 { "running" } else { "up to date" };
-    lines(&service.name, last, service.request.removal, wanted)
+    progress_lines(&service.name, last, service.request.removal, wanted)
 }
 
 /// The lines for all services, including their tasks if they fit.
-fn frame(waiting: &Waiting, max_lines: usize) -> Vec<String> {
+fn render_frame(waiting: &PendingServices, max_lines: usize) -> Vec<String> {
     let reported = waiting.values().filter(|(_, last)| last.state() != State::Unspecified);
-    let each: Vec<Vec<String>> = reported.map(about).collect();
+    let each: Vec<Vec<String>> = reported.map(service_lines).collect();
     if each.iter().map(Vec::len).sum::<usize>() <= max_lines {
         return each.concat();
     }
@@ -212,17 +215,21 @@ mod tests {
             tasks: vec![task],
             ..Default::default()
         };
-        let mut waiting: Waiting = ["db", "web", "api"]
+        let mut waiting: PendingServices = ["db", "web", "api"]
             .iter()
-            .map(|name| (Awaited::changed(name, 1, 0), message.clone()))
+            .map(|name| (WaitTarget::for_update(name, 1, 0), message.clone()))
             .enumerate()
             .collect();
         let heads = ["db: 0 of 1 task running", "web: 0 of 1 task running", "api: 0 of 1 task running"];
         let task = "  x.1  preparing";
-        assert_eq!(frame(&waiting, 6), [heads[0], task, heads[1], task, heads[2], task]);
-        assert_eq!(frame(&waiting, 5), heads);
-        assert_eq!(frame(&waiting, 2), [heads[0], heads[1], "and 1 more"]);
-        waiting.insert(0, (Awaited::removed("db", "1"), pb::ServiceProgress::default()));
-        assert_eq!(frame(&waiting, 2), heads[1..], "nothing is known of a service before its first message");
+        assert_eq!(render_frame(&waiting, 6), [heads[0], task, heads[1], task, heads[2], task]);
+        assert_eq!(render_frame(&waiting, 5), heads);
+        assert_eq!(render_frame(&waiting, 2), [heads[0], heads[1], "and 1 more"]);
+        waiting.insert(0, (WaitTarget::for_removal("db", "1"), pb::ServiceProgress::default()));
+        assert_eq!(
+            render_frame(&waiting, 2),
+            heads[1..],
+            "nothing is known of a service before its first message"
+        );
     }
 }

@@ -1,10 +1,10 @@
 //! Waits for the outcome of a release, so that the exit code agrees with `stack history`. A service that has converged
 //! can still fail, or be changed again, while the others are updated.
 
-use super::Options;
-use super::stream::Retries;
-use crate::output::units::duration;
-use crate::{Client, Exit, Failure, pb};
+use super::WaitOptions;
+use super::stream::RetryState;
+use crate::output::units::format_duration;
+use crate::{Client, ExitStatus, Failure, pb};
 use pb::ReleaseOutcome as Outcome;
 use std::time::{Duration, Instant};
 use tonic::Code;
@@ -19,39 +19,42 @@ pub async fn release(
     client: &mut Client,
     (owner, number): (&str, u64),
     started: Instant,
-    options: &Options,
+    options: &WaitOptions,
 ) -> Result<(), Failure> {
     if options.detach || number == 0 {
         return Ok(());
     }
     let fail = |exit, what: String| {
         let failure = Failure::new(exit, format!("release {number} of `{owner}` {what}"));
-        Err(failure.help(format!("see `rswarm stack history {owner}`")))
+        Err(failure.with_help(format!("see `rswarm stack history {owner}`")))
     };
-    let mut retries = Retries::default();
+    let mut retries = RetryState::default();
     loop {
         let sets =
             match client.control.list_sets(pb::ListSetsRequest { owners: vec![owner.to_owned()] }).await {
                 Ok(listed) => listed.into_inner().sets,
                 Err(status) if status.code() == Code::NotFound => Vec::new(),
                 Err(status) => {
-                    retries.after(&status).await?;
+                    retries.wait_before_retry(&status).await?;
                     continue;
                 }
             };
-        retries = Retries::default();
+        retries = RetryState::default();
         let Some(release) = sets.into_iter().flat_map(|set| set.releases).find(|it| it.number == number)
         else {
-            return fail(Exit::Superseded, "is no longer in the history".to_owned());
+            return fail(ExitStatus::Superseded, "is no longer in the history".to_owned());
         };
         let reason = &release.reason;
         match release.outcome() {
             Outcome::Succeeded | Outcome::Unspecified => return Ok(()),
-            Outcome::Failed => return fail(Exit::NotConverged, format!("failed: {reason}")),
-            Outcome::RolledBack => return fail(Exit::RolledBack, format!("was rolled back: {reason}")),
-            Outcome::Superseded => return fail(Exit::Superseded, format!("was superseded: {reason}")),
+            Outcome::Failed => return fail(ExitStatus::NotConverged, format!("failed: {reason}")),
+            Outcome::RolledBack => return fail(ExitStatus::RolledBack, format!("was rolled back: {reason}")),
+            Outcome::Superseded => return fail(ExitStatus::Superseded, format!("was superseded: {reason}")),
             Outcome::InProgress if started.elapsed() >= options.timeout => {
-                return fail(Exit::TimedOut, format!("has not finished after {}", duration(options.timeout)));
+                return fail(
+                    ExitStatus::TimedOut,
+                    format!("has not finished after {}", format_duration(options.timeout)),
+                );
             }
             Outcome::InProgress => tokio::time::sleep(POLL_INTERVAL).await,
         }

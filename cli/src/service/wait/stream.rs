@@ -1,6 +1,6 @@
 //! The progress of one service as a stream that survives leader changes and restarts of the daemon.
 
-use crate::{Client, Exit, Failure, pb, rejected};
+use crate::{Client, ExitStatus, Failure, failure_from_status, pb};
 use futures_util::stream::{self, LocalBoxStream, StreamExt as _};
 use pb::service_progress::State;
 use std::time::{Duration, Instant};
@@ -13,45 +13,47 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Retries calls until the cluster has been unreachable for too long.
 #[derive(Default)]
-pub(super) struct Retries {
+pub(super) struct RetryState {
     failing_since: Option<Instant>,
 }
 
-impl Retries {
+impl RetryState {
     /// Sleeps before a retry.
     ///
     /// # Errors
     /// If the error is not transient, or the cluster has been unreachable for too long.
-    pub(super) async fn after(&mut self, status: &Status) -> Result<(), Failure> {
+    pub(super) async fn wait_before_retry(&mut self, status: &Status) -> Result<(), Failure> {
         let is_transient = matches!(
             status.code(),
             Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled | Code::DeadlineExceeded
         );
         if !is_transient {
-            return Err(rejected(status));
+            return Err(failure_from_status(status));
         }
         if self.failing_since.get_or_insert_with(Instant::now).elapsed() > CONTACT_TIMEOUT {
-            let what =
-                format!("the request was accepted, but its outcome is not known: {}", rejected(status));
-            return Err(Failure::new(Exit::TimedOut, what).help("see `rswarm status`"));
+            let what = format!(
+                "the request was accepted, but its outcome is not known: {}",
+                failure_from_status(status)
+            );
+            return Err(Failure::new(ExitStatus::TimedOut, what).with_help("see `rswarm status`"));
         }
         tokio::time::sleep(RETRY_DELAY).await;
         Ok(())
     }
 }
 
-struct Watch {
+struct ServiceWatch {
     client: Client,
     request: pb::WatchServiceRequest,
     stream: Option<Streaming<pb::ServiceProgress>>,
 }
 
 /// A service's progress messages, up to the first final one.
-pub(super) fn messages(
+pub(super) fn progress_stream(
     client: Client,
     request: pb::WatchServiceRequest,
 ) -> LocalBoxStream<'static, Result<pb::ServiceProgress, Failure>> {
-    let next = |watch: Option<Watch>| async move {
+    let next = |watch: Option<ServiceWatch>| async move {
         let mut watch = watch?;
         let message = watch.next().await;
         let continues = |it: &pb::ServiceProgress| {
@@ -60,19 +62,19 @@ pub(super) fn messages(
         let watch = Some(watch).filter(|_| message.as_ref().is_ok_and(continues));
         Some((message, watch))
     };
-    stream::unfold(Some(Watch { client, request, stream: None }), next).boxed_local()
+    stream::unfold(Some(ServiceWatch { client, request, stream: None }), next).boxed_local()
 }
 
-impl Watch {
+impl ServiceWatch {
     async fn next(&mut self) -> Result<pb::ServiceProgress, Failure> {
-        let mut retries = Retries::default();
+        let mut retries = RetryState::default();
         loop {
             match self.receive().await {
                 Ok(message) => return Ok(message),
                 Err(status) if status.code() == Code::NotFound => {
                     return Ok(pb::ServiceProgress { state: State::Removed.into(), ..Default::default() });
                 }
-                Err(status) => retries.after(&status).await?,
+                Err(status) => retries.wait_before_retry(&status).await?,
             }
         }
     }

@@ -6,11 +6,11 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cgroup, FREEZER, number};
-use crate::reread;
+use super::{Cgroup, FREEZER_CONTROLLER, parse_number};
+use crate::reread_file;
 
 /// The unit in which the kernel reports CPU times (`USER_HZ`), whatever its internal one.
-const TICK_NS: u64 = 10_000_000;
+const CLOCK_TICK_NS: u64 = 10_000_000;
 
 /// The resources that a container uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +98,7 @@ impl OpenFiles {
         let index = match known {
             Some(index) => index,
             None => {
-                let file = match File::open(group.directory(controller)?.join(name)) {
+                let file = match File::open(group.controller_dir(controller)?.join(name)) {
                     Ok(file) => Some(file),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                     // The error may be transient, like EMFILE.
@@ -114,56 +114,56 @@ impl OpenFiles {
 
 /// Reads the usage of one cgroup.
 #[derive(Debug)]
-pub struct Meter<'a> {
-    group: &'a Cgroup,
+pub struct UsageReader<'a> {
+    cgroup: &'a Cgroup,
     open: &'a mut OpenFiles,
     text: Vec<u8>,
 }
 
 impl Cgroup {
     /// Reads the usage of this cgroup through the files in `open`, which stay open.
-    pub fn meter<'a>(&'a self, open: &'a mut OpenFiles) -> Meter<'a> {
-        Meter { group: self, open, text: Vec::new() }
+    pub fn into_usage_reader<'a>(&'a self, open: &'a mut OpenFiles) -> UsageReader<'a> {
+        UsageReader { cgroup: self, open, text: Vec::new() }
     }
 
     /// The resources in use now; zero where the kernel does not report them.
     pub fn usage(&self) -> Usage {
         let mut open = OpenFiles::default();
-        let mut meter = self.meter(&mut open);
+        let mut meter = self.into_usage_reader(&mut open);
         Usage { pressure: meter.pressure(), ..meter.usage() }
     }
 
     /// Whether all processes in the cgroup are frozen.
     pub fn is_frozen(&self) -> bool {
-        self.meter(&mut OpenFiles::default()).is_frozen()
+        self.into_usage_reader(&mut OpenFiles::default()).is_frozen()
     }
 
     /// The number of OOM-killed processes in this cgroup.
-    pub fn oom_kills(&self) -> u64 {
-        self.meter(&mut OpenFiles::default()).oom_kills()
+    pub fn oom_kill_count(&self) -> u64 {
+        self.into_usage_reader(&mut OpenFiles::default()).oom_kill_count()
     }
 
     /// The number of forks that failed because of a PID limit, and this cgroup's limit (`u64::MAX` if unlimited).
     /// Returns `None` without the `pids` controller.
     pub fn pid_limit_hits(&self) -> Option<(u64, u64)> {
         let controller = if self.layout.unified_controls { "" } else { "pids" };
-        let [hits] = fields(&self.read(controller, "pids.events"), ["max"]);
+        let [hits] = parse_stat_fields(&self.read(controller, "pids.events"), ["max"]);
         let limit = self.read(controller, "pids.max");
-        (!limit.is_empty()).then(|| (hits, number(&limit).unwrap_or(u64::MAX)))
+        (!limit.is_empty()).then(|| (hits, parse_number(&limit).unwrap_or(u64::MAX)))
     }
 }
 
-impl Meter<'_> {
+impl UsageReader<'_> {
     /// Reads only CPU time, memory usage and the process count, which takes fewer files than [`usage`](Self::usage).
-    pub fn brief_usage(&mut self) -> Usage {
-        if self.group.layout.unified_controls {
+    pub fn basic_usage(&mut self) -> Usage {
+        if self.cgroup.layout.unified_controls {
             let names =
                 ["usage_usec", "user_usec", "system_usec", "nr_periods", "nr_throttled", "throttled_usec"];
             let [cpu_us, user_us, system_us, periods, throttled_periods, throttled_us] =
-                fields(self.read("", "cpu.stat"), names);
-            let charged_bytes = number(self.read("", "memory.current")).unwrap_or(0);
+                parse_stat_fields(self.read("", "cpu.stat"), names);
+            let charged_bytes = parse_number(self.read("", "memory.current")).unwrap_or(0);
             let [unused_bytes, anonymous_bytes, cache_bytes] =
-                fields(self.read("", "memory.stat"), ["inactive_file", "anon", "file"]);
+                parse_stat_fields(self.read("", "memory.stat"), ["inactive_file", "anon", "file"]);
             return Usage {
                 cpu_ns: cpu_us * 1_000,
                 user_cpu_ns: user_us * 1_000,
@@ -175,51 +175,51 @@ impl Meter<'_> {
                 charged_bytes,
                 anonymous_bytes,
                 cache_bytes,
-                pids: number(self.read("", "pids.current")).unwrap_or(0),
+                pids: parse_number(self.read("", "pids.current")).unwrap_or(0),
                 ..Usage::default()
             };
         }
-        let charged_bytes = number(self.read("memory", "memory.usage_in_bytes")).unwrap_or(0);
+        let charged_bytes = parse_number(self.read("memory", "memory.usage_in_bytes")).unwrap_or(0);
         let names = ["total_inactive_file", "total_rss", "total_cache", "total_swap"];
         let [unused_bytes, anonymous_bytes, cache_bytes, swap_bytes] =
-            fields(self.read("memory", "memory.stat"), names);
+            parse_stat_fields(self.read("memory", "memory.stat"), names);
         Usage {
-            cpu_ns: number(self.read("cpuacct", "cpuacct.usage")).unwrap_or(0),
+            cpu_ns: parse_number(self.read("cpuacct", "cpuacct.usage")).unwrap_or(0),
             memory_bytes: charged_bytes.saturating_sub(unused_bytes),
             charged_bytes,
             anonymous_bytes,
             cache_bytes,
             swap_bytes,
-            pids: number(self.read("pids", "pids.current")).unwrap_or(0),
+            pids: parse_number(self.read("pids", "pids.current")).unwrap_or(0),
             ..Usage::default()
         }
     }
 
     /// The resources in use now, without the pressure; zero where the kernel does not report them.
     pub fn usage(&mut self) -> Usage {
-        let mut usage = Usage { oom_kills: self.oom_kills(), ..self.brief_usage() };
-        if self.group.layout.unified_controls {
-            usage.memory_limit_bytes = number(self.read("", "memory.max"));
-            usage.swap_bytes = number(self.read("", "memory.swap.current")).unwrap_or(0);
+        let mut usage = Usage { oom_kills: self.oom_kill_count(), ..self.basic_usage() };
+        if self.cgroup.layout.unified_controls {
+            usage.memory_limit_bytes = parse_number(self.read("", "memory.max"));
+            usage.swap_bytes = parse_number(self.read("", "memory.swap.current")).unwrap_or(0);
             let disks = self.read("", "io.stat");
-            usage.read_bytes = keyed(disks, "rbytes=");
-            usage.written_bytes = keyed(disks, "wbytes=");
-            usage.reads = keyed(disks, "rios=");
-            usage.writes = keyed(disks, "wios=");
+            usage.read_bytes = sum_by_key(disks, "rbytes=");
+            usage.written_bytes = sum_by_key(disks, "wbytes=");
+            usage.reads = sum_by_key(disks, "rios=");
+            usage.writes = sum_by_key(disks, "wios=");
             return usage;
         }
         // Without a limit the kernel reports the largest page-aligned number.
-        usage.memory_limit_bytes =
-            number(self.read("memory", "memory.limit_in_bytes")).filter(|limit| *limit < i64::MAX as u64 / 2);
+        usage.memory_limit_bytes = parse_number(self.read("memory", "memory.limit_in_bytes"))
+            .filter(|limit| *limit < i64::MAX as u64 / 2);
         let names = ["nr_periods", "nr_throttled", "throttled_time"];
         [usage.periods, usage.throttled_periods, usage.throttled_ns] =
-            fields(self.read("cpu", "cpu.stat"), names);
-        let [user, system] = fields(self.read("cpuacct", "cpuacct.stat"), ["user", "system"]);
-        (usage.user_cpu_ns, usage.system_cpu_ns) = (user * TICK_NS, system * TICK_NS);
+            parse_stat_fields(self.read("cpu", "cpu.stat"), names);
+        let [user, system] = parse_stat_fields(self.read("cpuacct", "cpuacct.stat"), ["user", "system"]);
+        (usage.user_cpu_ns, usage.system_cpu_ns) = (user * CLOCK_TICK_NS, system * CLOCK_TICK_NS);
         let bytes = self.read("blkio", "blkio.throttle.io_service_bytes");
-        (usage.read_bytes, usage.written_bytes) = (keyed(bytes, "Read "), keyed(bytes, "Write "));
+        (usage.read_bytes, usage.written_bytes) = (sum_by_key(bytes, "Read "), sum_by_key(bytes, "Write "));
         let operations = self.read("blkio", "blkio.throttle.io_serviced");
-        (usage.reads, usage.writes) = (keyed(operations, "Read "), keyed(operations, "Write "));
+        (usage.reads, usage.writes) = (sum_by_key(operations, "Read "), sum_by_key(operations, "Write "));
         usage
     }
 
@@ -237,30 +237,30 @@ impl Meter<'_> {
 
     /// Whether all processes in the cgroup are frozen.
     pub fn is_frozen(&mut self) -> bool {
-        match self.group.layout.unified {
+        match self.cgroup.layout.unified {
             Some(_) => {
-                let [frozen] = fields(self.read("", "cgroup.events"), ["frozen"]);
+                let [frozen] = parse_stat_fields(self.read("", "cgroup.events"), ["frozen"]);
                 frozen == 1
             }
-            None => self.read(FREEZER, "freezer.state").trim() == "FROZEN",
+            None => self.read(FREEZER_CONTROLLER, "freezer.state").trim() == "FROZEN",
         }
     }
 
     /// The number of OOM-killed processes in this cgroup.
-    pub fn oom_kills(&mut self) -> u64 {
-        let text = match self.group.layout.unified_controls {
+    pub fn oom_kill_count(&mut self) -> u64 {
+        let text = match self.cgroup.layout.unified_controls {
             true => self.read("", "memory.events"),
             false => self.read("memory", "memory.oom_control"),
         };
-        let [kills] = fields(text, ["oom_kill"]);
+        let [kills] = parse_stat_fields(text, ["oom_kill"]);
         kills
     }
 
     /// The contents of a control file; empty if it does not exist.
     fn read(&mut self, controller: &'static str, name: &'static str) -> &str {
-        let file = self.open.get(self.group, controller, name);
+        let file = self.open.get(self.cgroup, controller, name);
         // Reads fail once the cgroup has been removed.
-        if file.is_none_or(|file| reread(file, &mut self.text).is_err()) {
+        if file.is_none_or(|file| reread_file(file, &mut self.text).is_err()) {
             self.text.clear();
         }
         std::str::from_utf8(&self.text).unwrap_or_default()
@@ -268,18 +268,18 @@ impl Meter<'_> {
 }
 
 /// The numbers in the lines that begin with these names; 0 for a name without a line.
-fn fields<const N: usize>(text: &str, names: [&str; N]) -> [u64; N] {
+fn parse_stat_fields<const N: usize>(text: &str, names: [&str; N]) -> [u64; N] {
     let mut found = [0; N];
     for (name, value) in text.lines().filter_map(|line| line.split_once(' ')) {
         if let Some(index) = names.iter().position(|wanted| *wanted == name) {
-            found[index] = number(value).unwrap_or(0);
+            found[index] = parse_number(value).unwrap_or(0);
         }
     }
     found
 }
 
 /// The sum, over all disks, of the number that follows `key` on each line.
-fn keyed(text: &str, key: &str) -> u64 {
-    let value = |line: &str| number(line.split_once(key)?.1.split(' ').next()?);
+fn sum_by_key(text: &str, key: &str) -> u64 {
+    let value = |line: &str| parse_number(line.split_once(key)?.1.split(' ').next()?);
     text.lines().filter_map(value).sum()
 }

@@ -1,7 +1,7 @@
 //! Untrusted protocol lines between the daemon and a shim, for the fuzzer and for the test that replays its
 //! inputs.
 
-use rswarm_shim::protocol::{Exit, Launch, Ready, Reply, Request};
+use rswarm_shim::protocol::{ExitRecord, LaunchOptions, Reply, Request, StartOutcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -9,9 +9,9 @@ use serde::de::DeserializeOwned;
 pub fn line(bytes: &[u8]) {
     same::<Request>(bytes);
     same::<Reply>(bytes);
-    same::<Ready>(bytes);
-    same::<Exit>(bytes);
-    same::<Launch>(bytes);
+    same::<StartOutcome>(bytes);
+    same::<ExitRecord>(bytes);
+    same::<LaunchOptions>(bytes);
 }
 
 fn same<T: Serialize + DeserializeOwned>(bytes: &[u8]) {

@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use super::RequestError;
 
 /// The scheme, host and port of a URL. A default port is omitted, because some proxies spell it out.
-pub fn origin(url: &str) -> String {
+pub fn url_origin(url: &str) -> String {
     let Ok(uri) = url.parse::<Uri>() else { return String::new() };
     let (scheme, host) = (uri.scheme_str().unwrap_or_default(), uri.host().unwrap_or_default());
     let port = uri.port_u16().filter(|port| !matches!((scheme, *port), ("https", 443) | ("http", 80)));
@@ -29,17 +29,17 @@ pub fn with_tls(url: &str) -> String {
 }
 
 /// The target of a redirect. A relative one refers to the host of the request.
-pub fn location(response: &Response<Incoming>, from: &str) -> Result<String, RequestError> {
+pub fn redirect_target(response: &Response<Incoming>, from: &str) -> Result<String, RequestError> {
     let to = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
     match to {
         Some(to) if to.starts_with("http://") || to.starts_with("https://") => Ok(to.to_owned()),
-        Some(to) if to.starts_with('/') && !to.starts_with("//") => Ok(format!("{}{to}", origin(from))),
+        Some(to) if to.starts_with('/') && !to.starts_with("//") => Ok(format!("{}{to}", url_origin(from))),
         _ => Err(RequestError::Protocol("the response has no valid Location header".into())),
     }
 }
 
 /// The offset of the first byte in a partial response, from `Content-Range: bytes 100-199/200`.
-pub fn first_byte(headers: &HeaderMap) -> Option<u64> {
+pub fn content_range_start(headers: &HeaderMap) -> Option<u64> {
     let range = headers.get(CONTENT_RANGE)?.to_str().ok()?;
     range.strip_prefix("bytes ")?.split('-').next()?.parse().ok()
 }
@@ -50,12 +50,12 @@ mod tests {
 
     #[test]
     fn an_origin_is_scheme_host_and_port() {
-        assert_eq!(origin("https://a:5/b?c"), "https://a:5");
+        assert_eq!(url_origin("https://a:5/b?c"), "https://a:5");
         for (one, other) in [("https://a/b", "https://A:443/c"), ("http://[::1]/b", "http://[::1]:80")] {
-            assert_eq!(origin(one), origin(other));
+            assert_eq!(url_origin(one), url_origin(other));
         }
         for other in ["http://a/b", "https://a.evil/b", "https://a:80/b", "http://a:443/b"] {
-            assert_ne!(origin("https://a/b"), origin(other));
+            assert_ne!(url_origin("https://a/b"), url_origin(other));
         }
     }
 

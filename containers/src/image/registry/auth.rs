@@ -17,7 +17,7 @@ pub struct Challenge {
 }
 
 /// Parses a `WWW-Authenticate` header. Invalid parts are left out.
-pub fn challenges(header: &str) -> Vec<Challenge> {
+pub fn parse_challenges(header: &str) -> Vec<Challenge> {
     let mut found: Vec<Challenge> = Vec::new();
     if header.len() > HEADER_MAX {
         return found;
@@ -41,7 +41,7 @@ pub fn challenges(header: &str) -> Vec<Challenge> {
             rest = after;
             continue;
         };
-        let (value, after) = value_of(value.trim_start_matches([' ', '\t']));
+        let (value, after) = split_param_value(value.trim_start_matches([' ', '\t']));
         if let Some(challenge) = found.last_mut() {
             challenge.params.insert(token.to_ascii_lowercase(), value);
         }
@@ -50,7 +50,7 @@ pub fn challenges(header: &str) -> Vec<Challenge> {
 }
 
 /// Splits a token or a quoted string from the rest.
-fn value_of(text: &str) -> (String, &str) {
+fn split_param_value(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('"') else {
         let end = text.find([' ', '\t', ',']).unwrap_or(text.len());
         return (text[..end].to_owned(), &text[end..]);
@@ -68,7 +68,7 @@ fn value_of(text: &str) -> (String, &str) {
 
 /// The response of a token server.
 #[derive(Deserialize)]
-struct Granted {
+struct TokenResponse {
     #[serde(default)]
     token: String,
     #[serde(default)]
@@ -76,8 +76,8 @@ struct Granted {
 }
 
 /// The token in a token server's response.
-pub fn token(body: &[u8]) -> Option<String> {
-    let Granted { token, access_token } = serde_json::from_slice(body).ok()?;
+pub fn parse_token(body: &[u8]) -> Option<String> {
+    let TokenResponse { token, access_token } = serde_json::from_slice(body).ok()?;
     Some(if token.is_empty() { access_token } else { token }).filter(|token| !token.is_empty())
 }
 
@@ -86,12 +86,12 @@ pub fn query(pairs: &[(&str, &str)]) -> String {
     let mut text = String::new();
     for (name, value) in pairs {
         let separator = if text.is_empty() { "" } else { "&" };
-        text += &format!("{separator}{name}={}", escaped(value));
+        text += &format!("{separator}{name}={}", percent_encode(value));
     }
     text
 }
 
-fn escaped(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     let mut escaped = String::new();
     for byte in text.bytes() {
         match byte {
@@ -115,7 +115,7 @@ mod tests {
                 challenge.params.iter().map(|(name, value)| format!("{name}={value}")).collect();
             format!("{}({})", challenge.scheme, params.join(" "))
         };
-        challenges(header).into_iter().map(challenge).collect::<Vec<_>>().join(" ")
+        parse_challenges(header).into_iter().map(challenge).collect::<Vec<_>>().join(" ")
     }
 
     #[rustfmt::skip]
@@ -137,10 +137,10 @@ mod tests {
 
     #[test]
     fn tokens_come_under_either_name() {
-        assert_eq!(token(br#"{"token":"a","expires_in":300}"#).as_deref(), Some("a"));
-        assert_eq!(token(br#"{"access_token":"b"}"#).as_deref(), Some("b"));
+        assert_eq!(parse_token(br#"{"token":"a","expires_in":300}"#).as_deref(), Some("a"));
+        assert_eq!(parse_token(br#"{"access_token":"b"}"#).as_deref(), Some("b"));
         for nonsense in [&b"{}"[..], b"[]", b"", b"{\"token\":7}"] {
-            assert_eq!(token(nonsense), None);
+            assert_eq!(parse_token(nonsense), None);
         }
     }
 
@@ -155,7 +155,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_header_is_read_without_panic(header in "\\PC{0,200}") {
-            let found = challenges(&header);
+            let found = parse_challenges(&header);
             prop_assert!(found.len() <= header.len());
         }
 
@@ -164,7 +164,7 @@ mod tests {
             let quoted = |value: &String| value.replace('\\', "\\\\").replace('"', "\\\"");
             let params: Vec<String> = values.iter().map(|(name, value)| format!("{name}=\"{}\"", quoted(value))).collect();
             let header = format!("Bearer {}", params.join(","));
-            prop_assert_eq!(challenges(&header), vec![Challenge { scheme: "bearer".into(), params: values }]);
+            prop_assert_eq!(parse_challenges(&header), vec![Challenge { scheme: "bearer".into(), params: values }]);
         }
     }
 }

@@ -7,13 +7,16 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, USER_AGE
 use http::{Method, Request, Response, Uri};
 use hyper::body::Incoming;
 
-use super::address::{is_same_host, location, origin, with_tls};
+use super::address::{is_same_host, redirect_target, url_origin, with_tls};
 use super::http::full_body;
 use super::request_error::sanitize;
-use super::{AGENT, REDIRECTS_MAX, Remote, RequestError, SMALL_BODY_MAX, auth, basic, secret, text};
+use super::{
+    REDIRECTS_MAX, RepositoryClient, RequestError, SMALL_BODY_MAX, USER_AGENT_VALUE, auth, basic_auth_header,
+    header_value, sensitive_header_value,
+};
 use crate::image::credentials::Credentials;
 
-impl Remote {
+impl RepositoryClient {
     /// Responds to one of the registry's challenges. Returns the `Authorization` header.
     pub(super) async fn authenticate(
         &self,
@@ -21,45 +24,45 @@ impl Remote {
     ) -> Result<HeaderValue, RequestError> {
         let headers = response.headers().get_all(WWW_AUTHENTICATE).iter();
         let offers: Vec<auth::Challenge> =
-            headers.filter_map(|value| value.to_str().ok()).flat_map(auth::challenges).collect();
+            headers.filter_map(|value| value.to_str().ok()).flat_map(auth::parse_challenges).collect();
         let offer = |scheme: &str| offers.iter().find(|offer| offer.scheme == scheme);
         if let Some(bearer) = offer("bearer") {
-            let token = self.token(bearer).await?;
-            return Ok(secret(&format!("Bearer {token}")));
+            let token = self.fetch_token(bearer).await?;
+            return Ok(sensitive_header_value(&format!("Bearer {token}")));
         }
-        match (offer("basic"), self.credentials()) {
-            (Some(_), Credentials::Basic { username, password }) => Ok(basic(username, password)),
+        match (offer("basic"), self.current_credentials()) {
+            (Some(_), Credentials::Basic { username, password }) => Ok(basic_auth_header(username, password)),
             _ => Err(self.error_message(response, false).await),
         }
     }
 
     /// Requests a token from the token server that the registry names.
-    async fn token(&self, challenge: &auth::Challenge) -> Result<String, RequestError> {
+    async fn fetch_token(&self, challenge: &auth::Challenge) -> Result<String, RequestError> {
         let param = |name: &str| challenge.params.get(name).map_or("", String::as_str);
         let realm = param("realm");
         if realm.parse::<Uri>().is_err() || !(realm.starts_with("https://") || realm.starts_with("http://")) {
             return Err(RequestError::Protocol(format!("invalid token server URL `{}`", sanitize(realm))));
         }
-        let (realm, scope) = (self.with_registry_tls(realm), self.scope(param("scope")));
+        let (realm, scope) = (self.with_registry_tls(realm), self.token_scope(param("scope")));
         let mut pairs = vec![("service", param("service"))];
         if !scope.is_empty() {
             pairs.push(("scope", &scope));
         }
         let mut headers = HeaderMap::new();
-        headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
-        let response = match self.credentials() {
+        headers.insert(USER_AGENT, HeaderValue::from_static(USER_AGENT_VALUE));
+        let response = match self.current_credentials() {
             Credentials::Token(token) => {
                 pairs.extend([
                     ("grant_type", "refresh_token"),
                     ("refresh_token", token),
                     ("client_id", "rswarm"),
                 ]);
-                headers.insert(CONTENT_TYPE, text("application/x-www-form-urlencoded"));
+                headers.insert(CONTENT_TYPE, header_value("application/x-www-form-urlencoded"));
                 self.send_token_request(&Method::POST, realm, headers, auth::query(&pairs).into()).await?
             }
             others => {
                 if let Credentials::Basic { username, password } = others {
-                    headers.insert(AUTHORIZATION, basic(username, password));
+                    headers.insert(AUTHORIZATION, basic_auth_header(username, password));
                     pairs.push(("account", username));
                 }
                 let separator = if realm.contains('?') { '&' } else { '?' };
@@ -71,23 +74,24 @@ impl Remote {
             return Err(self.error_message(response, false).await);
         }
         let reply = self.http.read(response.into_body(), SMALL_BODY_MAX).await?;
-        auth::token(&reply).ok_or_else(|| RequestError::Protocol("the token server returned no token".into()))
+        auth::parse_token(&reply)
+            .ok_or_else(|| RequestError::Protocol("the token server returned no token".into()))
     }
 
     /// The scope to request. Some registries suggest a placeholder, or fewer permissions than the request needs, so
     /// only non-repository scopes, like `aws`, are taken from the challenge.
-    fn scope(&self, suggested: &str) -> String {
+    fn token_scope(&self, suggested: &str) -> String {
         match (suggested.is_empty() || suggested.starts_with("repository:"), self.repository.is_empty()) {
             (false, _) => suggested.to_owned(),
             (true, true) => String::new(),
-            (true, false) => format!("repository:{}:{}", self.repository, self.actions),
+            (true, false) => format!("repository:{}:{}", self.repository, self.scope_actions),
         }
     }
 
     /// The token server's URL, upgraded to HTTPS if the registry uses TLS: behind a proxy, some registries wrongly
     /// advertise HTTP. This keeps passwords from being sent in cleartext.
     fn with_registry_tls(&self, url: &str) -> String {
-        if self.base.starts_with("http:") { url.to_owned() } else { with_tls(url) }
+        if self.base_url.starts_with("http:") { url.to_owned() } else { with_tls(url) }
     }
 
     /// Sends a request to the token server, and follows redirects. Credentials are never sent to another host.
@@ -110,13 +114,13 @@ impl Remote {
                 return Ok(response);
             }
             redirects += 1;
-            let to = self.with_registry_tls(&location(&response, &url)?);
+            let to = self.with_registry_tls(&redirect_target(&response, &url)?);
             let is_downgrade = url.starts_with("https:") && !to.starts_with("https:");
             let is_cross_host = !is_same_host(&url, &to);
             if redirects > REDIRECTS_MAX || is_downgrade || is_cross_host && !body.is_empty() {
                 return Err(RequestError::Protocol(format!(
                     "refusing to follow the token server's redirect to {}",
-                    origin(&to)
+                    url_origin(&to)
                 )));
             }
             if is_cross_host {

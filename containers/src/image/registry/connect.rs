@@ -26,7 +26,7 @@ pub struct Connector {
     /// The TLS configuration; `None` if this machine has no trusted CAs.
     pub tls: Option<Arc<rustls::ClientConfig>>,
     /// The proxies that the environment names.
-    pub proxies: Arc<Matcher>,
+    pub proxy_matcher: Arc<Matcher>,
 }
 
 impl tower::Service<Uri> for Connector {
@@ -65,11 +65,11 @@ impl Connector {
                 "no root CA certificates found: install the ca-certificates package, or set SSL_CERT_FILE",
             ));
         };
-        let stream = connect_for_tls(&self.proxies, to, &host, port).await?;
+        let stream = connect_for_tls(&self.proxy_matcher, to, &host, port).await?;
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
         let stream = tokio_rustls::TlsConnector::from(tls).connect(name, stream).await;
-        Ok(Transport(Box::new(stream.map_err(|error| tls::explain(error, to))?)))
+        Ok(Transport(Box::new(stream.map_err(|error| tls::explain_tls_error(error, to))?)))
     }
 }
 

@@ -16,7 +16,7 @@ use hyper_util::rt::TokioExecutor;
 
 use super::connect::Connector;
 use super::{RequestError, tls};
-use crate::image::{Registries, Result};
+use crate::image::{RegistrySettings, Result};
 
 /// The body of a request: empty, a document, or a file that is read while it is sent.
 pub type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -27,16 +27,16 @@ pub fn full_body(bytes: impl Into<Bytes>) -> Body {
 }
 
 /// Connections to a registry, and to the hosts that it redirects to.
-pub struct Http {
+pub struct HttpClient {
     client: Client<Connector, Body>,
     idle_timeout: Duration,
 }
 
-impl Http {
+impl HttpClient {
     /// Creates the client for one registry, which also trusts the CA that is configured for it.
-    pub fn new(host: &str, registries: &Registries) -> Result<Self> {
-        let tls = tls::settings(host, registries)?;
-        let connector = Connector { tls, proxies: Arc::new(Matcher::from_env()) };
+    pub fn new(host: &str, registries: &RegistrySettings) -> Result<Self> {
+        let tls = tls::client_config(host, registries)?;
+        let connector = Connector { tls, proxy_matcher: Arc::new(Matcher::from_env()) };
         let client = Client::builder(TokioExecutor::new())
             .pool_idle_timeout(Duration::from_secs(20))
             .http1_max_buf_size(64 << 10)
@@ -52,10 +52,11 @@ impl Http {
     ) -> Result<Response<Incoming>, RequestError> {
         match tokio::time::timeout(self.idle_timeout + more, self.client.request(request)).await {
             Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) if error.is_connect() => {
-                Err(RequestError::Unreachable { error_message: chain(&error), closed: is_closed(&error) })
-            }
-            Ok(Err(error)) => Err(RequestError::Interrupted(chain(&error))),
+            Ok(Err(error)) if error.is_connect() => Err(RequestError::Unreachable {
+                error_message: format_error_chain(&error),
+                closed: is_closed(&error),
+            }),
+            Ok(Err(error)) => Err(RequestError::Interrupted(format_error_chain(&error))),
             Err(_) => Err(self.timeout_error()),
         }
     }
@@ -66,7 +67,7 @@ impl Http {
             let frame = match tokio::time::timeout(self.idle_timeout, body.frame()).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(Ok(frame))) => frame,
-                Ok(Some(Err(error))) => return Err(RequestError::Interrupted(chain(&error))),
+                Ok(Some(Err(error))) => return Err(RequestError::Interrupted(format_error_chain(&error))),
                 Err(_) => return Err(self.timeout_error()),
             };
             if let Ok(data) = frame.into_data() {
@@ -101,7 +102,7 @@ impl Http {
 }
 
 /// An error with its causes, which hyper leaves out of its own text.
-fn chain(error: &dyn std::error::Error) -> String {
+fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

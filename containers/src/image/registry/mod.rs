@@ -28,14 +28,14 @@ use base64::Engine as _;
 use bytes::Bytes;
 use hyper::body::Incoming;
 
-use self::address::{first_byte, is_same_host, location, origin, with_tls};
-use self::http::{Http, full_body};
+use self::address::{content_range_start, is_same_host, redirect_target, url_origin, with_tls};
+use self::http::{HttpClient, full_body};
 pub use self::request_error::RequestError;
 use self::request_error::error_detail;
 use self::upload::{Payload, Upload};
 use super::credentials::Credentials;
 use super::store::DOCUMENT_MAX;
-use super::{Digest, Registries, Result};
+use super::{Digest, RegistrySettings, Result};
 
 /// The maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 5;
@@ -50,17 +50,17 @@ const MANIFEST_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, applic
      application/vnd.docker.distribution.manifest.list.v2+json";
 
 /// A client for one repository of a registry, used by one pull or push.
-pub struct Remote {
-    http: Http,
+pub struct RepositoryClient {
+    http: HttpClient,
     /// `https://host`, without a slash at the end.
-    base: String,
+    base_url: String,
     repository: String,
     /// The requested permissions: `pull`, or `pull,push`.
-    actions: &'static str,
+    scope_actions: &'static str,
     /// The credentials to try, in order.
     credentials: Vec<Credentials>,
     /// The index of the credentials in use. It advances when the registry rejects them.
-    current: AtomicUsize,
+    credential_index: AtomicUsize,
     /// The authorization header that the registry has accepted.
     authorization: Mutex<Option<HeaderValue>>,
 }
@@ -68,11 +68,11 @@ pub struct Remote {
 /// A response that streams a blob.
 pub struct BlobStream {
     /// The offset of the first byte in the blob.
-    pub from: u64,
+    pub start_offset: u64,
     body: Incoming,
 }
 
-impl Remote {
+impl RepositoryClient {
     /// Creates a client, without connecting yet.
     ///
     /// # Errors
@@ -81,58 +81,60 @@ impl Remote {
         host: &str,
         repository: &str,
         actions: &'static str,
-        registries: &Registries,
+        registries: &RegistrySettings,
         credentials: Vec<Credentials>,
     ) -> Result<Self> {
         let scheme = if registries.is_insecure(host) { "http" } else { "https" };
         let at = if host == "docker.io" { "registry-1.docker.io" } else { host };
         Ok(Self {
-            http: Http::new(host, registries)?,
-            base: format!("{scheme}://{at}"),
+            http: HttpClient::new(host, registries)?,
+            base_url: format!("{scheme}://{at}"),
             repository: repository.to_owned(),
-            actions,
+            scope_actions: actions,
             credentials,
-            current: AtomicUsize::new(0),
+            credential_index: AtomicUsize::new(0),
             authorization: Mutex::default(),
         })
     }
 
     /// Checks that the registry accepts the credentials.
     pub async fn ping(&self) -> Result<(), RequestError> {
-        self.call(&Method::GET, format!("{}/v2/", self.base), &HeaderMap::new(), None).await.map(drop)
+        self.call(&Method::GET, format!("{}/v2/", self.base_url), &HeaderMap::new(), None).await.map(drop)
     }
 
     /// The current digest for a tag.
     pub async fn digest(&self, tag: &str) -> Result<Digest, RequestError> {
         let url = self.url("manifests", tag);
-        let response = match self.call(&Method::HEAD, url, &accepting(), None).await {
-            Err(error) if error.is_unsupported_method() => return Ok(Digest::of(&self.manifest(tag).await?)),
+        let response = match self.call(&Method::HEAD, url, &accept_headers(), None).await {
+            Err(error) if error.is_unsupported_method() => {
+                return Ok(Digest::compute(&self.fetch_manifest(tag).await?));
+            }
             reply => reply?,
         };
         match response.headers().get(DIGEST_HEADER).and_then(|value| value.to_str().ok()) {
             Some(digest) => digest
                 .parse()
                 .map_err(|_| RequestError::Protocol("the registry returned a malformed digest".into())),
-            None => Ok(Digest::of(&self.manifest(tag).await?)),
+            None => Ok(Digest::compute(&self.fetch_manifest(tag).await?)),
         }
     }
 
     /// The bytes of a manifest, up to the limit for documents.
-    pub async fn manifest(&self, tag_or_digest: &str) -> Result<Vec<u8>, RequestError> {
+    pub async fn fetch_manifest(&self, tag_or_digest: &str) -> Result<Vec<u8>, RequestError> {
         let url = self.url("manifests", tag_or_digest);
-        let response = self.call(&Method::GET, url, &accepting(), None).await?;
+        let response = self.call(&Method::GET, url, &accept_headers(), None).await?;
         self.http.read(response.into_body(), DOCUMENT_MAX as usize).await
     }
 
     /// Requests a blob from offset `from`. The registry may start earlier; the response contains the actual offset.
-    pub async fn blob(&self, digest: &Digest, from: u64) -> Result<BlobStream, RequestError> {
+    pub async fn fetch_blob(&self, digest: &Digest, from: u64) -> Result<BlobStream, RequestError> {
         let mut headers = HeaderMap::new();
         if from > 0 {
-            headers.insert(RANGE, text(&format!("bytes={from}-")));
+            headers.insert(RANGE, header_value(&format!("bytes={from}-")));
         }
         let response = self.call(&Method::GET, self.url("blobs", digest.as_str()), &headers, None).await?;
         let offset = match response.status() {
-            StatusCode::PARTIAL_CONTENT => first_byte(response.headers()).ok_or_else(|| {
+            StatusCode::PARTIAL_CONTENT => content_range_start(response.headers()).ok_or_else(|| {
                 RequestError::Protocol("the partial response has no valid Content-Range header".into())
             })?,
             _ => 0,
@@ -142,7 +144,7 @@ impl Remote {
                 "the partial response starts at byte {offset} instead of {from}"
             )));
         }
-        Ok(BlobStream { from: offset, body: response.into_body() })
+        Ok(BlobStream { start_offset: offset, body: response.into_body() })
     }
 
     /// The next bytes of a blob, `None` at its end.
@@ -171,31 +173,31 @@ impl Remote {
         let empty = HeaderMap::new();
         let url = format!("{}/", self.url("blobs", "uploads"));
         let started = self.call(&Method::POST, url.clone(), &empty, None).await?;
-        let location = self.secured(location(&started, &url)?);
+        let location = self.upgrade_to_https(redirect_target(&started, &url)?);
         let separator = if location.contains('?') { '&' } else { '?' };
         let url = format!("{location}{separator}{}", auth::query(&[("digest", digest.as_str())]));
         let mut headers = HeaderMap::new();
-        headers.insert(CONTENT_TYPE, text("application/octet-stream"));
-        headers.insert(CONTENT_LENGTH, text(&size.to_string()));
-        let upload = Upload { path, size, sent: &sent };
+        headers.insert(CONTENT_TYPE, header_value("application/octet-stream"));
+        headers.insert(CONTENT_LENGTH, header_value(&size.to_string()));
+        let upload = Upload { path, size, on_progress: &sent };
         self.call(&Method::PUT, url, &headers, Some(&upload)).await.map(drop)
     }
 
     /// Sends a manifest, and gives it this tag.
     pub async fn send_manifest(&self, tag: &str, kind: &str, bytes: &[u8]) -> Result<(), RequestError> {
         let mut headers = HeaderMap::new();
-        headers.insert(CONTENT_TYPE, text(kind));
+        headers.insert(CONTENT_TYPE, header_value(kind));
         let body = bytes.to_vec();
         self.call(&Method::PUT, self.url("manifests", tag), &headers, Some(&body)).await.map(drop)
     }
 
     fn url(&self, what: &str, which: &str) -> String {
-        format!("{}/v2/{}/{what}/{which}", self.base, self.repository)
+        format!("{}/v2/{}/{what}/{which}", self.base_url, self.repository)
     }
 
     /// The credentials in use.
-    fn credentials(&self) -> &Credentials {
-        self.credentials.get(self.current.load(Ordering::Relaxed)).unwrap_or(&Credentials::None)
+    fn current_credentials(&self) -> &Credentials {
+        self.credentials.get(self.credential_index.load(Ordering::Relaxed)).unwrap_or(&Credentials::None)
     }
 
     /// Sends a request. If the registry rejects the credentials, as it does expired ones, the next ones are tried.
@@ -207,11 +209,11 @@ impl Remote {
         body: Option<&dyn Payload>,
     ) -> Result<Response<Incoming>, RequestError> {
         loop {
-            let tried = self.current.load(Ordering::Relaxed);
-            match self.call_once(method, url.clone(), headers, body).await {
+            let tried = self.credential_index.load(Ordering::Relaxed);
+            match self.send_authenticated(method, url.clone(), headers, body).await {
                 Err(RequestError::Denied { .. }) if tried + 1 < self.credentials.len() => {
                     // Concurrent requests advance only once.
-                    if self.current.fetch_max(tried + 1, Ordering::Relaxed) == tried {
+                    if self.credential_index.fetch_max(tried + 1, Ordering::Relaxed) == tried {
                         *self.authorization.lock().unwrap_or_else(PoisonError::into_inner) = None;
                     }
                 }
@@ -221,7 +223,7 @@ impl Remote {
     }
 
     /// Sends a request, authenticates if the registry demands it, and follows redirects.
-    async fn call_once(
+    async fn send_authenticated(
         &self,
         method: &Method,
         url: String,
@@ -230,7 +232,7 @@ impl Remote {
     ) -> Result<Response<Incoming>, RequestError> {
         let (mut url, mut authenticated, mut redirects) = (url, false, 0);
         loop {
-            let is_same_origin = origin(&url) == origin(&self.base);
+            let is_same_origin = url_origin(&url) == url_origin(&self.base_url);
             let mut request = Request::new(match body {
                 Some(body) => body.body().await?,
                 None => full_body(Bytes::new()),
@@ -240,7 +242,7 @@ impl Remote {
                 .parse()
                 .map_err(|_| RequestError::Protocol("the registry returned an invalid URL".into()))?;
             *request.headers_mut() = headers.clone();
-            request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(AGENT));
+            request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(USER_AGENT_VALUE));
             if body.is_none() && *method == Method::POST {
                 // The HTTP library omits `Content-Length` for an empty body, but some registries require it.
                 request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
@@ -254,11 +256,11 @@ impl Remote {
                 status if status.is_success() => return Ok(response),
                 status if status.is_redirection() && body.is_none() => {
                     redirects += 1;
-                    let to = self.secured(location(&response, &url)?);
+                    let to = self.upgrade_to_https(redirect_target(&response, &url)?);
                     if redirects > REDIRECTS_MAX || url.starts_with("https:") && !to.starts_with("https:") {
                         return Err(RequestError::Protocol(format!(
                             "refusing to follow a redirect to {}",
-                            origin(&to)
+                            url_origin(&to)
                         )));
                     }
                     url = to;
@@ -281,8 +283,8 @@ impl Remote {
     }
 
     /// Upgrades a URL on the registry's host to HTTPS if the registry uses TLS: behind a proxy, some advertise HTTP.
-    fn secured(&self, url: String) -> String {
-        let needs_tls = self.base.starts_with("https:") && is_same_host(&url, &self.base);
+    fn upgrade_to_https(&self, url: String) -> String {
+        let needs_tls = self.base_url.starts_with("https:") && is_same_host(&url, &self.base_url);
         if needs_tls { with_tls(&url) } else { url }
     }
 
@@ -299,21 +301,21 @@ impl Remote {
         let error_detail = error_detail(&body);
         match status {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                let given = *self.credentials() != Credentials::None;
+                let given = *self.current_credentials() != Credentials::None;
                 RequestError::Denied {
                     error_message: error_detail.unwrap_or_else(|| format!("HTTP status {}", status.as_u16())),
                     given,
-                    unknown: self.actions == "pull" && (is_authenticated || !given),
+                    unknown: self.scope_actions == "pull" && (is_authenticated || !given),
                 }
             }
             status => {
                 let message = match (error_detail, status) {
                     (Some(error_detail), _) => format!("registry error: {error_detail}{retry_hint}"),
                     (None, StatusCode::NOT_FOUND) => "the registry has no such image".into(),
-                    (None, StatusCode::BAD_REQUEST) if self.wants_tls(&body) => format!(
+                    (None, StatusCode::BAD_REQUEST) if self.is_tls_required_error(&body) => format!(
                         "the registry requires TLS but was contacted over plain HTTP; set `ca` to its certificate under \
                          `[registry.\"{}\"]` in rswarm.toml and restart the daemon",
-                        self.base.trim_start_matches("http://")
+                        self.base_url.trim_start_matches("http://")
                     ),
                     (None, status) => format!("unexpected HTTP status {}{retry_hint}", status.as_u16()),
                 };
@@ -327,32 +329,32 @@ impl Remote {
     }
 
     /// Whether an error body says that the server expects TLS. The phrases are those of Go, nginx and Apache.
-    fn wants_tls(&self, body: &[u8]) -> bool {
+    fn is_tls_required_error(&self, body: &[u8]) -> bool {
         let body = String::from_utf8_lossy(body);
         let mentions_tls =
             ["HTTPS server", "HTTPS port", "SSL-enabled server"].iter().any(|phrase| body.contains(phrase));
-        self.base.starts_with("http:") && mentions_tls
+        self.base_url.starts_with("http:") && mentions_tls
     }
 }
 
-const AGENT: &str = concat!("rswarm/", env!("CARGO_PKG_VERSION"));
+const USER_AGENT_VALUE: &str = concat!("rswarm/", env!("CARGO_PKG_VERSION"));
 
-fn accepting() -> HeaderMap {
+fn accept_headers() -> HeaderMap {
     HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(MANIFEST_TYPES))])
 }
 
-fn text(value: &str) -> HeaderValue {
+fn header_value(value: &str) -> HeaderValue {
     HeaderValue::from_str(value).unwrap_or(HeaderValue::from_static(""))
 }
 
 /// A header value that is hidden in logs.
-fn secret(value: &str) -> HeaderValue {
-    let mut value = text(value);
+fn sensitive_header_value(value: &str) -> HeaderValue {
+    let mut value = header_value(value);
     value.set_sensitive(true);
     value
 }
 
-fn basic(username: &str, password: &str) -> HeaderValue {
+fn basic_auth_header(username: &str, password: &str) -> HeaderValue {
     let encoded = base64::engine::general_purpose::STANDARD.encode(format!("{username}:{password}"));
-    secret(&format!("Basic {encoded}"))
+    sensitive_header_value(&format!("Basic {encoded}"))
 }

@@ -62,7 +62,7 @@ impl RequestError {
     }
 
     /// The delay that the registry requests before a retry.
-    pub fn after(&self) -> Option<Duration> {
+    pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Status { after, .. } => *after,
             _ => None,
@@ -76,7 +76,7 @@ impl RequestError {
 }
 
 #[derive(Deserialize)]
-struct Errors {
+struct ErrorResponse {
     errors: Vec<ErrorDetail>,
 }
 
@@ -89,12 +89,12 @@ struct ErrorDetail {
 }
 
 /// The JSON keys in which token servers report errors, the most detailed first. Many use several.
-const REASONS: [&str; 5] = ["details", "detail", "error_description", "message", "error"];
+const ERROR_MESSAGE_KEYS: [&str; 5] = ["details", "detail", "error_description", "message", "error"];
 
 /// The message in an error response from a registry or a token server.
 pub fn error_detail(body: &[u8]) -> Option<String> {
-    let error_message = match serde_json::from_slice::<Errors>(body) {
-        Ok(Errors { errors }) => {
+    let error_message = match serde_json::from_slice::<ErrorResponse>(body) {
+        Ok(ErrorResponse { errors }) => {
             let one = |error: &ErrorDetail| match (&*error.message, &*error.code) {
                 ("", code) => code.to_owned(),
                 (message, "") => message.to_owned(),
@@ -105,7 +105,7 @@ pub fn error_detail(body: &[u8]) -> Option<String> {
         Err(_) => {
             let response: Map<String, Value> = serde_json::from_slice(body).ok()?;
             let text = |key: &&str| response.get(*key)?.as_str().filter(|text| !text.is_empty());
-            REASONS.iter().find_map(text)?.to_owned()
+            ERROR_MESSAGE_KEYS.iter().find_map(text)?.to_owned()
         }
     };
     Some(sanitize(&error_message)).filter(|error_message| !error_message.is_empty())

@@ -15,12 +15,12 @@ pub fn parse_retry_after(headers: &HeaderMap) -> Option<u64> {
         return Some(seconds);
     }
     let local_now = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
-    let now = text(DATE).and_then(seconds).unwrap_or_else(local_now);
-    Some(seconds(after)?.saturating_sub(now))
+    let now = text(DATE).and_then(parse_http_date).unwrap_or_else(local_now);
+    Some(parse_http_date(after)?.saturating_sub(now))
 }
 
 /// The seconds since the epoch of `Sun, 06 Nov 1994 08:49:37 GMT`.
-fn seconds(date: &str) -> Option<u64> {
+fn parse_http_date(date: &str) -> Option<u64> {
     let (_weekday, date) = date.split_once(' ')?;
     let time = DateTime::strptime("%d %b %Y %H:%M:%S GMT", date).ok()?;
     Offset::UTC.to_timestamp(time).ok()?.as_second().try_into().ok()
@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn a_pause_is_a_number_or_a_date() {
-        assert_eq!(seconds("Sun, 06 Nov 1994 08:49:37 GMT"), Some(784_111_777));
+        assert_eq!(parse_http_date("Sun, 06 Nov 1994 08:49:37 GMT"), Some(784_111_777));
         for (after, expected) in [
             ("120", Some(120)),
             ("Sun, 06 Nov 1994 08:50:37 GMT", Some(60)),

@@ -11,17 +11,17 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use crate::image::{Registries, Result, rejected};
+use crate::image::{RegistrySettings, Result, rejected_error};
 
 /// The TLS configuration for one registry; `None` if no CA is trusted.
-pub fn settings(host: &str, registries: &Registries) -> Result<Option<Arc<ClientConfig>>> {
+pub fn client_config(host: &str, registries: &RegistrySettings) -> Result<Option<Arc<ClientConfig>>> {
     let mut roots = native_roots().clone();
-    if let Some(path) = registries.roots.get(host) {
+    if let Some(path) = registries.ca_files.get(host) {
         let what = || format!("the certificate {} of registry {host}", path.display());
-        let Ok(pem) = std::fs::read(path) else { return rejected(what(), "cannot read the file") };
+        let Ok(pem) = std::fs::read(path) else { return rejected_error(what(), "cannot read the file") };
         let own: Vec<_> = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok).collect();
         if own.is_empty() || own.into_iter().any(|own| roots.add(own).is_err()) {
-            return rejected(what(), "not a PEM certificate");
+            return rejected_error(what(), "not a PEM certificate");
         }
     }
     let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
@@ -33,7 +33,7 @@ pub fn settings(host: &str, registries: &Registries) -> Result<Option<Arc<Client
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default TLS versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier { webpki, roots }))
+        .with_custom_certificate_verifier(Arc::new(CertVerifier { webpki, roots }))
         .with_no_client_auth();
     Ok(Some(Arc::new(settings)))
 }
@@ -52,12 +52,12 @@ fn native_roots() -> &'static RootCertStore {
 /// registry with a self-signed certificate that its clients trust directly; the WebPKI verifier rejects that, because
 /// OpenSSL marks it as a CA certificate.
 #[derive(Debug)]
-struct Verifier {
+struct CertVerifier {
     webpki: Arc<WebPkiServerVerifier>,
     roots: Arc<RootCertStore>,
 }
 
-impl Verifier {
+impl CertVerifier {
     /// Whether a certificate has the name and the key of a trusted one. The server has to prove that it holds
     /// the key.
     fn is_trusted(&self, certificate: &CertificateDer<'_>) -> bool {
@@ -67,7 +67,7 @@ impl Verifier {
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for CertVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -113,7 +113,7 @@ impl ServerCertVerifier for Verifier {
 }
 
 /// Explains the errors caused by a registry that uses plain HTTP or a private CA, and suggests the fix.
-pub fn explain(error: io::Error, to: &Uri) -> io::Error {
+pub fn explain_tls_error(error: io::Error, to: &Uri) -> io::Error {
     let host = to.authority().map_or("", http::uri::Authority::as_str);
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => io::Error::other(format!(

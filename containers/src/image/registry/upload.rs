@@ -11,12 +11,12 @@ use hyper::body::Frame;
 use super::RequestError;
 use super::http::{Body, full_body};
 
-type Pending<'a> = Pin<Box<dyn Future<Output = Result<Body, RequestError>> + Send + 'a>>;
+type BodyFuture<'a> = Pin<Box<dyn Future<Output = Result<Body, RequestError>> + Send + 'a>>;
 
 /// The body of a request.
 pub trait Payload: Sync {
     fn size(&self) -> u64;
-    fn body(&self) -> Pending<'_>;
+    fn body(&self) -> BodyFuture<'_>;
 }
 
 impl Payload for Vec<u8> {
@@ -24,7 +24,7 @@ impl Payload for Vec<u8> {
         self.len() as u64
     }
 
-    fn body(&self) -> Pending<'_> {
+    fn body(&self) -> BodyFuture<'_> {
         Box::pin(async { Ok(full_body(self.clone())) })
     }
 }
@@ -33,7 +33,7 @@ impl Payload for Vec<u8> {
 pub struct Upload<'a, F> {
     pub path: &'a Path,
     pub size: u64,
-    pub sent: &'a F,
+    pub on_progress: &'a F,
 }
 
 impl<F: Fn(u64) + Send + Sync + Clone + 'static> Payload for Upload<'_, F> {
@@ -41,12 +41,12 @@ impl<F: Fn(u64) + Send + Sync + Clone + 'static> Payload for Upload<'_, F> {
         self.size
     }
 
-    fn body(&self) -> Pending<'_> {
+    fn body(&self) -> BodyFuture<'_> {
         Box::pin(async {
             let file = tokio::fs::File::open(self.path).await;
             let file =
                 file.map_err(|error| RequestError::Protocol(format!("cannot read the blob: {error}")))?;
-            let (sent, mut done) = (self.sent.clone(), 0);
+            let (sent, mut done) = (self.on_progress.clone(), 0);
             let frames = tokio_util::io::ReaderStream::with_capacity(file, 128 << 10).map_ok(move |bytes| {
                 done += bytes.len() as u64;
                 sent(done);

@@ -1,6 +1,6 @@
 //! Trees as tar archives, with extended attributes in the PAX records that GNU tar reads.
 
-use super::{BLOCK_BYTES, Change, Entry, Scanner, Writer, at};
+use super::{BLOCK_BYTES, Change, Entry, Scanner, Writer, error_with_path};
 use rustix::fs::{FileType, major, makedev, minor};
 use std::ffi::OsStr;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
@@ -17,12 +17,12 @@ pub fn pack(root: &Path, out: impl Write) -> io::Result<()> {
     // The bytes written for the current file, and its padded length in the archive.
     let (mut written, mut length) = (0, 0);
     let pad = |out: &mut dyn Write, count: u64| io::copy(&mut io::repeat(0).take(count), out).map(drop);
-    let packed = Scanner::open(root)?.round(false, &mut |change| match change {
+    let packed = Scanner::open(root)?.scan_round(false, &mut |change| match change {
         Change::Entry(entry) => {
             pad(archive.get_mut(), length - written)?;
             (written, length) =
                 (0, if entry.is_link { 0 } else { entry.size.next_multiple_of(RECORD_BYTES) });
-            append_header(&mut archive, &entry).map_err(|error| at(&entry.path, error))
+            append_header(&mut archive, &entry).map_err(|error| error_with_path(&entry.path, error))
         }
         Change::Data { offset, bytes } => {
             pad(archive.get_mut(), offset - written)?;
@@ -58,7 +58,7 @@ pub fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
         writer.apply(Change::Entry(entry))?;
         for offset in (0..size).step_by(BLOCK_BYTES) {
             let mut block = vec![0; (size - offset).min(BLOCK_BYTES as u64) as usize];
-            file.read_exact(&mut block).map_err(|error| at(&path, error))?;
+            file.read_exact(&mut block).map_err(|error| error_with_path(&path, error))?;
             if block.iter().any(|byte| *byte != 0) {
                 writer.apply(Change::Data { offset, bytes: block.into() })?;
             }
@@ -74,7 +74,7 @@ pub fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
 
 fn append_header(archive: &mut tar::Builder<impl Write>, entry: &Entry) -> io::Result<()> {
     let records: Vec<(String, &[u8])> = entry
-        .attributes
+        .xattrs
         .iter()
         .map(|(name, value)| (format!("{XATTR_PREFIX}{}", String::from_utf8_lossy(name)), &value[..]))
         .collect();
@@ -108,7 +108,7 @@ fn append_header(archive: &mut tar::Builder<impl Write>, entry: &Entry) -> io::R
 }
 
 fn read_header(file: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<Entry>> {
-    let (kind, path) = (file.header().entry_type(), normalize(&file.path_bytes()));
+    let (kind, path) = (file.header().entry_type(), normalize_path(&file.path_bytes()));
     let file_type = match kind {
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse | EntryType::Link => {
             FileType::RegularFile
@@ -119,20 +119,25 @@ fn read_header(file: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<Entry>
         EntryType::Char => FileType::CharacterDevice,
         EntryType::Block => FileType::BlockDevice,
         EntryType::XGlobalHeader => return Ok(None),
-        _ => return Err(at(&path, io::Error::other("its type is not supported"))),
+        _ => return Err(error_with_path(&path, io::Error::other("its type is not supported"))),
     };
     let mut attributes = Vec::new();
     for record in file.pax_extensions()?.into_iter().flatten() {
         let record = record?;
         if record.key_bytes().starts_with(b"GNU.sparse.") {
-            return Err(at(&path, io::Error::other("sparse files in the PAX format are not supported")));
+            return Err(error_with_path(
+                &path,
+                io::Error::other("sparse files in the PAX format are not supported"),
+            ));
         }
         let name = record.key_bytes().strip_prefix(XATTR_PREFIX.as_bytes());
         attributes.extend(name.map(|name| (name.to_vec(), record.value_bytes().to_vec())));
     }
     let (header, is_link) = (file.header(), kind == EntryType::Link);
     let target = file.link_name_bytes().unwrap_or_default();
-    let id = |id: u64| u32::try_from(id).map_err(|_| at(&path, io::Error::other("its owner is invalid")));
+    let id = |id: u64| {
+        u32::try_from(id).map_err(|_| error_with_path(&path, io::Error::other("its owner is invalid")))
+    };
     let number = |number: io::Result<Option<u32>>| number.ok().flatten().unwrap_or(0);
     Ok(Some(Entry {
         mode: file_type.as_raw_mode() | header.mode()? & 0o7777,
@@ -141,15 +146,15 @@ fn read_header(file: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<Entry>
         mtime: (i64::try_from(header.mtime()?).unwrap_or(0), 0),
         size: if file_type == FileType::RegularFile && !is_link { file.size() } else { 0 },
         device: makedev(number(header.device_major()), number(header.device_minor())),
-        target: if is_link { normalize(&target) } else { target.into_owned() },
+        target: if is_link { normalize_path(&target) } else { target.into_owned() },
         is_link,
-        attributes,
+        xattrs: attributes,
         path,
     }))
 }
 
 /// Strips `./` components, and slashes at either end of the path.
-fn normalize(path: &[u8]) -> Vec<u8> {
+fn normalize_path(path: &[u8]) -> Vec<u8> {
     path.split(|byte| *byte == b'/')
         .filter(|name| !matches!(*name, b"" | b"."))
         .collect::<Vec<_>>()

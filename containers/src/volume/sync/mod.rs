@@ -9,7 +9,7 @@ pub mod archive;
 mod scanner;
 mod writer;
 
-pub use rswarm_system::tree_usage::{Usage, open_for_writing, usage};
+pub use rswarm_system::tree_usage::{Usage, measure_tree, open_for_writing};
 pub use scanner::{KnownFile, Scanner};
 pub use writer::Writer;
 
@@ -53,7 +53,7 @@ pub struct Entry {
     /// The target of a symbolic link, or the path of an earlier entry if this is a hard link.
     pub target: Vec<u8>,
     pub is_link: bool,
-    pub attributes: Vec<(Vec<u8>, Vec<u8>)>,
+    pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Entry {
@@ -68,7 +68,7 @@ fn is_portable(name: &[u8]) -> bool {
 }
 
 /// An error with the path at which it occurred.
-fn at(path: &[u8], error: impl Into<std::io::Error>) -> std::io::Error {
+fn error_with_path(path: &[u8], error: impl Into<std::io::Error>) -> std::io::Error {
     let error = error.into();
     let path = if path.is_empty() { ".".into() } else { String::from_utf8_lossy(path) };
     std::io::Error::new(error.kind(), format!("{}: {error}", path.escape_debug()))

@@ -1,7 +1,7 @@
 //! Finds the differences between a tree and what the target has received.
 
-use super::{BLOCK_BYTES, Change, DEPTH_MAX, Entry, XATTR_MAX, at, is_portable};
-use crate::volume::copy::{directory, directory_flags};
+use super::{BLOCK_BYTES, Change, DEPTH_MAX, Entry, XATTR_MAX, error_with_path, is_portable};
+use crate::volume::copy::{directory_flags, open_directory};
 use bytes::Bytes;
 use rustix::fs::{
     AtFlags, Dir, FileType, Mode, OFlags, SeekFrom, Stat, fgetxattr, flistxattr, fstat, fstatfs, openat,
@@ -18,13 +18,13 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use twox_hash::XxHash3_128;
 
-const BLOCK: u64 = BLOCK_BYTES as u64;
+const BLOCK_SIZE: u64 = BLOCK_BYTES as u64;
 /// A file modified within this time before a round could change again without its timestamp changing.
 const TIMESTAMP_SLACK: Duration = Duration::from_secs(2);
 const TMPFS_MAGIC: u32 = 0x0102_1994;
 
 /// Receives the changes of a round.
-pub type Sink<'a> = &'a mut dyn FnMut(Change) -> io::Result<()>;
+pub type ChangeSink<'a> = &'a mut dyn FnMut(Change) -> io::Result<()>;
 
 /// The target's entry at one path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,26 +32,26 @@ pub struct KnownFile {
     /// Whether it is a hard link to another file.
     pub is_link: bool,
     /// The hashes of the blocks that have data, by index.
-    pub blocks: BTreeMap<u64, u128>,
+    pub block_hashes: BTreeMap<u64, u128>,
 }
 
 #[derive(Default)]
 struct TrackedFile {
     file: KnownFile,
     /// The inode, size and ctime when the file was sent, if they can be trusted to detect a change.
-    sent: Option<(u64, i64, i64, u64)>,
-    round: u32,
+    sent_fingerprint: Option<(u64, i64, i64, u64)>,
+    last_seen_round: u32,
 }
 
 /// Reads a tree in rounds. After an error it no longer knows what the target has, and must not be used again.
 pub struct Scanner {
     root: OwnedFd,
-    known: HashMap<Vec<u8>, TrackedFile>,
-    round: u32,
+    tracked_files: HashMap<Vec<u8>, TrackedFile>,
+    round_number: u32,
     /// Files with a ctime from this second on are read again in the next round.
     trusted_before: i64,
     /// The first path of each hard-linked inode, in this round.
-    links: HashMap<(u64, u64), Vec<u8>>,
+    hard_links: HashMap<(u64, u64), Vec<u8>>,
     buffer: Vec<u8>,
 }
 
@@ -59,27 +59,34 @@ impl Scanner {
     /// Opens the tree at `root`, for a target that has nothing.
     pub fn open(root: &Path) -> io::Result<Self> {
         let (known, links, buffer) = (HashMap::new(), HashMap::new(), vec![0; BLOCK_BYTES]);
-        Ok(Self { root: directory(root)?, known, round: 0, trusted_before: 0, links, buffer })
+        Ok(Self {
+            root: open_directory(root)?,
+            tracked_files: known,
+            round_number: 0,
+            trusted_before: 0,
+            hard_links: links,
+            buffer,
+        })
     }
 
     /// Lists the files of a tree with the hashes of their blocks, so that a source can skip them.
     pub fn manifest(root: &Path) -> io::Result<impl Iterator<Item = (Vec<u8>, KnownFile)> + use<>> {
         let mut scanner = Self::open(root)?;
-        scanner.round(false, &mut |_| Ok(()))?;
-        Ok(scanner.known.into_iter().map(|(path, known)| (path, known.file)))
+        scanner.scan_round(false, &mut |_| Ok(()))?;
+        Ok(scanner.tracked_files.into_iter().map(|(path, known)| (path, known.file)))
     }
 
     /// Records that the target has this file, or these additional blocks of it.
-    pub fn assume(&mut self, path: Vec<u8>, mut file: KnownFile) {
-        let known = &mut self.known.entry(path).or_default().file;
+    pub fn mark_present(&mut self, path: Vec<u8>, mut file: KnownFile) {
+        let known = &mut self.tracked_files.entry(path).or_default().file;
         known.is_link = file.is_link;
-        known.blocks.extend(std::mem::take(&mut file.blocks));
+        known.block_hashes.extend(std::mem::take(&mut file.block_hashes));
     }
 
     /// Sends what has changed since the last round. If `is_live`, the files may still be written to.
-    pub fn round(&mut self, is_live: bool, sink: Sink<'_>) -> io::Result<()> {
-        self.round += 1;
-        self.links.clear();
+    pub fn scan_round(&mut self, is_live: bool, sink: ChangeSink<'_>) -> io::Result<()> {
+        self.round_number += 1;
+        self.hard_links.clear();
         self.trusted_before = 0;
         // A write through `mmap` updates timestamps only if the page is clean, which never happens on tmpfs.
         if is_live && fstatfs(&self.root)?.f_type as u32 != TMPFS_MAGIC {
@@ -90,92 +97,107 @@ impl Scanner {
             self.trusted_before = before.map_or(0, |time| time.as_secs().cast_signed());
         }
         let root = self.root.try_clone()?;
-        self.directory(&root, &mut Vec::new(), 0, sink)?;
-        let round = self.round;
-        let gone = self.known.extract_if(|_, known| known.round != round).map(|(path, _)| path);
+        self.scan_directory(&root, &mut Vec::new(), 0, sink)?;
+        let round = self.round_number;
+        let gone =
+            self.tracked_files.extract_if(|_, known| known.last_seen_round != round).map(|(path, _)| path);
         gone.collect::<Vec<_>>().into_iter().try_for_each(|path| sink(Change::Remove(path)))
     }
 
-    fn directory(
+    fn scan_directory(
         &mut self,
         directory: &OwnedFd,
         path: &mut Vec<u8>,
         depth: usize,
-        sink: Sink<'_>,
+        sink: ChangeSink<'_>,
     ) -> io::Result<()> {
         if depth > DEPTH_MAX {
-            return Err(at(path, io::Error::other(format!("it is deeper than {DEPTH_MAX} directories"))));
+            return Err(error_with_path(
+                path,
+                io::Error::other(format!("it is deeper than {DEPTH_MAX} directories")),
+            ));
         }
-        let attributes = self.attributes(directory).map_err(|error| at(path, error))?;
-        sink(Change::Entry(Entry { attributes, ..entry(path, &fstat(directory)?) }))?;
-        self.known.insert(path.clone(), TrackedFile { round: self.round, ..TrackedFile::default() });
+        let attributes = self.read_xattrs(directory).map_err(|error| error_with_path(path, error))?;
+        sink(Change::Entry(Entry { xattrs: attributes, ..entry_from_stat(path, &fstat(directory)?) }))?;
+        self.tracked_files.insert(
+            path.clone(),
+            TrackedFile { last_seen_round: self.round_number, ..TrackedFile::default() },
+        );
         let listed = Dir::read_from(directory)?.map(|entry| Ok(entry?.file_name().to_owned()));
-        let mut names = listed.collect::<Result<Vec<CString>, Errno>>().map_err(|error| at(path, error))?;
+        let mut names =
+            listed.collect::<Result<Vec<CString>, Errno>>().map_err(|error| error_with_path(path, error))?;
         names.retain(|name| !matches!(name.to_bytes(), b"." | b".."));
         names.sort();
         let length = path.len();
         for name in names {
             path.extend((length > 0).then_some(b'/'));
             path.extend(name.to_bytes());
-            self.child(directory, &name, path, depth, sink)?;
+            self.scan_child(directory, &name, path, depth, sink)?;
             path.truncate(length);
         }
         Ok(())
     }
 
     /// A file that disappears or changes type during the scan is handled in the next round.
-    fn child(
+    fn scan_child(
         &mut self,
         parent: &OwnedFd,
         name: &CString,
         path: &mut Vec<u8>,
         depth: usize,
-        sink: Sink<'_>,
+        sink: ChangeSink<'_>,
     ) -> io::Result<()> {
-        let Some(stat) = unless_gone(path, statat(parent, name, AtFlags::SYMLINK_NOFOLLOW))? else {
+        let Some(stat) = ignore_vanished(path, statat(parent, name, AtFlags::SYMLINK_NOFOLLOW))? else {
             return Ok(());
         };
-        let mut entry = entry(path, &stat);
+        let mut entry = entry_from_stat(path, &stat);
         match entry.file_type() {
             FileType::Socket | FileType::Unknown => return Ok(()),
             FileType::Directory => {
-                let opened = unless_gone(path, openat(parent, name, directory_flags(), Mode::empty()))?;
-                return opened.map_or(Ok(()), |inner| self.directory(&inner, path, depth + 1, sink));
+                let opened = ignore_vanished(path, openat(parent, name, directory_flags(), Mode::empty()))?;
+                return opened.map_or(Ok(()), |inner| self.scan_directory(&inner, path, depth + 1, sink));
             }
             _ => {}
         }
-        if let Some(first) = self.links.get(&(stat.st_dev, stat.st_ino)).filter(|_| stat.st_nlink > 1) {
+        if let Some(first) = self.hard_links.get(&(stat.st_dev, stat.st_ino)).filter(|_| stat.st_nlink > 1) {
             (entry.is_link, entry.target) = (true, first.clone());
         } else if entry.file_type() == FileType::RegularFile {
-            return self.file(parent, name, path, &stat, sink);
+            return self.scan_file(parent, name, path, &stat, sink);
         } else if entry.file_type() == FileType::Symlink {
-            let Some(target) = unless_gone(path, readlinkat(parent, name, Vec::new()))? else {
+            let Some(target) = ignore_vanished(path, readlinkat(parent, name, Vec::new()))? else {
                 return Ok(());
             };
             entry.target = target.into_bytes();
         }
         self.note_inode(path, &stat);
         let file = KnownFile { is_link: entry.is_link, ..KnownFile::default() };
-        self.known.insert(path.clone(), TrackedFile { file, sent: None, round: self.round });
+        self.tracked_files.insert(
+            path.clone(),
+            TrackedFile { file, sent_fingerprint: None, last_seen_round: self.round_number },
+        );
         sink(Change::Entry(entry))
     }
 
-    fn file(
+    fn scan_file(
         &mut self,
         parent: &OwnedFd,
         name: &CString,
         path: &[u8],
         listed: &Stat,
-        sink: Sink<'_>,
+        sink: ChangeSink<'_>,
     ) -> io::Result<()> {
-        if let Some(known) = self.known.get_mut(path).filter(|known| known.sent == Some(signature(listed))) {
-            known.round = self.round;
+        if let Some(known) = self
+            .tracked_files
+            .get_mut(path)
+            .filter(|known| known.sent_fingerprint == Some(stat_fingerprint(listed)))
+        {
+            known.last_seen_round = self.round_number;
             self.note_inode(path, listed);
             return Ok(());
         }
         // Non-blocking, in case the file has been replaced by a FIFO.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let Some(file) = unless_gone(path, openat(parent, name, flags, Mode::empty()))? else {
+        let Some(file) = ignore_vanished(path, openat(parent, name, flags, Mode::empty()))? else {
             return Ok(());
         };
         let stat = fstat(&file)?;
@@ -183,29 +205,33 @@ impl Scanner {
             return Ok(());
         }
         self.note_inode(path, &stat);
-        let before = self.known.remove(path).unwrap_or_default().file;
+        let before = self.tracked_files.remove(path).unwrap_or_default().file;
         if before.is_link {
             sink(Change::Remove(path.to_vec()))?;
         }
-        let attributes = self.attributes(&file).map_err(|error| at(path, error))?;
-        sink(Change::Entry(Entry { attributes, ..entry(path, &stat) }))?;
-        let blocks = self.blocks(&File::from(file), path, &stat, before.blocks, sink)?;
-        let sent = (stat.st_ctime < self.trusted_before).then(|| signature(&stat));
-        self.known.insert(
+        let attributes = self.read_xattrs(&file).map_err(|error| error_with_path(path, error))?;
+        sink(Change::Entry(Entry { xattrs: attributes, ..entry_from_stat(path, &stat) }))?;
+        let blocks = self.send_changed_blocks(&File::from(file), path, &stat, before.block_hashes, sink)?;
+        let sent = (stat.st_ctime < self.trusted_before).then(|| stat_fingerprint(&stat));
+        self.tracked_files.insert(
             path.to_vec(),
-            TrackedFile { file: KnownFile { is_link: false, blocks }, sent, round: self.round },
+            TrackedFile {
+                file: KnownFile { is_link: false, block_hashes: blocks },
+                sent_fingerprint: sent,
+                last_seen_round: self.round_number,
+            },
         );
         Ok(())
     }
 
     /// Sends the blocks that differ from those `before`, and returns the hashes of all.
-    fn blocks(
+    fn send_changed_blocks(
         &mut self,
         file: &File,
         path: &[u8],
         stat: &Stat,
         mut before: BTreeMap<u64, u128>,
-        sink: Sink<'_>,
+        sink: ChangeSink<'_>,
     ) -> io::Result<BTreeMap<u64, u128>> {
         let size = stat.st_size.cast_unsigned();
         let is_sparse = stat.st_blocks.cast_unsigned().saturating_mul(512) < size;
@@ -213,35 +239,35 @@ impl Scanner {
         while offset < size {
             if is_sparse {
                 offset = match seek(file, SeekFrom::Data(offset)) {
-                    Ok(data) if data < size => data / BLOCK * BLOCK,
+                    Ok(data) if data < size => data / BLOCK_SIZE * BLOCK_SIZE,
                     Ok(_) | Err(Errno::NXIO) => break,
                     Err(_) => offset,
                 };
             }
-            let block = &mut self.buffer[..(size - offset).min(BLOCK) as usize];
-            read_padded(file, block, offset).map_err(|error| at(path, error))?;
+            let block = &mut self.buffer[..(size - offset).min(BLOCK_SIZE) as usize];
+            read_padded(file, block, offset).map_err(|error| error_with_path(path, error))?;
             let hash = XxHash3_128::oneshot(block);
-            if before.remove(&(offset / BLOCK)) != Some(hash) {
+            if before.remove(&(offset / BLOCK_SIZE)) != Some(hash) {
                 sink(Change::Data { offset, bytes: Bytes::copy_from_slice(block) })?;
             }
-            hashes.insert(offset / BLOCK, hash);
-            offset += BLOCK;
+            hashes.insert(offset / BLOCK_SIZE, hash);
+            offset += BLOCK_SIZE;
         }
         for offset in
-            before.into_keys().map(|index| index.saturating_mul(BLOCK)).filter(|offset| *offset < size)
+            before.into_keys().map(|index| index.saturating_mul(BLOCK_SIZE)).filter(|offset| *offset < size)
         {
-            sink(Change::Hole { offset, length: (size - offset).min(BLOCK) })?;
+            sink(Change::Hole { offset, length: (size - offset).min(BLOCK_SIZE) })?;
         }
         Ok(hashes)
     }
 
     fn note_inode(&mut self, path: &[u8], stat: &Stat) {
         if stat.st_nlink > 1 {
-            self.links.entry((stat.st_dev, stat.st_ino)).or_insert_with(|| path.to_vec());
+            self.hard_links.entry((stat.st_dev, stat.st_ino)).or_insert_with(|| path.to_vec());
         }
     }
 
-    fn attributes(&mut self, file: &impl AsFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    fn read_xattrs(&mut self, file: &impl AsFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let (names, value) = self.buffer.split_at_mut(XATTR_MAX);
         let length = match flistxattr(file, &mut *names) {
             Err(Errno::OPNOTSUPP) => 0,
@@ -258,7 +284,7 @@ impl Scanner {
     }
 }
 
-fn entry(path: &[u8], stat: &Stat) -> Entry {
+fn entry_from_stat(path: &[u8], stat: &Stat) -> Entry {
     let is_regular = FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
     Entry {
         path: path.to_vec(),
@@ -272,15 +298,15 @@ fn entry(path: &[u8], stat: &Stat) -> Entry {
     }
 }
 
-fn signature(stat: &Stat) -> (u64, i64, i64, u64) {
+fn stat_fingerprint(stat: &Stat) -> (u64, i64, i64, u64) {
     (stat.st_ino, stat.st_size, stat.st_ctime, stat.st_ctime_nsec)
 }
 
-fn unless_gone<T>(path: &[u8], result: Result<T, Errno>) -> io::Result<Option<T>> {
+fn ignore_vanished<T>(path: &[u8], result: Result<T, Errno>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
-        Err(error) => Err(at(path, error)),
+        Err(error) => Err(error_with_path(path, error)),
     }
 }
 

@@ -36,7 +36,7 @@ fn round(scanner: &mut Scanner, target: &Path) -> usize {
         sent += if let Change::Data { bytes, .. } = &change { bytes.len() } else { 0 };
         writer.apply(change)
     };
-    scanner.round(false, &mut apply).unwrap();
+    scanner.scan_round(false, &mut apply).unwrap();
     writer.finish_round().unwrap();
     sent
 }
@@ -87,7 +87,7 @@ fn writes_through_a_mapping_reach_the_target() {
     }
     let (mut scanner, mut writer) =
         (Scanner::open(source.path()).unwrap(), Writer::open(target.path()).unwrap());
-    scanner.round(true, &mut |change| writer.apply(change)).unwrap();
+    scanner.scan_round(true, &mut |change| writer.apply(change)).unwrap();
     write(2);
     round(&mut scanner, target.path());
     assert_eq!(fs::read(target.path().join("mapped")).unwrap()[0], 2);
@@ -101,7 +101,7 @@ fn a_target_that_has_the_files_receives_no_data() {
     round(&mut Scanner::open(source.path()).unwrap(), target.path());
     fs::write(target.path().join("extra"), "left").unwrap();
     let mut scanner = Scanner::open(source.path()).unwrap();
-    Scanner::manifest(target.path()).unwrap().for_each(|(path, file)| scanner.assume(path, file));
+    Scanner::manifest(target.path()).unwrap().for_each(|(path, file)| scanner.mark_present(path, file));
     assert_eq!(round(&mut scanner, target.path()), 0);
     assert!(describe(source.path()) == describe(target.path()));
 }
@@ -181,7 +181,7 @@ proptest! {
             mutations.into_iter().for_each(|mutation| drop(mutate(source.path(), mutation)));
             if restarts {
                 scanner = Scanner::open(source.path()).unwrap();
-                Scanner::manifest(target.path()).unwrap().for_each(|(path, file)| scanner.assume(path, file));
+                Scanner::manifest(target.path()).unwrap().for_each(|(path, file)| scanner.mark_present(path, file));
             }
             round(&mut scanner, target.path());
             prop_assert!(describe(source.path()) == describe(target.path()));

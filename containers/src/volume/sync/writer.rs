@@ -1,7 +1,7 @@
 //! Applies changes to a tree that nothing else uses.
 
-use super::{Change, Entry, XATTR_MAX, at, is_portable};
-use crate::volume::copy::{directory, directory_flags};
+use super::{Change, Entry, XATTR_MAX, error_with_path, is_portable};
+use crate::volume::copy::{directory_flags, open_directory};
 use rustix::fs::{
     AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT,
     Uid, XattrFlags, chmodat, chownat, fallocate, fchmod, fchown, flistxattr, fremovexattr, fsetxattr,
@@ -24,19 +24,25 @@ const WRITEBACK_BYTES: u64 = 8 << 20;
 pub struct Writer {
     root: Arc<OwnedFd>,
     /// The last directory that was opened, with its path.
-    parent: Option<(Vec<u8>, Arc<OwnedFd>)>,
+    cached_parent: Option<(Vec<u8>, Arc<OwnedFd>)>,
     /// The file that receives data. Its metadata is set last, because a write clears some of it.
     file: Option<(File, Entry)>,
     /// Directories get their metadata when their contents are complete.
-    directories: Vec<Entry>,
-    names: Vec<u8>,
+    pending_directories: Vec<Entry>,
+    xattr_name_buffer: Vec<u8>,
 }
 
 impl Writer {
     /// Opens the existing directory `root`.
     pub fn open(root: &Path) -> io::Result<Self> {
-        let (root, names) = (Arc::new(directory(root)?), vec![0; XATTR_MAX]);
-        Ok(Self { root, parent: None, file: None, directories: Vec::new(), names })
+        let (root, names) = (Arc::new(open_directory(root)?), vec![0; XATTR_MAX]);
+        Ok(Self {
+            root,
+            cached_parent: None,
+            file: None,
+            pending_directories: Vec::new(),
+            xattr_name_buffer: names,
+        })
     }
 
     /// Applies one change.
@@ -45,11 +51,11 @@ impl Writer {
             Change::Entry(entry) => {
                 self.close_file()?;
                 let path = entry.path.clone();
-                self.create(entry).map_err(|error| at(&path, error))
+                self.create(entry).map_err(|error| error_with_path(&path, error))
             }
             Change::Data { offset, bytes } => {
-                let (file, entry) = self.part(offset, bytes.len() as u64)?;
-                file.write_all_at(&bytes, offset).map_err(|error| at(&entry.path, error))?;
+                let (file, entry) = self.file_for_range(offset, bytes.len() as u64)?;
+                file.write_all_at(&bytes, offset).map_err(|error| error_with_path(&entry.path, error))?;
                 let end = offset + bytes.len() as u64;
                 if end >= WRITEBACK_BYTES && end.is_multiple_of(WRITEBACK_BYTES) {
                     start_writeback(file, end - WRITEBACK_BYTES);
@@ -57,7 +63,7 @@ impl Writer {
                 Ok(())
             }
             Change::Hole { offset, length } => {
-                let (file, entry) = self.part(offset, length.min(super::BLOCK_BYTES as u64))?;
+                let (file, entry) = self.file_for_range(offset, length.min(super::BLOCK_BYTES as u64))?;
                 match fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length)
                 {
                     Err(Errno::OPNOTSUPP) => {
@@ -65,7 +71,7 @@ impl Writer {
                     }
                     punched => punched.map_err(Into::into),
                 }
-                .map_err(|error| at(&entry.path, error))
+                .map_err(|error| error_with_path(&entry.path, error))
             }
             Change::Remove(path) => {
                 self.close_file()?;
@@ -73,7 +79,7 @@ impl Writer {
                 match self.open_directory(parent) {
                     // It was already removed with its parent directory.
                     Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(()),
-                    parent => self.remove(&*parent?, name).map_err(|error| at(&path, error)),
+                    parent => self.remove(&*parent?, name).map_err(|error| error_with_path(&path, error)),
                 }
             }
         }
@@ -82,11 +88,11 @@ impl Writer {
     /// Completes the tree, and waits until it is on disk.
     pub fn finish_round(&mut self) -> io::Result<()> {
         self.close_file()?;
-        while let Some(entry) = self.directories.pop() {
+        while let Some(entry) = self.pending_directories.pop() {
             let opened = self.open_directory(&entry.path).map_err(io::Error::from);
             opened
                 .and_then(|opened| self.set_metadata(&opened, &entry))
-                .map_err(|error| at(&entry.path, error))?;
+                .map_err(|error| error_with_path(&entry.path, error))?;
         }
         Ok(syncfs(&*self.root)?)
     }
@@ -94,7 +100,7 @@ impl Writer {
     fn create(&mut self, entry: Entry) -> io::Result<()> {
         let kind = entry.file_type();
         if entry.path.is_empty() && kind == FileType::Directory && !entry.is_link {
-            self.directories.push(entry);
+            self.pending_directories.push(entry);
             return Ok(());
         }
         let (parent, name) = split(&entry.path)?;
@@ -118,7 +124,7 @@ impl Writer {
                 if !is_updated {
                     mkdirat(&*parent, name, private)?;
                 }
-                self.directories.push(entry);
+                self.pending_directories.push(entry);
                 return Ok(());
             }
             FileType::RegularFile => {
@@ -139,11 +145,11 @@ impl Writer {
         if kind != FileType::Symlink {
             chmodat(&*parent, name, permissions(&entry), AtFlags::empty())?;
         }
-        Ok(utimensat(&*parent, name, &times(&entry), AtFlags::SYMLINK_NOFOLLOW)?)
+        Ok(utimensat(&*parent, name, &timestamps(&entry), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
     /// The open file, if this range lies within it.
-    fn part(&self, offset: u64, length: u64) -> io::Result<&(File, Entry)> {
+    fn file_for_range(&self, offset: u64, length: u64) -> io::Result<&(File, Entry)> {
         let fits =
             |(_, entry): &&(File, Entry)| offset.checked_add(length).is_some_and(|end| end <= entry.size);
         self.file
@@ -154,32 +160,34 @@ impl Writer {
 
     fn close_file(&mut self) -> io::Result<()> {
         let Some((file, entry)) = self.file.take() else { return Ok(()) };
-        self.set_metadata(&file, &entry).map_err(|error| at(&entry.path, error))
+        self.set_metadata(&file, &entry).map_err(|error| error_with_path(&entry.path, error))
     }
 
     /// Sets owner, attributes, mode and time, in an order in which no step undoes another.
     fn set_metadata(&mut self, file: &impl AsFd, entry: &Entry) -> io::Result<()> {
         let (uid, gid) = owner(entry)?;
         fchown(file, Some(uid), Some(gid))?;
-        let length = match flistxattr(file, &mut self.names[..]) {
+        let length = match flistxattr(file, &mut self.xattr_name_buffer[..]) {
             Err(Errno::OPNOTSUPP) => 0,
             listed => listed?,
         };
-        for name in self.names[..length].split(|byte| *byte == 0).filter(|name| is_portable(name)) {
+        for name in self.xattr_name_buffer[..length].split(|byte| *byte == 0).filter(|name| is_portable(name))
+        {
             fremovexattr(file, name)?;
         }
-        for (name, value) in entry.attributes.iter().filter(|(name, _)| is_portable(name)) {
-            fsetxattr(file, &name[..], value, XattrFlags::empty()).map_err(|error| at(name, error))?;
+        for (name, value) in entry.xattrs.iter().filter(|(name, _)| is_portable(name)) {
+            fsetxattr(file, &name[..], value, XattrFlags::empty())
+                .map_err(|error| error_with_path(name, error))?;
         }
         fchmod(file, permissions(entry))?;
-        Ok(futimens(file, &times(entry))?)
+        Ok(futimens(file, &timestamps(entry))?)
     }
 
     fn remove(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         match unlinkat(parent, name, AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => Ok(()),
             Err(Errno::ISDIR) => {
-                self.parent = None;
+                self.cached_parent = None;
                 let parent = format!("/proc/self/fd/{}", parent.as_raw_fd());
                 std::fs::remove_dir_all(Path::new(&parent).join(OsStr::from_bytes(name)))
             }
@@ -205,14 +213,14 @@ impl Writer {
     }
 
     fn open_directory(&mut self, path: &[u8]) -> Result<Arc<OwnedFd>, Errno> {
-        match &self.parent {
+        match &self.cached_parent {
             _ if path.is_empty() => return Ok(self.root.clone()),
             Some((known, directory)) if known == path => return Ok(directory.clone()),
             _ => {}
         }
         let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         let directory = Arc::new(openat2(&*self.root, path, directory_flags(), Mode::empty(), how)?);
-        self.parent = Some((path.to_vec(), directory.clone()));
+        self.cached_parent = Some((path.to_vec(), directory.clone()));
         Ok(directory)
     }
 }
@@ -227,7 +235,7 @@ fn start_writeback(file: &File, offset: u64) {
 /// The directory and the name of a path, which must not lead out of the tree.
 fn split(path: &[u8]) -> io::Result<(&[u8], &[u8])> {
     if path.split(|byte| *byte == b'/').any(|name| matches!(name, b"" | b"." | b"..")) {
-        return Err(at(path, io::Error::other("the path is not inside the volume")));
+        return Err(error_with_path(path, io::Error::other("the path is not inside the volume")));
     }
     Ok(path
         .iter()
@@ -246,7 +254,7 @@ fn permissions(entry: &Entry) -> Mode {
     Mode::from_raw_mode(entry.mode & 0o7777)
 }
 
-fn times(entry: &Entry) -> Timestamps {
+fn timestamps(entry: &Entry) -> Timestamps {
     Timestamps {
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         last_modification: Timespec { tv_sec: entry.mtime.0, tv_nsec: entry.mtime.1.min(999_999_999).into() },

@@ -32,7 +32,7 @@ fn change(testbed: &mut Testbed, name: &str, bytes: &str) {
 }
 
 fn file(name: &str, on_change: OnChange) -> ContentFile {
-    ContentFile { name: name.into(), mode: ContentFile::MODE, on_change, ..ContentFile::default() }
+    ContentFile { name: name.into(), mode: ContentFile::DEFAULT_MODE, on_change, ..ContentFile::default() }
 }
 
 /// A service whose containers have these configs.
@@ -46,12 +46,12 @@ fn with_config(name: &str, replicas: u32, config: &str) -> ServiceSpec {
 
 /// The version of a service's first config.
 fn version(testbed: &Testbed, service: &str) -> u64 {
-    let service = testbed.state.service_named(service).expect("it exists");
+    let service = testbed.state.service_by_name(service).expect("it exists");
     service.spec.task.containers[0].options.configs[0].version
 }
 
 fn versions(testbed: &Testbed, name: &str) -> Vec<u64> {
-    let content = testbed.state.content_named(CONFIG, name).expect("it exists");
+    let content = testbed.state.content_by_name(CONFIG, name).expect("it exists");
     content.versions.keys().copied().collect()
 }
 
@@ -87,7 +87,7 @@ fn sizes_have_the_limits_of_docker() {
         "Invalid: secret more: the data is too large: 512000 bytes (maximum 511999)"
     );
     assert_eq!(
-        testbed.message(&Request::AddPayload(Opaque(vec![1; 1000 * 1024].into()))),
+        testbed.message(&Request::AddPayload(RedactedBytes(vec![1; 1000 * 1024].into()))),
         "Invalid: the data is too large: 1024000 bytes (maximum 1023999)"
     );
     let payload = testbed.payload(b"");
@@ -100,20 +100,23 @@ fn the_same_bytes_are_kept_once() {
     let mut testbed = testbed();
     create(&mut testbed, CONFIG, "app", "one");
     let (changes, response) =
-        admit(&testbed.state, &Request::AddPayload(Opaque(b"one".as_slice().into())), testbed.now)
+        admit(&testbed.state, &Request::AddPayload(RedactedBytes(b"one".as_slice().into())), testbed.now)
             .expect("some bytes");
-    let content = testbed.state.content_named(CONFIG, "app").expect("it exists");
-    assert_eq!((changes, response), (Vec::new(), RequestResult::Payload(content.current().1.payload)));
-    let same = new_bytes(CONFIG, "app", content.current().1.payload);
+    let content = testbed.state.content_by_name(CONFIG, "app").expect("it exists");
+    assert_eq!(
+        (changes, response),
+        (Vec::new(), RequestResult::Payload(content.current_version().1.payload))
+    );
+    let same = new_bytes(CONFIG, "app", content.current_version().1.payload);
     assert_eq!(admit(&testbed.state, &same, testbed.now).expect("it exists").0, []);
 }
 
 #[test]
 fn an_old_manager_stores_no_contents() {
     let mut testbed = Testbed::new();
-    let message = testbed.message(&Request::AddPayload(Opaque(b"one".as_slice().into())));
+    let message = testbed.message(&Request::AddPayload(RedactedBytes(b"one".as_slice().into())));
     assert!(message.contains("upgrade all managers first"), "{message}");
-    assert_eq!(level::of_task(&with_config("web", 1, "app").task), level::CONTENTS);
+    assert_eq!(level::required_by_task(&with_config("web", 1, "app").task), level::SECRETS_AND_CONFIGS);
 }
 
 #[test]
@@ -130,13 +133,13 @@ fn new_bytes_reach_all_services_that_use_them_in_one_entry() {
     job.mode = Mode::ReplicatedJob { completions: 1, max_concurrent: 0, deadline: Duration::ZERO };
     testbed.service(job);
     let payload = testbed.payload(b"two");
-    let index = testbed.state.index();
+    let index = testbed.state.applied_index();
     testbed.ask(&new_bytes(CONFIG, "app", payload)).expect("it exists");
-    assert_eq!(testbed.state.index(), index + 1);
+    assert_eq!(testbed.state.applied_index(), index + 1);
     let now = ["web", "api", "db", "job"].map(|service| version(&testbed, service));
     assert_eq!(now, [2, 2, 1, 1], "a job would run once more");
     let is_standalone = with_task(spec("shell", 1), |task| task.containers[0].options.standalone = true);
-    assert!(keeps_versions(&is_standalone));
+    assert!(pins_content_versions(&is_standalone));
 }
 
 #[test]
@@ -148,15 +151,15 @@ fn a_service_keeps_its_version_until_the_content_changes_and_returns_to_it() {
     let rollback = |to| Request::RollbackService { service: "web".into(), to };
     testbed.ask(&rollback(None)).expect("there is an earlier spec");
     assert_eq!(version(&testbed, "web"), 1);
-    let current = testbed.state.service_named("web").expect("it exists").spec.clone();
+    let current = testbed.state.service_by_name("web").expect("it exists").spec.clone();
     testbed.update(with_task(current, |task| task.force = 1));
     assert_eq!(version(&testbed, "web"), 1, "nobody asked for another");
     change(&mut testbed, "app", "three");
     assert_eq!(version(&testbed, "web"), 3);
     testbed.tick();
     testbed.ask(&rollback(Some(1))).expect("it is remembered");
-    let task = &testbed.state.service_named("web").expect("it exists").spec.task;
-    let payload = task.payloads().next().and_then(|payload| testbed.state.payload(payload));
+    let task = &testbed.state.service_by_name("web").expect("it exists").spec.task;
+    let payload = task.payload_ids().next().and_then(|payload| testbed.state.payload(payload));
     assert_eq!(payload.expect("it is kept").bytes.0[..], b"one"[..]);
 }
 
@@ -175,7 +178,7 @@ fn a_content_in_use_is_not_removed_and_a_removed_one_can_be_returned_to() {
     testbed.pass(UNREFERENCED_PAYLOAD_TTL * 2);
     testbed.tick();
     testbed.ask(&Request::RollbackService { service: "web".into(), to: None }).expect("its bytes are kept");
-    let current = testbed.state.service_named("web").expect("it exists").spec.clone();
+    let current = testbed.state.service_by_name("web").expect("it exists").spec.clone();
     testbed.update(with_task(current, |task| task.force = 1));
     assert_eq!(version(&testbed, "web"), 1);
     let message =
@@ -248,7 +251,7 @@ fn bytes_of_refused_requests_do_not_fill_the_managers() {
     testbed.tick();
     let left: Vec<bool> = all.iter().map(|payload| testbed.state.payload(*payload).is_some()).collect();
     assert_eq!(left, (0..70).map(|number| number >= 3).collect::<Vec<_>>(), "the last 64 MiB are kept");
-    let current = testbed.state.content(named).expect("it exists").current().1.payload;
+    let current = testbed.state.content(named).expect("it exists").current_version().1.payload;
     assert!(testbed.state.payload(current).is_some());
 }
 
@@ -260,7 +263,7 @@ fn contents_are_found_by_id_by_its_beginning_and_by_name() {
     for (number, known) in ["app.conf", &text, &text[..5]].into_iter().enumerate() {
         assert_eq!(find_content(&testbed.state, CONFIG, known).expect(known).id, id);
         testbed.service(with_config(&format!("s{number}"), 1, known));
-        let service = testbed.state.service_named(&format!("s{number}")).expect("it exists");
+        let service = testbed.state.service_by_name(&format!("s{number}")).expect("it exists");
         let file = &service.spec.task.containers[0].options.configs[0];
         assert_eq!((file.content, &file.name[..], file.version), (id, "app.conf", 1));
     }
@@ -289,15 +292,15 @@ fn the_services_of_a_set_use_its_contents_by_name() {
             ..DeclaredSet::default()
         })
     };
-    let index = testbed.state.index();
+    let index = testbed.state.applied_index();
     testbed.ask(&set(one, vec![service(web.clone())])).expect("each finds the other");
-    assert_eq!((testbed.state.index(), version(&testbed, "web")), (index + 1, 1));
+    assert_eq!((testbed.state.applied_index(), version(&testbed, "web")), (index + 1, 1));
     let again = admit(&testbed.state, &set(one, vec![service(web.clone())]), testbed.now);
     assert_eq!(again.expect("nothing is wrong with it").0, []);
 
     testbed.ask(&set(two, vec![service(web)])).expect("it is admitted");
-    assert_eq!((testbed.state.index(), version(&testbed, "web")), (index + 2, 2));
-    assert_eq!(testbed.state.service_named("web").expect("it exists").revision, 2, "it is updated once");
+    assert_eq!((testbed.state.applied_index(), version(&testbed, "web")), (index + 2, 2));
+    assert_eq!(testbed.state.service_by_name("web").expect("it exists").revision, 2, "it is updated once");
 
     let nothing = DeclaredSet { owner: "shop".into(), prune: true, ..DeclaredSet::default() };
     testbed.ask(&Request::ApplySet(nothing)).expect("the service goes first");
@@ -326,7 +329,7 @@ fn a_dry_run_shows_versions_and_the_services_that_are_updated() {
             "~ secret db_password: version 1 → 2",
         ]
     );
-    let places: Vec<_> = changed.places.iter().map(|place| (&place.name[..], place.fate)).collect();
+    let places: Vec<_> = changed.placements.iter().map(|place| (&place.name[..], place.change)).collect();
     assert_eq!(places, [("web.1", SlotChange::Replaced)]);
     let all = format!("{new:?} {changed:?}");
     for hidden in ["hunter2", "correct horse", "payload", &payload.to_string()] {
@@ -362,7 +365,7 @@ fn a_task_is_replaced_only_if_its_file_asks_for_that() {
     testbed.tick();
     assert_ne!(wanted(&testbed, web), before);
 
-    let old = &testbed.state.service_named("web").expect("it exists").spec.task;
+    let old = &testbed.state.service_by_name("web").expect("it exists").spec.task;
     let mut both = TaskSpec::clone(old);
     both.containers[0].options.configs[0].version += 1;
     assert!(old.can_become(&both));

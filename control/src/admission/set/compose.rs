@@ -1,9 +1,9 @@
 //! The defaults in which `rswarm up` follows Docker Compose instead of Swarm. They apply to new services only, so that
 //! a project deployed by an earlier version is unaffected.
 
-use crate::convergence::STABLE;
+use crate::convergence::STABILITY_PERIOD;
 use crate::model::{Declaration, DeclaredSet, Observed, RestartCondition, Service, ServiceSpec, Task};
-use crate::orchestrator::{has_finished, is_given_up, slots};
+use crate::orchestrator::{has_finished, is_given_up, open_slots};
 use crate::state::{Change, Object, State};
 use crate::support;
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ pub(super) fn apply_defaults(
     if !fields.contains("restart") {
         task.restart.condition = RestartCondition::OnFailure;
     }
-    if !fields.contains("on-unhealthy") && support::follows_compose(state) {
+    if !fields.contains("on-unhealthy") && support::supports_compose(state) {
         task.containers.iter_mut().for_each(|container| container.keeps_unhealthy = true);
     }
 }
@@ -35,7 +35,7 @@ pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is
     if !is_awaited && set.compose.is_none() || service.spec.task.restart.condition == RestartCondition::Any {
         return false;
     }
-    slots(state, service.id).values().any(|tasks| {
+    open_slots(state, service.id).values().any(|tasks| {
         let last = tasks.iter().rfind(|task| task.observed >= Observed::Starting);
         let has_failed = last.is_some_and(|task| {
             matches!(task.observed, Observed::Failed | Observed::Rejected)
@@ -51,7 +51,7 @@ pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is
 /// Whether an exited task was a server rather than a one-shot command: it ran long enough for a deployment to
 /// consider it stable, or its service has external clients.
 fn is_server(service: &Service, task: &Task) -> bool {
-    let has_run = task.status.running_at.is_some_and(|since| task.status.at.since(since) >= STABLE);
+    let has_run = task.status.running_at.is_some_and(|since| task.status.at.since(since) >= STABILITY_PERIOD);
     has_run || service.spec.endpoint.has_clients()
 }
 

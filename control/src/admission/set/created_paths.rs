@@ -11,9 +11,12 @@ pub fn limit_created_paths<'a>(
     exists_locally: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let mounts: Vec<&Mount> = services.flat_map(|spec| spec.task.mounts()).collect();
-    let written: BTreeSet<&str> = mounts.iter().filter_map(|mount| mount.data_path()).collect();
-    let read: BTreeSet<&str> =
-        mounts.iter().filter_map(|mount| mount.input_path()).filter(|path| !written.contains(path)).collect();
+    let written: BTreeSet<&str> = mounts.iter().filter_map(|mount| mount.writable_data_path()).collect();
+    let read: BTreeSet<&str> = mounts
+        .iter()
+        .filter_map(|mount| mount.read_only_data_path())
+        .filter(|path| !written.contains(path))
+        .collect();
     create_paths.retain(|path| !read.contains(path.as_str()) || !exists_locally(path));
     let warning = |path| {
         format!(

@@ -4,7 +4,7 @@ use crate::model::{Service, ServiceSpec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-type Take = fn(from: &ServiceSpec, into: &mut ServiceSpec);
+type CopyFieldFn = fn(from: &ServiceSpec, into: &mut ServiceSpec);
 
 /// Builds a function that copies one field from another spec: from the spec itself, its task or its container.
 macro_rules! take {
@@ -25,7 +25,7 @@ macro_rules! take {
 }
 
 /// Every field by its name. A service's name, mode and image are always declared.
-const FIELDS: &[(&str, Take)] = &[
+const FIELDS: &[(&str, CopyFieldFn)] = &[
     ("labels", take!(spec labels)),
     ("replicas", |from, into| {
         if let Some(replicas) = from.mode.replicas() {
@@ -83,7 +83,7 @@ const FIELDS: &[(&str, Take)] = &[
     ("profile", |from, into| {
         // Host networking belongs to `networks`, and secrets and configs are separate fields.
         let declared = into.clone();
-        let takes: [Take; 3] =
+        let takes: [CopyFieldFn; 3] =
             [take!(container options), take!(container options.secrets), take!(container options.configs)];
         takes[0](from, into);
         Arc::make_mut(&mut into.task).set_on_host(declared.task.is_on_host());
@@ -99,17 +99,17 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 
 /// Three-way merge: fields that neither this set nor its owner's previous one declares keep the service's current
 /// values. A field that is no longer declared returns to its default.
-pub(super) fn merged(
+pub(super) fn three_way_merge(
     spec: &ServiceSpec,
     declared: &BTreeSet<String>,
     service: &Service,
     owner: &str,
 ) -> ServiceSpec {
-    let last = service.declaration.as_ref().filter(|last| last.is_of(owner)).map(|last| &last.fields);
+    let last = service.declaration.as_ref().filter(|last| last.is_owned_by(owner)).map(|last| &last.fields);
     let mut spec = spec.clone();
     for (name, take) in FIELDS {
         if !declared.contains(*name) && !last.is_some_and(|last| last.contains(*name)) {
-            take(service.desired(), &mut spec);
+            take(service.desired_spec(), &mut spec);
         }
     }
     // The force-update counter is not declarative: a different value would replace all tasks.

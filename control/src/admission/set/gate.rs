@@ -4,14 +4,14 @@
 use super::super::{DataPolicy, Rejection, data_guard, pending};
 use crate::ids::ServiceId;
 use crate::model::{Declaration, DeclaredSet, PendingSpec, Service};
-use crate::orchestrator::are_met;
+use crate::orchestrator::are_dependencies_met;
 use crate::state::{Change, Object, State, Transaction};
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The services of a set that wait for their dependencies.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Gating {
+pub(super) enum DependencyGating {
     /// New services and updates. The policy applies to data that the updates would strand.
     All(DataPolicy),
     /// Only new services.
@@ -27,17 +27,19 @@ pub(super) fn apply(
     ungated: State,
     set: &DeclaredSet,
     changes: Vec<Change>,
-    gating: Gating,
+    gating: DependencyGating,
     now: Timestamp,
 ) -> Result<(Vec<Change>, State), Rejection> {
     let (mut next, mut starts) = (BTreeMap::new(), Vec::new());
-    for new in set.services.iter().filter_map(|declared| ungated.service_named(&declared.spec.name)) {
-        if gating == Gating::None && new.held {
+    for new in set.services.iter().filter_map(|declared| ungated.service_by_name(&declared.spec.name)) {
+        if gating == DependencyGating::None && new.held {
             starts.push(Change::StartService { service: new.id });
         }
         let Some(old) = before.service(new.id).filter(|old| !old.held) else { continue };
         let pending = match gating {
-            Gating::All(policy) if changes_service(old, new) && !are_met(&ungated, new) => {
+            DependencyGating::All(policy)
+                if changes_service(old, new) && !are_dependencies_met(&ungated, new) =>
+            {
                 let (author, rejection) = (String::new(), String::new());
                 let abandons_data = policy == DataPolicy::Abandon;
                 Some(PendingSpec { spec: new.spec.clone(), author, abandons_data, rejection })
@@ -52,14 +54,14 @@ pub(super) fn apply(
     if next.is_empty() && starts.is_empty() && !has_pending {
         return Ok((changes, ungated));
     }
-    if let Gating::All(policy) = gating {
+    if let DependencyGating::All(policy) = gating {
         let updates: Vec<_> =
             changes.iter().filter(|it| !matches!(it, Change::SetPending { .. })).cloned().collect();
         data_guard::check(before, &updates, policy, now)?;
     }
-    let mut changes = rewrite(changes, &next);
+    let mut changes = rewrite_as_pending(changes, &next);
     changes.extend(starts);
-    let mut transaction = Transaction::new(before.clone(), before.index() + 1, now);
+    let mut transaction = Transaction::new(before.clone(), before.applied_index() + 1, now);
     changes.iter().try_for_each(|change| transaction.apply(change)).map_err(|stale| {
         Rejection::FailedPrecondition(format!(
             "some updates must wait for their dependencies, but other changes need them first ({})\nhelp: deploy the \
@@ -71,7 +73,10 @@ pub(super) fn apply(
 }
 
 /// Replaces service updates with the pending specs in `next`, or drops existing pending specs.
-fn rewrite(changes: Vec<Change>, next: &BTreeMap<ServiceId, (&Service, Option<PendingSpec>)>) -> Vec<Change> {
+fn rewrite_as_pending(
+    changes: Vec<Change>,
+    next: &BTreeMap<ServiceId, (&Service, Option<PendingSpec>)>,
+) -> Vec<Change> {
     let waits = |id: &ServiceId| next.get(id).is_some_and(|(_, pending)| pending.is_some());
     let is_same = |id: &ServiceId| {
         next.get(id)

@@ -18,19 +18,19 @@ mod warnings;
 
 pub use created_paths::limit_created_paths;
 pub use fields::names as field_names;
-pub use owned::{Owned, owners};
+pub use owned::{OwnedObjects, objects_by_owner};
 pub use release::find_release;
-pub use result::{Done, Outcome, outcomes};
+pub use result::{Done, ObjectOutcome, object_outcomes};
 pub use warnings::set_warnings;
 
-use super::{Admitted, DataPolicy, Rejection, RequestResult, validate};
+use super::{AdmissionResult, DataPolicy, Rejection, RequestResult, validate};
 use crate::ids::ServiceId;
 use crate::model::{DeclaredService, DeclaredSet};
-use crate::spelling::shown;
+use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
 use crate::{level, support};
-use gate::Gating;
+use gate::DependencyGating;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of objects in a set.
@@ -38,44 +38,47 @@ pub const OBJECTS_MAX: usize = 1_000;
 /// Maximum length of an origin, in bytes.
 const ORIGIN_BYTES_MAX: usize = 512;
 
-pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: Timestamp) -> Admitted {
+pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: Timestamp) -> AdmissionResult {
     check(state, set)?;
-    let (mut set, has_rollouts) = (set.clone(), state.level() >= level::ROLLOUTS);
+    let (mut set, has_rollouts) = (set.clone(), state.feature_level() >= level::ROLLOUTS);
     if !set.recreates.is_empty() || set.ignores_dependencies || set.prune && !set.keep.is_empty() {
         support::has_level(state, level::ROLLOUTS)?;
     }
     // Until all managers are upgraded, a project is deployed as they would deploy it.
-    set.compose.take_if(|_| state.level() < level::VOLUME_OBJECTS);
+    set.compose.take_if(|_| state.feature_level() < level::VOLUME_OBJECTS);
     let gating = match set.ignores_dependencies {
-        true => Gating::None,
-        false if has_rollouts => Gating::All(policy),
-        false => Gating::NewServices,
+        true => DependencyGating::None,
+        false if has_rollouts => DependencyGating::All(policy),
+        false => DependencyGating::NewServices,
     };
     plan_release(state, &set, None, gating, now)
 }
 
 /// Applies the set of an earlier release again. Fields that it does not declare stay as they are. Updates do not wait
 /// for dependencies: an older migration often fails on a newer database.
-pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timestamp) -> Admitted {
+pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timestamp) -> AdmissionResult {
     let former = find_release(state, owner, to)?;
     let mut set = super::uploads::rollback_set(state, release::for_rollback(state, former));
     if former.index == 0 && set.compose.is_none() {
         // Earlier versions did not record whether a release came from `up`.
-        set.compose = Owned::of(state, owner).services.iter().find_map(|it| it.declaration.clone()?.compose);
+        set.compose = OwnedObjects::for_owner(state, owner)
+            .services
+            .iter()
+            .find_map(|it| it.declaration.clone()?.compose);
         set.compose.iter_mut().for_each(|project| project.anonymous_generation = 0);
     }
-    plan_release(state, &set, Some(former.number), Gating::NewServices, now)
+    plan_release(state, &set, Some(former.number), DependencyGating::NewServices, now)
 }
 
 /// Removes all objects of an owner, including those created with the Docker CLI.
-pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> Admitted {
-    support::declares(state)?;
-    let (owned, is_released) = (Owned::of(state, owner), !state.releases_of(owner).is_empty());
+pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionResult {
+    support::check_stacks(state)?;
+    let (owned, is_released) = (OwnedObjects::for_owner(state, owner), !state.releases_of(owner).is_empty());
     if owned.is_empty() && !is_released {
         return Err(Rejection::NotFound(format!("nothing is deployed under the name {owner}")));
     }
     let set = DeclaredSet { owner: owner.to_owned(), prune: true, ..DeclaredSet::default() };
-    let (mut changes, _) = decide(state, &set, &owned, now)?;
+    let (mut changes, _) = plan_changes(state, &set, &owned, now)?;
     if is_released {
         changes.push(Change::DropReleases { owner: owner.to_owned() });
     }
@@ -87,16 +90,20 @@ fn plan_release(
     state: &State,
     set: &DeclaredSet,
     rollback_to: Option<u64>,
-    gating: Gating,
+    gating: DependencyGating,
     now: Timestamp,
-) -> Admitted {
-    let owned =
-        if set.prune { Owned::of(state, &set.owner).declared().without(&set.keep) } else { Owned::default() };
-    let (changes, ungated) = decide(state, set, &owned, now)?;
+) -> AdmissionResult {
+    let owned = if set.prune {
+        OwnedObjects::for_owner(state, &set.owner).only_declared().without_services(&set.keep)
+    } else {
+        OwnedObjects::default()
+    };
+    let (changes, ungated) = plan_changes(state, set, &owned, now)?;
     let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, now)?;
     // The pending update of a service that the set omits was meant for other versions of its dependencies.
     let named: BTreeSet<&str> = set.services.iter().map(|service| service.spec.name.as_str()).collect();
-    let task = |state: &State, name: &str| state.service_named(name).map(|it| it.desired().task.clone());
+    let task =
+        |state: &State, name: &str| state.service_by_name(name).map(|it| it.desired_spec().task.clone());
     let changed = named.iter().copied().filter(|name| task(state, name) != task(&after, name)).collect();
     changes.extend(super::pending::cancel_dependents(&after, changed, |it| {
         !named.contains(it.spec.name.as_str())
@@ -109,23 +116,23 @@ fn plan_release(
 }
 
 /// The changes that a set needs, and the state after them. Objects in `owned` that the set does not name are removed.
-fn decide(
+fn plan_changes(
     state: &State,
     set: &DeclaredSet,
-    owned: &Owned,
+    owned: &OwnedObjects,
     now: Timestamp,
 ) -> Result<(Vec<Change>, State), Rejection> {
     // All objects get the version of the one entry that will hold these changes.
-    let mut transaction = Transaction::new(state.clone(), state.index() + 1, now);
+    let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
     let mut changes = Vec::new();
-    let mut steps = step::all(set, owned);
-    let context = step::Context::new(state, set);
+    let mut steps = step::ordered_steps(set, owned);
+    let context = step::ApplyContext::new(state, set);
     // An object may need something that another one releases, such as a port. So a step that fails is retried after
     // the others.
     while !steps.is_empty() {
         let (tried, mut waiting, mut first_error) = (steps.len(), Vec::new(), None);
         for step in steps {
-            match step.decide(&transaction.state, &context, now) {
+            match step.plan_changes(&transaction.state, &context, now) {
                 Ok(decided) => {
                     for change in &decided {
                         transaction.apply(change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
@@ -171,7 +178,7 @@ fn coalesce_updates(before: &State, changes: Vec<Change>) -> Vec<Change> {
 }
 
 fn check(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
-    support::declares(state)?;
+    support::check_stacks(state)?;
     validate::name("stack", &set.owner)?;
     if set.origin.len() > ORIGIN_BYTES_MAX {
         return validate::invalid(format!("origin: must not exceed {ORIGIN_BYTES_MAX} bytes"));
@@ -193,7 +200,7 @@ fn check(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
             return validate::invalid(format!(
                 "service {}: unknown field `{}`; valid fields: {}",
                 spec.name,
-                shown(field),
+                sanitize_for_display(field),
                 field_names().collect::<Vec<_>>().join(", ")
             ));
         }

@@ -1,7 +1,7 @@
 //! Releases: each apply set that changes something is recorded, so that the cluster can roll back to it.
 
 use super::super::Rejection;
-use super::{DeclaredSet, Done, Owned, outcomes};
+use super::{DeclaredSet, Done, OwnedObjects, object_outcomes};
 use crate::ids::{ContentId, PayloadId};
 use crate::model::{ContentKind, ContentSpec, DeclaredService, Release, ReleaseOutcome, ServiceSpec};
 use crate::state::State;
@@ -55,8 +55,9 @@ pub(super) fn record(
     rollback_to: Option<u64>,
     now: Timestamp,
 ) -> Release {
-    let changed = outcomes(before, after, set).into_iter().filter(|it| it.done != Done::Unchanged);
-    let changes = changed.map(|it| (format!("{} {}", it.kind, it.name), it.done.word().to_owned())).collect();
+    let changed = object_outcomes(before, after, set).into_iter().filter(|it| it.change != Done::Unchanged);
+    let changes =
+        changed.map(|it| (format!("{} {}", it.kind, it.name), it.change.word().to_owned())).collect();
     let named = set.services.len();
     // A rollback to this release keeps the anonymous volumes, and restarts only what differs.
     let mut set = DeclaredSet {
@@ -76,13 +77,13 @@ pub(super) fn record(
         set.contents.iter().map(|content| (content.kind, content.name.clone())).collect();
     for service in &mut set.services {
         pin_versions(after, &contents, &mut service.spec);
-        if let Some(applied) = after.service_named(&service.spec.name) {
+        if let Some(applied) = after.service_by_name(&service.spec.name) {
             // A rollback to this release needs the values now in effect. They all exist, since the set was admitted.
-            let _ = hidden::reveal(&mut service.spec, Some(applied.desired()));
+            let _ = hidden::restore_redacted(&mut service.spec, Some(applied.desired_spec()));
         }
     }
     let number = last.map_or(0, |last| last.number) + 1;
-    let (outcome, changes, unnamed) = match before.level() >= level::ROLLOUTS {
+    let (outcome, changes, unnamed) = match before.feature_level() >= level::ROLLOUTS {
         true => (Some(ReleaseOutcome::InProgress), changes, unnamed),
         false => Default::default(),
     };
@@ -93,7 +94,7 @@ pub(super) fn record(
 /// Adds the objects of the last release that this one omits but that still exist because nothing was pruned.
 /// Otherwise a rollback to this release would remove them.
 fn add_unnamed(set: &mut DeclaredSet, last: &DeclaredSet, after: &State) {
-    let mut owned = Owned::of(after, &set.owner);
+    let mut owned = OwnedObjects::for_owner(after, &set.owner);
     let named: BTreeSet<&String> = set.services.iter().map(|service| &service.spec.name).collect();
     owned.services.retain(|existing| !named.contains(&existing.spec.name));
     owned.networks.retain(|existing| !set.networks.iter().any(|named| named.name == existing.name));
@@ -123,7 +124,7 @@ fn replace_failed(unnamed: &mut [DeclaredService], state: &State, last: &Release
     let Ok(good) = find_release(state, &last.set.owner, None) else { return };
     let has_failed = matches!(last.outcome, Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack));
     for service in unnamed.iter_mut().filter(|it| has_changed(last, &it.spec.name)) {
-        let is_pending = state.service_named(&service.spec.name).is_some_and(|it| it.pending.is_some());
+        let is_pending = state.service_by_name(&service.spec.name).is_some_and(|it| it.pending.is_some());
         let earlier = good.set.services.iter().find(|it| it.spec.name == service.spec.name);
         if let Some(earlier) = earlier.filter(|_| has_failed || is_pending) {
             service.clone_from(earlier);
@@ -141,7 +142,7 @@ pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
     let releases = state.releases_of(&former.set.owner);
     let later = || releases.iter().filter(|release| release.number > former.number);
     let is_untouched = |name: &&String| {
-        state.service_named(name).is_some() && !later().any(|release| has_changed(release, name))
+        state.service_by_name(name).is_some() && !later().any(|release| has_changed(release, name))
     };
     let keep: BTreeSet<String> = former.unnamed.iter().filter(is_untouched).cloned().collect();
     let mut set = DeclaredSet { prune: true, ..former.set.clone() };
@@ -149,19 +150,20 @@ pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
     let since = &releases[releases.partition_point(|release| release.number < former.number)..];
     for content in &mut set.contents {
         // Repeating the last release's value is a no-op, which preserves the manual update.
-        content.payload = rotated(state, since, content).unwrap_or(content.payload);
+        content.payload = rotated_payload(state, since, content).unwrap_or(content.payload);
     }
     DeclaredSet { keep, ..set }
 }
 
 /// The value of a secret or config in the last of `releases`, if it has been updated manually since the first.
-fn rotated(state: &State, releases: &[&Arc<Release>], content: &ContentSpec) -> Option<PayloadId> {
+fn rotated_payload(state: &State, releases: &[&Arc<Release>], content: &ContentSpec) -> Option<PayloadId> {
     let ContentSpec { kind, name, .. } = content;
     let of = |release: &Release| {
         release.set.contents.iter().find(|it| (it.kind, &it.name) == (*kind, name)).map(|it| it.payload)
     };
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
-    let (deployed, current) = (of(releases.last()?)?, state.content_named(*kind, name)?.current().1.payload);
+    let (deployed, current) =
+        (of(releases.last()?)?, state.content_by_name(*kind, name)?.current_version().1.payload);
     // If the project file was edited to match a manual update, a release has a new value but records no change.
     let has_caught_up = releases.windows(2).any(|pair| {
         let differs = of(pair[0]).zip(of(pair[1])).is_some_and(|(old, new)| bytes(old) != bytes(new));
@@ -173,18 +175,18 @@ fn rotated(state: &State, releases: &[&Arc<Release>], content: &ContentSpec) -> 
 /// Pins the service's secrets and configs to their current versions, except the `declared` ones, whose data is
 /// restored before the service.
 fn pin_versions(state: &State, declared: &BTreeSet<(ContentKind, String)>, spec: &mut ServiceSpec) {
-    if spec.task.payloads().next().is_none() {
+    if spec.task.payload_ids().next().is_none() {
         return;
     }
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
-    for (kind, file) in containers.iter_mut().flat_map(|container| container.options.files_mut()) {
-        let content = state.content(file.content).or_else(|| state.content_named(kind, &file.name));
+    for (kind, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
+        let content = state.content(file.content).or_else(|| state.content_by_name(kind, &file.name));
         let Some(content) = content else { continue };
         if declared.contains(&(kind, content.name.clone())) {
             (file.content, file.version, file.payload) = (ContentId::default(), 0, PayloadId::default());
             file.name.clone_from(&content.name);
         } else if file.version == 0 {
-            let (version, current) = content.current();
+            let (version, current) = content.current_version();
             (file.content, file.version, file.payload) = (content.id, version, current.payload);
             (file.name, file.template) = (content.name.clone(), content.template);
         }

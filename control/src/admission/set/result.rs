@@ -1,6 +1,6 @@
 //! The changes that a set has made, object by object.
 
-use super::Owned;
+use super::OwnedObjects;
 use crate::model::{DeclaredSet, Meta, Service};
 use crate::state::State;
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ message! {
 
 /// The result for one object of a set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct ObjectOutcome {
     /// `network`, `service`, `secret` or `config`.
     pub kind: &'static str,
     /// The object's name.
@@ -31,64 +31,64 @@ pub struct Outcome {
     /// The object's id.
     pub id: String,
     /// Its change.
-    pub done: Done,
+    pub change: Done,
 }
 
-impl Outcome {
+impl ObjectOutcome {
     fn new(kind: &'static str, name: &str, id: impl ToString, done: Done) -> Self {
-        Self { kind, name: name.to_owned(), id: id.to_string(), done }
+        Self { kind, name: name.to_owned(), id: id.to_string(), change: done }
     }
 }
 
 /// The results for all objects of a set: the declared ones in their order, then those that were removed.
 /// `before` is a state before the set was applied, and `after` one after that.
-pub fn outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<Outcome> {
+pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<ObjectOutcome> {
     let done = |before: Option<Meta>, after: Meta| match before {
         None => Done::Created,
         Some(before) if before.version == after.version => Done::Unchanged,
         Some(_) => Done::Updated,
     };
     let networks = set.networks.iter().filter_map(|network| {
-        let (now, then) = (after.network_named(&network.name)?, before.network_named(&network.name));
+        let (now, then) = (after.network_by_name(&network.name)?, before.network_by_name(&network.name));
         let done = done(then.map(|then| then.meta), now.meta);
-        Some(Outcome::new("network", &now.name, now.id, done))
+        Some(ObjectOutcome::new("network", &now.name, now.id, done))
     });
     let contents = set.contents.iter().filter_map(|content| {
-        let of = |state: &State| state.content_named(content.kind, &content.name).cloned();
+        let of = |state: &State| state.content_by_name(content.kind, &content.name).cloned();
         let (now, then) = (of(after)?, of(before));
         let done = done(then.map(|then| then.meta), now.meta);
-        Some(Outcome::new(content.kind.word(), &now.name, now.id, done))
+        Some(ObjectOutcome::new(content.kind.word(), &now.name, now.id, done))
     });
     let services = set.services.iter().filter_map(|service| {
         let name = &service.spec.name;
-        let (now, then) = (after.service_named(name)?, before.service_named(name));
+        let (now, then) = (after.service_by_name(name)?, before.service_by_name(name));
         let done = match then {
             None => Done::Created,
             Some(then)
-                if (then.desired(), &then.spec) == (now.desired(), &now.spec)
-                    && fields(then) == fields(now) =>
+                if (then.desired_spec(), &then.spec) == (now.desired_spec(), &now.spec)
+                    && declared_fields(then) == declared_fields(now) =>
             {
                 Done::Unchanged
             }
             Some(_) => Done::Updated,
         };
-        Some(Outcome::new("service", name, now.id, done))
+        Some(ObjectOutcome::new("service", name, now.id, done))
     });
-    let owned = Owned::of(before, &set.owner);
+    let owned = OwnedObjects::for_owner(before, &set.owner);
     let gone_services = owned.services.iter().filter(|service| after.service(service.id).is_none());
-    let gone_services =
-        gone_services.map(|service| Outcome::new("service", &service.spec.name, service.id, Done::Removed));
+    let gone_services = gone_services
+        .map(|service| ObjectOutcome::new("service", &service.spec.name, service.id, Done::Removed));
     let gone_networks = owned.networks.iter().filter_map(|network| {
         let done = match after.network(network.id) {
             None => Done::Removed,
             Some(left) if left.declaration.as_ref().is_some_and(|left| left.abandoned) => Done::Leaving,
             Some(_) => return None,
         };
-        Some(Outcome::new("network", &network.name, network.id, done))
+        Some(ObjectOutcome::new("network", &network.name, network.id, done))
     });
     let gone_contents = owned.contents.iter().filter(|content| after.content(content.id).is_none());
     let gone_contents = gone_contents
-        .map(|content| Outcome::new(content.kind.word(), &content.name, content.id, Done::Removed));
+        .map(|content| ObjectOutcome::new(content.kind.word(), &content.name, content.id, Done::Removed));
     networks
         .chain(contents)
         .chain(services)
@@ -98,6 +98,6 @@ pub fn outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<Outcome
         .collect()
 }
 
-fn fields(service: &Service) -> Option<&BTreeSet<String>> {
+fn declared_fields(service: &Service) -> Option<&BTreeSet<String>> {
     service.declaration.as_ref().map(|declaration| &declaration.fields)
 }

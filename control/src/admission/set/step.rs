@@ -1,9 +1,9 @@
 //! Admits a single object of an apply set.
 
 use super::super::{Rejection, RequestResult, attachment, content, network, service, uploads, validate};
-use super::fields::merged;
-use super::owned::owner;
-use super::{Owned, compose};
+use super::fields::three_way_merge;
+use super::owned::resolve_owner;
+use super::{OwnedObjects, compose};
 use crate::allocator;
 use crate::ids::{ContentId, NetworkId, ServiceId};
 use crate::model::{
@@ -16,30 +16,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// An apply set, with the context that all of its steps share.
-pub(super) struct Context<'a> {
+pub(super) struct ApplyContext<'a> {
     set: &'a DeclaredSet,
     /// The owner's latest release.
-    last: Option<&'a Arc<Release>>,
+    last_release: Option<&'a Arc<Release>>,
     /// The services that others wait for to complete.
-    awaited: BTreeSet<&'a str>,
+    awaited_services: BTreeSet<&'a str>,
     /// The static addresses of its services, which no virtual IP may take.
     static_addresses: BTreeSet<std::net::Ipv4Addr>,
 }
 
-impl<'a> Context<'a> {
+impl<'a> ApplyContext<'a> {
     pub(super) fn new(state: &'a State, set: &'a DeclaredSet) -> Self {
         let dependencies = set.services.iter().flat_map(|service| &service.spec.depends_on);
         let awaited =
             dependencies.filter(|(_, it)| **it == Condition::Completed).map(|(name, _)| name.as_str());
         let joined = set.services.iter().flat_map(|service| &service.networks);
         let static_addresses = joined.filter_map(|joined| joined.address).collect();
-        Self { set, last: state.releases_of(&set.owner).pop(), awaited: awaited.collect(), static_addresses }
+        Self {
+            set,
+            last_release: state.releases_of(&set.owner).pop(),
+            awaited_services: awaited.collect(),
+            static_addresses,
+        }
     }
 }
 
 /// The operation on one object.
 #[derive(Clone, Copy)]
-pub(super) enum Step<'a> {
+pub(super) enum ApplyStep<'a> {
     /// Remove a service that the set no longer names.
     RemoveService(ServiceId),
     /// Create or change a network.
@@ -56,24 +61,24 @@ pub(super) enum Step<'a> {
 
 /// All steps in their default order: removed services release names and ports first, and networks are created before
 /// services join them. Objects in `owned` that the set does not name are removed.
-pub(super) fn all<'a>(set: &'a DeclaredSet, owned: &Owned) -> Vec<Step<'a>> {
+pub(super) fn ordered_steps<'a>(set: &'a DeclaredSet, owned: &OwnedObjects) -> Vec<ApplyStep<'a>> {
     let mut steps = Vec::new();
     let named: BTreeSet<&str> = set.services.iter().map(|service| service.spec.name.as_str()).collect();
     let gone = owned.services.iter().filter(|service| !named.contains(service.spec.name.as_str()));
-    steps.extend(gone.map(|service| Step::RemoveService(service.id)));
+    steps.extend(gone.map(|service| ApplyStep::RemoveService(service.id)));
     // Subnets allocated from the pools must not collide with those that the set specifies.
     let (fixed, pooled): (Vec<_>, Vec<_>) = set.networks.iter().partition(|network| network.subnet.is_some());
-    steps.extend(fixed.into_iter().chain(pooled).map(Step::Network));
-    steps.extend(set.contents.iter().map(Step::Content));
-    steps.extend(in_dependency_order(set).into_iter().map(Step::Service));
+    steps.extend(fixed.into_iter().chain(pooled).map(ApplyStep::Network));
+    steps.extend(set.contents.iter().map(ApplyStep::Content));
+    steps.extend(in_dependency_order(set).into_iter().map(ApplyStep::Service));
     let named: BTreeSet<_> =
         set.contents.iter().map(|content| (content.kind, content.name.as_str())).collect();
     let gone =
         owned.contents.iter().filter(|content| !named.contains(&(content.kind, content.name.as_str())));
-    steps.extend(gone.map(|content| Step::RemoveContent(content.id)));
+    steps.extend(gone.map(|content| ApplyStep::RemoveContent(content.id)));
     let named: BTreeSet<&str> = set.networks.iter().map(|network| network.name.as_str()).collect();
     let gone = owned.networks.iter().filter(|network| !named.contains(network.name.as_str()));
-    steps.extend(gone.map(|network| Step::RemoveNetwork(network.id)));
+    steps.extend(gone.map(|network| ApplyStep::RemoveNetwork(network.id)));
     steps
 }
 
@@ -87,11 +92,11 @@ fn in_dependency_order(set: &DeclaredSet) -> Vec<&DeclaredService> {
     set.services.iter().filter(is_free).chain(dependents.filter(|service| !is_free(service))).collect()
 }
 
-impl Step<'_> {
-    pub(super) fn decide(
+impl ApplyStep<'_> {
+    pub(super) fn plan_changes(
         &self,
         state: &State,
-        context: &Context<'_>,
+        context: &ApplyContext<'_>,
         now: Timestamp,
     ) -> Result<Vec<Change>, Rejection> {
         let set = context.set;
@@ -102,15 +107,18 @@ impl Step<'_> {
             }
             Self::Network(spec) => {
                 let object = format!("network {}", spec.name);
-                declare_network(state, set, spec, now).map_err(|rejected| rejected.about(&object))
+                declare_network(state, set, spec, now)
+                    .map_err(|rejected| rejected.with_object_prefix(&object))
             }
             Self::Content(spec) => {
                 let object = format!("{} {}", spec.kind, spec.name);
-                declare_content(state, context, spec, now).map_err(|rejected| rejected.about(&object))
+                declare_content(state, context, spec, now)
+                    .map_err(|rejected| rejected.with_object_prefix(&object))
             }
             Self::Service(declared) => {
                 let object = format!("service {}", declared.spec.name);
-                declare_service(state, context, declared, now).map_err(|rejected| rejected.about(&object))
+                declare_service(state, context, declared, now)
+                    .map_err(|rejected| rejected.with_object_prefix(&object))
             }
             Self::RemoveContent(id) => {
                 let Some(content) = state.content(id) else { return Ok(Vec::new()) };
@@ -127,16 +135,16 @@ fn declare_network(
     spec: &NetworkSpec,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
-    let declaration = of(set, &BTreeSet::new());
-    let Some(network) = state.network_named(&spec.name) else {
+    let declaration = new_declaration(set, &BTreeSet::new());
+    let Some(network) = state.network_by_name(&spec.name) else {
         let (mut changes, response) = network::create(state, spec, now)?;
         if let RequestResult::Network(id) = response {
             changes.push(Change::Declare { object: Object::Network(id), declaration });
         }
         return Ok(changes);
     };
-    free(owner(network.declaration.as_ref(), &network.labels), set)?;
-    if let Some((what, has, requested)) = fixed(network, spec) {
+    check_ownership(resolve_owner(network.declaration.as_ref(), &network.labels), set)?;
+    if let Some((what, has, requested)) = immutable_conflict(network, spec) {
         let help = match &network.declaration {
             Some(declaration) if declaration.abandoned => {
                 "it is being removed; retry after its last task has stopped"
@@ -162,7 +170,7 @@ fn declare_network(
 
 /// The first immutable property of an existing network that differs from the spec. The prefix length is ignored,
 /// because it only selects the subnet of a new network.
-fn fixed(network: &Network, spec: &NetworkSpec) -> Option<(&'static str, String, String)> {
+fn immutable_conflict(network: &Network, spec: &NetworkSpec) -> Option<(&'static str, String, String)> {
     fn other<T: PartialEq + ToString>(
         what: &'static str,
         has: T,
@@ -184,19 +192,19 @@ fn fixed(network: &Network, spec: &NetworkSpec) -> Option<(&'static str, String,
 
 fn declare_content(
     state: &State,
-    Context { set, last, .. }: &Context<'_>,
+    ApplyContext { set, last_release: last, .. }: &ApplyContext<'_>,
     spec: &ContentSpec,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
-    let declaration = of(set, &BTreeSet::new());
-    let Some(content) = state.content_named(spec.kind, &spec.name) else {
+    let declaration = new_declaration(set, &BTreeSet::new());
+    let Some(content) = state.content_by_name(spec.kind, &spec.name) else {
         let (mut changes, response) = content::create(state, spec, now)?;
         if let RequestResult::Content(id) = response {
             changes.push(Change::Declare { object: Object::Content(id), declaration });
         }
         return Ok(changes);
     };
-    free(owner(content.declaration.as_ref(), &content.labels), set)?;
+    check_ownership(resolve_owner(content.declaration.as_ref(), &content.labels), set)?;
     if content.template != spec.template {
         return Err(Rejection::FailedPrecondition(
             "templating cannot be turned on or off after creation; use another name for the new one".into(),
@@ -215,16 +223,18 @@ fn declare_content(
 
 fn declare_service(
     state: &State,
-    context: &Context<'_>,
+    context: &ApplyContext<'_>,
     declared: &DeclaredService,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
     let (set, DeclaredService { spec, fields, networks }) = (context.set, declared);
-    let former = state.service_named(&spec.name);
-    let declaration =
-        Declaration { compose: project(set, spec, former.map(AsRef::as_ref)), ..of(set, fields) };
+    let former = state.service_by_name(&spec.name);
+    let declaration = Declaration {
+        compose: compose_project(set, spec, former.map(AsRef::as_ref)),
+        ..new_declaration(set, fields)
+    };
     let mut spec = spec.clone();
-    uploads::order(state, set, &mut spec);
+    uploads::assign_uploads(state, set, &mut spec);
     compose::apply_defaults(state, set, fields, &mut spec);
     let Some(service) = former else {
         attachment::attach_declared(state, networks, &mut spec)?;
@@ -237,9 +247,9 @@ fn declare_service(
         }
         return Ok(changes);
     };
-    free(owner(service.declaration.as_ref(), &service.spec.labels), set)?;
+    check_ownership(resolve_owner(service.declaration.as_ref(), &service.spec.labels), set)?;
     attachment::attach_declared(state, networks, &mut spec)?;
-    let mut spec = merged(&spec, fields, service, &set.owner);
+    let mut spec = three_way_merge(&spec, fields, service, &set.owner);
     let update = |spec: &ServiceSpec| service::update(state, &service.id.to_string(), None, spec, &[]);
     let (mut changes, _) = update(&spec)?;
     let is_replaced =
@@ -251,7 +261,7 @@ fn declare_service(
         (changes, _) = update(&spec)?;
     }
     let is_retried = !is_replaced
-        && compose::is_retried(state, set, service, context.awaited.contains(spec.name.as_str()));
+        && compose::is_retried(state, set, service, context.awaited_services.contains(spec.name.as_str()));
     if set.recreates.contains(&spec.name) || renews_anonymous_volumes(set) || is_retried {
         Arc::make_mut(&mut spec.task).force += 1;
         (changes, _) = update(&spec)?;
@@ -279,7 +289,7 @@ fn declare_service(
 /// Reallocates virtual IPs that a service of the set, which may not exist yet, requests as static addresses.
 fn avoid_static_addresses(
     state: &State,
-    context: &Context<'_>,
+    context: &ApplyContext<'_>,
     number: u64,
     endpoint: &mut Endpoint,
 ) -> Result<(), Rejection> {
@@ -288,23 +298,34 @@ fn avoid_static_addresses(
         let mut reserved = allocator::static_addresses(state);
         reserved.extend(&context.static_addresses);
         let free = allocator::free_address(state, network, number, &reserved);
-        *vip = free.ok_or_else(|| Rejection::FailedPrecondition(allocator::full(network)))?;
+        *vip =
+            free.ok_or_else(|| Rejection::FailedPrecondition(allocator::network_exhausted_error(network)))?;
     }
     Ok(())
 }
 
 /// The Compose project settings that apply to one service.
-fn project(set: &DeclaredSet, spec: &ServiceSpec, former: Option<&Service>) -> Option<ComposeProject> {
+fn compose_project(
+    set: &DeclaredSet,
+    spec: &ServiceSpec,
+    former: Option<&Service>,
+) -> Option<ComposeProject> {
     let project = set.compose.as_ref()?;
     let is_new = former.is_none();
     let former = former.and_then(|service| service.declaration.as_ref()?.compose.as_ref());
-    let paths =
-        spec.task.mounts().filter_map(Mount::data_path).filter(|path| project.create_paths.contains(*path));
+    let paths = spec
+        .task
+        .mounts()
+        .filter_map(Mount::writable_data_path)
+        .filter(|path| project.create_paths.contains(*path));
     // A read-only path is created only for a new service, and only if no service in the set writes to it.
     let is_written = |path| {
-        set.services.iter().flat_map(|it| it.spec.task.mounts()).any(|it| it.data_path() == Some(path))
+        set.services
+            .iter()
+            .flat_map(|it| it.spec.task.mounts())
+            .any(|it| it.writable_data_path() == Some(path))
     };
-    let inputs = spec.task.mounts().filter_map(Mount::input_path).filter(|path| match former {
+    let inputs = spec.task.mounts().filter_map(Mount::read_only_data_path).filter(|path| match former {
         Some(former) => former.create_paths.contains(*path),
         None => is_new && project.create_paths.contains(*path) && !is_written(*path),
     });
@@ -323,7 +344,7 @@ fn renews_anonymous_volumes(set: &DeclaredSet) -> bool {
 /// Removes a network once it is unused. Tasks of a service that was just removed may still be running on it.
 fn remove_network(state: &State, id: NetworkId) -> Vec<Change> {
     let declaration = state.network(id).and_then(|network| network.declaration.clone());
-    match state.network_user(id) {
+    match state.describe_network_user(id) {
         None => vec![Change::RemoveNetwork { network: id }],
         Some(_) => {
             let declaration = Declaration { abandoned: true, ..declaration.unwrap_or_default() };
@@ -332,13 +353,13 @@ fn remove_network(state: &State, id: NetworkId) -> Vec<Change> {
     }
 }
 
-fn of(set: &DeclaredSet, fields: &BTreeSet<String>) -> Declaration {
+fn new_declaration(set: &DeclaredSet, fields: &BTreeSet<String>) -> Declaration {
     let (owner, origin) = (set.owner.clone(), set.origin.clone());
     Declaration { owner, origin, fields: fields.clone(), abandoned: false, compose: None }
 }
 
 /// Checks that an object does not belong to another owner.
-fn free(owner: Option<&str>, set: &DeclaredSet) -> Result<(), Rejection> {
+fn check_ownership(owner: Option<&str>, set: &DeclaredSet) -> Result<(), Rejection> {
     match owner {
         Some(owner) if owner != set.owner => {
             Err(Rejection::FailedPrecondition(format!("it belongs to {owner}; remove it from there first")))

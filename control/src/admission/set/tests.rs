@@ -38,8 +38,11 @@ fn env(mut task_of: ServiceSpec, value: &str) -> ServiceSpec {
 fn apply(testbed: &mut Testbed, set: &DeclaredSet) -> Result<Vec<String>, String> {
     let before = testbed.state.clone();
     testbed.ask(&Request::ApplySet(set.clone())).map_err(|rejected| rejected.to_string())?;
-    let output = outcomes(&before, &testbed.state, set);
-    Ok(output.iter().map(|Outcome { kind, name, done, .. }| format!("{kind} {name} {done}")).collect())
+    let output = object_outcomes(&before, &testbed.state, set);
+    Ok(output
+        .iter()
+        .map(|ObjectOutcome { kind, name, change: done, .. }| format!("{kind} {name} {done}"))
+        .collect())
 }
 
 #[test]
@@ -49,11 +52,12 @@ fn a_set_is_one_entry_whose_objects_refer_to_each_other() {
         &["shop_back"],
         vec![on("shop_back", service(spec("shop_db", 1), &[])), service(spec("shop_web", 2), &[])],
     );
-    let index = testbed.state.index();
+    let index = testbed.state.applied_index();
     let output = apply(&mut testbed, &set).expect("it is admitted");
     assert_eq!(output, ["network shop_back created", "service shop_db created", "service shop_web created"]);
-    assert_eq!(testbed.state.index(), index + 1);
-    let (network, db) = (testbed.state.network_named("shop_back"), testbed.state.service_named("shop_db"));
+    assert_eq!(testbed.state.applied_index(), index + 1);
+    let (network, db) =
+        (testbed.state.network_by_name("shop_back"), testbed.state.service_by_name("shop_db"));
     let (network, db) = (network.expect("it exists").id, db.expect("it exists"));
     assert_eq!(db.spec.task.networks, [network]);
     assert!(db.spec.endpoint.aliases[&network].contains("db"));
@@ -105,7 +109,7 @@ fn fields_that_a_set_does_not_declare_stay_and_those_it_no_longer_declares_go() 
     let web = |fields: &[&str], value: &str| shop(&[], vec![service(env(spec("web", 1), value), fields)]);
     apply(&mut testbed, &web(&["env"], "1")).expect("it is admitted");
     testbed.scale("web", 5);
-    let of = |testbed: &Testbed| testbed.state.service_named("web").expect("it exists").spec.clone();
+    let of = |testbed: &Testbed| testbed.state.service_by_name("web").expect("it exists").spec.clone();
     apply(&mut testbed, &web(&["env"], "2")).expect("it is admitted");
     assert_eq!(
         (of(&testbed).mode, &of(&testbed).task.containers[0].env[0].value[..]),
@@ -130,11 +134,11 @@ fn objects_that_a_set_no_longer_names_are_removed_and_a_network_after_its_last_t
     assert_eq!(output, ["service db removed", "network back leaving"]);
     testbed.tick();
     let task = testbed.state.tasks().find(|task| task.service_name == "db").expect("it still runs").id;
-    assert!(testbed.state.network_named("back").is_some());
+    assert!(testbed.state.network_by_name("back").is_some());
     testbed.report(task, crate::model::Observed::Shutdown);
     testbed.tick();
-    assert!(testbed.state.network_named("back").is_none());
-    assert!(testbed.state.service_named("other").is_some(), "it belongs to no set");
+    assert!(testbed.state.network_by_name("back").is_none());
+    assert!(testbed.state.service_by_name("other").is_some(), "it belongs to no set");
 }
 
 #[test]
@@ -144,7 +148,7 @@ fn a_set_takes_free_objects_over_and_none_of_another_owner() {
     let set = shop(&[], vec![service(spec("web", 1), &[])]);
     assert_eq!(apply(&mut testbed, &set), Ok(vec!["service web updated".into()]));
     assert_eq!(
-        testbed.state.service_named("web").expect("it exists").spec.mode,
+        testbed.state.service_by_name("web").expect("it exists").spec.mode,
         Mode::Replicated { replicas: 3 }
     );
     let other = DeclaredSet { owner: "blog".into(), ..set };
@@ -167,11 +171,11 @@ fn a_network_gets_its_new_labels_and_keeps_its_subnet() {
     let mut testbed = testbed();
     let mut set = shop(&["back"], Vec::new());
     apply(&mut testbed, &set).expect("it is admitted");
-    let subnet = testbed.state.network_named("back").expect("it exists").subnet;
+    let subnet = testbed.state.network_by_name("back").expect("it exists").subnet;
     set.networks[0].labels.insert("team".into(), "blue".into());
-    set.networks[0].prefix = Some(subnet.prefix() - 1);
+    set.networks[0].prefix = Some(subnet.prefix_len() - 1);
     assert_eq!(apply(&mut testbed, &set), Ok(vec!["network back updated".into()]));
-    let network = testbed.state.network_named("back").expect("it exists");
+    let network = testbed.state.network_by_name("back").expect("it exists");
     assert_eq!((&network.labels, network.subnet), (&set.networks[0].labels, subnet));
     assert_eq!(apply(&mut testbed, &set), Ok(vec!["network back unchanged".into()]));
 }
@@ -183,7 +187,7 @@ fn the_default_network_belongs_to_no_set() {
     set.networks[0].attachable = true;
     assert_eq!(apply(&mut testbed, &set), Ok(vec!["network default unchanged".into()]));
     assert_eq!(apply(&mut testbed, &shop(&[], Vec::new())), Ok(Vec::new()));
-    assert!(testbed.state.network_named(crate::admission::DEFAULT_NETWORK).is_some());
+    assert!(testbed.state.network_by_name(crate::admission::DEFAULT_NETWORK).is_some());
 }
 
 #[test]
@@ -203,7 +207,7 @@ fn a_dry_run_shows_the_whole_set_and_changes_nothing() {
     let before = testbed.state.clone();
     let (outcome, _) =
         simulate(&testbed.state, &Request::ApplySet(set.clone()), testbed.now).expect("it is admitted");
-    assert!(outcome.settled && outcome.places.len() == 2, "{outcome:?}");
+    assert!(outcome.converges && outcome.placements.len() == 2, "{outcome:?}");
     let output: BTreeSet<&str> =
         outcome.differences.iter().map(|difference| difference.of.as_str()).collect();
     assert_eq!(output, ["network back", "service db"].into());

@@ -1,6 +1,6 @@
 //! Warnings about a set as a whole.
 
-use super::Owned;
+use super::OwnedObjects;
 use crate::model::DeclaredSet;
 use crate::state::State;
 
@@ -8,7 +8,8 @@ use crate::state::State;
 pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
     let rotated = set.contents.iter().filter(|spec| {
-        let current = state.content_named(spec.kind, &spec.name).and_then(|it| bytes(it.current().1.payload));
+        let current =
+            state.content_by_name(spec.kind, &spec.name).and_then(|it| bytes(it.current_version().1.payload));
         current.zip(bytes(spec.payload)).is_some_and(|(current, declared)| current != declared)
     });
     let mut warnings: Vec<String> = rotated
@@ -21,7 +22,8 @@ pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
         })
         .collect();
     if set.compose.is_some() {
-        let mut owned = Owned::of(state, &set.owner).declared().without(&set.keep);
+        let mut owned =
+            OwnedObjects::for_owner(state, &set.owner).only_declared().without_services(&set.keep);
         owned.services.retain(|it| set.services.iter().all(|named| named.spec.name != it.spec.name));
         let mut orphans: Vec<&str> = owned.services.iter().map(|it| it.spec.name.as_str()).collect();
         orphans.sort_unstable();

@@ -2,7 +2,7 @@ use crate::admission::Request;
 use crate::explain::{ObjectRef, explain};
 use crate::ids::ServiceId;
 use crate::model::{Condition, Health, Mode, Observed, RestartCondition, ServiceSpec};
-use crate::rollout::{self, Awaited, Stage};
+use crate::rollout::{self, AwaitedChange, Stage};
 use crate::state::{Change, State};
 use crate::testing::{Testbed, spec, with_task};
 use crate::{dry_run, problems};
@@ -36,13 +36,13 @@ fn job(name: &str, deadline: Duration) -> ServiceSpec {
 fn pass(testbed: &mut Testbed, seconds: u64) {
     testbed.pass(Duration::from_secs(seconds));
     for node in testbed.state.nodes() {
-        testbed.heartbeats.beat(node.id, testbed.now);
+        testbed.heartbeats.record_heartbeat(node.id, testbed.now);
     }
 }
 
 fn status(testbed: &Testbed, service: ServiceId) -> (Stage, String) {
     let status =
-        rollout::status(&testbed.state, service, Awaited::default(), testbed.now).expect("it is there");
+        rollout::status(&testbed.state, service, AwaitedChange::default(), testbed.now).expect("it is there");
     (status.stage, status.reason)
 }
 
@@ -131,7 +131,7 @@ fn a_service_that_waits_in_vain_counts_as_failed_and_starts_as_soon_as_it_can() 
     count(&mut testbed, web);
     let began = testbed.now;
     let output = |testbed: &Testbed| {
-        let found = problems::problems(&testbed.state, testbed.now);
+        let found = problems::collect_problems(&testbed.state, testbed.now);
         let of_web = found.into_iter().filter(|problem| problem.subject.name() == "web");
         let of_web = of_web.map(|problem| problem.message).collect::<Vec<_>>().join("; ");
         let (stage, reason) = status(testbed, web);
@@ -141,7 +141,7 @@ fn a_service_that_waits_in_vain_counts_as_failed_and_starts_as_soon_as_it_can() 
     let why = why.expect("it is there");
     assert_eq!(why.summary, "waits for db to be healthy");
     let (wait, until) = (&why.waits[0], began.after(Duration::from_secs(600)));
-    assert_eq!((wait.who.as_str(), wait.what.as_str()), ("web", "db to be healthy"));
+    assert_eq!((wait.subject.as_str(), wait.condition.as_str()), ("web", "db to be healthy"));
     assert_eq!((wait.since, wait.next), (Some(began), Some(until)));
     pass(&mut testbed, 599);
     assert_eq!(output(&testbed), (None, String::new()));
@@ -202,7 +202,7 @@ fn the_deadline_of_a_job_counts_from_its_start() {
     testbed.report(testbed.tasks(db)[0].id, Observed::Running);
     testbed.tick();
     assert_eq!(testbed.tasks(pack).len(), 1);
-    let due = testbed.state.service(pack).and_then(|service| service.job_due());
+    let due = testbed.state.service(pack).and_then(|service| service.job_deadline_at());
     assert_eq!(due, Some(testbed.now.after(Duration::from_secs(60))));
 }
 
@@ -214,7 +214,7 @@ fn a_dry_run_goes_on_after_the_waiting() {
     let web = after("db", Condition::Healthy, spec("web", 1));
     let create = Request::CreateService { spec: web, networks: Vec::new() };
     let (outcome, _) = dry_run::simulate(&testbed.state, &create, testbed.now).expect("it is admitted");
-    assert!(outcome.settled, "{outcome:?}");
-    assert!(outcome.places.iter().any(|place| place.name == "web.1" && !place.after.is_empty()));
-    assert!(testbed.tasks(testbed.state.service_named("db").expect("it is there").id).is_empty());
+    assert!(outcome.converges, "{outcome:?}");
+    assert!(outcome.placements.iter().any(|place| place.name == "web.1" && !place.node_after.is_empty()));
+    assert!(testbed.tasks(testbed.state.service_by_name("db").expect("it is there").id).is_empty());
 }

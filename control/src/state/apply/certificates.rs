@@ -2,7 +2,7 @@
 
 use super::Transaction;
 use crate::model::{HostCertificate, OrderFailure};
-use crate::state::{EventKind, Object, Stale, stale};
+use crate::state::{EventKind, Object, StaleProposal, stale_error};
 use std::sync::Arc;
 
 impl Transaction {
@@ -11,15 +11,16 @@ impl Transaction {
         host: &str,
         version: u64,
         certificate: Option<&HostCertificate>,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleProposal> {
         let existing = self.state.certificate(host).cloned();
         if existing.as_ref().map_or(0, |existing| existing.version) != version {
-            return stale(format!("the certificate of {host} has changed"));
+            return stale_error(format!("the certificate of {host} has changed"));
         }
-        let lasts =
-            |certificate: &HostCertificate| certificate.failure.as_ref().is_some_and(OrderFailure::lasts);
+        let lasts = |certificate: &HostCertificate| {
+            certificate.failure.as_ref().is_some_and(OrderFailure::is_persistent)
+        };
         if certificate.is_some_and(lasts) && !existing.is_some_and(|existing| lasts(&existing)) {
-            self.event(Object::Cluster, EventKind::Updated);
+            self.record_event(Object::Cluster, EventKind::Updated);
         }
         match certificate {
             None => self.state.certificates.remove(host),

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 impl Transaction {
     pub(super) fn set_clock_back(&mut self) {
-        if self.state.clock > self.at {
-            self.state = State::restore(set_back(self.state.snapshot(), self.at));
+        if self.state.clock > self.proposed_at {
+            self.state = State::restore(set_back(self.state.snapshot(), self.proposed_at));
         }
     }
 }
@@ -50,7 +50,7 @@ mod tests {
         let began = testbed.now;
         testbed.upgrade();
         testbed.pass(Duration::from_secs(3 * 3600));
-        testbed.heartbeats.resumed(testbed.now);
+        testbed.heartbeats.record_leader_resume(testbed.now);
         testbed.node("n1", 1024);
         testbed.upgrade();
         let service = testbed.service(spec("web", 1));
@@ -71,7 +71,7 @@ mod tests {
         testbed.heartbeats.set_back(testbed.now);
         let plan = testbed.tick();
         assert_eq!(plan.changes.first(), Some(&Change::SetClockBack));
-        assert_eq!(testbed.state.clock(), testbed.now);
+        assert_eq!(testbed.state.cluster_time(), testbed.now);
         assert_eq!(waiting(&testbed), delay);
         let latest = times(&format!("{:?}", testbed.state.snapshot())).fold(0.0, f64::max);
         assert_eq!(latest, testbed.now.after(delay).0 as f64 / 1000.0, "the start of the next task");
@@ -88,9 +88,9 @@ mod tests {
         testbed.pass(180 * MINUTE);
         let (ahead, expires_at) = (testbed.now, testbed.now.after(129_600 * MINUTE));
         let busy = OrderError { pause: Some(10 * MINUTE), is_final: true, ..OrderError::default() };
-        let failed = HostCertificate::new("a.test").begin(PayloadId(1), ahead).fail(&busy, ahead);
+        let failed = HostCertificate::new("a.test").begin(PayloadId(1), ahead).with_failure(&busy, ahead);
         let issued = HostCertificate::new("b.test").issue(ContentId(1), expires_at, expires_at, ahead);
-        testbed.commit(vec![failed.change(), issued.change()]).expect("nobody else writes");
+        testbed.commit(vec![failed.into_change(), issued.into_change()]).expect("nobody else writes");
 
         testbed.now = began.after(MINUTE);
         testbed.heartbeats.set_back(testbed.now);

@@ -3,33 +3,35 @@
 use super::Transaction;
 use crate::ids::{ContentId, PayloadId};
 use crate::model::{Content, ContentVersion, Labels, Payload};
-use crate::state::{EventKind, Object, Stale, stale};
+use crate::state::{EventKind, Object, StaleProposal, stale_error};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Transaction {
-    pub(super) fn add_payload(&mut self, payload: &Payload) -> Result<(), Stale> {
+    pub(super) fn add_payload(&mut self, payload: &Payload) -> Result<(), StaleProposal> {
         let meta = self.take_number(payload.number)?;
         if payload.id != PayloadId::mint(self.state.id_seed(), meta.number) {
-            return stale("the payload's id does not match its object number");
+            return stale_error("the payload's id does not match its object number");
         }
-        let payload = Payload { added_at: self.at, ..payload.clone() };
+        let payload = Payload { added_at: self.proposed_at, ..payload.clone() };
         self.state.payloads.insert(payload.id, Arc::new(payload));
         Ok(())
     }
 
-    pub(super) fn create_content(&mut self, content: &Content) -> Result<(), Stale> {
+    pub(super) fn create_content(&mut self, content: &Content) -> Result<(), StaleProposal> {
         let meta = self.take_number(content.meta.number)?;
         if content.id != ContentId::mint(self.state.id_seed(), meta.number) {
-            return stale("the id of the secret, config or credential does not match its object number");
+            return stale_error(
+                "the id of the secret, config or credential does not match its object number",
+            );
         }
-        if self.state.content_named(content.kind, &content.name).is_some() {
-            return stale(format!("the {} {} was created concurrently", content.kind, content.name));
+        if self.state.content_by_name(content.kind, &content.name).is_some() {
+            return stale_error(format!("the {} {} was created concurrently", content.kind, content.name));
         }
-        let first = self.content_version(content.current().1.payload)?;
+        let first = self.content_version(content.current_version().1.payload)?;
         let (versions, declaration) = (BTreeMap::from([(1, first)]), None);
         let content = Content { meta, versions, declaration, ..content.clone() };
-        self.event(Object::Content(content.id), EventKind::Created);
+        self.record_event(Object::Content(content.id), EventKind::Created);
         self.state.put_content(Arc::new(content));
         Ok(())
     }
@@ -40,31 +42,31 @@ impl Transaction {
         version: u64,
         labels: &Labels,
         payload: Option<PayloadId>,
-    ) -> Result<(), Stale> {
-        let mut content = self.versioned_content(id, version)?;
+    ) -> Result<(), StaleProposal> {
+        let mut content = self.content_at_version(id, version)?;
         content.labels.clone_from(labels);
         if let Some(payload) = payload {
-            let next = content.current().0 + 1;
+            let next = content.current_version().0 + 1;
             content.versions.insert(next, self.content_version(payload)?);
         }
         self.put_content(content);
         Ok(())
     }
 
-    pub(super) fn remove_content(&mut self, id: ContentId, version: u64) -> Result<(), Stale> {
-        let content = self.versioned_content(id, version)?;
-        if let Some(user) = self.state.content_user(id) {
-            return stale(format!("{} {} is used by service {user}", content.kind, content.name));
+    pub(super) fn remove_content(&mut self, id: ContentId, version: u64) -> Result<(), StaleProposal> {
+        let content = self.content_at_version(id, version)?;
+        if let Some(user) = self.state.service_using_content(id) {
+            return stale_error(format!("{} {} is used by service {user}", content.kind, content.name));
         }
         self.state.contents.remove(&id);
         self.state.content_names.remove(&(content.kind, content.name));
-        self.event(Object::Content(id), EventKind::Removed);
+        self.record_event(Object::Content(id), EventKind::Removed);
         Ok(())
     }
 
     /// Garbage-collects unused versions and payloads. Each manager finds the same ones.
     pub(super) fn drop_payloads(&mut self) {
-        let unused = self.state.unused_payloads(self.at);
+        let unused = self.state.unused_payloads(self.proposed_at);
         for (id, number) in unused.versions {
             if let Some(content) = self.state.contents.get_mut(&id) {
                 Arc::make_mut(content).versions.remove(&number);
@@ -77,30 +79,30 @@ impl Transaction {
 
     pub(super) fn put_content(&mut self, mut content: Content) {
         content.meta.version = self.index;
-        content.meta.updated_at = self.at;
-        self.event(Object::Content(content.id), EventKind::Updated);
+        content.meta.updated_at = self.proposed_at;
+        self.record_event(Object::Content(content.id), EventKind::Updated);
         self.state.contents.insert(content.id, Arc::new(content));
     }
 
-    pub(super) fn require_content(&self, id: ContentId) -> Result<Content, Stale> {
+    pub(super) fn require_content(&self, id: ContentId) -> Result<Content, StaleProposal> {
         match self.state.content(id) {
             Some(content) => Ok(Content::clone(content)),
-            None => stale(format!("secret, config or credential {id} is gone")),
+            None => stale_error(format!("secret, config or credential {id} is gone")),
         }
     }
 
-    fn versioned_content(&self, id: ContentId, version: u64) -> Result<Content, Stale> {
+    fn content_at_version(&self, id: ContentId, version: u64) -> Result<Content, StaleProposal> {
         let content = self.require_content(id)?;
         if content.meta.version != version {
-            return stale(format!("{} {} has changed", content.kind, content.name));
+            return stale_error(format!("{} {} has changed", content.kind, content.name));
         }
         Ok(content)
     }
 
-    fn content_version(&self, payload: PayloadId) -> Result<ContentVersion, Stale> {
+    fn content_version(&self, payload: PayloadId) -> Result<ContentVersion, StaleProposal> {
         let Some(existing) = self.state.payload(payload) else {
-            return stale(format!("payload {payload} is gone"));
+            return stale_error(format!("payload {payload} is gone"));
         };
-        Ok(ContentVersion { payload, size: existing.bytes.0.len() as u64, created_at: self.at })
+        Ok(ContentVersion { payload, size: existing.bytes.0.len() as u64, created_at: self.proposed_at })
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Transaction;
 use crate::ids::{NetworkId, NodeId};
-use crate::state::{Stale, stale};
+use crate::state::{StaleProposal, stale_error};
 use std::net::Ipv4Addr;
 
 impl Transaction {
@@ -12,17 +12,17 @@ impl Transaction {
         node: NodeId,
         network: NetworkId,
         address: Option<Ipv4Addr>,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleProposal> {
         self.state.remove_gateway(node, network);
         let Some(address) = address else { return Ok(()) };
         if self.state.node(node).is_none() {
-            return stale(format!("node {node} is gone"));
+            return stale_error(format!("node {node} is gone"));
         }
         if self.state.network(network).is_none() {
-            return stale(format!("network {network} is gone"));
+            return stale_error(format!("network {network} is gone"));
         }
-        if self.state.owner_of(network, address).is_some() {
-            return stale(format!("the address {address} was taken"));
+        if self.state.address_owner(network, address).is_some() {
+            return stale_error(format!("the address {address} was taken"));
         }
         self.state.put_gateway(node, network, address);
         Ok(())

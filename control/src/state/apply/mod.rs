@@ -1,6 +1,5 @@
 //! Applies proposals to the state atomically.
 
-mod authority;
 mod certificates;
 mod clock;
 mod contents;
@@ -8,11 +7,14 @@ mod gateways;
 mod nodes;
 mod reason;
 mod releases;
+mod root_ca;
 mod services;
 mod tasks;
 mod volumes;
 
-use super::{Applied, Change, Event, EventKind, Object, Proposal, Stale, State, stale};
+use super::{
+    ApplyResult, Change, EventKind, Object, ObjectEvent, Proposal, StaleProposal, State, stale_error,
+};
 use crate::ids::ClusterId;
 use crate::model::{Cluster, Meta, Node, Role};
 use crate::state::events;
@@ -26,16 +28,21 @@ impl State {
     /// # Errors
     /// If the state has changed since the proposal was decided. Then nothing of it is applied, but the index
     /// advances, since the entry is in the log.
-    pub fn apply(&mut self, index: u64, proposal: &Proposal) -> Result<Applied, Stale> {
-        let mut transaction = Transaction::new(self.clone(), index, proposal.at);
+    pub fn apply(&mut self, index: u64, proposal: &Proposal) -> Result<ApplyResult, StaleProposal> {
+        let mut transaction = Transaction::new(self.clone(), index, proposal.proposed_at);
         let result = proposal.changes.iter().try_for_each(|change| transaction.apply(change));
         match result {
             Ok(()) => {
-                let new_events = events::between(self, &transaction.state, &transaction.applied, proposal.at);
+                let new_events = events::events_between(
+                    self,
+                    &transaction.state,
+                    &transaction.applied,
+                    proposal.proposed_at,
+                );
                 *self = transaction.state;
                 self.append_events(new_events);
                 self.index = index;
-                self.clock = self.clock.max(proposal.at);
+                self.clock = self.clock.max(proposal.proposed_at);
                 Ok(transaction.applied)
             }
             Err(stale) => {
@@ -50,16 +57,16 @@ impl State {
 pub(crate) struct Transaction {
     pub(crate) state: State,
     index: u64,
-    at: Timestamp,
-    applied: Applied,
+    proposed_at: Timestamp,
+    applied: ApplyResult,
 }
 
 impl Transaction {
     pub(crate) fn new(state: State, index: u64, at: Timestamp) -> Self {
-        Self { state, index, at, applied: Applied { index, ..Applied::default() } }
+        Self { state, index, proposed_at: at, applied: ApplyResult { index, ..ApplyResult::default() } }
     }
 
-    pub(crate) fn apply(&mut self, change: &Change) -> Result<(), Stale> {
+    pub(crate) fn apply(&mut self, change: &Change) -> Result<(), StaleProposal> {
         match change {
             Change::Init(cluster) => self.init(cluster),
             Change::SetTokens { version, tokens } => {
@@ -95,10 +102,10 @@ impl Transaction {
                 Ok(())
             }
             Change::Once { request, answer: response } => {
-                let at = self.at;
-                match self.state.requests.note(*request, at, *response) {
+                let at = self.proposed_at;
+                match self.state.requests.record(*request, at, *response) {
                     true => Ok(()),
-                    false => stale(format!("request {request} was already applied")),
+                    false => stale_error(format!("request {request} was already applied")),
                 }
             }
             Change::CreateNode(node) => self.create_node(node),
@@ -141,7 +148,7 @@ impl Transaction {
             }
             Change::ExpireJob { service, spec_version } => self.expire_job(*service, *spec_version),
             Change::RemoveService { service, version } => self.remove_service(*service, *version),
-            Change::ShortenStop { service, stop_grace } => self.shorten_stop(*service, *stop_grace),
+            Change::ShortenStop { service, stop_grace } => self.shorten_stop_grace(*service, *stop_grace),
             Change::CreateNetwork(network) => self.create_network(network),
             Change::UpdateNetwork { network, version, isolated } => {
                 self.update_network(*network, *version, *isolated)
@@ -162,8 +169,8 @@ impl Transaction {
             Change::SetCertificate { host, version, certificate } => {
                 self.set_certificate(host, *version, certificate.as_deref())
             }
-            Change::Declare { object, declaration } => self.declare(*object, declaration),
-            Change::LabelNetwork { network, labels } => self.label_network(*network, labels),
+            Change::Declare { object, declaration } => self.set_declaration(*object, declaration),
+            Change::LabelNetwork { network, labels } => self.set_network_labels(*network, labels),
             Change::AddRelease(release) => self.add_release(release),
             Change::DropReleases { owner } => {
                 self.drop_releases(owner);
@@ -171,75 +178,89 @@ impl Transaction {
             }
             Change::CreateTask(task) => self.create_task(task),
             Change::Allocate { task, addresses } => self.allocate(*task, addresses),
-            Change::Assign { task, node, claims } => self.assign(*task, *node, claims),
-            Change::Note { task, note, reason } => self.note(*task, note, *reason),
+            Change::Assign { task, node, claims } => self.assign_task(*task, *node, claims),
+            Change::Note { task, note, reason } => self.set_pending_reason(*task, note, *reason),
             Change::SetDesired { task, desired } => self.set_desired(*task, *desired),
             Change::UpdateInPlace { task, spec_version } => self.update_in_place(*task, *spec_version),
-            Change::Report(report) => self.report(report),
+            Change::Report(report) => self.apply_report(report),
             Change::EndTask { task, observed, message } => self.end_task(*task, *observed, message),
             Change::RemoveTask { task } => self.remove_task(*task),
         }
     }
 
-    fn set_level(&mut self, version: u64, level: u32) -> Result<(), Stale> {
-        let lower = |node: &Node| node.role == Role::Manager && crate::level::of(&node.description) < level;
+    fn set_level(&mut self, version: u64, level: u32) -> Result<(), StaleProposal> {
+        let lower = |node: &Node| {
+            node.role == Role::Manager && crate::level::reported_by_node(&node.description) < level
+        };
         if self.state.nodes().any(|node| lower(node)) {
-            return stale(format!("a manager does not support feature level {level}"));
+            return stale_error(format!("a manager does not support feature level {level}"));
         }
-        if self.state.level() >= level {
-            return stale(format!("the cluster is already at feature level {}", self.state.level()));
+        if self.state.feature_level() >= level {
+            return stale_error(format!(
+                "the cluster is already at feature level {}",
+                self.state.feature_level()
+            ));
         }
         self.update_cluster(version, |cluster| cluster.level = level)
     }
 
-    fn init(&mut self, cluster: &Cluster) -> Result<(), Stale> {
+    fn init(&mut self, cluster: &Cluster) -> Result<(), StaleProposal> {
         if self.state.cluster.is_some() {
-            return stale("the cluster is already initialized");
+            return stale_error("the cluster is already initialized");
         }
         if cluster.id != ClusterId::mint(cluster.id_seed, 0) || self.state.next_number != 0 {
-            return stale("the cluster's id does not match its seed");
+            return stale_error("the cluster's id does not match its seed");
         }
-        let meta = self.meta();
+        let meta = self.new_meta();
         self.state.next_number = 1;
         self.state.cluster = Some(Arc::new(Cluster { meta, ..cluster.clone() }));
-        self.event(Object::Cluster, EventKind::Created);
+        self.record_event(Object::Cluster, EventKind::Created);
         Ok(())
     }
 
-    fn update_cluster(&mut self, version: u64, change: impl FnOnce(&mut Cluster)) -> Result<(), Stale> {
-        let (index, at) = (self.index, self.at);
-        let Some(cluster) = self.state.cluster.as_mut() else { return stale("there is no cluster") };
+    fn update_cluster(
+        &mut self,
+        version: u64,
+        change: impl FnOnce(&mut Cluster),
+    ) -> Result<(), StaleProposal> {
+        let (index, at) = (self.index, self.proposed_at);
+        let Some(cluster) = self.state.cluster.as_mut() else { return stale_error("there is no cluster") };
         if cluster.meta.version != version {
-            return stale("the cluster has changed");
+            return stale_error("the cluster has changed");
         }
         let cluster = Arc::make_mut(cluster);
         change(cluster);
         cluster.meta.version = index;
         cluster.meta.updated_at = at;
-        self.event(Object::Cluster, EventKind::Updated);
+        self.record_event(Object::Cluster, EventKind::Updated);
         Ok(())
     }
 
     /// Allocates the next object number, if it is the one that the proposal expects.
-    fn take_number(&mut self, number: u64) -> Result<Meta, Stale> {
+    fn take_number(&mut self, number: u64) -> Result<Meta, StaleProposal> {
         if self.state.cluster.is_none() {
-            return stale("there is no cluster");
+            return stale_error("there is no cluster");
         }
         if number != self.state.next_number {
-            return stale("another object was created first");
+            return stale_error("another object was created first");
         }
-        let meta = self.meta();
+        let meta = self.new_meta();
         self.state.next_number += 1;
         Ok(meta)
     }
 
     /// The metadata of an object created now.
-    fn meta(&self) -> Meta {
-        Meta { number: self.state.next_number, version: self.index, created_at: self.at, updated_at: self.at }
+    fn new_meta(&self) -> Meta {
+        Meta {
+            number: self.state.next_number,
+            version: self.index,
+            created_at: self.proposed_at,
+            updated_at: self.proposed_at,
+        }
     }
 
-    fn event(&mut self, object: Object, kind: EventKind) {
-        self.applied.events.push(Event { object, kind });
+    fn record_event(&mut self, object: Object, kind: EventKind) {
+        self.applied.events.push(ObjectEvent { object, kind });
     }
 }
 

@@ -4,21 +4,26 @@ use super::Transaction;
 use crate::ids::{NodeId, RaftId};
 use crate::model::VOLUMES_MAX;
 use crate::model::{Description, Node, NodeCondition, NodeStatus, Observed, Role, Subnet};
-use crate::state::{EventKind, Object, Stale, stale};
+use crate::state::{EventKind, Object, StaleProposal, stale_error};
 use std::sync::Arc;
 
 impl Transaction {
-    pub(super) fn create_node(&mut self, node: &Node) -> Result<(), Stale> {
+    pub(super) fn create_node(&mut self, node: &Node) -> Result<(), StaleProposal> {
         let meta = self.take_number(node.meta.number)?;
         if node.id != NodeId::mint(self.state.id_seed(), meta.number) {
-            return stale("the node's id does not match its object number");
+            return stale_error("the node's id does not match its object number");
         }
-        if node.role == Role::Manager && crate::level::of(&node.description) < self.state.level() {
-            return stale(format!("a manager must support feature level {}", self.state.level()));
+        if node.role == Role::Manager
+            && crate::level::reported_by_node(&node.description) < self.state.feature_level()
+        {
+            return stale_error(format!(
+                "a manager must support feature level {}",
+                self.state.feature_level()
+            ));
         }
         let raft = self.raft_id_for(node.role, None);
-        let node = Node { meta, raft, status_since: self.at, ..node.clone() };
-        self.event(Object::Node(node.id), EventKind::Created);
+        let node = Node { meta, raft, status_since: self.proposed_at, ..node.clone() };
+        self.record_event(Object::Node(node.id), EventKind::Created);
         self.state.nodes.insert(node.id, Arc::new(node));
         Ok(())
     }
@@ -29,16 +34,19 @@ impl Transaction {
         version: u64,
         role: Role,
         alter: impl FnOnce(&mut Node),
-    ) -> Result<(), Stale> {
-        let node = self.versioned_node(id, version)?;
-        if node.raft.is_some() && role == Role::Worker && self.state.managers() == 1 {
-            return stale("it is the last manager");
+    ) -> Result<(), StaleProposal> {
+        let node = self.node_at_version(id, version)?;
+        if node.raft.is_some() && role == Role::Worker && self.state.manager_count() == 1 {
+            return stale_error("it is the last manager");
         }
         if role == Role::Manager
             && node.role == Role::Worker
-            && crate::level::of(&node.description) < self.state.level()
+            && crate::level::reported_by_node(&node.description) < self.state.feature_level()
         {
-            return stale(format!("a manager must support feature level {}", self.state.level()));
+            return stale_error(format!(
+                "a manager must support feature level {}",
+                self.state.feature_level()
+            ));
         }
         let raft = if role == node.role { node.raft } else { self.raft_id_for(role, node.raft) };
         self.change_node(id, |node| {
@@ -55,11 +63,11 @@ impl Transaction {
         hostname: &str,
         addr: &str,
         description: &Description,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleProposal> {
         if self.require_node(id)?.session >= epoch {
-            return stale(format!("node {id} has opened a newer session"));
+            return stale_error(format!("node {id} has opened a newer session"));
         }
-        let at = self.at;
+        let at = self.proposed_at;
         self.change_node(id, |node| {
             node.session = epoch;
             node.hostname = hostname.into();
@@ -79,11 +87,11 @@ impl Transaction {
         was: NodeStatus,
         status: NodeStatus,
         message: &str,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleProposal> {
         if self.require_node(id)?.status != was {
-            return stale(format!("the status of node {id} has changed"));
+            return stale_error(format!("the status of node {id} has changed"));
         }
-        let at = self.at;
+        let at = self.proposed_at;
         self.change_node(id, |node| {
             node.status = status;
             node.status_since = at;
@@ -91,21 +99,21 @@ impl Transaction {
         })
     }
 
-    pub(super) fn remove_node(&mut self, id: NodeId, version: u64) -> Result<(), Stale> {
-        let node = self.versioned_node(id, version)?;
-        if node.raft.is_some() && self.state.managers() == 1 {
-            return stale("it is the last manager");
+    pub(super) fn remove_node(&mut self, id: NodeId, version: u64) -> Result<(), StaleProposal> {
+        let node = self.node_at_version(id, version)?;
+        if node.raft.is_some() && self.state.manager_count() == 1 {
+            return stale_error("it is the last manager");
         }
         let live: Vec<_> = self.state.tasks_on(id).filter(|task| task.is_live()).map(|t| t.id).collect();
         for task in live {
             self.end_task(task, Observed::Orphaned, "its node was removed")?;
         }
         self.state.nodes.remove(&id);
-        self.state.removed_nodes.insert(id, self.at);
+        self.state.removed_nodes.insert(id, self.proposed_at);
         self.state.volumes.remove(&id);
         self.state.volume_reports.remove(&id);
         self.state.remove_gateways(|node, _| node == id);
-        self.event(Object::Node(id), EventKind::Removed);
+        self.record_event(Object::Node(id), EventKind::Removed);
         Ok(())
     }
 
@@ -133,16 +141,21 @@ impl Transaction {
         let node = Arc::make_mut(node);
         node.description.routes = routes.to_vec();
         node.conditions = conditions.to_vec();
-        self.event(Object::Node(id), EventKind::Updated);
+        self.record_event(Object::Node(id), EventKind::Updated);
     }
 
-    pub(super) fn force_new_cluster(&mut self, epoch: u64, id: NodeId, addr: &str) -> Result<(), Stale> {
-        let Some(cluster) = self.state.cluster.clone() else { return stale("there is no cluster") };
+    pub(super) fn force_new_cluster(
+        &mut self,
+        epoch: u64,
+        id: NodeId,
+        addr: &str,
+    ) -> Result<(), StaleProposal> {
+        let Some(cluster) = self.state.cluster.clone() else { return stale_error("there is no cluster") };
         if cluster.epoch >= epoch {
-            return stale(format!("the cluster is already at epoch {}", cluster.epoch));
+            return stale_error(format!("the cluster is already at epoch {}", cluster.epoch));
         }
         if self.require_node(id)?.raft.is_none() {
-            return stale(format!("node {id} is not a Raft member"));
+            return stale_error(format!("node {id} is not a Raft member"));
         }
         self.update_cluster(cluster.meta.version, |cluster| cluster.epoch = epoch)?;
         self.change_node(id, |node| node.addr = addr.into())?;
@@ -156,10 +169,10 @@ impl Transaction {
         others.into_iter().try_for_each(|other| self.change_node(other, |node| node.raft = None))
     }
 
-    pub(super) fn reassign_raft_id(&mut self, id: NodeId, lost: Option<RaftId>) -> Result<(), Stale> {
+    pub(super) fn reassign_raft_id(&mut self, id: NodeId, lost: Option<RaftId>) -> Result<(), StaleProposal> {
         let node = self.require_node(id)?;
         if node.role != Role::Manager || node.raft != lost {
-            return stale(format!("the Raft member ID of node {id} has changed"));
+            return stale_error(format!("the Raft member ID of node {id} has changed"));
         }
         let raft = self.raft_id_for(Role::Manager, None);
         self.change_node(id, |node| node.raft = raft)
@@ -177,23 +190,25 @@ impl Transaction {
         }
     }
 
-    fn require_node(&self, id: NodeId) -> Result<Arc<Node>, Stale> {
-        self.state.nodes.get(&id).cloned().ok_or_else(|| Stale(format!("node {id} is gone")))
+    fn require_node(&self, id: NodeId) -> Result<Arc<Node>, StaleProposal> {
+        self.state.nodes.get(&id).cloned().ok_or_else(|| StaleProposal(format!("node {id} is gone")))
     }
 
-    fn versioned_node(&self, id: NodeId, version: u64) -> Result<Arc<Node>, Stale> {
+    fn node_at_version(&self, id: NodeId, version: u64) -> Result<Arc<Node>, StaleProposal> {
         let node = self.require_node(id)?;
-        if node.meta.version == version { Ok(node) } else { stale(format!("node {id} has changed")) }
+        if node.meta.version == version { Ok(node) } else { stale_error(format!("node {id} has changed")) }
     }
 
-    fn change_node(&mut self, id: NodeId, change: impl FnOnce(&mut Node)) -> Result<(), Stale> {
-        let (index, at) = (self.index, self.at);
-        let Some(node) = self.state.nodes.get_mut(&id) else { return stale(format!("node {id} is gone")) };
+    fn change_node(&mut self, id: NodeId, change: impl FnOnce(&mut Node)) -> Result<(), StaleProposal> {
+        let (index, at) = (self.index, self.proposed_at);
+        let Some(node) = self.state.nodes.get_mut(&id) else {
+            return stale_error(format!("node {id} is gone"));
+        };
         let node = Arc::make_mut(node);
         change(node);
         node.meta.version = index;
         node.meta.updated_at = at;
-        self.event(Object::Node(id), EventKind::Updated);
+        self.record_event(Object::Node(id), EventKind::Updated);
         Ok(())
     }
 }

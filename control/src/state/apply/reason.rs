@@ -6,7 +6,7 @@ use crate::model::{Availability, Desired, Service, Task, Transition};
 use crate::state::{NewTask, Report, State};
 
 /// Why a task was created.
-pub(super) fn of_creation(service: &Service, new: &NewTask) -> Box<str> {
+pub(super) fn creation_reason(service: &Service, new: &NewTask) -> Box<str> {
     let requested = match service.author.as_str() {
         "" => format!("for revision {}", service.revision),
         author => format!("for revision {} by {author}", service.revision),
@@ -39,10 +39,10 @@ pub(super) fn of_desired_state(state: &State, task: &Task, desired: Desired) -> 
         if node.availability == Availability::Drain {
             return format!("its node {name} is drained").into();
         }
-        if let Some(why) = service.moved(task.id) {
-            return cut(&format!("rebalanced: {why}"));
+        if let Some(why) = service.move_reason(task.id) {
+            return truncate_reason(&format!("rebalanced: {why}"));
         }
-        if !matching::may_stay(&service.spec.task.placement, node) {
+        if !matching::may_stay_on_node(&service.spec.task.placement, node) {
             return format!("its node {name} may no longer run it").into();
         }
     }
@@ -59,16 +59,16 @@ pub(super) fn of_desired_state(state: &State, task: &Task, desired: Desired) -> 
 }
 
 /// The reason in a node's report: the error, or the current activity.
-pub(super) fn of_report(report: &Report) -> Box<str> {
+pub(super) fn report_reason(report: &Report) -> Box<str> {
     match (report.error.as_str(), report.exit_code, report.observed.is_terminal()) {
         ("", Some(code), true) => format!("exited with code {code}").into(),
-        ("", _, _) => cut(&report.message),
-        (error, _, _) => cut(error),
+        ("", _, _) => truncate_reason(&report.message),
+        (error, _, _) => truncate_reason(error),
     }
 }
 
 /// Shortens a text to [`Transition::WHY_MAX`] characters.
-pub(super) fn cut(text: &str) -> Box<str> {
+pub(super) fn truncate_reason(text: &str) -> Box<str> {
     match text.char_indices().nth(Transition::WHY_MAX) {
         Some((end, _)) => text[..end].into(),
         None => text.into(),

@@ -2,18 +2,18 @@
 
 use super::Transaction;
 use crate::model::{Release, ReleaseOutcome};
-use crate::state::{Stale, stale};
+use crate::state::{StaleProposal, stale_error};
 use std::sync::Arc;
 
 impl Transaction {
-    pub(super) fn add_release(&mut self, release: &Release) -> Result<(), Stale> {
+    pub(super) fn add_release(&mut self, release: &Release) -> Result<(), StaleProposal> {
         let owner = &release.set.owner;
         let last = self.state.releases_of(owner).last().map_or(0, |last| last.number);
         if release.number.checked_sub(1) != Some(last) {
-            return stale(format!("another release of {owner} was created concurrently"));
+            return stale_error(format!("another release of {owner} was created concurrently"));
         }
         let index = if release.outcome.is_none() { 0 } else { self.index };
-        self.state.put_release(Arc::new(Release { at: self.at, index, ..release.clone() }));
+        self.state.put_release(Arc::new(Release { at: self.proposed_at, index, ..release.clone() }));
         Ok(())
     }
 

@@ -6,20 +6,20 @@ use crate::model::{
     Content, Declaration, Desired, Endpoint, Labels, Network, PendingSpec, PortMode, Rebalance, Revision,
     Rollout, Service, ServiceSpec, UpdateState, UpdateStatus,
 };
-use crate::state::{EventKind, Object, Owner, Rollback, Stale, stale};
+use crate::state::{EventKind, Object, Owner, Rollback, StaleProposal, stale_error};
 use crate::time::Timestamp;
 use std::sync::Arc;
 
 impl Transaction {
-    pub(super) fn create_service(&mut self, service: &Service) -> Result<(), Stale> {
+    pub(super) fn create_service(&mut self, service: &Service) -> Result<(), StaleProposal> {
         let meta = self.take_number(service.meta.number)?;
         if service.id != ServiceId::mint(self.state.id_seed(), meta.number) {
-            return stale("the service's id does not match its object number");
+            return stale_error("the service's id does not match its object number");
         }
         self.check_service(service.id, &service.spec, &service.endpoint)?;
         let (revision, spec_version) = (1, 1);
         let (previous, update_status) = (Vec::new(), None);
-        let (spec_since, version_since, expired_at) = (self.at, self.at, None);
+        let (spec_since, version_since, expired_at) = (self.proposed_at, self.proposed_at, None);
         let service = Service {
             meta,
             spec_since,
@@ -32,11 +32,11 @@ impl Transaction {
             rebalance: None,
             declaration: None,
             held: !service.spec.depends_on.is_empty(),
-            rollout: self.rollout(),
+            rollout: self.new_rollout(),
             pending: None,
             ..service.clone()
         };
-        self.event(Object::Service(service.id), EventKind::Created);
+        self.record_event(Object::Service(service.id), EventKind::Created);
         self.state.put_service(Arc::new(service));
         Ok(())
     }
@@ -49,8 +49,8 @@ impl Transaction {
         endpoint: &Endpoint,
         author: &str,
         rollback: Option<&Rollback>,
-    ) -> Result<(), Stale> {
-        let old = self.versioned_service(id, version)?;
+    ) -> Result<(), StaleProposal> {
+        let old = self.service_at_version(id, version)?;
         self.check_service(id, spec, endpoint)?;
         // An equivalent form of the same spec is not a revision: a rollback would return to the same spec.
         if spec.is_respelling_of(&old.spec) && *endpoint == old.endpoint && rollback.is_none() {
@@ -63,7 +63,7 @@ impl Transaction {
             number: old.revision,
             author: old.author.clone(),
             since: old.spec_since,
-            replaced_at: self.at,
+            replaced_at: self.proposed_at,
             settled: old.is_settled(),
             spec: old.spec.clone(),
         });
@@ -72,12 +72,12 @@ impl Transaction {
         service.revision += 1;
         if spec.task != old.spec.task {
             service.spec_version += 1;
-            service.version_since = self.at;
+            service.version_since = self.proposed_at;
             service.expired_at = None;
             // All of the service's tasks are placed again anyway.
             service.rebalance = None;
             if service.pending.is_none() {
-                service.rollout = self.rollout();
+                service.rollout = self.new_rollout();
             }
         }
         // Jobs are not updated, but run again. A service without tasks has nothing to update.
@@ -85,8 +85,8 @@ impl Transaction {
             let state = if rollback.is_some() { UpdateState::RollbackStarted } else { UpdateState::Updating };
             service.update_status = Some(UpdateStatus {
                 state,
-                started_at: self.at,
-                since: self.at,
+                started_at: self.proposed_at,
+                since: self.proposed_at,
                 completed_at: None,
                 message: rollback.map_or("update in progress".into(), |rollback| rollback.message.clone()),
                 failed_task: rollback.and_then(|rollback| rollback.failed_task),
@@ -95,7 +95,7 @@ impl Transaction {
             });
         }
         author.clone_into(&mut service.author);
-        service.spec_since = self.at;
+        service.spec_since = self.proposed_at;
         service.spec = spec.clone();
         service.endpoint = endpoint.clone();
         self.state.index_service(&service);
@@ -108,21 +108,21 @@ impl Transaction {
         id: ServiceId,
         version: Option<u64>,
         pending: Option<&PendingSpec>,
-    ) -> Result<(), Stale> {
-        let old = version.map_or_else(|| self.require_service(id), |it| self.versioned_service(id, it))?;
+    ) -> Result<(), StaleProposal> {
+        let old = version.map_or_else(|| self.require_service(id), |it| self.service_at_version(id, it))?;
         let mut service = Service { pending: pending.cloned().map(Box::new), ..Service::clone(&old) };
-        self.check_references(service.desired())?;
-        if service.desired().task != old.desired().task {
-            service.rollout = self.rollout();
+        self.check_references(service.desired_spec())?;
+        if service.desired_spec().task != old.desired_spec().task {
+            service.rollout = self.new_rollout();
         }
         self.put_service(service);
         Ok(())
     }
 
     /// The rollout that this entry begins.
-    fn rollout(&self) -> Rollout {
-        match self.state.level() >= crate::level::ROLLOUTS {
-            true => Rollout { index: self.index, at: self.at },
+    fn new_rollout(&self) -> Rollout {
+        match self.state.feature_level() >= crate::level::ROLLOUTS {
+            true => Rollout { index: self.index, at: self.proposed_at },
             false => Rollout::default(),
         }
     }
@@ -133,14 +133,14 @@ impl Transaction {
         spec_version: u64,
         was: UpdateState,
         status: &UpdateStatus,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleProposal> {
         let mut service = Service::clone(&*self.require_service(id)?);
         let before = service.update_status.as_ref().map(|status| status.state);
         if service.spec_version != spec_version || before != Some(was) {
-            return stale(format!("service {} has changed", service.spec.name));
+            return stale_error(format!("service {} has changed", service.spec.name));
         }
         let resumes = was.is_paused() && status.state.is_moving();
-        let since = if resumes { self.at } else { status.since };
+        let since = if resumes { self.proposed_at } else { status.since };
         service.update_status = Some(UpdateStatus { since, ..status.clone() });
         self.put_service(service);
         Ok(())
@@ -151,46 +151,46 @@ impl Transaction {
         id: ServiceId,
         since: Option<Timestamp>,
         to: Option<&Rebalance>,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleProposal> {
         let mut service = Service::clone(&*self.require_service(id)?);
         let current = service.rebalance.as_ref().map(|rebalance| rebalance.since);
         let starts_automatically = since.is_none() && to.is_some_and(|to| to.gentle);
         if since.is_some_and(|since| current != Some(since)) || (starts_automatically && current.is_some()) {
-            return stale(format!("another rebalance of service {} was requested", service.spec.name));
+            return stale_error(format!("another rebalance of service {} was requested", service.spec.name));
         }
         // A concurrent update has ended the rebalance since this change was proposed.
         if service.rebalance.is_none() && to.is_some_and(|to| !to.moving.is_empty()) {
-            return stale(format!("service {} is no longer being rebalanced", service.spec.name));
+            return stale_error(format!("service {} is no longer being rebalanced", service.spec.name));
         }
         service.rebalance = to.cloned();
         self.put_service(service);
         Ok(())
     }
 
-    pub(super) fn start_service(&mut self, id: ServiceId) -> Result<(), Stale> {
+    pub(super) fn start_service(&mut self, id: ServiceId) -> Result<(), StaleProposal> {
         let service = Service::clone(&*self.require_service(id)?);
         if !service.held {
-            return stale(format!("service {} has already started", service.spec.name));
+            return stale_error(format!("service {} has already started", service.spec.name));
         }
-        self.put_service(Service { held: false, version_since: self.at, ..service });
+        self.put_service(Service { held: false, version_since: self.proposed_at, ..service });
         Ok(())
     }
 
-    pub(super) fn expire_job(&mut self, id: ServiceId, spec_version: u64) -> Result<(), Stale> {
+    pub(super) fn expire_job(&mut self, id: ServiceId, spec_version: u64) -> Result<(), StaleProposal> {
         let mut service = Service::clone(&*self.require_service(id)?);
         if service.spec_version != spec_version || service.expired_at.is_some() {
-            return stale(format!("service {} has changed", service.spec.name));
+            return stale_error(format!("service {} has changed", service.spec.name));
         }
-        service.expired_at = Some(self.at);
+        service.expired_at = Some(self.proposed_at);
         self.put_service(service);
         Ok(())
     }
 
-    pub(super) fn remove_service(&mut self, id: ServiceId, version: u64) -> Result<(), Stale> {
-        let service = self.versioned_service(id, version)?;
+    pub(super) fn remove_service(&mut self, id: ServiceId, version: u64) -> Result<(), StaleProposal> {
+        let service = self.service_at_version(id, version)?;
         self.state.unindex_service(&service);
         self.state.services.remove(&id);
-        self.event(Object::Service(id), EventKind::Removed);
+        self.record_event(Object::Service(id), EventKind::Removed);
         let tasks: Vec<_> = self.state.tasks_of(id).map(|task| task.id).collect();
         for task in tasks {
             self.set_desired(task, Desired::Remove)?;
@@ -198,18 +198,18 @@ impl Transaction {
         Ok(())
     }
 
-    pub(super) fn create_network(&mut self, network: &Network) -> Result<(), Stale> {
+    pub(super) fn create_network(&mut self, network: &Network) -> Result<(), StaleProposal> {
         let meta = self.take_number(network.meta.number)?;
         if network.id != NetworkId::mint(self.state.id_seed(), meta.number) {
-            return stale("the network's id does not match its object number");
+            return stale_error("the network's id does not match its object number");
         }
         let clash = self.state.networks().find(|other| {
             other.name == network.name || other.vni == network.vni || other.subnet.overlaps(network.subnet)
         });
         if let Some(other) = clash {
-            return stale(format!("conflicting network {} was created concurrently", other.name));
+            return stale_error(format!("conflicting network {} was created concurrently", other.name));
         }
-        self.event(Object::Network(network.id), EventKind::Created);
+        self.record_event(Object::Network(network.id), EventKind::Created);
         self.state.put_network(Arc::new(Network { meta, declaration: None, ..network.clone() }));
         Ok(())
     }
@@ -219,22 +219,26 @@ impl Transaction {
         id: NetworkId,
         version: u64,
         isolated: bool,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleProposal> {
         let network = self.require_network(id)?;
         if network.meta.version != version {
-            return stale(format!("network {} has changed", network.name));
+            return stale_error(format!("network {} has changed", network.name));
         }
         self.put_network(Network { isolated, ..Network::clone(&network) });
         Ok(())
     }
 
-    pub(super) fn label_network(&mut self, id: NetworkId, labels: &Labels) -> Result<(), Stale> {
+    pub(super) fn set_network_labels(&mut self, id: NetworkId, labels: &Labels) -> Result<(), StaleProposal> {
         let network = Network::clone(&*self.require_network(id)?);
         self.put_network(Network { labels: labels.clone(), ..network });
         Ok(())
     }
 
-    pub(super) fn declare(&mut self, object: Object, declaration: &Declaration) -> Result<(), Stale> {
+    pub(super) fn set_declaration(
+        &mut self,
+        object: Object,
+        declaration: &Declaration,
+    ) -> Result<(), StaleProposal> {
         let declaration = Some(declaration.clone());
         match object {
             Object::Service(id) => {
@@ -250,98 +254,103 @@ impl Transaction {
                 self.put_content(Content { declaration, ..content });
             }
             Object::Cluster | Object::Node(_) | Object::Task(_) => {
-                return stale("only services, networks, secrets and configs can belong to a stack");
+                return stale_error("only services, networks, secrets and configs can belong to a stack");
             }
         }
         Ok(())
     }
 
-    pub(super) fn remove_network(&mut self, id: NetworkId) -> Result<(), Stale> {
+    pub(super) fn remove_network(&mut self, id: NetworkId) -> Result<(), StaleProposal> {
         let network = self.require_network(id)?;
         if self.state.cluster().is_some_and(|cluster| cluster.default_network == id) {
-            return stale("it is the default network");
+            return stale_error("it is the default network");
         }
-        if let Some(user) = self.state.network_user(id) {
-            return stale(format!("network {} is used by {user}", network.name));
+        if let Some(user) = self.state.describe_network_user(id) {
+            return stale_error(format!("network {} is used by {user}", network.name));
         }
         self.state.remove_gateways(|_, network| network == id);
         self.state.networks.remove(&id);
         self.state.network_names.remove(&network.name);
-        self.event(Object::Network(id), EventKind::Removed);
+        self.record_event(Object::Network(id), EventKind::Removed);
         Ok(())
     }
 
-    pub(super) fn replace_default_network(&mut self, network: &Network) -> Result<(), Stale> {
-        let Some(cluster) = self.state.cluster().cloned() else { return stale("there is no cluster") };
+    pub(super) fn replace_default_network(&mut self, network: &Network) -> Result<(), StaleProposal> {
+        let Some(cluster) = self.state.cluster().cloned() else { return stale_error("there is no cluster") };
         self.update_cluster(cluster.meta.version, |cluster| cluster.default_network = network.id)?;
         self.remove_network(cluster.default_network)?;
         self.create_network(network)
     }
 
     /// Checks that the name, networks, addresses and ports of a service are available.
-    fn check_service(&self, id: ServiceId, spec: &ServiceSpec, endpoint: &Endpoint) -> Result<(), Stale> {
-        if self.state.service_named(&spec.name).is_some_and(|other| other.id != id) {
-            return stale(format!("the name {} was taken", spec.name));
+    fn check_service(
+        &self,
+        id: ServiceId,
+        spec: &ServiceSpec,
+        endpoint: &Endpoint,
+    ) -> Result<(), StaleProposal> {
+        if self.state.service_by_name(&spec.name).is_some_and(|other| other.id != id) {
+            return stale_error(format!("the name {} was taken", spec.name));
         }
         self.check_references(spec)?;
         for (network, vip) in &endpoint.vips {
-            match self.state.owner_of(*network, *vip) {
+            match self.state.address_owner(*network, *vip) {
                 None | Some(Owner::Gateway(_)) => {}
                 Some(Owner::Service(owner)) if owner == id => {}
                 Some(Owner::Service(_) | Owner::Task(_)) => {
-                    return stale(format!("the address {vip} was taken"));
+                    return stale_error(format!("the address {vip} was taken"));
                 }
             }
         }
         for port in &endpoint.ports {
             if let Some(other) = self.state.port_holder(id, port) {
-                return stale(format!("port {} was taken by {}", port.published, other.spec.name));
+                return stale_error(format!("port {} was taken by {}", port.published, other.spec.name));
             }
         }
         let ports = &endpoint.ports;
         let twice = ports.iter().enumerate().any(|(i, port)| ports[..i].iter().any(|it| it.overlaps(port)));
-        if twice { stale("a port is published twice") } else { Ok(()) }
+        if twice { stale_error("a port is published twice") } else { Ok(()) }
     }
 
     /// Checks that the networks and the files of a spec still exist.
-    fn check_references(&self, spec: &ServiceSpec) -> Result<(), Stale> {
+    fn check_references(&self, spec: &ServiceSpec) -> Result<(), StaleProposal> {
         if let Some(network) = spec.task.networks.iter().find(|id| self.state.network(**id).is_none()) {
-            return stale(format!("network {network} is gone"));
+            return stale_error(format!("network {network} is gone"));
         }
-        match spec.task.payloads().find(|payload| self.state.payload(*payload).is_none()) {
-            Some(payload) => stale(format!("payload {payload} is gone")),
+        match spec.task.payload_ids().find(|payload| self.state.payload(*payload).is_none()) {
+            Some(payload) => stale_error(format!("payload {payload} is gone")),
             None => Ok(()),
         }
     }
 
-    fn require_service(&self, id: ServiceId) -> Result<Arc<Service>, Stale> {
-        self.state.services.get(&id).cloned().ok_or_else(|| Stale(format!("service {id} is gone")))
+    fn require_service(&self, id: ServiceId) -> Result<Arc<Service>, StaleProposal> {
+        self.state.services.get(&id).cloned().ok_or_else(|| StaleProposal(format!("service {id} is gone")))
     }
 
-    fn require_network(&self, id: NetworkId) -> Result<Arc<Network>, Stale> {
-        self.state.networks.get(&id).cloned().ok_or_else(|| Stale(format!("network {id} is gone")))
+    fn require_network(&self, id: NetworkId) -> Result<Arc<Network>, StaleProposal> {
+        self.state.networks.get(&id).cloned().ok_or_else(|| StaleProposal(format!("network {id} is gone")))
     }
 
     fn put_network(&mut self, mut network: Network) {
         network.meta.version = self.index;
-        network.meta.updated_at = self.at;
-        self.event(Object::Network(network.id), EventKind::Updated);
+        network.meta.updated_at = self.proposed_at;
+        self.record_event(Object::Network(network.id), EventKind::Updated);
         self.state.networks.insert(network.id, Arc::new(network));
     }
 
-    fn versioned_service(&self, id: ServiceId, version: u64) -> Result<Arc<Service>, Stale> {
+    fn service_at_version(&self, id: ServiceId, version: u64) -> Result<Arc<Service>, StaleProposal> {
         let service = self.require_service(id)?;
         if service.meta.version == version {
             Ok(service)
         } else {
-            stale(format!("service {} has changed", service.spec.name))
+            stale_error(format!("service {} has changed", service.spec.name))
         }
     }
 
     fn put_service(&mut self, mut service: Service) {
         service.meta.version = self.index;
-        service.meta.updated_at = self.at;
-        self.event(Object::Service(service.id), EventKind::Updated);
+        service.meta.updated_at = self.proposed_at;
+        self.record_event(Object::Service(service.id), EventKind::Updated);
         self.state.services.insert(service.id, Arc::new(service));
     }
 }
@@ -358,13 +367,13 @@ impl crate::state::State {
     }
 
     /// Describes an object that uses a network, for messages.
-    pub fn network_user(&self, network: NetworkId) -> Option<String> {
+    pub fn describe_network_user(&self, network: NetworkId) -> Option<String> {
         let joins = |spec: &ServiceSpec| spec.task.networks.contains(&network);
-        let service = self.services().find(|service| joins(&service.spec) || joins(service.desired()));
+        let service = self.services().find(|service| joins(&service.spec) || joins(service.desired_spec()));
         if let Some(service) = service {
             return Some(format!("service {}", service.spec.name));
         }
-        self.owners_in(network).find_map(|(_, owner)| match owner {
+        self.address_owners(network).find_map(|(_, owner)| match owner {
             Owner::Task(task) => Some(format!("task {task}")),
             Owner::Service(_) | Owner::Gateway(_) => None,
         })

@@ -3,24 +3,24 @@
 use super::{Transaction, reason};
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::matching;
-use crate::model::{Actor, Claims, Desired, GenericResource, Observed, Step, Task};
+use crate::model::{Actor, Desired, GenericResource, Observed, ResourceClaims, Step, Task};
 use crate::model::{PendingReason, TaskSpec, TaskStatus, Transition};
-use crate::state::{EventKind, NewTask, Object, Owner, Report, Stale, State, stale};
+use crate::state::{EventKind, NewTask, Object, Owner, Report, StaleProposal, State, stale_error};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 impl Transaction {
-    pub(super) fn create_task(&mut self, new: &NewTask) -> Result<(), Stale> {
+    pub(super) fn create_task(&mut self, new: &NewTask) -> Result<(), StaleProposal> {
         let meta = self.take_number(new.number)?;
         if new.id != TaskId::mint(self.state.id_seed(), meta.number) {
-            return stale("the task's id does not match its object number");
+            return stale_error("the task's id does not match its object number");
         }
         let Some(service) = self.state.service(new.service) else {
-            return stale(format!("service {} is gone", new.service));
+            return stale_error(format!("service {} is gone", new.service));
         };
         if service.spec_version != new.spec_version {
-            return stale(format!("service {} has changed", service.spec.name));
+            return stale_error(format!("service {} has changed", service.spec.name));
         }
         // A task with a readiness probe is not ready before the probe has succeeded.
         let unready = service.spec.task.containers.iter().any(|container| container.readiness.is_some());
@@ -35,41 +35,45 @@ impl Transaction {
             node: None,
             desired: new.desired,
             observed: Observed::New,
-            status: TaskStatus { at: self.at, unready, ..TaskStatus::default() },
+            status: TaskStatus { at: self.proposed_at, unready, ..TaskStatus::default() },
             addresses: Vec::new(),
-            claims: Claims::new(),
+            claims: ResourceClaims::new(),
             note: String::new(),
             start_at: new.start_at,
             restarts: new.restarts,
             failures: new.failures,
             history: vec![Transition {
                 to: Step::Observed(Observed::New),
-                at: self.at,
+                at: self.proposed_at,
                 index: self.index,
                 by: Actor::Managers,
-                why: reason::of_creation(service, new),
+                why: reason::creation_reason(service, new),
             }],
         };
         self.state.index_task(&task);
-        self.event(Object::Task(task.id), EventKind::Created);
+        self.record_event(Object::Task(task.id), EventKind::Created);
         self.state.put_task(Arc::new(task));
         Ok(())
     }
 
-    pub(super) fn allocate(&mut self, id: TaskId, addresses: &[(NetworkId, Ipv4Addr)]) -> Result<(), Stale> {
+    pub(super) fn allocate(
+        &mut self,
+        id: TaskId,
+        addresses: &[(NetworkId, Ipv4Addr)],
+    ) -> Result<(), StaleProposal> {
         if self.require_task(id)?.observed != Observed::New {
-            return stale(format!("task {id} already has addresses"));
+            return stale_error(format!("task {id} already has addresses"));
         }
         for (network, address) in addresses {
             if self.state.network(*network).is_none() {
-                return stale(format!("network {network} is gone"));
+                return stale_error(format!("network {network} is gone"));
             }
             if self.state.is_taken(*network, *address) {
-                return stale(format!("the address {address} was taken"));
+                return stale_error(format!("the address {address} was taken"));
             }
             self.state.take_address(*network, *address, Owner::Task(id));
         }
-        let at = self.at;
+        let at = self.proposed_at;
         self.change_task(id, |task| {
             task.addresses = addresses.to_vec();
             task.observed = Observed::Pending;
@@ -79,22 +83,27 @@ impl Transaction {
         })
     }
 
-    pub(super) fn assign(&mut self, id: TaskId, node: NodeId, claims: &Claims) -> Result<(), Stale> {
+    pub(super) fn assign_task(
+        &mut self,
+        id: TaskId,
+        node: NodeId,
+        claims: &ResourceClaims,
+    ) -> Result<(), StaleProposal> {
         let task = self.require_task(id)?;
         if task.observed != Observed::Pending || task.node.is_some() || !task.is_wanted() {
-            return stale(format!("task {id} is not waiting for a node"));
+            return stale_error(format!("task {id} is not waiting for a node"));
         }
         let open = self.state.node(node).is_some_and(|node| node.accepts_tasks());
         if !open {
-            return stale(format!("node {node} does not accept tasks"));
+            return stale_error(format!("node {node} does not accept tasks"));
         }
-        if !self.state.node(node).is_some_and(|node| matching::may_stay(&task.spec.placement, node)) {
-            return stale(format!("the labels or taints of node {node} have changed"));
+        if !self.state.node(node).is_some_and(|node| matching::may_stay_on_node(&task.spec.placement, node)) {
+            return stale_error(format!("the labels or taints of node {node} have changed"));
         }
         if !claims.is_empty() {
             self.check_claims(node, claims)?;
         }
-        let at = self.at;
+        let at = self.proposed_at;
         self.change_task(id, |task| {
             task.claims.clone_from(claims);
             task.node = Some(node);
@@ -107,16 +116,16 @@ impl Transaction {
         Ok(())
     }
 
-    pub(super) fn update_in_place(&mut self, id: TaskId, spec_version: u64) -> Result<(), Stale> {
+    pub(super) fn update_in_place(&mut self, id: TaskId, spec_version: u64) -> Result<(), StaleProposal> {
         let task = self.require_task(id)?;
         let Some(service) = self.state.service(task.service) else {
-            return stale(format!("service {} is gone", task.service));
+            return stale_error(format!("service {} is gone", task.service));
         };
         if service.spec_version != spec_version {
-            return stale(format!("service {} has changed", service.spec.name));
+            return stale_error(format!("service {} has changed", service.spec.name));
         }
         if !task.is_live() || !task.spec.can_become(&service.spec.task) {
-            return stale(format!("task {id} has to be replaced"));
+            return stale_error(format!("task {id} has to be replaced"));
         }
         let spec = service.spec.task.clone();
         self.change_task(id, |task| {
@@ -125,14 +134,18 @@ impl Transaction {
         })
     }
 
-    pub(super) fn shorten_stop(&mut self, service: ServiceId, grace: Duration) -> Result<(), Stale> {
+    pub(super) fn shorten_stop_grace(
+        &mut self,
+        service: ServiceId,
+        grace: Duration,
+    ) -> Result<(), StaleProposal> {
         let slower: Vec<_> = self.state.slower_to_stop(service, grace).cloned().collect();
         // Most tasks of a service share one spec; preserve that sharing.
         let mut last: Option<(Arc<TaskSpec>, Arc<TaskSpec>)> = None;
         for task in slower {
             let existing = last.take().filter(|(before, _)| Arc::ptr_eq(before, &task.spec));
-            let (before, after) =
-                existing.unwrap_or_else(|| (task.spec.clone(), Arc::new(task.spec.stopping_within(grace))));
+            let (before, after) = existing
+                .unwrap_or_else(|| (task.spec.clone(), Arc::new(task.spec.with_max_stop_grace(grace))));
             self.change_task(task.id, |task| task.spec = after.clone())?;
             last = Some((before, after));
         }
@@ -140,7 +153,7 @@ impl Transaction {
     }
 
     /// Whether a node has these named resources, and no other task holds them.
-    fn check_claims(&self, node: NodeId, claims: &Claims) -> Result<(), Stale> {
+    fn check_claims(&self, node: NodeId, claims: &ResourceClaims) -> Result<(), StaleProposal> {
         let stocks = self.state.node(node).map(|node| &node.description.generic);
         for (kind, names) in claims {
             let there = match stocks.and_then(|stocks| stocks.get(kind)) {
@@ -153,26 +166,28 @@ impl Transaction {
                 .filter(|task| task.is_live())
                 .any(|task| task.claims.get(kind).is_some_and(|held| !held.is_disjoint(names)));
             if !there || taken {
-                return stale(format!("the requested {kind} resources are not available on node {node}"));
+                return stale_error(format!(
+                    "the requested {kind} resources are not available on node {node}"
+                ));
             }
         }
         Ok(())
     }
 
-    pub(super) fn note(
+    pub(super) fn set_pending_reason(
         &mut self,
         id: TaskId,
         note: &str,
         reason: Option<PendingReason>,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleProposal> {
         self.require_task(id)?;
         self.change_task(id, |task| (task.note, task.status.pending_reason) = (note.into(), reason))
     }
 
-    pub(super) fn set_desired(&mut self, id: TaskId, desired: Desired) -> Result<(), Stale> {
+    pub(super) fn set_desired(&mut self, id: TaskId, desired: Desired) -> Result<(), StaleProposal> {
         let task = self.require_task(id)?;
         if desired < task.desired {
-            return stale(format!("the desired state of task {id} is already {}", task.desired));
+            return stale_error(format!("the desired state of task {id} is already {}", task.desired));
         }
         if desired == task.desired {
             return Ok(());
@@ -181,21 +196,21 @@ impl Transaction {
         self.move_task(id, Actor::Managers, why, |task| task.desired = desired)
     }
 
-    pub(super) fn report(&mut self, report: &Report) -> Result<(), Stale> {
+    pub(super) fn apply_report(&mut self, report: &Report) -> Result<(), StaleProposal> {
         let Some(task) = self.state.task(report.task).cloned() else { return Ok(()) };
         if !report.is_change(&task) {
             return Ok(());
         }
-        let at = self.at;
+        let at = self.proposed_at;
         let moved = report.observed != task.observed;
-        self.move_task(report.task, Actor::Node, reason::of_report(report), |task| {
+        self.move_task(report.task, Actor::Node, reason::report_reason(report), |task| {
             if moved {
                 task.status.at = at;
             }
             task.observed = report.observed;
             task.status.health = report.health;
             task.status.unready = report.ready.map_or(task.status.unready, |ready| !ready);
-            if task.serves() && task.status.running_at.is_none() {
+            if task.is_serving() && task.status.running_at.is_none() {
                 task.status.running_at = Some(at);
             }
             task.status.message.clone_from(&report.message);
@@ -210,13 +225,18 @@ impl Transaction {
         Ok(())
     }
 
-    pub(super) fn end_task(&mut self, id: TaskId, observed: Observed, message: &str) -> Result<(), Stale> {
+    pub(super) fn end_task(
+        &mut self,
+        id: TaskId,
+        observed: Observed,
+        message: &str,
+    ) -> Result<(), StaleProposal> {
         let task = self.require_task(id)?;
         if task.observed.is_terminal() || !observed.is_terminal() {
-            return stale(format!("task {id} is {}", task.observed));
+            return stale_error(format!("task {id} is {}", task.observed));
         }
-        let at = self.at;
-        self.move_task(id, Actor::Managers, reason::cut(message), |task| {
+        let at = self.proposed_at;
+        self.move_task(id, Actor::Managers, reason::truncate_reason(message), |task| {
             task.observed = observed;
             task.status.at = at;
             task.status.message = message.into();
@@ -230,13 +250,13 @@ impl Transaction {
         Ok(())
     }
 
-    pub(super) fn remove_task(&mut self, id: TaskId) -> Result<(), Stale> {
+    pub(super) fn remove_task(&mut self, id: TaskId) -> Result<(), StaleProposal> {
         let task = self.require_task(id)?;
         if task.is_live() {
-            return stale(format!("task {id} has not stopped"));
+            return stale_error(format!("task {id} has not stopped"));
         }
         self.state.unindex_task(&task);
-        self.event(Object::Task(id), EventKind::Removed);
+        self.record_event(Object::Task(id), EventKind::Removed);
         Ok(())
     }
 
@@ -249,11 +269,11 @@ impl Transaction {
         }
     }
 
-    fn require_task(&self, id: TaskId) -> Result<Arc<Task>, Stale> {
-        self.state.tasks.get(&id).cloned().ok_or_else(|| Stale(format!("task {id} is gone")))
+    fn require_task(&self, id: TaskId) -> Result<Arc<Task>, StaleProposal> {
+        self.state.tasks.get(&id).cloned().ok_or_else(|| StaleProposal(format!("task {id} is gone")))
     }
 
-    fn change_task(&mut self, id: TaskId, change: impl FnOnce(&mut Task)) -> Result<(), Stale> {
+    fn change_task(&mut self, id: TaskId, change: impl FnOnce(&mut Task)) -> Result<(), StaleProposal> {
         self.move_task(id, Actor::Managers, Box::default(), change)
     }
 
@@ -264,8 +284,8 @@ impl Transaction {
         by: Actor,
         why: Box<str>,
         change: impl FnOnce(&mut Task),
-    ) -> Result<(), Stale> {
-        let (index, at) = (self.index, self.at);
+    ) -> Result<(), StaleProposal> {
+        let (index, at) = (self.index, self.proposed_at);
         let mut task = Task::clone(&*self.require_task(id)?);
         let before = (task.desired, task.observed);
         change(&mut task);
@@ -274,7 +294,7 @@ impl Transaction {
             (_, observed) if observed != before.1 => Some(Step::Observed(observed)),
             _ => None,
         };
-        if let Some(to) = step.filter(|_| task.history.len() < Transition::MAX) {
+        if let Some(to) = step.filter(|_| task.history.len() < Transition::MAX_PER_TASK) {
             // The history is copied for each step, so spare capacity would never be used.
             task.history.reserve_exact(1);
             task.history.push(Transition { to, at, index, by, why });
@@ -282,7 +302,7 @@ impl Transaction {
         task.meta.version = index;
         task.meta.updated_at = at;
         self.state.put_task(Arc::new(task));
-        self.event(Object::Task(id), EventKind::Updated);
+        self.record_event(Object::Task(id), EventKind::Updated);
         Ok(())
     }
 }

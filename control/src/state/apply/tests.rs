@@ -1,5 +1,5 @@
 use crate::model::*;
-use crate::state::{Change, Event, EventKind, Object, Owner, State};
+use crate::state::{Change, EventKind, Object, ObjectEvent, Owner, State};
 use crate::testing::{Testbed, init, port, spec, with_task};
 
 /// A cluster with two nodes and a service of two running tasks.
@@ -108,7 +108,7 @@ fn seats_in_the_consensus_group_are_never_given_twice() {
 fn two_demotions_at_once_leave_a_manager() {
     let mut testbed = Testbed::new();
     let node = testbed.node("m2", 1024);
-    let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
+    let bootstrap_node = crate::admission::bootstrap_ids(init().id_seed).1;
     let set = |testbed: &Testbed, node, role| {
         let version = testbed.state.node(node).expect("a member").meta.version;
         let (availability, labels) = (Availability::Active, Labels::new());
@@ -151,9 +151,9 @@ fn an_ended_task_gives_its_addresses_back() {
     let (mut testbed, service) = running();
     let task = testbed.tasks(service)[0].clone();
     let (network, address) = task.addresses[0];
-    assert_eq!(testbed.state.owner_of(network, address), Some(Owner::Task(task.id)));
+    assert_eq!(testbed.state.address_owner(network, address), Some(Owner::Task(task.id)));
     testbed.report(task.id, Observed::Failed);
-    assert_eq!(testbed.state.owner_of(network, address), None);
+    assert_eq!(testbed.state.address_owner(network, address), None);
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn watchers_learn_which_objects_changed() {
     let task = testbed.tasks(service)[0].clone();
     let change = Change::SetDesired { task: task.id, desired: Desired::Shutdown };
     let applied = testbed.commit(vec![change]).expect("in time");
-    assert_eq!(applied.events, [Event { object: Object::Task(task.id), kind: EventKind::Updated }]);
+    assert_eq!(applied.events, [ObjectEvent { object: Object::Task(task.id), kind: EventKind::Updated }]);
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn a_cluster_begins_once() {
     let cluster = testbed.state.cluster().expect("it exists");
     assert_eq!(
         (cluster.id, testbed.state.nodes().next().expect("the founder").id),
-        crate::admission::first_ids(7)
+        crate::admission::bootstrap_ids(7)
     );
     assert_eq!(
         testbed.state.network(cluster.default_network).expect("it exists").subnet.to_string(),
@@ -240,7 +240,7 @@ fn a_secret_is_not_printed() {
 fn a_surviving_manager_is_alone_and_returning_ones_get_new_seats() {
     let mut testbed = Testbed::new();
     let other = testbed.node("m2", 1024);
-    let bootstrap_node = crate::admission::first_ids(init().id_seed).1;
+    let bootstrap_node = crate::admission::bootstrap_ids(init().id_seed).1;
     let node = |testbed: &Testbed, id| testbed.state.node(id).expect("a member").clone();
     let set = |testbed: &Testbed, role, availability| {
         let (version, labels) = (node(testbed, other).meta.version, Labels::new());
@@ -261,7 +261,7 @@ fn a_surviving_manager_is_alone_and_returning_ones_get_new_seats() {
         (raft_id, addr)
     );
     assert_eq!((node(&testbed, other).raft, node(&testbed, other).role), (None, Role::Manager));
-    assert_eq!(testbed.state.managers(), 1);
+    assert_eq!(testbed.state.manager_count(), 1);
 
     // An unrelated change to the manager does not give it a Raft member ID.
     let drain = set(&testbed, Role::Manager, Availability::Drain);

@@ -2,7 +2,7 @@
 
 use super::Transaction;
 use crate::model::{Volume, VolumeReport};
-use crate::state::{Stale, stale};
+use crate::state::{StaleProposal, stale_error};
 use std::sync::Arc;
 
 impl Transaction {
@@ -12,11 +12,11 @@ impl Transaction {
         version: u64,
         volume: Option<&Volume>,
         restart: bool,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleProposal> {
         let existing = self.state.volume(name).map_or(0, |existing| existing.version);
         // An earlier change in this proposal may have set the version to the log index, which the proposer cannot know.
         if existing != version && existing != self.index {
-            return stale(format!("volume {name} has changed"));
+            return stale_error(format!("volume {name} has changed"));
         }
         let Some(volume) = volume else {
             self.state.cluster_volumes.remove(name);

@@ -11,18 +11,18 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 /// The names of the measured directories.
-pub const IMAGES: &str = "images";
-pub const VOLUMES: &str = "volumes";
-pub const CONTAINERS: &str = "containers";
+pub const IMAGES_LABEL: &str = "images";
+pub const VOLUMES_LABEL: &str = "volumes";
+pub const CONTAINERS_LABEL: &str = "containers";
 
 /// The directory in the image store whose entries never change once they exist.
-const LAYERS: &str = "layers";
+const LAYERS_DIR: &str = "layers";
 /// The unit of the kernel's block counts, whatever the file system's block size.
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 
 /// The sizes of unpacked layers in bytes, by the names of their directories. Each is measured only once.
 #[derive(Debug, Default)]
-pub struct Layers(Mutex<BTreeMap<OsString, u64>>);
+pub struct LayerSizeCache(Mutex<BTreeMap<OsString, u64>>);
 
 /// The error when measuring takes too long.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,16 +30,16 @@ struct DeadlineExceeded;
 
 /// The free space on the file systems of these directories. With a `deadline`, also the size of each directory that
 /// can be measured in time.
-pub fn disks(
+pub fn measure_disks(
     directories: &BTreeMap<&'static str, PathBuf>,
-    layers: &Layers,
+    layers: &LayerSizeCache,
     deadline: Option<Instant>,
 ) -> Vec<pb::DiskUse> {
     let disk = |(of, path): (&&'static str, &PathBuf)| {
         let stats = rustix::fs::statvfs(path).ok()?;
         let used_bytes = deadline.and_then(|deadline| {
             let disk_usage =
-                if *of == IMAGES { images(path, layers, deadline) } else { disk_usage(path, deadline) };
+                if *of == IMAGES_LABEL { images(path, layers, deadline) } else { disk_usage(path, deadline) };
             disk_usage.ok()
         });
         Some(pb::DiskUse {
@@ -52,10 +52,10 @@ pub fn disks(
     directories.iter().filter_map(disk).collect()
 }
 
-fn images(path: &Path, cached: &Layers, deadline: Instant) -> Result<u64, DeadlineExceeded> {
+fn images(path: &Path, cached: &LayerSizeCache, deadline: Instant) -> Result<u64, DeadlineExceeded> {
     let mut sum = 0;
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
-        if entry.file_name() == LAYERS {
+        if entry.file_name() == LAYERS_DIR {
             sum += cached.disk_usage(&entry.path(), deadline)?;
         } else {
             sum += disk_usage(&entry.path(), deadline)?;
@@ -64,7 +64,7 @@ fn images(path: &Path, cached: &Layers, deadline: Instant) -> Result<u64, Deadli
     Ok(sum)
 }
 
-impl Layers {
+impl LayerSizeCache {
     fn disk_usage(&self, path: &Path, deadline: Instant) -> Result<u64, DeadlineExceeded> {
         let present: BTreeSet<OsString> =
             fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.file_name()).collect();
@@ -94,7 +94,7 @@ impl Layers {
 fn disk_usage(path: &Path, deadline: Instant) -> Result<u64, DeadlineExceeded> {
     let Ok(root) = fs::symlink_metadata(path) else { return Ok(0) };
     let mut linked = BTreeSet::new();
-    let mut sum = root.blocks() * SECTOR;
+    let mut sum = root.blocks() * SECTOR_BYTES;
     let mut left = Vec::from_iter(root.is_dir().then(|| path.to_path_buf()));
     while let Some(directory) = left.pop() {
         let Ok(entries) = fs::read_dir(&directory) else { continue };
@@ -107,7 +107,7 @@ fn disk_usage(path: &Path, deadline: Instant) -> Result<u64, DeadlineExceeded> {
             if found.dev() != root.dev() || !counted {
                 continue;
             }
-            sum += found.blocks() * SECTOR;
+            sum += found.blocks() * SECTOR_BYTES;
             if found.is_dir() {
                 left.push(entry.path());
             }
@@ -142,10 +142,10 @@ mod tests {
     #[test]
     fn a_layer_is_looked_at_once_and_forgotten_when_it_has_gone() {
         let dir = tempfile::tempdir().unwrap();
-        let layer = dir.path().join(LAYERS).join("aa");
+        let layer = dir.path().join(LAYERS_DIR).join("aa");
         fs::create_dir_all(&layer).unwrap();
         fs::write(layer.join("one"), vec![1; 1 << 20]).unwrap();
-        let cached = Layers::default();
+        let cached = LayerSizeCache::default();
         let first = images(dir.path(), &cached, soon()).unwrap();
         assert!(first >= 1 << 20, "{first}");
         // A second measurement would show the new file.
@@ -159,8 +159,8 @@ mod tests {
     #[test]
     fn free_space_is_known_without_measuring_files() {
         let dir = tempfile::tempdir().unwrap();
-        let directories = [(VOLUMES, dir.path().to_path_buf())].into();
-        let disks = disks(&directories, &Layers::default(), None);
+        let directories = [(VOLUMES_LABEL, dir.path().to_path_buf())].into();
+        let disks = measure_disks(&directories, &LayerSizeCache::default(), None);
         assert!(disks[0].total_bytes > disks[0].free_bytes && disks[0].used_bytes.is_none(), "{disks:?}");
     }
 }

@@ -3,10 +3,10 @@
 
 mod rings;
 
-use super::{task_runner, used};
+use super::{task_runner, usage_since};
 use crate::{machine, machine_load};
 use prost::Message as _;
-use rings::{Measured, Measurement, Rings};
+use rings::{Measurement, MeasurementsByTask, RingBuffers};
 use rswarm_containers::executor::{Executor, UsageSample};
 use rswarm_control::time::Timestamp;
 use rswarm_netoverlay::Sockets;
@@ -38,27 +38,27 @@ pub struct History(Mutex<Samples>);
 #[derive(Debug)]
 struct Samples {
     /// The index of this process's first sample. The previous daemon's samples have lower indexes.
-    first: u64,
-    hour: Rings,
-    day: Rings,
+    first_index: u64,
+    last_hour: RingBuffers,
+    last_day: RingBuffers,
 }
 
 impl Default for History {
     fn default() -> Self {
         Self(Mutex::new(Samples {
-            first: 0,
-            hour: Rings::new(SAMPLES_PER_HOUR),
-            day: Rings::new(BUCKETS_PER_DAY),
+            first_index: 0,
+            last_hour: RingBuffers::new(SAMPLES_PER_HOUR),
+            last_day: RingBuffers::new(BUCKETS_PER_DAY),
         }))
     }
 }
 
 impl History {
     /// The history that the previous daemon handed over with its sockets, or an empty one.
-    pub fn taken_from(sockets: &mut Sockets, now: Timestamp) -> Self {
+    pub fn from_handover(sockets: &mut Sockets, now: Timestamp) -> Self {
         let Some(left) = sockets.remove(HANDOVER_NAME) else { return Self::default() };
         match read(left) {
-            Ok(left) => Self(Mutex::new(Samples::restored(left, now))),
+            Ok(left) => Self(Mutex::new(Samples::from_handover(left, now))),
             Err(error) => {
                 tracing::debug!(%error, "cannot read the resource usage history from the previous daemon");
                 Self::default()
@@ -68,11 +68,11 @@ impl History {
 
     /// Hands the samples over to the next daemon, if there are any.
     pub fn leave(&self, sockets: &mut Sockets, now: Timestamp) {
-        let left = self.samples().left(now);
+        let left = self.lock_samples().to_handover(now);
         if left.hour.is_empty() {
             return;
         }
-        match written(&left) {
+        match write_to_memfd(&left) {
             Ok(file) => drop(sockets.insert(HANDOVER_NAME.to_owned(), file)),
             Err(error) => {
                 tracing::debug!(%error, "cannot hand over the resource usage history to the next daemon")
@@ -81,58 +81,59 @@ impl History {
     }
 
     /// The samples of the last hour, or of the last day if `of_day` is set. `now` is the current time.
-    pub fn all(&self, now: Timestamp, of_day: bool) -> pb::UseHistory {
-        let samples = self.samples();
+    pub fn to_proto(&self, now: Timestamp, of_day: bool) -> pb::UseHistory {
+        let samples = self.lock_samples();
         let step_ms = SAMPLE_INTERVAL.as_millis() as u64;
         let (rings, end_ms, step_ms) = if of_day {
-            let since = samples.hour.end().saturating_sub(samples.day.end() * SAMPLES_PER_BUCKET);
-            (&samples.day, now.0.saturating_sub(since * step_ms), SAMPLES_PER_BUCKET * step_ms)
+            let since =
+                samples.last_hour.end_step().saturating_sub(samples.last_day.end_step() * SAMPLES_PER_BUCKET);
+            (&samples.last_day, now.0.saturating_sub(since * step_ms), SAMPLES_PER_BUCKET * step_ms)
         } else {
-            (&samples.hour, now.0, step_ms)
+            (&samples.last_hour, now.0, step_ms)
         };
-        pb::UseHistory { end_ms, step_ms: step_ms as u32, series: rings.messages() }
+        pb::UseHistory { end_ms, step_ms: step_ms as u32, series: rings.to_proto() }
     }
 
-    fn samples(&self) -> MutexGuard<'_, Samples> {
+    fn lock_samples(&self) -> MutexGuard<'_, Samples> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Samples {
     /// Adds the samples of a step. The first sample of a new daily bucket completes the previous bucket.
-    fn add(&mut self, step: u64, measured: Measured) {
-        if let Some(last) = self.hour.end().checked_sub(1) {
+    fn add(&mut self, step: u64, measured: MeasurementsByTask) {
+        if let Some(last) = self.last_hour.end_step().checked_sub(1) {
             let part = last / SAMPLES_PER_BUCKET;
             if step / SAMPLES_PER_BUCKET > part {
                 let steps = part * SAMPLES_PER_BUCKET..(part + 1) * SAMPLES_PER_BUCKET;
-                self.day.add(part, self.hour.means(&steps));
+                self.last_day.add(part, self.last_hour.means_by_task(&steps));
             }
         }
-        self.hour.add(step, measured);
+        self.last_hour.add(step, measured);
     }
 
-    fn left(&self, now: Timestamp) -> pb::UseLeft {
+    fn to_handover(&self, now: Timestamp) -> pb::UseLeft {
         pb::UseLeft {
             at_ms: now.0,
-            end: self.hour.end(),
-            hour: self.hour.messages(),
-            day: self.day.messages(),
-            day_end: self.day.end(),
+            end: self.last_hour.end_step(),
+            hour: self.last_hour.to_proto(),
+            day: self.last_day.to_proto(),
+            day_end: self.last_day.end_step(),
         }
     }
 
-    fn restored(left: pb::UseLeft, now: Timestamp) -> Self {
+    fn from_handover(left: pb::UseLeft, now: Timestamp) -> Self {
         let away_ms = now.0.saturating_sub(left.at_ms);
         Self {
-            first: left.end.saturating_add(away_ms / SAMPLE_INTERVAL.as_millis() as u64),
-            hour: Rings::restored(SAMPLES_PER_HOUR, left.end, left.hour),
-            day: Rings::restored(BUCKETS_PER_DAY, left.day_end, left.day),
+            first_index: left.end.saturating_add(away_ms / SAMPLE_INTERVAL.as_millis() as u64),
+            last_hour: RingBuffers::from_proto(SAMPLES_PER_HOUR, left.end, left.hour),
+            last_day: RingBuffers::from_proto(BUCKETS_PER_DAY, left.day_end, left.day),
         }
     }
 }
 
 /// Writes the message to a memfd.
-fn written(left: &pb::UseLeft) -> io::Result<OwnedFd> {
+fn write_to_memfd(left: &pb::UseLeft) -> io::Result<OwnedFd> {
     let mut file = File::from(memfd_create("rswarm-use", MemfdFlags::CLOEXEC)?);
     file.write_all(&left.encode_to_vec())?;
     Ok(file.into())
@@ -147,33 +148,40 @@ fn read(file: OwnedFd) -> io::Result<pb::UseLeft> {
 
 /// A snapshot of the kernel's counters.
 struct CounterSnapshot {
-    at: Instant,
-    machine: machine_load::Ticks,
+    taken_at: Instant,
+    machine_ticks: machine_load::CpuTicks,
     tasks: UsageSample,
 }
 
 impl CounterSnapshot {
-    async fn now(executor: &Executor) -> Self {
-        Self { at: Instant::now(), machine: machine_load::Ticks::now(), tasks: executor.in_use().await }
+    async fn capture(executor: &Executor) -> Self {
+        Self {
+            taken_at: Instant::now(),
+            machine_ticks: machine_load::CpuTicks::now(),
+            tasks: executor.sample_usage().await,
+        }
     }
 
     /// The average usage since `before`, by task.
-    fn since(&self, before: &Self) -> Measured {
+    fn usage_since(&self, before: &Self) -> MeasurementsByTask {
         let machine = pb::Used {
-            nano_cpus: self.machine.used_since(before.machine, machine::nano_cpus()),
-            memory_bytes: machine_load::memory().1,
+            nano_cpus: self.machine_ticks.used_since(before.machine_ticks, machine::nano_cpus()),
+            memory_bytes: machine_load::memory_total_and_used().1,
             pids: 0,
         };
-        let passed = self.at - before.at;
-        let tasks = self.tasks.each.iter().filter_map(|(id, now)| {
-            let task = task_runner::task_of(id)?;
-            Some((task.to_string(), rounded(used(now, before.tasks.each.get(id), passed))))
+        let passed = self.taken_at - before.taken_at;
+        let tasks = self.tasks.by_container.iter().filter_map(|(id, now)| {
+            let task = task_runner::parse_task_id(id)?;
+            Some((
+                task.to_string(),
+                to_measurement(usage_since(now, before.tasks.by_container.get(id), passed)),
+            ))
         });
-        std::iter::once((String::new(), rounded(machine))).chain(tasks).collect()
+        std::iter::once((String::new(), to_measurement(machine))).chain(tasks).collect()
     }
 }
 
-fn rounded(used: pb::Used) -> Measurement {
+fn to_measurement(used: pb::Used) -> Measurement {
     let number = |value: u64| u32::try_from(value).unwrap_or(u32::MAX - 1);
     Measurement {
         milli_cpus: number(used.nano_cpus / 1_000_000),
@@ -182,8 +190,8 @@ fn rounded(used: pb::Used) -> Measurement {
 }
 
 /// Samples resource usage until `stop` is canceled.
-pub async fn keep(executor: Arc<Executor>, history: Arc<History>, stop: CancellationToken) {
-    let (begun, first) = (Instant::now(), history.samples().first);
+pub async fn run_sampler(executor: Arc<Executor>, history: Arc<History>, stop: CancellationToken) {
+    let (begun, first) = (Instant::now(), history.lock_samples().first_index);
     let mut steps = interval(SAMPLE_INTERVAL);
     steps.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut before: Option<CounterSnapshot> = None;
@@ -192,10 +200,10 @@ pub async fn keep(executor: Arc<Executor>, history: Arc<History>, stop: Cancella
             () = stop.cancelled() => return,
             _ = steps.tick() => {}
         }
-        let now = CounterSnapshot::now(&executor).await;
+        let now = CounterSnapshot::capture(&executor).await;
         if let Some(before) = &before {
             let step = first.saturating_add(begun.elapsed().as_secs() / SAMPLE_INTERVAL.as_secs());
-            history.samples().add(step, now.since(before));
+            history.lock_samples().add(step, now.usage_since(before));
         }
         before = Some(now);
     }
@@ -209,7 +217,7 @@ mod tests {
     fn measured(history: &History, steps: std::ops::Range<u64>) {
         for step in steps {
             let value = Measurement { milli_cpus: step as u32, memory_kib: 1 };
-            history.samples().add(step, [(String::new(), value)].into());
+            history.lock_samples().add(step, [(String::new(), value)].into());
         }
     }
 
@@ -222,16 +230,16 @@ mod tests {
         let history = History::default();
         measured(&history, 0..30);
         let now = Timestamp(10_000_000);
-        assert!(history.all(now, true).series.is_empty(), "the first part is not complete");
+        assert!(history.to_proto(now, true).series.is_empty(), "the first part is not complete");
         // A bucket's last sample may be missing, and so may whole buckets.
         measured(&history, 30..59);
         measured(&history, 125..127);
-        let day = history.all(now, true);
+        let day = history.to_proto(now, true);
         assert_eq!(shown(&day), [14, 44]);
         assert_eq!((day.step_ms, day.end_ms), (300_000, now.0 - 67 * 10_000));
         measured(&history, 127..30 * 400);
-        assert_eq!(shown(&history.all(now, true)).len(), BUCKETS_PER_DAY);
-        let hour = history.all(now, false);
+        assert_eq!(shown(&history.to_proto(now, true)).len(), BUCKETS_PER_DAY);
+        let hour = history.to_proto(now, false);
         assert_eq!((shown(&hour).len(), hour.step_ms, hour.end_ms), (SAMPLES_PER_HOUR, 10_000, now.0));
     }
 
@@ -244,13 +252,13 @@ mod tests {
         measured(&history, 0..100);
         history.leave(&mut sockets, now);
 
-        let next = History::taken_from(&mut sockets, Timestamp(now.0 + 25_000));
+        let next = History::from_handover(&mut sockets, Timestamp(now.0 + 25_000));
         assert!(sockets.is_empty());
-        assert_eq!(next.samples().first, 102, "two steps have passed without a daemon");
-        assert_eq!(next.all(now, true), history.all(now, true));
-        assert_eq!(next.all(now, false), history.all(now, false));
+        assert_eq!(next.lock_samples().first_index, 102, "two steps have passed without a daemon");
+        assert_eq!(next.to_proto(now, true), history.to_proto(now, true));
+        assert_eq!(next.to_proto(now, false), history.to_proto(now, false));
         measured(&next, 103..121);
-        let (hour, day) = (next.all(now, false), next.all(now, true));
+        let (hour, day) = (next.to_proto(now, false), next.to_proto(now, true));
         assert_eq!(shown(&hour)[98..105], [98, 99, u32::MAX, u32::MAX, u32::MAX, 103, 104]);
         assert_eq!(shown(&day).len(), 4, "the part of the restart is there, too");
     }
@@ -260,7 +268,7 @@ mod tests {
         let mut file = File::from(memfd_create("rswarm-use", MemfdFlags::CLOEXEC).expect("a file"));
         file.write_all(b"nonsense").expect("it takes everything");
         let mut sockets = Sockets::from([(HANDOVER_NAME.to_owned(), file.into())]);
-        let history = History::taken_from(&mut sockets, Timestamp(0));
-        assert!(history.all(Timestamp(0), false).series.is_empty());
+        let history = History::from_handover(&mut sockets, Timestamp(0));
+        assert!(history.to_proto(Timestamp(0), false).series.is_empty());
     }
 }

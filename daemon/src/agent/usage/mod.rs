@@ -6,12 +6,12 @@ pub mod history;
 
 use super::task_runner;
 use crate::{machine, machine_load};
-pub use files::Layers;
+pub use files::LayerSizeCache;
 use history::History;
 use rswarm_containers::executor::{Executor, Usage};
 use rswarm_containers::host_path;
 use rswarm_containers::image::Store;
-use rswarm_containers::volume::Volumes;
+use rswarm_containers::volume::VolumeStore;
 use rswarm_proto::v1 as pb;
 use rswarm_shim::huge_pages;
 use std::collections::BTreeMap;
@@ -28,8 +28,8 @@ const DISK_USAGE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct UsageCollector {
     executor: Arc<Executor>,
     images: Arc<Store>,
-    volumes: Arc<Volumes>,
-    layers: Arc<Layers>,
+    volumes: Arc<VolumeStore>,
+    layers: Arc<LayerSizeCache>,
     history: Arc<History>,
     run_dir: PathBuf,
 }
@@ -39,7 +39,7 @@ impl UsageCollector {
     pub fn new(
         executor: Arc<Executor>,
         images: Arc<Store>,
-        volumes: Arc<Volumes>,
+        volumes: Arc<VolumeStore>,
         history: Arc<History>,
         run_dir: PathBuf,
     ) -> Self {
@@ -47,7 +47,7 @@ impl UsageCollector {
     }
 
     /// The volume store.
-    pub fn volumes(&self) -> Arc<Volumes> {
+    pub fn volumes(&self) -> Arc<VolumeStore> {
         self.volumes.clone()
     }
 
@@ -55,51 +55,51 @@ impl UsageCollector {
     /// or the gateway's counts.
     pub async fn measure(&self, request: pb::UseRequest) -> pb::NodeUse {
         if request.history {
-            let history = Some(self.history.all(crate::clock::now(), request.day));
+            let history = Some(self.history.to_proto(crate::clock::now(), request.day));
             return pb::NodeUse { history, ..Default::default() };
         }
         if request.http {
-            let http = Some(crate::gateway::counts(&self.run_dir).await);
+            let http = Some(crate::gateway::read_counts(&self.run_dir).await);
             return pb::NodeUse { http, ..Default::default() };
         }
         let disks = {
-            let directories = self.directories();
+            let directories = self.measured_directories();
             let layers = self.layers.clone();
             let until = request.files.then(|| Instant::now() + DISK_USAGE_TIMEOUT);
             // The directory walk may hang on a file system that an administrator has mounted in a volume.
             let pool = if request.files { "disk usage" } else { "free space" };
-            let measured = host_path::run(pool, move || files::disks(&directories, &layers, until));
+            let measured = host_path::run(pool, move || files::measure_disks(&directories, &layers, until));
             crate::background::spawn(tokio::time::timeout(
                 DISK_USAGE_TIMEOUT + host_path::STALL_TIMEOUT,
                 measured,
             ))
         };
         let (ticks, begun, before) =
-            (machine_load::Ticks::now(), Instant::now(), self.executor.in_use().await);
+            (machine_load::CpuTicks::now(), Instant::now(), self.executor.sample_usage().await);
         tokio::time::sleep(CPU_SAMPLE_DURATION).await;
-        let (elapsed, after) = (begun.elapsed(), self.executor.in_use().await);
+        let (elapsed, after) = (begun.elapsed(), self.executor.sample_usage().await);
         let total = pb::Used {
             nano_cpus: machine::nano_cpus(),
             memory_bytes: machine::memory_bytes(),
-            pids: machine_load::processes().0,
+            pids: machine_load::process_limit_and_count().0,
         };
         let machine = pb::Used {
-            nano_cpus: machine_load::Ticks::now().used_since(ticks, total.nano_cpus),
-            memory_bytes: machine_load::memory().1,
-            pids: machine_load::processes().1,
+            nano_cpus: machine_load::CpuTicks::now().used_since(ticks, total.nano_cpus),
+            memory_bytes: machine_load::memory_total_and_used().1,
+            pids: machine_load::process_limit_and_count().1,
         };
-        let tasks = after.all.map(|now| used(&now, before.all.as_ref(), elapsed));
-        let each = after.each.iter().filter(|_| request.tasks).filter_map(|(id, now)| {
-            let task = task_runner::task_of(id)?;
-            Some((task.to_string(), used(now, before.each.get(id), elapsed)))
+        let tasks = after.total.map(|now| usage_since(&now, before.total.as_ref(), elapsed));
+        let each = after.by_container.iter().filter(|_| request.tasks).filter_map(|(id, now)| {
+            let task = task_runner::parse_task_id(id)?;
+            Some((task.to_string(), usage_since(now, before.by_container.get(id), elapsed)))
         });
         let each = each.collect();
         let disks = match disks.await {
             Ok(Ok(Ok(disks))) => disks,
             _ => Vec::new(),
         };
-        let huge_pages = huge_pages::sizes().into_iter().map(|size| {
-            let (all, free) = huge_pages::pages(size);
+        let huge_pages = huge_pages::supported_sizes().into_iter().map(|size| {
+            let (all, free) = huge_pages::page_counts(size);
             let bytes = |pages: u64| pages.saturating_mul(size);
             pb::HugePagesUse { page_bytes: size, total_bytes: bytes(all), free_bytes: bytes(free) }
         });
@@ -117,11 +117,11 @@ impl UsageCollector {
     }
 
     /// The measured directories by name.
-    fn directories(&self) -> BTreeMap<&'static str, PathBuf> {
+    fn measured_directories(&self) -> BTreeMap<&'static str, PathBuf> {
         [
-            (files::IMAGES, self.images.directory()),
-            (files::VOLUMES, self.volumes.directory()),
-            (files::CONTAINERS, &self.executor.directory()),
+            (files::IMAGES_LABEL, self.images.directory()),
+            (files::VOLUMES_LABEL, self.volumes.directory()),
+            (files::CONTAINERS_LABEL, &self.executor.containers_dir()),
         ]
         .map(|(name, path)| (name, path.to_path_buf()))
         .into()
@@ -130,7 +130,7 @@ impl UsageCollector {
 
 /// The resources used by a container since `before`; a container that has started since then counts from
 /// zero.
-fn used(now: &Usage, before: Option<&Usage>, elapsed: Duration) -> pb::Used {
+fn usage_since(now: &Usage, before: Option<&Usage>, elapsed: Duration) -> pb::Used {
     let cpu_ns = now.cpu_ns.saturating_sub(before.map_or(0, |before| before.cpu_ns));
     let nano_cpus = u128::from(cpu_ns) * 1_000_000_000 / elapsed.as_nanos().max(1);
     pb::Used { nano_cpus: nano_cpus as u64, memory_bytes: now.memory_bytes, pids: now.pids }

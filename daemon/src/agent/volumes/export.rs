@@ -1,10 +1,10 @@
 //! Measures this node's volume copies, and exports their files as an archive.
 
-use super::{NodeVolumes, blocking, wire};
-use crate::rpc::{Sink, Stream, streamed};
+use super::{NodeVolumes, run_blocking, wire};
+use crate::rpc::{Sink, Stream, stream_from_channel};
 use pb::measure_volumes_response::Copy;
 use rswarm_containers::host_path;
-use rswarm_containers::volume::sync::{archive, usage};
+use rswarm_containers::volume::sync::{archive, measure_tree};
 use rswarm_control::model::CopyLocation;
 use rswarm_proto::v1 as pb;
 use std::io::{self, BufWriter, Write};
@@ -12,10 +12,10 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 /// The subdirectory of a volume copy that is mounted into containers.
-const DATA: &str = "_data";
+const DATA_DIR: &str = "_data";
 
 pub(in crate::agent) async fn measure(volumes: &NodeVolumes, moves_only: bool) -> Result<Vec<Copy>, Status> {
-    let of_move = |((name, generation), incoming): (&(String, u64), &super::Incoming)| Copy {
+    let of_move = |((name, generation), incoming): (&(String, u64), &super::IncomingMove)| Copy {
         name: name.clone(),
         location: pb::CopyLocation::Incoming.into(),
         generation: *generation,
@@ -23,19 +23,21 @@ pub(in crate::agent) async fn measure(volumes: &NodeVolumes, moves_only: bool) -
         total_bytes: incoming.total_bytes,
         ..Copy::default()
     };
-    let mut measured: Vec<Copy> = volumes.incoming().iter().map(of_move).collect();
+    let mut measured: Vec<Copy> = volumes.lock_incoming_moves().iter().map(of_move).collect();
     if moves_only {
         return Ok(measured);
     }
     let store = volumes.store.clone();
     // An administrator may have mounted something below a volume.
     let stored = host_path::run("the volume store", move || {
-        let copies = store.copies(&Default::default())?.into_values().flatten();
+        let copies = store.list_copies(&Default::default())?.into_values().flatten();
         let copies = copies.filter(|it| {
             matches!(it.location, CopyLocation::Active | CopyLocation::Stale) && !it.has_options
         });
         let measured = copies.filter_map(|copy| {
-            let used = usage(&store.copy_path(&copy.name, copy.location, copy.generation).join(DATA)).ok()?;
+            let used =
+                measure_tree(&store.copy_path(&copy.name, copy.location, copy.generation).join(DATA_DIR))
+                    .ok()?;
             let (location, generation) = (pb::CopyLocation::from(copy.location).into(), copy.generation);
             Some(Copy {
                 name: copy.name,
@@ -48,7 +50,7 @@ pub(in crate::agent) async fn measure(volumes: &NodeVolumes, moves_only: bool) -
         });
         anyhow::Ok(measured.collect::<Vec<_>>())
     });
-    measured.extend(stored.await.map_err(Into::into).flatten().map_err(failed)?);
+    measured.extend(stored.await.map_err(Into::into).flatten().map_err(error_status)?);
     Ok(measured)
 }
 
@@ -57,14 +59,15 @@ pub(in crate::agent) async fn export(
     volumes: &NodeVolumes,
     name: &str,
 ) -> Result<Stream<pb::ExportVolumeChunk>, Status> {
-    let hold = volumes.store.hold(name);
+    let hold = volumes.store.pin_volume(name);
     // Use the copies as they are listed, which excludes the empty placeholder created for a reader.
     let store = volumes.store.clone();
-    let mut listed =
-        blocking(move || store.copies(&std::collections::BTreeSet::new())).await.map_err(failed)?;
+    let mut listed = run_blocking(move || store.list_copies(&std::collections::BTreeSet::new()))
+        .await
+        .map_err(error_status)?;
     let copies = match listed.remove(name) {
         Some(copies) => copies,
-        None => volumes.copies_of(name).await.map_err(failed)?,
+        None => volumes.copies_of(name).await.map_err(error_status)?,
     };
     let stored =
         copies.iter().filter(|copy| matches!(copy.location, CopyLocation::Active | CopyLocation::Stale));
@@ -75,23 +78,23 @@ pub(in crate::agent) async fn export(
             "volume {name} is on another file system; archive it there"
         )));
     }
-    let path = volumes.store.copy_path(name, copy.location, copy.generation).join(DATA);
-    host_path::ensure_responsive(&path).await.map_err(|error| failed(error.into()))?;
+    let path = volumes.store.copy_path(name, copy.location, copy.generation).join(DATA_DIR);
+    host_path::ensure_responsive(&path).await.map_err(|error| error_status(error.into()))?;
     let (sink, chunks) = mpsc::channel(8);
-    let is_in_use = copy.location == CopyLocation::Active && volumes.in_use().contains(name);
+    let is_in_use = copy.location == CopyLocation::Active && volumes.volumes_in_use().contains(name);
     let _ = sink.send(Ok(pb::ExportVolumeChunk { is_in_use, ..Default::default() })).await;
     crate::background::spawn(async move {
-        let out = BufWriter::with_capacity(wire::BATCH_BYTES, Chunks(sink.clone()));
-        if let Err(error) = blocking(move || archive::pack(&path, out).map(|()| drop(hold))).await {
-            let _ = sink.send(Err(failed(error))).await;
+        let out = BufWriter::with_capacity(wire::BATCH_BYTES, ChunkWriter(sink.clone()));
+        if let Err(error) = run_blocking(move || archive::pack(&path, out).map(|()| drop(hold))).await {
+            let _ = sink.send(Err(error_status(error))).await;
         }
     });
-    Ok(streamed(chunks))
+    Ok(stream_from_channel(chunks))
 }
 
-struct Chunks(Sink<pb::ExportVolumeChunk>);
+struct ChunkWriter(Sink<pb::ExportVolumeChunk>);
 
-impl Write for Chunks {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let chunk = pb::ExportVolumeChunk { data: bytes.to_vec().into(), is_in_use: false };
         self.0.blocking_send(Ok(chunk)).map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
@@ -102,6 +105,6 @@ impl Write for Chunks {
     }
 }
 
-fn failed(error: anyhow::Error) -> Status {
+fn error_status(error: anyhow::Error) -> Status {
     Status::failed_precondition(format!("{error:#}"))
 }

@@ -7,19 +7,19 @@ mod serve;
 mod wire;
 
 pub(super) use export::{export, measure};
-pub use serve::Transfers;
+pub use serve::TransferService;
 
-use super::host_paths::Progress;
+use super::host_paths::ProgressCallback;
 use super::session::Outbox;
 use super::task_runner::TaskRunner;
 use super::volume_reports;
 use crate::rpc::dial::Dialer;
 use anyhow::{Context as _, Result, bail};
 use rswarm_containers::executor::{Executor, State};
-use rswarm_containers::volume::{self, Hold, Volumes};
+use rswarm_containers::volume::{self, VolumePin, VolumeStore};
 use rswarm_control::assignment::Assignment;
 use rswarm_control::model::{CopyLocation, MoveStage, VolumeCopy};
-use rswarm_control::volume_copies::{self, Access, AssignedVolume, VolumeRole};
+use rswarm_control::volume_copies::{self, AssignedVolume, MountAccess, VolumeRole};
 use rswarm_control::volumes::{COPIES_MAX, VOLUMES_MAX};
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,24 +33,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The retry interval after a disk error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a task waits for its volume before its status reports the wait.
-const WAIT_NOTICE: Duration = Duration::from_secs(2);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
-type Assigned = BTreeMap<String, AssignedVolume>;
+type AssignedVolumes = BTreeMap<String, AssignedVolume>;
 
 /// The volumes of this node, with their assignments from the managers.
 #[derive(Clone)]
 pub struct NodeVolumes {
-    store: Arc<Volumes>,
+    store: Arc<VolumeStore>,
     executor: Arc<Executor>,
     assignment: watch::Receiver<Arc<Assignment>>,
-    incoming: Arc<Mutex<BTreeMap<(String, u64), Incoming>>>,
+    incoming_moves: Arc<Mutex<BTreeMap<(String, u64), IncomingMove>>>,
     /// Notified when an incoming copy has reached another stage.
-    advanced: Arc<Notify>,
+    stage_changed: Arc<Notify>,
 }
 
 /// The progress of a move to this node.
 #[derive(Clone, Default)]
-struct Incoming {
+struct IncomingMove {
     stage: MoveStage,
     last_round: Duration,
     error: String,
@@ -59,46 +59,51 @@ struct Incoming {
 }
 
 /// A permit to mount a volume, valid until it is dropped.
-pub struct Permit {
+pub struct MountPermit {
     /// The generation of the volume if it has to be created.
     pub generation: u64,
-    _hold: Hold,
+    _hold: VolumePin,
 }
 
 impl NodeVolumes {
     /// Watches `assignment`, whose initial value is a placeholder that did not come from the managers.
     pub fn new(
-        store: Arc<Volumes>,
+        store: Arc<VolumeStore>,
         executor: Arc<Executor>,
         assignment: watch::Receiver<Arc<Assignment>>,
     ) -> Self {
-        Self { store, executor, assignment, incoming: Arc::default(), advanced: Arc::default() }
+        Self { store, executor, assignment, incoming_moves: Arc::default(), stage_changed: Arc::default() }
     }
 
     /// Waits until a task may mount a volume.
     ///
     /// # Errors
     /// If this node does not have the copy that the task needs.
-    pub async fn permit(&self, name: &str, needs_current: bool, progress: Progress<'_>) -> Result<Permit> {
-        let (mut assignment, mut changes) = (self.assignment.clone(), self.store.changes());
+    pub async fn acquire_mount_permit(
+        &self,
+        name: &str,
+        needs_current: bool,
+        progress: ProgressCallback<'_>,
+    ) -> Result<MountPermit> {
+        let (mut assignment, mut changes) = (self.assignment.clone(), self.store.watch_retained());
         let mut has_waited = false;
         loop {
             changes.mark_unchanged();
-            let hold = self.store.hold(name);
+            let hold = self.store.pin_volume(name);
             let copies = self.copies_of(name).await?;
             let assigned = assignment.borrow_and_update().volumes.get(name).cloned();
-            match volume_copies::access(name, assigned.as_ref(), &copies, needs_current) {
-                Access::Granted(generation) => {
+            match volume_copies::mount_access(name, assigned.as_ref(), &copies, needs_current) {
+                MountAccess::Granted(generation) => {
                     has_waited.then(|| progress(String::new()));
-                    return Ok(Permit { generation, _hold: hold });
+                    return Ok(MountPermit { generation, _hold: hold });
                 }
-                Access::Denied(why) => bail!(why),
-                Access::Wait => drop(hold),
+                MountAccess::Denied(why) => bail!(why),
+                MountAccess::Wait => drop(hold),
             }
             tokio::select! {
                 changed = assignment.changed() => changed.context("the node is stopping")?,
                 _ = changes.changed() => {}
-                () = tokio::time::sleep(WAIT_NOTICE), if !has_waited => {
+                () = tokio::time::sleep(WAIT_NOTICE_DELAY), if !has_waited => {
                     has_waited = true;
                     progress(format!("volume {name}, whose copy on this node is being exchanged"));
                 }
@@ -108,24 +113,27 @@ impl NodeVolumes {
 
     /// Whether another node has the current copy, so that the one here is only a placeholder for readers.
     pub fn is_elsewhere(&self, name: &str) -> bool {
-        self.assigned(name)
+        self.assigned_volume(name)
             .is_some_and(|volume| matches!(volume.role, VolumeRole::Away | VolumeRole::Unknown))
     }
 
     /// Reconciles the copies with the assignment and reports them, for as long as the node runs.
-    pub(super) async fn maintain(self, runner: TaskRunner, dialer: Arc<Dialer>, outbox: Outbox) {
+    pub(super) async fn reconcile_loop(self, runner: TaskRunner, dialer: Arc<Dialer>, outbox: Outbox) {
         // A daemon that was killed may have started containers without recording their volumes.
         let started = self.executor.list().into_iter().filter(|it| !matches!(it.state, State::Created));
-        volume_reports::begun(&self.store, started.flat_map(|it| volume_reports::written(&it)).collect())
-            .await;
-        let (mut assignment, mut changes) = (self.assignment.clone(), self.store.changes());
-        let mut assigned: Option<Assigned> = None;
+        volume_reports::mark_started(
+            &self.store,
+            started.flat_map(|it| volume_reports::data_volumes(&it)).collect(),
+        )
+        .await;
+        let (mut assignment, mut changes) = (self.assignment.clone(), self.store.watch_retained());
+        let mut assigned: Option<AssignedVolumes> = None;
         let mut pulls = BTreeMap::new();
         loop {
             changes.mark_unchanged();
             self.run_pulls(assigned.as_ref(), &mut pulls, &runner, &dialer);
             let (this, wanted) = (self.clone(), assigned.clone());
-            let retry = match blocking(move || this.reconcile(wanted.as_ref())).await {
+            let retry = match run_blocking(move || this.reconcile(wanted.as_ref())).await {
                 Ok((report, retry)) => {
                     outbox.volumes(report);
                     retry
@@ -150,7 +158,7 @@ impl NodeVolumes {
                     None => return,
                 },
                 _ = changes.changed() => {}
-                () = self.advanced.notified() => {}
+                () = self.stage_changed.notified() => {}
                 () = tokio::time::sleep(retry.unwrap_or_default()), if retry.is_some() => {}
             }
         }
@@ -159,35 +167,42 @@ impl NodeVolumes {
     /// Starts and stops the transfers for volumes that are moving to this node.
     fn run_pulls(
         &self,
-        assigned: Option<&Assigned>,
+        assigned: Option<&AssignedVolumes>,
         pulls: &mut BTreeMap<(String, u64), AbortOnDropHandle<()>>,
         runner: &TaskRunner,
         dialer: &Arc<Dialer>,
     ) {
         let targets =
-            assigned.into_iter().flat_map(Assigned::values).filter(|it| it.role != VolumeRole::Home);
+            assigned.into_iter().flat_map(AssignedVolumes::values).filter(|it| it.role != VolumeRole::Home);
         let wanted: BTreeSet<_> =
-            targets.filter_map(|it| Some((it.name.clone(), it.transfer.as_ref()?.generation))).collect();
+            targets.filter_map(|it| Some((it.name.clone(), it.active_move.as_ref()?.generation))).collect();
         pulls.retain(|key, _| wanted.contains(key));
-        self.incoming().retain(|key, _| wanted.contains(key));
+        self.lock_incoming_moves().retain(|key, _| wanted.contains(key));
         for key in wanted {
             pulls.entry(key.clone()).or_insert_with(|| {
-                self.incoming().insert(key.clone(), Incoming::default());
-                let pull =
-                    pull::Pull { volumes: self.clone(), runner: runner.clone(), dialer: dialer.clone(), key };
+                self.lock_incoming_moves().insert(key.clone(), IncomingMove::default());
+                let pull = pull::VolumePull {
+                    volumes: self.clone(),
+                    runner: runner.clone(),
+                    dialer: dialer.clone(),
+                    key,
+                };
                 AbortOnDropHandle::new(crate::background::spawn(pull.run()))
             });
         }
     }
 
     /// Runs the steps that are possible now. Returns the report, and the delay before retrying the others.
-    fn reconcile(&self, assigned: Option<&Assigned>) -> volume::Result<(pb::VolumeNames, Option<Duration>)> {
+    fn reconcile(
+        &self,
+        assigned: Option<&AssignedVolumes>,
+    ) -> volume::Result<(pb::VolumeNames, Option<Duration>)> {
         let mut retry = None;
-        let mut all = self.store.copies(&self.in_use())?;
+        let mut all = self.store.list_copies(&self.volumes_in_use())?;
         for (name, copies) in all.iter_mut().filter(|_| assigned.is_some()) {
             let volume = assigned.and_then(|assigned| assigned.get(name));
             while let Some(step) = volume_copies::next_step(volume, copies) {
-                match self.store.apply(name, step, crate::clock::now().0, || self.users(name)) {
+                match self.store.apply(name, step, crate::clock::now().0, || self.volume_users(name)) {
                     Ok(true) => tracing::info!(volume = name, ?step, "changed a copy of a volume"),
                     Ok(false) => {
                         retry = Some(POLL_INTERVAL);
@@ -202,13 +217,13 @@ impl NodeVolumes {
                 *copies = self.store.copies_of(name)?;
             }
         }
-        for ((name, generation), incoming) in self.incoming().iter() {
+        for ((name, generation), incoming) in self.lock_incoming_moves().iter() {
             let copies = all.entry(name.clone()).or_default();
             let is_same =
                 |copy: &VolumeCopy| (copy.location, copy.generation) == (CopyLocation::Incoming, *generation);
             if !copies.iter().any(|copy| is_same(copy) && copy.stage == MoveStage::Complete) {
                 copies.retain(|copy| !is_same(copy));
-                let Incoming { stage, last_round, error, .. } = incoming.clone();
+                let IncomingMove { stage, last_round, error, .. } = incoming.clone();
                 let (name, location, generation) = (name.clone(), CopyLocation::Incoming, *generation);
                 copies.push(VolumeCopy {
                     name,
@@ -223,38 +238,38 @@ impl NodeVolumes {
         }
         let mut copies: Vec<&VolumeCopy> = all.values().flatten().collect();
         copies.sort_by_key(|copy| copy.generation == 0);
-        let names = self.store.kept()?.into_iter().take(VOLUMES_MAX).collect();
+        let names = self.store.retained_names()?.into_iter().take(VOLUMES_MAX).collect();
         Ok((
             pb::VolumeNames { names, copies: copies.into_iter().take(COPIES_MAX).map(Into::into).collect() },
             retry,
         ))
     }
 
-    fn assigned(&self, name: &str) -> Option<AssignedVolume> {
+    fn assigned_volume(&self, name: &str) -> Option<AssignedVolume> {
         self.assignment.borrow().volumes.get(name).cloned()
     }
 
     async fn copies_of(&self, name: &str) -> Result<Vec<VolumeCopy>> {
         let (store, name) = (self.store.clone(), name.to_owned());
-        blocking(move || store.copies_of(&name)).await
+        run_blocking(move || store.copies_of(&name)).await
     }
 
-    fn incoming(&self) -> MutexGuard<'_, BTreeMap<(String, u64), Incoming>> {
-        self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_incoming_moves(&self) -> MutexGuard<'_, BTreeMap<(String, u64), IncomingMove>> {
+        self.incoming_moves.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The volumes of running containers.
-    fn in_use(&self) -> BTreeSet<String> {
+    fn volumes_in_use(&self) -> BTreeSet<String> {
         let running = self.executor.list().into_iter().filter(|it| matches!(it.state, State::Running(_)));
-        running.flat_map(|container| volume_reports::of(&container)).collect()
+        running.flat_map(|container| volume_reports::container_volumes(&container)).collect()
     }
 
-    fn users(&self, name: &str) -> Vec<String> {
-        self.in_use().contains(name).then(|| "a running container".to_owned()).into_iter().collect()
+    fn volume_users(&self, name: &str) -> Vec<String> {
+        self.volumes_in_use().contains(name).then(|| "a running container".to_owned()).into_iter().collect()
     }
 }
 
-async fn blocking<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T>
+async fn run_blocking<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T>
 where
     T: Send + 'static,
     E: Into<anyhow::Error> + Send + 'static,

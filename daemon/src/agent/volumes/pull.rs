@@ -1,13 +1,13 @@
 //! The target side of a volume move.
 
 use super::super::task_runner::TaskRunner;
-use super::{Incoming, NodeVolumes, blocking, wire};
+use super::{IncomingMove, NodeVolumes, run_blocking, wire};
 use crate::rpc::dial::{Dialer, Purpose};
 use anyhow::{Context as _, Result, ensure};
 use pb::pull_request::{Manifest, Open, Round, What};
 use pb::volume_transfer_client::VolumeTransferClient;
 use prost::Message as _;
-use rswarm_containers::volume::sync::{Change, Scanner, Writer, usage};
+use rswarm_containers::volume::sync::{Change, Scanner, Writer, measure_tree};
 use rswarm_control::model::{CopyLocation, MoveStage};
 use rswarm_control::volume_copies::AssignedMove;
 use rswarm_proto::v1 as pb;
@@ -19,17 +19,17 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 /// The copy has caught up after a round that is shorter than this, or after the maximum number of rounds.
-const SHORT_ROUND: Duration = Duration::from_secs(2);
+const FINAL_SYNC_THRESHOLD: Duration = Duration::from_secs(2);
 /// The bounds on the number of sync rounds. The first copies everything, so it does not predict the last one's length.
-const ROUNDS: std::ops::RangeInclusive<u32> = 2..=5;
+const SYNC_ROUNDS_RANGE: std::ops::RangeInclusive<u32> = 2..=5;
 /// How long the source may be unreachable before the move fails.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many messages may be queued for writing to disk.
-const WRITE_QUEUE: usize = 8;
+const WRITE_QUEUE_CAPACITY: usize = 8;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One volume's move to this node.
-pub(super) struct Pull {
+pub(super) struct VolumePull {
     pub(super) volumes: NodeVolumes,
     pub(super) runner: TaskRunner,
     pub(super) dialer: Arc<Dialer>,
@@ -42,10 +42,10 @@ struct Connection {
     responses: Streaming<pb::PullResponse>,
 }
 
-impl Pull {
+impl VolumePull {
     /// Copies until the copy is complete, or reports why it cannot.
     pub(super) async fn run(self) {
-        if let Err(error) = self.complete().await {
+        if let Err(error) = self.run_to_completion().await {
             let error = match error.downcast_ref::<Status>() {
                 Some(status) if is_transient(status) => {
                     format!("cannot reach the source: {}", status.message())
@@ -55,23 +55,25 @@ impl Pull {
             };
             tracing::warn!(volume = self.key.0, error, "cannot move a volume to this node");
             self.update(|incoming| (incoming.stage, incoming.error) = (MoveStage::Failed, error));
-            self.volumes.advanced.notify_one();
+            self.volumes.stage_changed.notify_one();
         }
     }
 
-    async fn complete(&self) -> Result<()> {
-        let ((name, generation), transfer) = (self.key.clone(), self.transfer()?);
+    async fn run_to_completion(&self) -> Result<()> {
+        let ((name, generation), transfer) = (self.key.clone(), self.assigned_move()?);
         let copies = self.volumes.copies_of(&name).await?;
         let wanted = (CopyLocation::Incoming, generation, MoveStage::Complete);
         if copies.iter().any(|copy| (copy.location, copy.generation, copy.stage) == wanted) {
             return Ok(());
         }
         for image in &transfer.images {
-            let pulled = self.runner.pull(&image.image, image.digest.as_deref(), image.credential).await;
+            let pulled =
+                self.runner.pull(&image.image, image.digest.as_deref(), image.registry_credential).await;
             pulled.with_context(|| format!("cannot get the image {}", image.image))?;
         }
         let (store, volume) = (self.volumes.store.clone(), name.clone());
-        let path = blocking(move || store.begin_incoming(&volume, generation, transfer.base)).await?;
+        let path =
+            run_blocking(move || store.begin_incoming(&volume, generation, transfer.base_generation)).await?;
         let mut unreachable_since = Instant::now();
         loop {
             let copied = match self.connect().await {
@@ -99,13 +101,15 @@ impl Pull {
             }
         }
         let store = self.volumes.store.clone();
-        blocking(move || store.complete_incoming(&name, generation)).await
+        run_blocking(move || store.complete_incoming(&name, generation)).await
     }
 
     async fn connect(&self) -> Result<Connection> {
-        let transfer = self.transfer()?;
-        let channel =
-            self.dialer.live(&transfer.peer.to_string(), &transfer.peer_addr, Purpose::Volumes).await;
+        let transfer = self.assigned_move()?;
+        let channel = self
+            .dialer
+            .probed_channel(&transfer.peer.to_string(), &transfer.peer_addr, Purpose::Volumes)
+            .await;
         let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
         let (requests, queue) = mpsc::channel(4);
         let (name, generation) = self.key.clone();
@@ -118,43 +122,51 @@ impl Pull {
     async fn copy(&self, mut connection: Connection, path: &Path) -> Result<()> {
         let total_bytes = connection.receive().await?.total_bytes;
         let (root, requests) = (path.to_owned(), connection.requests.clone());
-        let (mut writer, present) = blocking(move || prepare(&root, total_bytes, &requests)).await?;
+        let (mut writer, present) =
+            run_blocking(move || prepare_target(&root, total_bytes, &requests)).await?;
         self.update(|incoming| (incoming.bytes, incoming.total_bytes) = (present, total_bytes));
         let (mut assignment, mut has_caught_up) = (self.volumes.assignment.clone(), false);
         for number in 1_u32.. {
             assignment.mark_unchanged();
-            let (last, began) = (self.transfer()?.finalizing, Instant::now());
-            writer = self.round(&mut connection, writer, last).await?;
+            let (last, began) = (self.assigned_move()?.is_finalizing, Instant::now());
+            writer = self.receive_round(&mut connection, writer, last).await?;
             let took = began.elapsed();
             if last {
                 break;
             }
-            if !has_caught_up && (number >= *ROUNDS.start() && took < SHORT_ROUND || number >= *ROUNDS.end())
+            if !has_caught_up
+                && (number >= *SYNC_ROUNDS_RANGE.start() && took < FINAL_SYNC_THRESHOLD
+                    || number >= *SYNC_ROUNDS_RANGE.end())
             {
                 has_caught_up = true;
                 self.update(|incoming| (incoming.stage, incoming.last_round) = (MoveStage::CaughtUp, took));
-                self.volumes.advanced.notify_one();
+                self.volumes.stage_changed.notify_one();
             }
             if has_caught_up {
                 // Other volumes of the group may still take long, and this one must not fall behind meanwhile.
                 let finalizing = assignment.wait_for(|it| {
                     it.volumes
                         .get(&self.key.0)
-                        .and_then(|it| it.transfer.as_ref())
-                        .is_none_or(|it| it.finalizing)
+                        .and_then(|it| it.active_move.as_ref())
+                        .is_none_or(|it| it.is_finalizing)
                 });
-                let _ = tokio::time::timeout(SHORT_ROUND, finalizing).await;
+                let _ = tokio::time::timeout(FINAL_SYNC_THRESHOLD, finalizing).await;
             }
         }
         Ok(())
     }
 
-    async fn round(&self, connection: &mut Connection, mut writer: Writer, last: bool) -> Result<Writer> {
+    async fn receive_round(
+        &self,
+        connection: &mut Connection,
+        mut writer: Writer,
+        last: bool,
+    ) -> Result<Writer> {
         // If the send fails, the next response carries the error.
         let _ = connection.requests.send(pb::PullRequest { what: Some(What::Round(Round { last })) }).await;
-        let (sender, mut batches) = mpsc::channel::<pb::PullResponse>(WRITE_QUEUE);
+        let (sender, mut batches) = mpsc::channel::<pb::PullResponse>(WRITE_QUEUE_CAPACITY);
         let (volumes, key) = (self.volumes.clone(), self.key.clone());
-        let written = blocking(move || {
+        let written = run_blocking(move || {
             while let Some(pb::PullResponse { changes, ends_round, .. }) = batches.blocking_recv() {
                 let mut bytes = 0;
                 for change in changes {
@@ -162,7 +174,10 @@ impl Pull {
                     bytes += if let Change::Data { bytes, .. } = &change { bytes.len() as u64 } else { 0 };
                     writer.apply(change)?;
                 }
-                volumes.incoming().entry(key.clone()).and_modify(|incoming| incoming.bytes += bytes);
+                volumes
+                    .lock_incoming_moves()
+                    .entry(key.clone())
+                    .and_modify(|incoming| incoming.bytes += bytes);
                 ends_round.then(|| writer.finish_round()).transpose()?;
             }
             std::io::Result::Ok(writer)
@@ -182,15 +197,15 @@ impl Pull {
         Ok(received.map(|()| writer)?)
     }
 
-    fn transfer(&self) -> Result<AssignedMove> {
-        let transfer = self.volumes.assigned(&self.key.0).and_then(|volume| volume.transfer);
+    fn assigned_move(&self) -> Result<AssignedMove> {
+        let transfer = self.volumes.assigned_volume(&self.key.0).and_then(|volume| volume.active_move);
         transfer
             .filter(|transfer| transfer.generation == self.key.1)
             .context("the move is no longer in progress")
     }
 
-    fn update(&self, change: impl FnOnce(&mut Incoming)) {
-        self.volumes.incoming().get_mut(&self.key).map(change);
+    fn update(&self, change: impl FnOnce(&mut IncomingMove)) {
+        self.volumes.lock_incoming_moves().get_mut(&self.key).map(change);
     }
 }
 
@@ -201,8 +216,12 @@ impl Connection {
 }
 
 /// Checks that the volume fits on the disk, and sends the source a list of existing files. Also returns their size.
-fn prepare(root: &Path, total_bytes: u64, requests: &mpsc::Sender<pb::PullRequest>) -> Result<(Writer, u64)> {
-    let (present, disk) = (usage(root)?.bytes, rustix::fs::statvfs(root)?);
+fn prepare_target(
+    root: &Path,
+    total_bytes: u64,
+    requests: &mpsc::Sender<pb::PullRequest>,
+) -> Result<(Writer, u64)> {
+    let (present, disk) = (measure_tree(root)?.bytes, rustix::fs::statvfs(root)?);
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     let needed = total_bytes.saturating_add(total_bytes / 10).saturating_sub(present);
     ensure!(

@@ -1,12 +1,12 @@
 //! The source side of a volume move.
 
-use super::{NodeVolumes, blocking, wire};
-use crate::rpc::{Reply, Sink, Stream, access, streamed};
+use super::{NodeVolumes, run_blocking, wire};
+use crate::rpc::{Reply, Sink, Stream, access, stream_from_channel};
 use pb::pull_request::{Open, What};
 use prost::Message as _;
-use rswarm_containers::volume::sync::{Scanner, usage};
+use rswarm_containers::volume::sync::{Scanner, measure_tree};
 use rswarm_control::ids::NodeId;
-use rswarm_control::volume_copies::{VolumeRole, active};
+use rswarm_control::volume_copies::{VolumeRole, active_copy};
 use rswarm_proto::v1 as pb;
 use std::io;
 use std::time::Duration;
@@ -14,33 +14,33 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 /// How long the target's assignment may be ahead of this node's.
-const ASSIGNMENT_LAG: Duration = Duration::from_secs(5);
+const MAX_ASSIGNMENT_LAG: Duration = Duration::from_secs(5);
 /// The maximum size of a target's file list, in bytes: enough for several million files, or 10 TiB of data.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
 /// How many messages may be queued for sending.
-const QUEUE: usize = 8;
+const SEND_QUEUE_CAPACITY: usize = 8;
 
 /// The gRPC service `VolumeTransfer`.
-pub struct Transfers(pub(in crate::agent) NodeVolumes);
+pub struct TransferService(pub(in crate::agent) NodeVolumes);
 
 #[tonic::async_trait]
-impl pb::volume_transfer_server::VolumeTransfer for Transfers {
+impl pb::volume_transfer_server::VolumeTransfer for TransferService {
     type PullStream = Stream<pb::PullResponse>;
 
     async fn pull(&self, request: Request<Streaming<pb::PullRequest>>) -> Reply<Self::PullStream> {
-        let target = access::node(&request)?;
+        let target = access::calling_node(&request)?;
         let mut requests = request.into_inner();
         let Some(pb::PullRequest { what: Some(What::Open(open)) }) = requests.message().await? else {
             return Err(Status::invalid_argument("the first message must name the move"));
         };
-        let source = Source { volumes: self.0.clone(), open, target };
+        let source = TransferSource { volumes: self.0.clone(), open, target };
         let mut assignment = source.volumes.assignment.clone();
         let name = &source.open.name;
         let assigned = assignment.wait_for(|it| source.is_target_of(it.volumes.get(name)).is_some());
-        if !matches!(tokio::time::timeout(ASSIGNMENT_LAG, assigned).await, Ok(Ok(_))) {
-            return Err(not_assigned());
+        if !matches!(tokio::time::timeout(MAX_ASSIGNMENT_LAG, assigned).await, Ok(Ok(_))) {
+            return Err(not_assigned_error());
         }
-        let (sink, responses) = mpsc::channel(QUEUE);
+        let (sink, responses) = mpsc::channel(SEND_QUEUE_CAPACITY);
         crate::background::spawn(async move {
             tokio::select! {
                 () = sink.closed() => {}
@@ -49,17 +49,17 @@ impl pb::volume_transfer_server::VolumeTransfer for Transfers {
                 },
             }
         });
-        Ok(Response::new(streamed(responses)))
+        Ok(Response::new(stream_from_channel(responses)))
     }
 }
 
-struct Source {
+struct TransferSource {
     volumes: NodeVolumes,
     open: Open,
     target: NodeId,
 }
 
-impl Source {
+impl TransferSource {
     async fn serve(
         &self,
         mut requests: Streaming<pb::PullRequest>,
@@ -67,11 +67,11 @@ impl Source {
     ) -> Result<(), Status> {
         self.await_copy(false).await?;
         let (store, name) = (self.volumes.store.clone(), self.open.name.clone());
-        let opened = blocking(move || {
+        let opened = run_blocking(move || {
             let path = store.movable_path(&name)?;
-            anyhow::Ok((Scanner::open(&path)?, usage(&path)?.bytes))
+            anyhow::Ok((Scanner::open(&path)?, measure_tree(&path)?.bytes))
         });
-        let (mut scanner, total_bytes) = opened.await.map_err(failed)?;
+        let (mut scanner, total_bytes) = opened.await.map_err(error_status)?;
         let _ = sink.send(Ok(pb::PullResponse { total_bytes, ..Default::default() })).await;
         let mut manifest_bytes = 0;
         while let Some(request) = requests.message().await? {
@@ -87,13 +87,14 @@ impl Source {
                         .files
                         .iter()
                         .map(wire::decode_file)
-                        .for_each(|(path, file)| scanner.assume(path, file));
+                        .for_each(|(path, file)| scanner.mark_present(path, file));
                 }
                 Some(What::Round(round)) => {
                     self.await_copy(round.last).await?;
                     let sink = sink.clone();
-                    scanner =
-                        blocking(move || send_round(scanner, !round.last, &sink)).await.map_err(failed)?;
+                    scanner = run_blocking(move || send_round(scanner, !round.last, &sink))
+                        .await
+                        .map_err(error_status)?;
                 }
                 Some(What::Open(_)) | None => return Err(Status::invalid_argument("unexpected message")),
             }
@@ -104,31 +105,32 @@ impl Source {
     /// The generation of this node's copy, if the managers are moving it to the caller.
     fn is_target_of(&self, volume: Option<&rswarm_control::volume_copies::AssignedVolume>) -> Option<u64> {
         let volume = volume.filter(|volume| volume.role == VolumeRole::Home)?;
-        let transfer = volume.transfer.as_ref()?;
+        let transfer = volume.active_move.as_ref()?;
         ((transfer.peer, transfer.generation) == (self.target, self.open.generation))
             .then_some(volume.generation)
     }
 
     /// Waits until the active copy is the current one and, if `sealed` is set, until it is sealed for this move.
     async fn await_copy(&self, sealed: bool) -> Result<(), Status> {
-        let (mut assignment, mut changes) = (self.volumes.assignment.clone(), self.volumes.store.changes());
+        let (mut assignment, mut changes) =
+            (self.volumes.assignment.clone(), self.volumes.store.watch_retained());
         loop {
             changes.mark_unchanged();
             let generation = self.is_target_of(assignment.borrow_and_update().volumes.get(&self.open.name));
-            let generation = generation.ok_or_else(not_assigned)?;
-            let copies = self.volumes.copies_of(&self.open.name).await.map_err(failed)?;
-            let copy = active(&copies).filter(|copy| copy.generation == generation);
+            let generation = generation.ok_or_else(not_assigned_error)?;
+            let copies = self.volumes.copies_of(&self.open.name).await.map_err(error_status)?;
+            let copy = active_copy(&copies).filter(|copy| copy.generation == generation);
             if copy.is_some_and(|copy| !sealed || copy.sealed_for == self.open.generation) {
                 return Ok(());
             }
-            let assigned = self.volumes.assigned(&self.open.name);
+            let assigned = self.volumes.assigned_volume(&self.open.name);
             if copy.is_none()
                 && rswarm_control::volume_copies::next_step(assigned.as_ref(), &copies).is_none()
             {
                 return Err(Status::failed_precondition("the source does not have the current copy"));
             }
             tokio::select! {
-                changed = assignment.changed() => changed.map_err(|_| not_assigned())?,
+                changed = assignment.changed() => changed.map_err(|_| not_assigned_error())?,
                 _ = changes.changed() => {}
             }
         }
@@ -141,7 +143,7 @@ fn send_round(mut scanner: Scanner, is_live: bool, sink: &Sink<pb::PullResponse>
         sink.blocking_send(Ok(response)).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
     };
     let (mut batch, mut bytes) = (Vec::new(), 0);
-    scanner.round(is_live, &mut |change| {
+    scanner.scan_round(is_live, &mut |change| {
         let change = wire::encode(change);
         bytes += change.encoded_len();
         batch.push(change);
@@ -154,10 +156,10 @@ fn send_round(mut scanner: Scanner, is_live: bool, sink: &Sink<pb::PullResponse>
     send(batch, true).map(|()| scanner)
 }
 
-fn not_assigned() -> Status {
+fn not_assigned_error() -> Status {
     Status::unavailable("the source does not know of this move")
 }
 
-fn failed(error: anyhow::Error) -> Status {
+fn error_status(error: anyhow::Error) -> Status {
     Status::failed_precondition(format!("the source cannot read the volume: {error:#}"))
 }

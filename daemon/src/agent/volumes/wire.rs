@@ -13,7 +13,18 @@ const BLOCK_RECORD_BYTES: usize = 24;
 
 pub(super) fn encode(change: Change) -> pb::FileChange {
     let what = match change {
-        Change::Entry(Entry { path, mode, uid, gid, mtime, size, device, target, is_link, attributes }) => {
+        Change::Entry(Entry {
+            path,
+            mode,
+            uid,
+            gid,
+            mtime,
+            size,
+            device,
+            target,
+            is_link,
+            xattrs: attributes,
+        }) => {
             let attributes = attributes
                 .into_iter()
                 .map(|(name, value)| Attribute { name: name.into(), value: value.into() });
@@ -52,11 +63,7 @@ pub(super) fn decode(change: pb::FileChange) -> std::io::Result<Change> {
             device: entry.device,
             target: entry.target.to_vec(),
             is_link: entry.is_link,
-            attributes: entry
-                .attributes
-                .into_iter()
-                .map(|it| (it.name.to_vec(), it.value.to_vec()))
-                .collect(),
+            xattrs: entry.attributes.into_iter().map(|it| (it.name.to_vec(), it.value.to_vec())).collect(),
         }),
         What::Data(Data { offset, bytes }) => Change::Data { offset, bytes },
         What::Hole(Hole { offset, length }) => Change::Hole { offset, length },
@@ -74,7 +81,7 @@ pub(super) fn encode_file(path: &[u8], file: KnownFile) -> Vec<WireFile> {
         }
         WireFile { path: path.to_vec().into(), is_link: file.is_link, blocks: bytes.into() }
     };
-    let blocks: Vec<(u64, u128)> = file.blocks.iter().map(|(index, hash)| (*index, *hash)).collect();
+    let blocks: Vec<(u64, u128)> = file.block_hashes.iter().map(|(index, hash)| (*index, *hash)).collect();
     if blocks.is_empty() {
         vec![part(&[])]
     } else {
@@ -85,5 +92,5 @@ pub(super) fn encode_file(path: &[u8], file: KnownFile) -> Vec<WireFile> {
 pub(super) fn decode_file(file: &WireFile) -> (Vec<u8>, KnownFile) {
     let blocks =
         file.blocks.chunks_exact(BLOCK_RECORD_BYTES).map(|mut it| (it.get_u64_le(), it.get_u128_le()));
-    (file.path.to_vec(), KnownFile { is_link: file.is_link, blocks: blocks.collect() })
+    (file.path.to_vec(), KnownFile { is_link: file.is_link, block_hashes: blocks.collect() })
 }

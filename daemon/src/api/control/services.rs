@@ -2,7 +2,9 @@
 
 use super::super::hidden;
 use super::super::image_digests::ResolvedImages;
-use super::{Control, by, is_repeated, rejected, request_id, spec, updated, version};
+use super::{
+    Control, is_repeated, parse_spec, rejected, request_id, update_service_response, version, with_author,
+};
 use crate::rpc::Reply;
 use crate::rpc::container_access::is_viewer;
 use rswarm_control::admission::{
@@ -24,17 +26,18 @@ impl Control {
     ) -> Reply<pb::CreateServiceResponse> {
         let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
         let request = request.into_inner();
-        let mut spec = spec(request.spec)?;
-        let repeated = request_id.is_some() && is_repeated(&*self.fresh().await?, request_id);
+        let mut spec = parse_spec(request.spec)?;
+        let repeated = request_id.is_some() && is_repeated(&*self.read_linearizable().await?, request_id);
         let ResolvedImages { images, mut warnings } = match repeated {
             true => ResolvedImages::default(),
-            false => self.pin(&origin_node, &mut spec, None).await?,
+            false => self.pin_digests(&origin_node, &mut spec, None).await?,
         };
         if !repeated {
-            warnings.extend(volumes::missed(&self.cluster()?.state(), &spec, None));
+            warnings.extend(volumes::missing_data_warnings(&self.cluster()?.state(), &spec, None));
         }
         let operation = AdmissionRequest::CreateService { spec, networks: request.networks };
-        let (response, state, commit) = self.commit(request_id, by(request.author, operation)).await?;
+        let (response, state, commit) =
+            self.commit(request_id, with_author(request.author, operation)).await?;
         let RequestResult::Service(id) = response else {
             return Err(Status::internal("no service was created"));
         };
@@ -49,15 +52,15 @@ impl Control {
     ) -> Reply<pb::UpdateServiceResponse> {
         let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
         let request = request.into_inner();
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         let repeated = is_repeated(&state, request_id);
         let before = find_service(&state, &request.service).map_err(rejected)?;
-        let mut spec = spec(request.spec)?;
+        let mut spec = parse_spec(request.spec)?;
         let ResolvedImages { images, mut warnings } = match repeated {
             true => ResolvedImages::default(),
-            false => self.pin(&origin_node, &mut spec, Some(&before.spec)).await?,
+            false => self.pin_digests(&origin_node, &mut spec, Some(&before.spec)).await?,
         };
-        warnings.extend(volumes::missed(&state, &spec, Some(&before.spec)));
+        warnings.extend(volumes::missing_data_warnings(&state, &spec, Some(&before.spec)));
         let operation = AdmissionRequest::UpdateService {
             service: before.id.to_string(),
             version: version(request.version),
@@ -65,10 +68,13 @@ impl Control {
             networks: request.networks,
         };
         let (_, state, commit) = self
-            .commit(request_id, by(request.author, operation.abandoning_data(request.abandon_data)))
+            .commit(
+                request_id,
+                with_author(request.author, operation.with_abandon_data(request.abandon_data)),
+            )
             .await?;
         let warnings = [warnings, service_warnings(&state, before.id)].concat();
-        let updated = updated((&state, commit), &before, repeated, warnings);
+        let updated = update_service_response((&state, commit), &before, repeated, warnings);
         Ok(Response::new(pb::UpdateServiceResponse { images, ..updated }))
     }
 
@@ -78,13 +84,18 @@ impl Control {
     ) -> Reply<pb::UpdateServiceResponse> {
         let request_id = request_id(&request)?;
         let pb::RollbackServiceRequest { service, to, author, abandon_data } = request.into_inner();
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         let repeated = is_repeated(&state, request_id);
         let before = find_service(&state, &service).map_err(rejected)?;
         let operation = AdmissionRequest::RollbackService { service: before.id.to_string(), to: version(to) };
         let (_, state, commit) =
-            self.commit(request_id, by(author, operation.abandoning_data(abandon_data))).await?;
-        Ok(Response::new(updated((&state, commit), &before, repeated, service_warnings(&state, before.id))))
+            self.commit(request_id, with_author(author, operation.with_abandon_data(abandon_data))).await?;
+        Ok(Response::new(update_service_response(
+            (&state, commit),
+            &before,
+            repeated,
+            service_warnings(&state, before.id),
+        )))
     }
 
     pub(super) async fn handle_pause_update(
@@ -93,12 +104,12 @@ impl Control {
     ) -> Reply<pb::UpdateServiceResponse> {
         let request_id = request_id(&request)?;
         let pb::PauseUpdateRequest { service, pause } = request.into_inner();
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         let repeated = is_repeated(&state, request_id);
         let before = find_service(&state, &service).map_err(rejected)?;
         let operation = AdmissionRequest::PauseUpdate { service: before.id.to_string(), pause };
         let (_, state, commit) = self.commit(request_id, operation).await?;
-        Ok(Response::new(updated((&state, commit), &before, repeated, Vec::new())))
+        Ok(Response::new(update_service_response((&state, commit), &before, repeated, Vec::new())))
     }
 
     pub(super) async fn handle_rebalance(
@@ -107,16 +118,16 @@ impl Control {
     ) -> Reply<pb::RebalanceResponse> {
         let request_id = request_id(&request)?;
         let pb::RebalanceRequest { services, author } = request.into_inner();
-        let before = self.fresh().await?;
+        let before = self.read_linearizable().await?;
         let named: Result<Vec<_>, _> = services.iter().map(|name| find_service(&before, name)).collect();
         let named: Vec<_> = named.map_err(rejected)?.iter().map(|service| service.id).collect();
-        let operation = by(author, AdmissionRequest::Rebalance { services });
+        let operation = with_author(author, AdmissionRequest::Rebalance { services });
         let (_, state, commit) = self.commit(request_id, operation).await?;
         let requested = |service: &&Arc<Service>| named.is_empty() || named.contains(&service.id);
         let begun = state.services().filter(requested).filter(|service| service.rebalance.is_some());
         let begun = begun.map(|service| pb::rebalance_response::Begun {
             name: service.spec.name.clone(),
-            service: Some(updated((&state, commit), service, true, Vec::new())),
+            service: Some(update_service_response((&state, commit), service, true, Vec::new())),
         });
         Ok(Response::new(pb::RebalanceResponse { services: begun.collect() }))
     }
@@ -127,7 +138,7 @@ impl Control {
     ) -> Reply<pb::RemoveServiceResponse> {
         let request_id = request_id(&request)?;
         let pb::RemoveServiceRequest { service, stop_grace_ns } = request.into_inner();
-        let state = self.fresh().await?;
+        let state = self.read_linearizable().await?;
         if is_repeated(&state, request_id) {
             return Ok(Response::new(pb::RemoveServiceResponse { id: service.clone(), name: service }));
         }
@@ -174,7 +185,7 @@ impl Control {
         if is_viewer {
             hidden::services(&mut response.services);
         }
-        view_state.answer(response)
+        view_state.respond(response)
     }
 
     pub(super) async fn handle_list_tasks(
@@ -185,14 +196,14 @@ impl Control {
         let state = &view_state.state;
         let pb::ListTasksRequest { services, nodes, tasks, brief } = request.into_inner();
         let requested = TaskSelection::find(state, &services, &nodes, &tasks).map_err(rejected)?;
-        let tasks: Vec<&Task> = requested.of(state).map(|task| &**task).collect();
+        let tasks: Vec<&Task> = requested.select_from(state).map(|task| &**task).collect();
         // Even thousands of tasks share only a few services and nodes.
         let services_of: BTreeMap<ServiceId, &String> =
             tasks.iter().map(|task| (task.service, &task.service_name)).collect();
         let nodes_of: BTreeSet<NodeId> = tasks.iter().filter_map(|task| task.node).collect();
         let held = requested.services.iter().filter_map(|id| {
             let service = state.service(*id)?;
-            Some(format!("{} {}", service.spec.name, convergence::held(state, service)?))
+            Some(format!("{} {}", service.spec.name, convergence::blocked_reason(state, service)?))
         });
         let mut response = pb::ListTasksResponse {
             held: held.collect(),
@@ -211,6 +222,6 @@ impl Control {
         if is_viewer {
             hidden::tasks(&mut response.tasks);
         }
-        view_state.answer(response)
+        view_state.respond(response)
     }
 }

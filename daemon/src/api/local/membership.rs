@@ -18,12 +18,12 @@ use crate::{config, doctor};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rswarm_containers::wall_clock;
 use rswarm_control::ids::RaftId;
-use rswarm_control::model::{Availability, JoinTokens, Role, Secret, Settings};
+use rswarm_control::model::{Availability, JoinTokens, Role, SecretString, Settings};
 use rswarm_control::state::{Change, State};
 use rswarm_control::{address_pools, admission};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_proto::headers::{REQUEST_ID, request_id};
-use rswarm_proto::secret::random;
+use rswarm_proto::secret::random_bytes;
 use rswarm_proto::v1 as pb;
 use rswarm_raft::ClusterEpoch;
 use std::net::SocketAddr;
@@ -33,8 +33,8 @@ use tonic::{Code, Request};
 
 /// The complete join tokens for workers and managers of a cluster with this root certificate.
 pub(in crate::api) fn root_tokens(ca_pem: &str, tokens: &JoinTokens) -> Result<(String, String)> {
-    let root = ca::der(ca_pem)?;
-    let whole = |secret: &Secret| JoinToken::new(&root, &secret.0).to_string();
+    let root = ca::pem_to_der(ca_pem)?;
+    let whole = |secret: &SecretString| JoinToken::new(&root, &secret.0).to_string();
     Ok((whole(&tokens.worker), whole(&tokens.manager)))
 }
 
@@ -100,7 +100,7 @@ pub(in crate::api) fn availability(value: pb::Availability) -> Result<Availabili
 }
 
 /// Commits the first changes of a new cluster.
-pub(super) async fn found(manager: &Manager, changes: Vec<Change>) -> Result<()> {
+pub(super) async fn bootstrap_cluster(manager: &Manager, changes: Vec<Change>) -> Result<()> {
     let committed = tokio::time::timeout(READY_TIMEOUT, async {
         loop {
             let now = clock::now();
@@ -128,14 +128,14 @@ pub async fn request_join(
 ) -> Result<pb::IssueCertificateResponse> {
     let mut unreachable = Vec::new();
     // The same ID for all managers: one that did not respond may still have admitted this machine.
-    let id = request_id(random());
+    let id = request_id(random_bytes());
     for addr in addrs {
-        let addr = match agent::manager_addr(addr) {
+        let addr = match agent::parse_manager_addr(addr) {
             Ok(addr) => addr.to_string(),
             Err(_) if addr.contains(':') => addr.clone(),
             Err(_) => format!("{addr}:{}", config::PORT),
         };
-        let channel = match dial::joining(&addr, &token.digest).await {
+        let channel = match dial::join_channel(&addr, &token.digest).await {
             Ok(channel) => channel,
             Err(error) => {
                 unreachable.push(format!("{error:#}"));
@@ -162,12 +162,12 @@ pub async fn request_join(
 
 /// Waits until this node has a session with the leader.
 pub(in crate::api) async fn session(member: &Member) -> Result<()> {
-    let mut contact = member.agent().contact();
+    let mut contact = member.agent().last_leader_contact();
     let seen = tokio::time::timeout(READY_TIMEOUT, contact.wait_for(Option::is_some)).await;
     match seen {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => bail!("the agent has stopped"),
-        Err(_) => match member.agent().rejection() {
+        Err(_) => match member.agent().rejection_reason() {
             Some(reason) => bail!("{reason}"),
             None => bail!("no response within {} s", READY_TIMEOUT.as_secs()),
         },
@@ -224,7 +224,7 @@ pub(super) async fn wait_for_leader(member: &Member) -> Result<ManagerAddr> {
 }
 
 /// Notifies the leader that this node is leaving.
-pub(super) async fn goodbye(
+pub(super) async fn announce_leave(
     member: &Member,
     pb::LeaveRequest { force, keep_volumes }: pb::LeaveRequest,
 ) -> Result<Vec<String>> {
@@ -236,7 +236,7 @@ pub(super) async fn goodbye(
             return Ok(Vec::new());
         }
         if manager.leadership().is_some() {
-            manager.cluster().log().transfer(None).await.context("cannot transfer leadership")?;
+            manager.cluster().log().transfer_leadership(None).await.context("cannot transfer leadership")?;
         }
         let crate::rpc::forward::Leader::Other { channel, .. } = member.leader().await? else {
             bail!("leadership was not transferred");
@@ -255,8 +255,8 @@ pub(super) async fn goodbye(
 
 impl Local {
     pub(super) async fn init_cluster(&self, request: pb::InitRequest) -> Result<pb::InitResponse> {
-        let _changing = self.daemon.changing.lock().await;
-        self.inactive()?;
+        let _changing = self.daemon.membership_lock.lock().await;
+        self.require_no_cluster()?;
         let host_services = self.daemon.host_services.clone();
         let state_dir = host_services.config.state_dir.clone();
         let (listen_addr, advertise) =
@@ -268,27 +268,33 @@ impl Local {
         let mut warnings =
             doctor::preflight(&host_services, listen_addr, &request.egress_target, &[]).await?;
         if request.address_pools.as_ref().is_some_and(|chosen| !chosen.pools.is_empty()) {
-            warnings.retain(|check| check.name != doctor::routes::NAME);
+            warnings.retain(|check| check.name != doctor::routes::CHECK_NAME);
         }
 
         let now = wall_clock::now();
-        let seed = u64::from_le_bytes(random());
-        let (cluster, node) = admission::first_ids(seed);
+        let seed = u64::from_le_bytes(random_bytes());
+        let (cluster, node) = admission::bootstrap_ids(seed);
         let node = node.to_string();
-        let root = ca::Root::generate(&cluster.to_string(), now)?;
-        let tokens =
-            JoinTokens { worker: Secret(token::secret(random())), manager: Secret(token::secret(random())) };
-        let plan = admission::Init {
+        let root = ca::RootCa::generate(&cluster.to_string(), now)?;
+        let tokens = JoinTokens {
+            worker: SecretString(token::generate_secret(random_bytes())),
+            manager: SecretString(token::generate_secret(random_bytes())),
+        };
+        let plan = admission::ClusterInit {
             name: if request.name.is_empty() { "default".into() } else { request.name },
             id_seed: seed,
             ca_cert_pem: root.cert_pem.clone(),
-            ca_key_pem: Secret(root.key_pem.clone()),
+            ca_key_pem: SecretString(root.key_pem.clone()),
             tokens: tokens.clone(),
             settings,
             hostname: crate::machine::hostname(),
             addr: advertise.to_string(),
             availability,
-            description: crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await,
+            description: crate::machine::describe(
+                &host_services,
+                Underlay::for_address(advertise.ip()).await,
+            )
+            .await,
         };
         let (changes, _) = admission::init(&State::default(), &plan, clock::now())?;
 
@@ -319,34 +325,35 @@ impl Local {
         };
 
         // Without an identity, any files here are left from an `init` that was not completed.
-        manager::log_identity::give_up(&state_dir).context("cannot remove a partially created cluster")?;
-        manager::log_identity::claim(&state_dir, member_id)?;
-        failpoint::reach("init.claimed");
-        let connections = member::connections(&identity)?;
+        manager::log_identity::discard_log(&state_dir)
+            .context("cannot remove a partially created cluster")?;
+        manager::log_identity::claim_directory(&state_dir, member_id)?;
+        failpoint::abort_if_armed("init.claimed");
+        let connections = member::create_connections(&identity)?;
         let me =
             rswarm_raft::Member { id: rswarm_raft::RaftId(member_id), addr: advertise.to_string(), node };
         let epoch = ClusterEpoch::FIRST;
-        let patient = host_services.config.patient;
+        let patient = host_services.config.uses_wan_timeouts;
         let location = manager::LogLocation {
             state_dir: state_dir.clone(),
-            member_id: member_id,
+            member_id,
             cluster,
             epoch,
-            patient,
+            uses_wan_timeouts: patient,
         };
         let started = Manager::start(location, connections.1.clone(), Some(me)).await;
         let manager = started.inspect_err(|_| forget(&state_dir))?;
-        let bootstrap = found(&manager, changes).await;
+        let bootstrap = bootstrap_cluster(&manager, changes).await;
         if let Err(error) = bootstrap {
             manager.stop().await;
             forget(&state_dir);
             return Err(error);
         }
-        failpoint::reach("init.founded");
+        failpoint::abort_if_armed("init.founded");
         let (worker_token, manager_token) = root_tokens(&root.cert_pem, &tokens)?;
         let begun = match identity.save(&state_dir) {
             Ok(()) => {
-                failpoint::reach("init.saved");
+                failpoint::abort_if_armed("init.saved");
                 let bootstrap = BootstrapManager { manager, connections };
                 self.daemon.start_member(identity, listener, Some(bootstrap)).await
             }
@@ -373,8 +380,8 @@ impl Local {
     }
 
     pub(super) async fn join_cluster(&self, request: pb::JoinRequest) -> Result<pb::JoinResponse> {
-        let _changing = self.daemon.changing.lock().await;
-        self.inactive()?;
+        let _changing = self.daemon.membership_lock.lock().await;
+        self.require_no_cluster()?;
         let token: JoinToken = request.token.parse()?;
         let host_services = self.daemon.host_services.clone();
         let state_dir = host_services.config.state_dir.clone();
@@ -391,11 +398,11 @@ impl Local {
         address::check_family(listen_addr, advertise)?;
         let listener = listen::bind(listen_addr).await?;
         let managers: Vec<_> =
-            request.addrs.iter().filter_map(|addr| agent::manager_addr(addr).ok()).collect();
+            request.addrs.iter().filter_map(|addr| agent::parse_manager_addr(addr).ok()).collect();
         let mut warnings =
             doctor::preflight(&host_services, listen_addr, &request.egress_target, &managers).await?;
         // The cluster has chosen its address pools already.
-        warnings.retain(|check| check.name != doctor::routes::NAME);
+        warnings.retain(|check| check.name != doctor::routes::CHECK_NAME);
         let (key_pem, csr_pem) = ca::request()?;
         let node_request = pb::IssueCertificateRequest {
             csr_pem,
@@ -404,13 +411,15 @@ impl Local {
             addr: advertise.to_string(),
             availability: pb::Availability::from(availability).into(),
             description: Some(
-                (&crate::machine::describe(&host_services, Underlay::of(advertise.ip()).await).await).into(),
+                (&crate::machine::describe(&host_services, Underlay::for_address(advertise.ip()).await)
+                    .await)
+                    .into(),
             ),
         };
         let mut issued = request_join(&request.addrs, &token, node_request).await?;
-        failpoint::reach("join.issued");
+        failpoint::abort_if_armed("join.issued");
         ensure!(
-            token::digest(&ca::der(&issued.ca_pem)?) == token.digest,
+            token::digest(&ca::pem_to_der(&issued.ca_pem)?) == token.digest,
             "{}",
             crate::identity::tls::ForeignCa
         );
@@ -418,10 +427,10 @@ impl Local {
         let also_trusted = issued.roots.take().map(|roots| roots.also).unwrap_or_default();
         let raft_id = Some(issued.raft_id).filter(|member_id| *member_id != 0);
         if let Some(member_id) = raft_id {
-            manager::log_identity::give_up(&state_dir)?;
-            manager::log_identity::claim(&state_dir, member_id)?;
+            manager::log_identity::discard_log(&state_dir)?;
+            manager::log_identity::claim_directory(&state_dir, member_id)?;
         }
-        failpoint::reach("join.claimed");
+        failpoint::abort_if_armed("join.claimed");
         let identity = Identity {
             format: Identity::FORMAT,
             node: issued.node_id.clone(),
@@ -441,7 +450,7 @@ impl Local {
         };
         let begun = match identity.save(&state_dir) {
             Ok(()) => {
-                failpoint::reach("join.saved");
+                failpoint::abort_if_armed("join.saved");
                 self.daemon.start_member(identity, listener, None).await
             }
             Err(error) => Err(error),
@@ -464,7 +473,10 @@ impl Local {
         }
         let (node_id, cluster_id) = (issued.node_id, issued.cluster_id);
         warnings.extend(
-            member.subnet_overlaps().into_iter().map(|found| doctor::failed(doctor::routes::NAME, found)),
+            member
+                .subnet_overlaps()
+                .into_iter()
+                .map(|found| doctor::failed_check(doctor::routes::CHECK_NAME, found)),
         );
         Ok(pb::JoinResponse { node_id, cluster_id, role: role.into(), warnings })
     }
@@ -472,7 +484,7 @@ impl Local {
     /// Returns warnings about the data that leaves with this node.
     pub(super) async fn leave_cluster(&self, request: pb::LeaveRequest) -> Result<Vec<String>> {
         let (force, mut warnings) = (request.force, Vec::new());
-        let _changing = self.daemon.changing.lock().await;
+        let _changing = self.daemon.membership_lock.lock().await;
         let state_dir = self.daemon.host_services.config.state_dir.clone();
         match self.daemon.membership() {
             Membership::Inactive => bail!("this node is not part of a cluster"),
@@ -481,7 +493,7 @@ impl Local {
                 "this node cannot participate in its cluster ({why}), so it cannot notify the managers; use --force to leave anyway"
             ),
             Membership::Active(member) => {
-                let wanted = member.rejected().is_none();
+                let wanted = member.denial().is_none();
                 if wanted {
                     if let Some(manager) = member.manager().filter(|_| !force) {
                         // A manager that was just promoted may have to catch up first. Without a quorum, its
@@ -490,7 +502,7 @@ impl Local {
                             .await;
                         bail!("{}", manager_leave_error(&manager, &member));
                     }
-                    match goodbye(&member, request).await {
+                    match announce_leave(&member, request).await {
                         Ok(value) => warnings = value,
                         Err(error) if force => {
                             tracing::warn!(
@@ -511,8 +523,8 @@ impl Local {
             }
         }
         let config = &self.daemon.host_services.config;
-        gateway::end(&config.run_dir, &config.cgroup_parent).await;
-        agent::forget_payloads(&config.run_dir);
+        gateway::stop_gateways(&config.run_dir, &config.cgroup_parent).await;
+        agent::remove_payloads(&config.run_dir);
         remove_membership_files(&state_dir)?;
         self.daemon.set_membership(Membership::Inactive);
         Ok(warnings)

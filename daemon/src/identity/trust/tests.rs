@@ -1,6 +1,6 @@
 //! Tests of which nodes trust each other during a rotation of the root certificate.
 
-use super::super::ca::{self, Root};
+use super::super::ca::{self, RootCa};
 use super::super::tls::{self, Credentials};
 use super::super::{Identity, token};
 use rustls::pki_types::ServerName;
@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 const CLUSTER: &str = "c1";
 
 /// A node with a certificate that `signer` has signed.
-fn node(name: &str, signer: &Root, cross: Option<&str>, ca: &Root, also: &[&Root]) -> Identity {
+fn node(name: &str, signer: &RootCa, cross: Option<&str>, ca: &RootCa, also: &[&RootCa]) -> Identity {
     node_at(SystemTime::now(), name, signer, cross, ca, also)
 }
 
@@ -19,10 +19,10 @@ fn node(name: &str, signer: &Root, cross: Option<&str>, ca: &Root, also: &[&Root
 fn node_at(
     now: SystemTime,
     name: &str,
-    signer: &Root,
+    signer: &RootCa,
     cross: Option<&str>,
-    ca: &Root,
-    also: &[&Root],
+    ca: &RootCa,
+    also: &[&RootCa],
 ) -> Identity {
     let (key_pem, csr) = ca::request().unwrap();
     let cert_pem = signer.sign(&csr, name, CLUSTER, now, Duration::from_secs(3600)).unwrap();
@@ -73,8 +73,10 @@ fn shake(mut client: ClientConnection, mut server: ServerConnection) -> Result<H
 /// Whether `caller` and `called` trust each other.
 fn meets(caller: &Identity, called: &Identity) -> bool {
     let called_as = called.node.clone();
-    let (caller, called) = (Credentials::of(caller).unwrap(), Credentials::of(called).unwrap());
-    call(&tls::client(caller, b"t").unwrap(), &tls::server(called, b"t").unwrap(), &called_as).is_ok()
+    let (caller, called) =
+        (Credentials::from_identity(caller).unwrap(), Credentials::from_identity(called).unwrap());
+    call(&tls::client(caller, b"t").unwrap(), &tls::mutual_tls_server(called, b"t").unwrap(), &called_as)
+        .is_ok()
 }
 
 fn call(
@@ -89,7 +91,7 @@ fn call(
 
 #[test]
 fn all_nodes_trust_each_other_at_every_step_of_a_rotation() {
-    let old = Root::generate(CLUSTER, SystemTime::now()).unwrap();
+    let old = RootCa::generate(CLUSTER, SystemTime::now()).unwrap();
     let (new, cross) = old.next(CLUSTER, SystemTime::now()).unwrap();
     let untold = node("untold", &old, None, &old, &[]);
     let output = node("told", &old, None, &old, &[&new]);
@@ -113,17 +115,17 @@ fn all_nodes_trust_each_other_at_every_step_of_a_rotation() {
 
 #[test]
 fn a_certificate_of_a_dropped_root_is_refused_on_the_next_connection() {
-    let old = Root::generate(CLUSTER, SystemTime::now()).unwrap();
+    let old = RootCa::generate(CLUSTER, SystemTime::now()).unwrap();
     let (new, cross) = old.next(CLUSTER, SystemTime::now()).unwrap();
     let mut server = node("server", &new, Some(&cross), &old, &[&new]);
-    let credentials = Credentials::of(&server).unwrap();
-    let listens = tls::server(credentials.clone(), b"t").unwrap();
-    let thief = Credentials::of(&node("thief", &old, None, &old, &[&new])).unwrap();
+    let credentials = Credentials::from_identity(&server).unwrap();
+    let listens = tls::mutual_tls_server(credentials.clone(), b"t").unwrap();
+    let thief = Credentials::from_identity(&node("thief", &old, None, &old, &[&new])).unwrap();
     let calls = tls::client(thief, b"t").unwrap();
     for _ in 0..2 {
         assert_eq!(call(&calls, &listens, "server"), Ok(HandshakeKind::Full));
     }
-    assert!(server.trust(new.cert_pem.clone(), Vec::new()));
+    assert!(server.set_trusted_roots(new.cert_pem.clone(), Vec::new()));
     assert_eq!(server.cross_pem, None, "the new root needs nobody to vouch for it");
     credentials.replace(&server).unwrap();
     assert!(call(&calls, &listens, "server").is_err());
@@ -131,12 +133,12 @@ fn a_certificate_of_a_dropped_root_is_refused_on_the_next_connection() {
 
 #[test]
 fn join_tokens_work_at_every_step_of_a_rotation() {
-    let old = Root::generate(CLUSTER, SystemTime::now()).unwrap();
+    let old = RootCa::generate(CLUSTER, SystemTime::now()).unwrap();
     let (new, cross) = old.next(CLUSTER, SystemTime::now()).unwrap();
-    let joins = |root: &Root, to: &Identity| {
-        let digest = token::digest(&ca::der(&root.cert_pem).unwrap());
-        let called = Credentials::of(to).unwrap();
-        let client = tls::joining(&digest, b"t").unwrap();
+    let joins = |root: &RootCa, to: &Identity| {
+        let digest = token::digest(&ca::pem_to_der(&root.cert_pem).unwrap());
+        let called = Credentials::from_identity(to).unwrap();
+        let client = tls::join_client_config(&digest, b"t").unwrap();
         call(&client, &tls::control_server(called, b"t").unwrap(), &to.node)
             .map_err(|error| error.to_string())
     };
@@ -151,7 +153,7 @@ fn join_tokens_work_at_every_step_of_a_rotation() {
 fn a_certificate_from_the_future_is_trusted_and_an_expired_one_is_not() {
     const DAYS: Duration = Duration::from_secs(95 * 86_400);
     let (now, ahead) = (SystemTime::now(), SystemTime::now() + DAYS);
-    let old = Root::generate(CLUSTER, now).unwrap();
+    let old = RootCa::generate(CLUSTER, now).unwrap();
     let (new, cross) = old.next(CLUSTER, ahead).unwrap();
     let today = node("today", &old, None, &old, &[]);
     let early = node_at(ahead, "early", &old, None, &old, &[]);
@@ -159,21 +161,25 @@ fn a_certificate_from_the_future_is_trusted_and_an_expired_one_is_not() {
     let ended = node_at(now - DAYS, "ended", &old, None, &old, &[]);
     for early in [&early, &moved] {
         assert!(meets(&today, early) && meets(early, &today), "{}", early.node);
-        let digest = token::digest(&ca::der(&old.cert_pem).unwrap());
-        let called = tls::control_server(Credentials::of(early).unwrap(), b"t").unwrap();
-        assert!(call(&tls::joining(&digest, b"t").unwrap(), &called, &early.node).is_ok(), "{}", early.node);
+        let digest = token::digest(&ca::pem_to_der(&old.cert_pem).unwrap());
+        let called = tls::control_server(Credentials::from_identity(early).unwrap(), b"t").unwrap();
+        assert!(
+            call(&tls::join_client_config(&digest, b"t").unwrap(), &called, &early.node).is_ok(),
+            "{}",
+            early.node
+        );
     }
     assert!(!meets(&today, &ended) && !meets(&ended, &today));
 
     // The control port accepts the expired certificate, and managers open Raft connections to each other even with
     // expired certificates.
-    let of = |identity: &Identity| Credentials::of(identity).unwrap();
+    let of = |identity: &Identity| Credentials::from_identity(identity).unwrap();
     for (caller, called) in [(&ended, &today), (&today, &ended), (&ended, &ended)] {
         let port = tls::control_server(of(called), b"t").unwrap();
         let for_the_log = tls::client_of_managers(of(caller), b"t").unwrap();
         assert!(call(&for_the_log, &port, &called.node).is_ok(), "{} calls {}", caller.node, called.node);
     }
-    let foreign = Root::generate(CLUSTER, now - DAYS).unwrap();
+    let foreign = RootCa::generate(CLUSTER, now - DAYS).unwrap();
     let stranger = node_at(now - DAYS, "stranger", &foreign, None, &foreign, &[&old]);
     let port = tls::control_server(of(&today), b"t").unwrap();
     let calls = tls::client_of_managers(of(&stranger), b"t").unwrap();
@@ -183,8 +189,8 @@ fn a_certificate_from_the_future_is_trusted_and_an_expired_one_is_not() {
 #[test]
 fn a_certificate_is_taken_only_if_a_trusted_root_has_signed_it() {
     let now = SystemTime::now();
-    let (root, other) = (Root::generate(CLUSTER, now).unwrap(), Root::generate(CLUSTER, now).unwrap());
-    let check = |identity: &Identity| Credentials::of(identity).unwrap().check();
+    let (root, other) = (RootCa::generate(CLUSTER, now).unwrap(), RootCa::generate(CLUSTER, now).unwrap());
+    let check = |identity: &Identity| Credentials::from_identity(identity).unwrap().check();
     assert!(check(&node("one", &root, None, &root, &[])).is_ok());
     // Both roots have the same name, as a forged one would.
     assert!(check(&node("two", &other, None, &root, &[])).is_err());

@@ -1,7 +1,7 @@
 //! The cluster's ACME account: one for each CA, kept in a secret.
 
-use super::https::Https;
-use super::{Orders, labelled};
+use super::https::HttpsClient;
+use super::{OrderManager, secret_with_label};
 use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,22 +22,28 @@ const EAB_LABEL: &str = "rswarm.acme.eab-kid";
 pub(super) struct RegistrationFailed;
 
 /// An account that is registered but not yet stored. It is retained so that a failed write does not register another.
-pub(super) struct Unstored {
+pub(super) struct UnstoredAccount {
     acme: Acme,
     credentials: Vec<u8>,
 }
 
-impl Orders {
+impl OrderManager {
     /// Returns the account at a CA, registering one if needed. `lost` is the ID of an account unknown to the CA.
-    pub(super) async fn account(&self, acme: &Acme, https: &Https, lost: Option<&str>) -> Result<Account> {
+    pub(super) async fn get_or_register_account(
+        &self,
+        acme: &Acme,
+        https: &HttpsClient,
+        lost: Option<&str>,
+    ) -> Result<Account> {
         let mut unstored = self.account.lock().await;
         let state = self.cluster.state();
-        let secret = labelled(&state, SERVER_LABEL, &acme.server);
+        let secret = secret_with_label(&state, SERVER_LABEL, &acme.server);
         let is_bound =
             |it: &&Arc<Content>| acme.eab_kid.is_empty() || it.labels.get(EAB_LABEL) == Some(&acme.eab_kid);
         if let Some(secret) = secret.filter(is_bound) {
-            let stored =
-                state.payload(secret.current().1.payload).context("the stored ACME account is missing")?;
+            let stored = state
+                .payload(secret.current_version().1.payload)
+                .context("the stored ACME account is missing")?;
             let account = open(&stored.bytes.0, https).await?;
             if lost != Some(account.id()) {
                 return Ok(account);
@@ -47,7 +53,7 @@ impl Orders {
             Some(unstored) => unstored.credentials,
             None => register(&state, acme, https).await.context(RegistrationFailed)?,
         };
-        *unstored = Some(Unstored { acme: acme.clone(), credentials: credentials.clone() });
+        *unstored = Some(UnstoredAccount { acme: acme.clone(), credentials: credentials.clone() });
         let mut labels = Labels::from([
             (SERVER_LABEL.into(), acme.server.clone()),
             (EMAIL_LABEL.into(), acme.email.clone()),
@@ -61,13 +67,14 @@ impl Orders {
     /// Sends a changed contact address to the CA.
     pub(super) async fn update_contact(&self, acme: &Acme) -> Result<()> {
         let state = self.cluster.state();
-        let secret = labelled(&state, SERVER_LABEL, &acme.server);
+        let secret = secret_with_label(&state, SERVER_LABEL, &acme.server);
         let Some(secret) = secret.filter(|it| it.labels.get(EMAIL_LABEL) != Some(&acme.email)) else {
             return Ok(());
         };
-        let stored =
-            state.payload(secret.current().1.payload).context("the stored ACME account is missing")?;
-        let account = open(&stored.bytes.0, &Https::new()?).await?;
+        let stored = state
+            .payload(secret.current_version().1.payload)
+            .context("the stored ACME account is missing")?;
+        let account = open(&stored.bytes.0, &HttpsClient::new()?).await?;
         account.update_contacts(&[&format!("mailto:{}", acme.email)]).await?;
         let mut labels = secret.labels.clone();
         labels.insert(EMAIL_LABEL.into(), acme.email.clone());
@@ -75,15 +82,15 @@ impl Orders {
     }
 }
 
-async fn open(credentials: &[u8], https: &Https) -> Result<Account> {
+async fn open(credentials: &[u8], https: &HttpsClient) -> Result<Account> {
     let credentials: AccountCredentials =
         serde_json::from_slice(credentials).context("the stored ACME account is corrupt")?;
     let builder = Account::builder_with_http(Box::new(https.clone()));
     builder.from_credentials(credentials).await.context("cannot reach the CA")
 }
 
-async fn register(state: &State, acme: &Acme, https: &Https) -> Result<Vec<u8>> {
-    let binding = (!acme.eab_kid.is_empty()).then(|| binding(state, acme)).transpose()?;
+async fn register(state: &State, acme: &Acme, https: &HttpsClient) -> Result<Vec<u8>> {
+    let binding = (!acme.eab_kid.is_empty()).then(|| external_account_key(state, acme)).transpose()?;
     let contact = format!("mailto:{}", acme.email);
     let new = NewAccount { contact: &[&contact], terms_of_service_agreed: true, only_return_existing: false };
     let builder = Account::builder_with_http(Box::new(https.clone()));
@@ -92,11 +99,11 @@ async fn register(state: &State, acme: &Acme, https: &Https) -> Result<Vec<u8>> 
 }
 
 /// The key for external account binding. CAs hand it out in base64url, and some with padding or in plain base64.
-fn binding(state: &State, acme: &Acme) -> Result<ExternalAccountKey> {
+fn external_account_key(state: &State, acme: &Acme) -> Result<ExternalAccountKey> {
     let name = &acme.eab_secret;
-    let secret = state.content_named(ContentKind::Secret, name);
+    let secret = state.content_by_name(ContentKind::Secret, name);
     let text = secret
-        .and_then(|it| super::text(state, it.current().1.payload))
+        .and_then(|it| super::payload_text(state, it.current_version().1.payload))
         .with_context(|| format!("no such secret: {name}"))?;
     let key = URL_SAFE_NO_PAD.decode(text.trim().trim_end_matches('=').replace('+', "-").replace('/', "_"));
     let key = key.ok().with_context(|| format!("secret {name} is not a base64-encoded HMAC key"))?;

@@ -1,7 +1,7 @@
 //! ACME challenges (RFC 8555, section 8): provisions the response, and then asks the CA to validate it.
 
-use super::dns::{RECORD_CHANGE_TIMEOUT, Records};
-use super::{ORDER_TIMEOUT, Orders};
+use super::dns::{ChallengeRecords, RECORD_CHANGE_TIMEOUT};
+use super::{ORDER_TIMEOUT, OrderManager};
 use anyhow::{Context as _, Result, anyhow, bail};
 use instant_acme::{AuthorizationStatus, ChallengeType, Order, OrderStatus, RetryPolicy};
 use rswarm_control::certificates::{self, ChallengeMethod};
@@ -29,17 +29,19 @@ pub(super) fn retry_policy() -> RetryPolicy {
 }
 
 /// Completes a challenge for the host, unless the CA already has a valid authorization.
-pub(super) async fn solve_challenge(orders: &Orders, host: &str, order: &mut Order) -> Result<()> {
+pub(super) async fn solve_challenge(orders: &OrderManager, host: &str, order: &mut Order) -> Result<()> {
     let proof = certificates::challenge_method(&orders.cluster.state(), host);
     match proof.context("no service or secret with the rswarm.dns label covers this domain")? {
-        ChallengeMethod::Dns(writer) => solve_dns01(&Records::new(orders, host, writer).await, order).await,
+        ChallengeMethod::Dns(writer) => {
+            solve_dns01(&ChallengeRecords::new(orders, host, writer).await, order).await
+        }
         ChallengeMethod::Http => solve_via_gateways(orders, host, order, false).await,
         ChallengeMethod::Tls => solve_via_gateways(orders, host, order, true).await,
     }
 }
 
 /// Completes a DNS-01 challenge. A former leader may have left records behind, so they are always removed.
-async fn solve_dns01(records: &Records<'_>, order: &mut Order) -> Result<()> {
+async fn solve_dns01(records: &ChallengeRecords<'_>, order: &mut Order) -> Result<()> {
     let mut texts = Vec::new();
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
@@ -68,7 +70,12 @@ async fn solve_dns01(records: &Records<'_>, order: &mut Order) -> Result<()> {
 }
 
 /// Completes a TLS-ALPN-01 or HTTP-01 challenge, which the gateways serve.
-async fn solve_via_gateways(orders: &Orders, host: &str, order: &mut Order, by_tls: bool) -> Result<()> {
+async fn solve_via_gateways(
+    orders: &OrderManager,
+    host: &str,
+    order: &mut Order,
+    by_tls: bool,
+) -> Result<()> {
     // The CA may have invalidated the order since the previous leader checked.
     ensure_not_invalid(order).await?;
     let url = order.url().to_owned();

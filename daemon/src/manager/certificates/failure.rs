@@ -18,14 +18,18 @@ pub(super) fn order_error(error: &anyhow::Error, pause: Option<Duration>) -> Opt
     }
     let mut order_error = OrderError { message: format!("{error:#}"), pause, ..OrderError::default() };
     match error.downcast_ref::<Error>() {
-        Some(Error::Api(problem)) if is(problem, "rateLimited") || problem.status == Some(429) => {
+        Some(Error::Api(problem))
+            if is_problem_type(problem, "rateLimited") || problem.status == Some(429) =>
+        {
             let detail = problem.detail.as_deref().unwrap_or_default();
             order_error.for_all =
                 error.is::<RegistrationFailed>() || ACCOUNT_LIMITS.iter().any(|it| detail.contains(it));
         }
-        Some(Error::Api(problem)) if !is(problem, "badNonce") && !is(problem, "serverInternal") => {
+        Some(Error::Api(problem))
+            if !is_problem_type(problem, "badNonce") && !is_problem_type(problem, "serverInternal") =>
+        {
             order_error.is_final = true;
-            if is(problem, "externalAccountRequired") {
+            if is_problem_type(problem, "externalAccountRequired") {
                 order_error.message += "; pass --acme-eab-kid and --acme-eab-secret to `rswarm http enable`";
             }
         }
@@ -41,12 +45,12 @@ pub(super) fn order_error(error: &anyhow::Error, pause: Option<Duration>) -> Opt
 pub(super) fn has_lost_account(error: &anyhow::Error) -> bool {
     // RFC 8555 has no problem type for a deactivated account.
     let is_deactivated = |it: &Problem| {
-        is(it, "unauthorized") && it.detail.as_ref().is_some_and(|it| it.contains("deactivated"))
+        is_problem_type(it, "unauthorized") && it.detail.as_ref().is_some_and(|it| it.contains("deactivated"))
     };
-    matches!(error.downcast_ref(), Some(Error::Api(problem)) if is(problem, "accountDoesNotExist") || is_deactivated(problem))
+    matches!(error.downcast_ref(), Some(Error::Api(problem)) if is_problem_type(problem, "accountDoesNotExist") || is_deactivated(problem))
 }
 
-fn is(problem: &Problem, kind: &str) -> bool {
+fn is_problem_type(problem: &Problem, kind: &str) -> bool {
     problem.r#type.as_deref().and_then(|it| it.strip_prefix("urn:ietf:params:acme:error:")) == Some(kind)
 }
 

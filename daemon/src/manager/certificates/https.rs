@@ -16,15 +16,15 @@ const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 /// The HTTP client for one order.
 #[derive(Clone)]
-pub struct Https {
-    client: rswarm_https::Https,
+pub struct HttpsClient {
+    client: rswarm_https::HttpsClient,
     pause: Arc<Mutex<Option<Duration>>>,
 }
 
-impl Https {
+impl HttpsClient {
     /// Trusts the system's root certificates.
     pub fn new() -> Result<Self> {
-        Ok(Self { client: rswarm_https::Https::new()?, pause: Arc::default() })
+        Ok(Self { client: rswarm_https::HttpsClient::new()?, pause: Arc::default() })
     }
 
     /// The backoff that the CA requested in its last response, if any. The ACME library does not expose it.
@@ -33,7 +33,7 @@ impl Https {
     }
 }
 
-impl HttpClient for Https {
+impl HttpClient for HttpsClient {
     fn request(
         &self,
         request: Request<BodyWrapper<Bytes>>,
@@ -42,7 +42,7 @@ impl HttpClient for Https {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let Ok(body) = body.collect().await;
-            let result = client.ask(Request::from_parts(head, body.to_bytes())).await;
+            let result = client.send_request(Request::from_parts(head, body.to_bytes())).await;
             let response = result.map_err(|error| Error::Other(format!("{error:#}").into()))?;
             let (parts, body) = response.into_parts();
             *pause.lock().unwrap_or_else(PoisonError::into_inner) = retry_after_of(&parts);

@@ -11,8 +11,8 @@ mod renewal_info;
 
 use super::cluster::{Cluster, WriteError};
 use super::deltas::DeltaPublisher;
-use super::internal_ca::Root;
-use super::leader::differs;
+use super::internal_ca::InternalRootCa;
+use super::leader::wait_for_change;
 use super::session_progress::SessionProgress;
 use crate::clock;
 use crate::identity::ca;
@@ -24,7 +24,7 @@ use rswarm_control::admission::{ContentSpec, Request, RequestResult};
 use rswarm_control::certificates::{self, Issuer, OrderError};
 use rswarm_control::ids::PayloadId;
 use rswarm_control::model::{
-    ACME_LABEL, CERTIFICATE_LABEL, Content, ContentKind, HostCertificate, Labels, NodeStatus, Opaque,
+    ACME_LABEL, CERTIFICATE_LABEL, Content, ContentKind, HostCertificate, Labels, NodeStatus, RedactedBytes,
 };
 use rswarm_control::state::{Change, State};
 use rswarm_control::time::Timestamp;
@@ -48,20 +48,20 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Manages ACME orders for one leader.
 #[derive(Clone)]
-pub struct Orders {
+pub struct OrderManager {
     cluster: Cluster,
     session_progress: Arc<SessionProgress>,
     tables: Arc<DeltaPublisher>,
     dialer: Arc<Dialer>,
     /// Held during account lookup, so that only one account is registered.
-    account: Arc<Mutex<Option<account::Unstored>>>,
+    account: Arc<Mutex<Option<account::UnstoredAccount>>>,
 }
 
 /// The names and validity periods of all certificates, by payload.
 #[derive(Default)]
-struct Covered(BTreeMap<PayloadId, (Vec<String>, Range<u64>)>);
+struct CertificateCoverage(BTreeMap<PayloadId, (Vec<String>, Range<u64>)>);
 
-impl Orders {
+impl OrderManager {
     /// Creates the order manager for a leader.
     pub fn new(
         cluster: Cluster,
@@ -73,7 +73,7 @@ impl Orders {
     }
 
     /// Obtains and renews certificates for as long as the future is polled.
-    pub async fn keep(self) {
+    pub async fn run(self) {
         tokio::select! {
             () = self.keep_ordering() => {}
             () = self.follow_ca() => {}
@@ -82,10 +82,10 @@ impl Orders {
 
     async fn keep_ordering(&self) {
         let (mut covered, mut busy, mut running) =
-            (Covered::default(), BTreeSet::new(), FuturesUnordered::new());
+            (CertificateCoverage::default(), BTreeSet::new(), FuturesUnordered::new());
         let mut issuers = None;
         loop {
-            self.adopt().await;
+            self.adopt_imported().await;
             let state = self.cluster.state();
             let current = state.cluster().map(|it| (it.settings.acme.clone(), it.settings.http.internal_ca));
             if std::mem::replace(&mut issuers, current.clone()) != current {
@@ -93,25 +93,25 @@ impl Orders {
                 running.clear();
                 busy.clear();
             }
-            let (now, wall) = (clock::after(state.clock()), clock::now());
-            let due = certificates::due(&state, &covered.names(&state, wall), now, wall.since(now));
-            for host in &due.gone {
-                if let Err(error) = self.forget(&state, host).await {
+            let (now, wall) = (clock::cluster_time_after(state.cluster_time()), clock::now());
+            let due = certificates::due_work(&state, &covered.names(&state, wall), now, wall.since(now));
+            for host in &due.hosts_to_delete {
+                if let Err(error) = self.remove_expired(&state, host).await {
                     tracing::debug!(host, "cannot remove an expired certificate: {error:#}");
                 }
             }
-            for host in due.hosts {
+            for host in due.hosts_to_order {
                 // A domain and its wildcard have the same DNS record, and some providers keep one value for a name.
                 let twin = host.strip_prefix("*.").map_or_else(|| format!("*.{host}"), str::to_owned);
                 if busy.len() < CONCURRENT_ORDERS_MAX && !busy.contains(&twin) && busy.insert(host.clone()) {
-                    running.push(self.order(host));
+                    running.push(self.run_order(host));
                 }
             }
-            let now = clock::after(state.clock());
+            let now = clock::cluster_time_after(state.cluster_time());
             let nap = due.next.map_or(SLEEP_MAX, |next| next.since(now)).clamp(POLL_INTERVAL, SLEEP_MAX);
             let changed = async {
                 sleep(POLL_INTERVAL).await;
-                differs(&self.cluster, &state).await;
+                wait_for_change(&self.cluster, &state).await;
             };
             tokio::select! {
                 Some(host) = running.next() => {
@@ -124,9 +124,9 @@ impl Orders {
     }
 
     /// Carries out the order for a host, and returns the host.
-    async fn order(&self, host: String) -> String {
+    async fn run_order(&self, host: String) -> String {
         let state = self.cluster.state();
-        let Some(issuer) = certificates::issuer_of(&state, &host) else { return host };
+        let Some(issuer) = certificates::issuer_for_host(&state, &host) else { return host };
         let ordered = match issuer {
             Issuer::Internal => self.issue(&host).await.map_err(|error| failure::order_error(&error, None)),
             Issuer::Acme(acme) => {
@@ -136,7 +136,9 @@ impl Orders {
                         ..OrderError::default()
                     }))
                 };
-                timeout(ORDER_TIMEOUT, order::obtain(self, acme, &host)).await.unwrap_or_else(late)
+                timeout(ORDER_TIMEOUT, order::obtain_certificate(self, acme, &host))
+                    .await
+                    .unwrap_or_else(late)
             }
         };
         match ordered {
@@ -144,9 +146,9 @@ impl Orders {
             Err(None) => sleep(RETRY_INTERVAL).await,
             Err(Some(order_error)) => {
                 tracing::warn!(host, "cannot obtain a certificate: {}", order_error.message);
-                while certificates::issuer_of(&self.cluster.state(), &host) == Some(issuer)
+                while certificates::issuer_for_host(&self.cluster.state(), &host) == Some(issuer)
                     && let Err(error) =
-                        self.record(&host, |existing, now| existing.fail(&order_error, now)).await
+                        self.record(&host, |existing, now| existing.with_failure(&order_error, now)).await
                 {
                     tracing::debug!(host, "cannot record the failure yet: {error:#}");
                     sleep(POLL_INTERVAL).await;
@@ -158,24 +160,24 @@ impl Orders {
 
     /// Issues a certificate from the cluster's own CA.
     async fn issue(&self, host: &str) -> Result<()> {
-        let pem = Root::of(&self.cluster).await?.issue(host)?;
+        let pem = InternalRootCa::get_or_create(&self.cluster).await?.issue(host)?;
         let valid = ca::validity(&pem)?;
         let (renew_at, issuer) =
-            (certificates::renewal(host, &valid, None), Issuer::Internal.id(&self.cluster.state()));
+            (certificates::renewal_time(host, &valid, None), Issuer::Internal.id(&self.cluster.state()));
         self.store_certificate(host, pem, valid.end, renew_at, issuer).await
     }
 
     /// Adopts certificates that an administrator has imported, so that they are renewed like any other.
-    async fn adopt(&self) {
+    async fn adopt_imported(&self) {
         let state = self.cluster.state();
         let imported = state.contents().filter_map(|content| {
             let host =
                 content.labels.get(ACME_LABEL).filter(|host| certificates::accepts_import(&state, host))?;
-            let valid = ca::validity(&text(&state, content.current().1.payload)?).ok()?;
+            let valid = ca::validity(&payload_text(&state, content.current_version().1.payload)?).ok()?;
             Some((host.clone(), content.id, valid))
         });
         for (host, secret, valid) in imported.collect::<Vec<_>>() {
-            let renew_at = certificates::renewal(&host, &valid, None);
+            let renew_at = certificates::renewal_time(&host, &valid, None);
             let expires_at = Timestamp(valid.end.saturating_mul(1000));
             let step = |existing: HostCertificate, now| existing.issue(secret, expires_at, renew_at, now);
             if let Err(error) = self.record(&host, step).await {
@@ -185,7 +187,7 @@ impl Orders {
     }
 
     /// Removes a certificate that has expired, and whose host has no route.
-    async fn forget(&self, state: &State, host: &str) -> Result<()> {
+    async fn remove_expired(&self, state: &State, host: &str) -> Result<()> {
         let Some(existing) = state.certificate(host) else { return Ok(()) };
         if let Some(secret) = existing.secret.filter(|secret| state.content(*secret).is_some()) {
             let remove = Request::RemoveContent { kind: ContentKind::Secret, content: secret.to_string() };
@@ -193,7 +195,7 @@ impl Orders {
         }
         let forget =
             Change::SetCertificate { host: host.into(), version: existing.version, certificate: None };
-        self.cluster.commit(vec![forget], clock::after(state.clock())).await?;
+        self.cluster.commit(vec![forget], clock::cluster_time_after(state.cluster_time())).await?;
         Ok(())
     }
 
@@ -204,11 +206,12 @@ impl Orders {
         step: impl FnOnce(HostCertificate, Timestamp) -> HostCertificate,
     ) -> Result<u64> {
         let state = self.cluster.state();
-        let now = clock::after(state.clock());
+        let now = clock::cluster_time_after(state.cluster_time());
         let existing = state.certificate(host).map(|existing| HostCertificate::clone(existing));
-        let next = step(existing.unwrap_or_else(|| HostCertificate::new(host)), now).at_level(state.level());
+        let next = step(existing.unwrap_or_else(|| HostCertificate::new(host)), now)
+            .downgrade_to_level(state.feature_level());
         let written =
-            self.cluster.commit(vec![next.change()], now).await.context("cannot record the order")?;
+            self.cluster.commit(vec![next.into_change()], now).await.context("cannot record the order")?;
         written.ok_or(WriteError::Stale).context("the order has changed")
     }
 
@@ -221,9 +224,9 @@ impl Orders {
             let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready);
             ready.map(|node| node.id).collect::<Vec<_>>()
         };
-        self.tables.want(index);
-        self.session_progress.opened(ready).await;
-        self.session_progress.settled(index, Instant::now(), is_heard).await;
+        self.tables.request_index(index);
+        self.session_progress.wait_for_sessions(ready).await;
+        self.session_progress.wait_until_settled(index, Instant::now(), is_heard).await;
     }
 
     /// Stores a certificate with its key, which distributes it to all gateways.
@@ -238,7 +241,7 @@ impl Orders {
         let state = self.cluster.state();
         let existing = state.certificate(host).and_then(|existing| state.content(existing.secret?));
         // A previous leader may have failed after storing the certificate but before recording it.
-        let existing = existing.or_else(|| labelled(&state, ACME_LABEL, host));
+        let existing = existing.or_else(|| secret_with_label(&state, ACME_LABEL, host));
         let labels = [(CERTIFICATE_LABEL, ""), (ACME_LABEL, host)];
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
         let labels = existing.iter().flat_map(|existing| existing.labels.clone()).chain(labels).collect();
@@ -273,7 +276,7 @@ impl Orders {
                 let state = self.cluster.state();
                 let names = (2..).map(|number| format!("{name}-{number}"));
                 let mut names = std::iter::once(name.to_owned()).chain(names);
-                let name = names.find(|name| state.content_named(kind, name).is_none()).unwrap_or_default();
+                let name = names.find(|name| state.content_by_name(kind, name).is_none()).unwrap_or_default();
                 Request::CreateContent(ContentSpec { kind, name, labels, template: false, payload })
             }
         };
@@ -285,43 +288,43 @@ impl Orders {
 
     /// Appends a payload to the log, for a later entry to reference.
     async fn add(&self, bytes: Vec<u8>) -> Result<PayloadId> {
-        match self.cluster.admit(&Request::AddPayload(Opaque(bytes.into()))).await?.0 {
+        match self.cluster.admit(&Request::AddPayload(RedactedBytes(bytes.into()))).await?.0 {
             RequestResult::Payload(id) => Ok(id),
             _ => bail!("unexpected response while storing the payload"),
         }
     }
 
     /// The text in a payload.
-    fn text(&self, id: PayloadId) -> Option<String> {
-        text(&self.cluster.state(), id)
+    fn payload_text(&self, id: PayloadId) -> Option<String> {
+        payload_text(&self.cluster.state(), id)
     }
 
     /// The certificate that a host has now, with its key.
-    fn certificate(&self, host: &str) -> Option<String> {
+    fn current_certificate(&self, host: &str) -> Option<String> {
         let state = self.cluster.state();
         let secret = state.content(state.certificate(host)?.secret?)?;
-        text(&state, secret.current().1.payload)
+        payload_text(&state, secret.current_version().1.payload)
     }
 }
 
 /// The names for which the cluster obtains no certificates, because users have supplied their own.
-pub fn covered(state: &State) -> BTreeSet<String> {
-    Covered::default().names(state, clock::now())
+pub fn covered_names(state: &State) -> BTreeSet<String> {
+    CertificateCoverage::default().names(state, clock::now())
 }
 
-impl Covered {
-    /// See [`covered`].
+impl CertificateCoverage {
+    /// See [`covered_names`].
     fn names(&mut self, state: &State, now: Timestamp) -> BTreeSet<String> {
         let all: BTreeMap<PayloadId, &Arc<Content>> = state
             .contents()
             .filter(|content| content.is_certificate())
-            .map(|content| (content.current().1.payload, content))
+            .map(|content| (content.current_version().1.payload, content))
             .collect();
         self.0.retain(|payload, _| all.contains_key(payload));
         let mut covered = BTreeSet::new();
         for (payload, content) in all {
             let read = || {
-                let pem = text(state, payload)?;
+                let pem = payload_text(state, payload)?;
                 Some((rswarm_gateway::certificate_names(&pem).ok()?, ca::validity(&pem).ok()?))
             };
             let (names, valid) = self.0.entry(payload).or_insert_with(|| read().unwrap_or_default());
@@ -329,8 +332,8 @@ impl Covered {
                 None if valid.end > now.0 / 1000 => covered.extend(names.iter().cloned()),
                 // An imported certificate may cover several hosts, or a domain that the cluster cannot validate. Those
                 // hosts get their own certificates once it is due for renewal.
-                Some(host) if now < certificates::renewal(host, valid, None) => {
-                    let is_internal = certificates::issuer_of(state, host) == Some(Issuer::Internal);
+                Some(host) if now < certificates::renewal_time(host, valid, None) => {
+                    let is_internal = certificates::issuer_for_host(state, host) == Some(Issuer::Internal);
                     let is_renewed = is_internal || certificates::challenge_method(state, host).is_some();
                     covered.extend(names.iter().filter(|name| *name != host || !is_renewed).cloned());
                 }
@@ -341,12 +344,12 @@ impl Covered {
     }
 }
 
-fn text(state: &State, id: PayloadId) -> Option<String> {
+fn payload_text(state: &State, id: PayloadId) -> Option<String> {
     String::from_utf8(state.payload(id)?.bytes.0.to_vec()).ok()
 }
 
 /// The secret with this label.
-fn labelled<'a>(state: &'a State, label: &str, value: &str) -> Option<&'a Arc<Content>> {
+fn secret_with_label<'a>(state: &'a State, label: &str, value: &str) -> Option<&'a Arc<Content>> {
     let mut secrets = state.contents().filter(|content| content.kind == ContentKind::Secret);
     secrets.find(|content| content.labels.get(label).is_some_and(|of| of == value))
 }

@@ -2,8 +2,8 @@
 //! it. Each step is recorded before the next, so that another leader can resume it.
 
 use super::challenge::{retry_policy, solve_challenge};
-use super::https::Https;
-use super::{Orders, failure, renewal_info};
+use super::https::HttpsClient;
+use super::{OrderManager, failure, renewal_info};
 use crate::identity::ca;
 use anyhow::{Context as _, Result};
 use instant_acme::{Account, CertificateIdentifier, Identifier, NewOrder, Order, OrderStatus};
@@ -15,16 +15,20 @@ use rustls::pki_types::pem::PemObject as _;
 
 /// Obtains a certificate for a host, or continues the order that another leader has begun. The error is as for
 /// [`failure::order_error`].
-pub async fn obtain(orders: &Orders, acme: &Acme, host: &str) -> Result<(), Option<OrderError>> {
-    let https = Https::new().map_err(|error| failure::order_error(&error, None))?;
+pub async fn obtain_certificate(
+    orders: &OrderManager,
+    acme: &Acme,
+    host: &str,
+) -> Result<(), Option<OrderError>> {
+    let https = HttpsClient::new().map_err(|error| failure::order_error(&error, None))?;
     let obtained = async {
-        let account = orders.account(acme, &https, None).await?;
-        match attempt(orders, acme, &account, host, &https).await {
+        let account = orders.get_or_register_account(acme, &https, None).await?;
+        match attempt_order(orders, acme, &account, host, &https).await {
             Err(error) if failure::has_lost_account(&error) => {
                 tracing::warn!("the CA no longer knows the ACME account; registering another");
-                let account = orders.account(acme, &https, Some(account.id())).await?;
+                let account = orders.get_or_register_account(acme, &https, Some(account.id())).await?;
                 orders.record(host, |existing, _| HostCertificate { order: None, ..existing }).await?;
-                attempt(orders, acme, &account, host, &https).await
+                attempt_order(orders, acme, &account, host, &https).await
             }
             other => other,
         }
@@ -32,7 +36,13 @@ pub async fn obtain(orders: &Orders, acme: &Acme, host: &str) -> Result<(), Opti
     obtained.await.map_err(|error| failure::order_error(&error, https.pause()))
 }
 
-async fn attempt(orders: &Orders, acme: &Acme, account: &Account, host: &str, https: &Https) -> Result<()> {
+async fn attempt_order(
+    orders: &OrderManager,
+    acme: &Acme,
+    account: &Account,
+    host: &str,
+    https: &HttpsClient,
+) -> Result<()> {
     let existing = orders.cluster.state().certificate(host).cloned();
     let begun = existing.and_then(|existing| existing.order.clone());
     let begun =
@@ -56,7 +66,7 @@ async fn attempt(orders: &Orders, acme: &Acme, account: &Account, host: &str, ht
         }
     };
     solve_challenge(orders, host, &mut order).await?;
-    let key_pem = orders.text(key).context("the order's private key is missing")?;
+    let key_pem = orders.payload_text(key).context("the order's private key is missing")?;
     if order.state().status == OrderStatus::Ready {
         order
             .finalize_csr(&request(host, &key_pem)?)
@@ -67,17 +77,24 @@ async fn attempt(orders: &Orders, acme: &Acme, account: &Account, host: &str, ht
         order.poll_certificate(&retry_policy()).await.context("the CA did not issue the certificate")?;
     let valid = ca::validity(&chain)?;
     let window = renewal_info::fetch(account, &chain).await.map(|(window, _)| window);
-    let (renew_at, pem) =
-        (certificates::renewal(host, &valid, window.as_ref()), format!("{}\n{key_pem}", chain.trim_end()));
+    let (renew_at, pem) = (
+        certificates::renewal_time(host, &valid, window.as_ref()),
+        format!("{}\n{key_pem}", chain.trim_end()),
+    );
     orders.store_certificate(host, pem, valid.end, renew_at, acme.server.clone()).await
 }
 
 /// Creates an order. CAs that support ARI (RFC 9773) are told which certificate it replaces, and exempt such an order
 /// from rate limits.
-async fn create_order(orders: &Orders, account: &Account, host: &str, https: &Https) -> Result<Order> {
+async fn create_order(
+    orders: &OrderManager,
+    account: &Account,
+    host: &str,
+    https: &HttpsClient,
+) -> Result<Order> {
     let names = [Identifier::Dns(host.to_owned())];
     let replaced =
-        orders.certificate(host).and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
+        orders.current_certificate(host).and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
     let replaced = replaced.as_ref().and_then(|replaced| CertificateIdentifier::try_from(replaced).ok());
     if let Some(replaced) = replaced {
         match account.new_order(&NewOrder::new(&names).replaces(replaced)).await {

@@ -1,8 +1,8 @@
 //! Polls the CA for when to renew each certificate (ARI, RFC 9773). A CA that has to revoke certificates suggests an
 //! earlier time.
 
-use super::https::Https;
-use super::{ORDER_TIMEOUT, Orders};
+use super::https::HttpsClient;
+use super::{ORDER_TIMEOUT, OrderManager};
 use crate::clock;
 use crate::identity::ca;
 use anyhow::{Context as _, Result};
@@ -18,11 +18,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How often the certificates and the account are checked.
-const TICK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The bounds of the CA's `Retry-After`. The upper one also applies to a CA without renewal information.
 const POLL_INTERVAL: Range<Duration> = Duration::from_secs(60)..Duration::from_secs(6 * 3600);
 /// The retry delay after the CA could not be reached.
-const RETRY: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// The CA's suggested renewal window for a certificate, in seconds since the epoch, and the delay until the next poll.
 pub(super) async fn fetch(account: &Account, pem: &str) -> Option<(Range<u64>, Duration)> {
@@ -34,20 +34,22 @@ pub(super) async fn fetch(account: &Account, pem: &str) -> Option<(Range<u64>, D
     Some((seconds(window.start.unix_timestamp())..seconds(window.end.unix_timestamp()), retry_after))
 }
 
-impl Orders {
+impl OrderManager {
     /// Keeps renewal times and the account's contact up to date, as long as it is polled.
     pub(super) async fn follow_ca(&self) {
         // Keyed by the host and its certificate's issue time.
         let mut next_polls: BTreeMap<(String, Timestamp), Instant> = BTreeMap::new();
         let mut failed: Option<(Acme, Instant)> = None;
         loop {
-            sleep(TICK).await;
+            sleep(CHECK_INTERVAL).await;
             let state = self.cluster.state();
             let Some(acme) = state.cluster().and_then(|cluster| cluster.settings.acme.as_ref()) else {
                 continue;
             };
-            let has_failed = failed.as_ref().is_some_and(|(with, at)| with == acme && at.elapsed() < RETRY);
-            if has_failed || certificates::is_closed(&state, clock::after(state.clock())) {
+            let has_failed =
+                failed.as_ref().is_some_and(|(with, at)| with == acme && at.elapsed() < RETRY_DELAY);
+            if has_failed || certificates::is_closed(&state, clock::cluster_time_after(state.cluster_time()))
+            {
                 continue;
             }
             let is_polled = |it: &&HostCertificate| {
@@ -55,7 +57,7 @@ impl Orders {
                 it.order.is_none()
                     && it.secret.is_some()
                     && is_ours
-                    && certificates::issuer_of(&state, &it.host) == Some(Issuer::Acme(acme))
+                    && certificates::issuer_for_host(&state, &it.host) == Some(Issuer::Acme(acme))
             };
             next_polls.retain(|_, at| *at > Instant::now());
             let keys = state
@@ -73,7 +75,10 @@ impl Orders {
                 self.update_contact(acme).await.context("cannot update the contact of the ACME account")
             };
             if let Ok(Err(error)) = timeout(ORDER_TIMEOUT, polled).await {
-                tracing::warn!("ACME request failed, retrying in {} min: {error:#}", RETRY.as_secs() / 60);
+                tracing::warn!(
+                    "ACME request failed, retrying in {} min: {error:#}",
+                    RETRY_DELAY.as_secs() / 60
+                );
                 failed = Some((acme.clone(), Instant::now()));
             }
         }
@@ -81,13 +86,13 @@ impl Orders {
 
     /// Moves a certificate's renewal time into the CA's suggested window, and returns the delay until the next poll.
     async fn poll(&self, acme: &Acme, host: &str) -> Result<Duration> {
-        let Some(pem) = self.certificate(host) else { return Ok(POLL_INTERVAL.end) };
-        let account = self.account(acme, &Https::new()?, None).await?;
+        let Some(pem) = self.current_certificate(host) else { return Ok(POLL_INTERVAL.end) };
+        let account = self.get_or_register_account(acme, &HttpsClient::new()?, None).await?;
         let Some((window, retry_after)) = fetch(&account, &pem).await else { return Ok(POLL_INTERVAL.end) };
-        let renew_at = certificates::renewal(host, &ca::validity(&pem)?, Some(&window));
+        let renew_at = certificates::renewal_time(host, &ca::validity(&pem)?, Some(&window));
         let is_other =
             self.cluster.state().certificate(host).is_some_and(|existing| existing.renew_at != renew_at);
-        if is_other && self.certificate(host) == Some(pem) {
+        if is_other && self.current_certificate(host) == Some(pem) {
             self.record(host, |existing, _| HostCertificate { renew_at, ..existing }).await?;
         }
         Ok(retry_after)

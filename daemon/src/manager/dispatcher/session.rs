@@ -1,14 +1,14 @@
 //! One agent's session: sends it what has changed, and handles its messages.
 
 use super::super::delta_rate;
-use super::super::deltas::{Latest, TableDelta};
+use super::super::deltas::{LatestState, TableDelta};
 use super::super::manager_list::ManagerList;
-use super::super::session_progress::Wake;
+use super::super::session_progress::SessionWaker;
 use super::super::session_state::SessionState;
 use super::super::{host_reports, payloads, volumes};
 use super::{
     DELTA_ACK_TIMEOUT, LARGE_ACK_TIMEOUT, REPORTS_MAX, Session, UNCONFIRMED_HEARTBEATS_MAX, is_large,
-    reaches_quorum, refusal, replace_lost_member, superseded,
+    reaches_quorum, rejection_message, replace_lost_member, superseded_message,
 };
 use crate::clock;
 use rswarm_control::model::{Node, NodeStatus, Payload};
@@ -28,7 +28,7 @@ use tonic::Streaming;
 impl Session {
     pub(super) async fn run(self, mut incoming: Streaming<pb::FromNode>) {
         let Some(wake) = self.leadership.session_progress.open(self.node, self.epoch) else {
-            let _ = self.send(superseded()).await;
+            let _ = self.send(superseded_message()).await;
             tracing::info!(node = %self.node, "session closed: superseded by a newer one");
             return;
         };
@@ -36,39 +36,39 @@ impl Session {
             () = self.leadership.stop.cancelled() => "this manager is no longer the leader",
             () = self.push(&wake) => "cannot send to the node",
             () = self.record_certificates() => "this manager has stopped",
-            () = volumes::note(self.manager.cluster(), self.node, self.volumes.subscribe()) => "this manager has stopped",
+            () = volumes::record_volumes(self.manager.cluster(), self.node, self.volumes.subscribe()) => "this manager has stopped",
             () = host_reports::record(self.manager.cluster(), self.node, self.host.subscribe()) => "this manager has stopped",
-            why = self.hear(&mut incoming, &wake) => why,
+            why = self.receive_messages(&mut incoming, &wake) => why,
         };
         self.leadership.session_progress.close(self.node, self.epoch);
         tracing::info!(node = %self.node, why, "session closed");
     }
 
     /// Sends the node its assignment and tables, immediately and whenever `wake` signals a change.
-    pub(super) async fn push(&self, wake: &Wake) {
+    pub(super) async fn push(&self, wake: &SessionWaker) {
         let tables = &self.leadership.tables;
         // The session is served once the latest delta includes its entry.
-        tables.want(self.from);
+        tables.request_index(self.start_index);
         let mut manager_list = self.leadership.manager_list.clone();
         let mut session_state = SessionState::default();
         // The generation that the node has yet to confirm, and how long to wait for that.
         let mut in_flight: Option<(u64, Instant)> = None;
-        let mut taken = self.taken.subscribe();
+        let mut taken = self.applied_generation.subscribe();
         loop {
             let list = manager_list.borrow_and_update().clone();
             let latest = tables.latest();
-            let (state, index) = (&latest.state, latest.state.index());
-            if index >= self.from {
+            let (state, index) = (&latest.state, latest.state.applied_index());
+            if index >= self.start_index {
                 match state.node(self.node) {
                     None => {
                         if state.removed_at(self.node).is_some() {
                             let text = "this node was removed from the cluster";
-                            let _ = self.send(refusal(pb::rejection::Reason::Removed, text)).await;
+                            let _ = self.send(rejection_message(pb::rejection::Reason::Removed, text)).await;
                         }
                         return;
                     }
                     Some(node) if node.session > self.epoch => {
-                        let _ = self.send(superseded()).await;
+                        let _ = self.send(superseded_message()).await;
                         return;
                     }
                     // The leader has marked the node as down, but its session is alive.
@@ -78,26 +78,26 @@ impl Session {
                         }
                     }
                 }
-                let missed = self.missed.swap(false, Ordering::Relaxed);
+                let missed = self.missed_delta.swap(false, Ordering::Relaxed);
                 in_flight = in_flight.filter(|(generation, until)| {
                     !missed && *taken.borrow() < *generation && Instant::now() < *until
                 });
                 // An urgent change does not wait for the node to acknowledge the previous one.
                 let is_hurried = wake.take_hurry();
                 let may_follow = is_hurried || in_flight.is_none();
-                let is_change = session_state.table_version < latest.number;
+                let is_change = session_state.table_version < latest.sequence;
                 if missed || (is_change && may_follow) {
                     // Nor does it queue behind other nodes' changes.
                     let (permit, is_hurried) = tokio::select! {
                         biased;
                         () = std::future::ready(()), if is_hurried => (None, true),
-                        () = wake.hurried() => (None, true),
+                        () = wake.wait_urgent() => (None, true),
                         permit = tables.acquire_prepare_permit() => (permit, false),
                     };
                     // The state may have changed while waiting, and `hurried` may have consumed the signal
                     // for it.
-                    let (latest, deltas) = tables.since(session_state.table_version);
-                    let missed = self.missed.swap(false, Ordering::Relaxed) || missed;
+                    let (latest, deltas) = tables.deltas_since(session_state.table_version);
+                    let missed = self.missed_delta.swap(false, Ordering::Relaxed) || missed;
                     let deltas = deltas.filter(|_| !missed);
                     let done = self
                         .send_updates(&mut session_state, &latest, deltas, permit, (wake, is_hurried))
@@ -106,12 +106,12 @@ impl Session {
                     in_flight = sent.map(|generation| (generation, Instant::now() + DELTA_ACK_TIMEOUT));
                 }
             }
-            if session_state.table_version > latest.number {
+            if session_state.table_version > latest.sequence {
                 // Changes of the node's own record during the wait have yet to be checked.
                 continue;
             }
             // Releases the state, which would otherwise stay in memory during the wait.
-            let is_behind = session_state.table_version < latest.number;
+            let is_behind = session_state.table_version < latest.sequence;
             drop(latest);
             let may_continue = async {
                 match in_flight.filter(|_| is_behind) {
@@ -125,7 +125,7 @@ impl Session {
             };
             // Deferred task stops also wait for acknowledgments, but from all nodes, and without delaying other
             // messages.
-            let ending = session_state.ending();
+            let ending = session_state.next_deferred_stop();
             let may_end = async {
                 let is_heard = |node| {
                     let state = self.manager.cluster().state();
@@ -133,15 +133,15 @@ impl Session {
                 };
                 match ending {
                     Some((index, since)) => {
-                        self.leadership.session_progress.settled(index, since, is_heard).await
+                        self.leadership.session_progress.wait_until_settled(index, since, is_heard).await
                     }
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
-                () = wake.woken() => {}
+                () = wake.wait() => {}
                 () = may_continue => {}
-                () = may_end => if let Some(message) = session_state.end() && self.send(message).await.is_err() { return },
+                () = may_end => if let Some(message) = session_state.take_deferred_stops() && self.send(message).await.is_err() { return },
                 changed = manager_list.changed() => if changed.is_err() { return },
             }
         }
@@ -177,17 +177,18 @@ impl Session {
     pub(super) async fn send_updates(
         &self,
         session_state: &mut SessionState,
-        latest: &Latest,
+        latest: &LatestState,
         deltas: Option<Vec<Arc<TableDelta>>>,
         permit: Option<SemaphorePermit<'_>>,
-        hurry: (&Wake, bool),
+        hurry: (&SessionWaker, bool),
     ) -> Result<Option<u64>, ()> {
-        let (state, index) = (&latest.state, latest.state.index());
-        let is_touched = !session_state.holds()
+        let (state, index) = (&latest.state, latest.state.applied_index());
+        let is_touched = !session_state.has_assignment()
             || deltas
                 .as_ref()
-                .is_none_or(|all| all.iter().any(|table_version| table_version.touches(self.node)));
-        let (message, ends) = if is_touched { session_state.hold(state, self.node) } else { (None, false) };
+                .is_none_or(|all| all.iter().any(|table_version| table_version.affects_node(self.node)));
+        let (message, ends) =
+            if is_touched { session_state.assignment_update(state, self.node) } else { (None, false) };
         let table = match self.follows_updates {
             true => {
                 let update = session_state.update(latest, deltas).await;
@@ -196,20 +197,24 @@ impl Session {
                 );
                 update.map_err(drop)?.map(Down::Update)
             }
-            false => session_state.table(latest, self.node).map(Down::Table),
+            false => session_state.changed_table(latest, self.node).map(Down::Table),
         };
         // The permit is released earlier if there is something to wait for below.
-        let payloads =
-            message.as_ref().map_or_else(Vec::new, |message| payloads::named(message, state, self.node));
+        let payloads = message
+            .as_ref()
+            .map_or_else(Vec::new, |message| payloads::required_payloads(message, state, self.node));
         let permit = permit.filter(|_| !ends && payloads.is_empty() && !table.as_ref().is_some_and(is_large));
 
         let sent = table.as_ref().map(|_| index);
         self.send_table(table, index, hurry).await?;
-        session_state.table_version = latest.number;
+        session_state.table_version = latest.sequence;
         if ends {
             // A task is told to stop once no node routes new connections to it. A new leader does not know yet
             // which nodes are alive, so it only uses the short timeout.
-            self.leadership.session_progress.settled(index, tokio::time::Instant::now(), |_| false).await;
+            self.leadership
+                .session_progress
+                .wait_until_settled(index, tokio::time::Instant::now(), |_| false)
+                .await;
         }
         if let Some(message) = message {
             self.send_payloads(&payloads).await?;
@@ -226,15 +231,22 @@ impl Session {
     /// Records the node's progress in a root CA rotation.
     pub(super) async fn record_certificates(&self) {
         const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-        let mut papers = self.papers.subscribe();
+        let mut papers = self.certificate_report.subscribe();
         while papers.changed().await.is_ok() {
             loop {
                 let reported = papers.borrow_and_update().clone();
                 let (cluster, state) = (self.manager.cluster(), self.manager.cluster().state());
-                let Some(note) = root_ca::note(&state, self.node, &reported.trusted, &reported.issuer) else {
+                let Some(note) = root_ca::record_certificate_report(
+                    &state,
+                    self.node,
+                    &reported.trusted,
+                    &reported.issuer,
+                ) else {
                     break;
                 };
-                if let Err(error) = cluster.commit(vec![note], clock::after(state.clock())).await {
+                if let Err(error) =
+                    cluster.commit(vec![note], clock::cluster_time_after(state.cluster_time())).await
+                {
                     tracing::warn!(node = %self.node, %error, "cannot record the node's certificate, trying again");
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
@@ -247,20 +259,20 @@ impl Session {
         &self,
         table: Option<Down>,
         index: u64,
-        (wake, is_hurried): (&Wake, bool),
+        (wake, is_hurried): (&SessionWaker, bool),
     ) -> Result<(), ()> {
         let is_change = table.is_some();
         let permit = match &table {
             Some(table) if !is_hurried && is_large(table) => {
                 let (permit, is_hurried) = tokio::select! {
                     biased;
-                    permit = self.leadership.tables.turn() => (permit, false),
-                    () = wake.hurried() => (None, true),
+                    permit = self.leadership.tables.acquire_permit() => (permit, false),
+                    () = wake.wait_urgent() => (None, true),
                 };
                 // Restores the signal that `hurried` has consumed: it may have announced a change that is
                 // newer than this table.
                 if is_hurried {
-                    wake.hurry()
+                    wake.wake_urgently()
                 } else {
                     wake.wake()
                 }
@@ -271,9 +283,9 @@ impl Session {
         if let Some(table) = table {
             self.send(table).await?;
         }
-        self.leadership.session_progress.seen(self.node, self.epoch, index, is_change);
+        self.leadership.session_progress.record_checked(self.node, self.epoch, index, is_change);
         if let Some(permit) = permit {
-            let mut taken = self.taken.subscribe();
+            let mut taken = self.applied_generation.subscribe();
             let _ = tokio::time::timeout(LARGE_ACK_TIMEOUT, taken.wait_for(|taken| *taken >= index)).await;
             drop(permit);
         }
@@ -284,11 +296,11 @@ impl Session {
     pub(super) async fn send_payloads(&self, all: &[Arc<Payload>]) -> Result<(), ()> {
         for payload in all {
             for index in 0..payloads::count(payload) {
-                let chunk = payloads::chunk(payload, index);
+                let chunk = payloads::encode_chunk(payload, index);
                 let is_large = payloads::is_large(&chunk);
                 self.send(Down::Payload(chunk)).await?;
                 if is_large {
-                    payloads::taken(&self.sender).await;
+                    payloads::wait_until_drained(&self.sender).await;
                 }
             }
         }
@@ -299,7 +311,11 @@ impl Session {
         self.sender.send(Ok(pb::ToNode { what: Some(what) })).await.map_err(|_| ())
     }
 
-    pub(super) async fn hear(&self, incoming: &mut Streaming<pb::FromNode>, wake: &Wake) -> &'static str {
+    pub(super) async fn receive_messages(
+        &self,
+        incoming: &mut Streaming<pb::FromNode>,
+        wake: &SessionWaker,
+    ) -> &'static str {
         use pb::from_node::What as Up;
         // The sequence numbers and times of received heartbeats.
         let mut beats: VecDeque<(u64, Instant)> = VecDeque::new();
@@ -307,32 +323,35 @@ impl Session {
             let Ok(message) = message else { return "connection lost" };
             let heard_at = Instant::now();
             let state = self.manager.cluster().state();
-            self.leadership.heartbeats.hear(self.node, clock::after(state.clock()));
+            self.leadership
+                .heartbeats
+                .record_heartbeat(self.node, clock::cluster_time_after(state.cluster_time()));
             if state.node(self.node).is_some_and(|node| node.status != NodeStatus::Ready) {
                 self.leadership.heartbeats.wake();
             }
             match message.what {
                 Some(Up::Heartbeat(_)) if !reaches_quorum(&self.manager) => {
                     let text = "this manager has lost quorum";
-                    self.leadership.heartbeats.sent_away();
-                    let _ = self.send(refusal(pb::rejection::Reason::NotLeader, text)).await;
+                    self.leadership.heartbeats.record_redirect();
+                    let _ = self.send(rejection_message(pb::rejection::Reason::NotLeader, text)).await;
                     return text;
                 }
                 Some(Up::Heartbeat(heartbeat)) => {
                     beats.push_back((heartbeat.sequence, heard_at));
-                    let led = self.leadership.leader_lease.confirmed();
+                    let led = self.leadership.leader_lease.confirmed_at();
                     let known = |(_, heard): &&(u64, Instant)| led.is_some_and(|led| *heard <= led);
                     let confirmed = beats.iter().take_while(known).last().map_or(0, |(number, _)| *number);
                     beats.retain(|(number, _)| *number >= confirmed);
                     if beats.len() > UNCONFIRMED_HEARTBEATS_MAX {
                         beats.pop_front();
                     }
-                    let pause = delta_rate::heartbeat(self.leadership.session_progress.sessions());
+                    let pause =
+                        delta_rate::heartbeat_interval(self.leadership.session_progress.session_count());
                     let reply = pb::HeartbeatReply {
                         sequence: heartbeat.sequence,
                         confirmed,
                         pause_ms: pause.as_millis() as u32,
-                        now_ms: clock::after(state.clock()).0,
+                        now_ms: clock::cluster_time_after(state.cluster_time()).0,
                     };
                     // A node that does not read its replies will notice by itself that the session is too
                     // slow.
@@ -345,7 +364,7 @@ impl Session {
                     let reports: Result<Vec<Report>, _> = reports
                         .reports
                         .into_iter()
-                        .map(|report| convert::report(self.node, report))
+                        .map(|report| convert::decode_report(self.node, report))
                         .collect();
                     match reports {
                         Ok(reports) => self.leadership.reports.add(reports),
@@ -356,16 +375,16 @@ impl Session {
                     }
                 }
                 Some(Up::Taken(generation)) => {
-                    self.leadership.session_progress.taken(self.node, self.epoch, generation);
-                    self.taken.send_replace(generation);
+                    self.leadership.session_progress.record_confirmed(self.node, self.epoch, generation);
+                    self.applied_generation.send_replace(generation);
                 }
                 Some(Up::Missed(generation)) => {
                     tracing::warn!(node = %self.node, generation, "the node cannot apply a directory delta; sending a full resync");
-                    self.missed.store(true, Ordering::Relaxed);
+                    self.missed_delta.store(true, Ordering::Relaxed);
                     wake.wake();
                 }
                 Some(Up::Papers(papers)) => {
-                    self.papers.send_replace(papers);
+                    self.certificate_report.send_replace(papers);
                 }
                 Some(Up::Volumes(names)) => {
                     self.volumes.send_replace(names);

@@ -2,7 +2,7 @@
 //! that accept masked values.
 
 use super::{FindLeader, RetryableRequest, send_request};
-use crate::rpc::container_access::TASK;
+use crate::rpc::container_access::TASK_HEADER;
 use crate::rpc::dial::root_cause;
 use http::HeaderValue;
 use rswarm_control::ids::TaskId;
@@ -16,7 +16,7 @@ pub(super) async fn forward_for_task(
     mut request: http::Request<Body>,
 ) -> http::Response<Body> {
     let task = HeaderValue::try_from(task.to_string()).expect("an id is ASCII");
-    request.headers_mut().insert(TASK, task);
+    request.headers_mut().insert(TASK_HEADER, task);
     forward_to_managers(finder, &RetryableRequest::new(request)).await
 }
 

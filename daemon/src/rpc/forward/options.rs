@@ -9,7 +9,7 @@ use tonic::Status;
 /// Checks a call that is about to be sent to the leader.
 pub(super) async fn check(finder: &dyn FindLeader, call: &RetryableRequest) -> Result<(), Status> {
     let body = call.buffered.as_deref().unwrap_or_default();
-    match request_level::of_call(call.head.uri.path(), body) {
+    match request_level::required_level(call.head.uri.path(), body) {
         level::OLDEST => Ok(()),
         needed => finder.admits(needed).await,
     }

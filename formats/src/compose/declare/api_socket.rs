@@ -8,7 +8,7 @@ const SOCKET: &str = "/var/run/docker.sock";
 
 /// `use_api_socket: true`
 pub(super) fn mount(from: &Cursor<'_>, into: &mut Draft) {
-    if from.flag() {
+    if from.boolean() {
         let (source, target) = (SOCKET.to_owned(), SOCKET.to_owned());
         let propagation = Propagation::default();
         into.container.mounts.push(Mount::Bind {
@@ -22,9 +22,9 @@ pub(super) fn mount(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// Translates `x-api: ROLE` into the label that grants the service this role.
-pub(super) fn role(from: &Cursor<'_>, into: &mut Draft) {
+pub(super) fn parse_api_role(from: &Cursor<'_>, into: &mut Draft) {
     let Some(given) = from.get("x-api") else { return };
-    let Some(role) = given.named(&ApiSocket::ALL.map(|role| (role.name(), role))) else { return };
+    let Some(role) = given.parse_one_of(&ApiSocket::ALL.map(|role| (role.name(), role))) else { return };
     let label = into.labels.insert(API_LABEL.to_owned(), role.name().to_owned());
     if label.is_some_and(|label| label != role.name()) {
         given.reject(format!("conflicts with the role in the label `{API_LABEL}`; remove one of them"));

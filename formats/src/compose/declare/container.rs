@@ -1,6 +1,6 @@
 //! A container's command and runtime settings.
 
-use super::{Applied, Cursor, Draft, Key, object, shown};
+use super::{Applied, Cursor, Draft, Key, parse_object, sanitize_for_display};
 use crate::docker::health::parse_test;
 use crate::short;
 use rswarm_control::admission::log_options;
@@ -15,40 +15,44 @@ pub(super) const KEYS: &[Key<Draft>] = &[
         "ignored with a warning if `image` is set (build and push it first); otherwise an error",
     ),
     ("command", Applied(|from, into| into.container.args = command_args(from)), ""),
-    ("dns", Applied(|from, into| into.container.options.dns.servers = from.each(address)), ""),
-    ("dns_opt", Applied(|from, into| into.container.options.dns.options = from.texts()), ""),
-    ("dns_search", Applied(|from, into| into.container.options.dns.search = from.texts()), ""),
-    ("domainname", Applied(|from, into| into.container.options.domainname = text(from)), ""),
-    ("entrypoint", Applied(entrypoint), ""),
-    ("extra_hosts", Applied(extra_hosts), "`host-gateway` is the node of the task"),
-    ("group_add", Applied(|from, into| into.container.options.groups = from.texts()), ""),
-    ("healthcheck", Applied(|from, into| object(from, &[HEALTH], &mut into.container.health)), ""),
-    ("hostname", Applied(|from, into| into.container.hostname = given(from)), ""),
-    ("image", Applied(|from, into| into.container.image = text(from)), ""),
-    ("init", Applied(|from, into| into.container.init = from.flag()), ""),
+    ("dns", Applied(|from, into| into.container.options.dns.servers = from.parse_each(address)), ""),
+    ("dns_opt", Applied(|from, into| into.container.options.dns.options = from.strings()), ""),
+    ("dns_search", Applied(|from, into| into.container.options.dns.search = from.strings()), ""),
+    ("domainname", Applied(|from, into| into.container.options.domainname = parse_string(from)), ""),
+    ("entrypoint", Applied(parse_entrypoint), ""),
+    ("extra_hosts", Applied(parse_extra_hosts), "`host-gateway` is the node of the task"),
+    ("group_add", Applied(|from, into| into.container.options.groups = from.strings()), ""),
+    (
+        "healthcheck",
+        Applied(|from, into| parse_object(from, &[HEALTHCHECK_KEYS], &mut into.container.health)),
+        "",
+    ),
+    ("hostname", Applied(|from, into| into.container.hostname = non_empty_string(from)), ""),
+    ("image", Applied(|from, into| into.container.image = parse_string(from)), ""),
+    ("init", Applied(|from, into| into.container.init = from.boolean()), ""),
     ("labels", Applied(|from, into| into.container.labels.extend(from.labels())), "of the containers"),
-    ("logging", Applied(logging), "`local`, `json-file`, `journald` or `none`; others cause a warning"),
-    ("read_only", Applied(|from, into| into.container.read_only = from.flag()), ""),
-    ("stdin_open", Applied(|from, into| into.container.options.stdin = from.flag()), ""),
+    ("logging", Applied(parse_logging), "`local`, `json-file`, `journald` or `none`; others cause a warning"),
+    ("read_only", Applied(|from, into| into.container.read_only = from.boolean()), ""),
+    ("stdin_open", Applied(|from, into| into.container.options.stdin = from.boolean()), ""),
     ("stop_grace_period", Applied(stop_grace), ""),
-    ("stop_signal", Applied(|from, into| into.container.stop_signal = given(from)), ""),
-    ("tty", Applied(|from, into| into.container.tty = from.flag()), ""),
-    ("user", Applied(|from, into| into.container.user = given(from)), ""),
-    ("working_dir", Applied(|from, into| into.container.workdir = given(from)), ""),
+    ("stop_signal", Applied(|from, into| into.container.stop_signal = non_empty_string(from)), ""),
+    ("tty", Applied(|from, into| into.container.tty = from.boolean()), ""),
+    ("user", Applied(|from, into| into.container.user = non_empty_string(from)), ""),
+    ("working_dir", Applied(|from, into| into.container.workdir = non_empty_string(from)), ""),
 ];
 
-pub(super) fn text(from: &Cursor<'_>) -> String {
+pub(super) fn parse_string(from: &Cursor<'_>) -> String {
     from.text().unwrap_or_default().to_owned()
 }
 
 /// A non-empty string.
-fn given(from: &Cursor<'_>) -> Option<String> {
-    Some(text(from)).filter(|text| !text.is_empty())
+fn non_empty_string(from: &Cursor<'_>) -> Option<String> {
+    Some(parse_string(from)).filter(|text| !text.is_empty())
 }
 
 fn build(from: &Cursor<'_>, into: &mut Draft) {
     if into.has_image {
-        from.note("ignored: nodes pull `image` and do not build it; build and push it first");
+        from.warn("ignored: nodes pull `image` and do not build it; build and push it first");
     } else {
         from.reject(
             "building images is not supported; build the image, push it to a registry that all nodes can reach, and set `image`",
@@ -59,23 +63,23 @@ fn build(from: &Cursor<'_>, into: &mut Draft) {
 /// A command: a list of arguments, or a string that is split as in a shell.
 fn command_args(from: &Cursor<'_>) -> Vec<String> {
     match from.node.text() {
-        Some(_) => from.parsed(short::split).unwrap_or_default(),
-        None => from.texts(),
+        Some(_) => from.parse_with(short::split).unwrap_or_default(),
+        None => from.strings(),
     }
 }
 
 /// An empty entrypoint clears the image's entrypoint, so that the command runs on its own.
-fn entrypoint(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_entrypoint(from: &Cursor<'_>, into: &mut Draft) {
     into.container.command = command_args(from);
     into.drops_entrypoint = into.container.command.iter().all(String::is_empty);
 }
 
 fn address(text: &str) -> Result<IpAddr, String> {
-    text.parse().map_err(|_| format!("`{}` is not an IP address", shown(text)))
+    text.parse().map_err(|_| format!("`{}` is not an IP address", sanitize_for_display(text)))
 }
 
 /// Lines of `/etc/hosts`: `NAME:ADDRESS` or `NAME=ADDRESS` in a list, or a mapping of names to addresses.
-fn extra_hosts(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_extra_hosts(from: &Cursor<'_>, into: &mut Draft) {
     let mut lines: Vec<(String, Cursor<'_>)> = Vec::new();
     if from.is_map() {
         for (name, value) in from.entries() {
@@ -88,7 +92,7 @@ fn extra_hosts(from: &Cursor<'_>, into: &mut Draft) {
         lines.extend(from.items().into_iter().filter_map(|item| Some((item.text()?.to_owned(), item))));
     }
     for (line, at) in lines {
-        match short::host(&line) {
+        match short::parse_extra_host(&line) {
             Ok(host) => into.container.options.hosts.push(host),
             Err(why) => at.reject(why),
         }
@@ -99,52 +103,55 @@ fn stop_grace(from: &Cursor<'_>, into: &mut Draft) {
     into.container.stop_grace = from.duration().unwrap_or(into.container.stop_grace);
 }
 
-pub(super) const LOGGING: &[Key<LogDriver>] = &[
-    ("driver", Applied(|from, into| into.name = given(from)), ""),
+pub(super) const LOGGING_KEYS: &[Key<LogDriver>] = &[
+    ("driver", Applied(|from, into| into.name = non_empty_string(from)), ""),
     ("options", Applied(|from, into| into.options = from.labels()), ""),
 ];
 
 /// An unsupported driver or option is dropped with a warning, because the service runs fine without it.
-fn logging(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_logging(from: &Cursor<'_>, into: &mut Draft) {
     let log = &mut into.container.options.log;
-    object(from, &[LOGGING], log);
+    parse_object(from, &[LOGGING_KEYS], log);
     if let Some(driver) = log.name.take_if(|name| !LOG_DRIVERS.contains(&name.as_str())) {
         log.options.clear();
-        return from.note(format!(
+        return from.warn(format!(
             "log driver `{}` is not supported and is ignored; logs stay on the nodes, where `rswarm logs` reads them",
-            shown(&driver)
+            sanitize_for_display(&driver)
         ));
     }
     let known = log_options(log.name.as_deref().unwrap_or("local"));
     let unknown: Vec<String> =
         log.options.extract_if(.., |name, _| !known.contains(&name.as_str())).map(|it| it.0).collect();
     if !unknown.is_empty() {
-        from.note(format!("these options of the log driver have no effect: {}", shown(&unknown.join(", "))));
+        from.warn(format!(
+            "these options of the log driver have no effect: {}",
+            sanitize_for_display(&unknown.join(", "))
+        ));
     }
 }
 
-pub(super) const HEALTH: &[Key<HealthSpec>] = &[
-    ("disable", Applied(disable), ""),
-    ("interval", Applied(|from, into| into.interval = time(from)), ""),
+pub(super) const HEALTHCHECK_KEYS: &[Key<HealthSpec>] = &[
+    ("disable", Applied(parse_disable), ""),
+    ("interval", Applied(|from, into| into.interval = nonzero_duration(from)), ""),
     ("retries", Applied(|from, into| into.retries = from.number::<u32>().filter(|retries| *retries > 0)), ""),
-    ("start_interval", Applied(|from, into| into.start_interval = time(from)), ""),
-    ("start_period", Applied(|from, into| into.start_period = time(from)), ""),
-    ("test", Applied(test), "also `[HTTP, /healthz:8080]` and `[TCP, 5432]`"),
-    ("timeout", Applied(|from, into| into.timeout = time(from)), ""),
+    ("start_interval", Applied(|from, into| into.start_interval = nonzero_duration(from)), ""),
+    ("start_period", Applied(|from, into| into.start_period = nonzero_duration(from)), ""),
+    ("test", Applied(parse_health_test), "also `[HTTP, /healthz:8080]` and `[TCP, 5432]`"),
+    ("timeout", Applied(|from, into| into.timeout = nonzero_duration(from)), ""),
 ];
 
 /// A nonzero duration. Zero selects the default.
-fn time(from: &Cursor<'_>) -> Option<Duration> {
+fn nonzero_duration(from: &Cursor<'_>) -> Option<Duration> {
     from.duration().filter(|time| !time.is_zero())
 }
 
-fn disable(from: &Cursor<'_>, into: &mut HealthSpec) {
-    if from.flag() {
+fn parse_disable(from: &Cursor<'_>, into: &mut HealthSpec) {
+    if from.boolean() {
         into.test = HealthTest::None;
     }
 }
 
-fn test(from: &Cursor<'_>, into: &mut HealthSpec) {
+fn parse_health_test(from: &Cursor<'_>, into: &mut HealthSpec) {
     // `disable: true` takes precedence regardless of key order.
     if into.test == HealthTest::None {
         return;
@@ -153,14 +160,14 @@ fn test(from: &Cursor<'_>, into: &mut HealthSpec) {
         into.test = HealthTest::Probe(Probe::Shell(line.to_owned()));
         return;
     }
-    match parse_test(&from.texts()) {
+    match parse_test(&from.strings()) {
         Ok(test) => into.test = test,
         Err(why) => from.reject(why),
     }
 }
 
 /// Resolves settings that depend on several keys.
-pub(super) fn complete(container: &mut ContainerSpec, drops_entrypoint: bool) {
+pub(super) fn finalize_container(container: &mut ContainerSpec, drops_entrypoint: bool) {
     if container.health.test == HealthTest::None {
         container.health = HealthSpec { test: HealthTest::None, ..HealthSpec::default() };
     }

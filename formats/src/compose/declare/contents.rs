@@ -1,21 +1,21 @@
 //! Secrets and configs: where their data comes from, and how services mount them as files.
 
 use super::container;
-use super::names::{check_content, shown};
+use super::names::{check_content, sanitize_for_display};
 use super::objects::{find, labels};
-use super::{Applied, Cursor, Draft, Key, Noted, Rejected, handled_elsewhere, object};
+use super::{Applied, Cursor, Draft, Key, Noted, Rejected, handled_elsewhere, parse_object};
 use crate::draft::ContentDraft;
 use crate::short;
-use rswarm_control::model::{ContentFile, ContentKind, Labels, Opaque};
+use rswarm_control::model::{ContentFile, ContentKind, Labels, RedactedBytes};
 use std::rc::Rc;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
     (
         "configs",
-        Applied(configs),
+        Applied(parse_configs),
         "`x-on-change: signal=HUP` or `none` keeps the task when the config changes",
     ),
-    ("secrets", Applied(secrets), "as `configs`"),
+    ("secrets", Applied(parse_secrets), "as `configs`"),
 ];
 
 /// A secret or config that is being parsed.
@@ -24,50 +24,53 @@ pub(super) struct Source {
     labels: Labels,
     template: bool,
     /// The number of keys that specify a data source.
-    sources: usize,
+    source_count: usize,
     bytes: Option<Vec<u8>>,
 }
 
-pub(super) const CONTENT: &[Key<Source>] = &[
-    ("content", Applied(text), "the text itself"),
+pub(super) const CONTENT_KEYS: &[Key<Source>] = &[
+    ("content", Applied(parse_inline_content), "the text itself"),
     ("driver", Rejected, "external secret stores are not supported; use `file` or `environment`"),
     ("driver_opts", Noted, "only applies to `driver`"),
-    ("environment", Applied(variable), "an environment variable on the deploying machine"),
+    ("environment", Applied(parse_environment_source), "an environment variable on the deploying machine"),
     ("external", Applied(handled_elsewhere), "it already exists"),
-    ("file", Applied(file), "a file on the deploying machine"),
+    ("file", Applied(parse_file_source), "a file on the deploying machine"),
     ("labels", Applied(|from, into| into.labels.extend(from.labels())), ""),
     ("name", Applied(handled_elsewhere), "instead of `STACK_KEY`"),
-    ("template_driver", Applied(template), "`golang`"),
+    ("template_driver", Applied(parse_template_driver), "`golang`"),
 ];
 
-fn text(from: &Cursor<'_>, into: &mut Source) {
-    into.sources += 1;
+fn parse_inline_content(from: &Cursor<'_>, into: &mut Source) {
+    into.source_count += 1;
     into.bytes = from.text().map(|text| text.as_bytes().to_vec());
 }
 
-fn variable(from: &Cursor<'_>, into: &mut Source) {
-    into.sources += 1;
+fn parse_environment_source(from: &Cursor<'_>, into: &mut Source) {
+    into.source_count += 1;
     let Some(name) = from.text() else { return };
     into.bytes = from.scope.variable(name).map(|value| value.as_bytes().to_vec());
     if into.bytes.is_none() {
-        from.reject(format!("the variable `{}` is not set; set it where you deploy", shown(name)));
+        from.reject(format!(
+            "the variable `{}` is not set; set it where you deploy",
+            sanitize_for_display(name)
+        ));
     }
 }
 
-fn file(from: &Cursor<'_>, into: &mut Source) {
-    into.sources += 1;
-    into.bytes = from.text().and_then(|path| from.file(&from.path(path))).map(<[u8]>::to_vec);
+fn parse_file_source(from: &Cursor<'_>, into: &mut Source) {
+    into.source_count += 1;
+    into.bytes = from.text().and_then(|path| from.read_file(&from.path(path))).map(<[u8]>::to_vec);
 }
 
-fn template(from: &Cursor<'_>, into: &mut Source) {
-    into.template = from.named(&[("golang", ())]).is_some();
+fn parse_template_driver(from: &Cursor<'_>, into: &mut Source) {
+    into.template = from.parse_one_of(&[("golang", ())]).is_some();
 }
 
 /// Reads a declared secret or config. Returns `None` if it was rejected, or if its file is not loaded yet.
-pub(super) fn draft(from: &Cursor<'_>, kind: ContentKind, name: &str) -> Option<ContentDraft> {
+pub(super) fn parse_content(from: &Cursor<'_>, kind: ContentKind, name: &str) -> Option<ContentDraft> {
     let mut source = Source { labels: labels(from), ..Source::default() };
-    object(from, &[CONTENT], &mut source);
-    if source.sources != 1 {
+    parse_object(from, &[CONTENT_KEYS], &mut source);
+    if source.source_count != 1 {
         from.reject(format!(
             "a {kind} needs exactly one of `file`, `environment`, `content` or `external: true`"
         ));
@@ -75,16 +78,16 @@ pub(super) fn draft(from: &Cursor<'_>, kind: ContentKind, name: &str) -> Option<
     let Source { labels, template, bytes, .. } = source;
     let draft = ContentDraft { kind, name: name.to_owned(), labels, template, bytes: opaque(&bytes?) };
     check(&draft).map_err(|why| from.reject(why)).ok()?;
-    from.applied(format!("{kind} {name}"));
+    from.record_declared(format!("{kind} {name}"));
     Some(draft)
 }
 
-pub(super) fn opaque(bytes: &[u8]) -> Opaque {
-    Opaque(bytes.into())
+pub(super) fn opaque(bytes: &[u8]) -> RedactedBytes {
+    RedactedBytes(bytes.into())
 }
 
 pub(super) fn check(draft: &ContentDraft) -> Result<(), String> {
-    let (kind, size, max_bytes) = (draft.kind, draft.bytes.0.len(), draft.kind.bytes_max());
+    let (kind, size, max_bytes) = (draft.kind, draft.bytes.0.len(), draft.kind.max_bytes());
     check_content(kind.word(), &draft.name)?;
     if size == 0 {
         return Err(format!("a {kind} must not be empty"));
@@ -98,44 +101,44 @@ pub(super) fn check(draft: &ContentDraft) -> Result<(), String> {
 }
 
 /// The keys of a secret or a config in a service.
-pub(super) const FILE: &[Key<ContentFile>] = &[
+pub(super) const FILE_KEYS: &[Key<ContentFile>] = &[
     ("gid", Applied(|from, into| into.gid = from.number().unwrap_or_default()), ""),
-    ("mode", Applied(mode), "in octal, with or without quotes"),
+    ("mode", Applied(parse_file_mode), "in octal, with or without quotes"),
     ("source", Applied(handled_elsewhere), ""),
-    ("target", Applied(|from, into| into.target = container::text(from)), ""),
+    ("target", Applied(|from, into| into.target = container::parse_string(from)), ""),
     ("uid", Applied(|from, into| into.uid = from.number().unwrap_or_default()), ""),
 ];
 
-fn mode(from: &Cursor<'_>, into: &mut ContentFile) {
-    let Some(bits) = from.parsed(short::permission_bits) else { return };
+fn parse_file_mode(from: &Cursor<'_>, into: &mut ContentFile) {
+    let Some(bits) = from.parse_with(short::parse_permission_bits) else { return };
     into.mode = bits;
     if from.text().is_some_and(|text| !text.starts_with('0')) {
-        from.note(format!("interpreted as octal 0{:o}", into.mode));
+        from.warn(format!("interpreted as octal 0{:o}", into.mode));
     }
 }
 
-fn secrets(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_secrets(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
-        if let Some(file) = mounted(&item, ContentKind::Secret, into) {
+        if let Some(file) = parse_content_mount(&item, ContentKind::Secret, into) {
             into.container.options.secrets.push(file);
         }
     }
 }
 
-fn configs(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_configs(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
-        if let Some(file) = mounted(&item, ContentKind::Config, into) {
+        if let Some(file) = parse_content_mount(&item, ContentKind::Config, into) {
             into.container.options.configs.push(file);
         }
     }
 }
 
-fn mounted(from: &Cursor<'_>, kind: ContentKind, into: &mut Draft) -> Option<ContentFile> {
-    let mut file = ContentFile { mode: ContentFile::MODE, ..ContentFile::default() };
+fn parse_content_mount(from: &Cursor<'_>, kind: ContentKind, into: &mut Draft) -> Option<ContentFile> {
+    let mut file = ContentFile { mode: ContentFile::DEFAULT_MODE, ..ContentFile::default() };
     let source = if from.is_map() {
-        object(from, &[FILE], &mut file);
+        parse_object(from, &[FILE_KEYS], &mut file);
         if let Some(on_change) = from.get("x-on-change") {
-            file.on_change = on_change.parsed(short::on_change).unwrap_or_default();
+            file.on_change = on_change.parse_with(short::on_change).unwrap_or_default();
         }
         let Some(source) = from.get("source") else {
             from.reject(format!("`source` is missing; set it to the name of the {kind}"));

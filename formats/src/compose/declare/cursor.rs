@@ -2,9 +2,9 @@
 
 use super::names::as_label;
 use super::numbers::as_docker_reads;
-use super::path_layout::{Layout, Uses};
-use super::shown;
-use crate::compose::tree::{At, Key, Node, Value};
+use super::path_layout::{Layout, MountsByPath};
+use super::sanitize_for_display;
+use crate::compose::tree::{Key, Location, Node, Value};
 use crate::compose::{Project, load};
 use crate::files::{Diagnostic, Files, Outcome};
 use crate::named::Named;
@@ -16,24 +16,24 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// The state of one pass over a project: its inputs, and all results other than the objects.
-pub(super) struct Scope<'a> {
+pub(super) struct ParseContext<'a> {
     pub(super) files: &'a Files,
     project: &'a Project,
     /// The stack name, which prefixes the names of its objects.
     stack: Option<String>,
     /// The variables in `.env`, if that file is known.
-    defaults: BTreeMap<String, String>,
+    dotenv: BTreeMap<String, String>,
     /// The relative paths that services mount.
-    pub(super) uses: RefCell<Uses>,
+    pub(super) mounted_paths: RefCell<MountsByPath>,
     /// How these paths are stored. This depends on all services, so it is only known in a second pass.
     pub(super) layout: Layout,
     diagnostics: RefCell<Vec<Diagnostic>>,
-    refusals: Cell<usize>,
-    needs: RefCell<BTreeSet<String>>,
+    error_count: Cell<usize>,
+    needed_files: RefCell<BTreeSet<String>>,
 }
 
 /// The state of a file that the project names.
-pub(super) enum Found<'a> {
+pub(super) enum FileLookup<'a> {
     /// Its bytes.
     Bytes(&'a [u8]),
     /// The reason why it cannot be read.
@@ -42,27 +42,27 @@ pub(super) enum Found<'a> {
     Wanted,
 }
 
-impl<'a> Scope<'a> {
+impl<'a> ParseContext<'a> {
     pub(super) fn new(files: &'a Files, project: &'a Project, stack: Option<String>, layout: Layout) -> Self {
         let defaults =
-            files.contents.get(".env").and_then(|text| load::variables(text).ok()).unwrap_or_default();
+            files.contents.get(".env").and_then(|text| load::parse_dotenv(text).ok()).unwrap_or_default();
         let (diagnostics, needs) = (RefCell::default(), RefCell::default());
         Self {
             files,
             project,
             stack,
-            defaults,
-            uses: RefCell::default(),
+            dotenv: defaults,
+            mounted_paths: RefCell::default(),
             layout,
             diagnostics,
-            refusals: Cell::new(0),
-            needs,
+            error_count: Cell::new(0),
+            needed_files: needs,
         }
     }
 
     pub(super) fn root(&'a self) -> Cursor<'a> {
         let node = &self.project.root;
-        Cursor { scope: self, node, at: &node.at, place: FieldPath::default() }
+        Cursor { scope: self, node, location: &node.location, field_path: FieldPath::default() }
     }
 
     pub(super) fn stack(&self) -> Option<&str> {
@@ -70,79 +70,80 @@ impl<'a> Scope<'a> {
     }
 
     /// The default name of an object in the cluster: its key, prefixed with the stack name.
-    pub(super) fn scoped(&self, key: &str) -> String {
+    pub(super) fn stack_scoped_name(&self, key: &str) -> String {
         self.stack.as_ref().map_or_else(|| key.to_owned(), |stack| format!("{stack}_{key}"))
     }
 
     /// The value of a variable on the machine that deploys the project.
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
         let used = || self.project.variables.get(name).and_then(Option::as_ref);
-        let value = self.files.variables.get(name).or_else(used).or_else(|| self.defaults.get(name));
+        let value = self.files.variables.get(name).or_else(used).or_else(|| self.dotenv.get(name));
         value.map(String::as_str)
     }
 
     /// The name of a service in the cluster.
     pub(super) fn service_name(&self, key: &str) -> String {
-        as_label(&self.scoped(key))
+        as_label(&self.stack_scoped_name(key))
     }
 
     /// The names of the services that are disabled by their profiles.
-    pub(super) fn disabled(&self) -> BTreeSet<String> {
+    pub(super) fn disabled_services(&self) -> BTreeSet<String> {
         self.project.disabled.iter().map(|key| self.service_name(key)).collect()
     }
 
-    pub(super) fn find(&self, path: &str) -> Found<'a> {
+    pub(super) fn find(&self, path: &str) -> FileLookup<'a> {
         if let Some(bytes) = self.files.contents.get(path) {
-            return Found::Bytes(bytes);
+            return FileLookup::Bytes(bytes);
         }
         if let Some(why) = self.files.missing.get(path) {
-            return Found::Missing(why);
+            return FileLookup::Missing(why);
         }
-        self.needs.borrow_mut().insert(path.to_owned());
-        Found::Wanted
+        self.needed_files.borrow_mut().insert(path.to_owned());
+        FileLookup::Wanted
     }
 
     /// The number of errors so far.
-    pub(super) fn refusals(&self) -> usize {
-        self.refusals.get()
+    pub(super) fn error_count(&self) -> usize {
+        self.error_count.get()
     }
 
     /// Returns the diagnostics, and the files that still need to be loaded.
     pub(super) fn into_results(self) -> (Vec<Diagnostic>, BTreeSet<String>) {
-        (self.diagnostics.into_inner(), self.needs.into_inner())
+        (self.diagnostics.into_inner(), self.needed_files.into_inner())
     }
 }
 
 /// A value with its location and field path.
 #[derive(Clone)]
 pub(super) struct Cursor<'a> {
-    pub(super) scope: &'a Scope<'a>,
+    pub(super) scope: &'a ParseContext<'a>,
     pub(super) node: &'a Node,
     /// The location of the key, if the value has one.
-    at: &'a At,
-    place: FieldPath,
+    location: &'a Location,
+    field_path: FieldPath,
 }
 
 impl<'a> Cursor<'a> {
-    fn warning(&self, outcome: Outcome, text: String) {
-        let (file, line, place) = (self.at.file.to_string(), self.at.line, self.place.clone());
-        self.scope.diagnostics.borrow_mut().push(Diagnostic { file, line, place, outcome, text });
+    fn add_diagnostic(&self, outcome: Outcome, text: String) {
+        let (file, line, place) =
+            (self.location.file.to_string(), self.location.line, self.field_path.clone());
+        self.scope.diagnostics.borrow_mut().push(Diagnostic { file, line, field_path: place, outcome, text });
     }
 
     /// Records that the value declares an object.
-    pub(super) fn applied(&self, text: impl Into<String>) {
-        self.warning(Outcome::Applied, text.into());
+    pub(super) fn record_declared(&self, text: impl Into<String>) {
+        self.add_diagnostic(Outcome::Applied, text.into());
     }
 
     /// Records a warning.
-    pub(super) fn note(&self, text: impl Into<String>) {
-        self.warning(Outcome::Noted, text.into());
+    pub(super) fn warn(&self, text: impl Into<String>) {
+        self.add_diagnostic(Outcome::Noted, text.into());
     }
 
     /// Records an error.
     pub(super) fn reject(&self, text: impl Into<String>) {
-        self.scope.refusals.update(|count| count + 1);
-        self.warning(Outcome::Rejected, text.into());
+        self.scope.error_count.update(|count| count + 1);
+        self.add_diagnostic(Outcome::Rejected, text.into());
     }
 
     pub(super) fn is_null(&self) -> bool {
@@ -166,7 +167,8 @@ impl<'a> Cursor<'a> {
     /// The value of a key in this mapping, unless it is null.
     pub(super) fn get(&self, key: &str) -> Option<Self> {
         let (name, node) = self.node.entries().iter().find(|(name, _)| name.name == key)?;
-        let value = Self { scope: self.scope, node, at: &name.at, place: self.place.key(key) };
+        let value =
+            Self { scope: self.scope, node, location: &name.location, field_path: self.field_path.key(key) };
         Some(value).filter(|value| !value.is_null())
     }
 
@@ -177,8 +179,8 @@ impl<'a> Cursor<'a> {
         }
         let entries = self.node.entries().iter();
         let entry = |(key, node): &'a (Key, Node)| {
-            let place = self.place.key(&key.name);
-            (key.name.as_str(), Self { scope: self.scope, node, at: &key.at, place })
+            let place = self.field_path.key(&key.name);
+            (key.name.as_str(), Self { scope: self.scope, node, location: &key.location, field_path: place })
         };
         entries.map(entry).collect()
     }
@@ -192,8 +194,8 @@ impl<'a> Cursor<'a> {
         let item = |(index, node): (usize, &'a Node)| Self {
             scope: self.scope,
             node,
-            at: &node.at,
-            place: self.place.item(index),
+            location: &node.location,
+            field_path: self.field_path.item(index),
         };
         items.map(item).collect()
     }
@@ -217,7 +219,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Parses a scalar with `read`.
-    pub(super) fn parsed<T, E: ToString>(&self, read: impl FnOnce(&str) -> Result<T, E>) -> Option<T> {
+    pub(super) fn parse_with<T, E: ToString>(&self, read: impl FnOnce(&str) -> Result<T, E>) -> Option<T> {
         match read(self.text()?) {
             Ok(value) => Some(value),
             Err(why) => {
@@ -228,52 +230,54 @@ impl<'a> Cursor<'a> {
     }
 
     /// Parses a scalar or a list of scalars with `read`.
-    pub(super) fn each<T, E: ToString>(&self, read: impl Fn(&str) -> Result<T, E>) -> Vec<T> {
-        self.one_or_many().iter().filter_map(|item| item.parsed(&read)).collect()
+    pub(super) fn parse_each<T, E: ToString>(&self, read: impl Fn(&str) -> Result<T, E>) -> Vec<T> {
+        self.one_or_many().iter().filter_map(|item| item.parse_with(&read)).collect()
     }
 
     /// A string or a list of strings.
-    pub(super) fn texts(&self) -> Vec<String> {
+    pub(super) fn strings(&self) -> Vec<String> {
         self.one_or_many().iter().filter_map(Self::text).map(str::to_owned).collect()
     }
 
     /// Parses an enum value of the model by name.
-    pub(super) fn choice<T: Named>(&self) -> Option<T> {
-        self.named(&T::ALL.iter().map(|value| (value.name(), *value)).collect::<Vec<_>>())
+    pub(super) fn parse_enum<T: Named>(&self) -> Option<T> {
+        self.parse_one_of(&T::ALL.iter().map(|value| (value.name(), *value)).collect::<Vec<_>>())
     }
 
     /// One of several values, by its name.
-    pub(super) fn named<T: Copy>(&self, all: &[(&str, T)]) -> Option<T> {
-        self.parsed(|text| {
+    pub(super) fn parse_one_of<T: Copy>(&self, all: &[(&str, T)]) -> Option<T> {
+        self.parse_with(|text| {
             let found = all.iter().find(|(name, _)| *name == text).map(|(_, value)| *value);
             found.ok_or_else(|| {
                 let names: Vec<&str> = all.iter().map(|(name, _)| *name).collect();
-                format!("invalid value `{}`; expected {}", shown(text), names.join(" or "))
+                format!("invalid value `{}`; expected {}", sanitize_for_display(text), names.join(" or "))
             })
         })
     }
 
     /// A boolean.
-    pub(super) fn flag(&self) -> bool {
-        let flag = self.parsed(|text| match text.to_ascii_lowercase().as_str() {
+    pub(super) fn boolean(&self) -> bool {
+        let flag = self.parse_with(|text| match text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => Ok(true),
             "false" | "no" | "off" | "" => Ok(false),
-            _ => Err(format!("`{}` is neither true nor false", shown(text))),
+            _ => Err(format!("`{}` is neither true nor false", sanitize_for_display(text))),
         });
         flag.unwrap_or_default()
     }
 
     /// An integer that fits in `T`.
     pub(super) fn number<T: FromStr>(&self) -> Option<T> {
-        self.parsed(|text| {
+        self.parse_with(|text| {
             let number = text.replace('_', "").parse::<T>();
-            number.map_err(|_| format!("`{}` is not an integer in the allowed range", shown(text)))
+            number.map_err(|_| {
+                format!("`{}` is not an integer in the allowed range", sanitize_for_display(text))
+            })
         })
     }
 
     /// A duration such as `1m30s`.
     pub(super) fn duration(&self) -> Option<Duration> {
-        self.parsed(short::parse_duration)
+        self.parse_with(short::parse_duration)
     }
 
     /// Name-value pairs, from a mapping or a list of `NAME=VALUE`. The value is optional.
@@ -283,7 +287,7 @@ impl<'a> Cursor<'a> {
                 Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
                 None => (text, None),
             };
-            return self.texts().into_iter().map(pair).collect();
+            return self.strings().into_iter().map(pair).collect();
         }
         let pair = |(name, value): (&str, Self)| {
             let text = if value.is_null() { None } else { Some(value.text()?) };
@@ -303,7 +307,7 @@ impl<'a> Cursor<'a> {
         if let Value::Text { text, quoted: false } = &self.node.value
             && let Some(other) = as_docker_reads(text)
         {
-            self.note(format!(
+            self.warn(format!(
                 "read as the string `{text}`, but Docker Swarm converts it to `{other}`; quote it to avoid the difference"
             ));
         }
@@ -318,12 +322,12 @@ impl<'a> Cursor<'a> {
     }
 
     /// The contents of a required file.
-    pub(super) fn file(&self, path: &str) -> Option<&'a [u8]> {
+    pub(super) fn read_file(&self, path: &str) -> Option<&'a [u8]> {
         match self.scope.find(path) {
-            Found::Bytes(bytes) => Some(bytes),
-            Found::Wanted => None,
-            Found::Missing(why) => {
-                self.reject(format!("cannot read {}: {why}", shown(path)));
+            FileLookup::Bytes(bytes) => Some(bytes),
+            FileLookup::Wanted => None,
+            FileLookup::Missing(why) => {
+                self.reject(format!("cannot read {}: {why}", sanitize_for_display(path)));
                 None
             }
         }

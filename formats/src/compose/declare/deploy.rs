@@ -1,42 +1,42 @@
 //! `deploy`: a service's replicas, placement, resources, and update and restart policies.
 
-use super::limits::{bytes, cpus, gpus, pids};
-use super::{Applied, Cursor, Draft, Key, object, shown};
+use super::limits::{parse_byte_size, parse_cpu_count, parse_gpus, parse_pids_limit};
+use super::{Applied, Cursor, Draft, Key, parse_object, sanitize_for_display};
 use crate::short;
-use rswarm_control::model::{Constraint, ConstraintKey, Mode, Placement, Preference};
+use rswarm_control::model::{Constraint, ConstraintKey, Mode, Placement, PlacementPreference};
 use rswarm_control::model::{RestartCondition, RestartPolicy, UpdateConfig};
 use std::time::Duration;
 
 /// The service-level keys: `deploy` and its legacy equivalents.
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("deploy", Applied(|from, into| object(from, &[DEPLOY], into)), ""),
-    ("restart", Applied(|from, into| into.legacy_restart = from.parsed(restart)), ""),
+    ("deploy", Applied(|from, into| parse_object(from, &[DEPLOY_KEYS], into)), ""),
+    ("restart", Applied(|from, into| into.legacy_restart = from.parse_with(parse_restart)), ""),
     ("scale", Applied(|from, into| into.scale = from.number()), "as `deploy.replicas`"),
 ];
 
-pub(super) const DEPLOY: &[Key<Draft>] = &[
-    ("endpoint_mode", Applied(|from, into| into.endpoint.mode = from.choice().unwrap_or_default()), ""),
+pub(super) const DEPLOY_KEYS: &[Key<Draft>] = &[
+    ("endpoint_mode", Applied(|from, into| into.endpoint.mode = from.parse_enum().unwrap_or_default()), ""),
     ("labels", Applied(|from, into| into.labels.extend(from.labels())), "of the service"),
-    ("mode", Applied(|from, into| into.mode = from.named(MODES).unwrap_or_default()), "jobs, too"),
-    ("placement", Applied(|from, into| object(from, &[PLACEMENT], &mut into.placement)), ""),
+    ("mode", Applied(|from, into| into.mode = from.parse_one_of(MODES).unwrap_or_default()), "jobs, too"),
+    ("placement", Applied(|from, into| parse_object(from, &[PLACEMENT_KEYS], &mut into.placement)), ""),
     (
         "replicas",
         Applied(|from, into| into.replicas = from.number()),
         "if omitted, the current replica count is kept",
     ),
-    ("resources", Applied(|from, into| object(from, &[RESOURCES], into)), ""),
+    ("resources", Applied(|from, into| parse_object(from, &[RESOURCE_KEYS], into)), ""),
     ("restart_policy", Applied(restart_policy), ""),
     (
         "rollback_config",
-        Applied(|from, into| object(from, &[UPDATE], &mut into.rollback)),
+        Applied(|from, into| parse_object(from, &[UPDATE_KEYS], &mut into.rollback)),
         "as `update_config`",
     ),
-    ("update_config", Applied(|from, into| object(from, &[UPDATE], &mut into.update)), ""),
+    ("update_config", Applied(|from, into| parse_object(from, &[UPDATE_KEYS], &mut into.update)), ""),
 ];
 
 /// The kind of a service.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ServiceKind {
     #[default]
     Replicated,
     Global,
@@ -44,14 +44,14 @@ pub(super) enum Kind {
     GlobalJob,
 }
 
-const MODES: &[(&str, Kind)] = &[
-    ("replicated", Kind::Replicated),
-    ("global", Kind::Global),
-    ("replicated-job", Kind::ReplicatedJob),
-    ("global-job", Kind::GlobalJob),
+const MODES: &[(&str, ServiceKind)] = &[
+    ("replicated", ServiceKind::Replicated),
+    ("global", ServiceKind::Global),
+    ("replicated-job", ServiceKind::ReplicatedJob),
+    ("global-job", ServiceKind::GlobalJob),
 ];
 
-impl Kind {
+impl ServiceKind {
     pub(super) fn is_job(self) -> bool {
         matches!(self, Self::ReplicatedJob | Self::GlobalJob)
     }
@@ -71,46 +71,50 @@ impl Kind {
     }
 }
 
-pub(super) const PLACEMENT: &[Key<Placement>] = &[
-    ("constraints", Applied(|from, into| into.constraints.extend(from.each(str::parse::<Constraint>))), ""),
+pub(super) const PLACEMENT_KEYS: &[Key<Placement>] = &[
+    (
+        "constraints",
+        Applied(|from, into| into.constraints.extend(from.parse_each(str::parse::<Constraint>))),
+        "",
+    ),
     (
         "max_replicas_per_node",
         Applied(|from, into| into.max_per_node = from.number().unwrap_or_default()),
         "",
     ),
-    ("preferences", Applied(preferences), "`spread`"),
+    ("preferences", Applied(parse_preferences), "`spread`"),
 ];
 
-pub(super) const PREFERENCE: &[Key<Option<ConstraintKey>>] =
-    &[("spread", Applied(|from, into| *into = from.parsed(str::parse)), "")];
+pub(super) const PREFERENCE_KEYS: &[Key<Option<ConstraintKey>>] =
+    &[("spread", Applied(|from, into| *into = from.parse_with(str::parse)), "")];
 
-fn preferences(from: &Cursor<'_>, into: &mut Placement) {
+fn parse_preferences(from: &Cursor<'_>, into: &mut Placement) {
     for item in from.items() {
         let mut spread = None;
-        object(&item, &[PREFERENCE], &mut spread);
-        into.preferences.extend(spread.map(Preference::Spread));
+        parse_object(&item, &[PREFERENCE_KEYS], &mut spread);
+        into.preferences.extend(spread.map(PlacementPreference::Spread));
     }
 }
 
-const RESOURCES: &[Key<Draft>] = &[
-    ("limits", Applied(|from, into| object(from, &[LIMITS], into)), ""),
-    ("reservations", Applied(|from, into| object(from, &[RESERVATIONS], into)), ""),
+const RESOURCE_KEYS: &[Key<Draft>] = &[
+    ("limits", Applied(|from, into| parse_object(from, &[LIMIT_KEYS], into)), ""),
+    ("reservations", Applied(|from, into| parse_object(from, &[RESERVATION_KEYS], into)), ""),
 ];
 
-pub(super) const LIMITS: &[Key<Draft>] = &[
-    ("cpus", Applied(|from, into| into.resources.limits.nano_cpus = cpus(from)), ""),
-    ("memory", Applied(|from, into| into.resources.limits.memory_bytes = bytes(from)), ""),
-    ("pids", Applied(|from, into| into.resources.bounds.pids = pids(from)), ""),
+pub(super) const LIMIT_KEYS: &[Key<Draft>] = &[
+    ("cpus", Applied(|from, into| into.resources.limits.nano_cpus = parse_cpu_count(from)), ""),
+    ("memory", Applied(|from, into| into.resources.limits.memory_bytes = parse_byte_size(from)), ""),
+    ("pids", Applied(|from, into| into.resources.bounds.pids = parse_pids_limit(from)), ""),
 ];
 
-pub(super) const RESERVATIONS: &[Key<Draft>] = &[
-    ("cpus", Applied(|from, into| into.resources.reservations.nano_cpus = cpus(from)), ""),
-    ("devices", Applied(gpus), "as `gpus`"),
-    ("generic_resources", Applied(generic_resources), ""),
-    ("memory", Applied(|from, into| into.resources.reservations.memory_bytes = bytes(from)), ""),
+pub(super) const RESERVATION_KEYS: &[Key<Draft>] = &[
+    ("cpus", Applied(|from, into| into.resources.reservations.nano_cpus = parse_cpu_count(from)), ""),
+    ("devices", Applied(parse_gpus), "as `gpus`"),
+    ("generic_resources", Applied(parse_generic_resources), ""),
+    ("memory", Applied(|from, into| into.resources.reservations.memory_bytes = parse_byte_size(from)), ""),
 ];
 
-fn generic_resources(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_generic_resources(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
         let spec = item.get("discrete_resource_spec");
         let value = |key: &str| spec.as_ref()?.get(key);
@@ -124,12 +128,12 @@ fn generic_resources(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// Parses a restart policy in the legacy `restart` syntax.
-fn restart(text: &str) -> Result<RestartPolicy, String> {
+fn parse_restart(text: &str) -> Result<RestartPolicy, String> {
     let policy = |condition| RestartPolicy { condition, ..RestartPolicy::default() };
     let wrong = || {
         format!(
             "invalid restart policy `{}`; expected no, always, unless-stopped or on-failure[:ATTEMPTS]",
-            shown(text)
+            sanitize_for_display(text)
         )
     };
     match text.split_once(':').unwrap_or((text, "")) {
@@ -145,44 +149,44 @@ fn restart(text: &str) -> Result<RestartPolicy, String> {
     }
 }
 
-pub(super) const RESTART: &[Key<RestartPolicy>] = &[
+pub(super) const RESTART_KEYS: &[Key<RestartPolicy>] = &[
     (
         "condition",
-        Applied(|from, into| into.condition = from.choice().unwrap_or(into.condition)),
+        Applied(|from, into| into.condition = from.parse_enum().unwrap_or(into.condition)),
         "`none`, `on-failure` or `any`",
     ),
     ("delay", Applied(|from, into| into.delay = from.duration().unwrap_or(into.delay)), ""),
-    ("max_attempts", Applied(max_attempts), ""),
+    ("max_attempts", Applied(parse_max_attempts), ""),
     ("window", Applied(|from, into| into.window = from.duration().unwrap_or_default()), ""),
 ];
 
 fn restart_policy(from: &Cursor<'_>, into: &mut Draft) {
     let mut policy = RestartPolicy::default();
-    object(from, &[RESTART], &mut policy);
+    parse_object(from, &[RESTART_KEYS], &mut policy);
     into.restart = Some(policy);
 }
 
-fn max_attempts(from: &Cursor<'_>, into: &mut RestartPolicy) {
+fn parse_max_attempts(from: &Cursor<'_>, into: &mut RestartPolicy) {
     into.max_attempts = from.number::<u32>().filter(|attempts| *attempts > 0);
 }
 
-pub(super) const UPDATE: &[Key<UpdateConfig>] = &[
+pub(super) const UPDATE_KEYS: &[Key<UpdateConfig>] = &[
     ("delay", Applied(|from, into| into.delay = from.duration().unwrap_or_default()), ""),
     (
         "failure_action",
-        Applied(|from, into| into.failure_action = from.choice().unwrap_or(into.failure_action)),
+        Applied(|from, into| into.failure_action = from.parse_enum().unwrap_or(into.failure_action)),
         "`pause`, `continue` or `rollback`",
     ),
     ("max_failure_ratio", Applied(max_failure_ratio), ""),
     ("monitor", Applied(|from, into| into.monitor = from.duration().unwrap_or(into.monitor)), ""),
     (
         "order",
-        Applied(|from, into| into.order = from.choice().unwrap_or(into.order)),
+        Applied(|from, into| into.order = from.parse_enum().unwrap_or(into.order)),
         "`stop-first` or `start-first`",
     ),
     ("parallelism", Applied(|from, into| into.parallelism = from.number().unwrap_or(1)), ""),
 ];
 
 fn max_failure_ratio(from: &Cursor<'_>, into: &mut UpdateConfig) {
-    into.max_failure_permille = from.parsed(short::permille).unwrap_or_default();
+    into.max_failure_permille = from.parse_with(short::parse_permille).unwrap_or_default();
 }

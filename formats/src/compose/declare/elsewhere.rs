@@ -36,6 +36,6 @@ pub(super) const KEYS: &[Key<Draft>] = &[
 
 fn pull_policy(from: &Cursor<'_>, _: &mut Draft) {
     if from.text() == Some("never") {
-        from.note("a registry image takes precedence over a loaded one of the same name; use `--resolve-image never` to skip the registry");
+        from.warn("a registry image takes precedence over a loaded one of the same name; use `--resolve-image never` to skip the registry");
     }
 }

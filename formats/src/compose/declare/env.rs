@@ -1,27 +1,27 @@
 //! Environment variables and labels, including those from files.
 
-use super::container::text;
-use super::cursor::{Cursor, Found};
-use super::{Applied, Draft, Key, handled_elsewhere, object, shown};
+use super::container::parse_string;
+use super::cursor::{Cursor, FileLookup};
+use super::{Applied, Draft, Key, handled_elsewhere, parse_object, sanitize_for_display};
 use crate::compose::load::add_variables;
 use std::collections::BTreeMap;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("env_file", Applied(handled_elsewhere), "with `required` and `format: raw`"),
     ("environment", Applied(handled_elsewhere), "values are used exactly as written"),
-    ("label_file", Applied(label_file), ""),
+    ("label_file", Applied(parse_label_file), ""),
 ];
 
 /// Reads `environment` and `env_file`. `environment` takes precedence, and values in the files may refer to it.
-pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
-    let own = from.get("environment").map(|from| environment(&from)).unwrap_or_default();
+pub(super) fn resolve_environment(from: &Cursor<'_>, into: &mut Draft) {
+    let own = from.get("environment").map(|from| parse_environment(&from)).unwrap_or_default();
     let known = |name: &str| from.scope.variable(name).map(str::to_owned).or_else(|| own.get(name)?.clone());
     for item in from.get("env_file").iter().flat_map(Cursor::one_or_many) {
         let mut file = EnvFile { path: String::new(), is_required: true, is_raw: false };
         if item.is_map() {
-            object(&item, &[ENV_FILE], &mut file);
+            parse_object(&item, &[ENV_FILE], &mut file);
         } else {
-            file.path = text(&item);
+            file.path = parse_string(&item);
         }
         read(&item, &file, &known, &mut into.env);
     }
@@ -29,7 +29,7 @@ pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// A variable without a value is taken from the deploying machine's environment, if it is set there.
-fn environment(from: &Cursor<'_>) -> BTreeMap<String, Option<String>> {
+fn parse_environment(from: &Cursor<'_>) -> BTreeMap<String, Option<String>> {
     let pairs = from.pairs();
     if pairs.iter().any(|(name, _)| name.is_empty()) {
         from.reject("expected NAME=VALUE");
@@ -49,14 +49,14 @@ pub(super) struct EnvFile {
 }
 
 pub(super) const ENV_FILE: &[Key<EnvFile>] = &[
-    ("format", Applied(|from, into| into.is_raw = from.named(&[("raw", ())]).is_some()), ""),
-    ("path", Applied(|from, into| into.path = text(from)), ""),
-    ("required", Applied(|from, into| into.is_required = from.flag()), ""),
+    ("format", Applied(|from, into| into.is_raw = from.parse_one_of(&[("raw", ())]).is_some()), ""),
+    ("path", Applied(|from, into| into.path = parse_string(from)), ""),
+    ("required", Applied(|from, into| into.is_required = from.boolean()), ""),
 ];
 
-fn label_file(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_label_file(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.one_or_many() {
-        let file = EnvFile { path: text(&item), is_required: true, is_raw: false };
+        let file = EnvFile { path: parse_string(&item), is_required: true, is_raw: false };
         let mut labels = BTreeMap::new();
         read(&item, &file, &|_| None, &mut labels);
         for (name, value) in labels {
@@ -74,29 +74,29 @@ fn read(
     into: &mut BTreeMap<String, String>,
 ) {
     let path = from.path(&file.path);
-    if !file.is_required && matches!(from.scope.find(&path), Found::Missing(_)) {
+    if !file.is_required && matches!(from.scope.find(&path), FileLookup::Missing(_)) {
         return;
     }
-    let Some(bytes) = from.file(&path) else { return };
+    let Some(bytes) = from.read_file(&path) else { return };
     let mut unset = Vec::new();
     let added = match file.is_raw {
-        true => raw(bytes).map(|variables| into.extend(variables)),
+        true => parse_raw_env_file(bytes).map(|variables| into.extend(variables)),
         false => add_variables(bytes, known, into, &mut unset),
     };
     for line in unset {
-        from.note(format!(
+        from.warn(format!(
             "{}: line {line}: `$` refers to an unset variable, which expands to an empty string; use single quotes \
             for a literal dollar sign",
-            shown(&file.path)
+            sanitize_for_display(&file.path)
         ));
     }
     if let Err(why) = added {
-        from.reject(format!("{}: {why}", shown(&file.path)));
+        from.reject(format!("{}: {why}", sanitize_for_display(&file.path)));
     }
 }
 
 /// Lines of `NAME=VALUE` whose values are taken as they are, quotes included.
-fn raw(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
+fn parse_raw_env_file(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8".to_owned())?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let lines = (1..).zip(text.lines().map(str::trim_start));

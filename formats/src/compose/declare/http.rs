@@ -7,20 +7,21 @@ use rswarm_control::model::{ContentKind, EXPOSE_LABEL, HttpRoute};
 use std::rc::Rc;
 
 /// `x-http: example.com/api=8080`, a mapping with `route` and its options, or a list of these.
-pub(super) fn routes(from: &Cursor<'_>, into: &mut Draft) {
+pub(super) fn parse_routes(from: &Cursor<'_>, into: &mut Draft) {
     let items = from.get("x-http").map(|given| given.one_or_many()).unwrap_or_default();
     for item in items {
-        let route = if item.is_map() { long_form(&item) } else { item.parsed(str::parse::<HttpRoute>) };
+        let route =
+            if item.is_map() { parse_long_form(&item) } else { item.parse_with(str::parse::<HttpRoute>) };
         let route = route.and_then(|route| with_cluster_names(&item, route, into));
         into.endpoint.http.extend(route);
     }
     if let Some(misplaced) = from.get("deploy").and_then(|deploy| deploy.get("x-http")) {
-        misplaced.note("it has no effect under `deploy`; move it up, beside `image`");
+        misplaced.warn("it has no effect under `deploy`; move it up, beside `image`");
     }
-    default_port(from, into);
+    parse_expose(from, into);
 }
 
-fn long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
+fn parse_long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
     let Some(route) = from.get("route") else {
         from.reject("`route` is missing: the host, as in `route: example.com/api=8080`");
         return None;
@@ -30,16 +31,16 @@ fn long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
         let values = match value.is_map() {
             true => value.labels().into_iter().map(|(name, value)| format!("{name}:{value}")).collect(),
             false if value.is_null() => Vec::new(),
-            false => value.texts(),
+            false => value.strings(),
         };
         // An empty allow list must not allow everyone.
         if values.is_empty() {
             value.reject("a value is missing");
         }
-        if !rswarm_routes::options::NAMES.contains(&key) {
+        if !rswarm_routes::options::OPTION_NAMES.contains(&key) {
             value.reject(format!(
                 "unknown option{}",
-                rswarm_control::spelling::hint(key, rswarm_routes::options::NAMES)
+                rswarm_control::spelling::typo_hint(key, rswarm_routes::options::OPTION_NAMES)
             ));
             return None;
         }
@@ -52,7 +53,7 @@ fn long_form(from: &Cursor<'_>) -> Option<HttpRoute> {
 fn with_cluster_names(from: &Cursor<'_>, mut route: HttpRoute, into: &mut Draft) -> Option<HttpRoute> {
     let objects = Rc::clone(&into.objects);
     for option in &mut route.options {
-        let content = match HttpRoute::file_of(option) {
+        let content = match HttpRoute::referenced_content(option) {
             Some((kind @ ContentKind::Secret, key)) => (kind, find(&objects.secrets, "secrets", from, key)?),
             Some((kind, key)) => (kind, find(&objects.configs, "configs", from, key)?),
             None => continue,
@@ -67,7 +68,7 @@ fn with_cluster_names(from: &Cursor<'_>, mut route: HttpRoute, into: &mut Draft)
 }
 
 /// Records `expose` for Traefik labels that name no port.
-fn default_port(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_expose(from: &Cursor<'_>, into: &mut Draft) {
     let names: Vec<String> =
         into.labels.keys().chain(into.container.labels.keys()).map(|it| it.to_ascii_lowercase()).collect();
     let has_router = names.iter().any(|name| name.starts_with("traefik.http.routers."));
@@ -76,7 +77,7 @@ fn default_port(from: &Cursor<'_>, into: &mut Draft) {
     else {
         return;
     };
-    let tcp = exposed.texts().into_iter().filter(|port| !port.ends_with("/udp"));
+    let tcp = exposed.strings().into_iter().filter(|port| !port.ends_with("/udp"));
     if let Some(port) = tcp.filter_map(|port| port.split(['-', '/']).next()?.parse::<u16>().ok()).min() {
         into.labels.entry(EXPOSE_LABEL.to_owned()).or_insert(port.to_string());
     }

@@ -1,33 +1,37 @@
 //! Resource limits and reservations set by keys that predate `deploy`. Those in `deploy` take precedence.
 
-use super::container::text;
-use super::{Applied, Cursor, Draft, Key, Noted, Rejected, object, shown};
+use super::container::parse_string;
+use super::{Applied, Cursor, Draft, Key, Noted, Rejected, parse_object, sanitize_for_display};
 use crate::short;
 use rswarm_control::model::{Bounds, Constraint, Device, IoBound, Resources, Swap, TaskResources, Ulimit};
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("blkio_config", Applied(|from, into| object(from, &[BLKIO], &mut into.resources.bounds)), ""),
+    ("blkio_config", Applied(|from, into| parse_object(from, &[BLKIO_KEYS], &mut into.resources.bounds)), ""),
     ("cpu_count", Rejected, "Windows only; use `cpus`"),
     ("cpu_percent", Rejected, "Windows only; use `cpus`"),
-    ("cpu_period", Applied(|from, into| into.older.period = micros(from)), "for `cpu_quota`"),
-    ("cpu_quota", Applied(|from, into| into.older.quota = micros(from)), "as `cpus`"),
+    ("cpu_period", Applied(|from, into| into.legacy_limits.period = parse_micros(from)), "for `cpu_quota`"),
+    ("cpu_quota", Applied(|from, into| into.legacy_limits.quota = parse_micros(from)), "as `cpus`"),
     ("cpu_rt_period", Rejected, "real-time scheduling is not supported; remove this key"),
     ("cpu_rt_runtime", Rejected, "real-time scheduling is not supported; remove this key"),
     ("cpu_shares", Noted, "use `deploy.resources.reservations.cpus` to reserve CPU"),
-    ("cpus", Applied(|from, into| into.older.limits.nano_cpus = cpus(from)), ""),
+    ("cpus", Applied(|from, into| into.legacy_limits.limits.nano_cpus = parse_cpu_count(from)), ""),
     ("cpuset", Rejected, "CPU pinning is not supported; use `cpus` to set a limit"),
-    ("gpus", Applied(gpus), "devices in NVIDIA's CDI files"),
-    ("mem_limit", Applied(|from, into| into.older.limits.memory_bytes = bytes(from)), ""),
-    ("mem_reservation", Applied(|from, into| into.older.reserved_bytes = bytes(from)), ""),
+    ("gpus", Applied(parse_gpus), "devices in NVIDIA's CDI files"),
+    ("mem_limit", Applied(|from, into| into.legacy_limits.limits.memory_bytes = parse_byte_size(from)), ""),
+    ("mem_reservation", Applied(|from, into| into.legacy_limits.reserved_bytes = parse_byte_size(from)), ""),
     ("mem_swappiness", Rejected, "the kernel decides when to swap; limit the space with `memswap_limit`"),
-    ("memswap_limit", Applied(|from, into| into.older.memory_and_swap = from.parsed(short::swap)), ""),
+    (
+        "memswap_limit",
+        Applied(|from, into| into.legacy_limits.memory_and_swap = from.parse_with(short::parse_swap)),
+        "",
+    ),
     ("oom_kill_disable", Rejected, "use `oom_score_adj: -1000`, so that the kernel kills others first"),
     ("oom_score_adj", Applied(oom_score_adj), ""),
-    ("pids_limit", Applied(|from, into| into.older.pids = pids(from)), ""),
-    ("platform", Applied(platform), "a constraint on the node's CPU architecture"),
-    ("shm_size", Applied(shm_size), ""),
-    ("storage_opt", Applied(storage_opt), "`size`"),
-    ("ulimits", Applied(ulimits), ""),
+    ("pids_limit", Applied(|from, into| into.legacy_limits.pids = parse_pids_limit(from)), ""),
+    ("platform", Applied(parse_platform), "a constraint on the node's CPU architecture"),
+    ("shm_size", Applied(parse_shm_size), ""),
+    ("storage_opt", Applied(parse_storage_opt), "`size`"),
+    ("ulimits", Applied(parse_ulimits), ""),
 ];
 
 /// Resource settings from legacy keys.
@@ -45,7 +49,7 @@ pub(super) struct LegacyLimits {
 
 impl LegacyLimits {
     /// Fills in the settings that `deploy` leaves unset.
-    pub(super) fn complete(&self, from: &Cursor<'_>, into: &mut TaskResources) {
+    pub(super) fn fill_unset(&self, from: &Cursor<'_>, into: &mut TaskResources) {
         let period = self.period.filter(|period| *period > 0).unwrap_or(100_000);
         let by_quota = self.quota.map_or(0, |quota| quota.saturating_mul(1_000_000_000) / period);
         let set_default = |value: &mut u64, older: u64| {
@@ -72,22 +76,22 @@ impl LegacyLimits {
     }
 }
 
-pub(super) fn cpus(from: &Cursor<'_>) -> u64 {
-    from.parsed(short::parse_cpus).unwrap_or_default()
+pub(super) fn parse_cpu_count(from: &Cursor<'_>) -> u64 {
+    from.parse_with(short::parse_cpus).unwrap_or_default()
 }
 
-pub(super) fn bytes(from: &Cursor<'_>) -> u64 {
-    from.parsed(short::parse_bytes).unwrap_or_default()
+pub(super) fn parse_byte_size(from: &Cursor<'_>) -> u64 {
+    from.parse_with(short::parse_bytes).unwrap_or_default()
 }
 
 /// A PID limit. As in Docker, -1 and 0 mean unlimited.
-pub(super) fn pids(from: &Cursor<'_>) -> Option<u64> {
+pub(super) fn parse_pids_limit(from: &Cursor<'_>) -> Option<u64> {
     from.number::<i64>().map(|pids| u64::try_from(pids).unwrap_or(0))
 }
 
 /// A duration, or a number of microseconds.
-fn micros(from: &Cursor<'_>) -> Option<u64> {
-    from.parsed(|text| {
+fn parse_micros(from: &Cursor<'_>) -> Option<u64> {
+    from.parse_with(|text| {
         let duration =
             || short::parse_duration(text).map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
         text.parse().or_else(|_| if text == "-1" { Ok(0) } else { duration() })
@@ -98,27 +102,27 @@ fn oom_score_adj(from: &Cursor<'_>, into: &mut Draft) {
     into.container.options.oom_score_adj = from.number().unwrap_or_default();
 }
 
-fn shm_size(from: &Cursor<'_>, into: &mut Draft) {
-    into.container.options.shm_bytes = Some(bytes(from)).filter(|bytes| *bytes > 0);
+fn parse_shm_size(from: &Cursor<'_>, into: &mut Draft) {
+    into.container.options.shm_bytes = Some(parse_byte_size(from)).filter(|bytes| *bytes > 0);
 }
 
-fn storage_opt(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_storage_opt(from: &Cursor<'_>, into: &mut Draft) {
     for (name, value) in from.entries() {
-        let bytes = value.parsed(|text| short::storage(&format!("{name}={text}")));
+        let bytes = value.parse_with(|text| short::parse_storage_size(&format!("{name}={text}")));
         into.resources.bounds.layer_bytes = bytes.filter(|bytes| *bytes > 0);
     }
 }
 
 /// `OS/ARCHITECTURE[/VARIANT]`
-fn platform(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_platform(from: &Cursor<'_>, into: &mut Draft) {
     let Some(platform) = from.text().filter(|text| !text.is_empty()) else { return };
     let mut parts = platform.split('/');
     let (os, arch, variant) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
     if !os.eq_ignore_ascii_case("linux") {
-        from.reject(format!("nodes run Linux, not `{}`", shown(os)));
+        from.reject(format!("nodes run Linux, not `{}`", sanitize_for_display(os)));
     }
     if variant.is_some() {
-        from.note("nodes are chosen by their architecture, whatever its variant");
+        from.warn("nodes are chosen by their architecture, whatever its variant");
     }
     if let Some(arch) = arch {
         match format!("node.platform.arch=={arch}").parse::<Constraint>() {
@@ -129,12 +133,15 @@ fn platform(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// Limits by name: a number, or `soft` and `hard`.
-fn ulimits(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_ulimits(from: &Cursor<'_>, into: &mut Draft) {
     for (name, value) in from.entries() {
-        let limit = |key: &str| value.get(key).map(|limit| text(&limit)).unwrap_or_default();
-        let limits =
-            if value.is_map() { format!("{}:{}", limit("soft"), limit("hard")) } else { text(&value) };
-        match short::ulimit(&format!("{name}={limits}")) {
+        let limit = |key: &str| value.get(key).map(|limit| parse_string(&limit)).unwrap_or_default();
+        let limits = if value.is_map() {
+            format!("{}:{}", limit("soft"), limit("hard"))
+        } else {
+            parse_string(&value)
+        };
+        match short::parse_ulimit(&format!("{name}={limits}")) {
             Ok((name, _)) if !Ulimit::NAMES.contains(&name.as_str()) => {
                 value.reject(format!("unknown ulimit; expected one of {}", Ulimit::NAMES.join(", ")));
             }
@@ -147,22 +154,30 @@ fn ulimits(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// The keys of `blkio_config`.
-pub(super) const BLKIO: &[Key<Bounds>] = &[
-    ("device_read_bps", Applied(|from, into| rates(from, into, |bound, rate| bound.read_bps = rate)), ""),
+pub(super) const BLKIO_KEYS: &[Key<Bounds>] = &[
+    (
+        "device_read_bps",
+        Applied(|from, into| parse_io_rates(from, into, |bound, rate| bound.read_bps = rate)),
+        "",
+    ),
     ("device_read_iops", Rejected, "limit the bytes instead, with `device_read_bps`"),
-    ("device_write_bps", Applied(|from, into| rates(from, into, |bound, rate| bound.write_bps = rate)), ""),
+    (
+        "device_write_bps",
+        Applied(|from, into| parse_io_rates(from, into, |bound, rate| bound.write_bps = rate)),
+        "",
+    ),
     ("device_write_iops", Rejected, "limit the bytes instead, with `device_write_bps`"),
     ("weight", Applied(|from, into| into.io_weight = from.number().unwrap_or_default()), ""),
     ("weight_device", Rejected, "per-device weights are not supported; use `weight`"),
 ];
 
-fn rates(from: &Cursor<'_>, into: &mut Bounds, set: fn(&mut IoBound, u64)) {
+fn parse_io_rates(from: &Cursor<'_>, into: &mut Bounds, set: fn(&mut IoBound, u64)) {
     for item in from.items() {
         let (Some(path), Some(rate)) = (item.get("path"), item.get("rate")) else {
             item.reject("`path` and `rate` are required");
             continue;
         };
-        let (device, rate) = (text(&path), bytes(&rate));
+        let (device, rate) = (parse_string(&path), parse_byte_size(&rate));
         if !into.io.iter().any(|bound| bound.device == device) {
             into.io.push(IoBound { device: device.clone(), ..IoBound::default() });
         }
@@ -172,7 +187,7 @@ fn rates(from: &Cursor<'_>, into: &mut Bounds, set: fn(&mut IoBound, u64)) {
 
 /// A request for devices.
 #[derive(Default)]
-pub(super) struct Gpus {
+pub(super) struct GpuRequest {
     count: Option<String>,
     ids: Vec<String>,
     driver: String,
@@ -180,28 +195,28 @@ pub(super) struct Gpus {
 }
 
 /// The keys of a request for devices.
-pub(super) const GPUS: &[Key<Gpus>] = &[
-    ("capabilities", Applied(|from, into| into.capabilities = from.texts()), "with `gpu`"),
+pub(super) const GPU_KEYS: &[Key<GpuRequest>] = &[
+    ("capabilities", Applied(|from, into| into.capabilities = from.strings()), "with `gpu`"),
     (
         "count",
-        Applied(|from, into| into.count = Some(text(from))),
+        Applied(|from, into| into.count = Some(parse_string(from))),
         "a number reserves devices, `all` shares them",
     ),
-    ("device_ids", Applied(|from, into| into.ids = from.texts()), ""),
-    ("driver", Applied(|from, into| into.driver = text(from)), "`nvidia`"),
+    ("device_ids", Applied(|from, into| into.ids = from.strings()), ""),
+    ("driver", Applied(|from, into| into.driver = parse_string(from)), "`nvidia`"),
     ("options", Rejected, "device options are not supported; remove this key"),
 ];
 
 /// `all`, or requests.
-pub(super) fn gpus(from: &Cursor<'_>, into: &mut Draft) {
+pub(super) fn parse_gpus(from: &Cursor<'_>, into: &mut Draft) {
     if from.node.text() == Some("all") {
-        into.container.options.devices.push(Device::named(format!("{GPU}=all")));
+        into.container.options.devices.push(Device::from_cdi_name(format!("{NVIDIA_CDI_KIND}=all")));
         return;
     }
     for item in from.items() {
-        let mut request = Gpus::default();
-        object(&item, &[GPUS], &mut request);
-        let Gpus { count, ids, driver, capabilities } = request;
+        let mut request = GpuRequest::default();
+        parse_object(&item, &[GPU_KEYS], &mut request);
+        let GpuRequest { count, ids, driver, capabilities } = request;
         let is_gpu = capabilities.is_empty() || capabilities.iter().any(|capability| capability == "gpu");
         if !is_gpu || !["", "nvidia", "cdi"].contains(&driver.as_str()) {
             item.reject(
@@ -211,16 +226,22 @@ pub(super) fn gpus(from: &Cursor<'_>, into: &mut Draft) {
         }
         let devices = &mut into.container.options.devices;
         match count.as_deref() {
-            _ if driver == "cdi" => devices.extend(ids.into_iter().map(Device::named)),
-            _ if !ids.is_empty() => devices.extend(ids.iter().map(|id| Device::named(format!("{GPU}={id}")))),
-            None | Some("all" | "-1") => devices.push(Device::named(format!("{GPU}=all"))),
+            _ if driver == "cdi" => devices.extend(ids.into_iter().map(Device::from_cdi_name)),
+            _ if !ids.is_empty() => {
+                devices.extend(ids.iter().map(|id| Device::from_cdi_name(format!("{NVIDIA_CDI_KIND}={id}"))))
+            }
+            None | Some("all" | "-1") => {
+                devices.push(Device::from_cdi_name(format!("{NVIDIA_CDI_KIND}=all")))
+            }
             Some(count) => match count.parse::<u64>() {
-                Ok(count) => *into.resources.generic.entry(GPU.to_owned()).or_default() += count,
-                Err(_) => item.reject(format!("`{}` is neither a number nor `all`", shown(count))),
+                Ok(count) => *into.resources.generic.entry(NVIDIA_CDI_KIND.to_owned()).or_default() += count,
+                Err(_) => {
+                    item.reject(format!("`{}` is neither a number nor `all`", sanitize_for_display(count)))
+                }
             },
         }
     }
 }
 
 /// The CDI device kind of NVIDIA GPUs.
-const GPU: &str = "nvidia.com/gpu";
+const NVIDIA_CDI_KIND: &str = "nvidia.com/gpu";

@@ -4,14 +4,15 @@
 //! name.
 
 mod api_socket;
+mod attachments;
 mod container;
 mod contents;
 mod cursor;
+mod depends_on;
 mod deploy;
 mod elsewhere;
 mod env;
 mod http;
-mod joined;
 mod limits;
 mod mounts;
 mod names;
@@ -21,29 +22,28 @@ mod path_layout;
 mod path_mounts;
 mod path_names;
 mod ports;
-mod rights;
+mod privileges;
 mod service;
 mod table;
-mod waits;
 
-use super::{Loading, Options, Project, load};
+use super::{LoadResult, Options, Project, load};
 use crate::draft::ContentDraft;
-use crate::files::{Declared, Files, Outcome, Reading};
-use cursor::{Cursor, Scope};
+use crate::files::{Declared, Files, Outcome, ReadResult};
+use cursor::{Cursor, ParseContext};
+use names::sanitize_for_display;
 pub use names::service_name;
-use names::shown;
 use objects::Objects;
 use path_layout::Layout;
-use rswarm_control::model::{Condition, ContentKind, cycle_through, dependency_order};
+use rswarm_control::model::{Condition, ContentKind, dependency_order, find_cycle_through};
 use service::Draft;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use table::{Key, Meaning, handled_elsewhere, no_op, object};
+use table::{Key, KeyHandling, handled_elsewhere, no_op, parse_object};
 
-use Meaning::{Applied, Noted, Only, Rejected};
+use KeyHandling::{Applied, Noted, Only, Rejected};
 
 /// The top-level keys.
-const TOP: &[Key<()>] = &[
+const TOP_LEVEL_KEYS: &[Key<()>] = &[
     ("configs", Applied(handled_elsewhere), ""),
     ("include", Applied(handled_elsewhere), ""),
     ("jobs", Rejected, "make it a service with `deploy.mode: replicated-job`"),
@@ -57,57 +57,62 @@ const TOP: &[Key<()>] = &[
 ];
 
 /// Reads Compose files.
-pub fn read(files: &Files, options: &Options) -> Reading {
+pub fn read(files: &Files, options: &Options) -> ReadResult {
     let project = match load::load(files, options) {
-        Loading::Done(project) => project,
-        Loading::Needs(names) => return Reading::Needs(names),
-        Loading::Rejected(diagnostics) => {
-            return Reading::Done(Declared { diagnostics, ..Declared::default() });
+        LoadResult::Done(project) => project,
+        LoadResult::Needs(names) => return ReadResult::Needs(names),
+        LoadResult::Rejected(diagnostics) => {
+            return ReadResult::Done(Declared { diagnostics, ..Declared::default() });
         }
     };
     let stack = options.name.clone().or_else(|| project.name.clone());
-    let mut scope = Scope::new(files, &project, stack.clone(), Layout::default());
-    let mut declared = declare(&scope);
-    let uses = scope.uses.take();
+    let mut scope = ParseContext::new(files, &project, stack.clone(), Layout::default());
+    let mut declared = parse_project(&scope);
+    let uses = scope.mounted_paths.take();
     if !uses.is_empty() {
-        scope = Scope::new(files, &project, stack, Layout::new(&uses, files, &scope.scoped("")));
-        declared = Declared { paths: scope.layout.paths(), ..declare(&scope) };
+        scope = ParseContext::new(
+            files,
+            &project,
+            stack,
+            Layout::new(&uses, files, &scope.stack_scoped_name("")),
+        );
+        declared = Declared { paths: scope.layout.paths(), ..parse_project(&scope) };
     }
     let (found, needs) = scope.into_results();
     if !needs.is_empty() {
-        return Reading::Needs(needs);
+        return ReadResult::Needs(needs);
     }
     let Project { mut diagnostics, .. } = *project;
     diagnostics.extend(found);
-    Reading::Done(Declared { diagnostics, ..declared })
+    ReadResult::Done(Declared { diagnostics, ..declared })
 }
 
 /// The objects of a project, omitting those that have errors.
-fn declare(scope: &Scope<'_>) -> Declared {
+fn parse_project(scope: &ParseContext<'_>) -> Declared {
     let top = scope.root();
-    object(&top, &[TOP], &mut ());
+    parse_object(&top, &[TOP_LEVEL_KEYS], &mut ());
     let objects = Rc::new(Objects::read(&top));
     let mut drafts = BTreeMap::new();
     let mut rejected = BTreeSet::new();
     let services = top.get("services").map(|services| services.entries()).unwrap_or_default();
     for (key, from) in &services {
-        let before = scope.refusals();
+        let before = scope.error_count();
         drafts.insert(*key, service::read(from, &objects));
-        if scope.refusals() > before {
+        if scope.error_count() > before {
             rejected.insert(*key);
         }
     }
-    relate(&mut drafts);
-    let waits = |key: &str| drafts.get(key).map(|draft| &draft.waits);
-    let (_, stuck) = dependency_order(&drafts.iter().map(|(key, draft)| (*key, &draft.waits)).collect());
+    link_services(&mut drafts);
+    let waits = |key: &str| drafts.get(key).map(|draft| &draft.depends_on);
+    let (_, stuck) = dependency_order(&drafts.iter().map(|(key, draft)| (*key, &draft.depends_on)).collect());
     let mut stuck = services.iter().filter(|(key, _)| stuck.binary_search(key).is_ok());
-    let waiting = stuck.find_map(|(key, from)| Some((from, cycle_through(key, waits)?)));
+    let waiting = stuck.find_map(|(key, from)| Some((from, find_cycle_through(key, waits)?)));
     if let Some((from, cycle)) = waiting {
         from.reject(format!("dependency cycle: {cycle}"));
     }
     let mut declared = Declared {
         name: scope.stack().map(str::to_owned),
-        disabled: scope.disabled(),
+        disabled: scope.disabled_services(),
         ..Declared::default()
     };
     let mut contents = BTreeMap::new();
@@ -120,16 +125,16 @@ fn declare(scope: &Scope<'_>) -> Declared {
         declared.external.append(&mut draft.external);
         declared.create_paths.append(&mut draft.create_paths);
         add(from, draft.contents.drain(..), &mut contents);
-        let before = scope.refusals();
+        let before = scope.error_count();
         let service = draft.finish(from, key);
         if let Some(other) = names.insert(service.spec.name.clone(), key) {
             from.reject(format!(
                 "its name in the cluster conflicts with the service `{}`; rename one",
-                shown(other)
+                sanitize_for_display(other)
             ));
         }
-        if scope.refusals() == before && !rejected.contains(key) {
-            from.applied(format!("service {}", service.spec.name));
+        if scope.error_count() == before && !rejected.contains(key) {
+            from.record_declared(format!("service {}", service.spec.name));
             declared.services.insert(service.spec.name.clone(), service);
         }
     }
@@ -137,37 +142,37 @@ fn declare(scope: &Scope<'_>) -> Declared {
     let mut keys = BTreeMap::new();
     for (key, network) in objects.networks.iter().filter(|(key, it)| !it.is_external && joined.contains(*key))
     {
-        let from = place(&top, "networks", key).unwrap_or_else(|| top.clone());
+        let from = object_cursor(&top, "networks", key).unwrap_or_else(|| top.clone());
         let is_renamed = |key: &str| key.contains('.');
         if let Some(other) =
             keys.insert(&network.name, key).filter(|other| is_renamed(other) || is_renamed(key))
         {
             from.reject(format!(
                 "its name in the cluster conflicts with the network `{}`; rename one",
-                shown(other)
+                sanitize_for_display(other)
             ));
         }
-        from.applied(format!("network {}", network.name));
+        from.record_declared(format!("network {}", network.name));
         declared.networks.insert(network.name.clone(), network.value.clone());
     }
     declared
 }
 
 /// The cursor of an object, even if it has no keys.
-fn place<'a>(top: &Cursor<'a>, section: &str, key: &str) -> Option<Cursor<'a>> {
+fn object_cursor<'a>(top: &Cursor<'a>, section: &str, key: &str) -> Option<Cursor<'a>> {
     let objects = top.get(section)?.entries();
     objects.into_iter().find(|(name, _)| *name == key).map(|(_, from)| from)
 }
 
 /// Applies the settings that services impose on each other, such as link aliases.
-fn relate(drafts: &mut BTreeMap<&str, Draft>) {
+fn link_services(drafts: &mut BTreeMap<&str, Draft>) {
     let links: Vec<_> = drafts.values().flat_map(|draft| draft.links.clone()).collect();
     for (key, alias) in links {
         if let Some(draft) = drafts.get_mut(key.as_str()) {
             draft.aliases.insert(alias);
         }
     }
-    let waits = drafts.values().flat_map(|draft| draft.waits.clone());
+    let waits = drafts.values().flat_map(|draft| draft.depends_on.clone());
     let awaited: Vec<_> = waits.filter(|(_, condition)| *condition == Condition::Completed).collect();
     for (key, _) in awaited {
         if let Some(draft) = drafts.get_mut(key.as_str()) {
@@ -207,46 +212,46 @@ pub struct KnownKey {
 /// All keys of files, services and other objects, followed by their nested keys.
 pub fn keys() -> Vec<KnownKey> {
     let mut inner = [
-        known("networks.*.ipam.", &[objects::IPAM]),
-        known("networks.*.ipam.config.*.", &[objects::BLOCK]),
-        known("services.*.blkio_config.", &[limits::BLKIO]),
-        known("services.*.configs.*.", &[contents::FILE]),
-        known("services.*.depends_on.*.", &[waits::WAIT]),
-        known("services.*.deploy.placement.", &[deploy::PLACEMENT]),
-        known("services.*.deploy.placement.preferences.*.", &[deploy::PREFERENCE]),
-        known("services.*.deploy.resources.limits.", &[deploy::LIMITS]),
-        known("services.*.deploy.resources.reservations.", &[deploy::RESERVATIONS]),
-        known("services.*.deploy.restart_policy.", &[deploy::RESTART]),
-        known("services.*.deploy.update_config.", &[deploy::UPDATE]),
-        known("services.*.devices.*.", &[rights::DEVICE]),
-        known("services.*.env_file.*.", &[env::ENV_FILE]),
-        known("services.*.gpus.*.", &[limits::GPUS]),
-        known("services.*.healthcheck.", &[container::HEALTH]),
-        known("services.*.logging.", &[container::LOGGING]),
-        known("services.*.networks.*.", &[joined::NETWORK]),
-        known("services.*.ports.*.", &[ports::PORT]),
-        known("services.*.volumes.*.", &[mounts::ENTRY]),
-        known("services.*.volumes.*.bind.", &[mounts::BIND]),
-        known("services.*.volumes.*.tmpfs.", &[mounts::TMPFS]),
-        known("services.*.volumes.*.volume.", &[mounts::VOLUME]),
+        documented_keys("networks.*.ipam.", &[objects::IPAM_KEYS]),
+        documented_keys("networks.*.ipam.config.*.", &[objects::IPAM_CONFIG_KEYS]),
+        documented_keys("services.*.blkio_config.", &[limits::BLKIO_KEYS]),
+        documented_keys("services.*.configs.*.", &[contents::FILE_KEYS]),
+        documented_keys("services.*.depends_on.*.", &[depends_on::DEPENDS_ON_KEYS]),
+        documented_keys("services.*.deploy.placement.", &[deploy::PLACEMENT_KEYS]),
+        documented_keys("services.*.deploy.placement.preferences.*.", &[deploy::PREFERENCE_KEYS]),
+        documented_keys("services.*.deploy.resources.limits.", &[deploy::LIMIT_KEYS]),
+        documented_keys("services.*.deploy.resources.reservations.", &[deploy::RESERVATION_KEYS]),
+        documented_keys("services.*.deploy.restart_policy.", &[deploy::RESTART_KEYS]),
+        documented_keys("services.*.deploy.update_config.", &[deploy::UPDATE_KEYS]),
+        documented_keys("services.*.devices.*.", &[privileges::DEVICE_KEYS]),
+        documented_keys("services.*.env_file.*.", &[env::ENV_FILE]),
+        documented_keys("services.*.gpus.*.", &[limits::GPU_KEYS]),
+        documented_keys("services.*.healthcheck.", &[container::HEALTHCHECK_KEYS]),
+        documented_keys("services.*.logging.", &[container::LOGGING_KEYS]),
+        documented_keys("services.*.networks.*.", &[attachments::NETWORK_KEYS]),
+        documented_keys("services.*.ports.*.", &[ports::PORT_KEYS]),
+        documented_keys("services.*.volumes.*.", &[mounts::MOUNT_KEYS]),
+        documented_keys("services.*.volumes.*.bind.", &[mounts::BIND_KEYS]),
+        documented_keys("services.*.volumes.*.tmpfs.", &[mounts::TMPFS_KEYS]),
+        documented_keys("services.*.volumes.*.volume.", &[mounts::VOLUME_KEYS]),
     ]
     .concat();
     inner.sort_by(|one, other| one.path.cmp(&other.path));
     [
-        known("", &[TOP]),
-        known("services.*.", service::SERVICE),
-        known("services.*.deploy.", &[deploy::DEPLOY]),
-        known("networks.*.", &[objects::NETWORK]),
-        known("volumes.*.", &[objects::VOLUME]),
-        known("secrets.*.", &[contents::CONTENT]),
-        known("configs.*.", &[contents::CONTENT]),
+        documented_keys("", &[TOP_LEVEL_KEYS]),
+        documented_keys("services.*.", service::SERVICE_KEYS),
+        documented_keys("services.*.deploy.", &[deploy::DEPLOY_KEYS]),
+        documented_keys("networks.*.", &[objects::NETWORK_KEYS]),
+        documented_keys("volumes.*.", &[objects::VOLUME_KEYS]),
+        documented_keys("secrets.*.", &[contents::CONTENT_KEYS]),
+        documented_keys("configs.*.", &[contents::CONTENT_KEYS]),
         inner,
     ]
     .concat()
 }
 
 /// The keys of one kind of object, by name.
-fn known<T>(parent: &str, tables: &[&[Key<T>]]) -> Vec<KnownKey> {
+fn documented_keys<T>(parent: &str, tables: &[&[Key<T>]]) -> Vec<KnownKey> {
     let mut all: Vec<&Key<T>> = tables.iter().copied().flatten().collect();
     all.sort_by_key(|(name, ..)| *name);
     let known = |(name, meaning, warning): &Key<T>| KnownKey {

@@ -1,17 +1,17 @@
 //! Volumes, bind mounts and tmpfs mounts.
 
-use super::container::text;
+use super::container::parse_string;
 use super::cursor::Cursor;
-use super::names::shown;
+use super::names::sanitize_for_display;
 use super::objects::find;
-use super::path_mounts::Relative;
-use super::{Applied, Draft, Key, Noted, Only, Rejected, no_op, object};
+use super::path_mounts::RelativeMount;
+use super::{Applied, Draft, Key, Noted, Only, Rejected, no_op, parse_object};
 use crate::short::{self, ShortMount};
 use rswarm_control::model::{Labels, Mount, Propagation, VolumeScope, VolumeSpec};
 use std::rc::Rc;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("tmpfs", Applied(tmpfs), "with `size`, `mode`, `uid`, `gid` and `exec`"),
+    ("tmpfs", Applied(parse_tmpfs), "with `size`, `mode`, `uid`, `gid` and `exec`"),
     (
         "volumes",
         Applied(volumes),
@@ -22,7 +22,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
 
 /// A mount as written in the file.
 #[derive(Default)]
-pub(super) struct Entry {
+pub(super) struct MountEntry {
     kind: String,
     source: String,
     target: String,
@@ -33,72 +33,73 @@ pub(super) struct Entry {
     size_bytes: Option<u64>,
     mode: Option<u32>,
     scope: VolumeScope,
-    creates: Option<bool>,
+    create_host_path: Option<bool>,
 }
 
-pub(super) const ENTRY: &[Key<Entry>] = &[
-    ("bind", Applied(|from, into| object(from, &[BIND], into)), ""),
+pub(super) const MOUNT_KEYS: &[Key<MountEntry>] = &[
+    ("bind", Applied(|from, into| parse_object(from, &[BIND_KEYS], into)), ""),
     ("consistency", Applied(no_op), "has no effect on Linux"),
     ("image", Noted, "only applies to `type: image`"),
-    ("read_only", Applied(|from, into| into.read_only = from.flag()), ""),
-    ("source", Applied(|from, into| into.source = text(from)), ""),
-    ("target", Applied(|from, into| into.target = text(from)), ""),
-    ("tmpfs", Applied(|from, into| object(from, &[TMPFS], into)), ""),
-    ("type", Applied(|from, into| into.kind = text(from)), ""),
-    ("volume", Applied(|from, into| object(from, &[VOLUME], into)), ""),
+    ("read_only", Applied(|from, into| into.read_only = from.boolean()), ""),
+    ("source", Applied(|from, into| into.source = parse_string(from)), ""),
+    ("target", Applied(|from, into| into.target = parse_string(from)), ""),
+    ("tmpfs", Applied(|from, into| parse_object(from, &[TMPFS_KEYS], into)), ""),
+    ("type", Applied(|from, into| into.kind = parse_string(from)), ""),
+    ("volume", Applied(|from, into| parse_object(from, &[VOLUME_KEYS], into)), ""),
 ];
 
-pub(super) const BIND: &[Key<Entry>] = &[
+pub(super) const BIND_KEYS: &[Key<MountEntry>] = &[
     (
         "create_host_path",
-        Applied(|from, into| into.creates = Some(from.flag())),
+        Applied(|from, into| into.create_host_path = Some(from.boolean())),
         "under `rswarm up`, at the first placement",
     ),
     (
         "propagation",
-        Applied(|from, into| into.propagation = from.parsed(propagation).unwrap_or_default()),
+        Applied(|from, into| into.propagation = from.parse_with(parse_propagation).unwrap_or_default()),
         "",
     ),
     ("recursive", Only(&["enabled"]), "submounts are always included; remove this key"),
     ("selinux", Applied(no_op), "containers are not confined by SELinux labels"),
 ];
 
-pub(super) const TMPFS: &[Key<Entry>] = &[
-    ("mode", Applied(|from, into| into.mode = from.parsed(short::permission_bits)), ""),
+pub(super) const TMPFS_KEYS: &[Key<MountEntry>] = &[
+    ("mode", Applied(|from, into| into.mode = from.parse_with(short::parse_permission_bits)), ""),
     (
         "size",
-        Applied(|from, into| into.size_bytes = from.parsed(short::parse_bytes).filter(|size| *size > 0)),
+        Applied(|from, into| into.size_bytes = from.parse_with(short::parse_bytes).filter(|size| *size > 0)),
         "",
     ),
 ];
 
-pub(super) const VOLUME: &[Key<Entry>] = &[
+pub(super) const VOLUME_KEYS: &[Key<MountEntry>] = &[
     ("labels", Applied(|from, into| into.labels = from.labels()), ""),
-    ("nocopy", Applied(|from, into| into.no_copy = from.flag()), ""),
+    ("nocopy", Applied(|from, into| into.no_copy = from.boolean()), ""),
     ("subpath", Rejected, "a volume is mounted as a whole; make another volume for the directory"),
 ];
 
 /// `x-scope` of a volume or a mount.
-pub(super) fn scope(from: &Cursor<'_>) -> VolumeScope {
-    from.get("x-scope").and_then(|scope| scope.parsed(short::scope)).unwrap_or_default()
+pub(super) fn parse_scope(from: &Cursor<'_>) -> VolumeScope {
+    from.get("x-scope").and_then(|scope| scope.parse_with(short::parse_scope)).unwrap_or_default()
 }
 
-fn propagation(text: &str) -> Result<Propagation, String> {
-    Propagation::named(text).ok_or_else(|| format!("`{}` is not rprivate, rslave or rshared", shown(text)))
+fn parse_propagation(text: &str) -> Result<Propagation, String> {
+    Propagation::from_name(text)
+        .ok_or_else(|| format!("`{}` is not rprivate, rslave or rshared", sanitize_for_display(text)))
 }
 
 fn volumes(from: &Cursor<'_>, into: &mut Draft) {
     for (index, item) in from.items().into_iter().enumerate() {
         let entry = if item.is_map() {
-            let mut entry = Entry::default();
-            object(&item, &[ENTRY], &mut entry);
-            Some(Entry { scope: scope(&item), ..entry })
+            let mut entry = MountEntry::default();
+            parse_object(&item, &[MOUNT_KEYS], &mut entry);
+            Some(MountEntry { scope: parse_scope(&item), ..entry })
         } else {
-            item.parsed(short_form)
+            item.parse_with(parse_short_form)
         };
         let Some(entry) = entry else { continue };
         if !entry.target.starts_with('/') {
-            let target = shown(&entry.target);
+            let target = sanitize_for_display(&entry.target);
             let is_volume = entry.source.is_empty() && into.objects.volumes.contains_key(&entry.target);
             item.reject(match is_volume {
                 true => format!("the volume has no container path; use `{target}:/PATH`"),
@@ -108,9 +109,9 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
         }
         match entry.kind.as_str() {
             "bind" => bind(&item, index, entry, into),
-            "volume" | "" => volume(&item, entry, into),
+            "volume" | "" => add_volume_mount(&item, entry, into),
             "tmpfs" => {
-                let Entry { target, size_bytes, mode, .. } = entry;
+                let MountEntry { target, size_bytes, mode, .. } = entry;
                 into.container.mounts.push(Mount::Tmpfs {
                     target,
                     size_bytes,
@@ -122,31 +123,31 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
             }
             other => item.reject(format!(
                 "mount type `{}` is not supported; expected volume, bind or tmpfs",
-                shown(other)
+                sanitize_for_display(other)
             )),
         }
     }
 }
 
 /// `[SOURCE:]TARGET[:OPTION,…]`
-fn short_form(text: &str) -> Result<Entry, String> {
+fn parse_short_form(text: &str) -> Result<MountEntry, String> {
     let short = ShortMount::read(text)?;
     let kind = if short.is_bind() { "bind" } else { "volume" }.to_owned();
     let ShortMount { source, target, read_only, no_copy, propagation } = short;
-    Ok(Entry {
+    Ok(MountEntry {
         kind,
         source,
         target,
         read_only,
         no_copy,
         propagation,
-        creates: Some(true),
-        ..Entry::default()
+        create_host_path: Some(true),
+        ..MountEntry::default()
     })
 }
 
-fn volume(from: &Cursor<'_>, entry: Entry, into: &mut Draft) {
-    let Entry { source, target, read_only, no_copy, labels: own, mut scope, .. } = entry;
+fn add_volume_mount(from: &Cursor<'_>, entry: MountEntry, into: &mut Draft) {
+    let MountEntry { source, target, read_only, no_copy, labels: own, mut scope, .. } = entry;
     let (mut name, mut spec) = (String::new(), VolumeSpec::default());
     if !source.is_empty() {
         let objects = Rc::clone(&into.objects);
@@ -168,8 +169,8 @@ fn volume(from: &Cursor<'_>, entry: Entry, into: &mut Draft) {
     });
 }
 
-fn bind(from: &Cursor<'_>, index: usize, entry: Entry, into: &mut Draft) {
-    let Entry { source, target, read_only, propagation, scope, creates, .. } = entry;
+fn bind(from: &Cursor<'_>, index: usize, entry: MountEntry, into: &mut Draft) {
+    let MountEntry { source, target, read_only, propagation, scope, create_host_path: creates, .. } = entry;
     let source = from.path(&source);
     if source.starts_with('/') {
         into.create_paths.extend((creates == Some(true)).then(|| source.clone()));
@@ -180,9 +181,9 @@ fn bind(from: &Cursor<'_>, index: usize, entry: Entry, into: &mut Draft) {
         return from.reject("`source` is missing; set it to the path to mount");
     }
     if propagation != Propagation::default() {
-        from.note("the path is copied into the cluster, so no mounts propagate");
+        from.warn("the path is copied into the cluster, so no mounts propagate");
     }
-    into.relative.push(Relative {
+    into.relative_mounts.push(RelativeMount {
         index,
         source,
         target,
@@ -193,6 +194,6 @@ fn bind(from: &Cursor<'_>, index: usize, entry: Entry, into: &mut Draft) {
 }
 
 /// `TARGET[:size=64m,mode=1777]`
-fn tmpfs(from: &Cursor<'_>, into: &mut Draft) {
-    into.container.mounts.extend(from.each(short::tmpfs));
+fn parse_tmpfs(from: &Cursor<'_>, into: &mut Draft) {
+    into.container.mounts.extend(from.parse_each(short::parse_tmpfs));
 }

@@ -1,6 +1,6 @@
 //! Names that the cluster accepts.
 
-pub(super) use rswarm_control::spelling::shown;
+pub(super) use rswarm_control::spelling::sanitize_for_display;
 
 /// The longest DNS label, in bytes.
 const LABEL_MAX: usize = 63;
@@ -35,7 +35,7 @@ pub(super) fn check_label(kind: &str, name: &str) -> Result<(), String> {
     Err(format!(
         "invalid {kind} name `{}`: names in the cluster must be 1 to {LABEL_MAX} letters, digits, `-` or \
         `_`, and start and end with a letter or digit; choose a shorter or simpler one",
-        shown(name)
+        sanitize_for_display(name)
     ))
 }
 
@@ -46,7 +46,7 @@ pub(super) fn check_content(kind: &str, name: &str) -> Result<(), String> {
     Err(format!(
         "invalid {kind} name `{}`: names in the cluster must be 1 to {CONTENT_MAX} letters, digits, `-`, \
         `_` or `.`, and start and end with a letter or digit; choose another with `name:`",
-        shown(name)
+        sanitize_for_display(name)
     ))
 }
 

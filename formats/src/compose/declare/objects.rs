@@ -1,21 +1,22 @@
 //! The objects to which services refer: networks, volumes, secrets and configs.
 
 use super::contents;
-use super::names::{as_label, check_label, shown};
-use super::{Applied, Cursor, Key, Noted, Only, Rejected, handled_elsewhere, object};
+use super::names::{as_label, check_label, sanitize_for_display};
+use super::{Applied, Cursor, Key, Noted, Only, Rejected, handled_elsewhere, parse_object};
 use crate::draft::ContentDraft;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::{ContentKind, HOST_NETWORK, Labels, STACK_LABEL, VolumeScope, VolumeSpec};
-use rswarm_control::spelling::hint;
+use rswarm_control::spelling::typo_hint;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The network for services that do not specify one.
 pub(super) const DEFAULT_NETWORK: &str = "default";
 /// The prefix length of a network's subnet: about 4,000 addresses, since each service and each task needs one.
-const PREFIX: u8 = 20;
+const SUBNET_PREFIX_LEN: u8 = 20;
 
 /// The warning for all IPv6 settings. Services on a dual-stack network can still reach each other.
-pub(super) const NO_IPV6: &str = "containers get IPv4 addresses only; published ports accept IPv6 clients";
+pub(super) const NO_IPV6_WARNING: &str =
+    "containers get IPv4 addresses only; published ports accept IPv6 clients";
 
 /// An object, under the name that it has in the cluster.
 pub(super) struct Object<T> {
@@ -37,26 +38,38 @@ pub(super) struct Objects {
 
 impl Objects {
     pub(super) fn read(top: &Cursor<'_>) -> Self {
-        let mut networks = section(top, "networks", network);
+        let mut networks = parse_section(top, "networks", parse_network);
         networks.entry(DEFAULT_NETWORK.to_owned()).or_insert_with(|| {
-            let name = as_label(&top.scope.scoped(DEFAULT_NETWORK));
-            let value = NetworkSpec { labels: labels(top), prefix: Some(PREFIX), ..NetworkSpec::new(&name) };
+            let name = as_label(&top.scope.stack_scoped_name(DEFAULT_NETWORK));
+            let value = NetworkSpec {
+                labels: labels(top),
+                prefix: Some(SUBNET_PREFIX_LEN),
+                ..NetworkSpec::new(&name)
+            };
             Object { name, is_external: false, value }
         });
         let services = top.get("services");
         let services = services.iter().flat_map(|services| services.node.entries());
         Self {
             networks,
-            volumes: section(top, "volumes", volume),
-            secrets: section(top, "secrets", |from, key| content(from, key, ContentKind::Secret)),
-            configs: section(top, "configs", |from, key| content(from, key, ContentKind::Config)),
+            volumes: parse_section(top, "volumes", parse_volume),
+            secrets: parse_section(top, "secrets", |from, key| {
+                parse_secret_or_config(from, key, ContentKind::Secret)
+            }),
+            configs: parse_section(top, "configs", |from, key| {
+                parse_secret_or_config(from, key, ContentKind::Config)
+            }),
             services: services.map(|(key, _)| key.name.clone()).collect(),
         }
     }
 }
 
 /// Reads the objects of one kind.
-fn section<T>(top: &Cursor<'_>, section: &str, read: impl Fn(&Cursor<'_>, &str) -> T) -> BTreeMap<String, T> {
+fn parse_section<T>(
+    top: &Cursor<'_>,
+    section: &str,
+    read: impl Fn(&Cursor<'_>, &str) -> T,
+) -> BTreeMap<String, T> {
     let objects = top.get(section).map(|section| section.entries()).unwrap_or_default();
     objects.into_iter().map(|(key, from)| (key.to_owned(), read(&from, key))).collect()
 }
@@ -70,8 +83,11 @@ pub(super) fn find<'o, T>(
 ) -> Option<&'o Object<T>> {
     let found = all.get(key);
     if found.is_none() {
-        let hint = hint(key, all.keys().map(String::as_str));
-        from.reject(format!("the file does not declare `{}`; add it under `{section}:`{hint}", shown(key)));
+        let hint = typo_hint(key, all.keys().map(String::as_str));
+        from.reject(format!(
+            "the file does not declare `{}`; add it under `{section}:`{hint}",
+            sanitize_for_display(key)
+        ));
     }
     found
 }
@@ -81,62 +97,62 @@ pub(super) fn labels(from: &Cursor<'_>) -> Labels {
 }
 
 /// The name of an object in the cluster, and whether it is external.
-fn identity(from: &Cursor<'_>, key: &str) -> (String, bool) {
+fn name_and_external(from: &Cursor<'_>, key: &str) -> (String, bool) {
     let named = |from: &Cursor<'_>| from.get("name")?.text().map(str::to_owned);
     let external = from.get("external");
     // In old files, `external` holds the name.
     let older = external.as_ref().filter(|external| external.is_map());
     let is_external =
-        older.is_some() || external.as_ref().is_some_and(|external| !external.is_map() && external.flag());
+        older.is_some() || external.as_ref().is_some_and(|external| !external.is_map() && external.boolean());
     let name = named(from).or_else(|| named(older?));
-    let default = || if is_external { key.to_owned() } else { from.scope.scoped(key) };
+    let default = || if is_external { key.to_owned() } else { from.scope.stack_scoped_name(key) };
     let name = name.unwrap_or_else(default);
     if is_external {
         for (other, value) in from.entries() {
             if !["name", "external"].contains(&other) && !other.starts_with("x-") && !value.is_off() {
-                value.note("has no effect on an external object");
+                value.warn("has no effect on an external object");
             }
         }
     }
     (name, is_external)
 }
 
-pub(super) const NETWORK: &[Key<NetworkSpec>] = &[
-    ("attachable", Applied(|from, into| into.attachable = from.flag()), ""),
-    ("driver", Applied(driver), "`overlay` or `bridge`; every network spans all nodes"),
-    ("driver_opts", Applied(driver_opts), "the MTU; all networks are encrypted"),
+pub(super) const NETWORK_KEYS: &[Key<NetworkSpec>] = &[
+    ("attachable", Applied(|from, into| into.attachable = from.boolean()), ""),
+    ("driver", Applied(parse_driver), "`overlay` or `bridge`; every network spans all nodes"),
+    ("driver_opts", Applied(parse_driver_opts), "the MTU; all networks are encrypted"),
     ("enable_ipv4", Applied(enable_ipv4), "`true`"),
-    ("enable_ipv6", Noted, NO_IPV6),
+    ("enable_ipv6", Noted, NO_IPV6_WARNING),
     ("external", Applied(handled_elsewhere), "the network already exists"),
-    ("internal", Applied(|from, into| into.internal = from.flag()), ""),
+    ("internal", Applied(|from, into| into.internal = from.boolean()), ""),
     (
         "ipam",
-        Applied(|from, into| object(from, &[IPAM], into)),
+        Applied(|from, into| parse_object(from, &[IPAM_KEYS], into)),
         "one `subnet`, with its `gateway` and `ip_range`",
     ),
     ("labels", Applied(|from, into| into.labels.extend(from.labels())), ""),
     ("name", Applied(handled_elsewhere), "instead of `STACK_KEY`"),
 ];
 
-pub(super) const IPAM: &[Key<NetworkSpec>] = &[
-    ("config", Applied(ipam_config), ""),
+pub(super) const IPAM_KEYS: &[Key<NetworkSpec>] = &[
+    ("config", Applied(parse_ipam_config), ""),
     ("driver", Only(&["default"]), "the cluster assigns addresses; remove this key"),
     ("options", Rejected, "the cluster assigns addresses; remove this key"),
 ];
 
-pub(super) const BLOCK: &[Key<NetworkSpec>] = &[
+pub(super) const IPAM_CONFIG_KEYS: &[Key<NetworkSpec>] = &[
     ("aux_addresses", Rejected, "reserving addresses is not supported; remove this key"),
-    ("gateway", Applied(|from, into| into.gateway = from.parsed(str::parse)), ""),
-    ("ip_range", Applied(|from, into| into.ip_range = from.parsed(str::parse)), ""),
-    ("subnet", Applied(|from, into| into.subnet = from.parsed(str::parse)), ""),
+    ("gateway", Applied(|from, into| into.gateway = from.parse_with(str::parse)), ""),
+    ("ip_range", Applied(|from, into| into.ip_range = from.parse_with(str::parse)), ""),
+    ("subnet", Applied(|from, into| into.subnet = from.parse_with(str::parse)), ""),
 ];
 
-fn network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
-    let (name, is_external) = identity(from, key);
+fn parse_network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
+    let (name, is_external) = name_and_external(from, key);
     let name = as_label(&name);
     let mut value = NetworkSpec { labels: labels(from), ..NetworkSpec::new(&name) };
     if !is_external {
-        object(from, &[NETWORK], &mut value);
+        parse_object(from, &[NETWORK_KEYS], &mut value);
         if let Err(why) = check_label("network", &name) {
             from.reject(why);
         }
@@ -145,60 +161,61 @@ fn network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
             from.reject("this name is reserved for the host network; add `external: true` to use it");
         }
     }
-    value.prefix = Some(PREFIX).filter(|_| value.subnet.is_none());
+    value.prefix = Some(SUBNET_PREFIX_LEN).filter(|_| value.subnet.is_none());
     Object { name, is_external, value }
 }
 
-fn driver(from: &Cursor<'_>, _: &mut NetworkSpec) {
+fn parse_driver(from: &Cursor<'_>, _: &mut NetworkSpec) {
     match from.text() {
         None | Some("overlay" | "bridge" | "default" | "") => {}
         Some(HOST_NETWORK) => from.reject("write `network_mode: host` for the service instead"),
-        Some(other) => {
-            from.reject(format!("network driver `{}` is not supported; use overlay", shown(other)))
-        }
+        Some(other) => from.reject(format!(
+            "network driver `{}` is not supported; use overlay",
+            sanitize_for_display(other)
+        )),
     }
 }
 
 fn enable_ipv4(from: &Cursor<'_>, _: &mut NetworkSpec) {
-    if !from.flag() {
+    if !from.boolean() {
         from.reject("IPv4 cannot be disabled; remove this key");
     }
 }
 
-fn driver_opts(from: &Cursor<'_>, into: &mut NetworkSpec) {
+fn parse_driver_opts(from: &Cursor<'_>, into: &mut NetworkSpec) {
     for (name, value) in from.entries() {
         match name {
             "com.docker.network.driver.mtu" => into.mtu = value.number(),
             "encrypted" | "com.docker.network.bridge.name" => {}
             "com.docker.network.enable_ipv6" if value.is_off() => {}
-            "com.docker.network.enable_ipv6" => value.note(NO_IPV6),
+            "com.docker.network.enable_ipv6" => value.warn(NO_IPV6_WARNING),
             "com.docker.network.bridge.host_binding_ipv4" => {
-                value.note("ignored: ports listen on all addresses; set the address on each port, as in `127.0.0.1:80:80`")
+                value.warn("ignored: ports listen on all addresses; set the address on each port, as in `127.0.0.1:80:80`")
             }
-            "com.docker.network.driver.overlay.vxlanid_list" => value.note("the cluster assigns the ID"),
+            "com.docker.network.driver.overlay.vxlanid_list" => value.warn("the cluster assigns the ID"),
             _ if name.starts_with("com.docker.network.bridge.") => {
-                value.note("only applies to bridge networks")
+                value.warn("only applies to bridge networks")
             }
             _ => value.reject("unknown network option; only com.docker.network.driver.mtu is supported"),
         }
     }
 }
 
-fn ipam_config(from: &Cursor<'_>, into: &mut NetworkSpec) {
+fn parse_ipam_config(from: &Cursor<'_>, into: &mut NetworkSpec) {
     let is_ipv6 = |block: &Cursor<'_>| {
         block.get("subnet").and_then(|it| it.node.text()).is_some_and(|it| it.contains(':'))
     };
     let (ipv6, ipv4): (Vec<_>, Vec<_>) = from.items().into_iter().partition(is_ipv6);
-    ipv6.iter().for_each(|block| block.note(NO_IPV6));
+    ipv6.iter().for_each(|block| block.warn(NO_IPV6_WARNING));
     for (index, block) in ipv4.iter().enumerate() {
         match index {
-            0 => object(block, &[BLOCK], into),
+            0 => parse_object(block, &[IPAM_CONFIG_KEYS], into),
             _ => block.reject("a network can have only one subnet"),
         }
     }
 }
 
-pub(super) const VOLUME: &[Key<VolumeSpec>] = &[
+pub(super) const VOLUME_KEYS: &[Key<VolumeSpec>] = &[
     (
         "driver",
         Only(&["local", "default"]),
@@ -214,21 +231,21 @@ pub(super) const VOLUME: &[Key<VolumeSpec>] = &[
     ("name", Applied(handled_elsewhere), "instead of `STACK_KEY`"),
 ];
 
-fn volume(from: &Cursor<'_>, key: &str) -> Object<(VolumeSpec, VolumeScope)> {
-    let (name, is_external) = identity(from, key);
+fn parse_volume(from: &Cursor<'_>, key: &str) -> Object<(VolumeSpec, VolumeScope)> {
+    let (name, is_external) = name_and_external(from, key);
     let mut value = VolumeSpec::default();
     if !is_external {
         value.labels = labels(from);
-        object(from, &[VOLUME], &mut value);
+        parse_object(from, &[VOLUME_KEYS], &mut value);
         if let Err(why) = value.file_system() {
             from.reject(why);
         }
     }
-    Object { name, is_external, value: (value, super::mounts::scope(from)) }
+    Object { name, is_external, value: (value, super::mounts::parse_scope(from)) }
 }
 
-fn content(from: &Cursor<'_>, key: &str, kind: ContentKind) -> Object<Option<ContentDraft>> {
-    let (name, is_external) = identity(from, key);
-    let value = if is_external { None } else { contents::draft(from, kind, &name) };
+fn parse_secret_or_config(from: &Cursor<'_>, key: &str, kind: ContentKind) -> Object<Option<ContentDraft>> {
+    let (name, is_external) = name_and_external(from, key);
+    let value = if is_external { None } else { contents::parse_content(from, kind, &name) };
     Object { name, is_external, value }
 }

@@ -1,24 +1,24 @@
 //! Decides how the cluster stores each relative path that the services of a project mount.
 
-use super::path_names::{self, Components, display, inside};
-use crate::files::{Files, Local, MountedPath};
+use super::path_names::{self, Components, format_path, relative_to};
+use crate::files::{Files, LocalPath, MountedPath};
 use rswarm_control::model::ContentKind;
 use std::collections::BTreeMap;
 
 /// The mounts of each path.
-pub(super) type Uses = BTreeMap<Components, Vec<Use>>;
+pub(super) type MountsByPath = BTreeMap<Components, Vec<PathMount>>;
 
 /// One mount of a path.
-pub(super) struct Use {
+pub(super) struct PathMount {
     /// The path as it was written.
     pub(super) source: String,
-    pub(super) writes: bool,
+    pub(super) is_writable: bool,
     pub(super) must_exist: bool,
     /// Whether the service is global, or has several replicas.
     pub(super) is_spread: bool,
     pub(super) has_constraints: bool,
-    /// See [`MountedPath::covered`].
-    pub(super) covered: BTreeMap<String, bool>,
+    /// See [`MountedPath::shadowed_paths`].
+    pub(super) shadowed_paths: BTreeMap<String, bool>,
 }
 
 /// The storage for a path.
@@ -39,24 +39,28 @@ pub(super) enum Storage {
 pub(super) struct Layout {
     prefix: String,
     storage: BTreeMap<Components, Storage>,
-    covered: BTreeMap<Components, BTreeMap<String, bool>>,
-    surrounding: BTreeMap<Components, Vec<(String, String)>>,
+    shadowed_paths: BTreeMap<Components, BTreeMap<String, bool>>,
+    ancestor_volumes: BTreeMap<Components, Vec<(String, String)>>,
 }
 
 impl Layout {
     /// `prefix` is the name prefix of the stack's objects.
-    pub(super) fn new(uses: &Uses, files: &Files, prefix: &str) -> Self {
+    pub(super) fn new(uses: &MountsByPath, files: &Files, prefix: &str) -> Self {
         let (mut layout, existing) =
             (Self { prefix: prefix.to_owned(), ..Self::default() }, &files.existing.volumes);
         // A directory comes before the paths inside it.
         for (path, uses) in uses {
-            let storage = decide(path, uses, files, prefix, layout.is_in_volume(path));
+            let storage = choose_storage(path, uses, files, prefix, layout.is_in_volume(path));
             layout.storage.insert(path.clone(), storage);
-            layout.covered.insert(path.clone(), uses.iter().flat_map(|it| it.covered.clone()).collect());
+            layout
+                .shadowed_paths
+                .insert(path.clone(), uses.iter().flat_map(|it| it.shadowed_paths.clone()).collect());
         }
         // When a directory's own mount is removed, its files stay visible through the parent directory's mount.
         for (name, is_imported) in existing {
-            if let Some(path) = path_names::directory(prefix, name).filter(|path| layout.is_in_volume(path)) {
+            if let Some(path) =
+                path_names::directory_from_name(prefix, name).filter(|path| layout.is_in_volume(path))
+            {
                 let storage =
                     Storage::Volume { name: name.clone(), is_file: false, is_imported: *is_imported };
                 layout.storage.entry(path).or_insert(storage);
@@ -65,12 +69,12 @@ impl Layout {
         for (path, storage) in &layout.storage {
             if matches!(storage, Storage::Volume { .. }) {
                 let around = (0..path.len()).filter_map(|end| {
-                    let name = path_names::volume(prefix, &path[..end], false);
-                    inside(&path[..end], path)
+                    let name = path_names::volume_name(prefix, &path[..end], false);
+                    relative_to(&path[..end], path)
                         .filter(|_| existing.contains_key(&name))
                         .map(|rest| (name, rest))
                 });
-                layout.surrounding.insert(path.clone(), around.collect());
+                layout.ancestor_volumes.insert(path.clone(), around.collect());
             }
         }
         layout
@@ -81,12 +85,12 @@ impl Layout {
     }
 
     /// The paths under a directory that have their own volumes, each with its relative path.
-    pub(super) fn nested<'a>(
+    pub(super) fn nested_volumes<'a>(
         &'a self,
         outer: &'a [String],
     ) -> impl Iterator<Item = (&'a Components, String, &'a Storage)> {
         let volumes = self.storage.iter().filter(|(_, storage)| matches!(storage, Storage::Volume { .. }));
-        volumes.filter_map(move |(path, storage)| Some((path, inside(outer, path)?, storage)))
+        volumes.filter_map(move |(path, storage)| Some((path, relative_to(outer, path)?, storage)))
     }
 
     pub(super) fn paths(&self) -> BTreeMap<String, MountedPath> {
@@ -96,14 +100,23 @@ impl Layout {
                 Storage::Immutable { .. } => (None, true),
                 Storage::Volume { name, is_imported, .. } => (Some(name.clone()), !is_imported),
             };
-            let mount_points = self.nested(path).map(|(_, rest, inner)| (rest, inner.is_file())).collect();
-            let covered = self.covered.get(path).cloned().unwrap_or_default();
-            let surrounding = self.surrounding.get(path).cloned().unwrap_or_default();
+            let mount_points =
+                self.nested_volumes(path).map(|(_, rest, inner)| (rest, inner.is_file())).collect();
+            let covered = self.shadowed_paths.get(path).cloned().unwrap_or_default();
+            let surrounding = self.ancestor_volumes.get(path).cloned().unwrap_or_default();
             let (name, is_file) =
-                (path_names::volume(&self.prefix, path, storage.is_file()), storage.is_file());
+                (path_names::volume_name(&self.prefix, path, storage.is_file()), storage.is_file());
             (
-                display(path),
-                MountedPath { name, volume, is_uploaded, is_file, mount_points, covered, surrounding },
+                format_path(path),
+                MountedPath {
+                    name,
+                    volume,
+                    is_uploaded,
+                    is_file,
+                    mount_points,
+                    shadowed_paths: covered,
+                    ancestor_volumes: surrounding,
+                },
             )
         };
         self.storage.iter().map(mounted).collect()
@@ -113,7 +126,7 @@ impl Layout {
         let is_volume = |end: &usize| {
             matches!(self.storage.get(&path[..*end]), Some(Storage::Volume { is_file: false, .. }))
         };
-        (0..path.len()).filter(is_volume).any(|end| inside(&path[..end], path).is_some())
+        (0..path.len()).filter(is_volume).any(|end| relative_to(&path[..end], path).is_some())
     }
 }
 
@@ -128,29 +141,37 @@ impl Storage {
 }
 
 /// Whether only the owner of a file can read it.
-pub(super) fn is_private(local: Option<&Local>) -> bool {
-    matches!(local, Some(Local::File { mode, .. }) if mode & 0o044 == 0)
+pub(super) fn is_private(local: Option<&LocalPath>) -> bool {
+    matches!(local, Some(LocalPath::File { mode, .. }) if mode & 0o044 == 0)
 }
 
-fn decide(path: &[String], uses: &[Use], files: &Files, prefix: &str, is_in_volume: bool) -> Storage {
+fn choose_storage(
+    path: &[String],
+    uses: &[PathMount],
+    files: &Files,
+    prefix: &str,
+    is_in_volume: bool,
+) -> Storage {
     let (existing, source) = (&files.existing, uses.first().map_or("", |first| &first.source));
-    let name = |is_file| path_names::volume(prefix, path, is_file);
-    let is_written = uses.iter().any(|it| it.writes)
-        || existing.written.contains(&name(matches!(files.local.get(source), Some(Local::File { .. }))));
+    let name = |is_file| path_names::volume_name(prefix, path, is_file);
+    let is_written = uses.iter().any(|it| it.is_writable)
+        || existing
+            .written_volumes
+            .contains(&name(matches!(files.local_paths.get(source), Some(LocalPath::File { .. }))));
     let former = |is_file| Some(name(is_file)).filter(|name| existing.volumes.contains_key(name));
     let is_imported = |is_file| existing.volumes.get(&name(is_file)) == Some(&true);
     let volume =
         |is_file| Storage::Volume { name: name(is_file), is_file, is_imported: is_imported(is_file) };
-    let content = existing.contents.get(&path_names::content(prefix, source));
-    match (files.local.get(source), files.contents.get(source)) {
+    let content = existing.contents.get(&path_names::content_name(prefix, source));
+    match (files.local_paths.get(source), files.contents.get(source)) {
         (None, Some(_)) => Storage::Content,
         (None, None) => Storage::Rejected(files.missing.get(source).cloned().unwrap_or_default()),
-        (local @ Some(Local::File { .. }), bytes) => {
+        (local @ Some(LocalPath::File { .. }), bytes) => {
             // Earlier versions made every file a read-only config, which any service could share on any node.
             let is_as_before = !existing.takes_uploads || content == Some(&false);
             let kind =
                 if is_private(local) && !is_as_before { ContentKind::Secret } else { ContentKind::Config };
-            let fits = bytes.is_some_and(|bytes| (1..=kind.bytes_max()).contains(&bytes.len()));
+            let fits = bytes.is_some_and(|bytes| (1..=kind.max_bytes()).contains(&bytes.len()));
             let needs_any_node = uses.iter().any(|it| it.is_spread || it.has_constraints && uses.len() > 1);
             match is_written {
                 true if fits && former(true).is_none() && (is_as_before || needs_any_node) => {
@@ -161,12 +182,12 @@ fn decide(path: &[String], uses: &[Use], files: &Files, prefix: &str, is_in_volu
                 false => Storage::Immutable { is_file: true },
             }
         }
-        (Some(Local::Absent | Local::Empty), _) if former(true).is_some() => volume(true),
-        (Some(Local::Absent | Local::Empty), _) if content.is_some() && former(false).is_none() => {
+        (Some(LocalPath::Absent | LocalPath::Empty), _) if former(true).is_some() => volume(true),
+        (Some(LocalPath::Absent | LocalPath::Empty), _) if content.is_some() && former(false).is_none() => {
             Storage::Rejected("it was deployed as a file, which is missing now".to_owned())
         }
-        (Some(Local::Absent | Local::Empty), _) if former(false).is_some() => volume(false),
-        (Some(Local::Absent), _) if uses.iter().any(|it| it.must_exist) => {
+        (Some(LocalPath::Absent | LocalPath::Empty), _) if former(false).is_some() => volume(false),
+        (Some(LocalPath::Absent), _) if uses.iter().any(|it| it.must_exist) => {
             Storage::Rejected("it does not exist, and `create_host_path` is false".to_owned())
         }
         (Some(_), _) if is_written || is_in_volume || is_imported(false) => volume(false),

@@ -9,19 +9,19 @@ const PATH_BYTES_MAX: usize = 48;
 pub(super) type Components = Vec<String>;
 
 /// The volume name for a directory or file. `prefix` is the name prefix of the stack's objects.
-pub(super) fn volume(prefix: &str, path: &[String], is_file: bool) -> String {
+pub(super) fn volume_name(prefix: &str, path: &[String], is_file: bool) -> String {
     format!("{prefix}{}.{}", if is_file { "file" } else { "path" }, key(path))
 }
 
 /// Recovers the directory from a volume's name, if possible.
-pub(super) fn directory(prefix: &str, name: &str) -> Option<Components> {
+pub(super) fn directory_from_name(prefix: &str, name: &str) -> Option<Components> {
     let path: Components =
         name.strip_prefix(prefix)?.strip_prefix("path.")?.split('.').map(str::to_owned).collect();
-    (!path.contains(&String::new()) && volume(prefix, &path, false) == name).then_some(path)
+    (!path.contains(&String::new()) && volume_name(prefix, &path, false) == name).then_some(path)
 }
 
 /// The config or secret name for a file: the stack's prefix, followed by the end of the path as written.
-pub(super) fn content(prefix: &str, path: &str) -> String {
+pub(super) fn content_name(prefix: &str, path: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
     let path: String = path.chars().map(plain).collect();
     let available = CONTENT_MAX.saturating_sub(prefix.len());
@@ -30,7 +30,7 @@ pub(super) fn content(prefix: &str, path: &str) -> String {
 }
 
 /// The path as users write it: `.`, `./data` or `../data`.
-pub(super) fn display(path: &[String]) -> String {
+pub(super) fn format_path(path: &[String]) -> String {
     match path.first().map(String::as_str) {
         None => ".".to_owned(),
         Some("..") => path.join("/"),
@@ -39,7 +39,7 @@ pub(super) fn display(path: &[String]) -> String {
 }
 
 /// The path of `inner` relative to `outer`, if it is inside `outer`.
-pub(super) fn inside(outer: &[String], inner: &[String]) -> Option<String> {
+pub(super) fn relative_to(outer: &[String], inner: &[String]) -> Option<String> {
     inner
         .strip_prefix(outer)
         .filter(|rest| rest.first().is_some_and(|first| first != ".."))
@@ -76,13 +76,13 @@ mod tests {
 
     #[test]
     fn each_directory_has_one_name_of_its_own() {
-        let name = |path: &str| volume("", &components(path), false);
+        let name = |path: &str| volume_name("", &components(path), false);
         for same in ["./data/db", "data/db/", "./data//x/../db/."] {
             assert_eq!(name(same), "path.data.db");
         }
         assert_eq!(name("."), "path...cbf29ce484222325");
         assert_eq!(
-            [directory("", "path.data.db"), directory("", &name("."))],
+            [directory_from_name("", "path.data.db"), directory_from_name("", &name("."))],
             [Some(components("data/db")), None]
         );
         let paths = ["data/db", "data.db", "data-db", "../data/db", "data/d b", "dätä", &"x".repeat(200)];

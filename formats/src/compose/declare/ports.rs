@@ -1,8 +1,8 @@
 //! Published ports.
 
-use super::container::text;
-use super::{Applied, Cursor, Draft, Key, no_op, object};
-use crate::short::{host_ip, port_pairs, protocol};
+use super::container::parse_string;
+use super::{Applied, Cursor, Draft, Key, no_op, parse_object};
+use crate::short::{parse_host_ip, parse_protocol, port_pairs};
 use rswarm_control::model::{PortMode, PortSpec, Protocol};
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
         Applied(no_op),
         "the default port for Traefik labels; services on the same network can reach all of each other's ports",
     ),
-    ("ports", Applied(ports), "with ranges and addresses"),
+    ("ports", Applied(parse_ports), "with ranges and addresses"),
 ];
 
 pub(super) struct Port {
@@ -23,28 +23,32 @@ pub(super) struct Port {
     mode: PortMode,
 }
 
-pub(super) const PORT: &[Key<Port>] = &[
+pub(super) const PORT_KEYS: &[Key<Port>] = &[
     ("app_protocol", Applied(no_op), "connections are forwarded regardless of protocol"),
-    ("host_ip", Applied(|from, into| into.address = text(from)), "nodes listen on this address only"),
-    ("mode", Applied(|from, into| into.mode = from.choice().unwrap_or(PortMode::Ingress)), ""),
+    ("host_ip", Applied(|from, into| into.address = parse_string(from)), "nodes listen on this address only"),
+    ("mode", Applied(|from, into| into.mode = from.parse_enum().unwrap_or(PortMode::Ingress)), ""),
     ("name", Applied(no_op), "port names are ignored"),
-    ("protocol", Applied(|from, into| into.protocol = from.parsed(protocol).unwrap_or(Protocol::Tcp)), ""),
-    ("published", Applied(|from, into| into.published = text(from)), ""),
-    ("target", Applied(|from, into| into.target = text(from)), ""),
+    (
+        "protocol",
+        Applied(|from, into| into.protocol = from.parse_with(parse_protocol).unwrap_or(Protocol::Tcp)),
+        "",
+    ),
+    ("published", Applied(|from, into| into.published = parse_string(from)), ""),
+    ("target", Applied(|from, into| into.target = parse_string(from)), ""),
 ];
 
-fn ports(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_ports(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
         let port = if item.is_map() {
             let (address, published, target) = (String::new(), String::new(), String::new());
             let mut port =
                 Port { address, published, target, protocol: Protocol::Tcp, mode: PortMode::Ingress };
-            object(&item, &[PORT], &mut port);
+            parse_object(&item, &[PORT_KEYS], &mut port);
             Some(port)
         } else {
-            item.parsed(short)
+            item.parse_with(parse_short_form)
         };
-        match port.map(|port| expanded(&port)) {
+        match port.map(|port| expand_ranges(&port)) {
             Some(Ok(ports)) => into.endpoint.ports.extend(ports),
             Some(Err(why)) => item.reject(why),
             None => {}
@@ -58,7 +62,7 @@ fn ports(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`
-fn short(text: &str) -> Result<Port, String> {
+fn parse_short_form(text: &str) -> Result<Port, String> {
     let (ports, named) = text.rsplit_once('/').unwrap_or((text, "tcp"));
     let (rest, target) = ports.rsplit_once(':').unwrap_or(("", ports));
     let (address, published) = rest.rsplit_once(':').unwrap_or(("", rest));
@@ -66,14 +70,14 @@ fn short(text: &str) -> Result<Port, String> {
         address: address.to_owned(),
         published: published.to_owned(),
         target: target.to_owned(),
-        protocol: protocol(named)?,
+        protocol: parse_protocol(named)?,
         mode: PortMode::Ingress,
     })
 }
 
 /// Expands the published and target ranges into single ports. All published ports may share one target.
-fn expanded(port: &Port) -> Result<Vec<PortSpec>, String> {
-    let host_ip = host_ip(&port.address)?;
+fn expand_ranges(port: &Port) -> Result<Vec<PortSpec>, String> {
+    let host_ip = parse_host_ip(&port.address)?;
     let spec = |published, target| PortSpec {
         published,
         target,

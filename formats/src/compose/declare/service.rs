@@ -1,16 +1,16 @@
 //! Combines the keys of a service into its spec.
 
-use super::deploy::Kind;
+use super::deploy::ServiceKind;
 use super::limits::LegacyLimits;
 use super::names::check_label;
 use super::objects::{Objects, labels};
 use super::path_mounts;
 use super::{
-    Cursor, Key, api_socket, container, contents, deploy, elsewhere, env, http, joined, limits, mounts,
-    object, ports, rights, waits,
+    Cursor, Key, api_socket, attachments, container, contents, depends_on, deploy, elsewhere, env, http,
+    limits, mounts, parse_object, ports, privileges,
 };
 use crate::draft::{ContentDraft, ServiceDraft};
-use rswarm_control::admission::allow_completion;
+use rswarm_control::admission::downgrade_to_on_failure;
 use rswarm_control::model::{
     Condition, ContainerSpec, EndpointSpec, EnvVar, Labels, OnNodeLoss, Placement, RestartPolicy,
     ServiceSpec, TaskResources, TaskSpec, UpdateConfig,
@@ -20,22 +20,22 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// The tables of all keys of a service.
-pub(super) const SERVICE: &[&[Key<Draft>]] = &[
+pub(super) const SERVICE_KEYS: &[&[Key<Draft>]] = &[
     container::KEYS,
     contents::KEYS,
     deploy::KEYS,
     elsewhere::KEYS,
     env::KEYS,
-    joined::KEYS,
+    attachments::KEYS,
     limits::KEYS,
     mounts::KEYS,
     ports::KEYS,
-    rights::KEYS,
-    waits::KEYS,
+    privileges::KEYS,
+    depends_on::KEYS,
 ];
 
 /// The label with the image as the file names it, which Docker's tools look for.
-const IMAGE: &str = "com.docker.stack.image";
+const IMAGE_LABEL: &str = "com.docker.stack.image";
 
 /// A service that is being parsed.
 pub(super) struct Draft {
@@ -46,26 +46,26 @@ pub(super) struct Draft {
     pub(super) drops_entrypoint: bool,
     pub(super) env: BTreeMap<String, String>,
     pub(super) resources: TaskResources,
-    pub(super) older: LegacyLimits,
+    pub(super) legacy_limits: LegacyLimits,
     pub(super) restart: Option<RestartPolicy>,
     pub(super) legacy_restart: Option<RestartPolicy>,
     pub(super) placement: Placement,
     pub(super) labels: Labels,
-    pub(super) mode: Kind,
+    pub(super) mode: ServiceKind,
     pub(super) replicas: Option<u32>,
     pub(super) scale: Option<u32>,
     pub(super) update: UpdateConfig,
     pub(super) rollback: UpdateConfig,
     pub(super) endpoint: EndpointSpec,
     /// The services that this one depends on, by Compose key.
-    pub(super) waits: BTreeMap<String, Condition>,
+    pub(super) depends_on: BTreeMap<String, Condition>,
     /// The dependencies that are allowed to fail.
-    pub(super) optional: BTreeSet<String>,
+    pub(super) optional_dependencies: BTreeSet<String>,
     /// Linked services by Compose key, each with the alias that this service uses for it.
     pub(super) links: Vec<(String, String)>,
     pub(super) is_on_host: bool,
     /// The networks by their keys in the file.
-    pub(super) networks: BTreeMap<String, joined::Attachment>,
+    pub(super) networks: BTreeMap<String, attachments::Attachment>,
     /// Aliases on all networks.
     pub(super) aliases: BTreeSet<String>,
     /// Whether other services wait for this one to complete.
@@ -75,14 +75,14 @@ pub(super) struct Draft {
     pub(super) external: BTreeSet<(&'static str, String)>,
     pub(super) create_paths: BTreeSet<String>,
     /// Bind mounts of relative paths, which are processed after the other keys.
-    pub(super) relative: Vec<path_mounts::Relative>,
+    pub(super) relative_mounts: Vec<path_mounts::RelativeMount>,
     on_node_loss: Option<OnNodeLoss>,
     /// The declared fields.
     pub(super) fields: BTreeSet<&'static str>,
 }
 
 /// The fields that every service of a stack declares.
-const ALWAYS: [&str; 3] = ["labels", "container-labels", "networks"];
+const ALWAYS_DECLARED: [&str; 3] = ["labels", "container-labels", "networks"];
 
 /// The fields that a service can declare, and the keys that set them. Undeclared fields keep their manually set values.
 const FIELDS: &[(&str, &str)] = &[
@@ -138,37 +138,37 @@ const NODE_LOSS_POLICIES: [(&str, OnNodeLoss); 3] =
 /// The names of all fields that keys declare.
 #[cfg(test)]
 pub(super) fn declared_fields() -> impl Iterator<Item = &'static str> {
-    FIELDS.iter().map(|(field, _)| *field).chain(ALWAYS)
+    FIELDS.iter().map(|(field, _)| *field).chain(ALWAYS_DECLARED)
 }
 
 /// Whether a path of keys leads to a value.
-fn has(from: &Cursor<'_>, path: &str) -> bool {
+fn has_path(from: &Cursor<'_>, path: &str) -> bool {
     path.split('.').try_fold(from.clone(), |at, key| at.get(key)).is_some()
 }
 
 /// Reads a service, without the settings that other services impose on it.
 pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
-    let given = FIELDS.iter().filter(|(_, paths)| paths.split(' ').any(|path| has(from, path)));
+    let given = FIELDS.iter().filter(|(_, paths)| paths.split(' ').any(|path| has_path(from, path)));
     let mut draft = Draft {
         objects: Rc::clone(objects),
         container: ContainerSpec { labels: labels(from), ..ContainerSpec::new("") },
-        has_image: has(from, "image"),
+        has_image: has_path(from, "image"),
         drops_entrypoint: false,
         env: BTreeMap::new(),
         resources: TaskResources::default(),
-        older: LegacyLimits::default(),
+        legacy_limits: LegacyLimits::default(),
         restart: None,
         legacy_restart: None,
         placement: Placement::default(),
         labels: labels(from),
-        mode: Kind::default(),
+        mode: ServiceKind::default(),
         replicas: None,
         scale: None,
         update: UpdateConfig::default(),
         rollback: UpdateConfig::default(),
         endpoint: EndpointSpec::default(),
-        waits: BTreeMap::new(),
-        optional: BTreeSet::new(),
+        depends_on: BTreeMap::new(),
+        optional_dependencies: BTreeSet::new(),
         links: Vec::new(),
         is_on_host: false,
         networks: BTreeMap::new(),
@@ -177,22 +177,22 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         contents: Vec::new(),
         external: BTreeSet::new(),
         create_paths: BTreeSet::new(),
-        relative: Vec::new(),
-        on_node_loss: from.get("x-on-node-loss").and_then(|policy| policy.named(&NODE_LOSS_POLICIES)),
-        fields: given.map(|(field, _)| *field).chain(ALWAYS).collect(),
+        relative_mounts: Vec::new(),
+        on_node_loss: from.get("x-on-node-loss").and_then(|policy| policy.parse_one_of(&NODE_LOSS_POLICIES)),
+        fields: given.map(|(field, _)| *field).chain(ALWAYS_DECLARED).collect(),
     };
-    object(from, SERVICE, &mut draft);
+    parse_object(from, SERVICE_KEYS, &mut draft);
     let on_unhealthy =
-        from.get("x-on-unhealthy").and_then(|it| it.named(&[("keep", true), ("replace", false)]));
+        from.get("x-on-unhealthy").and_then(|it| it.parse_one_of(&[("keep", true), ("replace", false)]));
     draft.container.keeps_unhealthy = on_unhealthy.unwrap_or_default();
-    if !["image", "build", "provider"].iter().any(|key| has(from, key)) {
+    if !["image", "build", "provider"].iter().any(|key| has_path(from, key)) {
         from.reject("`image` is missing; set it to the image to run");
     }
-    env::complete(from, &mut draft);
-    joined::complete(from, &mut draft);
-    path_mounts::complete(from, &mut draft);
-    http::routes(from, &mut draft);
-    api_socket::role(from, &mut draft);
+    env::resolve_environment(from, &mut draft);
+    attachments::finalize_networks(from, &mut draft);
+    path_mounts::add_relative_mounts(from, &mut draft);
+    http::parse_routes(from, &mut draft);
+    api_socket::parse_api_role(from, &mut draft);
     draft
 }
 
@@ -207,15 +207,15 @@ impl Draft {
             from.reject("`scale` conflicts with `deploy.replicas`; remove `scale`");
         }
         let mode = self.mode.mode(from, self.replicas.or(self.scale));
-        self.older.complete(from, &mut self.resources);
+        self.legacy_limits.fill_unset(from, &mut self.resources);
         let restart = self.restart_policy(from);
-        let networks = joined::joined(from, &self, key);
+        let networks = attachments::parse_attachments(from, &self, key);
         if from.scope.stack().is_some() {
-            self.labels.insert(IMAGE.to_owned(), self.container.image.clone());
+            self.labels.insert(IMAGE_LABEL.to_owned(), self.container.image.clone());
         }
         let env = self.env.into_iter().map(|(name, value)| EnvVar { name, value });
         self.container.env = env.collect();
-        container::complete(&mut self.container, self.drops_entrypoint);
+        container::finalize_container(&mut self.container, self.drops_entrypoint);
         let task = TaskSpec {
             containers: vec![self.container],
             resources: self.resources,
@@ -224,7 +224,7 @@ impl Draft {
             on_node_loss: self.on_node_loss,
             ..TaskSpec::default()
         };
-        let waits = self.waits.into_iter();
+        let waits = self.depends_on.into_iter();
         let spec = ServiceSpec {
             name,
             labels: self.labels,
@@ -235,7 +235,11 @@ impl Draft {
             endpoint: self.endpoint,
             depends_on: waits.map(|(key, condition)| (from.scope.service_name(&key), condition)).collect(),
             spelling: None,
-            optional_dependencies: self.optional.iter().map(|key| from.scope.service_name(key)).collect(),
+            optional_dependencies: self
+                .optional_dependencies
+                .iter()
+                .map(|key| from.scope.service_name(key))
+                .collect(),
         };
         ServiceDraft { spec, networks, fields: self.fields.into_iter().map(str::to_owned).collect() }
     }
@@ -244,8 +248,8 @@ impl Draft {
     fn restart_policy(&mut self, from: &Cursor<'_>) -> RestartPolicy {
         let mut policy = self.restart.take().or(self.legacy_restart.take()).unwrap_or_default();
         let must_end = self.is_awaited || self.mode.is_job();
-        if must_end && allow_completion(&mut policy) {
-            if has(from, "restart") || has(from, "deploy.restart_policy.condition") {
+        if must_end && downgrade_to_on_failure(&mut policy) {
+            if has_path(from, "restart") || has_path(from, "deploy.restart_policy.condition") {
                 from.reject(
                     "the restart policy prevents the service from completing, but it is a job or another service waits \
                     for it to complete; use `restart: on-failure`",

@@ -3,13 +3,13 @@
 
 use super::Cursor;
 use crate::files::Outcome;
-use rswarm_control::spelling::hint;
+use rswarm_control::spelling::typo_hint;
 
 /// A key, how it is handled, and a note that tells users why the key is ignored or rejected.
-pub(super) type Key<T> = (&'static str, Meaning<T>, &'static str);
+pub(super) type Key<T> = (&'static str, KeyHandling<T>, &'static str);
 
 /// How a key is handled in an object that is parsed into a `T`.
-pub(super) enum Meaning<T> {
+pub(super) enum KeyHandling<T> {
     /// A function applies the value.
     Applied(fn(&Cursor<'_>, &mut T)),
     /// The value is ignored, which is harmless.
@@ -20,7 +20,7 @@ pub(super) enum Meaning<T> {
     Rejected,
 }
 
-impl<T> Meaning<T> {
+impl<T> KeyHandling<T> {
     /// The outcome shown in the manual.
     pub(super) fn outcome(&self) -> Outcome {
         match self {
@@ -38,24 +38,25 @@ pub(super) fn handled_elsewhere<T>(_: &Cursor<'_>, _: &mut T) {}
 pub(super) fn no_op<T>(_: &Cursor<'_>, _: &mut T) {}
 
 /// Reads a mapping using its key tables. Extension keys (`x-`) are skipped.
-pub(super) fn object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
+pub(super) fn parse_object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
     for (name, value) in from.entries() {
         if name.starts_with("x-") {
             continue;
         }
         let keys = || tables.iter().copied().flatten();
         let Some((_, meaning, warning)) = keys().find(|(known, ..)| *known == name) else {
-            value.reject(format!("unknown key{}", hint(name, keys().map(|(known, ..)| *known))));
+            value.reject(format!("unknown key{}", typo_hint(name, keys().map(|(known, ..)| *known))));
             continue;
         };
-        if value.is_off() && !matches!(meaning, Meaning::Applied(_)) || value.is_null() {
+        if value.is_off() && !matches!(meaning, KeyHandling::Applied(_)) || value.is_null() {
             continue;
         }
         match meaning {
-            Meaning::Applied(apply) => apply(&value, into),
-            Meaning::Noted => value.note(*warning),
-            Meaning::Only(defaults) if value.node.text().is_some_and(|text| defaults.contains(&text)) => {}
-            Meaning::Only(_) | Meaning::Rejected => value.reject(*warning),
+            KeyHandling::Applied(apply) => apply(&value, into),
+            KeyHandling::Noted => value.warn(*warning),
+            KeyHandling::Only(defaults) if value.node.text().is_some_and(|text| defaults.contains(&text)) => {
+            }
+            KeyHandling::Only(_) | KeyHandling::Rejected => value.reject(*warning),
         }
     }
 }

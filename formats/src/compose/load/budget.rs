@@ -26,16 +26,16 @@ pub struct Budget {
 }
 
 impl Size {
-    pub fn of(node: &Node) -> Self {
+    pub fn measure(node: &Node) -> Self {
         let mut size = Self { nodes: 1, ..Self::default() };
         match &node.value {
             Value::Null => {}
             Value::Text { text, .. } => size.bytes = text.len(),
-            Value::List(items) => items.iter().for_each(|item| size.add(Self::of(item))),
+            Value::List(items) => items.iter().for_each(|item| size.add(Self::measure(item))),
             Value::Map(entries) => {
                 for (key, value) in entries {
                     size.bytes += key.name.len();
-                    size.add(Self::of(value));
+                    size.add(Self::measure(value));
                 }
             }
         }

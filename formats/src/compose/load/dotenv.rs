@@ -3,27 +3,27 @@
 //!
 //! Errors never quote the file, since it may contain passwords or keys.
 
-use super::interpolate::{Used, Value, expand};
+use super::interpolate::{UsedVariables, VariableLookup, expand};
 use super::text;
 use std::collections::BTreeMap;
 
 /// The variables of a file.
-pub fn variables(text: &[u8]) -> Result<BTreeMap<String, String>, String> {
-    variables_over(text, &BTreeMap::new())
+pub fn parse_dotenv(text: &[u8]) -> Result<BTreeMap<String, String>, String> {
+    parse_with_variables(text, &BTreeMap::new())
 }
 
 /// Parses a file whose values may reference the `known` variables. A name without a value inherits the known variable
 /// of that name.
-pub fn variables_over(
+pub fn parse_with_variables(
     text: &[u8],
     known: &BTreeMap<String, String>,
 ) -> Result<BTreeMap<String, String>, String> {
-    variables_noting(text, known, &mut Vec::new())
+    parse_reporting_unset(text, known, &mut Vec::new())
 }
 
-/// Like [`variables_over`], and adds the lines that reference unset variables to `unset`. Those references expand to
+/// Like [`parse_with_variables`], and adds the lines that reference unset variables to `unset`. Those references expand to
 /// nothing, and may be unintended, as when a password contains a dollar sign.
-pub fn variables_noting(
+pub fn parse_reporting_unset(
     text: &[u8],
     known: &BTreeMap<String, String>,
     unset: &mut Vec<usize>,
@@ -32,15 +32,15 @@ pub fn variables_noting(
     add_variables(text, &|name| known.get(name).cloned(), &mut read, unset).map(|()| read)
 }
 
-/// As [`variables_noting`], but adds the variables to those that were `read` from earlier files, which values may use
+/// As [`parse_reporting_unset`], but adds the variables to those that were `read` from earlier files, which values may use
 /// too.
 pub(crate) fn add_variables(
     text: &[u8],
-    known: Value<'_>,
+    known: VariableLookup<'_>,
     read: &mut BTreeMap<String, String>,
     unset: &mut Vec<usize>,
 ) -> Result<(), String> {
-    let text = text::decoded(text).map_err(|fault| format!("line {}: {}", fault.line, fault.text))?;
+    let text = text::decode_text(text).map_err(|fault| format!("line {}: {}", fault.line, fault.text))?;
     let (mut rest, mut counted, mut line) = (text.as_str(), 0, 1);
     loop {
         rest = rest.trim_start();
@@ -53,8 +53,9 @@ pub(crate) fn add_variables(
         }
         let start = text.len() - rest.len();
         line += text[std::mem::replace(&mut counted, start)..start].matches('\n').count();
-        let mut used = Used::default();
-        rest = variable(rest, known, read, &mut used).map_err(|error| format!("line {line}: {error}"))?;
+        let mut used = UsedVariables::default();
+        rest =
+            parse_variable(rest, known, read, &mut used).map_err(|error| format!("line {line}: {error}"))?;
         if !used.unset.is_empty() {
             unset.push(line);
         }
@@ -62,11 +63,11 @@ pub(crate) fn add_variables(
 }
 
 /// Parses the variable at the start of `text`, and returns the remaining input.
-fn variable<'t>(
+fn parse_variable<'t>(
     text: &'t str,
-    known: Value<'_>,
+    known: VariableLookup<'_>,
     read: &mut BTreeMap<String, String>,
-    used: &mut Used,
+    used: &mut UsedVariables,
 ) -> Result<&'t str, String> {
     let text = match text.strip_prefix("export") {
         Some(rest) if rest.starts_with([' ', '\t']) => rest.trim_start_matches([' ', '\t']),
@@ -88,15 +89,15 @@ fn variable<'t>(
     }
     let value = text[end + 1..].trim_start_matches([' ', '\t']);
     let (value, rest) = match value.chars().next() {
-        Some('\'') => quoted(&value[1..], '\'')?,
+        Some('\'') => parse_quoted(&value[1..], '\'')?,
         Some('"') => {
-            let (value, rest) = quoted(&value[1..], '"')?;
-            (expanded(&unescaped(&value), known, read, used)?, rest)
+            let (value, rest) = parse_quoted(&value[1..], '"')?;
+            (expand_variables(&unescape(&value), known, read, used)?, rest)
         }
         _ => {
             let (line, rest) = value.split_once('\n').unwrap_or((value, ""));
             let line = line.split_once(" #").map_or(line, |(value, _)| value);
-            (expanded(line.trim(), known, read, used)?, rest)
+            (expand_variables(line.trim(), known, read, used)?, rest)
         }
     };
     read.insert(name.to_owned(), value);
@@ -104,7 +105,7 @@ fn variable<'t>(
 }
 
 /// Returns the text up to the closing quote, and the input after the end of that line. A backslash escapes the quote.
-fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
+fn parse_quoted(text: &str, quote: char) -> Result<(String, &str), String> {
     let (mut value, mut escaped) = (String::new(), false);
     for (index, c) in text.char_indices() {
         if c == quote && !escaped {
@@ -129,7 +130,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
 }
 
 /// Expands escape sequences: those of a shell's `echo`, and `\$` for a dollar sign.
-fn unescaped(text: &str) -> String {
+fn unescape(text: &str) -> String {
     let (mut out, mut chars) = (String::new(), text.chars().peekable());
     while let Some(c) = chars.next() {
         let Some(next) = chars.peek().copied().filter(|_| c == '\\') else {
@@ -161,11 +162,11 @@ fn unescaped(text: &str) -> String {
     out
 }
 
-fn expanded(
+fn expand_variables(
     text: &str,
-    known: Value<'_>,
+    known: VariableLookup<'_>,
     read: &BTreeMap<String, String>,
-    used: &mut Used,
+    used: &mut UsedVariables,
 ) -> Result<String, String> {
     let value = |name: &str| known(name).or_else(|| read.get(name).cloned());
     expand(text, &value, used)
@@ -199,16 +200,16 @@ mod tests {
         ] {
             let known = [("KNOWN", "shell"), ("A", "known")];
             let known = known.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-            let read = variables_over(text.as_bytes(), &known).expect(text);
+            let read = parse_with_variables(text.as_bytes(), &known).expect(text);
             assert_eq!(read.get("A").map(String::as_str), Some(value), "{text:?}");
         }
-        assert_eq!(variables(b"A\nB=1\n"), Ok(BTreeMap::from([("B".to_owned(), "1".to_owned())])));
+        assert_eq!(parse_dotenv(b"A\nB=1\n"), Ok(BTreeMap::from([("B".to_owned(), "1".to_owned())])));
     }
 
     #[test]
     fn lines_with_unset_variables_are_known() {
         let (text, mut unset) = ("A=pa$word\nB='pa$word'\nC=$A${D:-}\nE=\"$F\"", Vec::new());
-        let read = variables_noting(text.as_bytes(), &BTreeMap::new(), &mut unset).expect("variables");
+        let read = parse_reporting_unset(text.as_bytes(), &BTreeMap::new(), &mut unset).expect("variables");
         assert_eq!((read["A"].as_str(), read["B"].as_str(), unset), ("pa", "pa$word", vec![1, 4]));
     }
 
@@ -222,7 +223,7 @@ mod tests {
             ("A=1\nB='c'hunter2", "line 2: unexpected text after the closing quote"),
             ("A=1\n\n# c\nB='\n'\nC=${", "line 6: `${` begins a variable"),
         ] {
-            let error = variables(text.as_bytes()).expect_err(text);
+            let error = parse_dotenv(text.as_bytes()).expect_err(text);
             assert!(error.starts_with(message) && !error.contains("hunter2"), "{text}: {error}");
         }
     }

@@ -1,7 +1,7 @@
 //! `extends`: a service inherits the keys of another one, from the same file or a different one.
 
-use super::{Loader, Scope, paths, take};
-use crate::compose::tree::{At, Node, Value};
+use super::{FileScope, Loader, paths, take};
+use crate::compose::tree::{Location, Node, Value};
 use std::rc::Rc;
 
 /// The maximum length of an `extends` chain.
@@ -12,18 +12,19 @@ struct Source<'s> {
     file: &'s str,
     tree: &'s Node,
     /// The files before it, merged.
-    before: Option<&'s Node>,
+    earlier_files: Option<&'s Node>,
 }
 
 impl Loader<'_> {
     /// Resolves `extends` for all services in a file.
-    pub(super) fn extend(&mut self, file: &str, tree: &mut Node, before: Option<&Node>, scope: &Scope) {
-        let source = Source { file, tree, before };
+    pub(super) fn extend(&mut self, file: &str, tree: &mut Node, before: Option<&Node>, scope: &FileScope) {
+        let source = Source { file, tree, earlier_files: before };
         let services = source.tree.get("services").map(Node::entries).unwrap_or_default();
         let mut extended = Vec::new();
         for (index, (key, service)) in services.iter().enumerate() {
             if service.get("extends").is_some()
-                && let Some(whole) = self.extended(&source, &key.name, &key.at, scope, &mut Vec::new())
+                && let Some(whole) =
+                    self.resolve_extends(&source, &key.name, &key.location, scope, &mut Vec::new())
             {
                 extended.push((index, whole));
             }
@@ -37,18 +38,18 @@ impl Loader<'_> {
 
     /// A service with all its inherited keys. `from` is the location that references it, and `chain` lists the services
     /// that extend it.
-    fn extended(
+    fn resolve_extends(
         &mut self,
         source: &Source<'_>,
         name: &str,
-        from: &At,
-        scope: &Scope,
+        from: &Location,
+        scope: &FileScope,
         chain: &mut Vec<String>,
     ) -> Option<Node> {
-        let Some(own) = service(source.tree, name) else {
-            let earlier = source.before.and_then(|tree| service(tree, name));
+        let Some(own) = find_service(source.tree, name) else {
+            let earlier = source.earlier_files.and_then(|tree| find_service(tree, name));
             // It may be in a file that has not been loaded yet.
-            if earlier.is_none() && self.needs.is_empty() {
+            if earlier.is_none() && self.needed_files.is_empty() {
                 let text = format!("`{}` has no service `{name}` that can be extended", source.file);
                 self.reject(from, &[], text);
             }
@@ -68,26 +69,26 @@ impl Loader<'_> {
         };
         let Some(other) = other else {
             let text = "`extends` takes the name of a service, or `service:` and `file:`";
-            self.reject(&extends.at, &["services", name, "extends"], text.to_owned());
+            self.reject(&extends.location, &["services", name, "extends"], text.to_owned());
             return None;
         };
         chain.push(link);
         let base = match file {
-            None => self.extended(source, other, &extends.at, scope, chain),
+            None => self.resolve_extends(source, other, &extends.location, scope, chain),
             Some(file) => {
-                let file = paths::joined("", file);
-                self.source(&file, scope, &extends.at).and_then(|tree| {
-                    let source = Source { file: &file, tree: &tree, before: None };
-                    self.extended(&source, other, &extends.at, scope, chain)
+                let file = paths::join_path("", file);
+                self.load_base_file(&file, scope, &extends.location).and_then(|tree| {
+                    let source = Source { file: &file, tree: &tree, earlier_files: None };
+                    self.resolve_extends(&source, other, &extends.location, scope, chain)
                 })
             }
         };
         chain.pop();
-        self.merged(base?, own, &["services", name])
+        self.merge_values(base?, own, &["services", name])
     }
 
     /// The tree of a file that `extends` refers to.
-    fn source(&mut self, file: &str, scope: &Scope, from: &At) -> Option<Rc<Node>> {
+    fn load_base_file(&mut self, file: &str, scope: &FileScope, from: &Location) -> Option<Rc<Node>> {
         let key = (scope.number, file.to_owned());
         if let Some(tree) = self.sources.get(&key) {
             return tree.clone();
@@ -95,13 +96,13 @@ impl Loader<'_> {
         if self.is_remote(file, from) {
             return None;
         }
-        let tree = self.tree(file, paths::folder(file), scope, from).map(Rc::new);
+        let tree = self.load_file(file, paths::parent_directory(file), scope, from).map(Rc::new);
         self.sources.insert(key, tree.clone());
         tree
     }
 
     /// Whether a name is a URL. If so, records an error, because remote files are not fetched.
-    pub(super) fn is_remote(&mut self, file: &str, from: &At) -> bool {
+    pub(super) fn is_remote(&mut self, file: &str, from: &Location) -> bool {
         let is_remote = paths::is_remote(file);
         if is_remote {
             let text = format!("remote file `{file}` is not supported; download it and use its local path");
@@ -111,6 +112,6 @@ impl Loader<'_> {
     }
 }
 
-fn service<'t>(tree: &'t Node, name: &str) -> Option<&'t Node> {
+fn find_service<'t>(tree: &'t Node, name: &str) -> Option<&'t Node> {
     tree.get("services")?.get(name)
 }

@@ -4,7 +4,7 @@
 use super::text::SyntaxError;
 
 /// Identifies the typo that caused a parser error on a line, if it is a common one.
-pub fn mistake(text: &str, line: usize) -> Option<SyntaxError> {
+pub fn diagnose_typo(text: &str, line: usize) -> Option<SyntaxError> {
     let lines: Vec<&str> = text.lines().collect();
     let first = lines.iter().position(|line| !line.trim().is_empty())?;
     if lines[first].trim_start().starts_with("```") {
@@ -17,14 +17,14 @@ pub fn mistake(text: &str, line: usize) -> Option<SyntaxError> {
     let after = (index + 1..lines.len()).find(is_filled);
     let indented = before.into_iter().chain([index]).chain(after);
     let mut faults =
-        indented.filter_map(|index| Some(SyntaxError::new(index + 1, in_indentation(lines[index])?)));
+        indented.filter_map(|index| Some(SyntaxError::new(index + 1, indentation_hint(lines[index])?)));
     faults.next().or_else(|| {
         let mut entries = before.into_iter().chain([index]);
-        entries.find_map(|index| Some(SyntaxError::new(index + 1, missing_space(lines[index])?)))
+        entries.find_map(|index| Some(SyntaxError::new(index + 1, missing_space_hint(lines[index])?)))
     })
 }
 
-fn in_indentation(line: &str) -> Option<&'static str> {
+fn indentation_hint(line: &str) -> Option<&'static str> {
     let indentation = &line[..line.len() - line.trim_start().len()];
     if indentation.contains('\t') {
         Some("the line is indented with a tab; YAML allows only spaces")
@@ -36,7 +36,7 @@ fn in_indentation(line: &str) -> Option<&'static str> {
 }
 
 /// The fix for `image:nginx`, and for a no-break space after the colon.
-pub fn missing_space(line: &str) -> Option<String> {
+pub fn missing_space_hint(line: &str) -> Option<String> {
     let (key, value) = line.trim_start().split_once(':')?;
     let is_key = key.starts_with(|c: char| c.is_ascii_alphabetic())
         && key.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'));
@@ -67,7 +67,7 @@ mod tests {
             ("a: http://x\nb\n", 2, None),
             ("", 1, None),
         ] {
-            let fault = mistake(text, line);
+            let fault = diagnose_typo(text, line);
             assert_eq!(fault.as_ref().map(|fault| fault.line), found.map(|(line, _)| line), "{text:?}");
             if let (Some(fault), Some((_, message))) = (fault, found) {
                 assert!(fault.text.contains(message), "{fault:?}");

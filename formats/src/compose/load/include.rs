@@ -1,7 +1,7 @@
 //! `include`: other Compose files, each with its own directory and variables.
 
-use super::{Loader, Scope, dotenv, paths};
-use crate::compose::tree::{At, Node, Value};
+use super::{FileScope, Loader, dotenv, paths};
+use crate::compose::tree::{Location, Node, Value};
 use std::collections::BTreeMap;
 
 /// The maximum length of an `include` chain.
@@ -17,75 +17,85 @@ impl Loader<'_> {
         &mut self,
         mut whole: Option<Node>,
         includes: &Node,
-        scope: &Scope,
+        scope: &FileScope,
         including: &mut Vec<String>,
     ) -> Option<Node> {
-        for entry in listed(includes) {
-            let Some(mut included) = self.included(entry, scope, including) else { continue };
-            self.marks.remove_reset(&mut included);
+        for entry in as_list(includes) {
+            let Some(mut included) = self.load_included(entry, scope, including) else { continue };
+            self.merge_tags.remove_reset(&mut included);
             if let Value::Map(sections) = &mut included.value {
                 sections.retain(|(key, _)| SECTIONS.contains(&key.name.as_str()));
             }
             whole = match whole {
-                Some(base) => self.merged(base, included, &[]),
+                Some(base) => self.merge_values(base, included, &[]),
                 None => Some(included),
             };
         }
         whole
     }
 
-    fn included(&mut self, entry: &Node, scope: &Scope, including: &mut Vec<String>) -> Option<Node> {
+    fn load_included(
+        &mut self,
+        entry: &Node,
+        scope: &FileScope,
+        including: &mut Vec<String>,
+    ) -> Option<Node> {
         let path = if entry.text().is_some() { Some(entry) } else { entry.get("path") };
-        let names = self.names(path, scope, &entry.at)?;
+        let names = self.file_names(path, scope, &entry.location)?;
         let Some(first) = names.first() else {
             let text = "an `include` entry must be a path or have the key `path`";
-            self.reject(&entry.at, &["include"], text.to_owned());
+            self.reject(&entry.location, &["include"], text.to_owned());
             return None;
         };
-        self.scopes += 1;
-        if including.contains(first) || including.len() >= CHAIN_MAX || self.scopes > INCLUDES_MAX {
+        self.scope_count += 1;
+        if including.contains(first) || including.len() >= CHAIN_MAX || self.scope_count > INCLUDES_MAX {
             let text =
                 format!("circular or too deeply nested `include`: {} → {first}", including.join(" → "));
-            self.reject(&entry.at, &["include"], text);
+            self.reject(&entry.location, &["include"], text);
             return None;
         }
         let folder = match entry.get("project_directory").and_then(Node::text) {
-            Some(folder) => paths::joined(&scope.folder, folder),
-            None => paths::folder(first).to_owned(),
+            Some(folder) => paths::join_path(&scope.folder, folder),
+            None => paths::parent_directory(first).to_owned(),
         };
         let folder = if folder == "." { String::new() } else { folder };
         for name in &names {
             if !self.files.contents.contains_key(name) && !self.files.missing.contains_key(name) {
-                self.needs.insert(name.clone());
+                self.needed_files.insert(name.clone());
             }
         }
-        let variables = self.variables(entry, &folder, scope)?;
-        let scope = Scope { number: self.scopes, folder, variables };
-        self.model(&names, &scope, including)
+        let variables = self.include_variables(entry, &folder, scope)?;
+        let scope = FileScope { number: self.scope_count, folder, variables };
+        self.merge_files(&names, &scope, including)
     }
 
     /// The variables for an included file. The including file's variables take precedence.
-    fn variables(&mut self, entry: &Node, folder: &str, scope: &Scope) -> Option<BTreeMap<String, String>> {
+    fn include_variables(
+        &mut self,
+        entry: &Node,
+        folder: &str,
+        scope: &FileScope,
+    ) -> Option<BTreeMap<String, String>> {
         let given = entry.get("env_file");
         let names = match given {
-            Some(_) => self.names(given, scope, &entry.at)?,
+            Some(_) => self.file_names(given, scope, &entry.location)?,
             // The including file has already loaded the project's own `.env`.
             None if folder.is_empty() => Vec::new(),
-            None => vec![paths::joined(folder, ".env")],
+            None => vec![paths::join_path(folder, ".env")],
         };
         let (files, mut variables, mut is_complete) = (self.files, BTreeMap::new(), true);
         for name in names {
             if let Some(text) = files.contents.get(&name) {
-                match dotenv::variables_over(text, &scope.variables) {
+                match dotenv::parse_with_variables(text, &scope.variables) {
                     Ok(read) => variables.extend(read),
-                    Err(why) => self.reject(&entry.at, &["include"], format!("{name}: {why}")),
+                    Err(why) => self.reject(&entry.location, &["include"], format!("{name}: {why}")),
                 }
             } else if let Some(why) = files.missing.get(&name) {
                 if given.is_some() {
-                    self.reject(&entry.at, &["include"], format!("cannot read `{name}`: {why}"));
+                    self.reject(&entry.location, &["include"], format!("cannot read `{name}`: {why}"));
                 }
             } else {
-                self.needs.insert(name);
+                self.needed_files.insert(name);
                 is_complete = false;
             }
         }
@@ -94,16 +104,21 @@ impl Loader<'_> {
     }
 
     /// The file names in a string or a list, relative to the project.
-    fn names(&mut self, paths: Option<&Node>, scope: &Scope, from: &At) -> Option<Vec<String>> {
-        let paths = paths.map(listed).unwrap_or_default().iter().filter_map(Node::text);
-        let names: Vec<String> = paths.map(|path| paths::joined(&scope.folder, path)).collect();
+    fn file_names(
+        &mut self,
+        paths: Option<&Node>,
+        scope: &FileScope,
+        from: &Location,
+    ) -> Option<Vec<String>> {
+        let paths = paths.map(as_list).unwrap_or_default().iter().filter_map(Node::text);
+        let names: Vec<String> = paths.map(|path| paths::join_path(&scope.folder, path)).collect();
         let is_remote = names.iter().any(|name| self.is_remote(name, from));
         (!is_remote).then_some(names)
     }
 }
 
 /// The items of a list. A single value is treated as a list of one.
-fn listed(node: &Node) -> &[Node] {
+fn as_list(node: &Node) -> &[Node] {
     match &node.value {
         Value::Null => &[],
         Value::List(items) => items,

@@ -11,7 +11,7 @@ const BYTES_MAX: usize = 16 << 20;
 
 /// The variables referenced so far.
 #[derive(Debug, Default)]
-pub struct Used {
+pub struct UsedVariables {
     /// All of them, with their values.
     pub values: BTreeMap<String, Option<String>>,
     /// Those that are unset and have no default, and so expanded to an empty string.
@@ -19,20 +19,20 @@ pub struct Used {
 }
 
 /// Finds the value of a variable.
-pub type Value<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub type VariableLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Interpolates the variables in a string.
-pub fn expand(text: &str, value: Value<'_>, used: &mut Used) -> Result<String, String> {
-    Expansion { value, used }.text(text, 0)
+pub fn expand(text: &str, value: VariableLookup<'_>, used: &mut UsedVariables) -> Result<String, String> {
+    Expansion { value, used }.expand_text(text, 0)
 }
 
 struct Expansion<'a> {
-    value: Value<'a>,
-    used: &'a mut Used,
+    value: VariableLookup<'a>,
+    used: &'a mut UsedVariables,
 }
 
 impl Expansion<'_> {
-    fn text(&mut self, mut rest: &str, depth: usize) -> Result<String, String> {
+    fn expand_text(&mut self, mut rest: &str, depth: usize) -> Result<String, String> {
         if depth > DEPTH_MAX {
             return Err("variables are nested too deeply".into());
         }
@@ -43,12 +43,12 @@ impl Expansion<'_> {
                 out.push('$');
                 rest = after;
             } else if let Some(inside) = after.strip_prefix('{') {
-                let end = closing(inside).ok_or("`${` begins a variable that no `}` ends")?;
-                out.push_str(&self.braced(&inside[..end], depth)?);
+                let end = find_closing_brace(inside).ok_or("`${` begins a variable that no `}` ends")?;
+                out.push_str(&self.expand_braced(&inside[..end], depth)?);
                 rest = &inside[end + 1..];
             } else {
                 let (name, after) = after.split_at(name_length(after));
-                out.push_str(&if name.is_empty() { "$".to_owned() } else { self.plain(name) });
+                out.push_str(&if name.is_empty() { "$".to_owned() } else { self.expand_name(name) });
                 rest = after;
             }
             if out.len() > BYTES_MAX {
@@ -60,13 +60,13 @@ impl Expansion<'_> {
     }
 
     /// Evaluates the expression between `${` and `}`.
-    fn braced(&mut self, inside: &str, depth: usize) -> Result<String, String> {
+    fn expand_braced(&mut self, inside: &str, depth: usize) -> Result<String, String> {
         let (name, form) = inside.split_at(name_length(inside));
         if name.is_empty() {
             return Err(format!("`${{{inside}}}` has no variable name; use `$$` for a literal dollar sign"));
         }
         if form.is_empty() {
-            return Ok(self.plain(name));
+            return Ok(self.expand_name(name));
         }
         let (sign, counts_empty) = match form.strip_prefix(':') {
             Some(sign) => (sign, false),
@@ -74,14 +74,14 @@ impl Expansion<'_> {
         };
         let value = self.value(name).filter(|value| counts_empty || !value.is_empty());
         if let Some(word) = sign.strip_prefix('-') {
-            value.map_or_else(|| self.text(word, depth + 1), Ok)
+            value.map_or_else(|| self.expand_text(word, depth + 1), Ok)
         } else if let Some(word) = sign.strip_prefix('+') {
-            value.map_or_else(|| Ok(String::new()), |_| self.text(word, depth + 1))
+            value.map_or_else(|| Ok(String::new()), |_| self.expand_text(word, depth + 1))
         } else if let Some(word) = sign.strip_prefix('?') {
             match value {
                 Some(value) => Ok(value),
                 None => {
-                    let reason = self.text(word, depth + 1)?;
+                    let reason = self.expand_text(word, depth + 1)?;
                     let colon = if reason.is_empty() { "" } else { ": " };
                     let state = if counts_empty { "not set" } else { "not set, or empty" };
                     Err(format!("the variable `{name}` is required and {state}{colon}{reason}"))
@@ -94,7 +94,7 @@ impl Expansion<'_> {
         }
     }
 
-    fn plain(&mut self, name: &str) -> String {
+    fn expand_name(&mut self, name: &str) -> String {
         self.value(name).unwrap_or_else(|| {
             self.used.unset.insert(name.to_owned());
             String::new()
@@ -119,7 +119,7 @@ fn name_length(text: &str) -> usize {
 /// Finds the closing brace of a variable, given the text after its opening brace. As in compose-go
 /// (`template/template.go`), every brace is counted except one right after an opening brace. If the braces are
 /// unbalanced, the last one in the line closes the variable.
-fn closing(text: &str) -> Option<usize> {
+fn find_closing_brace(text: &str) -> Option<usize> {
     let (mut bytes, mut open) = (text.bytes().enumerate(), 1);
     while let Some((index, byte)) = bytes.next() {
         match byte {
@@ -145,7 +145,7 @@ mod tests {
             "EMPTY" => Some(String::new()),
             _ => None,
         };
-        expand(text, &value, &mut Used::default())
+        expand(text, &value, &mut UsedVariables::default())
     }
 
     #[test]

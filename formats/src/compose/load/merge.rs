@@ -1,8 +1,8 @@
 //! Merges two trees. The later one takes precedence.
 
-use super::marks::{Mark, Marks};
-use super::rules::{Rule, rule};
-use crate::compose::tree::{At, Key, Node, Value};
+use super::merge_tags::{MergeTag, MergeTags};
+use super::rules::{MergeRule, merge_rule};
+use crate::compose::tree::{Key, Location, Node, Value};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -10,7 +10,7 @@ use std::collections::btree_map::Entry;
 #[derive(Clone, Debug, PartialEq)]
 pub struct MergeConflict {
     /// The location of the later value.
-    pub at: At,
+    pub location: Location,
     /// Its keys.
     pub path: Vec<String>,
     /// The cause and the fix.
@@ -18,40 +18,42 @@ pub struct MergeConflict {
 }
 
 /// Merges the values of a path.
-pub fn merge(base: Node, over: Node, path: &[&str], marks: &Marks) -> Result<Node, MergeConflict> {
-    if marks.of(&over).is_some() || marks.of(&base) == Some(Mark::Reset) {
+pub fn merge(base: Node, over: Node, path: &[&str], marks: &MergeTags) -> Result<Node, MergeConflict> {
+    if marks.get(&over).is_some() || marks.get(&base) == Some(MergeTag::Reset) {
         return Ok(over);
     }
     // A service that is included twice is the same service.
     if path.len() == 2 && base == over {
         return Ok(base);
     }
-    let rule = rule(path);
-    if matches!(rule, Rule::Replaced) {
+    let rule = merge_rule(path);
+    if matches!(rule, MergeRule::Replaced) {
         return Ok(over);
     }
-    let (base, over) = (rule.form(base), rule.form(over));
+    let (base, over) = (rule.normalize(base), rule.normalize(over));
     let is_other_kind = |key: &str| {
         let kinds = (base.get(key).and_then(Node::text), over.get(key).and_then(Node::text));
         matches!(kinds, (Some(base), Some(over)) if base != over)
     };
-    if matches!(rule, Rule::SameKind(key) if is_other_kind(key)) {
+    if matches!(rule, MergeRule::SameKind(key) if is_other_kind(key)) {
         return Ok(over);
     }
-    let (Node { at, value: base }, Node { at: over_at, value: over }) = (base, over);
+    let (Node { location: at, value: base }, Node { location: over_at, value: over }) = (base, over);
     let value = match (base, over) {
         (base, Value::Null) => base,
-        (Value::Null, over) => return Ok(Node { at: over_at, value: over }),
+        (Value::Null, over) => return Ok(Node { location: over_at, value: over }),
         (Value::Map(base), Value::Map(over)) => Value::Map(merge_entries(base, over, path, marks)?),
         (Value::List(mut base), Value::List(over)) => {
             base.extend(over);
             Value::List(match rule {
-                Rule::Distinct(identity) => distinct(base, identity),
+                MergeRule::Distinct(identity) => deduplicate(base, identity),
                 _ => base,
             })
         }
-        (Value::Text { .. }, over @ Value::Text { .. }) => return Ok(Node { at: over_at, value: over }),
-        (_, over) if matches!(rule, Rule::Either) => return Ok(Node { at: over_at, value: over }),
+        (Value::Text { .. }, over @ Value::Text { .. }) => {
+            return Ok(Node { location: over_at, value: over });
+        }
+        (_, over) if matches!(rule, MergeRule::Either) => return Ok(Node { location: over_at, value: over }),
         (base, over) => {
             let text = format!(
                 "cannot merge {} with {} in {at}; use the same form for both, or put `!override` before this one",
@@ -59,20 +61,20 @@ pub fn merge(base: Node, over: Node, path: &[&str], marks: &Marks) -> Result<Nod
                 kind(&base)
             );
             return Err(MergeConflict {
-                at: over_at,
+                location: over_at,
                 path: path.iter().map(|key| (*key).to_owned()).collect(),
                 text,
             });
         }
     };
-    Ok(Node { at, value })
+    Ok(Node { location: at, value })
 }
 
 fn merge_entries(
     mut base: Vec<(Key, Node)>,
     over: Vec<(Key, Node)>,
     path: &[&str],
-    marks: &Marks,
+    marks: &MergeTags,
 ) -> Result<Vec<(Key, Node)>, MergeConflict> {
     let indexes = base.iter().enumerate().map(|(index, (key, _))| (key.name.clone(), index));
     let indexes: BTreeMap<String, usize> = indexes.collect();
@@ -82,15 +84,15 @@ fn merge_entries(
             continue;
         };
         let earlier = &mut base[*index].1;
-        let at = earlier.at.clone();
-        let taken = Node { at, value: std::mem::replace(&mut earlier.value, Value::Null) };
+        let at = earlier.location.clone();
+        let taken = Node { location: at, value: std::mem::replace(&mut earlier.value, Value::Null) };
         *earlier = merge(taken, value, &[path, &[key.name.as_str()]].concat(), marks)?;
     }
     Ok(base)
 }
 
 /// Deduplicates items by identity. Later items replace earlier ones.
-fn distinct(items: Vec<Node>, identity: fn(&Node) -> Option<String>) -> Vec<Node> {
+fn deduplicate(items: Vec<Node>, identity: fn(&Node) -> Option<String>) -> Vec<Node> {
     let (mut kept, mut indexes) = (Vec::new(), BTreeMap::<String, usize>::new());
     for item in items {
         let Some(identity) = identity(&item) else {
@@ -125,7 +127,7 @@ mod tests {
 
     /// Merges two services, each written in one line.
     fn merged(base: &str, over: &str) -> Result<String, MergeConflict> {
-        let (mut budget, mut marks) = (Budget::default(), Marks::default());
+        let (mut budget, mut marks) = (Budget::default(), MergeTags::default());
         let [base, over] = [("a.yaml", base), ("b.yaml", over)].map(|(file, text)| {
             let text = format!("services: {{a: {{{text}}}}}");
             yaml::parse(&file.into(), &text, &mut budget, &mut marks).expect("YAML").remove(0)

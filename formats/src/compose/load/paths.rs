@@ -4,7 +4,7 @@
 use crate::compose::tree::{Node, Value};
 
 /// The path without `.` and `..` in its middle: `./a/../b` is `b`.
-fn normalized(path: &str) -> String {
+fn normalize_path(path: &str) -> String {
     let (root, mut parts) = (if path.starts_with('/') { "/" } else { "" }, Vec::new());
     for part in path.split('/') {
         match part {
@@ -23,7 +23,7 @@ fn normalized(path: &str) -> String {
 }
 
 /// The directory of a file; empty for the directory of the first file.
-pub fn folder(path: &str) -> &str {
+pub fn parent_directory(path: &str) -> &str {
     match path.rsplit_once('/') {
         Some(("", _)) => "/",
         Some((folder, _)) => folder,
@@ -32,13 +32,13 @@ pub fn folder(path: &str) -> &str {
 }
 
 /// Converts a path relative to `folder` into one relative to the project.
-pub fn joined(folder: &str, path: &str) -> String {
+pub fn join_path(folder: &str, path: &str) -> String {
     if is_remote(path) {
         path.to_owned()
     } else if folder.is_empty() || is_absolute(path) {
-        normalized(path)
+        normalize_path(path)
     } else {
-        normalized(&format!("{folder}/{path}"))
+        normalize_path(&format!("{folder}/{path}"))
     }
 }
 
@@ -57,18 +57,22 @@ pub fn move_from(folder: &str, root: &mut Node) {
         return;
     }
     for section in ["secrets", "configs"] {
-        each_entry(root, section, |object| value(object, "file", |file| move_path(folder, file)));
+        for_each_entry(root, section, |object| update_value(object, "file", |file| move_path(folder, file)));
     }
-    each_entry(root, "services", |service| {
-        value(service, "extends", |extends| value(extends, "file", |file| move_path(folder, file)));
-        for key in ["env_file", "label_file"] {
-            value(service, key, |files| each_item(files, |file| move_file(folder, file)));
-        }
-        value(service, "build", |build| match &build.value {
-            Value::Text { .. } => move_source(folder, build),
-            _ => value(build, "context", |context| move_source(folder, context)),
+    for_each_entry(root, "services", |service| {
+        update_value(service, "extends", |extends| {
+            update_value(extends, "file", |file| move_path(folder, file))
         });
-        value(service, "volumes", |volumes| each_item(volumes, |volume| move_volume(folder, volume)));
+        for key in ["env_file", "label_file"] {
+            update_value(service, key, |files| for_each_item(files, |file| move_file(folder, file)));
+        }
+        update_value(service, "build", |build| match &build.value {
+            Value::Text { .. } => move_source(folder, build),
+            _ => update_value(build, "context", |context| move_source(folder, context)),
+        });
+        update_value(service, "volumes", |volumes| {
+            for_each_item(volumes, |volume| move_volume(folder, volume))
+        });
     });
 }
 
@@ -76,7 +80,7 @@ fn move_path(folder: &str, node: &mut Node) {
     if let Value::Text { text, .. } = &mut node.value
         && !text.is_empty()
     {
-        *text = joined(folder, text);
+        *text = join_path(folder, text);
     }
 }
 
@@ -96,7 +100,7 @@ fn move_source(folder: &str, node: &mut Node) {
 fn move_file(folder: &str, node: &mut Node) {
     match &node.value {
         Value::Text { .. } => move_path(folder, node),
-        _ => value(node, "path", |path| move_path(folder, path)),
+        _ => update_value(node, "path", |path| move_path(folder, path)),
     }
 }
 
@@ -105,24 +109,24 @@ fn move_volume(folder: &str, node: &mut Node) {
     match &mut node.value {
         Value::Text { text, .. } if text.starts_with('.') => {
             let (source, rest) = text.split_once(':').unwrap_or((text.as_str(), ""));
-            let source = joined(folder, source);
+            let source = join_path(folder, source);
             let dot = if source.starts_with(['.', '/']) { "" } else { "./" };
             let colon = if rest.is_empty() { "" } else { ":" };
             *text = format!("{dot}{source}{colon}{rest}");
         }
-        _ if is_bind => value(node, "source", |source| move_source(folder, source)),
+        _ if is_bind => update_value(node, "source", |source| move_source(folder, source)),
         _ => {}
     }
 }
 
-fn value(node: &mut Node, key: &str, change: impl FnOnce(&mut Node)) {
+fn update_value(node: &mut Node, key: &str, change: impl FnOnce(&mut Node)) {
     if let Some(value) = node.get_mut(key) {
         change(value);
     }
 }
 
-fn each_entry(root: &mut Node, section: &str, change: impl Fn(&mut Node)) {
-    value(root, section, |section| {
+fn for_each_entry(root: &mut Node, section: &str, change: impl Fn(&mut Node)) {
+    update_value(root, section, |section| {
         if let Value::Map(entries) = &mut section.value {
             entries.iter_mut().for_each(|(_, value)| change(value));
         }
@@ -130,7 +134,7 @@ fn each_entry(root: &mut Node, section: &str, change: impl Fn(&mut Node)) {
 }
 
 /// Applies `change` to the items of a list. A single value is treated as a list of one.
-fn each_item(node: &mut Node, change: impl Fn(&mut Node)) {
+fn for_each_item(node: &mut Node, change: impl Fn(&mut Node)) {
     match &mut node.value {
         Value::List(items) => items.iter_mut().for_each(change),
         _ => change(node),
@@ -153,8 +157,8 @@ mod tests {
             ("x", "..", "."),
             ("/", "../a", "/a"),
         ] {
-            assert_eq!(joined(folder, path), is, "{folder} {path}");
+            assert_eq!(join_path(folder, path), is, "{folder} {path}");
         }
-        assert_eq!(["a", "a/b", "/a"].map(folder), ["", "a", "/"]);
+        assert_eq!(["a", "a/b", "/a"].map(parent_directory), ["", "a", "/"]);
     }
 }

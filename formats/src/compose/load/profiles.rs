@@ -13,12 +13,12 @@ impl Loader<'_> {
         let services = root.get_mut("services").map(|services| &mut services.value);
         let Some(Value::Map(services)) = services else { return BTreeSet::new() };
         let named = services.iter().filter(|(key, _)| options.services.contains(&key.name));
-        let implied = named.filter_map(|(_, service)| service.get("profiles")).flat_map(names);
+        let implied = named.filter_map(|(_, service)| service.get("profiles")).flat_map(profile_names);
         let wanted: BTreeSet<String> = implied.map(str::to_owned).chain(options.profiles.clone()).collect();
         let mut absent = BTreeMap::new();
         services.retain_mut(|(name, service)| {
             let Some(profiles) = take(service, "profiles") else { return true };
-            let names = names(&profiles);
+            let names = profile_names(&profiles);
             // As in Compose, the profile with the empty name is the one that is active when no other is.
             let is_wanted =
                 |name: &&str| wanted.contains(*name) || name.is_empty() && options.profiles.is_empty();
@@ -29,34 +29,39 @@ impl Loader<'_> {
             false
         });
         for (name, service) in services {
-            self.without_absent(&name.name, service, &absent);
+            self.drop_disabled_dependencies(&name.name, service, &absent);
         }
         absent.into_keys().collect()
     }
 
     /// Removes optional dependencies on disabled services, and rejects required ones.
-    fn without_absent(&mut self, name: &str, service: &mut Node, absent: &BTreeMap<String, String>) {
+    fn drop_disabled_dependencies(
+        &mut self,
+        name: &str,
+        service: &mut Node,
+        absent: &BTreeMap<String, String>,
+    ) {
         let Some(needed) = service.get_mut("depends_on") else { return };
         if let Value::Map(entries) = &mut needed.value {
             entries.retain(|(key, entry)| {
                 !absent.contains_key(&key.name) || entry.get("required").and_then(Node::text) != Some("false")
             });
         }
-        let names = needed.entries().iter().map(|(key, _)| (key.name.as_str(), &key.at));
-        let items = needed.items().iter().filter_map(|item| Some((item.text()?, &item.at)));
+        let names = needed.entries().iter().map(|(key, _)| (key.name.as_str(), &key.location));
+        let items = needed.items().iter().filter_map(|item| Some((item.text()?, &item.location)));
         for (other, at) in names.chain(items) {
             if let Some(profiles) = absent.get(other) {
                 let text = format!(
                     "`{name}` depends on `{other}`, which is only enabled by the profile `{profiles}`; add `--profile`, or \
                      `required: false` to the dependency"
                 );
-                self.warning(at, &["services", name, "depends_on"], Outcome::Rejected, text);
+                self.add_diagnostic(at, &["services", name, "depends_on"], Outcome::Rejected, text);
             }
         }
     }
 }
 
-fn names(profiles: &Node) -> Vec<&str> {
+fn profile_names(profiles: &Node) -> Vec<&str> {
     match profiles.text() {
         Some(name) => vec![name],
         None => profiles.items().iter().filter_map(Node::text).collect(),

@@ -3,7 +3,7 @@
 use crate::compose::tree::{Key, Node, Value};
 
 /// How the values of a key are merged.
-pub enum Rule {
+pub enum MergeRule {
     /// Mappings are merged by key, lists are concatenated, and the later scalar wins.
     Plain,
     /// The later value replaces the earlier one.
@@ -23,90 +23,97 @@ pub enum Rule {
 }
 
 /// The rule for the value at a path.
-pub fn rule(path: &[&str]) -> Rule {
+pub fn merge_rule(path: &[&str]) -> MergeRule {
     match path.split_last() {
         // `A:` in `environment` refers to a shell variable, so it is not an absent value.
-        Some((_, parent)) if matches!(of(parent), Rule::Pairs) => Rule::Replaced,
-        _ => of(path),
+        Some((_, parent)) if matches!(rule_for_path(parent), MergeRule::Pairs) => MergeRule::Replaced,
+        _ => rule_for_path(path),
     }
 }
 
-fn of(path: &[&str]) -> Rule {
+fn rule_for_path(path: &[&str]) -> MergeRule {
     match path {
-        ["services", _, rest @ ..] => of_service(rest),
-        ["networks" | "volumes" | "secrets" | "configs", _, "labels"] => Rule::Pairs,
-        ["networks", _, "ipam", "config"] => Rule::Distinct(subnet),
-        [extension, ..] if extension.starts_with("x-") => Rule::Either,
-        _ => Rule::Plain,
+        ["services", _, rest @ ..] => rule_for_service_key(rest),
+        ["networks" | "volumes" | "secrets" | "configs", _, "labels"] => MergeRule::Pairs,
+        ["networks", _, "ipam", "config"] => MergeRule::Distinct(subnet_identity),
+        [extension, ..] if extension.starts_with("x-") => MergeRule::Either,
+        _ => MergeRule::Plain,
     }
 }
 
-fn of_service(path: &[&str]) -> Rule {
+fn rule_for_service_key(path: &[&str]) -> MergeRule {
     match path {
-        ["command" | "entrypoint"] | ["healthcheck", "test"] => Rule::Replaced,
+        ["command" | "entrypoint"] | ["healthcheck", "test"] => MergeRule::Replaced,
         ["environment" | "labels" | "annotations" | "sysctls"]
         | ["deploy", "labels"]
-        | ["build", "args" | "labels" | "additional_contexts"] => Rule::Pairs,
-        ["ports"] => Rule::Distinct(port),
-        ["volumes" | "devices"] => Rule::Distinct(mount),
-        ["secrets"] => Rule::Distinct(|item| file(item, "/run/secrets/")),
-        ["configs"] => Rule::Distinct(|item| file(item, "/")),
-        ["env_file" | "label_file"] => Rule::Distinct(|item| text(item.get("path").unwrap_or(item))),
-        ["tmpfs"] => Rule::Distinct(|item| Some(item.text()?.split(':').next()?.to_owned())),
+        | ["build", "args" | "labels" | "additional_contexts"] => MergeRule::Pairs,
+        ["ports"] => MergeRule::Distinct(port),
+        ["volumes" | "devices"] => MergeRule::Distinct(mount),
+        ["secrets"] => MergeRule::Distinct(|item| file_identity(item, "/run/secrets/")),
+        ["configs"] => MergeRule::Distinct(|item| file_identity(item, "/")),
+        ["env_file" | "label_file"] => {
+            MergeRule::Distinct(|item| text_identity(item.get("path").unwrap_or(item)))
+        }
+        ["tmpfs"] => MergeRule::Distinct(|item| Some(item.text()?.split(':').next()?.to_owned())),
         [
             "cap_add" | "cap_drop" | "dns" | "dns_opt" | "dns_search" | "expose" | "extra_hosts"
             | "group_add" | "links" | "profiles",
         ]
         | ["networks", _, "aliases" | "link_local_ips"]
-        | ["build", "tags" | "platforms"] => Rule::Distinct(text),
-        ["depends_on"] => Rule::Names(&[("condition", "service_started")]),
-        ["networks" | "models"] => Rule::Names(&[]),
-        ["build"] => Rule::Long("context"),
-        ["logging"] => Rule::SameKind("driver"),
-        ["ulimits", _] | ["gpus" | "credential_spec" | "provider"] => Rule::Either,
-        [.., extension] if extension.starts_with("x-") => Rule::Either,
-        _ => Rule::Plain,
+        | ["build", "tags" | "platforms"] => MergeRule::Distinct(text_identity),
+        ["depends_on"] => MergeRule::Names(&[("condition", "service_started")]),
+        ["networks" | "models"] => MergeRule::Names(&[]),
+        ["build"] => MergeRule::Long("context"),
+        ["logging"] => MergeRule::SameKind("driver"),
+        ["ulimits", _] | ["gpus" | "credential_spec" | "provider"] => MergeRule::Either,
+        [.., extension] if extension.starts_with("x-") => MergeRule::Either,
+        _ => MergeRule::Plain,
     }
 }
 
-impl Rule {
+impl MergeRule {
     /// Normalizes a value so that it can be merged.
-    pub fn form(&self, node: Node) -> Node {
-        let Node { at, value } = node;
+    pub fn normalize(&self, node: Node) -> Node {
+        let Node { location: at, value } = node;
         let value = match (self, value) {
             (Self::Distinct(_), text @ Value::Text { .. }) => {
-                Value::List(vec![Node { at: at.clone(), value: text }])
+                Value::List(vec![Node { location: at.clone(), value: text }])
             }
             // `extra_hosts` and others take `NAME:VALUE`, too.
             (Self::Distinct(_), Value::Map(entries)) => {
-                Value::List(entries.into_iter().flat_map(lines).collect())
+                Value::List(entries.into_iter().flat_map(entry_to_items).collect())
             }
-            (Self::Pairs, Value::List(items)) => Value::Map(items.into_iter().filter_map(pair).collect()),
+            (Self::Pairs, Value::List(items)) => {
+                Value::Map(items.into_iter().filter_map(item_to_pair).collect())
+            }
             (Self::Names(values), Value::List(items)) => {
-                Value::Map(items.into_iter().filter_map(|item| named(item, values)).collect())
+                Value::Map(items.into_iter().filter_map(|item| item_to_named_entry(item, values)).collect())
             }
             (Self::Long(name), text @ Value::Text { .. }) => {
-                let key = Key { name: (*name).to_owned(), at: at.clone() };
-                Value::Map(vec![(key, Node { at: at.clone(), value: text })])
+                let key = Key { name: (*name).to_owned(), location: at.clone() };
+                Value::Map(vec![(key, Node { location: at.clone(), value: text })])
             }
             (_, value) => value,
         };
-        Node { at, value }
+        Node { location: at, value }
     }
 }
 
-fn pair(item: Node) -> Option<(Key, Node)> {
+fn item_to_pair(item: Node) -> Option<(Key, Node)> {
     let text = item.text()?;
     let (name, value) = match text.split_once('=') {
         Some((name, value)) => (name, Value::Text { text: value.to_owned(), quoted: true }),
         None => (text, Value::Null),
     };
-    Some((Key { name: name.to_owned(), at: item.at.clone() }, Node { at: item.at.clone(), value }))
+    Some((
+        Key { name: name.to_owned(), location: item.location.clone() },
+        Node { location: item.location.clone(), value },
+    ))
 }
 
-fn named(item: Node, values: &[(&str, &str)]) -> Option<(Key, Node)> {
-    let key = |name: &str| Key { name: name.to_owned(), at: item.at.clone() };
-    let node = |value| Node { at: item.at.clone(), value };
+fn item_to_named_entry(item: Node, values: &[(&str, &str)]) -> Option<(Key, Node)> {
+    let key = |name: &str| Key { name: name.to_owned(), location: item.location.clone() };
+    let node = |value| Node { location: item.location.clone(), value };
     let value = |text: &str| node(Value::Text { text: text.to_owned(), quoted: false });
     let entries: Vec<_> = values.iter().map(|&(name, text)| (key(name), value(text))).collect();
     let entries = if entries.is_empty() { Value::Null } else { Value::Map(entries) };
@@ -114,26 +121,27 @@ fn named(item: Node, values: &[(&str, &str)]) -> Option<(Key, Node)> {
 }
 
 /// Converts a mapping entry to the equivalent `NAME:VALUE` items.
-fn lines((key, value): (Key, Node)) -> Vec<Node> {
+fn entry_to_items((key, value): (Key, Node)) -> Vec<Node> {
     let values = if value.items().is_empty() { std::slice::from_ref(&value) } else { value.items() };
     let lines = values.iter().filter_map(Node::text).map(|text| format!("{}:{text}", key.name));
-    let node = |text| Node { at: value.at.clone(), value: Value::Text { text, quoted: true } };
+    let node = |text| Node { location: value.location.clone(), value: Value::Text { text, quoted: true } };
     lines.map(node).collect()
 }
 
-fn text(item: &Node) -> Option<String> {
+fn text_identity(item: &Node) -> Option<String> {
     item.text().map(str::to_owned)
 }
 
-fn subnet(item: &Node) -> Option<String> {
-    item.get("subnet").and_then(text)
+fn subnet_identity(item: &Node) -> Option<String> {
+    item.get("subnet").and_then(text_identity)
 }
 
 /// The published port with its address and protocol, and the port of the container.
 fn port(item: &Node) -> Option<String> {
     let Some(short) = item.text() else {
-        let part =
-            |key, otherwise: &str| item.get(key).and_then(text).unwrap_or_else(|| otherwise.to_owned());
+        let part = |key, otherwise: &str| {
+            item.get(key).and_then(text_identity).unwrap_or_else(|| otherwise.to_owned())
+        };
         let (address, published) = (part("host_ip", ""), part("published", ""));
         return Some(format!("{address}:{published}:{}/{}", part("target", ""), part("protocol", "tcp")));
     };
@@ -147,7 +155,7 @@ fn port(item: &Node) -> Option<String> {
 /// The path of a mount or a device in the container.
 fn mount(item: &Node) -> Option<String> {
     let Some(short) = item.text() else {
-        return item.get("target").and_then(text);
+        return item.get("target").and_then(text_identity);
     };
     // The colon in a path such as `C:\data` is not a separator.
     let drive = if short.get(1..3) == Some(":\\") { 2 } else { 0 };
@@ -157,7 +165,7 @@ fn mount(item: &Node) -> Option<String> {
 }
 
 /// The path of a secret or a config in the container.
-fn file(item: &Node, folder: &str) -> Option<String> {
+fn file_identity(item: &Node, folder: &str) -> Option<String> {
     let name = item.text().or_else(|| item.get("target")?.text()).or_else(|| item.get("source")?.text())?;
     Some(if name.starts_with('/') { name.to_owned() } else { format!("{folder}{name}") })
 }

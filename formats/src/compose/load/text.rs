@@ -19,7 +19,7 @@ impl SyntaxError {
 }
 
 /// Decodes the text, removing the byte order mark and normalizing line endings to LF.
-pub fn decoded(bytes: &[u8]) -> Result<String, SyntaxError> {
+pub fn decode_text(bytes: &[u8]) -> Result<String, SyntaxError> {
     if bytes.len() > BYTES_MAX {
         return Err(SyntaxError::new(
             1,
@@ -27,8 +27,8 @@ pub fn decoded(bytes: &[u8]) -> Result<String, SyntaxError> {
         ));
     }
     let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
         _ => match std::str::from_utf8(bytes) {
             Ok(text) => text.strip_prefix('\u{feff}').unwrap_or(text).to_owned(),
             Err(error) => {
@@ -48,7 +48,7 @@ pub fn decoded(bytes: &[u8]) -> Result<String, SyntaxError> {
     Ok(if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, SyntaxError> {
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, SyntaxError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
     let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
@@ -72,7 +72,7 @@ mod tests {
             units.iter().flat_map(|unit| unit.to_le_bytes()).collect(),
             units.iter().flat_map(|unit| unit.to_be_bytes()).collect(),
         ] {
-            assert_eq!(decoded(&bytes).as_deref(), Ok(text));
+            assert_eq!(decode_text(&bytes).as_deref(), Ok(text));
         }
     }
 
@@ -85,7 +85,7 @@ mod tests {
             (b"\xff\xfea\0:", 1, "invalid UTF-16"),
             (large.as_slice(), 1, "the maximum is 4 MiB"),
         ] {
-            let fault = decoded(bytes).expect_err("no text");
+            let fault = decode_text(bytes).expect_err("no text");
             assert_eq!(fault.line, line, "{fault:?}");
             assert!(fault.text.contains(message), "{fault:?}");
         }

@@ -2,10 +2,10 @@
 
 use super::budget::{Budget, DEPTH_MAX, Size};
 use super::hints;
-use super::marks::{Mark, Marks};
+use super::merge_tags::{MergeTag, MergeTags};
 use super::text::SyntaxError;
 use super::write::{is_null, is_plain};
-use crate::compose::tree::{At, Key, Node, Value};
+use crate::compose::tree::{Key, Location, Node, Value};
 use granit_parser::{ErrorKind, Event, Marker, Parser, ScalarStyle, ScanError, Span, Tag};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -16,7 +16,7 @@ pub fn parse(
     file: &Arc<str>,
     text: &str,
     budget: &mut Budget,
-    marks: &mut Marks,
+    marks: &mut MergeTags,
 ) -> Result<Vec<Node>, SyntaxError> {
     let options = granit_parser::options! {
         emit_comments: false,
@@ -26,17 +26,18 @@ pub fn parse(
     let mut builder =
         Builder { file, budget, marks, frames: Vec::new(), anchors: BTreeMap::new(), documents: Vec::new() };
     for event in Parser::new_from_str_with_options(text, options) {
-        let (event, span) = event.map_err(|error| fault(&error, text))?;
-        builder.on(event, span)?;
+        let (event, span) = event.map_err(|error| to_syntax_error(&error, text))?;
+        builder.handle_event(event, span)?;
     }
-    let nothing = || Node { at: At { file: file.clone(), line: 1, column: 1 }, value: Value::Null };
+    let nothing =
+        || Node { location: Location { file: file.clone(), line: 1, column: 1 }, value: Value::Null };
     Ok(if builder.documents.is_empty() { vec![nothing()] } else { builder.documents })
 }
 
 struct Builder<'a> {
     file: &'a Arc<str>,
     budget: &'a mut Budget,
-    marks: &'a mut Marks,
+    marks: &'a mut MergeTags,
     /// The open lists and mappings, outermost first.
     frames: Vec<Frame>,
     anchors: BTreeMap<usize, (Node, Size)>,
@@ -45,22 +46,22 @@ struct Builder<'a> {
 
 /// An open list or mapping, with its anchor ID or 0.
 enum Frame {
-    List { at: At, anchor: usize, items: Vec<Node> },
-    Map { at: At, anchor: usize, entries: Entries },
+    List { at: Location, anchor: usize, items: Vec<Node> },
+    Map { at: Location, anchor: usize, entries: Entries },
 }
 
 #[derive(Default)]
 struct Entries {
-    done: Vec<(Key, Node)>,
+    finished: Vec<(Key, Node)>,
     /// The lines of the keys so far.
-    lines: BTreeMap<String, usize>,
+    key_lines: BTreeMap<String, usize>,
     /// The key whose value comes next.
-    next: Option<Next>,
+    next: Option<Expecting>,
     /// The mappings merged in with `<<`, highest precedence first.
     merged: Vec<Node>,
 }
 
-enum Next {
+enum Expecting {
     Value(Key),
     /// The value of `<<`.
     Merged,
@@ -68,20 +69,20 @@ enum Next {
 
 /// The meaning of a tag.
 #[derive(PartialEq)]
-enum Meaning {
+enum TagKind {
     /// The tag adds nothing to the scalar's text.
     Nothing,
     Text,
-    Mark(Mark),
+    Mark(MergeTag),
 }
 
 impl Builder<'_> {
-    fn on(&mut self, event: Event<'_>, span: Span) -> Result<(), SyntaxError> {
-        let at = self.at(span.tag_start.unwrap_or(span.start));
+    fn handle_event(&mut self, event: Event<'_>, span: Span) -> Result<(), SyntaxError> {
+        let at = self.location(span.tag_start.unwrap_or(span.start));
         match event {
             Event::Scalar(text, style, anchor, tag) => {
-                let meaning = self.meaning(tag.as_deref(), &at)?;
-                let is_string = style != ScalarStyle::Plain || meaning == Meaning::Text;
+                let meaning = self.resolve_tag(tag.as_deref(), &at)?;
+                let is_string = style != ScalarStyle::Plain || meaning == TagKind::Text;
                 let value = match !is_string && is_null(&text) {
                     true => Value::Null,
                     false => {
@@ -89,22 +90,22 @@ impl Builder<'_> {
                         Value::Text { text: text.into_owned(), quoted }
                     }
                 };
-                self.add(Node { at, value }, anchor)
+                self.add(Node { location: at, value }, anchor)
             }
             Event::SequenceStart(_, anchor, tag) => {
-                self.meaning(tag.as_deref(), &at)?;
+                self.resolve_tag(tag.as_deref(), &at)?;
                 self.begin(Frame::List { at, anchor, items: Vec::new() })
             }
             Event::MappingStart(_, anchor, tag) => {
-                self.meaning(tag.as_deref(), &at)?;
+                self.resolve_tag(tag.as_deref(), &at)?;
                 self.begin(Frame::Map { at, anchor, entries: Entries::default() })
             }
             Event::SequenceEnd | Event::MappingEnd => match self.frames.pop() {
                 Some(Frame::List { at, anchor, items }) => {
-                    self.add(Node { at, value: Value::List(items) }, anchor)
+                    self.add(Node { location: at, value: Value::List(items) }, anchor)
                 }
                 Some(Frame::Map { at, anchor, entries }) => {
-                    self.add(Node { at, value: Value::Map(entries.whole()) }, anchor)
+                    self.add(Node { location: at, value: Value::Map(entries.into_merged()) }, anchor)
                 }
                 None => Ok(()),
             },
@@ -114,39 +115,39 @@ impl Builder<'_> {
                     SyntaxError::new(at.line, "the alias refers to an anchor that contains it")
                 })?;
                 if self.frames.len() + size.depth > DEPTH_MAX {
-                    return Err(too_deep(at.line));
+                    return Err(too_deep_error(at.line));
                 }
                 self.budget.take(*size).map_err(|text| SyntaxError::new(at.line, text))?;
                 let node = node.clone();
-                self.place(node, at.line)
+                self.insert_value(node, at.line)
             }
             _ => Ok(()),
         }
     }
 
-    fn at(&self, marker: Marker) -> At {
-        At { file: self.file.clone(), line: marker.line(), column: marker.col() + 1 }
+    fn location(&self, marker: Marker) -> Location {
+        Location { file: self.file.clone(), line: marker.line(), column: marker.col() + 1 }
     }
 
     fn begin(&mut self, frame: Frame) -> Result<(), SyntaxError> {
         let (Frame::List { at, .. } | Frame::Map { at, .. }) = &frame;
         if self.frames.len() >= DEPTH_MAX {
-            return Err(too_deep(at.line));
+            return Err(too_deep_error(at.line));
         }
         self.frames.push(frame);
         Ok(())
     }
 
     /// Records a merge tag, and rejects tags that are not valid in a Compose file.
-    fn meaning(&mut self, tag: Option<&Tag>, at: &At) -> Result<Meaning, SyntaxError> {
+    fn resolve_tag(&mut self, tag: Option<&Tag>, at: &Location) -> Result<TagKind, SyntaxError> {
         let Some(tag) = tag else {
-            return Ok(Meaning::Nothing);
+            return Ok(TagKind::Nothing);
         };
         let meaning = match (tag.core_suffix(), tag.original().as_str()) {
-            (Some("str"), _) | (None, "!") => Meaning::Text,
-            (Some(_), _) => Meaning::Nothing,
-            (None, "!reset") => Meaning::Mark(Mark::Reset),
-            (None, "!override") => Meaning::Mark(Mark::Override),
+            (Some("str"), _) | (None, "!") => TagKind::Text,
+            (Some(_), _) => TagKind::Nothing,
+            (None, "!reset") => TagKind::Mark(MergeTag::Reset),
+            (None, "!override") => TagKind::Mark(MergeTag::Override),
             (None, other) => {
                 let text = format!(
                     "unknown tag `{other}`; expected `!reset` or `!override`, and a string that \
@@ -155,7 +156,7 @@ impl Builder<'_> {
                 return Err(SyntaxError::new(at.line, text));
             }
         };
-        if let Meaning::Mark(mark) = meaning {
+        if let TagKind::Mark(mark) = meaning {
             self.marks.set(at, mark);
         }
         Ok(meaning)
@@ -163,20 +164,20 @@ impl Builder<'_> {
 
     /// Adds a completed value.
     fn add(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
-        let line = node.at.line;
+        let line = node.location.line;
         let bytes = node.text().map_or(0, str::len);
         let mut taken = self.budget.take(Size { nodes: 1, bytes, depth: 0 });
         if anchor != 0 {
-            let size = Size::of(&node);
+            let size = Size::measure(&node);
             taken = taken.and_then(|()| self.budget.take(size));
             self.anchors.insert(anchor, (node.clone(), size));
         }
         taken.map_err(|text| SyntaxError::new(line, text))?;
-        self.place(node, line)
+        self.insert_value(node, line)
     }
 
     /// Inserts a value into its parent. `line` is the line where it is used.
-    fn place(&mut self, node: Node, line: usize) -> Result<(), SyntaxError> {
+    fn insert_value(&mut self, node: Node, line: usize) -> Result<(), SyntaxError> {
         match self.frames.last_mut() {
             Some(Frame::List { items, .. }) => items.push(node),
             Some(Frame::Map { entries, .. }) => entries.add(node, line)?,
@@ -190,14 +191,14 @@ impl Builder<'_> {
 impl Entries {
     fn add(&mut self, node: Node, line: usize) -> Result<(), SyntaxError> {
         match self.next.take() {
-            Some(Next::Value(key)) => self.done.push((key, node)),
-            Some(Next::Merged) => self.merge(node, line)?,
+            Some(Expecting::Value(key)) => self.finished.push((key, node)),
+            Some(Expecting::Merged) => self.merge(node, line)?,
             None => self.next = Some(self.key(node, line)?),
         }
         Ok(())
     }
 
-    fn key(&mut self, node: Node, line: usize) -> Result<Next, SyntaxError> {
+    fn key(&mut self, node: Node, line: usize) -> Result<Expecting, SyntaxError> {
         let (name, quoted) = match node.value {
             Value::Text { text, quoted } => (text, quoted),
             Value::Null => return Err(SyntaxError::new(line, "the key before the colon is missing")),
@@ -208,13 +209,13 @@ impl Entries {
             }
         };
         if name == "<<" && !quoted {
-            return Ok(Next::Merged);
+            return Ok(Expecting::Merged);
         }
-        if let Some(first) = self.lines.insert(name.clone(), line) {
+        if let Some(first) = self.key_lines.insert(name.clone(), line) {
             let text = format!("duplicate key `{name}`, first defined on line {first}; remove one of them");
             return Err(SyntaxError::new(line, text));
         }
-        Ok(Next::Value(Key { name, at: At { line, ..node.at } }))
+        Ok(Expecting::Value(Key { name, location: Location { line, ..node.location } }))
     }
 
     fn merge(&mut self, node: Node, line: usize) -> Result<(), SyntaxError> {
@@ -236,28 +237,28 @@ impl Entries {
     }
 
     /// All entries, including merged ones. The mapping's own entries take precedence, followed by the earliest source.
-    fn whole(mut self) -> Vec<(Key, Node)> {
+    fn into_merged(mut self) -> Vec<(Key, Node)> {
         for source in self.merged {
             let Value::Map(entries) = source.value else { continue };
             for (key, value) in entries {
-                if let Entry::Vacant(vacant) = self.lines.entry(key.name.clone()) {
-                    vacant.insert(key.at.line);
-                    self.done.push((key, value));
+                if let Entry::Vacant(vacant) = self.key_lines.entry(key.name.clone()) {
+                    vacant.insert(key.location.line);
+                    self.finished.push((key, value));
                 }
             }
         }
-        self.done
+        self.finished
     }
 }
 
-fn too_deep(line: usize) -> SyntaxError {
+fn too_deep_error(line: usize) -> SyntaxError {
     SyntaxError::new(line, format!("lists and mappings are nested more than {DEPTH_MAX} levels deep"))
 }
 
 /// Turns a parser error into a message that suggests a fix.
-fn fault(error: &ScanError, text: &str) -> SyntaxError {
+fn to_syntax_error(error: &ScanError, text: &str) -> SyntaxError {
     let line = error.marker().line().max(1);
-    if let Some(mistake) = hints::mistake(text, line) {
+    if let Some(mistake) = hints::diagnose_typo(text, line) {
         return mistake;
     }
     let message = match error.kind() {
@@ -294,7 +295,7 @@ fn fault(error: &ScanError, text: &str) -> SyntaxError {
         | ErrorKind::InvalidIndentation => {
             "inconsistent indentation; the entries of a list or mapping must start in the same column".to_owned()
         }
-        ErrorKind::RecursionLimitExceeded => return too_deep(line),
+        ErrorKind::RecursionLimitExceeded => return too_deep_error(line),
         kind => format!("invalid YAML: {kind}"),
     };
     SyntaxError::new(line, message)
@@ -306,7 +307,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<String, SyntaxError> {
-        let (mut budget, mut marks) = (Budget::default(), Marks::default());
+        let (mut budget, mut marks) = (Budget::default(), MergeTags::default());
         parse(&"compose.yaml".into(), text, &mut budget, &mut marks)
             .map(|documents| documents.iter().map(write).collect())
     }

@@ -8,8 +8,8 @@ use rswarm_control::model::{
 };
 use std::time::Duration;
 
-pub(super) fn spec(from: &mut Fields, before: &ContainerSpec) -> ContainerSpec {
-    from.only("Isolation", &["default"]);
+pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> ContainerSpec {
+    from.accept_only("Isolation", &["default"]);
     let named = from.text("Image").unwrap_or_default();
     // Clients that change something else send the image as it was shown: with its digest.
     let (image, image_digest) = match named == before.pinned_image() {
@@ -20,32 +20,33 @@ pub(super) fn spec(from: &mut Fields, before: &ContainerSpec) -> ContainerSpec {
         name: before.name.clone(),
         image,
         image_digest,
-        command: from.texts("Command"),
-        args: from.texts("Args"),
-        env: env(from),
-        labels: from.pairs("Labels"),
+        command: from.strings("Command"),
+        args: from.strings("Args"),
+        env: parse_env(from),
+        labels: from.string_map("Labels"),
         hostname: from.text("Hostname"),
         user: from.text("User"),
         workdir: from.text("Dir"),
         mounts: from.objects("Mounts", |from, _| mount(from, &before.mounts)),
         stop_signal: from.text("StopSignal"),
         stop_grace: from.duration("StopGracePeriod").unwrap_or(ContainerSpec::new("").stop_grace),
-        read_only: from.flag("ReadOnly"),
-        init: from.flag("Init"),
-        tty: from.flag("TTY"),
-        health: from.object("Healthcheck", health),
-        keeps_unhealthy: from.kept("KeepUnhealthy", &before.keeps_unhealthy, Fields::flag),
-        readiness: from.kept("Readiness", &before.readiness, |from, key| from.object(key, readiness)),
+        read_only: from.boolean("ReadOnly"),
+        init: from.boolean("Init"),
+        tty: from.boolean("TTY"),
+        health: from.object("Healthcheck", parse_healthcheck),
+        keeps_unhealthy: from.read_or_keep("KeepUnhealthy", &before.keeps_unhealthy, Fields::boolean),
+        readiness: from
+            .read_or_keep("Readiness", &before.readiness, |from, key| from.object(key, parse_readiness)),
         options: profile::options(from, &before.options),
     }
 }
 
-fn env(from: &mut Fields) -> Vec<EnvVar> {
-    let texts = from.texts("Env");
+fn parse_env(from: &mut Fields) -> Vec<EnvVar> {
+    let texts = from.strings("Env");
     let variable = |text: String| match text.split_once('=') {
         Some((name, value)) => Some(EnvVar { name: name.into(), value: value.into() }),
         None => {
-            from.note("Env", format!("`{text}` has no value; the image's value is used, if it has one"));
+            from.warn("Env", format!("`{text}` has no value; the image's value is used, if it has one"));
             None
         }
     };
@@ -57,17 +58,19 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
     from.skip(&["Consistency"]);
     let source = from.text("Source").unwrap_or_default();
     let target = from.text("Target").unwrap_or_default();
-    let read_only = from.flag("ReadOnly");
+    let read_only = from.boolean("ReadOnly");
     // Docker's clients drop keys that they do not know.
     let former = before.iter().find(|former| match former {
         Mount::Bind { source: known, .. } | Mount::Volume { source: known, .. } => *known == source,
         Mount::Tmpfs { .. } => false,
     });
-    let scope = from.parsed("Scope", crate::short::scope).or(former.map(Mount::scope)).unwrap_or_default();
+    let scope =
+        from.parse_with("Scope", crate::short::parse_scope).or(former.map(Mount::scope)).unwrap_or_default();
     match from.text("Type").map(|kind| kind.to_ascii_lowercase()).as_deref() {
         None | Some("bind") => {
-            let named = |text: &str| Propagation::named(text).ok_or("expected rprivate, rslave or rshared");
-            let propagation = from.object("BindOptions", |from| from.parsed("Propagation", named));
+            let named =
+                |text: &str| Propagation::from_name(text).ok_or("expected rprivate, rslave or rshared");
+            let propagation = from.object("BindOptions", |from| from.parse_with("Propagation", named));
             Some(Mount::Bind {
                 source,
                 target,
@@ -77,7 +80,7 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
             })
         }
         Some("volume") => {
-            let (no_copy, spec) = from.object("VolumeOptions", volume);
+            let (no_copy, spec) = from.object("VolumeOptions", parse_volume_options);
             let former = before.iter().filter(|former| former.target() == target).find_map(Mount::upload);
             let upload = former.filter(|(volume, _)| *volume == source).map(|(_, upload)| upload.clone());
             let digest = from.object("Upload", |from| from.text("Path").and(from.text("Digest")));
@@ -100,9 +103,9 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
                 target,
                 size_bytes: from.count("SizeBytes"),
                 mode: from.count("Mode"),
-                exec: from.switch("Options", ["noexec", "exec"]),
-                uid: from.kept("UID", &uid, id),
-                gid: from.kept("GID", &gid, id),
+                exec: from.toggle_option("Options", ["noexec", "exec"]),
+                uid: from.read_or_keep("UID", &uid, id),
+                gid: from.read_or_keep("GID", &gid, id),
             }))
         }
         _ => {
@@ -112,32 +115,33 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
     }
 }
 
-fn volume(from: &mut Fields) -> (bool, VolumeSpec) {
+fn parse_volume_options(from: &mut Fields) -> (bool, VolumeSpec) {
     let options = from.object("DriverConfig", |from| {
-        from.only("Name", &["local"]);
-        from.pairs("Options")
+        from.accept_only("Name", &["local"]);
+        from.string_map("Options")
     });
-    (from.flag("NoCopy"), VolumeSpec { labels: from.pairs("Labels"), options })
+    (from.boolean("NoCopy"), VolumeSpec { labels: from.string_map("Labels"), options })
 }
 
 /// A nonzero duration. Zero selects the default.
-fn time(from: &mut Fields, key: &str) -> Option<Duration> {
+fn nonzero_duration(from: &mut Fields, key: &str) -> Option<Duration> {
     from.duration(key).filter(|time| !time.is_zero())
 }
 
-fn health(from: &mut Fields) -> HealthSpec {
+fn parse_healthcheck(from: &mut Fields) -> HealthSpec {
     HealthSpec {
-        test: test(from),
-        interval: time(from, "Interval"),
-        timeout: time(from, "Timeout"),
+        test: parse_health_test(from),
+        interval: nonzero_duration(from, "Interval"),
+        timeout: nonzero_duration(from, "Timeout"),
         retries: from.count("Retries"),
-        start_period: time(from, "StartPeriod"),
-        start_interval: time(from, "StartInterval"),
+        start_period: nonzero_duration(from, "StartPeriod"),
+        start_interval: nonzero_duration(from, "StartInterval"),
     }
 }
 
-fn readiness(from: &mut Fields) -> Option<Readiness> {
-    let (test, interval, timeout) = (test(from), from.duration("Interval"), from.duration("Timeout"));
+fn parse_readiness(from: &mut Fields) -> Option<Readiness> {
+    let (test, interval, timeout) =
+        (parse_health_test(from), from.duration("Interval"), from.duration("Timeout"));
     let retries = from.number("Retries");
     let HealthTest::Probe(probe) = test else { return None };
     let default = Readiness::new(probe);
@@ -149,8 +153,8 @@ fn readiness(from: &mut Fields) -> Option<Readiness> {
     })
 }
 
-fn test(from: &mut Fields) -> HealthTest {
-    parse_test(&from.texts("Test")).unwrap_or_else(|why| {
+fn parse_health_test(from: &mut Fields) -> HealthTest {
+    parse_test(&from.strings("Test")).unwrap_or_else(|why| {
         from.reject("Test", why);
         HealthTest::Image
     })

@@ -4,22 +4,22 @@ use crate::docker::fields::Fields;
 use crate::draft::ContentDraft;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use rswarm_control::model::{ContentKind, Opaque};
+use rswarm_control::model::{ContentKind, RedactedBytes};
 
-pub(super) fn draft(from: &mut Fields, kind: ContentKind) -> ContentDraft {
+pub(super) fn parse_content_draft(from: &mut Fields, kind: ContentKind) -> ContentDraft {
     // The decoder's error would leak part of the data.
     let decoded = |text: &str| BASE64_STANDARD.decode(text).map_err(|_| "invalid Base64");
-    let template = from.object("Templating", |from| from.parsed("Name", language));
+    let template = from.object("Templating", |from| from.parse_with("Name", check_template_driver));
     ContentDraft {
         kind,
         name: from.text("Name").unwrap_or_default(),
-        labels: from.pairs("Labels"),
+        labels: from.string_map("Labels"),
         template: template.is_some(),
-        bytes: Opaque(from.parsed("Data", decoded).unwrap_or_default().into()),
+        bytes: RedactedBytes(from.parse_with("Data", decoded).unwrap_or_default().into()),
     }
 }
 
-fn language(name: &str) -> Result<(), String> {
+fn check_template_driver(name: &str) -> Result<(), String> {
     match name {
         "golang" => Ok(()),
         _ => Err(format!("template driver `{name}` is not supported; use golang")),
@@ -36,7 +36,7 @@ mod tests {
     fn requests_of_dockers_command_line_are_read() {
         let json = json!({ "Name": "app_conf", "Labels": { "a": "b" }, "Data": "bGlzdGVuIDgwCg==",
                            "Templating": { "Name": "golang", "Options": null } });
-        let (draft, notes) = read::content(&json, ContentKind::Config).expect("it is a config");
+        let (draft, notes) = read::parse_content(&json, ContentKind::Config).expect("it is a config");
         assert_eq!((draft.name.as_str(), &*draft.bytes.0), ("app_conf", &b"listen 80\n"[..]));
         assert!(draft.template && draft.labels["a"] == "b" && notes.is_empty());
     }
@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn a_refusal_does_not_quote_the_bytes() {
         let json = json!({ "Name": "key", "Data": "hunter2!", "Driver": { "Name": "vault" } });
-        let rejected = read::content(&json, ContentKind::Secret).expect_err("it is wrong").to_string();
+        let rejected = read::parse_content(&json, ContentKind::Secret).expect_err("it is wrong").to_string();
         assert!(rejected.contains("Data: invalid Base64"), "{rejected}");
         assert!(
             rejected.contains("Driver: not supported by rswarm") && !rejected.contains("hunter2"),

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// How to interpret an absent rswarm-only key.
 #[derive(Clone, Copy, Debug)]
-pub enum Absent<'a> {
+pub enum AbsentKeys<'a> {
     /// Use the default: a Docker client is creating a service.
     Default,
     /// Treat it as empty: rswarm wrote the JSON, and omits empty values.
@@ -31,8 +31,8 @@ pub enum Absent<'a> {
     Kept(&'a ServiceSpec),
 }
 
-impl Absent<'_> {
-    fn spec(self) -> ServiceSpec {
+impl AbsentKeys<'_> {
+    fn base_spec(self) -> ServiceSpec {
         let update = match self {
             Self::Kept(spec) => return spec.clone(),
             Self::Default => UpdateConfig::default(),
@@ -57,27 +57,30 @@ impl Absent<'_> {
 ///
 /// # Errors
 /// If a value is invalid or not supported.
-pub fn service(json: &Json, absent: Absent) -> Result<(ServiceDraft, Vec<Note>), Rejection> {
-    let before = absent.spec();
-    fields::read(json, |from| service::spec(from, &before))
+pub fn parse_service(json: &Json, absent: AbsentKeys) -> Result<(ServiceDraft, Vec<Note>), Rejection> {
+    let before = absent.base_spec();
+    fields::read(json, |from| service::parse_spec(from, &before))
 }
 
-/// Like [`service`], and also returns the request with its keys in their canonical case, for its
+/// Like [`parse_service`], and also returns the request with its keys in their canonical case, for its
 /// [spelling](super::spelling).
 ///
 /// # Errors
-/// As for [`service`].
-pub fn submitted_service(json: &Json, absent: Absent) -> Result<(ServiceDraft, Json, Vec<Note>), Rejection> {
-    let before = absent.spec();
-    fields::read_canonical(json, |from| service::spec(from, &before))
+/// As for [`parse_service`].
+pub fn parse_submitted_service(
+    json: &Json,
+    absent: AbsentKeys,
+) -> Result<(ServiceDraft, Json, Vec<Note>), Rejection> {
+    let before = absent.base_spec();
+    fields::read_canonical(json, |from| service::parse_spec(from, &before))
 }
 
 /// Reads a network: the body of `networks/create`, or what `network inspect` shows.
 ///
 /// # Errors
 /// If a value is invalid or not supported.
-pub fn network(json: &Json) -> Result<(NetworkSpec, Vec<Note>), Rejection> {
-    fields::read(json, network::spec)
+pub fn parse_network(json: &Json) -> Result<(NetworkSpec, Vec<Note>), Rejection> {
+    fields::read(json, network::parse_spec)
 }
 
 /// Reads a secret or a config with its bytes: the body of `secrets/create` or `configs/create`, or what
@@ -85,20 +88,21 @@ pub fn network(json: &Json) -> Result<(NetworkSpec, Vec<Note>), Rejection> {
 ///
 /// # Errors
 /// If a value is invalid or not supported.
-pub fn content(json: &Json, kind: ContentKind) -> Result<(ContentDraft, Vec<Note>), Rejection> {
-    fields::read(json, |from| content::draft(from, kind))
+pub fn parse_content(json: &Json, kind: ContentKind) -> Result<(ContentDraft, Vec<Note>), Rejection> {
+    fields::read(json, |from| content::parse_content_draft(from, kind))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use rswarm_control::model::{
-        FailureAction, HOST_GATEWAY_ADDR, HealthTest, Mount, PortMode, Preference, Probe, RestartCondition,
+        FailureAction, HOST_GATEWAY_ADDR, HealthTest, Mount, PlacementPreference, PortMode, Probe,
+        RestartCondition,
     };
     use serde_json::json;
 
     fn rejected(json: &Json) -> String {
-        service(json, Absent::Default).expect_err("it asks for something else").to_string()
+        parse_service(json, AbsentKeys::Default).expect_err("it asks for something else").to_string()
     }
 
     /// A minimal service, with `value` added at the JSON pointer `part`.
@@ -148,7 +152,7 @@ mod tests {
             "UpdateConfig": { "Parallelism": 2, "FailureAction": "rollback", "MaxFailureRatio": 0.1, "Order": "" },
             "EndpointSpec": { "Ports": [{ "Name": "http", "TargetPort": 80, "PublishMode": "host" }] },
         });
-        let (draft, notes) = service(&json, Absent::Default).expect("it is a service");
+        let (draft, notes) = parse_service(&json, AbsentKeys::Default).expect("it is a service");
         let notes: Vec<String> = notes.iter().map(ToString::to_string).collect();
         assert_eq!(
             notes,
@@ -181,7 +185,7 @@ mod tests {
             (task.restart.condition, task.restart.delay),
             (RestartCondition::OnFailure, Duration::from_secs(5))
         );
-        assert!(matches!(task.placement.preferences[..], [Preference::Spread(_)]));
+        assert!(matches!(task.placement.preferences[..], [PlacementPreference::Spread(_)]));
         assert_eq!(task.resources.bounds.pids, Some(50));
     }
 
@@ -264,18 +268,18 @@ mod tests {
     fn a_client_that_drops_the_version_of_a_secret_keeps_it() {
         let secret = json!([{ "SecretID": "000000000000s", "SecretName": "key", "Version": 2, "OnChange": "none",
                               "File": { "Name": "key", "UID": "0", "GID": "0", "Mode": 292 } }]);
-        let spec = |secrets: Json, absent: Absent| {
+        let spec = |secrets: Json, absent: AbsentKeys| {
             let json = with("/TaskTemplate/ContainerSpec/Secrets", secrets);
-            service(&json, absent).expect("it is a service").0.spec
+            parse_service(&json, absent).expect("it is a service").0.spec
         };
-        let before = spec(secret.clone(), Absent::Empty);
+        let before = spec(secret.clone(), AbsentKeys::Empty);
         let mut shortened = secret;
         let file = shortened[0].as_object_mut().expect("an object");
         file.remove("Version");
         file.remove("OnChange");
-        assert_eq!(spec(shortened.clone(), Absent::Kept(&before)), before);
+        assert_eq!(spec(shortened.clone(), AbsentKeys::Kept(&before)), before);
         shortened[0]["SecretID"] = json!("000000000000t");
-        let other = spec(shortened, Absent::Kept(&before));
+        let other = spec(shortened, AbsentKeys::Kept(&before));
         assert_eq!(
             other.task.containers[0].options.secrets[0].version, 0,
             "another secret: the current version"
@@ -290,7 +294,8 @@ mod tests {
             (json!({ "global": {} }), Mode::Global),
             (json!({ "globaljob": {} }), Mode::GlobalJob { deadline: Duration::ZERO }),
         ] {
-            let (draft, _) = service(&with("/mode", json), Absent::Default).expect("it is a service");
+            let (draft, _) =
+                parse_service(&with("/mode", json), AbsentKeys::Default).expect("it is a service");
             assert_eq!(draft.spec.mode, mode);
         }
         for json in [json!({ "Global": {}, "Replicated": {} }), json!({ "global-job": {} })] {
@@ -303,7 +308,7 @@ mod tests {
     fn empty_settings_of_other_engines_say_nothing() {
         let json =
             with("/TaskTemplate/PluginSpec", json!({ "Name": "", "Privileges": [], "Disabled": false }));
-        assert!(service(&json, Absent::Default).is_ok());
+        assert!(parse_service(&json, AbsentKeys::Default).is_ok());
     }
 
     #[test]
@@ -315,12 +320,12 @@ mod tests {
             "ConfigFrom": { "Network": "" }, "Containers": null, "Labels": { "a": "b" },
             "Options": { "com.docker.network.driver.overlay.vxlanid_list": "4097", "encrypted": "" },
         });
-        let (spec, notes) = network(&json).expect("it is a network");
+        let (spec, notes) = parse_network(&json).expect("it is a network");
         assert_eq!((spec.name.as_str(), spec.mtu, spec.attachable), ("front", None, true));
         assert_eq!(spec.subnet.map(|subnet| subnet.to_string()).as_deref(), Some("10.44.0.0/24"));
         assert_eq!(notes.len(), 2);
         let bridge = json!({ "Name": "bridge", "Driver": "bridge", "Scope": "local", "EnableIPv6": true });
-        let rejected = network(&bridge).expect_err("there are only overlays").to_string();
+        let rejected = parse_network(&bridge).expect_err("there are only overlays").to_string();
         assert!(
             rejected.contains("Driver: invalid value `bridge`") && rejected.contains("EnableIPv6"),
             "{rejected}"

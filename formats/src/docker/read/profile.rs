@@ -1,7 +1,7 @@
 //! Additional container options.
 
 use crate::docker::fields::Fields;
-use crate::short::{capability, host_address, on_change};
+use crate::short::{normalize_capability, on_change, parse_host_address};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use rswarm_control::ContentId;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The keys that Docker clients do not know. If one is absent, the option keeps its previous value.
-const OWN: [&str; 9] = [
+const EXTENSION_KEYS: [&str; 9] = [
     "Devices",
     "ShmSize",
     "UsernsMode",
@@ -26,7 +26,7 @@ const OWN: [&str; 9] = [
 /// Reads a field that has a key of its own.
 macro_rules! field {
     ($from:ident, $before:ident, $options:ident.$field:ident [$key:literal $(by $function:ident)?]) => {
-        $options.$field = value($from, $key, &$before.$field)
+        $options.$field = parse_value($from, $key, &$before.$field)
     };
     ($($other:tt)+) => {};
 }
@@ -40,9 +40,9 @@ macro_rules! read {
         pub(super) fn options(from: &mut Fields, before: &RuntimeOptions) -> RuntimeOptions {
             let mut profile = RuntimeOptions { log: LogDriver::default(), host_network: false, ..before.clone() };
             $(field!(from, before, profile.$field $json);)+
-            privileges(from, &mut profile);
+            parse_privileges(from, &mut profile);
             for name in profile.cap_add.iter_mut().chain(&mut profile.cap_drop) {
-                *name = capability(name);
+                *name = normalize_capability(name);
             }
             keep_versions(&mut profile.secrets, &before.secrets);
             keep_versions(&mut profile.configs, &before.configs);
@@ -52,8 +52,8 @@ macro_rules! read {
 }
 rswarm_control::RuntimeOptions!(read);
 
-fn value<T: Read + Clone>(from: &mut Fields, key: &str, before: &T) -> T {
-    if OWN.contains(&key) { from.kept(key, before, T::read) } else { T::read(from, key) }
+fn parse_value<T: Read + Clone>(from: &mut Fields, key: &str, before: &T) -> T {
+    if EXTENSION_KEYS.contains(&key) { from.read_or_keep(key, before, T::read) } else { T::read(from, key) }
 }
 
 /// A field type that can be parsed.
@@ -71,28 +71,28 @@ macro_rules! types {
     )+};
 }
 types! {
-    bool = |from, key| from.flag(key);
+    bool = |from, key| from.boolean(key);
     i32 = |from, key| from.number(key).unwrap_or_default();
     Option<u64> = |from, key| from.count(key);
     String = |from, key| from.text(key).unwrap_or_default();
-    Vec<String> = |from, key| from.texts(key);
-    BTreeMap<String, String> = |from, key| from.pairs(key);
-    Vec<(String, IpAddr)> = |from, key| from.each(key, hosts).concat();
+    Vec<String> = |from, key| from.strings(key);
+    BTreeMap<String, String> = |from, key| from.string_map(key);
+    Vec<(String, IpAddr)> = |from, key| from.parse_each(key, parse_hosts_line).concat();
     DnsConfig = |from, key| from.object(key, |from| DnsConfig {
-        servers: from.each("Nameservers", str::parse),
-        search: from.texts("Search"),
-        options: from.texts("Options"),
+        servers: from.parse_each("Nameservers", str::parse),
+        search: from.strings("Search"),
+        options: from.strings("Options"),
     });
-    BTreeMap<String, Ulimit> = |from, key| from.objects(key, |from, _| Some(ulimit(from))).into_iter().collect();
-    Vec<Device> = |from, key| from.objects(key, |from, _| Some(device(from)));
+    BTreeMap<String, Ulimit> = |from, key| from.objects(key, |from, _| Some(parse_ulimit(from))).into_iter().collect();
+    Vec<Device> = |from, key| from.objects(key, |from, _| Some(parse_device(from)));
     Vec<ContentFile> = |from, key| {
         let kind = key.trim_end_matches('s');
-        from.objects(key, |from, _| Some(file(from, kind)))
+        from.objects(key, |from, _| Some(parse_file_reference(from, kind)))
     };
-    Userns = |from, key| userns(from, key);
+    Userns = |from, key| parse_userns(from, key);
 }
 
-fn privileges(from: &mut Fields, profile: &mut RuntimeOptions) {
+fn parse_privileges(from: &mut Fields, profile: &mut RuntimeOptions) {
     let (seccomp, apparmor) = from.object("Privileges", |from| {
         // This is the default for all containers.
         from.skip(&["NoNewPrivileges"]);
@@ -100,8 +100,8 @@ fn privileges(from: &mut Fields, profile: &mut RuntimeOptions) {
             "default" | "disabled" => Ok(mode == "disabled"),
             _ => Err("expected default or disabled".to_owned()),
         };
-        let apparmor = from.object("AppArmor", |from| from.parsed("Mode", is_disabled));
-        (from.object("Seccomp", seccomp), apparmor)
+        let apparmor = from.object("AppArmor", |from| from.parse_with("Mode", is_disabled));
+        (from.object("Seccomp", parse_seccomp), apparmor)
     });
     profile.seccomp = seccomp;
     if apparmor == Some(true) {
@@ -112,16 +112,16 @@ fn privileges(from: &mut Fields, profile: &mut RuntimeOptions) {
 }
 
 /// Reads a secret or config reference. `kind` is the prefix of its ID and name keys.
-fn file(from: &mut Fields, kind: &str) -> ContentFile {
+fn parse_file_reference(from: &mut Fields, kind: &str) -> ContentFile {
     let name = from.text(&format!("{kind}Name")).unwrap_or_default();
     // An ID from another cluster is meaningless here, but the name is still valid.
     let content = from.text(&format!("{kind}ID")).and_then(|id| id.parse().ok()).unwrap_or_default();
-    let on_change = from.parsed("OnChange", on_change);
+    let on_change = from.parse_with("OnChange", on_change);
     let file = from.object("File", |from| ContentFile {
         target: from.text("Name").unwrap_or_default(),
-        uid: from.parsed("UID", number).unwrap_or_default(),
-        gid: from.parsed("GID", number).unwrap_or_default(),
-        mode: from.number("Mode").unwrap_or(ContentFile::MODE),
+        uid: from.parse_with("UID", parse_number).unwrap_or_default(),
+        gid: from.parse_with("GID", parse_number).unwrap_or_default(),
+        mode: from.number("Mode").unwrap_or(ContentFile::DEFAULT_MODE),
         ..ContentFile::default()
     });
     let target = if file.target == name { String::new() } else { file.target.clone() };
@@ -152,12 +152,12 @@ fn keep_versions(files: &mut [ContentFile], before: &[ContentFile]) {
     }
 }
 
-fn number(text: &str) -> Result<u32, String> {
+fn parse_number(text: &str) -> Result<u32, String> {
     text.parse().map_err(|_| format!("`{text}` is not a numeric user or group ID"))
 }
 
-fn seccomp(from: &mut Fields) -> Seccomp {
-    let text = from.parsed("Profile", |text| {
+fn parse_seccomp(from: &mut Fields) -> Seccomp {
+    let text = from.parse_with("Profile", |text| {
         let bytes = BASE64_STANDARD.decode(text).map_err(|error| error.to_string())?;
         String::from_utf8(bytes).map_err(|error| error.to_string())
     });
@@ -172,7 +172,7 @@ fn seccomp(from: &mut Fields) -> Seccomp {
     }
 }
 
-fn userns(from: &mut Fields, key: &str) -> Userns {
+fn parse_userns(from: &mut Fields, key: &str) -> Userns {
     match from.text(key).as_deref() {
         None | Some("host") => Userns::Host,
         Some("auto") => Userns::Auto,
@@ -184,15 +184,15 @@ fn userns(from: &mut Fields, key: &str) -> Userns {
 }
 
 /// A line of `/etc/hosts`: an address and its names.
-fn hosts(line: &str) -> Result<Vec<(String, IpAddr)>, String> {
+fn parse_hosts_line(line: &str) -> Result<Vec<(String, IpAddr)>, String> {
     let wrong = || format!("`{line}` is not ADDRESS NAME, for example 192.0.2.7 db");
     let mut words = line.split_whitespace();
-    let address: IpAddr = words.next().and_then(host_address).ok_or_else(wrong)?;
+    let address: IpAddr = words.next().and_then(parse_host_address).ok_or_else(wrong)?;
     let names: Vec<_> = words.map(|name| (name.to_owned(), address)).collect();
     if names.is_empty() { Err(wrong()) } else { Ok(names) }
 }
 
-fn ulimit(from: &mut Fields) -> (String, Ulimit) {
+fn parse_ulimit(from: &mut Fields) -> (String, Ulimit) {
     let mut limit = |key: &str| {
         let limit = from.number::<i64>(key).unwrap_or(0);
         u64::try_from(limit).unwrap_or(Ulimit::UNLIMITED)
@@ -201,7 +201,7 @@ fn ulimit(from: &mut Fields) -> (String, Ulimit) {
     (from.text("Name").unwrap_or_default(), ulimit)
 }
 
-fn device(from: &mut Fields) -> Device {
+fn parse_device(from: &mut Fields) -> Device {
     let source = from.text("PathOnHost").unwrap_or_default();
     let (target, access) = (from.text("PathInContainer"), from.text("CgroupPermissions"));
     if !source.starts_with('/') {

@@ -10,21 +10,21 @@ use rswarm_control::model::{Mode, UpdateConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(super) fn spec(from: &mut Fields, before: &ServiceSpec) -> ServiceDraft {
+pub(super) fn parse_spec(from: &mut Fields, before: &ServiceSpec) -> ServiceDraft {
     let (task, mut networks) = from.object("TaskTemplate", |from| {
-        let networks = from.objects("Networks", |from, _| joined(from));
-        (task::spec(from, &before.task), networks)
+        let networks = from.objects("Networks", |from, _| parse_attachment(from));
+        (task::parse_spec(from, &before.task), networks)
     });
     // Old clients name the networks here.
-    let older = from.objects("Networks", |from, _| joined(from));
+    let older = from.objects("Networks", |from, _| parse_attachment(from));
     if networks.is_empty() {
         networks = older;
     }
     let spec = ServiceSpec {
         name: from.text("Name").unwrap_or_else(|| before.name.clone()),
-        labels: from.pairs("Labels"),
+        labels: from.string_map("Labels"),
         mode: from.object("Mode", |from| {
-            let mode = mode(from, &before.mode);
+            let mode = parse_mode(from, &before.mode);
             from.reject_rest(
                 "a service has exactly one mode: Replicated, Global, ReplicatedJob or GlobalJob",
             );
@@ -33,22 +33,22 @@ pub(super) fn spec(from: &mut Fields, before: &ServiceSpec) -> ServiceDraft {
         task: Arc::new(task),
         update: update(from, "UpdateConfig", &before.update),
         rollback: update(from, "RollbackConfig", &before.rollback),
-        endpoint: from.object("EndpointSpec", |from| endpoint(from, &before.endpoint)),
+        endpoint: from.object("EndpointSpec", |from| parse_endpoint(from, &before.endpoint)),
         spelling: before.spelling.clone(),
-        depends_on: from.kept("DependsOn", &before.depends_on, dependencies),
-        optional_dependencies: from.kept(
+        depends_on: from.read_or_keep("DependsOn", &before.depends_on, parse_dependencies),
+        optional_dependencies: from.read_or_keep(
             "OptionalDependencies",
             &before.optional_dependencies,
-            |from, key| from.texts(key).into_iter().collect(),
+            |from, key| from.strings(key).into_iter().collect(),
         ),
     };
     ServiceDraft { spec, networks, fields: BTreeSet::new() }
 }
 
-fn dependencies(from: &mut Fields, key: &str) -> Dependencies {
+fn parse_dependencies(from: &mut Fields, key: &str) -> Dependencies {
     let all = [Condition::Started, Condition::Healthy, Condition::Completed];
     let mut found = Dependencies::new();
-    for (service, word) in from.pairs(key) {
+    for (service, word) in from.string_map(key) {
         if let Some(condition) = all.into_iter().find(|condition| condition.word() == word) {
             found.insert(service, condition);
         } else {
@@ -59,10 +59,10 @@ fn dependencies(from: &mut Fields, key: &str) -> Dependencies {
     found
 }
 
-fn joined(from: &mut Fields) -> Option<Joined> {
-    let aliases = from.texts("Aliases").into_iter().collect();
-    let address = from.parsed("IPv4Address", str::parse);
-    for option in from.pairs("DriverOpts").into_keys() {
+fn parse_attachment(from: &mut Fields) -> Option<Joined> {
+    let aliases = from.strings("Aliases").into_iter().collect();
+    let address = from.parse_with("IPv4Address", str::parse);
+    for option in from.string_map("DriverOpts").into_keys() {
         // These are the only options that Docker applies on an overlay network.
         if option.starts_with("com.docker.network.endpoint.") {
             from.reject(
@@ -70,7 +70,7 @@ fn joined(from: &mut Fields) -> Option<Joined> {
                 format!("`{option}` is not supported; set sysctls on the container instead"),
             );
         } else {
-            from.note("DriverOpts", format!("`{option}` has no effect on an overlay network"));
+            from.warn("DriverOpts", format!("`{option}` has no effect on an overlay network"));
         }
     }
     match from.text("Target") {
@@ -82,9 +82,9 @@ fn joined(from: &mut Fields) -> Option<Joined> {
     }
 }
 
-fn mode(from: &mut Fields, before: &Mode) -> Mode {
+fn parse_mode(from: &mut Fields, before: &Mode) -> Mode {
     let deadline = |from: &mut Fields| {
-        from.kept("Deadline", &before.deadline(), |from, key| from.duration(key).unwrap_or_default())
+        from.read_or_keep("Deadline", &before.deadline(), |from, key| from.duration(key).unwrap_or_default())
     };
     if from.has("Global") {
         from.object("Global", |_| Mode::Global)
@@ -96,7 +96,9 @@ fn mode(from: &mut Fields, before: &Mode) -> Mode {
             let completions = from.number("TotalCompletions").unwrap_or(most);
             // Docker has no value for "all", and shows the total number instead.
             let max_concurrent = match before {
-                Mode::ReplicatedJob { max_concurrent, .. } if most == before.concurrency() => *max_concurrent,
+                Mode::ReplicatedJob { max_concurrent, .. } if most == before.max_concurrency() => {
+                    *max_concurrent
+                }
                 _ if most == completions => 0,
                 _ => most,
             };
@@ -115,37 +117,38 @@ fn update(from: &mut Fields, key: &str, before: &UpdateConfig) -> UpdateConfig {
         parallelism: from.number("Parallelism").unwrap_or(parallelism),
         delay: from.duration("Delay").unwrap_or(usual.delay),
         monitor: from.duration("Monitor").unwrap_or(usual.monitor),
-        order: from.named("Order").unwrap_or(usual.order),
-        failure_action: from.named("FailureAction").unwrap_or(usual.failure_action),
-        max_failure_permille: from.share("MaxFailureRatio").unwrap_or(usual.max_failure_permille),
-        progress_deadline: from.kept("ProgressDeadline", &before.progress_deadline, |from, key| {
+        order: from.parse_enum("Order").unwrap_or(usual.order),
+        failure_action: from.parse_enum("FailureAction").unwrap_or(usual.failure_action),
+        max_failure_permille: from.permille("MaxFailureRatio").unwrap_or(usual.max_failure_permille),
+        progress_deadline: from.read_or_keep("ProgressDeadline", &before.progress_deadline, |from, key| {
             from.duration(key).unwrap_or_default()
         }),
-        healthy_time: from
-            .kept("HealthyTime", &before.healthy_time, |from, key| from.duration(key).unwrap_or_default()),
+        healthy_time: from.read_or_keep("HealthyTime", &before.healthy_time, |from, key| {
+            from.duration(key).unwrap_or_default()
+        }),
     })
 }
 
-fn endpoint(from: &mut Fields, before: &EndpointSpec) -> EndpointSpec {
+fn parse_endpoint(from: &mut Fields, before: &EndpointSpec) -> EndpointSpec {
     EndpointSpec {
-        mode: from.named("Mode").unwrap_or_default(),
+        mode: from.parse_enum("Mode").unwrap_or_default(),
         ports: from.objects("Ports", |from, index| Some(port(from, index, &before.ports))),
-        allow: from.kept("AllowFrom", &before.allow, |from, key| from.each(key, str::parse)),
-        client_affinity: from.kept("ClientAffinity", &before.client_affinity, Fields::flag),
+        allow: from.read_or_keep("AllowFrom", &before.allow, |from, key| from.parse_each(key, str::parse)),
+        client_affinity: from.read_or_keep("ClientAffinity", &before.client_affinity, Fields::boolean),
         aliases: BTreeMap::new(),
-        http: from.kept("Http", &before.http, |from, key| from.each(key, str::parse)),
+        http: from.read_or_keep("Http", &before.http, |from, key| from.parse_each(key, str::parse)),
     }
 }
 
 fn port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
     if from.text("Name").is_some() && !from.keeps_spelling() {
-        from.note("Name", "port names are ignored");
+        from.warn("Name", "port names are ignored");
     }
     let mut port = PortSpec {
         published: from.count("PublishedPort"),
         target: from.number("TargetPort").unwrap_or(0),
-        protocol: from.named("Protocol").unwrap_or(Protocol::Tcp),
-        mode: from.named("PublishMode").unwrap_or(PortMode::Ingress),
+        protocol: from.parse_enum("Protocol").unwrap_or(Protocol::Tcp),
+        mode: from.parse_enum("PublishMode").unwrap_or(PortMode::Ingress),
         proxy_protocol: true,
         host_ip: None,
     };
@@ -155,16 +158,16 @@ fn port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
             && (it.published.is_some() || it.target == port.target)
     };
     let former = before.get(index).into_iter().chain(before).find(is_same).and_then(|it| it.host_ip);
-    port.host_ip = from.kept("HostIP", &former, |from, key| from.parsed(key, str::parse));
+    port.host_ip = from.read_or_keep("HostIP", &former, |from, key| from.parse_with(key, str::parse));
     if port.target == 0 {
         from.reject("TargetPort", "required: the port in the container");
     }
-    port.proxy_protocol = from.kept("ProxyProtocol", &before.contains(&port), |from, key| {
+    port.proxy_protocol = from.read_or_keep("ProxyProtocol", &before.contains(&port), |from, key| {
         let read = |text: &str| match text {
             "v2" => Ok(()),
             _ => Err(format!("PROXY protocol version `{text}` is not supported; use v2")),
         };
-        from.parsed(key, read).is_some()
+        from.parse_with(key, read).is_some()
     });
     port
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::{decide::liveness::FIRST_CONTACT, testing::Random};
+use crate::{decide::liveness::FIRST_CONTACT_TIMEOUT, testing::Random};
 
 fn ms(ms: usize) -> Duration {
     Duration::from_millis(ms as u64)
@@ -63,7 +63,7 @@ impl Transport {
         }
         assert_eq!(self.peer.connections().collect::<BTreeSet<_>>(), self.open);
         assert!(self.open.len() <= ESTABLISHED_MAX);
-        assert_eq!(self.peer.liveness().suspect(), self.reported_suspect);
+        assert_eq!(self.peer.liveness().is_suspect(), self.reported_suspect);
         assert!(!is_tick || self.peer.deadline().is_none_or(|at| at > self.now), "the caller would spin");
         assert!(self.peer.deadline().is_some() || (self.reported_suspect && !self.peer.is_dialer));
     }
@@ -119,7 +119,7 @@ fn a_dial_that_completes_after_it_was_abandoned_does_not_replace_the_connection(
     assert_eq!((transport.reported_suspect, transport.last_id), (true, 2));
     transport.feed(ack(1));
     transport.feed(Input::Connected(2));
-    assert_eq!(transport.peer.usable(), Some(1));
+    assert_eq!(transport.peer.usable_connection(), Some(1));
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn after_events_in_any_order_a_silent_peer_is_suspect_and_a_responsive_one_conne
         }
         if random.below(2) == 0 {
             let before = transport.last_id;
-            transport.run(FIRST_CONTACT + DIAL_TIMEOUT + BACKOFF_MAX, false);
+            transport.run(FIRST_CONTACT_TIMEOUT + DIAL_TIMEOUT + BACKOFF_MAX, false);
             assert!(transport.reported_suspect);
             assert_eq!(transport.last_id > before, transport.peer.is_dialer, "the dialer keeps dialing");
         }
@@ -143,7 +143,7 @@ fn after_events_in_any_order_a_silent_peer_is_suspect_and_a_responsive_one_conne
             transport.feed(Input::Accepted(id));
         }
         transport.run(DIAL_TIMEOUT + BACKOFF_MAX, true);
-        assert!(transport.peer.usable().is_some(), "{:?}", transport.peer);
+        assert!(transport.peer.usable_connection().is_some(), "{:?}", transport.peer);
     }
 }
 

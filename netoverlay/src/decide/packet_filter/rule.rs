@@ -149,7 +149,7 @@ pub(super) fn evaluate<'a>(
                 Some(true)
             }
             Expression::Compare { register, comparison, value } => {
-                registers.read(*register, value.len()).map(|bytes| comparison.holds(&bytes, value))
+                registers.read(*register, value.len()).map(|bytes| comparison.matches(&bytes, value))
             }
             Expression::Range { register, negate, first, last } => registers
                 .read(*register, first.len())
@@ -169,7 +169,7 @@ pub(super) fn evaluate<'a>(
 }
 
 impl Comparison {
-    fn holds(self, left: &[u8], right: &[u8]) -> bool {
+    fn matches(self, left: &[u8], right: &[u8]) -> bool {
         match self {
             Self::Equal => left == right,
             Self::NotEqual => left != right,

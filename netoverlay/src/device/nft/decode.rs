@@ -14,7 +14,7 @@ use crate::{
     decide::packet_filter::{Chain, Comparison, Element, Expression, Load, Set, Table, Verdict},
     device::{
         Result,
-        netlink::{attribute, attributes, number, text},
+        netlink::{attribute, attributes, parse_string, parse_u32},
     },
 };
 
@@ -32,29 +32,30 @@ impl Nft {
         for family in FAMILIES {
             let mut tables: Vec<Table> = Vec::new();
             self.socket.dump(&request(GET_TABLE, family, "list tables"), |found| {
-                if number_of(found, TABLE_FLAGS).unwrap_or(0) & TABLE_DORMANT == 0 {
-                    let name = text_of(found, TABLE_NAME);
+                if u32_attribute(found, TABLE_FLAGS).unwrap_or(0) & TABLE_DORMANT == 0 {
+                    let name = string_attribute(found, TABLE_NAME);
                     tables.push(Table { family: family.to_string(), name, ..Table::default() });
                 }
             })?;
             self.socket.dump(&request(GET_CHAIN, family, "list chains"), |found| {
                 let chain = Chain {
-                    hook: attribute(found, CHAIN_HOOK).and_then(|hook| number_of(hook, HOOK_NUMBER)),
-                    is_nat: text_of(found, CHAIN_TYPE) == "nat",
-                    drops: number_of(found, CHAIN_POLICY) == Some(0),
+                    hook: attribute(found, CHAIN_HOOK).and_then(|hook| u32_attribute(hook, HOOK_NUMBER)),
+                    is_nat: string_attribute(found, CHAIN_TYPE) == "nat",
+                    drops_by_default: u32_attribute(found, CHAIN_POLICY) == Some(0),
                     rules: Vec::new(),
                 };
-                let table = text_of(found, CHAIN_TABLE);
+                let table = string_attribute(found, CHAIN_TABLE);
                 if let Some(table) = tables.iter_mut().find(|other| other.name == table) {
-                    table.chains.insert(text_of(found, CHAIN_NAME), chain);
+                    table.chains.insert(string_attribute(found, CHAIN_NAME), chain);
                 }
             })?;
             self.socket.dump(&request(GET_RULE, family, "list rules"), |found| {
-                let table = text_of(found, RULE_TABLE);
+                let table = string_attribute(found, RULE_TABLE);
                 let table = tables.iter_mut().find(|other| other.name == table);
-                if let Some(chain) = table.and_then(|table| table.chains.get_mut(&text_of(found, RULE_CHAIN)))
+                if let Some(chain) =
+                    table.and_then(|table| table.chains.get_mut(&string_attribute(found, RULE_CHAIN)))
                 {
-                    chain.rules.push(rule(attribute(found, RULE_EXPRESSIONS).unwrap_or_default()));
+                    chain.rules.push(decode_rule(attribute(found, RULE_EXPRESSIONS).unwrap_or_default()));
                 }
             })?;
             all.extend(tables);
@@ -68,9 +69,9 @@ impl Nft {
             let mut listed = Vec::new();
             self.socket.dump(&request(GET_SET, family, "list sets"), |found| {
                 listed.push((
-                    text_of(found, SET_TABLE),
-                    text_of(found, SET_NAME),
-                    number_of(found, SET_FLAGS),
+                    string_attribute(found, SET_TABLE),
+                    string_attribute(found, SET_NAME),
+                    u32_attribute(found, SET_FLAGS),
                 ));
             })?;
             for (table, name, flags) in listed {
@@ -81,7 +82,7 @@ impl Nft {
                 let mut is_complete = true;
                 let dumped = self.socket.dump(&elements_request(family, &table, &name), |found| {
                     for (_, found) in attributes(attribute(found, ELEMENTS_LIST).unwrap_or_default()) {
-                        match element(found).filter(|_| set.elements.len() < ELEMENTS_MAX) {
+                        match decode_element(found).filter(|_| set.elements.len() < ELEMENTS_MAX) {
                             Some(element) => set.elements.push(element),
                             None => is_complete = false,
                         }
@@ -97,18 +98,19 @@ impl Nft {
     }
 }
 
-fn rule(expressions: &[u8]) -> Vec<Expression> {
+fn decode_rule(expressions: &[u8]) -> Vec<Expression> {
     let decoded = attributes(expressions).filter_map(|(_, item)| {
-        let (name, data) = (text_of(item, 1), attribute(item, 2).unwrap_or_default());
+        let (name, data) = (string_attribute(item, 1), attribute(item, 2).unwrap_or_default());
         let has_no_effect = matches!(name.as_str(), "counter" | "log")
-            || (name == "target" && matches!(text_of(data, 1).as_str(), "LOG" | "NFLOG" | "TCPMSS" | "MARK"));
-        (!has_no_effect).then(|| expression(&name, data).unwrap_or(Expression::Unknown))
+            || (name == "target"
+                && matches!(string_attribute(data, 1).as_str(), "LOG" | "NFLOG" | "TCPMSS" | "MARK"));
+        (!has_no_effect).then(|| decode_expression(&name, data).unwrap_or(Expression::Unknown))
     });
     decoded.collect()
 }
 
-fn expression(name: &str, data: &[u8]) -> Option<Expression> {
-    let int = |kind| number_of(data, kind);
+fn decode_expression(name: &str, data: &[u8]) -> Option<Expression> {
+    let int = |kind| u32_attribute(data, kind);
     let value = |kind| Some(attribute(attribute(data, kind)?, 1)?.to_vec());
     // Registers 1 to 4 have 16 bytes, and overlay those from 8 on, which have 4.
     let register =
@@ -137,48 +139,48 @@ fn expression(name: &str, data: &[u8]) -> Option<Expression> {
         }
         "lookup" if int(3).unwrap_or(0) == 0 => Expression::Lookup {
             register: register(2)?,
-            set: text_of(data, 1),
+            set: string_attribute(data, 1),
             negate: int(5).unwrap_or(0) & 1 != 0,
             is_verdict_map: int(3).is_some(),
         },
         "match" => Expression::Xtables {
-            name: text_of(data, 1),
+            name: string_attribute(data, 1),
             revision: int(2)?,
             info: attribute(data, 3)?.to_vec(),
         },
-        "immediate" => Expression::Verdict(verdict(attribute(data, 2)?)?),
+        "immediate" => Expression::Verdict(decode_verdict(attribute(data, 2)?)?),
         "reject" => Expression::Verdict(Verdict::Drop),
-        "target" if text_of(data, 1) == "REJECT" => Expression::Verdict(Verdict::Drop),
+        "target" if string_attribute(data, 1) == "REJECT" => Expression::Verdict(Verdict::Drop),
         // Another program or an unknown extension decides.
         "queue" | "target" | "synproxy" => Expression::Verdict(Verdict::Accept),
         _ => return None,
     })
 }
 
-fn verdict(data: &[u8]) -> Option<Verdict> {
+fn decode_verdict(data: &[u8]) -> Option<Verdict> {
     let verdict = attribute(data, 2)?;
-    Some(match number_of(verdict, 1)? as i32 {
+    Some(match u32_attribute(verdict, 1)? as i32 {
         0 => Verdict::Drop,
         -1 | -2 => Verdict::Continue,
-        -3 => Verdict::Jump(text_of(verdict, 2)),
-        -4 => Verdict::Goto(text_of(verdict, 2)),
+        -3 => Verdict::Jump(string_attribute(verdict, 2)),
+        -4 => Verdict::Goto(string_attribute(verdict, 2)),
         -5 => Verdict::Return,
         _ => Verdict::Accept,
     })
 }
 
 /// `None` for a catch-all element, which has no key, and for a range of concatenated keys.
-fn element(found: &[u8]) -> Option<Element> {
+fn decode_element(found: &[u8]) -> Option<Element> {
     const KEY_END: u16 = 10;
     let key = attribute(attribute(found, 1)?, 1).filter(|_| attribute(found, KEY_END).is_none())?.to_vec();
-    let ends_interval = number_of(found, 3).unwrap_or(0) & 1 != 0;
-    Some(Element { key, ends_interval, verdict: attribute(found, 2).and_then(verdict) })
+    let ends_interval = u32_attribute(found, 3).unwrap_or(0) & 1 != 0;
+    Some(Element { key, ends_interval, verdict: attribute(found, 2).and_then(decode_verdict) })
 }
 
-fn text_of(bytes: &[u8], kind: u16) -> String {
-    attribute(bytes, kind).map(text).unwrap_or_default()
+fn string_attribute(bytes: &[u8], kind: u16) -> String {
+    attribute(bytes, kind).map(parse_string).unwrap_or_default()
 }
 
-fn number_of(bytes: &[u8], kind: u16) -> Option<u32> {
-    attribute(bytes, kind).map(number)
+fn u32_attribute(bytes: &[u8], kind: u16) -> Option<u32> {
+    attribute(bytes, kind).map(parse_u32)
 }

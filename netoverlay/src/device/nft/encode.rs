@@ -4,8 +4,8 @@
 use std::net::IpAddr;
 
 use super::{
-    Base, Chain, ChainKind, Elements, Family, Field, Hook, Pick, RejectWith, Rule, Set, Statement, Table,
-    Target, Value, Verdict,
+    Base, Chain, ChainKind, Elements, Family, Field, Hook, RejectWith, Rule, Set, Statement, Table, Target,
+    TargetSelection, Value, Verdict,
 };
 use crate::device::netlink::{NLM_F_APPEND, NLM_F_CREATE, Writer};
 
@@ -85,21 +85,21 @@ const TRANSPORT_HEADER: u32 = 2;
 pub(super) struct Transaction {
     out: Writer,
     /// The offset of the last message before the batch end marker.
-    last: usize,
-    anonymous: u32,
+    last_message_offset: usize,
+    anonymous_set_count: u32,
 }
 
 impl Transaction {
     pub(super) fn begin() -> Self {
         let mut out = Writer::default();
         out.message(BATCH_BEGIN, 0, 0, SUBSYSTEM >> 8, "begin a transaction", |_| {});
-        Self { out, last: 0, anonymous: 0 }
+        Self { out, last_message_offset: 0, anonymous_set_count: 0 }
     }
 
     /// Ends the transaction, and requests an acknowledgment of its last change.
-    pub(super) fn end(mut self) -> Writer {
-        if self.last > 0 {
-            self.out.acknowledge(self.last);
+    pub(super) fn finish(mut self) -> Writer {
+        if self.last_message_offset > 0 {
+            self.out.request_ack(self.last_message_offset);
         }
         self.out.message(BATCH_END, 0, 0, SUBSYSTEM >> 8, "commit the transaction", |_| {});
         self.out
@@ -107,7 +107,7 @@ impl Transaction {
 
     pub(super) fn delete_table(&mut self, family: Family, name: &str) {
         self.message(DEL_TABLE, 0, family, format!("delete table {family} {name}"), |w| {
-            w.text(TABLE_NAME, name)
+            w.put_string(TABLE_NAME, name)
         });
     }
 
@@ -136,8 +136,8 @@ impl Transaction {
     pub(super) fn replace_rules(&mut self, family: Family, table: &str, chain: &Chain) {
         let label = format!("flush chain {} of table {family} {table}", chain.name);
         self.message(DEL_RULE, 0, family, label, |w| {
-            w.text(RULE_TABLE, table);
-            w.text(RULE_CHAIN, &chain.name);
+            w.put_string(RULE_TABLE, table);
+            w.put_string(RULE_CHAIN, &chain.name);
         });
         self.new_rules(family, table, chain);
     }
@@ -146,8 +146,8 @@ impl Transaction {
     pub(super) fn replace_elements(&mut self, family: Family, table: &str, set: &Set) {
         let label = format!("flush set {} of table {family} {table}", set.name);
         self.message(DEL_ELEMENTS, 0, family, label, |w| {
-            w.text(ELEMENTS_TABLE, table);
-            w.text(ELEMENTS_SET, &set.name);
+            w.put_string(ELEMENTS_TABLE, table);
+            w.put_string(ELEMENTS_SET, &set.name);
         });
         self.new_elements(family, table, set);
     }
@@ -160,15 +160,15 @@ impl Transaction {
         label: String,
         body: impl FnOnce(&mut Writer),
     ) {
-        self.last = self.out.len();
+        self.last_message_offset = self.out.len();
         self.out.message(kind, flags, family.number(), 0, label, body);
     }
 
     fn new_table(&mut self, family: Family, name: &str, userdata: &[u8]) {
         self.message(NEW_TABLE, NLM_F_CREATE, family, format!("create table {family} {name}"), |w| {
-            w.text(TABLE_NAME, name);
+            w.put_string(TABLE_NAME, name);
             if !userdata.is_empty() {
-                w.attribute(TABLE_USERDATA, userdata);
+                w.put_attribute(TABLE_USERDATA, userdata);
             }
         });
     }
@@ -176,8 +176,8 @@ impl Transaction {
     fn new_chain(&mut self, family: Family, table: &str, chain: &Chain) {
         let label = format!("create chain {} of table {family} {table}", chain.name);
         self.message(NEW_CHAIN, NLM_F_CREATE, family, label, |w| {
-            w.text(CHAIN_TABLE, table);
-            w.text(CHAIN_NAME, &chain.name);
+            w.put_string(CHAIN_TABLE, table);
+            w.put_string(CHAIN_NAME, &chain.name);
             if let Some(base) = chain.base {
                 base.write(w);
             }
@@ -185,20 +185,20 @@ impl Transaction {
     }
 
     fn new_set(&mut self, family: Family, table: &str, set: &Set) {
-        self.anonymous += 1;
-        let id = self.anonymous;
+        self.anonymous_set_count += 1;
+        let id = self.anonymous_set_count;
         let label = format!("create set {} of table {family} {table}", set.name);
         self.message(NEW_SET, NLM_F_CREATE, family, label, |w| {
-            w.text(SET_TABLE, table);
-            w.text(SET_NAME, &set.name);
+            w.put_string(SET_TABLE, table);
+            w.put_string(SET_NAME, &set.name);
             let verdicts = matches!(set.elements, Elements::Verdicts(_));
-            w.number(SET_FLAGS, if verdicts { FLAG_MAP } else { 0 });
-            w.number(SET_KEY_TYPE, set.key.iter().fold(0, |kind, field| kind << 6 | field.type_number()));
-            w.number(SET_KEY_LEN, key_len(&set.key) as u32);
+            w.put_u32(SET_FLAGS, if verdicts { FLAG_MAP } else { 0 });
+            w.put_u32(SET_KEY_TYPE, set.key.iter().fold(0, |kind, field| kind << 6 | field.type_number()));
+            w.put_u32(SET_KEY_LEN, key_len(&set.key) as u32);
             if verdicts {
-                w.number(SET_DATA_TYPE, TYPE_VERDICT);
+                w.put_u32(SET_DATA_TYPE, TYPE_VERDICT);
             }
-            w.number(SET_ID, id);
+            w.put_u32(SET_ID, id);
         });
     }
 
@@ -212,14 +212,14 @@ impl Transaction {
         for part in elements.chunks(ELEMENTS_PER_MESSAGE) {
             let label = format!("fill set {} of table {family} {table}", set.name);
             self.message(NEW_ELEMENTS, NLM_F_CREATE, family, label, |w| {
-                w.text(ELEMENTS_TABLE, table);
-                w.text(ELEMENTS_SET, &set.name);
-                w.nest(ELEMENTS_LIST, |w| {
+                w.put_string(ELEMENTS_TABLE, table);
+                w.put_string(ELEMENTS_SET, &set.name);
+                w.put_nested(ELEMENTS_LIST, |w| {
                     for (key, verdict) in part {
-                        w.nest(LIST_ITEM, |w| {
-                            w.nest(ELEMENT_KEY, |w| w.attribute(DATA_VALUE, key));
+                        w.put_nested(LIST_ITEM, |w| {
+                            w.put_nested(ELEMENT_KEY, |w| w.put_attribute(DATA_VALUE, key));
                             if let Some(verdict) = verdict {
-                                w.nest(ELEMENT_DATA, |w| verdict.write(w));
+                                w.put_nested(ELEMENT_DATA, |w| verdict.write(w));
                             }
                         });
                     }
@@ -233,9 +233,9 @@ impl Transaction {
             let maps = self.anonymous_maps(family, table, rule);
             let label = format!("add rule `{rule}` to chain {} of table {family} {table}", chain.name);
             self.message(NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, family, label, |w| {
-                w.text(RULE_TABLE, table);
-                w.text(RULE_CHAIN, &chain.name);
-                w.nest(RULE_EXPRESSIONS, |w| {
+                w.put_string(RULE_TABLE, table);
+                w.put_string(RULE_CHAIN, &chain.name);
+                w.put_nested(RULE_EXPRESSIONS, |w| {
                     let mut maps = maps.into_iter();
                     for statement in &rule.0 {
                         write_statement(w, family, statement, &mut maps);
@@ -250,8 +250,8 @@ impl Transaction {
         let mut ids = Vec::new();
         for statement in &rule.0 {
             let Statement::Dnat(Target::Of(_, addresses)) = statement else { continue };
-            self.anonymous += 1;
-            let id = self.anonymous;
+            self.anonymous_set_count += 1;
+            let id = self.anonymous_set_count;
             ids.push(id);
             let label = format!("create the map of rule `{rule}` of table {family} {table}");
             let (kind, len) = match addresses.first() {
@@ -259,27 +259,31 @@ impl Transaction {
                 _ => (Field::IpSource.type_number(), 4),
             };
             self.message(NEW_SET, NLM_F_CREATE, family, label.clone(), |w| {
-                w.text(SET_TABLE, table);
-                w.text(SET_NAME, ANONYMOUS_MAP);
-                w.number(SET_FLAGS, FLAG_ANONYMOUS | FLAG_CONSTANT | FLAG_MAP);
-                w.number(SET_KEY_TYPE, TYPE_INTEGER);
-                w.number(SET_KEY_LEN, 4);
-                w.number(SET_DATA_TYPE, kind);
-                w.number(SET_DATA_LEN, len);
-                w.nest(SET_DESCRIPTION, |w| w.number(SET_DESCRIPTION_SIZE, addresses.len() as u32));
-                w.number(SET_ID, id);
+                w.put_string(SET_TABLE, table);
+                w.put_string(SET_NAME, ANONYMOUS_MAP);
+                w.put_u32(SET_FLAGS, FLAG_ANONYMOUS | FLAG_CONSTANT | FLAG_MAP);
+                w.put_u32(SET_KEY_TYPE, TYPE_INTEGER);
+                w.put_u32(SET_KEY_LEN, 4);
+                w.put_u32(SET_DATA_TYPE, kind);
+                w.put_u32(SET_DATA_LEN, len);
+                w.put_nested(SET_DESCRIPTION, |w| w.put_u32(SET_DESCRIPTION_SIZE, addresses.len() as u32));
+                w.put_u32(SET_ID, id);
             });
             let numbered: Vec<(u32, &IpAddr)> = (0..).zip(addresses).collect();
             for part in numbered.chunks(ELEMENTS_PER_MESSAGE) {
                 self.message(NEW_ELEMENTS, NLM_F_CREATE, family, label.clone(), |w| {
-                    w.text(ELEMENTS_TABLE, table);
-                    w.text(ELEMENTS_SET, ANONYMOUS_MAP);
-                    w.number(ELEMENTS_SET_ID, id);
-                    w.nest(ELEMENTS_LIST, |w| {
+                    w.put_string(ELEMENTS_TABLE, table);
+                    w.put_string(ELEMENTS_SET, ANONYMOUS_MAP);
+                    w.put_u32(ELEMENTS_SET_ID, id);
+                    w.put_nested(ELEMENTS_LIST, |w| {
                         for (number, address) in part {
-                            w.nest(LIST_ITEM, |w| {
-                                w.nest(ELEMENT_KEY, |w| w.attribute(DATA_VALUE, &number.to_ne_bytes()));
-                                w.nest(ELEMENT_DATA, |w| w.attribute(DATA_VALUE, &address_bytes(**address)));
+                            w.put_nested(LIST_ITEM, |w| {
+                                w.put_nested(ELEMENT_KEY, |w| {
+                                    w.put_attribute(DATA_VALUE, &number.to_ne_bytes())
+                                });
+                                w.put_nested(ELEMENT_DATA, |w| {
+                                    w.put_attribute(DATA_VALUE, &address_bytes(**address))
+                                });
                             });
                         }
                     });
@@ -302,12 +306,12 @@ impl Family {
 
 impl Base {
     fn write(self, w: &mut Writer) {
-        w.nest(CHAIN_HOOK, |w| {
-            w.number(HOOK_NUMBER, self.hook.number());
-            w.attribute(HOOK_PRIORITY, &self.priority.to_be_bytes());
+        w.put_nested(CHAIN_HOOK, |w| {
+            w.put_u32(HOOK_NUMBER, self.hook.number());
+            w.put_attribute(HOOK_PRIORITY, &self.priority.to_be_bytes());
         });
-        w.number(CHAIN_POLICY, u32::from(!self.drop));
-        w.text(
+        w.put_u32(CHAIN_POLICY, u32::from(!self.drop));
+        w.put_string(
             CHAIN_TYPE,
             match self.kind {
                 ChainKind::Filter => "filter",
@@ -339,10 +343,10 @@ impl Verdict {
             Self::Goto(chain) => (-4, Some(chain)),
             Self::Return => (-5, None),
         };
-        w.nest(DATA_VERDICT, |w| {
-            w.attribute(VERDICT_CODE, &code.to_be_bytes());
+        w.put_nested(DATA_VERDICT, |w| {
+            w.put_attribute(VERDICT_CODE, &code.to_be_bytes());
             if let Some(chain) = chain {
-                w.text(VERDICT_CHAIN, chain);
+                w.put_string(VERDICT_CHAIN, chain);
             }
         });
     }
@@ -401,17 +405,17 @@ impl Field {
     /// Loads it into the register.
     fn load(self, w: &mut Writer, register: u32) {
         let payload = |w: &mut Writer, base, offset| {
-            expression(w, "payload", |w| {
-                w.number(1, register);
-                w.number(2, base);
-                w.number(3, offset);
-                w.number(4, self.len() as u32);
+            write_expression(w, "payload", |w| {
+                w.put_u32(1, register);
+                w.put_u32(2, base);
+                w.put_u32(3, offset);
+                w.put_u32(4, self.len() as u32);
             });
         };
         let keyed = |w: &mut Writer, name, key| {
-            expression(w, name, |w| {
-                w.number(1, register);
-                w.number(2, key);
+            write_expression(w, name, |w| {
+                w.put_u32(1, register);
+                w.put_u32(2, key);
             });
         };
         match self {
@@ -430,9 +434,9 @@ impl Field {
             Self::CtDirection => keyed(w, "ct", 1),
             Self::CtStatus => keyed(w, "ct", 2),
             Self::CtMark => keyed(w, "ct", 3),
-            Self::SocketTransparent => expression(w, "socket", |w| {
-                w.number(1, 0);
-                w.number(2, register);
+            Self::SocketTransparent => write_expression(w, "socket", |w| {
+                w.put_u32(1, 0);
+                w.put_u32(2, register);
             }),
         }
     }
@@ -478,27 +482,27 @@ fn write_statement(
         Statement::In(fields, set) => lookup(w, family, fields, set, false, None),
         Statement::NotIn(fields, set) => lookup(w, family, fields, set, true, None),
         Statement::VerdictOf(fields, map) => lookup(w, family, fields, map, false, Some(VERDICT_REGISTER)),
-        Statement::Verdict(verdict) => expression(w, "immediate", |w| {
-            w.number(1, VERDICT_REGISTER);
-            w.nest(2, |w| verdict.write(w));
+        Statement::Verdict(verdict) => write_expression(w, "immediate", |w| {
+            w.put_u32(1, VERDICT_REGISTER);
+            w.put_nested(2, |w| verdict.write(w));
         }),
         Statement::Dnat(target) => write_dnat(w, family, target, maps),
         Statement::Snat(address) => {
-            immediate(w, REGISTER, &address_bytes(*address));
-            nat(w, false, address_family(*address), None);
+            write_immediate(w, REGISTER, &address_bytes(*address));
+            write_nat(w, false, address_family(*address), None);
         }
-        Statement::Masquerade => expression(w, "masq", |_| {}),
+        Statement::Masquerade => write_expression(w, "masq", |_| {}),
         Statement::Redirect(port) => {
-            immediate(w, REGISTER, &port.to_be_bytes());
-            expression(w, "redir", |w| w.number(1, REGISTER));
+            write_immediate(w, REGISTER, &port.to_be_bytes());
+            write_expression(w, "redir", |w| w.put_u32(1, REGISTER));
         }
         Statement::Reject(refusal) => write_reject(w, family, *refusal),
         Statement::SetMark(mark) => {
-            immediate(w, REGISTER, &mark.to_ne_bytes());
+            write_immediate(w, REGISTER, &mark.to_ne_bytes());
             store(w, "meta", 3);
         }
         Statement::SetCtMark(mark) => {
-            immediate(w, REGISTER, &mark.to_ne_bytes());
+            write_immediate(w, REGISTER, &mark.to_ne_bytes());
             store(w, "ct", 3);
         }
         Statement::MarkFromCt => {
@@ -510,52 +514,57 @@ fn write_statement(
             store(w, "ct", 3);
         }
         Statement::ClampMss => write_clamp(w),
-        Statement::Counter => expression(w, "counter", |_| {}),
+        Statement::Counter => write_expression(w, "counter", |_| {}),
     }
 }
 
 fn write_dnat(w: &mut Writer, family: Family, target: &Target, maps: &mut impl Iterator<Item = u32>) {
     match target {
         Target::One(address, port) => {
-            immediate(w, REGISTER, &address_bytes(*address));
+            write_immediate(w, REGISTER, &address_bytes(*address));
             // IPv6 addresses take four registers.
             let port_register = port.map(|port| {
-                immediate(w, REGISTER + 4, &port.to_be_bytes());
+                write_immediate(w, REGISTER + 4, &port.to_be_bytes());
                 REGISTER + 4
             });
-            nat(w, true, address_family(*address), port_register);
+            write_nat(w, true, address_family(*address), port_register);
         }
         Target::Of(pick, addresses) => {
             let modulus = addresses.len() as u32;
             match pick {
-                Pick::RoundRobin | Pick::Random => expression(w, "numgen", |w| {
-                    w.number(1, REGISTER);
-                    w.number(2, modulus);
-                    w.number(3, u32::from(*pick == Pick::Random));
-                    w.number(4, 0);
+                TargetSelection::RoundRobin | TargetSelection::Random => write_expression(w, "numgen", |w| {
+                    w.put_u32(1, REGISTER);
+                    w.put_u32(2, modulus);
+                    w.put_u32(3, u32::from(*pick == TargetSelection::Random));
+                    w.put_u32(4, 0);
                 }),
-                Pick::BySource => {
+                TargetSelection::BySource => {
                     let field = if family == Family::Ip6 { Field::Ip6Source } else { Field::IpSource };
                     field.load(w, REGISTER);
-                    expression(w, "hash", |w| {
-                        w.number(1, REGISTER);
-                        w.number(2, REGISTER);
-                        w.number(3, field.len() as u32);
-                        w.number(4, modulus);
+                    write_expression(w, "hash", |w| {
+                        w.put_u32(1, REGISTER);
+                        w.put_u32(2, REGISTER);
+                        w.put_u32(3, field.len() as u32);
+                        w.put_u32(4, modulus);
                         // A fixed seed: every node picks the same task for the same client.
-                        w.number(5, 0x7273_776d);
-                        w.number(7, 0);
+                        w.put_u32(5, 0x7273_776d);
+                        w.put_u32(7, 0);
                     });
                 }
             }
             let id = maps.next().expect("each such target had its map made before the rule");
-            expression(w, "lookup", |w| {
-                w.text(1, ANONYMOUS_MAP);
-                w.number(2, REGISTER);
-                w.number(3, REGISTER);
-                w.number(4, id);
+            write_expression(w, "lookup", |w| {
+                w.put_string(1, ANONYMOUS_MAP);
+                w.put_u32(2, REGISTER);
+                w.put_u32(3, REGISTER);
+                w.put_u32(4, id);
             });
-            nat(w, true, addresses.first().map_or(family.number(), |address| address_family(*address)), None);
+            write_nat(
+                w,
+                true,
+                addresses.first().map_or(family.number(), |address| address_family(*address)),
+                None,
+            );
         }
     }
 }
@@ -571,38 +580,38 @@ fn write_reject(w: &mut Writer, family: Family, refusal: RejectWith) {
         (RejectWith::Prohibited, Family::Ip6) => (0, 1),
         (RejectWith::Prohibited, Family::Inet) => (2, 3),
     };
-    expression(w, "reject", |w| {
-        w.number(1, kind);
-        w.attribute(2, &[code]);
+    write_expression(w, "reject", |w| {
+        w.put_u32(1, kind);
+        w.put_attribute(2, &[code]);
     });
 }
 
 /// Overwrites the TCP MSS option with the route's MSS, in network byte order, if the option is larger.
 fn write_clamp(w: &mut Writer) {
-    expression(w, "rt", |w| {
-        w.number(1, REGISTER);
-        w.number(2, 3);
+    write_expression(w, "rt", |w| {
+        w.put_u32(1, REGISTER);
+        w.put_u32(2, 3);
     });
-    expression(w, "byteorder", |w| {
-        w.number(1, REGISTER);
-        w.number(2, REGISTER);
-        w.number(3, 1);
-        w.number(4, 2);
-        w.number(5, 2);
+    write_expression(w, "byteorder", |w| {
+        w.put_u32(1, REGISTER);
+        w.put_u32(2, REGISTER);
+        w.put_u32(3, 1);
+        w.put_u32(4, 2);
+        w.put_u32(5, 2);
     });
-    expression(w, "exthdr", |w| {
-        w.attribute(2, &[2]);
-        w.number(3, 2);
-        w.number(4, 2);
-        w.number(6, 1);
-        w.number(7, REGISTER);
+    write_expression(w, "exthdr", |w| {
+        w.put_attribute(2, &[2]);
+        w.put_u32(3, 2);
+        w.put_u32(4, 2);
+        w.put_u32(6, 1);
+        w.put_u32(7, REGISTER);
     });
 }
 
-fn expression(w: &mut Writer, name: &str, body: impl FnOnce(&mut Writer)) {
-    w.nest(LIST_ITEM, |w| {
-        w.text(EXPRESSION_NAME, name);
-        w.nest(EXPRESSION_DATA, body);
+fn write_expression(w: &mut Writer, name: &str, body: impl FnOnce(&mut Writer)) {
+    w.put_nested(LIST_ITEM, |w| {
+        w.put_string(EXPRESSION_NAME, name);
+        w.put_nested(EXPRESSION_DATA, body);
     });
 }
 
@@ -612,78 +621,78 @@ fn load_all(w: &mut Writer, family: Family, fields: &[Field]) {
     if family == Family::Inet
         && let Some(number) = fields.iter().find_map(|field| field.address_family())
     {
-        expression(w, "meta", |w| {
-            w.number(1, REGISTER);
-            w.number(2, 15);
+        write_expression(w, "meta", |w| {
+            w.put_u32(1, REGISTER);
+            w.put_u32(2, 15);
         });
         compare(w, true, &[number]);
     }
     let mut register = REGISTER;
     for field in fields {
         field.load(w, register);
-        register += (padded(field.len()) / 4) as u32;
+        register += (padded_len(field.len()) / 4) as u32;
     }
 }
 
 fn lookup(w: &mut Writer, family: Family, fields: &[Field], set: &str, invert: bool, into: Option<u32>) {
     load_all(w, family, fields);
-    expression(w, "lookup", |w| {
-        w.text(1, set);
-        w.number(2, REGISTER);
+    write_expression(w, "lookup", |w| {
+        w.put_string(1, set);
+        w.put_u32(2, REGISTER);
         if let Some(register) = into {
-            w.number(3, register);
+            w.put_u32(3, register);
         }
         if invert {
-            w.number(5, 1);
+            w.put_u32(5, 1);
         }
     });
 }
 
 fn compare(w: &mut Writer, equal: bool, value: &[u8]) {
-    expression(w, "cmp", |w| {
-        w.number(1, REGISTER);
-        w.number(2, u32::from(!equal));
-        w.nest(3, |w| w.attribute(DATA_VALUE, value));
+    write_expression(w, "cmp", |w| {
+        w.put_u32(1, REGISTER);
+        w.put_u32(2, u32::from(!equal));
+        w.put_nested(3, |w| w.put_attribute(DATA_VALUE, value));
     });
 }
 
 fn mask_register(w: &mut Writer, mask: &[u8]) {
-    expression(w, "bitwise", |w| {
-        w.number(1, REGISTER);
-        w.number(2, REGISTER);
-        w.number(3, mask.len() as u32);
-        w.nest(4, |w| w.attribute(DATA_VALUE, mask));
-        w.nest(5, |w| w.attribute(DATA_VALUE, &vec![0; mask.len()]));
+    write_expression(w, "bitwise", |w| {
+        w.put_u32(1, REGISTER);
+        w.put_u32(2, REGISTER);
+        w.put_u32(3, mask.len() as u32);
+        w.put_nested(4, |w| w.put_attribute(DATA_VALUE, mask));
+        w.put_nested(5, |w| w.put_attribute(DATA_VALUE, &vec![0; mask.len()]));
     });
 }
 
-fn immediate(w: &mut Writer, register: u32, value: &[u8]) {
-    expression(w, "immediate", |w| {
-        w.number(1, register);
-        w.nest(2, |w| w.attribute(DATA_VALUE, value));
+fn write_immediate(w: &mut Writer, register: u32, value: &[u8]) {
+    write_expression(w, "immediate", |w| {
+        w.put_u32(1, register);
+        w.put_nested(2, |w| w.put_attribute(DATA_VALUE, value));
     });
 }
 
 /// Writes the register to a key of `meta` (attribute 3) or `ct` (attribute 4).
 fn store(w: &mut Writer, name: &str, key: u32) {
-    expression(w, name, |w| {
-        w.number(2, key);
-        w.number(if name == "meta" { 3 } else { 4 }, REGISTER);
+    write_expression(w, name, |w| {
+        w.put_u32(2, key);
+        w.put_u32(if name == "meta" { 3 } else { 4 }, REGISTER);
     });
 }
 
-fn nat(w: &mut Writer, destination: bool, family: u8, port_register: Option<u32>) {
-    expression(w, "nat", |w| {
-        w.number(1, destination.into());
-        w.number(2, family.into());
-        w.number(3, REGISTER);
+fn write_nat(w: &mut Writer, destination: bool, family: u8, port_register: Option<u32>) {
+    write_expression(w, "nat", |w| {
+        w.put_u32(1, destination.into());
+        w.put_u32(2, family.into());
+        w.put_u32(3, REGISTER);
         if let Some(register) = port_register {
-            w.number(5, register);
+            w.put_u32(5, register);
         }
     });
 }
 
-fn padded(len: usize) -> usize {
+fn padded_len(len: usize) -> usize {
     len.next_multiple_of(4)
 }
 
@@ -691,7 +700,7 @@ fn padded(len: usize) -> usize {
 fn key_len(fields: &[Field]) -> usize {
     match fields {
         [field] => field.len(),
-        fields => fields.iter().map(|field| padded(field.len())).sum(),
+        fields => fields.iter().map(|field| padded_len(field.len())).sum(),
     }
 }
 
@@ -700,7 +709,7 @@ fn key_bytes(key: &[Value]) -> Vec<u8> {
     for value in key {
         bytes.extend(value_bytes(value));
         if key.len() > 1 {
-            bytes.resize(padded(bytes.len()), 0);
+            bytes.resize(padded_len(bytes.len()), 0);
         }
     }
     bytes

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::device::{
     Result,
-    netlink::{NLM_F_DUMP, Socket, Writer, attribute, attributes, text},
+    netlink::{NLM_F_DUMP, Socket, Writer, attribute, attributes, parse_string},
     netns::Netns,
 };
 
@@ -47,18 +47,18 @@ impl Nft {
         for table in &ruleset.tables {
             transaction.replace_table(table, &fingerprint(table));
         }
-        if ruleset.tables.is_empty() { Ok(()) } else { self.socket.transact(&transaction.end()) }
+        if ruleset.tables.is_empty() { Ok(()) } else { self.socket.transact(&transaction.finish()) }
     }
 
     /// Like [`Nft::replace`] for one table, but does nothing if the last replacement was identical. Returns whether
     /// anything was sent. Later changes by other programs are not detected.
-    pub fn ensure(&self, table: &Table) -> Result<bool> {
+    pub fn ensure_table(&self, table: &Table) -> Result<bool> {
         if self.userdata(table.family, &table.name)?.is_some_and(|found| found == fingerprint(table)) {
             return Ok(false);
         }
         let mut transaction = Transaction::begin();
         transaction.replace_table(table, &fingerprint(table));
-        self.socket.transact(&transaction.end())?;
+        self.socket.transact(&transaction.finish())?;
         Ok(true)
     }
 
@@ -66,21 +66,21 @@ impl Nft {
     pub fn replace_rules(&self, family: Family, table: &str, chain: &Chain) -> Result<()> {
         let mut transaction = Transaction::begin();
         transaction.replace_rules(family, table, chain);
-        self.socket.transact(&transaction.end())
+        self.socket.transact(&transaction.finish())
     }
 
     /// Replaces the elements of an existing set or map.
     pub fn replace_elements(&self, family: Family, table: &str, set: &Set) -> Result<()> {
         let mut transaction = Transaction::begin();
         transaction.replace_elements(family, table, set);
-        self.socket.transact(&transaction.end())
+        self.socket.transact(&transaction.finish())
     }
 
     /// Deletes a table, if it exists.
     pub fn remove(&self, family: Family, table: &str) -> Result<()> {
         let mut transaction = Transaction::begin();
         transaction.clear_table(family, table);
-        self.socket.transact(&transaction.end())
+        self.socket.transact(&transaction.finish())
     }
 
     /// The existing tables.
@@ -89,7 +89,7 @@ impl Nft {
         for family in [Family::Inet, Family::Ip, Family::Ip6] {
             self.socket.dump(&request(GET_TABLE, family, "list tables"), |attributes| {
                 if let Some(name) = attribute(attributes, TABLE_NAME) {
-                    tables.push((family, text(name)));
+                    tables.push((family, parse_string(name)));
                 }
             })?;
         }
@@ -97,14 +97,14 @@ impl Nft {
     }
 
     /// The size of the packet filter.
-    pub fn holds(&self) -> Result<FilterSize> {
+    pub fn size(&self) -> Result<FilterSize> {
         let mut holds = FilterSize { tables: self.tables()?.len(), ..FilterSize::default() };
         for family in [Family::Inet, Family::Ip, Family::Ip6] {
             self.socket.dump(&request(GET_CHAIN, family, "list chains"), |_| holds.chains += 1)?;
             self.socket.dump(&request(GET_RULE, family, "list rules"), |_| holds.rules += 1)?;
             let mut sets = Vec::new();
             self.socket.dump(&request(GET_SET, family, "list sets"), |found| {
-                let name = |kind| attribute(found, kind).map(text).unwrap_or_default();
+                let name = |kind| attribute(found, kind).map(parse_string).unwrap_or_default();
                 sets.push((name(SET_TABLE), name(SET_NAME)));
             })?;
             holds.sets += sets.len();
@@ -121,7 +121,7 @@ impl Nft {
     fn userdata(&self, family: Family, table: &str) -> Result<Option<Vec<u8>>> {
         let mut found = None;
         self.socket.dump(&request(GET_TABLE, family, "list tables"), |attributes| {
-            if attribute(attributes, TABLE_NAME).is_some_and(|name| text(name) == table) {
+            if attribute(attributes, TABLE_NAME).is_some_and(|name| parse_string(name) == table) {
                 found = Some(attribute(attributes, TABLE_USERDATA).unwrap_or_default().to_vec());
             }
         })?;
@@ -138,8 +138,8 @@ impl Drop for Nft {
 pub(super) fn elements_request(family: Family, table: &str, set: &str) -> Writer {
     let mut request = Writer::default();
     request.message(GET_ELEMENTS, NLM_F_DUMP, family.number(), 0, "list elements", |w| {
-        w.text(ELEMENTS_TABLE, table);
-        w.text(ELEMENTS_SET, set);
+        w.put_string(ELEMENTS_TABLE, table);
+        w.put_string(ELEMENTS_SET, set);
     });
     request
 }

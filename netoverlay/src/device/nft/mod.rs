@@ -213,7 +213,7 @@ pub enum Verdict {
 
 /// How one of several targets is picked, for each new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pick {
+pub enum TargetSelection {
     /// In rotation.
     RoundRobin,
     /// At random.
@@ -228,7 +228,7 @@ pub enum Target {
     /// This address, and this port if given.
     One(IpAddr, Option<u16>),
     /// One of these addresses; at least one, all of the table's family (which must not be `inet`).
-    Of(Pick, Vec<IpAddr>),
+    Of(TargetSelection, Vec<IpAddr>),
 }
 
 /// How a packet is rejected.
@@ -356,20 +356,20 @@ impl fmt::Display for Chain {
 
 impl fmt::Display for Set {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = joined(self.key.iter().map(|field| field.type_name()));
+        let key = join_parts(self.key.iter().map(|field| field.type_name()));
         match &self.elements {
             Elements::Keys(keys) => {
                 writeln!(f, "  set {} {{", self.name)?;
                 writeln!(f, "    type {key}")?;
                 for key in keys {
-                    writeln!(f, "    {}", joined(key))?;
+                    writeln!(f, "    {}", join_parts(key))?;
                 }
             }
             Elements::Verdicts(verdicts) => {
                 writeln!(f, "  map {} {{", self.name)?;
                 writeln!(f, "    type {key} : verdict")?;
                 for (key, verdict) in verdicts {
-                    writeln!(f, "    {} : {verdict}", joined(key))?;
+                    writeln!(f, "    {} : {verdict}", join_parts(key))?;
                 }
             }
         }
@@ -394,9 +394,9 @@ impl fmt::Display for Statement {
             Self::IsNot(field, value) => write!(f, "{field} != {value}"),
             Self::AnyOf(field, bits) => write!(f, "{field} & {bits:#x} != 0"),
             Self::Within(field, address, prefix_len) => write!(f, "{field} {address}/{prefix_len}"),
-            Self::In(fields, set) => write!(f, "{} @{set}", joined(fields)),
-            Self::NotIn(fields, set) => write!(f, "{} != @{set}", joined(fields)),
-            Self::VerdictOf(fields, map) => write!(f, "{} vmap @{map}", joined(fields)),
+            Self::In(fields, set) => write!(f, "{} @{set}", join_parts(fields)),
+            Self::NotIn(fields, set) => write!(f, "{} != @{set}", join_parts(fields)),
+            Self::VerdictOf(fields, map) => write!(f, "{} vmap @{map}", join_parts(fields)),
             Self::Verdict(verdict) => write!(f, "{verdict}"),
             Self::Dnat(target) => write!(f, "dnat to {target}"),
             Self::Snat(address) => write!(f, "snat to {address}"),
@@ -423,9 +423,9 @@ impl fmt::Display for Target {
             Self::One(IpAddr::V6(address), Some(port)) => write!(f, "[{address}]:{port}"),
             Self::Of(pick, addresses) => {
                 let number = match pick {
-                    Pick::RoundRobin => "numgen inc",
-                    Pick::Random => "numgen random",
-                    Pick::BySource => "jhash saddr",
+                    TargetSelection::RoundRobin => "numgen inc",
+                    TargetSelection::Random => "numgen random",
+                    TargetSelection::BySource => "jhash saddr",
                 };
                 write!(f, "{number} mod {} map {{", addresses.len())?;
                 for (index, address) in addresses.iter().enumerate() {
@@ -485,6 +485,6 @@ impl fmt::Display for Field {
     }
 }
 
-fn joined<T: fmt::Display>(parts: impl IntoIterator<Item = T>) -> String {
+fn join_parts<T: fmt::Display>(parts: impl IntoIterator<Item = T>) -> String {
     parts.into_iter().map(|part| part.to_string()).collect::<Vec<_>>().join(" . ")
 }

@@ -1,7 +1,10 @@
 //! Creates and removes the kernel's side of networks and sandboxes.
 
-use super::super::{Attach, Error, Joined, NETWORKS, SANDBOXES, file_names, network_pin, sandbox_pin};
-use super::{Attached, FIREWALL_CLEANUP_TIMEOUT, FIREWALL_TIMEOUT, Reconciler};
+use super::super::{
+    AttachRequest, Error, NETWORKS_DIR, PendingAttachment, SANDBOXES_DIR, file_names, network_netns_path,
+    sandbox_netns_path,
+};
+use super::{AttachedSandbox, FIREWALL_CLEANUP_TIMEOUT, FIREWALL_TIMEOUT, Reconciler};
 use crate::{
     network::{self, Attachment, Sandbox, Spec, Uplink},
     table::NetworkId,
@@ -15,7 +18,7 @@ impl Reconciler {
             let view = self.view.borrow();
             let network = view.table.network(id).ok_or(Error::UnknownNetwork(id))?;
             let spec = Spec {
-                pin: network_pin(&self.run_dir, id),
+                netns_path: network_netns_path(&self.run_dir, id),
                 subnet: network.subnet,
                 prefix_len: network.prefix,
                 gateway: network.gateway,
@@ -34,7 +37,7 @@ impl Reconciler {
             self.networks.remove(id);
         }
         let mtu = spec.mtu;
-        let (network, tun) = network::Network::ensure(spec).await?;
+        let (network, tun) = network::Network::open_or_create(spec).await?;
         if let Some(uplink) = self.uplink(id).filter(|_| !internal) {
             uplink.ensure(network.links(), mtu).await?;
             self.sync_host(FIREWALL_TIMEOUT).await;
@@ -53,7 +56,7 @@ impl Reconciler {
         if let Some(uplink) = self.uplink(id) {
             uplink.remove(None).await?;
         }
-        network::Network::remove(&network_pin(&self.run_dir, id)).await?;
+        network::Network::remove(&network_netns_path(&self.run_dir, id)).await?;
         Ok(())
     }
 
@@ -84,8 +87,12 @@ impl Reconciler {
 
     /// Attaches a container. One that `resumes` is running already, so whatever fails now is tried again
     /// later.
-    pub(super) async fn join(&mut self, attach: Attach, resumes: bool) -> Result<Joined, Error> {
-        let Attach { sandbox: name, networks, upstreams } = attach;
+    pub(super) async fn join(
+        &mut self,
+        attach: AttachRequest,
+        resumes: bool,
+    ) -> Result<PendingAttachment, Error> {
+        let AttachRequest { sandbox: name, networks, upstreams } = attach;
         if name.is_empty() || name.contains('/') || name.starts_with('.') {
             return Err(Error::Name(name));
         }
@@ -97,8 +104,8 @@ impl Reconciler {
             self.remove_sandbox(&former).await?;
         }
         self.retired.remove(&name);
-        let pin = sandbox_pin(&self.run_dir, &name);
-        let sandbox = Sandbox::ensure(&name, &pin).await?;
+        let pin = sandbox_netns_path(&self.run_dir, &name);
+        let sandbox = Sandbox::open_or_create(&name, &pin).await?;
         for ((id, _), number) in networks.iter().zip(0..) {
             let attached = match self.ensure_network(*id).await {
                 Ok(network) => {
@@ -109,7 +116,7 @@ impl Reconciler {
             match attached {
                 // A table cached before the restart may be older than the container.
                 Err(Error::UnknownNetwork(_)) if resumes => {}
-                Err(error) if resumes => self.problem(*id, &error),
+                Err(error) if resumes => self.record_problem(*id, &error),
                 attached => attached?,
             }
         }
@@ -124,10 +131,10 @@ impl Reconciler {
             if let Some(before) = before {
                 before.dns.cancel();
                 // Otherwise its sockets would replace the new ones.
-                let _ = before.opening.await;
+                let _ = before.dns_startup.await;
             }
             let open = async {
-                let left = resolver.left(&container);
+                let left = resolver.inherited_sockets(&container);
                 let opened = tokio::task::spawn_blocking(move || sandbox.open_dns(left)).await;
                 let sockets = opened.map_err(|source| Error::Io {
                     what: "open the DNS server's sockets".into(),
@@ -140,8 +147,8 @@ impl Reconciler {
             };
             let _ = dns_ready.send(open.await);
         });
-        self.sandboxes.insert(name, Attached { networks, dns, opening });
-        Ok(Joined { netns: pin, served })
+        self.sandboxes.insert(name, AttachedSandbox { networks, dns, dns_startup: opening });
+        Ok(PendingAttachment { netns: pin, dns_ready: served })
     }
 
     pub(super) async fn detach(&mut self, name: &str) -> Result<(), Error> {
@@ -163,7 +170,7 @@ impl Reconciler {
                 }
             }
         }
-        Sandbox::remove(&sandbox_pin(&self.run_dir, name)).await?;
+        Sandbox::remove(&sandbox_netns_path(&self.run_dir, name)).await?;
         self.sandboxes.remove(name);
         self.retired.remove(name);
         Ok(())
@@ -177,8 +184,8 @@ impl Reconciler {
             let path = self.run_dir.join(directory);
             file_names(&path).map_err(|source| Error::Io { what: format!("list {}", path.display()), source })
         };
-        for name in listed(SANDBOXES)? {
-            Sandbox::remove(&sandbox_pin(&self.run_dir, &name)).await?;
+        for name in listed(SANDBOXES_DIR)? {
+            Sandbox::remove(&sandbox_netns_path(&self.run_dir, &name)).await?;
         }
         let mut networks = self.networks.ids();
         networks.extend(self.pinned_networks());
@@ -186,7 +193,7 @@ impl Reconciler {
             self.remove_network(id).await?;
         }
         self.sync_host(FIREWALL_CLEANUP_TIMEOUT).await;
-        for directory in [NETWORKS, SANDBOXES] {
+        for directory in [NETWORKS_DIR, SANDBOXES_DIR] {
             let path = self.run_dir.join(directory);
             match std::fs::remove_dir(&path) {
                 Err(source) if source.kind() != io::ErrorKind::NotFound => {
@@ -200,7 +207,7 @@ impl Reconciler {
 
     pub(super) fn pinned_networks(&self) -> BTreeSet<NetworkId> {
         // A directory that cannot be listed contains nothing to adopt.
-        let names = file_names(&self.run_dir.join(NETWORKS)).unwrap_or_default();
+        let names = file_names(&self.run_dir.join(NETWORKS_DIR)).unwrap_or_default();
         names.iter().filter_map(|name| NetworkId::new(u32::from_str_radix(name, 16).ok()?)).collect()
     }
 }

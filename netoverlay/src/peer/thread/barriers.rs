@@ -16,7 +16,7 @@ use crate::{
 
 /// The maximum number of packets queued in a device (`TUN_READQ_SIZE` in the kernel). After this
 /// many reads, the packets from before the barrier have been read, even if the device is never empty.
-const QUEUE: usize = 500;
+const DEVICE_QUEUE_LEN: usize = 500;
 /// The maximum number of queued barriers of one kind; more are dropped, and the caller has to retry.
 const PENDING_MAX: usize = 4096;
 
@@ -25,26 +25,30 @@ const PENDING_MAX: usize = 4096;
 pub(super) struct Barriers {
     count: u64,
     /// Barriers to be sent when the devices have been read.
-    due: Vec<Due>,
+    due: Vec<PendingBarrier>,
     /// Barriers that have not been acknowledged yet.
     open: FastMap<u64, (ConnectionHandle, mpsc::Sender<bool>)>,
     /// The callers whose barriers were acknowledged in this iteration.
-    back: Vec<mpsc::Sender<bool>>,
+    acknowledged: Vec<mpsc::Sender<bool>>,
 }
 
-struct Due {
+struct PendingBarrier {
     handle: ConnectionHandle,
     barrier: Barrier,
-    turns: usize,
+    iterations: usize,
 }
 
 impl Barriers {
-    fn ask(&mut self, handle: ConnectionHandle, reply: mpsc::Sender<bool>) {
+    fn request(&mut self, handle: ConnectionHandle, reply: mpsc::Sender<bool>) {
         self.open.retain(|_, (_, reply)| !reply.is_closed());
         if self.open.len() < PENDING_MAX {
             self.count += 1;
             self.open.insert(self.count, (handle, reply));
-            self.due.push(Due { handle, barrier: Barrier { number: self.count, is_ack: false }, turns: 0 });
+            self.due.push(PendingBarrier {
+                handle,
+                barrier: Barrier { number: self.count, is_ack: false },
+                iterations: 0,
+            });
         }
     }
 
@@ -55,10 +59,14 @@ impl Barriers {
             if self.open.get(&barrier.number).is_some_and(|(sent, _)| *sent == handle)
                 && let Some((_, reply)) = self.open.remove(&barrier.number)
             {
-                self.back.push(reply);
+                self.acknowledged.push(reply);
             }
         } else if self.due.len() < PENDING_MAX {
-            self.due.push(Due { handle, barrier: Barrier { is_ack: true, ..barrier }, turns: 0 });
+            self.due.push(PendingBarrier {
+                handle,
+                barrier: Barrier { is_ack: true, ..barrier },
+                iterations: 0,
+            });
         }
     }
 
@@ -69,14 +77,14 @@ impl Barriers {
 
     /// Notifies the callers whose barriers were acknowledged: the packets before these have been delivered.
     pub fn notify_callers(&mut self) {
-        for reply in self.back.drain(..) {
+        for reply in self.acknowledged.drain(..) {
             // The caller may have stopped waiting.
             let _ = reply.try_send(true);
         }
     }
 
     /// Drops the barriers of a connection that is gone.
-    pub fn forget(&mut self, handle: ConnectionHandle) {
+    pub fn remove_connection(&mut self, handle: ConnectionHandle) {
         self.due.retain(|due| due.handle != handle);
         for (_, (_, reply)) in self.open.extract_if(|_, (sent, _)| *sent == handle) {
             let _ = reply.try_send(false);
@@ -88,8 +96,8 @@ impl Driver {
     /// Sends a barrier to a peer, after the packets queued in the devices. `reply` receives whether it was
     /// acknowledged; `false` if there is no connection to the peer.
     pub(super) fn send_barrier(&mut self, node: &NodeId, reply: mpsc::Sender<bool>) {
-        if let Some(handle) = self.slot_of(node).and_then(|slot| self.peers[slot].state.usable()) {
-            self.barriers.ask(handle, reply);
+        if let Some(handle) = self.slot_of(node).and_then(|slot| self.peers[slot].state.usable_connection()) {
+            self.barriers.request(handle, reply);
         } else {
             let _ = reply.try_send(false);
         }
@@ -98,11 +106,11 @@ impl Driver {
     /// Sends the barriers that are due, after the devices have been drained or read up to the per-iteration limit.
     pub(super) fn send_due_barriers(&mut self, all_read: bool) {
         for mut due in mem::take(&mut self.barriers.due) {
-            due.turns += 1;
-            if !all_read && due.turns * DEVICE_READS < QUEUE {
+            due.iterations += 1;
+            if !all_read && due.iterations * DEVICE_READS < DEVICE_QUEUE_LEN {
                 self.barriers.due.push(due);
             } else if let Some(link) = self.links.get_mut(&due.handle) {
-                let _ = link.connection.datagrams().send(Bytes::from(due.barrier.datagram()), true);
+                let _ = link.connection.datagrams().send(Bytes::from(due.barrier.to_datagram()), true);
             }
         }
     }

@@ -6,14 +6,14 @@ use std::{io::IoSliceMut, os::fd::OwnedFd, sync::atomic::Ordering, time::Instant
 
 use bytes::Bytes;
 
-use super::{Driver, outgoing::SEGMENTS};
+use super::{Driver, outgoing::SEGMENTS_MAX};
 use crate::{
     decide::{
-        datagram::{self, HEADER},
-        segment::{HEADERS_MAX, Headers, PARTIAL, Shape, VIRTIO},
+        datagram::{self, HEADER_LEN},
+        segment::{FLAG_PARTIAL_CHECKSUM, HEADERS_MAX, Headers, SegmentSizes, VIRTIO_HEADER_LEN},
     },
     peer::{
-        seal::{HEAD, OVERHEAD, TAG},
+        seal::{OVERHEAD, SEALED_HEADER_LEN, TAG_LEN},
         socket::DATAGRAM_MAX,
     },
     table::NetworkId,
@@ -37,37 +37,47 @@ pub(super) enum Read {
 /// The frames for the segments of one packet.
 pub(super) struct Frames {
     /// The shape that the next packet is expected to have.
-    shape: Option<Shape>,
+    shape: Option<SegmentSizes>,
     misses: u8,
     /// The virtio header, and the packet's own headers.
-    head: [u8; VIRTIO + HEADERS_MAX],
-    /// For each segment [`HEAD`] bytes, its datagram's header, its own headers, its payload, and [`TAG`] bytes.
+    head: [u8; VIRTIO_HEADER_LEN + HEADERS_MAX],
+    /// For each segment [`SEALED_HEADER_LEN`] bytes, its datagram's header, its own headers, its payload, and [`TAG_LEN`] bytes.
     bytes: Vec<u8>,
 }
 
 impl Default for Frames {
     fn default() -> Self {
-        Self { shape: None, misses: 0, head: [0; VIRTIO + HEADERS_MAX], bytes: vec![0; DATAGRAM_MAX] }
+        Self {
+            shape: None,
+            misses: 0,
+            head: [0; VIRTIO_HEADER_LEN + HEADERS_MAX],
+            bytes: vec![0; DATAGRAM_MAX],
+        }
     }
 }
 
 /// The distance from one frame to the next, in bytes.
-fn stride(shape: Shape) -> usize {
+fn stride(shape: SegmentSizes) -> usize {
     OVERHEAD + shape.headers + shape.size
 }
 
 /// Where the payload begins in each frame.
-fn payload_at(shape: Shape) -> usize {
-    HEAD + HEADER + shape.headers
+fn payload_at(shape: SegmentSizes) -> usize {
+    SEALED_HEADER_LEN + HEADER_LEN + shape.headers
 }
 
 impl Frames {
     /// Reads a packet into the frames, and any overflow into `buffer`, at its offset in the packet. Returns the length.
-    fn read(&mut self, device: &OwnedFd, shape: Shape, buffer: &mut [u8]) -> rustix::io::Result<usize> {
-        let rest = VIRTIO + shape.headers + self.payload_max(shape);
-        let mut slices = Vec::with_capacity(SEGMENTS + 2);
-        slices.push(IoSliceMut::new(&mut self.head[..VIRTIO + shape.headers]));
-        for frame in self.bytes.chunks_exact_mut(stride(shape)).take(SEGMENTS) {
+    fn read(
+        &mut self,
+        device: &OwnedFd,
+        shape: SegmentSizes,
+        buffer: &mut [u8],
+    ) -> rustix::io::Result<usize> {
+        let rest = VIRTIO_HEADER_LEN + shape.headers + self.payload_max(shape);
+        let mut slices = Vec::with_capacity(SEGMENTS_MAX + 2);
+        slices.push(IoSliceMut::new(&mut self.head[..VIRTIO_HEADER_LEN + shape.headers]));
+        for frame in self.bytes.chunks_exact_mut(stride(shape)).take(SEGMENTS_MAX) {
             slices.push(IoSliceMut::new(&mut frame[payload_at(shape)..][..shape.size]));
         }
         slices.push(IoSliceMut::new(&mut buffer[rest..]));
@@ -75,13 +85,13 @@ impl Frames {
     }
 
     /// The maximum payload that fits into the frames, in bytes.
-    fn payload_max(&self, shape: Shape) -> usize {
-        (self.bytes.len() / stride(shape)).min(SEGMENTS) * shape.size
+    fn payload_max(&self, shape: SegmentSizes) -> usize {
+        (self.bytes.len() / stride(shape)).min(SEGMENTS_MAX) * shape.size
     }
 
     /// Reassembles in `buffer` a packet that was read into the frames of `shape`.
-    fn gather(&self, shape: Shape, length: usize, buffer: &mut [u8]) {
-        let head = VIRTIO + shape.headers;
+    fn reassemble(&self, shape: SegmentSizes, length: usize, buffer: &mut [u8]) {
+        let head = VIRTIO_HEADER_LEN + shape.headers;
         let (first, others) =
             buffer[..length.min(head + self.payload_max(shape))].split_at_mut(length.min(head));
         first.copy_from_slice(&self.head[..first.len()]);
@@ -91,11 +101,13 @@ impl Frames {
     }
 
     /// Predicts the shape of the next packet from one that took the regular path.
-    fn learn(&mut self, read: &[u8]) {
+    fn predict_shape(&mut self, read: &[u8]) {
         let headers =
-            read.split_first_chunk().and_then(|(virtio, packet)| Headers::of(virtio, packet).ok()?);
-        let shape = headers.map(|headers| headers.shape());
-        let is_large = |shape: &Shape| read.len() >= VIRTIO + shape.headers + SEGMENTS_MIN * shape.size;
+            read.split_first_chunk().and_then(|(virtio, packet)| Headers::parse(virtio, packet).ok()?);
+        let shape = headers.map(|headers| headers.sizes());
+        let is_large = |shape: &SegmentSizes| {
+            read.len() >= VIRTIO_HEADER_LEN + shape.headers + SEGMENTS_MIN * shape.size
+        };
         if let Some(shape) = shape.filter(is_large) {
             (self.shape, self.misses) = (Some(shape), 0);
         } else {
@@ -127,28 +139,34 @@ impl Driver {
                 self.frames.misses = 0;
                 return Read::Sent;
             }
-            self.frames.gather(shape, length, buffer);
+            self.frames.reassemble(shape, length, buffer);
         }
-        self.frames.learn(&buffer[..length]);
+        self.frames.predict_shape(&buffer[..length]);
         Read::Packet(length)
     }
 
     /// Sends the packet that is in the frames. Returns `None` and changes nothing if it has a different shape or
     /// cannot be sealed.
-    fn send_frames(&mut self, network: NetworkId, shape: Shape, length: usize, now: Instant) -> Option<()> {
-        let payload = length.checked_sub(VIRTIO + shape.headers).filter(|payload| *payload > 0)?;
+    fn send_frames(
+        &mut self,
+        network: NetworkId,
+        shape: SegmentSizes,
+        length: usize,
+        now: Instant,
+    ) -> Option<()> {
+        let payload = length.checked_sub(VIRTIO_HEADER_LEN + shape.headers).filter(|payload| *payload > 0)?;
         if payload > self.frames.payload_max(shape) {
             return None;
         }
         let Frames { head, bytes, .. } = &mut self.frames;
-        let (virtio, packet) = head[..VIRTIO + shape.headers].split_first_chunk()?;
-        let headers = Headers::of(virtio, packet).ok()?.filter(|headers| headers.shape() == shape)?;
+        let (virtio, packet) = head[..VIRTIO_HEADER_LEN + shape.headers].split_first_chunk()?;
+        let headers = Headers::parse(virtio, packet).ok()?.filter(|headers| headers.sizes() == shape)?;
         // If there is no route, the regular path counts the drop.
-        let slot = self.routes.outgoing_by_headers(network, packet, length - VIRTIO).ok()?;
-        let handle = self.peers.get(slot as usize)?.state.usable()?;
+        let slot = self.routes.outgoing_by_headers(network, packet, length - VIRTIO_HEADER_LEN).ok()?;
+        let handle = self.peers.get(slot as usize)?.state.usable_connection()?;
         let link = self.links.get_mut(&handle)?;
         let fits = usize::from(link.packet_max()?);
-        if fits < shape.headers + shape.size || !link.seals.ready(now) {
+        if fits < shape.headers + shape.size || !link.keys.can_seal(now) {
             return None;
         }
         // Packets that were read before go first.
@@ -158,19 +176,19 @@ impl Driver {
         for (index, frame) in bytes.chunks_exact_mut(stride(shape)).take(count).enumerate() {
             let part = shape.size.min(payload - index * shape.size);
             let frame = &mut frame[..OVERHEAD + shape.headers + part];
-            let content = &mut frame[HEAD..];
-            content[..HEADER].copy_from_slice(&datagram::header(PARTIAL, network));
-            headers.write(index, part, index + 1 == count, &mut content[HEADER..][..shape.headers]);
-            if link.seals.seal_in_place(frame) {
+            let content = &mut frame[SEALED_HEADER_LEN..];
+            content[..HEADER_LEN].copy_from_slice(&datagram::encode_header(FLAG_PARTIAL_CHECKSUM, network));
+            headers.write(index, part, index + 1 == count, &mut content[HEADER_LEN..][..shape.headers]);
+            if link.keys.seal_in_place(frame) {
                 sealed += frame.len();
                 sent += 1;
             } else {
                 // The key is exhausted, so the remaining segments are sent as QUIC datagrams.
-                let datagram = Bytes::copy_from_slice(&frame[HEAD..frame.len() - TAG]);
+                let datagram = Bytes::copy_from_slice(&frame[SEALED_HEADER_LEN..frame.len() - TAG_LEN]);
                 let _ = link.send(datagram, &self.counters);
             }
         }
-        link.sent(shape.headers + shape.size);
+        link.record_sent(shape.headers + shape.size);
         self.counters.sent.fetch_add(sent, Ordering::Relaxed);
         self.socket.send(link.path(), &bytes[..sealed], stride(shape));
         Some(())

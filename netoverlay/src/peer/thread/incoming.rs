@@ -10,11 +10,11 @@ use super::{Driver, link::transmit_out};
 use crate::{
     decide::{
         datagram::{self, Datagram},
-        forward::{Reason, Slot},
+        forward::{DropReason, Slot},
         segment::Coalescer,
     },
     peer::{
-        seal::{self, HEAD},
+        seal::{self, SEALED_HEADER_LEN},
         socket::Path,
     },
     table::NetworkId,
@@ -34,7 +34,7 @@ impl Driver {
                 if !seal::is_foreign(datagram) {
                     self.read_quic(BytesMut::from(&*datagram), received.path, now);
                 } else if let Some((slot, length)) = self.open_sealed(datagram, received.path, now) {
-                    opened.push((slot, at + HEAD..at + HEAD + length));
+                    opened.push((slot, at + SEALED_HEADER_LEN..at + SEALED_HEADER_LEN + length));
                 }
             }
             self.deliver(opened.drain(..).map(|(slot, place)| (slot, &buffer[place])));
@@ -73,7 +73,7 @@ impl Driver {
                     continue;
                 }
             };
-            if let Err(reason) = self.routes.incoming(network, slot, packet) {
+            if let Err(reason) = self.routes.check_incoming(network, slot, packet) {
                 self.counters.count(reason);
                 continue;
             }
@@ -84,7 +84,7 @@ impl Driver {
                         coalescer.flush(|head, parts| self.write(network, device, head, parts));
                     }
                     let Some(device) = self.devices.get(&network) else {
-                        self.counters.count(Reason::UnknownNetwork);
+                        self.counters.count(DropReason::UnknownNetwork);
                         continue;
                     };
                     into = Some((network, device));
@@ -106,7 +106,7 @@ impl Driver {
         slices.extend(parts.iter().map(|part| IoSlice::new(part)));
         if let Err(error) = rustix::io::writev(device, &slices) {
             tracing::trace!(%network, %error, "packet not written");
-            self.counters.count(Reason::Device);
+            self.counters.count(DropReason::Device);
         }
     }
 }

@@ -13,38 +13,38 @@ use quinn_proto::{Connection, ConnectionHandle, EndpointEvent, SendDatagramError
 
 use crate::{
     decide::{
-        datagram::{HEADER, Offer},
-        forward::{Reason, Slot},
+        datagram::{HEADER_LEN, KeyOffer},
+        forward::{DropReason, Slot},
     },
     peer::{
         Command, Counters, Stream,
-        seal::Seals,
+        seal::PacketKeys,
         socket::{DATAGRAM_MAX, Path, Udp},
         stream,
-        wake::Wake,
+        wake::WakeQueue,
     },
 };
 
 /// The maximum number of transmits per connection and iteration, each up to 64 KiB.
-const TRANSMITS: usize = 16;
+const TRANSMITS_MAX: usize = 16;
 /// The maximum number of segments in one transmit.
-const SEGMENTS: usize = 64;
+const SEGMENTS_MAX: usize = 64;
 /// Packets of at least this length, in bytes, could be too large for a path.
-const LARGE: usize = 1100;
+const LARGE_PACKET_BYTES: usize = 1100;
 /// For this long after a connection is made, its path is being probed, and packets too large now may fit soon.
-const PROBING: Duration = Duration::from_secs(1);
+const PROBING_PERIOD: Duration = Duration::from_secs(1);
 /// While large packets are sent, the path is tested this often.
 const PATH_TEST_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay from replacing a packet key to the QUIC key update, which covers both directions.
-const UPDATE_AFTER: Duration = Duration::from_secs(1);
+const KEY_UPDATE_DELAY: Duration = Duration::from_secs(1);
 
 /// A connection with a dirty flag. If it was not used since it was last driven, it need not be driven again.
-pub(super) struct Watched {
+pub(super) struct TrackedConnection {
     connection: Connection,
     is_dirty: bool,
 }
 
-impl Watched {
+impl TrackedConnection {
     pub fn new(connection: Connection) -> Self {
         Self { connection, is_dirty: true }
     }
@@ -63,7 +63,7 @@ impl Watched {
     }
 
     /// Notes that the connection has been driven.
-    pub fn rest(&mut self) {
+    pub fn mark_clean(&mut self) {
         self.is_dirty = false;
     }
 
@@ -73,7 +73,7 @@ impl Watched {
     }
 }
 
-impl Deref for Watched {
+impl Deref for TrackedConnection {
     type Target = Connection;
 
     fn deref(&self) -> &Connection {
@@ -81,7 +81,7 @@ impl Deref for Watched {
     }
 }
 
-impl DerefMut for Watched {
+impl DerefMut for TrackedConnection {
     fn deref_mut(&mut self) -> &mut Connection {
         self.is_dirty = true;
         &mut self.connection
@@ -89,24 +89,24 @@ impl DerefMut for Watched {
 }
 
 pub(super) struct Link {
-    pub connection: Watched,
+    pub connection: TrackedConnection,
     pub serial: u64,
     /// When the connection was made, or first tried.
     pub since: Instant,
     /// The slot of the peer that has adopted the connection, to attribute packets to it.
     pub peer: Option<Slot>,
     /// The count of authenticated frames and packets at the last check.
-    pub heard: u64,
+    pub last_received_count: u64,
     /// The count of opened sealed packets at the last check.
-    pub opened: u64,
+    pub last_decrypted_count: u64,
     /// The count of acknowledged packets at the last check.
-    pub acknowledged: u64,
-    pub streams: HashMap<StreamId, stream::End>,
-    pub seals: Seals,
+    pub last_acked_count: u64,
+    pub streams: HashMap<StreamId, stream::DriverStream>,
+    pub keys: PacketKeys,
     /// When the path was last tested for large packets.
-    pub tried: Instant,
+    pub mtu_probed_at: Instant,
     /// Whether large sealed packets have been sent since then. They are not acknowledged, so their loss is invisible.
-    pub untried: bool,
+    pub needs_mtu_probe: bool,
     /// When QUIC's own keys are to be updated.
     pub update_at: Option<Instant>,
 }
@@ -114,8 +114,8 @@ pub(super) struct Link {
 impl Link {
     /// Whether anything has happened since the last call.
     pub fn take_changed(&mut self) -> bool {
-        let opened = self.seals.opened();
-        mem::replace(&mut self.opened, opened) != opened || self.connection.is_dirty()
+        let opened = self.keys.decrypted_count();
+        mem::replace(&mut self.last_decrypted_count, opened) != opened || self.connection.is_dirty()
     }
 
     /// Fails if the datagram is larger than the path carries; other reasons to drop it are only counted.
@@ -125,14 +125,14 @@ impl Link {
                 counters.sent.fetch_add(1, Ordering::Relaxed);
             }
             Err(SendDatagramError::TooLarge) => {
-                counters.count(Reason::TooBig);
+                counters.count(DropReason::TooBig);
                 return Err(TooBig);
             }
             Err(
                 SendDatagramError::UnsupportedByPeer
                 | SendDatagramError::Disabled
                 | SendDatagramError::Blocked(_),
-            ) => counters.count(Reason::PeerDown),
+            ) => counters.count(DropReason::PeerDown),
         }
         Ok(())
     }
@@ -140,7 +140,7 @@ impl Link {
     /// The largest packet that fits into one datagram now, in bytes.
     pub fn packet_max(&mut self) -> Option<u16> {
         let datagram = self.connection.datagram_max()?;
-        u16::try_from(datagram.checked_sub(HEADER)?).ok()
+        u16::try_from(datagram.checked_sub(HEADER_LEN)?).ok()
     }
 
     /// The addresses for packets that are sealed outside of QUIC.
@@ -150,7 +150,7 @@ impl Link {
 
     /// Whether the path's size has been probed.
     pub fn is_probed(&self, now: Instant) -> bool {
-        now.duration_since(self.since) >= PROBING
+        now.duration_since(self.since) >= PROBING_PERIOD
     }
 
     /// Schedules a QUIC key update after a packet key was replaced. The new key was offered under the current QUIC
@@ -158,7 +158,7 @@ impl Link {
     /// updates: if both did, one could get two updates ahead, and neither could decrypt the other's packets.
     pub fn update_soon(&mut self, now: Instant) {
         if self.connection.side().is_client() {
-            self.update_at.get_or_insert(now + UPDATE_AFTER);
+            self.update_at.get_or_insert(now + KEY_UPDATE_DELAY);
         }
     }
 
@@ -169,50 +169,55 @@ impl Link {
     }
 
     /// Offers a key.
-    pub fn send_offer(&mut self, offer: &Offer) {
-        let _ = self.connection.datagrams().send(offer.datagram().into(), true);
+    pub fn send_offer(&mut self, offer: &KeyOffer) {
+        let _ = self.connection.datagrams().send(offer.to_datagram().into(), true);
     }
 
     /// Notes that a sealed packet of this length was sent.
-    pub fn sent(&mut self, length: usize) {
-        self.untried |= length >= LARGE;
+    pub fn record_sent(&mut self, length: usize) {
+        self.needs_mtu_probe |= length >= LARGE_PACKET_BYTES;
     }
 
     /// Whether to probe the path now, which is done periodically while large unacknowledged packets are sent.
     /// QUIC notices if the test packet is lost.
     pub fn try_path(&mut self, now: Instant) -> bool {
-        let due = self.untried && now.duration_since(self.tried) >= PATH_TEST_INTERVAL;
+        let due = self.needs_mtu_probe && now.duration_since(self.mtu_probed_at) >= PATH_TEST_INTERVAL;
         if due {
-            (self.tried, self.untried) = (now, false);
+            (self.mtu_probed_at, self.needs_mtu_probe) = (now, false);
         }
         due
     }
 
     /// Sends a packet of the size of the assumed path MTU.
-    pub fn fill(&mut self) {
+    pub fn send_mtu_probe(&mut self) {
         if let Some(length) = self.connection.datagram_max() {
             let _ = self.connection.datagrams().send(Bytes::from(vec![0; length]), true);
         }
     }
 
     /// The count of authenticated frames and packets received, of the kinds that a live peer sends.
-    pub fn genuine(&self) -> u64 {
+    pub fn authenticated_count(&self) -> u64 {
         let got = self.connection.stats().frame_rx;
         let frames =
             got.acks + got.ping + got.datagram + got.stream + got.crypto + got.max_stream_data + got.max_data;
-        frames + self.seals.opened()
+        frames + self.keys.decrypted_count()
     }
 
-    pub fn adopt(&mut self, handle: ConnectionHandle, id: StreamId, wake: &Arc<Wake<Command>>) -> Stream {
+    pub fn adopt_stream(
+        &mut self,
+        handle: ConnectionHandle,
+        id: StreamId,
+        wake: &Arc<WakeQueue<Command>>,
+    ) -> Stream {
         let key = stream::Key { handle, serial: self.serial, id };
-        let (stream, end) = stream::pair(key, wake.clone(), self.connection.rtt());
+        let (stream, end) = stream::stream_pair(key, wake.clone(), self.connection.rtt());
         self.streams.insert(id, end);
         stream
     }
 
-    pub fn turn(&mut self, id: StreamId) {
+    pub fn drive_stream(&mut self, id: StreamId) {
         if let Some(end) = self.streams.get_mut(&id)
-            && end.turn(&mut self.connection)
+            && end.transfer(&mut self.connection)
         {
             self.streams.remove(&id);
         }
@@ -220,8 +225,8 @@ impl Link {
 
     /// Sends everything that is due; `true` if more is left than one iteration allows.
     pub fn transmit(&mut self, socket: &Udp, out: &mut Vec<u8>, now: Instant) -> bool {
-        let segments = SEGMENTS.min(DATAGRAM_MAX / usize::from(self.connection.current_mtu()).max(1));
-        for _ in 0..TRANSMITS {
+        let segments = SEGMENTS_MAX.min(DATAGRAM_MAX / usize::from(self.connection.current_mtu()).max(1));
+        for _ in 0..TRANSMITS_MAX {
             out.clear();
             let Some(transmit) = self.connection.poll_transmit(now, segments, out) else { return false };
             transmit_out(socket, &transmit, out);

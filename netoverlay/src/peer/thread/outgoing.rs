@@ -7,9 +7,9 @@ use bytes::{BufMut, BytesMut};
 use super::Driver;
 use crate::{
     decide::{
-        datagram::{self, HEADER},
-        forward::Reason,
-        segment::{self, VIRTIO},
+        datagram::{self, HEADER_LEN},
+        forward::DropReason,
+        segment::{self, VIRTIO_HEADER_LEN},
     },
     peer::{
         seal::OVERHEAD,
@@ -21,7 +21,7 @@ use crate::{
 /// The maximum number of packets queued for a peer without a working connection.
 const PENDING_MAX: usize = 256;
 /// The maximum number of datagrams in one call, which is the kernel's GSO limit.
-pub(super) const SEGMENTS: usize = 64;
+pub(super) const SEGMENTS_MAX: usize = 64;
 
 /// A GSO batch: sealed packets for one address that are sent in one system call. All have the same length, except
 /// that the last may be shorter.
@@ -41,7 +41,7 @@ impl Batch {
         if self.closed
             || self.to != Some(to)
             || length > self.segment
-            || self.count == SEGMENTS
+            || self.count == SEGMENTS_MAX
             || self.bytes.len() + length > DATAGRAM_MAX
         {
             self.flush(socket);
@@ -67,9 +67,9 @@ impl Driver {
     /// Sends one read from a device of `network`, a virtio header and a packet. The packet may have to be segmented,
     /// but goes to one peer. If it exceeds the path MTU to that peer, that MTU is returned, in bytes.
     pub(super) fn send(&mut self, network: NetworkId, read: &[u8], now: Instant) -> Option<u16> {
-        let packet = read.get(VIRTIO..).unwrap_or_default();
-        let peer = match self.routes.outgoing(network, packet) {
-            Ok(slot) => self.peers.get_mut(slot as usize).ok_or(Reason::NoRoute),
+        let packet = read.get(VIRTIO_HEADER_LEN..).unwrap_or_default();
+        let peer = match self.routes.route_outgoing(network, packet) {
+            Ok(slot) => self.peers.get_mut(slot as usize).ok_or(DropReason::NoRoute),
             Err(reason) => Err(reason),
         };
         let peer = match peer {
@@ -79,28 +79,28 @@ impl Driver {
                 return None;
             }
         };
-        let mut link = peer.state.usable().and_then(|handle| self.links.get_mut(&handle));
+        let mut link = peer.state.usable_connection().and_then(|handle| self.links.get_mut(&handle));
         let mut fits = link.as_mut().and_then(|link| link.packet_max());
-        let is_sealed = link.as_mut().is_some_and(|link| link.seals.ready(now));
+        let is_sealed = link.as_mut().is_some_and(|link| link.keys.can_seal(now));
         let (mut sent, mut is_too_big) = (0, false);
         let cut = segment::split(read, |flags, head, payload| {
-            let header = datagram::header(flags, network);
+            let header = datagram::encode_header(flags, network);
             let length = head.len() + payload.len();
             if fits.is_some_and(|fits| length > usize::from(fits)) {
-                self.counters.count(Reason::TooBig);
+                self.counters.count(DropReason::TooBig);
                 is_too_big = true;
                 return;
             }
             if is_sealed && let Some(link) = &mut link {
                 let to = link.path();
                 let out = self.batch.reserve_packet(to, OVERHEAD + length, &self.socket);
-                if link.seals.seal([&header, head, payload], out) {
-                    link.sent(length);
+                if link.keys.seal([&header, head, payload], out) {
+                    link.record_sent(length);
                     sent += 1;
                     return;
                 }
             }
-            let mut datagram = BytesMut::with_capacity(HEADER + length);
+            let mut datagram = BytesMut::with_capacity(HEADER_LEN + length);
             datagram.put_slice(&header);
             datagram.put_slice(head);
             datagram.put_slice(payload);
@@ -113,11 +113,11 @@ impl Driver {
             } else if peer.waiting.len() < PENDING_MAX {
                 peer.waiting.push_back(datagram);
             } else {
-                self.counters.count(Reason::PeerDown);
+                self.counters.count(DropReason::PeerDown);
             }
         });
         if cut.is_err() {
-            self.counters.count(Reason::Malformed);
+            self.counters.count(DropReason::Malformed);
         }
         self.counters.sent.fetch_add(sent, Ordering::Relaxed);
         fits.filter(|_| is_too_big && link.is_some_and(|link| link.is_probed(now)))

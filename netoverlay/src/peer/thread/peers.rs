@@ -42,7 +42,7 @@ pub(super) struct Peer {
 }
 
 impl Driver {
-    pub(super) fn route(&mut self, routes: Routes, now: Instant) {
+    pub(super) fn set_routes(&mut self, routes: Routes, now: Instant) {
         let mut existing: HashMap<NodeId, Peer> =
             mem::take(&mut self.peers).into_iter().map(|peer| (peer.id.clone(), peer)).collect();
         for (slot, (id, underlay)) in routes.peers.iter().enumerate() {
@@ -54,7 +54,7 @@ impl Driver {
                 ping_waiters: Vec::new(),
             }));
             if mem::replace(&mut self.peers[slot].underlay, *underlay) != *underlay {
-                self.feed(slot, Input::Reset, now);
+                self.handle_input(slot, Input::Reset, now);
             }
             for handle in self.peers[slot].state.established() {
                 if let Some(link) = self.links.get_mut(handle) {
@@ -69,7 +69,7 @@ impl Driver {
     }
 
     /// Gives an input to the peer in `slot`, and carries out the resulting actions.
-    pub(super) fn feed(&mut self, slot: usize, input: Input<ConnectionHandle>, now: Instant) {
+    pub(super) fn handle_input(&mut self, slot: usize, input: Input<ConnectionHandle>, now: Instant) {
         for action in self.peers[slot].state.handle(input, now) {
             let peer = self.peers[slot].id.clone();
             // The receiver of events is gone only while the handle is being dropped.
@@ -81,7 +81,7 @@ impl Driver {
                     if let Some(link) = self.links.get_mut(&handle) {
                         (link.peer, link.since) = (Slot::try_from(slot).ok(), now);
                     }
-                    self.offer(handle, now);
+                    self.offer_key(handle, now);
                     tracing::debug!(%peer, "overlay connection up");
                     let _ = self.events.send(Event::Connected(peer));
                 }
@@ -100,8 +100,8 @@ impl Driver {
     /// Runs the peers' timers, and tests the paths on which large packets were sent.
     pub(super) fn check_peers(&mut self, now: Instant) {
         for slot in 0..self.peers.len() {
-            self.feed(slot, Input::Tick, now);
-            if let Some(handle) = self.peers[slot].state.current()
+            self.handle_input(slot, Input::Tick, now);
+            if let Some(handle) = self.peers[slot].state.current_connection()
                 && self.links.get_mut(&handle).is_some_and(|link| link.try_path(now))
             {
                 self.ping(handle, true, now);
@@ -109,8 +109,8 @@ impl Driver {
         }
     }
 
-    /// Pings the peer; `reply` is sent by [`Driver::hear`] when it responds.
-    pub(super) fn ask(
+    /// Pings the peer; `reply` is sent by [`Driver::record_activity`] when it responds.
+    pub(super) fn ping_peer(
         &mut self,
         node: &NodeId,
         question: PingKind,
@@ -118,7 +118,7 @@ impl Driver {
         now: Instant,
     ) {
         let Some(peer) = self.slot_of(node).map(|slot| &mut self.peers[slot]) else { return };
-        let Some(handle) = peer.state.current() else { return };
+        let Some(handle) = peer.state.current_connection() else { return };
         peer.ping_waiters.retain(|other| !other.is_closed());
         peer.ping_waiters.push(reply);
         self.ping(handle, question == PingKind::Path, now);
@@ -127,16 +127,16 @@ impl Driver {
     pub(super) fn status(&mut self, now: Instant) -> Vec<PeerStatus> {
         let Self { peers, links, .. } = self;
         let status = |peer: &Peer| {
-            let mut link = peer.state.current().and_then(|handle| links.get_mut(&handle));
+            let mut link = peer.state.current_connection().and_then(|handle| links.get_mut(&handle));
             let path = link.as_ref().map(|link| link.connection.stats().path);
             let liveness = peer.state.liveness();
             PeerStatus {
                 node: peer.id.clone(),
                 underlay: peer.underlay,
                 connected: link.is_some(),
-                suspect: liveness.suspect(),
-                silent: liveness.silent(now),
-                unacknowledged: liveness.unacknowledged(now),
+                suspect: liveness.is_suspect(),
+                idle_time: liveness.idle_time(now),
+                unacknowledged_for: liveness.unacknowledged_for(now),
                 rtt: path.map(|path| path.rtt),
                 packet_max: link.as_mut().and_then(|link| link.packet_max()),
                 packets_sent: path.map_or(0, |path| path.sent_packets),
@@ -147,7 +147,7 @@ impl Driver {
         peers.iter().map(status).collect()
     }
 
-    pub(super) fn refuse(&mut self, from: SocketAddr, why: String, now: Instant) {
+    pub(super) fn record_rejection(&mut self, from: SocketAddr, why: String, now: Instant) {
         tracing::debug!(%from, why, "overlay connection rejected");
         if self.refusals_from.is_none_or(|last| now.duration_since(last) >= REJECTION_REPORT_INTERVAL) {
             self.refusals_from = Some(now);
@@ -160,23 +160,25 @@ impl Driver {
         match event {
             // Events that were queued before a connection was closed are still delivered.
             QuicEvent::Connected if link.connection.is_closed() => {}
-            QuicEvent::Connected => self.connected(handle, now),
+            QuicEvent::Connected => self.authenticate_peer(handle, now),
             QuicEvent::ConnectionLost { reason } => {
                 // The streams' halves notice this, and report a reset.
                 link.streams.clear();
                 let (from, is_server) =
                     (link.connection.remote_address(), link.connection.side().is_server());
-                if !self.report_closed(handle, fault_of(&reason), now) && is_server {
-                    self.refuse(from, reason.to_string(), now);
+                if !self.report_closed(handle, classify_error(&reason), now) && is_server {
+                    self.record_rejection(from, reason.to_string(), now);
                 }
             }
             QuicEvent::Stream(StreamEvent::Opened { dir: Dir::Bi }) => self.accept_streams(handle),
-            QuicEvent::Stream(StreamEvent::Readable { id } | StreamEvent::Writable { id }) => link.turn(id),
+            QuicEvent::Stream(StreamEvent::Readable { id } | StreamEvent::Writable { id }) => {
+                link.drive_stream(id)
+            }
             QuicEvent::Stream(StreamEvent::Stopped { id, .. }) => {
                 if let Some(end) = link.streams.get_mut(&id) {
-                    end.stopped();
+                    end.handle_stop_sending();
                 }
-                link.turn(id);
+                link.drive_stream(id);
             }
             QuicEvent::Stream(
                 StreamEvent::Opened { dir: Dir::Uni }
@@ -193,21 +195,21 @@ impl Driver {
     pub(super) fn report_closed(&mut self, handle: ConnectionHandle, fault: Fault, now: Instant) -> bool {
         let Some(slot) = self.owner_of(handle) else { return false };
         tracing::debug!(peer = %self.peers[slot].id, %fault, "overlay connection closed");
-        self.feed(slot, Input::Closed(handle, fault), now);
+        self.handle_input(slot, Input::Closed(handle, fault), now);
         true
     }
 
     /// Records that the peer behind `handle` is alive, if an authenticated packet has arrived.
-    pub(super) fn hear(&mut self, handle: ConnectionHandle, now: Instant) {
+    pub(super) fn record_activity(&mut self, handle: ConnectionHandle, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
-        let heard = link.genuine();
-        if mem::replace(&mut link.heard, heard) == heard || link.connection.is_closed() {
+        let heard = link.authenticated_count();
+        if mem::replace(&mut link.last_received_count, heard) == heard || link.connection.is_closed() {
             return;
         }
         let Some(slot) = link.peer.map(|slot| slot as usize) else { return };
-        let acknowledged = tls::acknowledged(&link.connection);
-        let acknowledges = mem::replace(&mut link.acknowledged, acknowledged) != acknowledged;
-        self.feed(slot, Input::Received { on: handle, acknowledges }, now);
+        let acknowledged = tls::acked_packets(&link.connection);
+        let acknowledges = mem::replace(&mut link.last_acked_count, acknowledged) != acknowledged;
+        self.handle_input(slot, Input::Received { on: handle, acknowledges }, now);
         let peer = &mut self.peers[slot];
         if acknowledges {
             for requested in peer.ping_waiters.drain(..) {
@@ -215,7 +217,7 @@ impl Driver {
                 let _ = requested.send(());
             }
         }
-        if peer.waiting.is_empty() || peer.state.usable() != Some(handle) {
+        if peer.waiting.is_empty() || peer.state.usable_connection() != Some(handle) {
             return;
         }
         let Some(link) = self.links.get_mut(&handle) else { return };
@@ -234,10 +236,11 @@ impl Driver {
     }
 
     /// Authenticates the peer of a connection whose handshake is complete.
-    fn connected(&mut self, handle: ConnectionHandle, now: Instant) {
+    fn authenticate_peer(&mut self, handle: ConnectionHandle, now: Instant) {
         let Some(link) = self.links.get(&handle) else { return };
         let from = link.connection.remote_address();
-        let node = tls::node_of(&*self.config.identity, link.connection.crypto_session().peer_identity());
+        let node =
+            tls::peer_node_id(&*self.config.identity, link.connection.crypto_session().peer_identity());
         let slot = node.as_ref().and_then(|node| self.slot_of(node));
         let why = match (node, slot, self.owner_of(handle)) {
             (None, ..) => "its certificate does not identify a node".to_owned(),
@@ -248,16 +251,16 @@ impl Driver {
                 format!("its certificate names {node}, but {} was expected there", self.peers[dialed].id)
             }
             (Some(_), Some(slot), _) if link.connection.side().is_client() => {
-                return self.feed(slot, Input::Connected(handle), now);
+                return self.handle_input(slot, Input::Connected(handle), now);
             }
             (Some(node), ..) if node > self.config.node => {
                 format!("{node} initiated the connection, but only the node with the lower ID may do that")
             }
-            (Some(_), Some(slot), _) => return self.feed(slot, Input::Accepted(handle), now),
+            (Some(_), Some(slot), _) => return self.handle_input(slot, Input::Accepted(handle), now),
         };
         self.report_closed(handle, Fault::Certificate(why.clone()), now);
         self.close(handle, CODE_UNKNOWN_PEER, b"not expected here", now);
-        self.refuse(from, why, now);
+        self.record_rejection(from, why, now);
     }
 
     fn dial(&mut self, slot: usize, now: Instant) {
@@ -270,7 +273,7 @@ impl Driver {
             }
             Err(error) => Err(Fault::Transport(error.to_string())),
         };
-        self.feed(slot, Input::Dialed(dialed), now);
+        self.handle_input(slot, Input::Dialed(dialed), now);
     }
 
     /// Sends a ping and, to test the path, a packet of the largest size.
@@ -280,7 +283,7 @@ impl Driver {
         self.busy |= link.transmit(&self.socket, &mut self.out, now);
         if test_path {
             // The probe is a separate packet after the ping, so that its loss does not affect the acknowledgment.
-            link.fill();
+            link.send_mtu_probe();
             self.busy |= link.transmit(&self.socket, &mut self.out, now);
         }
     }
@@ -291,13 +294,13 @@ impl Driver {
         link.peer = None;
         link.streams.clear();
         // The numbers of its keys are removed together with the connection.
-        link.seals.clear().for_each(drop);
+        link.keys.clear().for_each(drop);
         link.connection.close(now, VarInt::from_u32(code), Bytes::from_static(why));
         self.busy = true;
     }
 }
 
-fn fault_of(error: &ConnectionError) -> Fault {
+fn classify_error(error: &ConnectionError) -> Fault {
     // TLS alerts from bad_certificate (42) to unknown_ca (48), and certificate_required (RFC 8446, 6).
     let is_certificate = |code| (42..=48).chain([116]).any(|alert| TransportErrorCode::crypto(alert) == code);
     match error {

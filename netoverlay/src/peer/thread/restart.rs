@@ -29,33 +29,33 @@ impl Driver {
             tracing::debug!(%error, "cannot raise the priority of the overlay's data thread");
         }
         let wake = self.wake.clone();
-        self.persist();
+        self.run_supervised();
         wake.close();
     }
 
-    fn persist(mut self) {
+    fn run_supervised(mut self) {
         let mut restart_delay = RestartDelay::default();
         loop {
             let begun = Instant::now();
-            let result = catch_unwind(AssertUnwindSafe(|| self.go()))
+            let result = catch_unwind(AssertUnwindSafe(|| self.run_loop()))
                 .unwrap_or_else(|panic| Err(Failure::Panic(panic_message(&*panic))));
             let Err(failure) = result else { return };
-            if self.stopping.is_some() {
+            if self.stop_deadline.is_some() {
                 tracing::error!(%failure, "the overlay's data thread failed while stopping");
                 return;
             }
-            let pause = restart_delay.after(begun.elapsed());
+            let pause = restart_delay.next_delay(begun.elapsed());
             tracing::error!(%failure, ?pause, "the overlay's data thread failed; restarting it");
             self.counters.restarts.fetch_add(1, Ordering::Relaxed);
             thread::sleep(pause);
-            self = self.anew(pause, Instant::now());
+            self = self.into_restarted(pause, Instant::now());
             // The receiver is gone only while the handle is being dropped.
             let _ = self.events.send(Event::Restarted { why: failure.to_string() });
         }
     }
 
     /// The thread's state after a restart, without connections. `pause` is how long it was not receiving.
-    fn anew(self, pause: Duration, now: Instant) -> Self {
+    fn into_restarted(self, pause: Duration, now: Instant) -> Self {
         let Self { config, quic, socket, wake, counters, events, accepted, .. } = self;
         let Self { pending, routes, peers, devices, endpoint, links, .. } = self;
         // Their state may be such that even dropping them panics.
@@ -68,10 +68,10 @@ impl Driver {
         for slot in 0..anew.peers.len() {
             anew.peers[slot].waiting.clear();
             anew.peers[slot].ping_waiters.clear();
-            anew.feed(slot, Input::Reset, now);
-            anew.feed(slot, Input::Paused(pause), now);
+            anew.handle_input(slot, Input::Reset, now);
+            anew.handle_input(slot, Input::Paused(pause), now);
         }
-        anew.route(routes, now);
+        anew.set_routes(routes, now);
         anew.busy = true;
         anew
     }

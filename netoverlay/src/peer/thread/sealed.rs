@@ -8,11 +8,11 @@ use ring::rand::SecureRandom;
 use super::Driver;
 use crate::{
     decide::{
-        datagram::Offer,
-        forward::{Reason, Slot},
+        datagram::KeyOffer,
+        forward::{DropReason, Slot},
     },
     peer::{
-        seal::{self, Due, Outer},
+        seal::{self, DueOffer, OuterPacket},
         socket::Path,
     },
 };
@@ -32,45 +32,49 @@ impl Driver {
         now: Instant,
     ) -> Option<(Slot, usize)> {
         match seal::read(datagram) {
-            Outer::Sealed { index, packet } => {
+            OuterPacket::Sealed { index, packet } => {
                 let Some(handle) = self.keys.get(&index).copied() else {
                     self.send_unknown_key(index, from, now);
                     return None;
                 };
                 let link = self.links.get_mut(&handle)?;
                 let slot = link.peer.filter(|_| !link.connection.is_closed())?;
-                let Some(opened) = link.seals.open(index, packet, datagram, now) else {
-                    self.counters.count(Reason::Forged);
+                let Some(opened) = link.keys.open(index, packet, datagram, now) else {
+                    self.counters.count(DropReason::Forged);
                     return None;
                 };
-                if opened.replaced {
+                if opened.replaces_key {
                     link.update_soon(now);
                 }
                 return Some((slot, opened.length));
             }
             // This message may be forged. Its only effect is that packets are sent as QUIC datagrams until
             // there is another key.
-            Outer::Unknown { index } => {
+            OuterPacket::Unknown { index } => {
                 let there =
                     self.links.values_mut().filter(|link| link.connection.remote_address() == from.remote);
-                there.for_each(|link| link.seals.forget(index));
+                there.for_each(|link| link.keys.drop_key(index));
             }
-            Outer::Other => self.counters.count(Reason::Malformed),
+            OuterPacket::Other => self.counters.count(DropReason::Malformed),
         }
         None
     }
 
     /// Tells a sender that its key is not known: it may be one from before a restart.
     fn send_unknown_key(&mut self, index: u32, from: Path, now: Instant) {
-        self.counters.count(Reason::Forged);
+        self.counters.count(DropReason::Forged);
         if self.unknown_at.is_none_or(|last| now.duration_since(last) >= UNKNOWN_KEY_INTERVAL) {
             self.unknown_at = Some(now);
-            self.socket.send(from, &seal::unknown(index), seal::unknown(index).len());
+            self.socket.send(
+                from,
+                &seal::unknown_key_response(index),
+                seal::unknown_key_response(index).len(),
+            );
         }
     }
 
     /// Offers the peer behind `handle` a key.
-    pub(super) fn offer(&mut self, handle: ConnectionHandle, now: Instant) {
+    pub(super) fn offer_key(&mut self, handle: ConnectionHandle, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
         let mut salt = [0; 32];
         if self.random.fill(&mut salt).is_err() {
@@ -79,9 +83,9 @@ impl Driver {
         while self.keys.contains_key(&self.next_key) {
             self.next_key = self.next_key.wrapping_add(1);
         }
-        let offer = Offer { index: self.next_key, salt };
+        let offer = KeyOffer { index: self.next_key, salt };
         self.next_key = self.next_key.wrapping_add(1);
-        if let Some(dropped) = link.seals.offer(&link.connection, offer, now) {
+        if let Some(dropped) = link.keys.add_opening_key(&link.connection, offer, now) {
             self.keys.remove(&dropped);
         }
         self.keys.insert(offer.index, handle);
@@ -91,13 +95,13 @@ impl Driver {
     /// Offers the key that is due, and removes expired keys.
     pub(super) fn renew_keys(&mut self, handle: ConnectionHandle, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
-        if let Some(over) = link.seals.retire(now) {
+        if let Some(over) = link.keys.remove_expired_key(now) {
             self.keys.remove(&over);
         }
         link.update_if_due(now);
-        match link.seals.due(now) {
-            Some(Due::Again(offer)) => link.send_offer(&offer),
-            Some(Due::Another) => self.offer(handle, now),
+        match link.keys.due_offer(now) {
+            Some(DueOffer::Again(offer)) => link.send_offer(&offer),
+            Some(DueOffer::Another) => self.offer_key(handle, now),
             None => {}
         }
     }

@@ -12,7 +12,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType};
 
 use super::*;
 use crate::{
-    decide::forward::Reason,
+    decide::forward::DropReason,
     peer::Underlay,
     table::{Endpoint as Task, Network, Node as Known, Table},
     testing::{Keys, SERVER_NAME, TestCa},
@@ -52,8 +52,8 @@ pub(super) fn routes(underlays: [SocketAddr; 2], node: usize) -> Routes {
 
 /// A packet from the container on `from` to the one on the other node.
 pub(super) fn packet(from: usize, payload: &[u8]) -> Vec<u8> {
-    let mut packet = vec![0; VIRTIO + 20];
-    let inner = &mut packet[VIRTIO..];
+    let mut packet = vec![0; VIRTIO_HEADER_LEN + 20];
+    let inner = &mut packet[VIRTIO_HEADER_LEN..];
     (inner[0], inner[3], inner[8], inner[9]) = (0x45, 20 + payload.len() as u8, 64, 253);
     inner[12..16].copy_from_slice(&address(from));
     inner[16..20].copy_from_slice(&address(1 - from));
@@ -71,7 +71,7 @@ fn number(packet: &[u8]) -> u64 {
 
 /// The settings of a node on the loopback.
 pub(super) fn config(at: usize, authority: &TestCa, reset_key: Option<[u8; 32]>) -> Config {
-    let Keys { server, client } = authority.keys(NAMES[at], super::super::provider());
+    let Keys { server, client } = authority.keys(NAMES[at], super::super::crypto_provider());
     Config {
         node: NodeId::new(NAMES[at]),
         listen: ([127, 0, 0, 1], 0).into(),
@@ -104,7 +104,7 @@ impl Node {
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (accepted, accept) = mpsc::channel(1);
         let socket = Udp::bind(config.listen).unwrap();
-        let wake = Arc::new(Wake::new().unwrap());
+        let wake = Arc::new(WakeQueue::new().unwrap());
         let mut driver = Driver::new(config, socket, wake, Arc::default(), events, accepted).unwrap();
         let (device, theirs) = device();
         driver.devices.insert(net(), theirs);
@@ -119,12 +119,12 @@ impl Node {
 
     /// Runs one iteration if there is anything to do at `now`.
     fn turn(&mut self, now: Instant) -> bool {
-        let due = mem::take(&mut self.driver.busy) || self.driver.alarm().is_some_and(|at| at <= now);
+        let due = mem::take(&mut self.driver.busy) || self.driver.next_deadline().is_some_and(|at| at <= now);
         self.driver.sleep(Some(Instant::now())).unwrap();
         let ready = &self.driver.ready;
         let does = due || ready.socket || ready.eventfd || !ready.devices.is_empty();
         if does {
-            assert!(self.driver.turn(now));
+            assert!(self.driver.run_iteration(now));
         }
         does
     }
@@ -142,7 +142,7 @@ impl Node {
     }
 
     fn link(&mut self) -> &mut Link {
-        let handle = self.driver.peers[0].state.current().expect("connected");
+        let handle = self.driver.peers[0].state.current_connection().expect("connected");
         self.driver.links.get_mut(&handle).unwrap()
     }
 
@@ -179,7 +179,7 @@ impl Pair {
     fn introduce(&mut self) {
         let underlays = [self.nodes[0].listen(), self.nodes[1].listen()];
         for (at, node) in self.nodes.iter_mut().enumerate() {
-            node.driver.route(routes(underlays, at), self.now);
+            node.driver.set_routes(routes(underlays, at), self.now);
         }
     }
 
@@ -205,7 +205,7 @@ impl Pair {
         let until = self.now + time;
         loop {
             self.settle();
-            let alarm = self.nodes.iter_mut().filter_map(|node| node.driver.alarm()).min();
+            let alarm = self.nodes.iter_mut().filter_map(|node| node.driver.next_deadline()).min();
             match alarm {
                 Some(alarm) if alarm <= until => self.now = self.now.max(alarm),
                 _ => break,
@@ -243,12 +243,12 @@ impl Pair {
 
     /// The count of sealed packets opened by each node.
     fn opened(&mut self) -> [u64; 2] {
-        self.nodes.each_mut().map(|node| node.link().seals.opened())
+        self.nodes.each_mut().map(|node| node.link().keys.decrypted_count())
     }
 
     /// The key that each node seals with.
     fn keys(&mut self) -> [Option<u32>; 2] {
-        self.nodes.each_mut().map(|node| node.link().seals.seals_with())
+        self.nodes.each_mut().map(|node| node.link().keys.sealing_key_index())
     }
 
     /// Exchanges packets until all of them are sealed.
@@ -267,8 +267,8 @@ impl Pair {
     /// Closes a node's connection to the other, and returns its handle.
     fn disconnect(&mut self, node: usize) -> ConnectionHandle {
         let driver = &mut self.nodes[node].driver;
-        let handle = driver.peers[0].state.current().expect("connected");
-        driver.feed(0, Input::Reset, self.now);
+        let handle = driver.peers[0].state.current_connection().expect("connected");
+        driver.handle_input(0, Input::Reset, self.now);
         handle
     }
 
@@ -321,7 +321,7 @@ fn a_key_is_followed_by_another_before_its_packets_run_out_and_after() {
     for skipped in [1 << 22, (1 << 22) + 4100, (1 << 23) - 3, (1 << 22) - 1] {
         let keys = pair.keys();
         for node in &mut pair.nodes {
-            node.link().seals.skip_to(skipped);
+            node.link().keys.skip_to(skipped);
         }
         for _ in 0..10 {
             pair.exchange();
@@ -331,7 +331,7 @@ fn a_key_is_followed_by_another_before_its_packets_run_out_and_after() {
         let followed = pair.keys();
         assert!(keys[0] != followed[0] && keys[1] != followed[1], "after {skipped} packets");
         for node in &mut pair.nodes {
-            assert_eq!(node.driver.counters.dropped(Reason::Forged), 0);
+            assert_eq!(node.driver.counters.dropped(DropReason::Forged), 0);
         }
         // The earlier keys eventually expire.
         pair.pass(Duration::from_secs(5));
@@ -450,7 +450,7 @@ fn a_barrier_to_a_node_without_a_connection_fails_at_once() {
     let mut back = mark(&mut pair);
     let handle = pair.disconnect(0);
     assert_eq!(mark(&mut pair).try_recv(), Ok(false));
-    pair.nodes[0].driver.barriers.forget(handle);
+    pair.nodes[0].driver.barriers.remove_connection(handle);
     assert_eq!(back.try_recv(), Ok(false), "the connection it was sent on has gone");
 }
 
@@ -467,8 +467,8 @@ struct Earlier {
 
 impl Earlier {
     fn new(at: usize, authority: &TestCa) -> Self {
-        let keys = authority.keys(NAMES[at], super::super::provider());
-        let (server, client) = tls::configs(&keys.server, &keys.client, ethernet()).unwrap();
+        let keys = authority.keys(NAMES[at], super::super::crypto_provider());
+        let (server, client) = tls::quic_configs(&keys.server, &keys.client, ethernet()).unwrap();
         Self {
             endpoint: Endpoint::new(Arc::default(), Some(server), true, None),
             client,
@@ -484,7 +484,7 @@ impl Earlier {
     }
 
     fn send(&mut self, packet: &[u8]) {
-        let datagram = [&datagram::header(0, net())[..], &packet[VIRTIO..]].concat();
+        let datagram = [&datagram::encode_header(0, net())[..], &packet[VIRTIO_HEADER_LEN..]].concat();
         self.connection.as_mut().unwrap().1.datagrams().send(datagram.into(), true).unwrap();
     }
 
@@ -538,7 +538,7 @@ fn a_node_of_a_version_without_sealed_packets_exchanges_them_by_quic() {
         let mut now = Instant::now();
         let mut underlays = [node.listen(); 2];
         underlays[there] = earlier.socket.local_addr().unwrap();
-        node.driver.route(routes(underlays, here), now);
+        node.driver.set_routes(routes(underlays, here), now);
         if there == 0 {
             earlier.dial(node.listen(), now);
         }
@@ -563,7 +563,7 @@ fn a_node_of_a_version_without_sealed_packets_exchanges_them_by_quic() {
         }
         assert_eq!(arrived, sent);
         assert_eq!(earlier.arrived, sent);
-        assert_eq!((node.link().seals.seals_with(), node.link().seals.opened()), (None, 0));
+        assert_eq!((node.link().keys.sealing_key_index(), node.link().keys.decrypted_count()), (None, 0));
         assert!(matches!(node.events()[..], [Event::Connected(_)]));
         assert!(node.driver.keys.len() <= 2, "offers do not pile up");
     }

@@ -93,8 +93,10 @@ fn published_ports_serve_both_families_also_with_an_inherited_ipv4_socket() {
         assert_eq!(greeting(&mut client).unwrap(), "zero 10.50.0.1", "containers have no IPv6");
         let mut client = connect(ipv6(2), (ipv6(1), 9090).into());
         greeting(&mut client).unwrap();
-        let expected =
-            rswarm_netoverlay::decide::proxy::header(client.local_addr().unwrap(), (ipv6(1), 9090).into());
+        let expected = rswarm_netoverlay::decide::proxy::encode_header(
+            client.local_addr().unwrap(),
+            (ipv6(1), 9090).into(),
+        );
         let mut header = vec![0; expected.len()];
         client.read_exact(&mut header).unwrap();
         assert_eq!(header, expected);
@@ -138,7 +140,7 @@ fn a_node_behind_nat_takes_the_mtu_of_its_default_route() {
         sh("ip link add name nic mtu 1460 up type veth peer name far && ip link set far up");
         sh("ip address add 10.0.0.2/24 dev nic && ip route add default via 10.0.0.1");
         let public = IpAddr::from([198, 51, 100, 9]);
-        assert_eq!(peer::Underlay::of(public).await, peer::Underlay::with_mtu(1460, public));
+        assert_eq!(peer::Underlay::for_address(public).await, peer::Underlay::with_mtu(1460, public));
     });
 }
 
@@ -152,7 +154,7 @@ fn a_container_whose_first_network_is_internal_has_egress_and_published_ports() 
         table.ports[0].backends.retain(|backend| backend.node == id(2));
         machine.overlay.apply(table).await.unwrap();
         let networks = vec![(net(), task(2)), (open, [10, 51, 0, 12].into())];
-        let attach = Attach { networks, ..machine.container() };
+        let attach = AttachRequest { networks, ..machine.container() };
         let container = Netns::open(&machine.overlay.attach(attach).await.unwrap()).unwrap();
         let _outside = TcpListener::bind((CLIENT, 80)).unwrap();
         dial(&container, CLIENT).unwrap();

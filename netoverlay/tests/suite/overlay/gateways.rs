@@ -2,8 +2,8 @@
 
 use super::*;
 use rswarm_netoverlay::{
-    ingress::Reached,
-    table::{GATEWAYS, RoutedPort},
+    ingress::TaskConnection,
+    table::{GATEWAY_SERVICE, RoutedPort},
 };
 use tokio::net::TcpSocket;
 
@@ -16,11 +16,12 @@ fn gateway(node: u8) -> Ipv4Addr {
 fn routed(generation: u64) -> Table {
     let mut table = Table { generation, ..table(2) };
     let task_of_one = Endpoint { service: Some("web".into()), ..table.endpoints.remove(1) };
-    let of = |n| Endpoint { service: Some(GATEWAYS.into()), ..Endpoint::new(net(), gateway(n), id(n)) };
+    let of =
+        |n| Endpoint { service: Some(GATEWAY_SERVICE.into()), ..Endpoint::new(net(), gateway(n), id(n)) };
     table.endpoints = vec![task_of_one, of(0), of(1)];
     table.services[0].backends = vec![task(1)];
     let backends = vec![Backend { node: id(1), address: task(1) }];
-    table.routed = vec![RoutedPort { network: net(), target_port: 80, backends }];
+    table.routed_ports = vec![RoutedPort { network: net(), target_port: 80, backends }];
     table.ports = Vec::new();
     table
 }
@@ -48,7 +49,7 @@ fn connections_of_a_gateway_outlive_the_daemons() {
     on_a_host(|_| async {
         let (near, far, _container) = machines().await;
         let to = SocketAddrV4::new(task(1), 80);
-        let Ok(Reached::Here(stream)) = near.overlay.reach(net(), to).await else {
+        let Ok(TaskConnection::Here(stream)) = near.overlay.connect_to_task(net(), to).await else {
             panic!("the connection passes through the daemon")
         };
         let mut first = blocking(stream);
@@ -83,7 +84,7 @@ fn a_guarded_task_accepts_gateways_only_at_the_port_of_its_route() {
         {
             let mut table = routed(generation);
             table.networks[0].isolated = isolated;
-            let gateways = Allow { service: GATEWAYS.into(), port: Some((Protocol::Tcp, port)) };
+            let gateways = AllowRule { service: GATEWAY_SERVICE.into(), port: Some((Protocol::Tcp, port)) };
             table.services[0].access = Access::Only(vec![gateways]);
             far.overlay.apply(table.clone()).await.unwrap();
             near.overlay.apply(table).await.unwrap();
@@ -102,7 +103,7 @@ fn sockets_of_a_gateway_lead_to_routed_ports_only() {
         // The task listens at port 80 all the time.
         for (generation, port, is_routed) in [(2, 80, true), (3, 81, false), (4, 80, true)] {
             let mut table = routed(generation);
-            table.routed[0].target_port = port;
+            table.routed_ports[0].target_port = port;
             near.overlay.apply(table).await.unwrap();
             let socket = near.overlay.gateway_sockets(net(), 1).unwrap().remove(0);
             let connecting = TcpSocket::from_std_stream(socket).connect((task(1), 80).into());

@@ -15,7 +15,7 @@ fn connections_survive_the_daemon() {
         echo(&mut stream, 100_000);
         for number in [0, 1] {
             let machine = machines.remove(0).restart().await;
-            let pinned = machine.overlay.pinned().unwrap();
+            let pinned = machine.overlay.pinned_sandboxes().unwrap();
             assert_eq!(pinned, [format!("c{number}")]);
             machine.join(&table(2)).await;
             machine.connected(1).await;
@@ -49,7 +49,7 @@ fn a_container_and_its_connections_outlive_a_daemon_that_has_not_kept_the_latest
         let before_its_service = Table { services: vec![], ports: vec![], ..table(2) };
         for kept in [Table::default(), before_its_service] {
             let zero = machines.remove(0).restart().await;
-            zero.overlay.apply(Table { generation: REMEMBERED, ..kept }).await.unwrap();
+            zero.overlay.apply(Table { generation: CACHED_GENERATION, ..kept }).await.unwrap();
             zero.overlay.resume(zero.container()).await.unwrap();
             // The table that the leader sends once it is reached.
             zero.overlay.apply(table(2)).await.unwrap();
@@ -105,8 +105,11 @@ fn an_ended_container_does_not_answer_for_the_next_task_at_its_address() {
     on_a_host(|_| async {
         let (machines, containers) = cluster(2).await;
         let attach = async |node: usize, name: &str, address| {
-            let attach =
-                Attach { sandbox: name.into(), networks: vec![(net(), address)], upstreams: Vec::new() };
+            let attach = AttachRequest {
+                sandbox: name.into(),
+                networks: vec![(net(), address)],
+                upstreams: Vec::new(),
+            };
             let container = Netns::open(&machines[node].overlay.attach(attach).await.unwrap()).unwrap();
             serve(&container, name);
             container
@@ -116,14 +119,18 @@ fn an_ended_container_does_not_answer_for_the_next_task_at_its_address() {
         assert!(who(&containers[1]).starts_with("c0"));
 
         // The container is retained after it exits, and its address is reassigned to another task on the same node.
-        machines[0].overlay.retire("c0", vec![(net(), task(0))]).await.unwrap();
-        assert_eq!(machines[0].overlay.pinned().unwrap(), ["c0"], "what it has said last may be under way");
+        machines[0].overlay.retire_sandbox("c0", vec![(net(), task(0))]).await.unwrap();
+        assert_eq!(
+            machines[0].overlay.pinned_sandboxes().unwrap(),
+            ["c0"],
+            "what it has said last may be under way"
+        );
         attach(0, "b0", task(0)).await;
         machines[0].overlay.repair().await.unwrap();
         assert!(who(&containers[1]).starts_with("b0"));
 
         // Then the address goes to a task on another node. Tasks that stay on this node reach that one.
-        machines[0].overlay.retire("b0", vec![(net(), task(0))]).await.unwrap();
+        machines[0].overlay.retire_sandbox("b0", vec![(net(), task(0))]).await.unwrap();
         let mut moved = table(2);
         moved.generation = 2;
         moved.endpoints[0].node = id(1);
@@ -133,7 +140,7 @@ fn an_ended_container_does_not_answer_for_the_next_task_at_its_address() {
         let neighbour = attach(0, "neighbour", neighbour).await;
         attach(1, "a0", task(0)).await;
         assert!(who(&neighbour).starts_with("a0"));
-        assert_eq!(machines[0].overlay.pinned().unwrap(), ["neighbour"]);
+        assert_eq!(machines[0].overlay.pinned_sandboxes().unwrap(), ["neighbour"]);
 
         // The namespace of a container that is no longer in the table is removed after a short delay, even if an
         // earlier daemon created it.
@@ -141,12 +148,12 @@ fn an_ended_container_does_not_answer_for_the_next_task_at_its_address() {
         let zero = zero.restart().await;
         moved.generation = 3;
         zero.overlay.apply(moved.clone()).await.unwrap();
-        zero.overlay.retire("neighbour", vec![(net(), [10, 50, 0, 20].into())]).await.unwrap();
-        assert_eq!(zero.overlay.pinned().unwrap(), ["neighbour"]);
+        zero.overlay.retire_sandbox("neighbour", vec![(net(), [10, 50, 0, 20].into())]).await.unwrap();
+        assert_eq!(zero.overlay.pinned_sandboxes().unwrap(), ["neighbour"]);
         moved.generation = 4;
         moved.endpoints.pop();
         zero.overlay.apply(moved).await.unwrap();
-        eventually("it is taken away", async || zero.overlay.pinned().unwrap().is_empty()).await;
+        eventually("it is taken away", async || zero.overlay.pinned_sandboxes().unwrap().is_empty()).await;
         purge(vec![zero, one]).await;
     });
 }
@@ -227,7 +234,7 @@ async fn traces(inside: &Netns) -> Traces {
         links: links.list().await.unwrap().len(),
         addresses: links.addresses("lo").await.unwrap().len(),
         routes: links.routes(false, None).await.unwrap().len(),
-        filter: nft.holds().unwrap(),
+        filter: nft.size().unwrap(),
     }
 }
 

@@ -26,7 +26,7 @@ use hickory_proto::{
 };
 use nix::sched::{CloneFlags, unshare};
 use rswarm_netoverlay::{
-    Attach, Config, Event, Overlay, Sockets,
+    AttachRequest, Config, Event, Overlay, Sockets,
     device::{
         conntrack,
         link::Links,
@@ -36,8 +36,8 @@ use rswarm_netoverlay::{
     ingress::PortState,
     peer,
     table::{
-        Access, Allow, Backend, Endpoint, Network, NetworkId, Node, NodeId, Protocol, PublishedPort,
-        REMEMBERED, Service, Table,
+        Access, AllowRule, Backend, CACHED_GENERATION, Endpoint, Network, NetworkId, Node, NodeId, Protocol,
+        PublishedPort, Service, Table,
     },
 };
 use tokio::sync::mpsc;
@@ -111,7 +111,7 @@ fn table(nodes: u8) -> Table {
             backends: (0..nodes).map(task).collect(),
             ..Service::new(net(), "web", VIP)
         }],
-        routed: vec![],
+        routed_ports: vec![],
         ports: vec![PublishedPort {
             port: PORT,
             protocol: Protocol::Tcp,
@@ -167,7 +167,7 @@ impl Machine {
         directory: Arc<Pins>,
         adjust: impl FnOnce(&mut Config),
     ) -> Self {
-        let keys = authority.keys(id(number).as_str(), peer::provider());
+        let keys = authority.keys(id(number).as_str(), peer::crypto_provider());
         let mut config = Config {
             mesh: peer::Config {
                 node: id(number),
@@ -202,8 +202,8 @@ impl Machine {
         Netns::open(&self.overlay.attach(self.container()).await.unwrap()).unwrap()
     }
 
-    fn container(&self) -> Attach {
-        Attach {
+    fn container(&self) -> AttachRequest {
+        AttachRequest {
             sandbox: format!("c{}", self.number),
             networks: vec![(net(), task(self.number))],
             upstreams: Vec::new(),
@@ -416,14 +416,15 @@ fn a_container_in_two_networks_has_the_names_of_both_and_a_way_out() {
         table.networks.push(Network::new(other, [10, 51, 0, 0], 24));
         let aliases = vec!["store".into()];
         table.services.push(Service { aliases, ..Service::new(other, "db", [10, 51, 0, 100]) });
-        let attach = Attach { sandbox: "c".into(), networks: vec![(net(), task(2))], upstreams: Vec::new() };
+        let attach =
+            AttachRequest { sandbox: "c".into(), networks: vec![(net(), task(2))], upstreams: Vec::new() };
         let rejected = machine.overlay.attach(attach).await;
         assert!(rejected.is_err_and(|error| {
             error.to_string().contains("network 000050 is not in this node's overlay table")
         }));
         machine.overlay.apply(table).await.unwrap();
         let networks = vec![(net(), task(2)), (other, [10, 51, 0, 12].into())];
-        let attach = Attach { sandbox: "c".into(), networks, upstreams: Vec::new() };
+        let attach = AttachRequest { sandbox: "c".into(), networks, upstreams: Vec::new() };
         let container = Netns::open(&machine.overlay.attach(attach.clone()).await.unwrap()).unwrap();
         machine.overlay.attach(attach).await.unwrap();
         for gateway in [Ipv4Addr::new(10, 50, 0, 1), Ipv4Addr::new(10, 51, 0, 1)] {
@@ -467,7 +468,7 @@ fn the_throughput_between_nodes_is_measured() {
             let begun = Instant::now();
             let measured = machines[from].overlay.throughput(id(to)).await.unwrap();
             assert!(begun.elapsed() < Duration::from_secs(3));
-            assert!(measured.took <= Duration::from_secs(1) && measured.bytes > 1 << 20, "{measured:?}");
+            assert!(measured.elapsed <= Duration::from_secs(1) && measured.bytes > 1 << 20, "{measured:?}");
             assert!(measured.bits_per_second() > 10_000_000, "{measured:?}");
         }
         assert!(machines[0].overlay.throughput(id(7)).await.is_err(), "to a node that is not there");
@@ -485,7 +486,7 @@ fn the_last_packets_of_a_task_arrive_after_the_news_of_its_end() {
         let from = containers[0].clone();
         let dials = [(); 2].map(|()| dial(&from, VIP).unwrap());
         let (mut last, _) = listener.accept().unwrap();
-        machines[1].overlay.ended(vec![(net(), task(1))]).await.unwrap();
+        machines[1].overlay.report_exit(vec![(net(), task(1))]).await.unwrap();
         eventually("nobody new goes there", async || {
             resolve(&containers[0], "tasks.web.", RecordType::A).1 == [task(0).to_string()]
         })
@@ -514,7 +515,7 @@ fn an_ended_task_is_unrouted_everywhere_without_the_managers() {
             serve(container, name);
         }
         // The task's node reports the exit; no new table arrives.
-        machines[1].overlay.ended(vec![(net(), task(1))]).await.unwrap();
+        machines[1].overlay.report_exit(vec![(net(), task(1))]).await.unwrap();
         for (machine, container) in machines.iter().zip(&containers) {
             eventually("its name means two tasks", async || {
                 resolve(container, "tasks.web.", RecordType::A).1
@@ -528,7 +529,7 @@ fn an_ended_task_is_unrouted_everywhere_without_the_managers() {
             assert!(!visit(machine.number, 10).await.unwrap().starts_with("one"));
         }
         // A node can report only its own tasks.
-        machines[1].overlay.ended(vec![(net(), task(2))]).await.unwrap();
+        machines[1].overlay.report_exit(vec![(net(), task(2))]).await.unwrap();
         assert_eq!(resolve(&containers[1], "tasks.web.", RecordType::A).1.len(), 2);
 
         // The managers' next table, without the task, and then one with another task at that address.
@@ -554,7 +555,7 @@ fn each_end_enforces_the_policy_whatever_table_the_other_has() {
         serve(&containers[0], "zero");
         serve(&containers[1], "one");
         // The task of node 0 belongs to the service web, that of node 1 to db, which accepts no connections.
-        let output = |generation, allowed: Option<Vec<Allow>>| {
+        let output = |generation, allowed: Option<Vec<AllowRule>>| {
             let mut table = table(2);
             table.generation = generation;
             for (endpoint, service) in table.endpoints.iter_mut().zip(["web", "db"]) {
@@ -591,7 +592,7 @@ fn each_end_enforces_the_policy_whatever_table_the_other_has() {
         }
         open.write_all(b"x").unwrap();
         assert_eq!(open.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::ConnectionReset);
-        let web = vec![Allow { service: "web".into(), port: Some((Protocol::Tcp, 80)) }];
+        let web = vec![AllowRule { service: "web".into(), port: Some((Protocol::Tcp, 80)) }];
         apply(output(6, Some(web.clone())), output(6, Some(web))).await;
         let mut stream = dial(&containers[0], vip).unwrap();
         assert!(greeting(&mut stream).unwrap().starts_with("one"));

@@ -99,7 +99,7 @@ fn a_node_waits_for_packets_in_flight_but_not_from_silent_nodes() {
         let (machines, _containers) = cluster(3).await;
         let settled = async |time_limit: Duration| {
             let started = Instant::now();
-            machines[0].overlay.settle(time_limit).await;
+            machines[0].overlay.wait_for_in_flight(time_limit).await;
             started.elapsed()
         };
         let took = settled(TIMEOUT).await;
@@ -165,7 +165,7 @@ fn a_node_that_receives_nothing_leaves_the_services_though_it_sends() {
         let base = Base::new(ChainKind::Filter, Hook::Input, priority::FILTER);
         deaf.chains.push(Chain::base("in", base, vec![Rule(drop)]));
         let filter = Nft::open(&Netns::current().unwrap()).unwrap();
-        filter.ensure(&deaf).unwrap();
+        filter.ensure_table(&deaf).unwrap();
         machines[0].wait_for(|event| *event == Event::Peer(peer::Event::Suspect(id(1)))).await;
         assert!((0..6).all(|_| who() == "zer"), "nothing new is sent to where it does not arrive");
 

@@ -29,7 +29,7 @@ pub(crate) fn sealed(dir: &Path, mut bytes: &[u8]) {
         }
         let (record, behind) = rest.split_at(rest.len().min(length.into()));
         if let Ok(record) = Record::decode(record) {
-            segment.durable = content.len() as u64;
+            segment.durable_offset = content.len() as u64;
             segment.seal(&record, &mut content);
         }
         bytes = behind;
@@ -45,8 +45,8 @@ fn begin(dir: &Path, number: u64) -> (Segment, Vec<u8>) {
         number,
         file: Medium::new(file, &Media::default()),
         key: header.key(&MasterKey::FUZZ),
-        end: 0,
-        durable: 0,
+        end_offset: 0,
+        durable_offset: 0,
         frames: 0,
         max_index: None,
     };

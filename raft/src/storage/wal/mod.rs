@@ -34,36 +34,37 @@ use std::thread::JoinHandle;
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 
-use self::recover::{Old, recover};
+use self::recover::{ClosedSegment, recover};
 use self::segment::{
-    Body, FRAME_BYTES, Forced, HEADER_BYTES, Header, Kind, MaybeLogId, Record, Segment, State, segment_path,
+    Body, FRAME_BYTES, ForcedEpoch, HEADER_BYTES, Header, Kind, MaybeLogId, Record, Segment, State,
+    segment_path,
 };
-use self::spares::{SPARE, Spares};
+use self::spares::{SPARE_FILE, SpareSegments};
 use super::Identity;
 use super::medium::{Media, Medium};
-use super::seal::{MasterKey, TAG_BYTES, random, sync_dir};
-use crate::failpoint::reach;
+use super::seal::{MasterKey, TAG_BYTES, random_bytes, sync_dir};
+use crate::failpoint::check_failpoint;
 use crate::format::{EntryField, LogIdPb, VotePb};
 use crate::types::{Entry, LogId, Payload, Types, Vote};
 use crate::{ClusterEpoch, OpenError};
 
 pub(crate) use self::recover::Recovered;
-pub(crate) use self::segment::segments;
+pub(crate) use self::segment::segment_numbers;
 
 /// Maximum number of bytes gathered for one write.
 const BATCH_BYTES: usize = 4 << 20;
 
 /// The receiver of the result when an operation has reached the disk.
-pub(crate) enum Done {
+pub(crate) enum Completion {
     Flushed(IOFlushed<Types>),
     Notify(oneshot::Sender<io::Result<()>>),
 }
 
-impl Done {
+impl Completion {
     fn complete(self, result: io::Result<()>) {
         match self {
-            Done::Flushed(flushed) => flushed.io_completed(result),
-            Done::Notify(sender) => drop(sender.send(result)),
+            Completion::Flushed(flushed) => flushed.io_completed(result),
+            Completion::Notify(sender) => drop(sender.send(result)),
         }
     }
 }
@@ -72,23 +73,23 @@ impl Done {
 pub(crate) enum Op {
     Append {
         entries: Vec<Entry>,
-        done: Done,
+        done: Completion,
     },
     Vote {
         vote: Vote,
-        done: Done,
+        done: Completion,
     },
     /// Stored for a faster restart; not synced.
     Committed(Option<LogId>),
     /// Removes the entries after `after`.
     Truncate {
         after: Option<LogId>,
-        done: Done,
+        done: Completion,
     },
     /// Removes the entries up to and including `upto`, which a durable snapshot covers.
     Purge {
         upto: LogId,
-        done: Done,
+        done: Completion,
     },
     /// Starts a new cluster epoch: its number, a vote for this manager, and the entry that makes
     /// it the only member.
@@ -96,7 +97,7 @@ pub(crate) enum Op {
         epoch: ClusterEpoch,
         vote: Vote,
         entry: Entry,
-        done: Done,
+        done: Completion,
     },
     /// The last operation: syncs, marks the end and closes the files.
     Close,
@@ -130,7 +131,7 @@ impl Wal {
             recovered.epoch = epoch;
         }
 
-        let spares = Spares::new(dir, segment_bytes, media.gauge.clone())
+        let spares = SpareSegments::new(dir, segment_bytes, media.gauge.clone())
             .map_err(|error| OpenError::io(dir, error))?;
         let closing = spares.closing();
         let mut writer = Writer {
@@ -140,7 +141,7 @@ impl Wal {
             segment_bytes,
             media: media.clone(),
             spares,
-            old,
+            closed_segments: old,
             state: State {
                 vote: recovered.vote.map(VotePb::from),
                 committed: recovered.committed.map(LogIdPb::from),
@@ -159,7 +160,7 @@ impl Wal {
         };
         #[cfg(test)]
         let fail_sync = writer.fail_sync.clone();
-        writer.roll().map_err(|error| OpenError::io(dir, error))?;
+        writer.start_next_segment().map_err(|error| OpenError::io(dir, error))?;
 
         let (ops, queue) = channel();
         #[cfg(feature = "sim")]
@@ -198,7 +199,7 @@ impl Wal {
             return simulated.push(op);
         }
         if let Err(unsent) = self.ops.send(op) {
-            reject(unsent.0, closed);
+            reject(unsent.0, closed_error);
         }
     }
 
@@ -225,7 +226,7 @@ impl Drop for Wal {
     }
 }
 
-fn closed() -> io::Error {
+fn closed_error() -> io::Error {
     io::Error::other("the log is closed")
 }
 
@@ -246,13 +247,13 @@ struct Writer {
     key: Arc<MasterKey>,
     segment_bytes: u64,
     media: Media,
-    spares: Spares,
-    old: VecDeque<Old>,
+    spares: SpareSegments,
+    closed_segments: VecDeque<ClosedSegment>,
     state: State,
     segment: Option<Segment>,
     /// Sealed frames that are not written yet.
     buffer: Vec<u8>,
-    waiting: Vec<Done>,
+    waiting: Vec<Completion>,
     /// Whether data in the buffer or the file must be synced before its callers are notified.
     dirty: bool,
     failed: Option<String>,
@@ -276,7 +277,7 @@ impl Writer {
                 }
             }
             let flushed = self.flush();
-            self.settle(flushed);
+            self.record_result(flushed);
             if closing {
                 break;
             }
@@ -284,7 +285,7 @@ impl Writer {
         self.finish();
         drop(self.spares);
         while let Ok(op) = queue.try_recv() {
-            reject(op, closed);
+            reject(op, closed_error);
         }
     }
 
@@ -296,89 +297,91 @@ impl Writer {
         let (done, taken) = match op {
             Op::Append { entries, done } => (Some(done), self.append(&entries)),
             Op::Vote { vote, done } => {
-                let put = reach("log.vote")
+                let put = check_failpoint("log.vote")
                     .and_then(|()| self.put(Kind::Vote(vote.into())))
-                    .and_then(|()| reach("log.voted"));
+                    .and_then(|()| check_failpoint("log.voted"));
                 self.state.vote = Some(vote.into());
                 (Some(done), put)
             }
             Op::Committed(id) => {
                 let id = id.map(LogIdPb::from);
-                let put = self.put(Kind::Committed(MaybeLogId { id })).and_then(|()| reach("log.committed"));
+                let put = self
+                    .put(Kind::Committed(MaybeLogId { id }))
+                    .and_then(|()| check_failpoint("log.committed"));
                 self.state.committed = id;
                 (None, put)
             }
             Op::Truncate { after, done } => {
-                let put = reach("log.truncate")
+                let put = check_failpoint("log.truncate")
                     .and_then(|()| self.put(Kind::Truncate(MaybeLogId { id: after.map(LogIdPb::from) })))
-                    .and_then(|()| reach("log.truncated"));
+                    .and_then(|()| check_failpoint("log.truncated"));
                 self.state.next = after.map_or(0, |id| id.index + 1);
                 self.state.last = after.map(LogIdPb::from);
                 (Some(done), put)
             }
             Op::Purge { upto, done } => (Some(done), self.purge(upto)),
-            Op::Force { epoch, vote, entry, done } => (Some(done), self.force(epoch, vote, &entry)),
+            Op::Force { epoch, vote, entry, done } => (Some(done), self.force_new_epoch(epoch, vote, &entry)),
             Op::Close => unreachable!("the caller ends its loop on it"),
         };
         if let Some(done) = done {
             self.dirty = true;
             self.waiting.push(done);
         }
-        self.settle(taken);
+        self.record_result(taken);
     }
 
     fn append(&mut self, entries: &[Entry]) -> io::Result<()> {
-        reach("log.append")?;
+        check_failpoint("log.append")?;
         for entry in entries {
             self.put_body(&EntryField::new(entry))?;
-            self.appended(entry.log_id);
+            self.record_append(entry.log_id);
             if let Payload::Membership(membership) = &entry.payload {
                 let joint = membership.get_joint_config().len() > 1;
-                reach(if joint { "member.joint" } else { "member.uniform" })?;
+                check_failpoint(if joint { "member.joint" } else { "member.uniform" })?;
             }
         }
-        reach("log.appended")
+        check_failpoint("log.appended")
     }
 
-    fn appended(&mut self, id: LogId) {
+    fn record_append(&mut self, id: LogId) {
         self.state.next = id.index + 1;
         self.state.last = Some(id.into());
         let segment = self.segment.as_mut().expect("put leaves a segment");
         segment.max_index = segment.max_index.max(Some(id.index));
     }
 
-    fn force(&mut self, epoch: ClusterEpoch, vote: Vote, entry: &Entry) -> io::Result<()> {
-        let forced = Forced { epoch: epoch.0, vote: vote.into(), entry: entry.into() };
+    fn force_new_epoch(&mut self, epoch: ClusterEpoch, vote: Vote, entry: &Entry) -> io::Result<()> {
+        let forced = ForcedEpoch { epoch: epoch.0, vote: vote.into(), entry: entry.into() };
         self.put(Kind::Forced(forced))?;
         self.state.epoch = epoch.0;
         self.state.vote = Some(vote.into());
-        self.appended(entry.log_id);
+        self.record_append(entry.log_id);
         Ok(())
     }
 
     fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        reach("log.purge")?;
+        check_failpoint("log.purge")?;
         self.put(Kind::Purge(upto.into()))?;
         self.state.purged = Some(upto.into());
         if upto.index + 1 > self.state.next {
             self.state.next = upto.index + 1;
             self.state.last = Some(upto.into());
         }
-        let covered = |old: &Old| old.max_index.is_none_or(|index| index <= upto.index);
-        if !self.old.front().is_some_and(covered) {
+        let covered = |old: &ClosedSegment| old.max_index.is_none_or(|index| index <= upto.index);
+        if !self.closed_segments.front().is_some_and(covered) {
             return Ok(());
         }
         // The record of the purge must be on disk first. Otherwise the beginning of the log would seem to be
         // missing.
         self.dirty = true;
         self.flush()?;
-        reach("log.purge.marked")?;
-        while let Some(old) = self.old.pop_front_if(|old| covered(old)) {
+        check_failpoint("log.purge.marked")?;
+        while let Some(old) = self.closed_segments.pop_front_if(|old| covered(old)) {
             std::fs::remove_file(segment_path(&self.dir, old.number))?;
-            reach("log.purge.removed")?;
+            check_failpoint("log.purge.removed")?;
         }
         sync_dir(&self.dir)?;
-        reach("log.purged")
+        check_failpoint("log.purged")
     }
 
     /// Seals a record into the buffer, and begins a new segment if it does not fit into the current one.
@@ -389,11 +392,11 @@ impl Writer {
     fn put_body(&mut self, body: &impl Body) -> io::Result<()> {
         let len = FRAME_BYTES + body.size() + TAG_BYTES;
         let segment = self.segment.as_ref().expect("open begins with a segment");
-        let end = segment.end + (self.buffer.len() + len) as u64;
+        let end = segment.end_offset + (self.buffer.len() + len) as u64;
         if segment.frames > 1 && end > self.segment_bytes {
             self.dirty = true;
             self.flush()?;
-            self.roll()?;
+            self.start_next_segment()?;
         }
         let segment = self.segment.as_mut().expect("roll leaves a segment");
         segment.seal(body, &mut self.buffer);
@@ -403,14 +406,14 @@ impl Writer {
     fn write(&mut self) -> io::Result<()> {
         let segment = self.segment.as_mut().expect("open begins with a segment");
         if !self.buffer.is_empty() {
-            reach("log.write")?;
-            segment.file.write_all_at(&self.buffer, segment.end)?;
-            segment.end += self.buffer.len() as u64;
+            check_failpoint("log.write")?;
+            segment.file.write_all_at(&self.buffer, segment.end_offset)?;
+            segment.end_offset += self.buffer.len() as u64;
             self.buffer.clear();
             if self.buffer.capacity() > 2 * BATCH_BYTES {
                 self.buffer = Vec::with_capacity(64 << 10);
             }
-            reach("log.written")?;
+            check_failpoint("log.written")?;
         }
         Ok(())
     }
@@ -424,10 +427,10 @@ impl Writer {
                 return Err(io::Error::other("the disk is on fire"));
             }
             let segment = self.segment.as_mut().expect("open begins with a segment");
-            reach("log.sync")?;
+            check_failpoint("log.sync")?;
             segment.file.sync_data()?;
-            reach("log.synced")?;
-            segment.durable = segment.end;
+            check_failpoint("log.synced")?;
+            segment.durable_offset = segment.end_offset;
             self.dirty = false;
         }
         self.acknowledge();
@@ -442,7 +445,7 @@ impl Writer {
     }
 
     /// After a failed write or sync the content of the disk is unknown, so nothing more is written to it.
-    fn settle(&mut self, result: io::Result<()>) {
+    fn record_result(&mut self, result: io::Result<()>) {
         let Err(error) = result else { return };
         let segment = self.segment.as_ref().map_or(0, |segment| segment.number);
         let path = segment_path(&self.dir, segment);
@@ -456,40 +459,41 @@ impl Writer {
     }
 
     /// Begins the next segment. Everything before it must have been flushed.
-    fn roll(&mut self) -> io::Result<()> {
-        reach("log.roll")?;
+    fn start_next_segment(&mut self) -> io::Result<()> {
+        check_failpoint("log.roll")?;
         let number = match self.segment.take() {
             Some(segment) => {
-                self.old.push_back(Old { number: segment.number, max_index: segment.max_index });
+                self.closed_segments
+                    .push_back(ClosedSegment { number: segment.number, max_index: segment.max_index });
                 segment.number + 1
             }
-            None => self.old.back().map_or(1, |old| old.number + 1),
+            None => self.closed_segments.back().map_or(1, |old| old.number + 1),
         };
         let file = Medium::new(self.spares.take()?, &self.media);
-        reach("log.roll.spare")?;
-        let header = Header { identity: self.identity, number, salt: random() };
+        check_failpoint("log.roll.spare")?;
+        let header = Header { identity: self.identity, number, salt: random_bytes() };
         let mut segment = Segment {
             number,
             file,
             key: header.key(&self.key),
-            end: HEADER_BYTES as u64,
-            durable: HEADER_BYTES as u64,
+            end_offset: HEADER_BYTES as u64,
+            durable_offset: HEADER_BYTES as u64,
             frames: 0,
             max_index: None,
         };
         let mut bytes = header.encode().to_vec();
         segment.seal(&Record { kind: Some(Kind::State(self.state)) }, &mut bytes);
         segment.file.write_all_at(&bytes, 0)?;
-        reach("log.roll.header")?;
+        check_failpoint("log.roll.header")?;
         segment.file.sync_data()?;
-        reach("log.roll.synced")?;
-        segment.end = bytes.len() as u64;
-        segment.durable = segment.end;
+        check_failpoint("log.roll.synced")?;
+        segment.end_offset = bytes.len() as u64;
+        segment.durable_offset = segment.end_offset;
         // A file only gets a segment's name once its first frame is complete.
-        std::fs::rename(self.dir.join(SPARE), segment_path(&self.dir, number))?;
-        reach("log.roll.named")?;
+        std::fs::rename(self.dir.join(SPARE_FILE), segment_path(&self.dir, number))?;
+        check_failpoint("log.roll.named")?;
         sync_dir(&self.dir)?;
-        reach("log.rolled")?;
+        check_failpoint("log.rolled")?;
         self.spares.prepare();
         self.segment = Some(segment);
         Ok(())
@@ -498,7 +502,7 @@ impl Writer {
     /// Whether the next records may need another segment.
     #[cfg(feature = "sim")]
     fn near_the_end(&self) -> bool {
-        let used = self.segment.as_ref().map_or(0, |segment| segment.end) + self.buffer.len() as u64;
+        let used = self.segment.as_ref().map_or(0, |segment| segment.end_offset) + self.buffer.len() as u64;
         used + self.segment_bytes / 8 > self.segment_bytes
     }
 
@@ -514,6 +518,6 @@ impl Writer {
             self.dirty = true;
             self.flush()
         });
-        self.settle(closed);
+        self.record_result(closed);
     }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use super::super::Identity;
 use super::super::seal::MasterKey;
-use super::segment::{Header, Kind, Record, State, read_frames, segment_path, segments};
+use super::segment::{Header, Kind, Record, State, read_frames, segment_numbers, segment_path};
 use crate::format::{EntryPb, Malformed};
 use crate::types::{Entry, LogId, Vote};
 use crate::{ClusterEpoch, OpenError};
@@ -29,7 +29,7 @@ pub(crate) struct Recovered {
 }
 
 /// A segment that is no longer written to.
-pub(super) struct Old {
+pub(super) struct ClosedSegment {
     pub(super) number: u64,
     pub(super) max_index: Option<u64>,
 }
@@ -38,8 +38,8 @@ pub(super) fn recover(
     dir: &Path,
     identity: Identity,
     key: &MasterKey,
-) -> Result<(Recovered, VecDeque<Old>), OpenError> {
-    let numbers = segments(dir).map_err(|error| OpenError::io(dir, error))?;
+) -> Result<(Recovered, VecDeque<ClosedSegment>), OpenError> {
+    let numbers = segment_numbers(dir).map_err(|error| OpenError::io(dir, error))?;
     let mut recovered = Recovered::default();
     let mut old = VecDeque::new();
     for (at, &number) in numbers.iter().enumerate() {
@@ -71,7 +71,7 @@ pub(super) fn recover(
             };
             cut().map_err(|error| OpenError::io(&path, error))?;
         }
-        old.push_back(Old { number, max_index });
+        old.push_back(ClosedSegment { number, max_index });
     }
     let missing = match recovered.entries.front() {
         Some(first) => first.log_id.index > recovered.purged.map_or(0, |id| id.index.saturating_add(1)),

@@ -37,7 +37,7 @@ pub(super) struct State {
 
 /// The start of a new cluster epoch: a single record, so that it is atomic.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(super) struct Forced {
+pub(super) struct ForcedEpoch {
     #[prost(uint64, tag = "1")]
     pub(super) epoch: u64,
     #[prost(message, required, tag = "2")]
@@ -70,7 +70,7 @@ pub(super) enum Kind {
     #[prost(bool, tag = "7")]
     Closed(bool),
     #[prost(message, tag = "8")]
-    Forced(Forced),
+    Forced(ForcedEpoch),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -115,8 +115,8 @@ pub(super) struct Segment {
     pub(super) file: Medium,
     pub(super) key: FileKey,
     /// The position of the next frame.
-    pub(super) end: u64,
-    pub(super) durable: u64,
+    pub(super) end_offset: u64,
+    pub(super) durable_offset: u64,
     pub(super) frames: u32,
     /// The highest index written to this segment; `None` if it contains no entries.
     pub(super) max_index: Option<u64>,
@@ -129,7 +129,7 @@ impl Segment {
         record.put(out);
         let mut aad = [0; 8];
         aad[..4].copy_from_slice(&self.frames.to_le_bytes());
-        aad[4..].copy_from_slice(&(self.durable as u32).to_le_bytes());
+        aad[4..].copy_from_slice(&(self.durable_offset as u32).to_le_bytes());
         self.key.seal(self.frames.into(), &aad, out, start + FRAME_BYTES);
         let body = (out.len() - start - FRAME_BYTES) as u32;
         let frame = &mut out[start..];
@@ -203,7 +203,7 @@ pub(super) fn segment_path(dir: &Path, number: u64) -> PathBuf {
 }
 
 /// The numbers of the segments in `dir`, oldest first.
-pub(crate) fn segments(dir: &Path) -> io::Result<Vec<u64>> {
+pub(crate) fn segment_numbers(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for file in std::fs::read_dir(dir)? {
         let name = file?.file_name();
@@ -226,7 +226,7 @@ pub(super) fn read_frames(
 ) -> Result<usize, OpenError> {
     let mut offset = HEADER_BYTES;
     let mut number = 0;
-    while let Some(frame) = Frame::at(bytes, offset).filter(|frame| frame.number == number) {
+    while let Some(frame) = Frame::parse_at(bytes, offset).filter(|frame| frame.number == number) {
         let mut aad = [0; 8];
         aad[..4].copy_from_slice(&frame.number.to_le_bytes());
         aad[4..].copy_from_slice(&frame.durable.to_le_bytes());
@@ -250,7 +250,7 @@ pub(super) fn read_frames(
     if rest.iter().all(|byte| *byte == 0) {
         return Ok(offset);
     }
-    if !newest || vouched(bytes, offset) {
+    if !newest || was_durable(bytes, offset) {
         return Err(OpenError::damaged(path, offset as u64, "a record that was once durable is unreadable"));
     }
     tracing::warn!(file = %path.display(), offset, "truncated a torn record left by a crash");
@@ -258,10 +258,10 @@ pub(super) fn read_frames(
 }
 
 /// Whether a readable frame after `offset` records that the data at `offset` was durable.
-pub(super) fn vouched(bytes: &[u8], offset: usize) -> bool {
+pub(super) fn was_durable(bytes: &[u8], offset: usize) -> bool {
     (offset..bytes.len().saturating_sub(FRAME_BYTES))
         .filter(|at| bytes[*at..].starts_with(&FRAME_MAGIC))
-        .filter_map(|at| Frame::at(bytes, at))
+        .filter_map(|at| Frame::parse_at(bytes, at))
         .any(|frame| frame.durable as usize > offset)
 }
 
@@ -273,7 +273,7 @@ pub(super) struct Frame {
 
 impl Frame {
     /// The frame at `offset`, if it is complete.
-    pub(super) fn at(bytes: &[u8], offset: usize) -> Option<Self> {
+    pub(super) fn parse_at(bytes: &[u8], offset: usize) -> Option<Self> {
         let head: &[u8; FRAME_BYTES] = bytes.get(offset..)?.first_chunk()?;
         let word = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
         let end = (offset + FRAME_BYTES).checked_add(word(4) as usize)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{Op, Writer, closed, reject};
+use super::{Op, Writer, closed_error, reject};
 use crate::sim::{Disk, Sim};
 
 /// Interval of the checks for space on a full disk.
@@ -36,7 +36,7 @@ impl Simulated {
 
     pub(super) fn push(&self, op: Op) {
         if let Err(unsent) = self.ops.send(op) {
-            reject(unsent.0, closed);
+            reject(unsent.0, closed_error);
         }
     }
 
@@ -58,14 +58,14 @@ async fn run(shared: Shared, mut queue: UnboundedReceiver<Op>, disk: Disk, sim: 
         while let Some(op) = next {
             match shared.writer().as_mut() {
                 Some(writer) => writer.take(op),
-                None => reject(op, closed),
+                None => reject(op, closed_error),
             }
             next = queue.try_recv().ok();
         }
         if let Some(writer) = shared.writer().as_mut() {
             let written = writer.write();
-            writer.settle(written);
-            if sim.flaws.ack_before_sync {
+            writer.record_result(written);
+            if sim.injected_faults.ack_before_sync {
                 writer.acknowledge();
             }
         }
@@ -76,7 +76,7 @@ async fn run(shared: Shared, mut queue: UnboundedReceiver<Op>, disk: Disk, sim: 
         tokio::time::sleep(disk.sync_time()).await;
         if let Some(writer) = shared.writer().as_mut() {
             let flushed = writer.flush();
-            writer.settle(flushed);
+            writer.record_result(flushed);
         }
     }
 }

@@ -10,30 +10,30 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::super::medium::no_space;
-use crate::disk::Gauge;
+use super::super::medium::is_out_of_space;
+use crate::disk::DiskGauge;
 
-pub(super) const SPARE: &str = "next.spare";
+pub(super) const SPARE_FILE: &str = "next.spare";
 
 /// Interval of the attempts to prepare a segment on a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a writer that waits for space checks whether the log is being closed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The next segment, prepared by a separate thread: filled with zeros and synced, under the name [`SPARE`].
+/// The next segment, prepared by a separate thread: filled with zeros and synced, under the name [`SPARE_FILE`].
 /// The file stays when the log is closed, so that the log can be opened again even if the disk is full by
 /// then.
-pub(super) struct Spares {
-    wanted: Option<Sender<()>>,
+pub(super) struct SpareSegments {
+    requests: Option<Sender<()>>,
     ready: Receiver<io::Result<File>>,
     thread: Option<JoinHandle<()>>,
     closing: Arc<AtomicBool>,
 }
 
-impl Spares {
-    /// Starts the thread. If there is no space for the first segment, [`Spares::take`] fails at once; for
+impl SpareSegments {
+    /// Starts the thread. If there is no space for the first segment, [`SpareSegments::take`] fails at once; for
     /// later ones it waits.
-    pub(super) fn new(dir: &Path, segment_bytes: u64, gauge: Gauge) -> io::Result<Self> {
+    pub(super) fn new(dir: &Path, segment_bytes: u64, gauge: DiskGauge) -> io::Result<Self> {
         let (wanted, requests) = channel();
         let (spares, ready) = channel();
         let dir = dir.to_owned();
@@ -41,7 +41,7 @@ impl Spares {
             .name("raft-spare".into())
             .spawn(move || prepare_all(&dir, segment_bytes, &gauge, &requests, &spares))?;
         let closing = Arc::default();
-        let spares = Self { wanted: Some(wanted), ready, thread: Some(thread), closing };
+        let spares = Self { requests: Some(wanted), ready, thread: Some(thread), closing };
         spares.prepare();
         Ok(spares)
     }
@@ -54,7 +54,7 @@ impl Spares {
     /// Requests a spare; the last one must have been taken and renamed.
     pub(super) fn prepare(&self) {
         // If the thread has stopped, `take` returns the error.
-        let _ = self.wanted.as_ref().map(|wanted| wanted.send(()));
+        let _ = self.requests.as_ref().map(|wanted| wanted.send(()));
     }
 
     pub(super) fn take(&self) -> io::Result<File> {
@@ -73,9 +73,9 @@ impl Spares {
     }
 }
 
-impl Drop for Spares {
+impl Drop for SpareSegments {
     fn drop(&mut self) {
-        drop(self.wanted.take());
+        drop(self.requests.take());
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the segment preallocation thread panicked");
         }
@@ -85,17 +85,17 @@ impl Drop for Spares {
 fn prepare_all(
     dir: &Path,
     segment_bytes: u64,
-    gauge: &Gauge,
+    gauge: &DiskGauge,
     requests: &Receiver<()>,
     spares: &Sender<io::Result<File>>,
 ) {
-    let path: PathBuf = dir.join(SPARE);
+    let path: PathBuf = dir.join(SPARE_FILE);
     let mut patient = false;
     while requests.recv().is_ok() {
         let spare = loop {
             match prepare_spare(&path, segment_bytes) {
-                Err(error) if patient && no_space(&error) => {
-                    gauge.fill(dir, segment_bytes);
+                Err(error) if patient && is_out_of_space(&error) => {
+                    gauge.record_full(dir, segment_bytes);
                     // The next request only comes after this segment was taken. So the wait ends with a
                     // timeout, or when the log is closed.
                     if let Err(RecvTimeoutError::Disconnected) = requests.recv_timeout(RETRY_INTERVAL) {

@@ -30,9 +30,9 @@ fn open(dir: &Path) -> Result<(Wal, Recovered), OpenError> {
 
 type Notify = oneshot::Receiver<io::Result<()>>;
 
-fn told(op: impl FnOnce(Done) -> Op, wal: &Wal) -> Notify {
+fn told(op: impl FnOnce(Completion) -> Op, wal: &Wal) -> Notify {
     let (done, output) = oneshot::channel();
-    wal.push(op(Done::Notify(done)));
+    wal.push(op(Completion::Notify(done)));
     output
 }
 
@@ -51,7 +51,7 @@ fn filled(count: u64, len: usize) -> (tempfile::TempDir, Wal) {
 }
 
 fn newest(dir: &Path) -> PathBuf {
-    segment_path(dir, *segments(dir).unwrap().last().unwrap())
+    segment_path(dir, *segment_numbers(dir).unwrap().last().unwrap())
 }
 
 fn indexes(recovered: &Recovered) -> Vec<u64> {
@@ -100,9 +100,9 @@ fn everything_comes_back_in_the_order_it_was_given() {
 #[test]
 fn segments_that_are_no_longer_needed_are_deleted() {
     let (dir, wal) = filled(200, 1000);
-    assert!(segments(dir.path()).unwrap().len() > 10);
+    assert!(segment_numbers(dir.path()).unwrap().len() > 10);
     told(|done| Op::Purge { upto: log_id(1, 197), done }, &wal).blocking_recv().unwrap().unwrap();
-    assert!(segments(dir.path()).unwrap().len() <= 2);
+    assert!(segment_numbers(dir.path()).unwrap().len() <= 2);
     drop(wal);
     let (_, recovered) = open(dir.path()).unwrap();
     assert_eq!(indexes(&recovered), [198, 199]);
@@ -195,8 +195,8 @@ fn a_record_moved_to_another_place_is_refused() {
     // Swap two bodies of the same length, and correct the checksums.
     let mut bad = good.clone();
     let (one, other) = (starts[2], starts[3]);
-    let len = Frame::at(&good, one).unwrap().end - one;
-    assert_eq!(len, Frame::at(&good, other).unwrap().end - other);
+    let len = Frame::parse_at(&good, one).unwrap().end - one;
+    assert_eq!(len, Frame::parse_at(&good, other).unwrap().end - other);
     bad[one + FRAME_BYTES..one + len].copy_from_slice(&good[other + FRAME_BYTES..other + len]);
     let sum = checksum(&bad[one..one + len]);
     bad[one + 16..one + 20].copy_from_slice(&sum.to_le_bytes());
@@ -252,7 +252,7 @@ fn power_cut(batches: &[Vec<usize>], last: &[usize], page: usize, keep: &[bool],
     batch(last).blocking_recv().unwrap().unwrap();
     let after = copy(dir.path());
     // Beginning a new segment causes a sync of its own; this test is about cuts within a segment.
-    if segments(before.path()).unwrap() != segments(after.path()).unwrap() {
+    if segment_numbers(before.path()).unwrap() != segment_numbers(after.path()).unwrap() {
         return;
     }
     let path = newest(after.path());

@@ -13,7 +13,7 @@ fn web(value: &str) -> DeclaredService {
     let spec = with_task(spec("web", 1), |task| {
         let container = &mut task.containers[0];
         container.env = vec![EnvVar { name: "A".into(), value: value.into() }];
-        let (name, mode) = ("conf".into(), ContentFile::MODE);
+        let (name, mode) = ("conf".into(), ContentFile::DEFAULT_MODE);
         container.options.configs = vec![ContentFile { name, mode, ..ContentFile::default() }];
     });
     DeclaredService { spec, fields: ["env", "configs"].map(str::to_owned).into(), networks: Vec::new() }
@@ -37,7 +37,7 @@ fn rollback(testbed: &mut Testbed, to: Option<u64>) -> String {
 
 /// The service's environment variable, config content and replica count.
 fn runs(testbed: &Testbed) -> (String, String, Option<u32>) {
-    let spec = &testbed.state.service_named("web").expect("it exists").spec;
+    let spec = &testbed.state.service_by_name("web").expect("it exists").spec;
     let container = &spec.task.containers[0];
     let payload = testbed.state.payload(container.options.configs[0].payload).expect("its bytes are kept");
     let text = String::from_utf8_lossy(&payload.bytes.0).into_owned();
@@ -69,7 +69,7 @@ fn a_rollback_returns_specs_and_configs_and_leaves_what_is_not_declared() {
 #[test]
 fn a_release_has_the_values_that_its_author_saw_hidden() {
     let mut testbed = testbed();
-    for (value, text) in [("one", "old"), (hidden::HIDDEN, "new"), ("two", "newer")] {
+    for (value, text) in [("one", "old"), (hidden::REDACTED, "new"), ("two", "newer")] {
         let payload = testbed.payload(text.as_bytes());
         let mut web = web(value);
         Arc::make_mut(&mut web.spec.task).containers[0].env[0].name = "PASSWORD".into();
@@ -99,7 +99,7 @@ fn a_release_gives_a_service_one_new_revision() {
         let payload = testbed.payload(text.as_bytes());
         apply(&mut testbed, shop(vec![conf(payload)], vec![web(value)]));
     }
-    let service = testbed.state.service_named("web").expect("it exists").clone();
+    let service = testbed.state.service_by_name("web").expect("it exists").clone();
     assert_eq!((service.revision, service.previous.len()), (2, 1));
     assert_eq!(testbed.message(&Request::RollbackService { service: "web".into(), to: None }), "done");
     assert_eq!(runs(&testbed), ("1".into(), "old".into(), Some(1)));
@@ -134,7 +134,7 @@ fn a_rollback_returns_to_the_version_of_a_config_outside_the_set() {
     assert_eq!(runs(&testbed), ("2".into(), "new".into(), Some(1)));
     assert_eq!(rollback(&mut testbed, None), "done");
     assert_eq!(runs(&testbed), ("1".into(), "old".into(), Some(1)));
-    let current = testbed.state.contents().next().expect("it exists").current().1.payload;
+    let current = testbed.state.contents().next().expect("it exists").current_version().1.payload;
     assert_eq!(current, new, "other services may use it");
 }
 
@@ -184,10 +184,10 @@ fn all_objects_of_an_owner_are_removed_with_its_releases() {
     assert_eq!(testbed.message(&remove), "done");
     let names: Vec<&str> = testbed.state.services().map(|service| service.spec.name.as_str()).collect();
     assert_eq!((names, testbed.state.contents().count(), releases(&testbed).len()), (vec!["other"], 0, 0));
-    assert!(testbed.state.network_named("back").is_some(), "a task still uses it");
+    assert!(testbed.state.network_by_name("back").is_some(), "a task still uses it");
     let task = testbed.state.tasks().find(|task| task.service_name == "web").expect("it still runs").id;
     testbed.report(task, Observed::Shutdown);
     testbed.tick();
-    assert!(testbed.state.network_named("back").is_none());
+    assert!(testbed.state.network_by_name("back").is_none());
     assert_eq!(testbed.message(&remove), "NotFound: nothing is deployed under the name shop");
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 /// The maximum number of tasks whose usage is retained.
 const TASKS_MAX: usize = 1_000;
 /// The value of a step without a sample, as encoded on the wire.
-const MISSING: Measurement = Measurement { milli_cpus: u32::MAX, memory_kib: u32::MAX };
+const MISSING_SAMPLE: Measurement = Measurement { milli_cpus: u32::MAX, memory_kib: u32::MAX };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Measurement {
@@ -16,87 +16,87 @@ pub(super) struct Measurement {
 }
 
 /// Measurements by task ID. The machine's own measurement has an empty ID.
-pub(super) type Measured = BTreeMap<String, Measurement>;
+pub(super) type MeasurementsByTask = BTreeMap<String, Measurement>;
 
 #[derive(Debug)]
-pub(super) struct Rings {
+pub(super) struct RingBuffers {
     /// The maximum number of steps retained.
     steps_max: usize,
     /// The index one past the last step.
-    end: u64,
+    end_step: u64,
     series: BTreeMap<String, Series>,
 }
 
 #[derive(Debug)]
 struct Series {
     /// The step index one past the last value.
-    end: u64,
+    end_step: u64,
     values: VecDeque<Measurement>,
 }
 
-impl Rings {
+impl RingBuffers {
     pub(super) fn new(steps_max: usize) -> Self {
-        Self { steps_max, end: 0, series: BTreeMap::new() }
+        Self { steps_max, end_step: 0, series: BTreeMap::new() }
     }
 
-    /// Rebuilds the ring buffers from the output of [`messages`](Self::messages).
-    pub(super) fn restored(steps_max: usize, end: u64, messages: Vec<pb::UseSeries>) -> Self {
+    /// Rebuilds the ring buffers from the output of [`messages`](Self::to_proto).
+    pub(super) fn from_proto(steps_max: usize, end: u64, messages: Vec<pb::UseSeries>) -> Self {
         let series = messages.into_iter().take(TASKS_MAX + 1).filter_map(|message| {
             let values = message.milli_cpus.into_iter().zip(message.memory_kib).take(steps_max);
             let values = values.map(|(milli_cpus, memory_kib)| Measurement { milli_cpus, memory_kib });
             let mut values: VecDeque<Measurement> = values.collect();
             let mut its_end = end;
-            while *values.back()? == MISSING {
+            while *values.back()? == MISSING_SAMPLE {
                 values.pop_back();
                 its_end = its_end.checked_sub(1)?;
             }
-            Some((message.task, Series { end: its_end, values }))
+            Some((message.task, Series { end_step: its_end, values }))
         });
-        Self { steps_max, end, series: series.collect() }
+        Self { steps_max, end_step: end, series: series.collect() }
     }
 
-    pub(super) fn end(&self) -> u64 {
-        self.end
+    pub(super) fn end_step(&self) -> u64 {
+        self.end_step
     }
 
     /// Adds the measurements of a step. Skipped steps become gaps.
-    pub(super) fn add(&mut self, step: u64, measured: Measured) {
-        if step < self.end {
+    pub(super) fn add(&mut self, step: u64, measured: MeasurementsByTask) {
+        if step < self.end_step {
             return;
         }
         let end = step + 1;
-        self.end = end;
+        self.end_step = end;
         for (of, value) in measured {
             let series =
-                self.series.entry(of).or_insert_with(|| Series { end: step, values: VecDeque::new() });
-            let gap = usize::try_from(step - series.end).unwrap_or(usize::MAX).min(self.steps_max);
-            series.values.extend(std::iter::repeat_n(MISSING, gap));
+                self.series.entry(of).or_insert_with(|| Series { end_step: step, values: VecDeque::new() });
+            let gap = usize::try_from(step - series.end_step).unwrap_or(usize::MAX).min(self.steps_max);
+            series.values.extend(std::iter::repeat_n(MISSING_SAMPLE, gap));
             series.values.push_back(value);
-            series.end = end;
+            series.end_step = end;
             let excess = series.values.len().saturating_sub(self.steps_max);
             series.values.drain(..excess);
         }
         // Exited tasks are retained for as long as the others.
         let steps_max = self.steps_max as u64;
-        self.series.retain(|_, series| series.end + steps_max > end);
+        self.series.retain(|_, series| series.end_step + steps_max > end);
         while self.series.len() > TASKS_MAX + 1 {
             let tasks = self.series.iter().filter(|(of, _)| !of.is_empty());
-            let oldest = tasks.min_by_key(|(_, series)| series.end).map(|(of, _)| of.clone());
+            let oldest = tasks.min_by_key(|(_, series)| series.end_step).map(|(of, _)| of.clone());
             self.series.remove(&oldest.unwrap_or_default());
         }
     }
 
     /// The average usage over these steps, by task.
-    pub(super) fn means(&self, steps: &Range<u64>) -> Measured {
+    pub(super) fn means_by_task(&self, steps: &Range<u64>) -> MeasurementsByTask {
         let means = self.series.iter().filter_map(|(of, series)| Some((of.clone(), series.mean(steps)?)));
         means.collect()
     }
 
     /// All measurements. All series end with the last step.
-    pub(super) fn messages(&self) -> Vec<pb::UseSeries> {
+    pub(super) fn to_proto(&self) -> Vec<pb::UseSeries> {
         let message = |(task, series): (&String, &Series)| {
-            let behind = usize::try_from(self.end - series.end).unwrap_or(self.steps_max);
-            let values = series.values.iter().copied().chain(std::iter::repeat_n(MISSING, behind));
+            let behind = usize::try_from(self.end_step - series.end_step).unwrap_or(self.steps_max);
+            let values = series.values.iter().copied().chain(std::iter::repeat_n(MISSING_SAMPLE, behind));
             // Padding the end may exceed the limit.
             let values = values.skip((series.values.len() + behind).saturating_sub(self.steps_max));
             let (milli_cpus, memory_kib) = values.map(|value| (value.milli_cpus, value.memory_kib)).unzip();
@@ -109,10 +109,10 @@ impl Rings {
 impl Series {
     /// The mean over these steps, or `None` if they have no samples.
     fn mean(&self, steps: &Range<u64>) -> Option<Measurement> {
-        let begin = self.end.saturating_sub(self.values.len() as u64);
+        let begin = self.end_step.saturating_sub(self.values.len() as u64);
         let (mut count, mut milli_cpus, mut memory_kib) = (0, 0, 0);
         for (step, value) in (begin..).zip(&self.values) {
-            if steps.contains(&step) && *value != MISSING {
+            if steps.contains(&step) && *value != MISSING_SAMPLE {
                 count += 1;
                 milli_cpus += u64::from(value.milli_cpus);
                 memory_kib += u64::from(value.memory_kib);
@@ -129,36 +129,36 @@ mod tests {
 
     const STEPS: usize = 360;
 
-    fn measured(all: &[(&str, u32)]) -> Measured {
+    fn measured(all: &[(&str, u32)]) -> MeasurementsByTask {
         let one = |(of, milli_cpus): &(&str, u32)| {
             ((*of).to_owned(), Measurement { milli_cpus: *milli_cpus, memory_kib: 0 })
         };
         all.iter().map(one).collect()
     }
 
-    fn shown(rings: &Rings) -> Vec<(String, Vec<u32>)> {
-        rings.messages().into_iter().map(|series| (series.task, series.milli_cpus)).collect()
+    fn shown(rings: &RingBuffers) -> Vec<(String, Vec<u32>)> {
+        rings.to_proto().into_iter().map(|series| (series.task, series.milli_cpus)).collect()
     }
 
     #[test]
     fn a_step_without_a_measurement_is_a_gap_and_no_zero() {
-        let mut rings = Rings::new(STEPS);
+        let mut rings = RingBuffers::new(STEPS);
         rings.add(5, measured(&[("", 10), ("a", 1)]));
         rings.add(7, measured(&[("", 30), ("b", 3)]));
         let gap = u32::MAX;
         let wanted = [("", vec![10, gap, 30]), ("a", vec![1, gap, gap]), ("b", vec![3])];
         let wanted = wanted.map(|(of, values)| (of.to_owned(), values));
         assert_eq!(shown(&rings), wanted);
-        let again = Rings::restored(STEPS, rings.end(), rings.messages());
+        let again = RingBuffers::from_proto(STEPS, rings.end_step(), rings.to_proto());
         assert_eq!(shown(&again), wanted);
-        let means = again.means(&(0..8));
+        let means = again.means_by_task(&(0..8));
         assert_eq!((means[""].milli_cpus, means["a"].milli_cpus), (20, 1), "gaps do not count");
-        assert!(!again.means(&(6..8)).contains_key("a"));
+        assert!(!again.means_by_task(&(6..8)).contains_key("a"));
     }
 
     #[test]
     fn an_hour_is_kept_and_no_more() {
-        let mut rings = Rings::new(STEPS);
+        let mut rings = RingBuffers::new(STEPS);
         rings.add(0, measured(&[("", 0), ("ended", 7)]));
         for step in 1..STEPS as u64 {
             rings.add(step, measured(&[("", step as u32)]));
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn many_tasks_take_no_more_than_their_share_of_memory() {
-        let mut rings = Rings::new(STEPS);
+        let mut rings = RingBuffers::new(STEPS);
         for step in 0..8 {
             let names: Vec<String> = (0..200).map(|task| format!("{step}.{task}")).collect();
             let mut all: Vec<(&str, u32)> = names.iter().map(|name| (name.as_str(), 1)).collect();
@@ -199,8 +199,8 @@ mod tests {
         };
         let mut long = series("long", 2 * STEPS);
         long.milli_cpus.fill(1);
-        let rings = Rings::restored(STEPS, 2, vec![series("", 0), series("gaps", 9), long]);
+        let rings = RingBuffers::from_proto(STEPS, 2, vec![series("", 0), series("gaps", 9), long]);
         assert_eq!(shown(&rings), [("long".to_owned(), vec![1; STEPS])]);
-        assert_eq!(rings.means(&(0..2))["long"].milli_cpus, 1);
+        assert_eq!(rings.means_by_task(&(0..2))["long"].milli_cpus, 1);
     }
 }

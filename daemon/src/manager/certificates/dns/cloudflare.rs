@@ -5,7 +5,7 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use http::{Method, Request, StatusCode};
 use rswarm_control::certificates;
-use rswarm_https::Https;
+use rswarm_https::HttpsClient;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ const DEFAULT_API_URL: &str = "https://api.cloudflare.com/client/v4";
 const TTL_SECS: u32 = 120;
 
 pub(super) struct Cloudflare {
-    https: Https,
+    https: HttpsClient,
     server: String,
     token: String,
 }
@@ -38,7 +38,7 @@ struct ApiError {
 
 /// A zone, or a record.
 #[derive(Deserialize)]
-struct Entry {
+struct ApiObject {
     id: String,
     #[serde(default)]
     content: String,
@@ -54,37 +54,37 @@ impl Cloudflare {
             certificates::is_url(server),
             "invalid rswarm.dns.server label `{server}`: must start with https://"
         );
-        Ok(Self { https: Https::new()?, server: server.to_owned(), token: token.trim().to_owned() })
+        Ok(Self { https: HttpsClient::new()?, server: server.to_owned(), token: token.trim().to_owned() })
     }
 
     /// The authoritative DNS servers of the zone that contains `name`.
-    pub(super) async fn servers(&self, name: &str) -> Result<Vec<String>> {
-        Ok(self.zone(name).await?.name_servers)
+    pub(super) async fn name_servers(&self, name: &str) -> Result<Vec<String>> {
+        Ok(self.find_zone(name).await?.name_servers)
     }
 
     /// Adds a TXT record, unless it already exists.
     pub(super) async fn write(&self, name: &str, text: &str) -> Result<()> {
-        let zone = self.zone(name).await?.id;
-        if self.records(&zone, name, text).await?.is_empty() {
+        let zone = self.find_zone(name).await?.id;
+        if self.txt_records(&zone, name, text).await?.is_empty() {
             let record =
                 json!({ "type": "TXT", "name": name, "content": format!("\"{text}\""), "ttl": TTL_SECS });
-            self.ask(Method::POST, &format!("/zones/{zone}/dns_records"), Some(&record)).await?;
+            self.request(Method::POST, &format!("/zones/{zone}/dns_records"), Some(&record)).await?;
         }
         Ok(())
     }
 
     /// Removes a TXT record.
     pub(super) async fn remove(&self, name: &str, text: &str) -> Result<()> {
-        let zone = self.zone(name).await?.id;
-        for record in self.records(&zone, name, text).await? {
+        let zone = self.find_zone(name).await?.id;
+        for record in self.txt_records(&zone, name, text).await? {
             let path = format!("/zones/{zone}/dns_records/{}", record.id);
-            self.ask(Method::DELETE, &path, None).await?;
+            self.request(Method::DELETE, &path, None).await?;
         }
         Ok(())
     }
 
     /// The TXT records of `name` with this value.
-    async fn records(&self, zone: &str, name: &str, text: &str) -> Result<Vec<Entry>> {
+    async fn txt_records(&self, zone: &str, name: &str, text: &str) -> Result<Vec<ApiObject>> {
         let path = format!("/zones/{zone}/dns_records?type=TXT&name={name}&per_page=100");
         let mut records = self.list(&path).await?;
         records.retain(|record| record.content.trim_matches('"') == text);
@@ -92,8 +92,8 @@ impl Cloudflare {
     }
 
     /// The closest zone that contains `name`. A subdomain may have its own.
-    async fn zone(&self, name: &str) -> Result<Entry> {
-        for domain in domains(name) {
+    async fn find_zone(&self, name: &str) -> Result<ApiObject> {
+        for domain in candidate_zones(name) {
             if let Some(zone) = self.list(&format!("/zones?name={domain}&status=active")).await?.pop() {
                 return Ok(zone);
             }
@@ -101,12 +101,12 @@ impl Cloudflare {
         bail!("the Cloudflare API token has no access to an active zone that contains {name}")
     }
 
-    async fn list(&self, path: &str) -> Result<Vec<Entry>> {
-        let listed = self.ask(Method::GET, path, None).await?;
+    async fn list(&self, path: &str) -> Result<Vec<ApiObject>> {
+        let listed = self.request(Method::GET, path, None).await?;
         serde_json::from_value(listed).context("unexpected response from the Cloudflare API: expected a list")
     }
 
-    async fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
+    async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {
         let body = body.map(ToString::to_string).unwrap_or_default();
         let request = Request::builder()
             .method(method)
@@ -116,13 +116,13 @@ impl Cloudflare {
             .header(USER_AGENT, "rswarm")
             .body(Bytes::from(body))
             .context("invalid Cloudflare API token")?;
-        let response = self.https.ask(request).await?;
-        result(response.status(), response.body())
+        let response = self.https.send_request(request).await?;
+        parse_response(response.status(), response.body())
     }
 }
 
 /// Extracts the result from an API response.
-fn result(status: StatusCode, body: &[u8]) -> Result<Value> {
+fn parse_response(status: StatusCode, body: &[u8]) -> Result<Value> {
     let response: ApiResponse = serde_json::from_slice(body)
         .with_context(|| format!("the Cloudflare API returned {status} with no error details"))?;
     if !response.success.unwrap_or(status.is_success()) {
@@ -133,7 +133,7 @@ fn result(status: StatusCode, body: &[u8]) -> Result<Value> {
 }
 
 /// The parent domains of a name, closest first. Single labels are skipped, since they cannot be zones.
-fn domains(name: &str) -> impl Iterator<Item = &str> {
+fn candidate_zones(name: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(name), |domain| parent_domain(domain))
         .filter(|domain| !domain.starts_with('_'))
         .filter(|domain| domain.contains('.'))
@@ -149,12 +149,13 @@ mod tests {
 
     #[test]
     fn the_closest_zone_is_looked_for_first() {
-        assert_eq!(domains("_acme-challenge.b.a.test").collect::<Vec<_>>(), ["b.a.test", "a.test"]);
+        assert_eq!(candidate_zones("_acme-challenge.b.a.test").collect::<Vec<_>>(), ["b.a.test", "a.test"]);
     }
 
     #[test]
     fn an_answer_that_does_not_say_so_succeeds_by_its_status() {
-        let read = |status, body: &str| result(status, body.as_bytes()).map_err(|error| error.to_string());
+        let read =
+            |status, body: &str| parse_response(status, body.as_bytes()).map_err(|error| error.to_string());
         assert_eq!(read(StatusCode::OK, r#"{"result":{"id":"r1"}}"#), Ok(json!({ "id": "r1" })));
         let rejected = r#"{"success":false,"errors":[{"code":9109,"message":"no such zone"}],"result":null}"#;
         assert_eq!(read(StatusCode::FORBIDDEN, rejected), Err("Cloudflare API error: no such zone".into()));

@@ -12,14 +12,14 @@ const CHAIN_MAX: usize = 8;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The name at the end of a chain of aliases, according to this machine's resolvers; `None` if the name is not an alias.
-pub(super) async fn target(name: &str) -> Option<String> {
+pub(super) async fn resolve_cname(name: &str) -> Option<String> {
     let config = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
     let servers =
         config.lines().filter_map(|line| line.strip_prefix("nameserver")?.trim().parse::<IpAddr>().ok());
-    follow(&servers.take(3).map(|server| (server, 53).into()).collect::<Vec<_>>(), name).await
+    follow_cnames(&servers.take(3).map(|server| (server, 53).into()).collect::<Vec<_>>(), name).await
 }
 
-async fn follow(servers: &[SocketAddr], name: &str) -> Option<String> {
+async fn follow_cnames(servers: &[SocketAddr], name: &str) -> Option<String> {
     let mut target: Option<String> = None;
     'chain: for _ in 0..CHAIN_MAX {
         for server in servers {
@@ -82,7 +82,7 @@ mod tests {
                 socket.send_to(&message.to_vec().expect("a response"), client).await.expect("it listens");
             }
         });
-        assert_eq!(follow(&[server], "_acme-challenge.a.test").await.as_deref(), Some("c.test"));
-        assert_eq!(follow(&[server], "c.test").await, None);
+        assert_eq!(follow_cnames(&[server], "_acme-challenge.a.test").await.as_deref(), Some("c.test"));
+        assert_eq!(follow_cnames(&[server], "c.test").await, None);
     }
 }

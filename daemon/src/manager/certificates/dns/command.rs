@@ -45,10 +45,10 @@ pub(super) async fn run(
 ) -> Result<()> {
     let state = cluster.state();
     let name = state.service(service).map(|service| service.spec.name.clone()).unwrap_or_default();
-    let place = timeout(TASK_START_TIMEOUT, place(cluster, service)).await.ok().flatten();
+    let place = timeout(TASK_START_TIMEOUT, wait_for_task(cluster, service)).await.ok().flatten();
     let (task, node, addr) =
         place.with_context(|| format!("service {name} has no running, reachable task"))?;
-    let channel = dialer.live(&node.to_string(), &addr, Purpose::Bulk).await?;
+    let channel = dialer.probed_channel(&node.to_string(), &addr, Purpose::Bulk).await?;
     let exec = pb::ExecStream { args, ..Default::default() };
     let open = pb::EnterOpen { task: task.to_string(), stream_kind: Some(StreamKind::Exec(exec)) };
     let first = pb::EnterInput { what: Some(Input::Open(open)) };
@@ -78,11 +78,11 @@ pub(super) async fn run(
 }
 
 /// Waits for a task in which the service's command can run. Also returns its node and that node's address.
-async fn place(cluster: &Cluster, service: ServiceId) -> Option<(TaskId, NodeId, String)> {
+async fn wait_for_task(cluster: &Cluster, service: ServiceId) -> Option<(TaskId, NodeId, String)> {
     let mut watch = cluster.view().watch();
     loop {
         let state = cluster.state();
-        if let Some((task, node)) = dns::place(&state, service) {
+        if let Some((task, node)) = dns::solver_task(&state, service) {
             return Some((task.id, node.id, node.addr.clone()));
         }
         drop(state);

@@ -6,11 +6,11 @@ mod cname;
 mod command;
 mod servers;
 
-use super::Orders;
+use super::OrderManager;
 use anyhow::{Context as _, Result, bail, ensure};
 use cloudflare::Cloudflare;
 use command::Action;
-use rswarm_control::certificates::dns::Writer;
+use rswarm_control::certificates::dns::DnsSolver;
 use rswarm_control::ids::PayloadId;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -24,26 +24,26 @@ const PROPAGATION_DELAY: Duration = Duration::from_secs(10);
 const PROPAGATION_DELAY_MAX: Duration = Duration::from_secs(80);
 
 /// The records of one host or domain.
-pub(super) struct Records<'a> {
-    orders: &'a Orders,
+pub(super) struct ChallengeRecords<'a> {
+    orders: &'a OrderManager,
     /// Without `*.`, since a domain and its wildcard use the same records.
     domain: &'a str,
     /// The name of the records.
     name: String,
-    writer: Writer,
+    writer: DnsSolver,
     /// How many times the order has failed so far.
     failures: u32,
 }
 
-impl<'a> Records<'a> {
-    pub(super) async fn new(orders: &'a Orders, host: &'a str, writer: Writer) -> Self {
+impl<'a> ChallengeRecords<'a> {
+    pub(super) async fn new(orders: &'a OrderManager, host: &'a str, writer: DnsSolver) -> Self {
         let state = orders.cluster.state();
         let failure = state.certificate(host).and_then(|existing| existing.failure.as_ref());
         let failures = failure.map_or(0, |failure| failure.count);
         let domain = host.strip_prefix("*.").unwrap_or(host);
         let mut records =
             Self { orders, domain, name: format!("_acme-challenge.{domain}"), writer, failures };
-        if let Some(target) = records.delegation().await {
+        if let Some(target) = records.delegated_name().await {
             records.name = target;
         }
         records
@@ -51,20 +51,28 @@ impl<'a> Records<'a> {
 
     /// The CNAME target, if the provider hosts its zone. A target elsewhere may come from a wildcard record, which a
     /// record at the name itself overrides. Commands get the original name, and may follow CNAMEs themselves.
-    async fn delegation(&self) -> Option<String> {
-        let Writer::Provider { name, token, server } = &self.writer else { return None };
-        let target = cname::target(&self.name).await?;
-        self.cloudflare(name, *token, server.as_deref()).ok()?.servers(&target).await.ok().map(|_| target)
+    async fn delegated_name(&self) -> Option<String> {
+        let DnsSolver::Provider { name, token, server } = &self.writer else { return None };
+        let target = cname::resolve_cname(&self.name).await?;
+        self.cloudflare_client(name, *token, server.as_deref())
+            .ok()?
+            .name_servers(&target)
+            .await
+            .ok()
+            .map(|_| target)
     }
 
     /// Creates the TXT records, and returns once they have propagated.
     pub(super) async fn write(&self, texts: &[String]) -> Result<()> {
         for text in texts {
-            self.change(Action::Present, text).await.context("cannot create the DNS-01 challenge record")?;
+            self.change_record(Action::Present, text)
+                .await
+                .context("cannot create the DNS-01 challenge record")?;
         }
         // A command returns only after the record has propagated.
-        if let Writer::Provider { name, token, server } = &self.writer {
-            let servers = self.cloudflare(name, *token, server.as_deref())?.servers(&self.name).await?;
+        if let DnsSolver::Provider { name, token, server } = &self.writer {
+            let servers =
+                self.cloudflare_client(name, *token, server.as_deref())?.name_servers(&self.name).await?;
             match timeout(PROPAGATION_DELAY_MAX, servers::await_propagation(&servers, &self.name, texts))
                 .await
             {
@@ -82,32 +90,40 @@ impl<'a> Records<'a> {
     /// Removes the TXT records, if they exist.
     pub(super) async fn remove(&self, texts: &[String]) {
         for text in texts {
-            if let Err(error) = self.change(Action::Cleanup, text).await {
+            if let Err(error) = self.change_record(Action::Cleanup, text).await {
                 tracing::warn!(domain = self.domain, "cannot remove the DNS-01 challenge record: {error:#}");
             }
         }
     }
 
-    fn cloudflare(&self, provider: &str, token: PayloadId, server: Option<&str>) -> Result<Cloudflare> {
+    fn cloudflare_client(
+        &self,
+        provider: &str,
+        token: PayloadId,
+        server: Option<&str>,
+    ) -> Result<Cloudflare> {
         ensure!(
             provider == "cloudflare",
             "unsupported DNS provider {provider} in a secret's rswarm.dns label: only cloudflare is built in; for other \
              providers, set the label on a service with a command"
         );
-        Cloudflare::new(&self.orders.text(token).context("the Cloudflare API token is missing")?, server)
+        Cloudflare::new(
+            &self.orders.payload_text(token).context("the Cloudflare API token is missing")?,
+            server,
+        )
     }
 
-    async fn change(&self, action: Action, text: &str) -> Result<()> {
+    async fn change_record(&self, action: Action, text: &str) -> Result<()> {
         let name = &self.name;
         let changed = async {
             match &self.writer {
-                Writer::Command { service, words: args } => {
+                DnsSolver::Command { service, words: args } => {
                     let arguments = [action.as_str().to_owned(), format!("{name}."), text.to_owned()];
                     let args = args.iter().cloned().chain(arguments).collect();
                     command::run(&self.orders.cluster, &self.orders.dialer, *service, args).await
                 }
-                Writer::Provider { name: provider, token, server } => {
-                    let cloudflare = self.cloudflare(provider, *token, server.as_deref())?;
+                DnsSolver::Provider { name: provider, token, server } => {
+                    let cloudflare = self.cloudflare_client(provider, *token, server.as_deref())?;
                     match action {
                         Action::Present => cloudflare.write(name, text).await,
                         Action::Cleanup => cloudflare.remove(name, text).await,

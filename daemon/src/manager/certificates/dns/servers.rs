@@ -41,7 +41,7 @@ pub(super) async fn await_propagation(servers: &[String], name: &str, texts: &[S
 async fn has_records(server: SocketAddr, name: &str, texts: &[String]) -> io::Result<bool> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     socket.connect(server).await?;
-    let id = u16::from_le_bytes(rswarm_proto::secret::random());
+    let id = u16::from_le_bytes(rswarm_proto::secret::random_bytes());
     let mut query = Message::new(id, MessageType::Query, OpCode::Query);
     query.add_query(Query::query(Name::from_ascii(name).map_err(io::Error::other)?, RecordType::TXT));
     socket.send(&query.to_vec().map_err(io::Error::other)?).await?;

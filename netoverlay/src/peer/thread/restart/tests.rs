@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::{
     peer::{
-        Accept, Mesh,
+        IncomingStreams, Mesh,
         thread::tests::{NAMES, config, device, net, packet, routes},
     },
     testing::{TestCa, eventually},
@@ -19,7 +19,7 @@ const WITHIN: Duration = Duration::from_millis(500);
 struct Member {
     mesh: Mesh,
     events: mpsc::UnboundedReceiver<Event>,
-    _accept: Accept,
+    _accept: IncomingStreams,
     device: OwnedFd,
 }
 
@@ -78,7 +78,7 @@ async fn packets_arrive_within_half_a_second_of_a_panic_over_bytes_of_containers
     let mut members = [0, 1].map(|at| Member::start(&authority, at));
     let underlays = [0, 1].map(|at: usize| members[at].mesh.listen());
     for (at, member) in members.iter().enumerate() {
-        member.mesh.route(routes(underlays, at));
+        member.mesh.set_routes(routes(underlays, at));
     }
     exchange(&members, "first").await;
     // On the dialing node, and on the accepting one.

@@ -27,7 +27,7 @@ impl Stream {
 
     /// The next packet of the stream, preceded by a virtio header.
     fn next(&mut self, length: usize) -> Vec<u8> {
-        let mut read = vec![0; VIRTIO + HEADERS];
+        let mut read = vec![0; VIRTIO_HEADER_LEN + HEADERS];
         read[0] = 1;
         if length > SIZE {
             read[1] = 1;
@@ -36,7 +36,7 @@ impl Stream {
         }
         read[6..8].copy_from_slice(&20u16.to_ne_bytes());
         read[8..10].copy_from_slice(&16u16.to_ne_bytes());
-        let packet = &mut read[VIRTIO..];
+        let packet = &mut read[VIRTIO_HEADER_LEN..];
         (packet[0], packet[8], packet[9]) = (0x45, 64, 6);
         packet[2..4].copy_from_slice(&((HEADERS + length) as u16).to_be_bytes());
         packet[12..16].copy_from_slice(&address(self.from));
@@ -52,7 +52,7 @@ impl Stream {
 
     /// Checks a received packet: its addresses, its stream offset and its payload.
     fn take(&mut self, read: &[u8]) {
-        let (virtio, packet) = read.split_at(VIRTIO);
+        let (virtio, packet) = read.split_at(VIRTIO_HEADER_LEN);
         assert_eq!(usize::from(u16::from_be_bytes([packet[2], packet[3]])), packet.len());
         assert_eq!(
             (&packet[12..16], &packet[16..20]),
@@ -105,14 +105,14 @@ fn a_large_packet_arrives_whole_when_the_key_is_used_up_within_it() {
     pair.until_sealed();
     let mut stream = Stream::new(0, 40_000);
     pair.stream(&mut stream, 44 * SIZE);
-    pair.nodes[0].link().seals.skip_to((1 << 23) - 20);
+    pair.nodes[0].link().keys.skip_to((1 << 23) - 20);
     let mut buffer = vec![0; 1 << 17];
     pair.nodes[0].send(&stream.next(44 * SIZE));
     pair.settle();
     // Sealed packets and QUIC datagrams may be reordered relative to each other.
     let mut arrived = 0;
     while let Ok(length) = rustix::io::read(&pair.nodes[1].device, &mut buffer[..]) {
-        arrived += length - VIRTIO - HEADERS;
+        arrived += length - VIRTIO_HEADER_LEN - HEADERS;
     }
     assert_eq!(arrived, 44 * SIZE);
 }

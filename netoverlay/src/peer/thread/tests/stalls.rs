@@ -15,7 +15,7 @@ impl Pair {
             if self.now == until {
                 return;
             }
-            self.now = self.nodes[node].driver.alarm().map_or(until, |alarm| alarm.min(until));
+            self.now = self.nodes[node].driver.next_deadline().map_or(until, |alarm| alarm.min(until));
         }
         panic!("node {} spins", NAMES[node]);
     }

@@ -1,8 +1,8 @@
 //! A service's network attachments and aliases.
 
-use super::names::{check_label, shown};
-use super::objects::{DEFAULT_NETWORK, NO_IPV6, find};
-use super::{Applied, Cursor, Draft, Key, Noted, Rejected, no_op, object};
+use super::names::{check_label, sanitize_for_display};
+use super::objects::{DEFAULT_NETWORK, NO_IPV6_WARNING, find};
+use super::{Applied, Cursor, Draft, Key, Noted, Rejected, no_op, parse_object};
 use rswarm_control::admission::Joined;
 use rswarm_control::model::{HOST_NETWORK, PortMode};
 use std::collections::BTreeSet;
@@ -10,9 +10,9 @@ use std::net::Ipv4Addr;
 use std::rc::Rc;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("container_name", Applied(container_name), "an alias of the service on its networks"),
+    ("container_name", Applied(parse_container_name), "an alias of the service on its networks"),
     ("mac_address", Rejected, "the cluster assigns addresses; remove this key"),
-    ("network_mode", Applied(network_mode), "`host` or `bridge`"),
+    ("network_mode", Applied(parse_network_mode), "`host` or `bridge`"),
     ("networks", Applied(networks), "with `aliases` and `ipv4_address`"),
 ];
 
@@ -26,40 +26,46 @@ pub(super) struct Attachment {
     address: Option<Ipv4Addr>,
 }
 
-pub(super) const NETWORK: &[Key<Attachment>] = &[
-    ("aliases", Applied(|from, into| into.aliases.extend(from.texts())), ""),
+pub(super) const NETWORK_KEYS: &[Key<Attachment>] = &[
+    ("aliases", Applied(|from, into| into.aliases.extend(from.strings())), ""),
     ("driver_opts", Rejected, "network attachment options are not supported; remove this key"),
     ("gw_priority", Noted, "has no effect on outbound traffic"),
     ("interface_name", Rejected, "the cluster assigns interface names; remove this key"),
-    ("ipv4_address", Applied(ipv4_address), "for a service with one task, on a network with a `subnet`"),
-    ("ipv6_address", Noted, NO_IPV6),
+    (
+        "ipv4_address",
+        Applied(parse_ipv4_address),
+        "for a service with one task, on a network with a `subnet`",
+    ),
+    ("ipv6_address", Noted, NO_IPV6_WARNING),
     ("link_local_ips", Rejected, "the cluster assigns addresses; remove this key"),
     ("mac_address", Rejected, "the cluster assigns addresses; remove this key"),
     ("priority", Applied(no_op), "a service joins all its networks at once"),
 ];
 
-fn ipv4_address(from: &Cursor<'_>, into: &mut Attachment) {
-    let parse = |text: &str| text.parse().map_err(|_| format!("`{}` is not an IPv4 address", shown(text)));
-    into.address = Some(from).filter(|from| !from.is_off()).and_then(|from| from.parsed(parse));
+fn parse_ipv4_address(from: &Cursor<'_>, into: &mut Attachment) {
+    let parse = |text: &str| {
+        text.parse().map_err(|_| format!("`{}` is not an IPv4 address", sanitize_for_display(text)))
+    };
+    into.address = Some(from).filter(|from| !from.is_off()).and_then(|from| from.parse_with(parse));
 }
 
-fn container_name(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_container_name(from: &Cursor<'_>, into: &mut Draft) {
     let Some(name) = from.text() else { return };
     match name.split('.').try_for_each(|label| check_label("container", label)) {
         Ok(()) => drop(into.aliases.insert(name.to_owned())),
         Err(_) if name.is_empty() => {}
-        Err(_) => from.note("it is not a DNS name, so other containers cannot reach the service by it"),
+        Err(_) => from.warn("it is not a DNS name, so other containers cannot reach the service by it"),
     }
 }
 
-fn network_mode(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_network_mode(from: &Cursor<'_>, into: &mut Draft) {
     match from.text() {
         None | Some("" | "bridge" | "default") => {}
         Some(HOST_NETWORK) => into.is_on_host = true,
         Some("none") => from.reject("every container must join a network; use one with `internal: true` to block outbound traffic"),
         Some(other) => from.reject(format!(
             "`{}` is not supported: containers cannot share a network namespace; attach both to the same network",
-            shown(other)
+            sanitize_for_display(other)
         )),
     }
 }
@@ -73,7 +79,7 @@ fn networks(from: &Cursor<'_>, into: &mut Draft) {
     for (key, value) in all {
         let mut attachment = Attachment::default();
         if value.is_map() {
-            object(&value, &[NETWORK], &mut attachment);
+            parse_object(&value, &[NETWORK_KEYS], &mut attachment);
         }
         join(&value, key, attachment, into);
     }
@@ -92,14 +98,14 @@ fn join(from: &Cursor<'_>, key: &str, attachment: Attachment, into: &mut Draft) 
     if attachment.address.is_some() && !network.is_external && network.value.subnet.is_none() {
         from.reject(format!(
             "`ipv4_address` needs a subnet; add `ipam.config` to the network `{}`",
-            shown(key)
+            sanitize_for_display(key)
         ));
     }
     into.networks.insert(key.to_owned(), attachment);
 }
 
 /// Adds the default network, and checks for conflicts with the host network.
-pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
+pub(super) fn finalize_networks(from: &Cursor<'_>, into: &mut Draft) {
     if !into.is_on_host && into.networks.is_empty() {
         join(from, DEFAULT_NETWORK, Attachment::default(), into);
     }
@@ -110,7 +116,7 @@ pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
         from.reject("the host network cannot be combined with other networks; remove one of them");
     }
     if into.endpoint.ports.iter().any(|port| port.mode == PortMode::Ingress) {
-        from.note(
+        from.warn(
             "`ports` has no effect on the host network, where the application binds its ports directly",
         );
         into.endpoint.ports.retain(|port| port.mode == PortMode::Host);
@@ -118,7 +124,7 @@ pub(super) fn complete(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// The service's networks with their aliases. Its Compose key is an alias on all of them.
-pub(super) fn joined(from: &Cursor<'_>, draft: &Draft, key: &str) -> Vec<Joined> {
+pub(super) fn parse_attachments(from: &Cursor<'_>, draft: &Draft, key: &str) -> Vec<Joined> {
     if draft.is_on_host {
         return vec![Joined { network: HOST_NETWORK.to_owned(), aliases: BTreeSet::new(), address: None }];
     }

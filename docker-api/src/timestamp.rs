@@ -5,7 +5,7 @@ use rswarm_formats::short::parse_moment;
 pub(crate) use rswarm_system::wall_clock::now_ms;
 
 /// A time in milliseconds since the Unix epoch; 0 if the client gives none.
-pub(crate) fn moment(text: &str) -> Result<u64, Failure> {
+pub(crate) fn parse_timestamp(text: &str) -> Result<u64, Failure> {
     match text {
         "" | "0" => Ok(0),
         text => parse_moment(text, now_ms()).map_err(Failure::invalid),
@@ -18,8 +18,8 @@ mod tests {
 
     #[test]
     fn moments_are_seconds() {
-        assert_eq!(moment("1795216027.500000000").ok(), Some(1_795_216_027_500));
-        assert_eq!((moment("").ok(), moment("0").ok()), (Some(0), Some(0)));
-        assert!(moment("yesterday").is_err());
+        assert_eq!(parse_timestamp("1795216027.500000000").ok(), Some(1_795_216_027_500));
+        assert_eq!((parse_timestamp("").ok(), parse_timestamp("0").ok()), (Some(0), Some(0)));
+        assert!(parse_timestamp("yesterday").is_err());
     }
 }

@@ -1,18 +1,18 @@
 //! Parses and formats timestamps.
 
-use super::amounts::{fixed, parse_duration};
+use super::amounts::{parse_duration, parse_fixed_point};
 use jiff::Timestamp;
 use jiff::civil::{Date, date};
 
 /// A time such as `2026-11-20T23:07:07.564Z`, from nanoseconds since the Unix epoch.
-pub fn rfc3339(nanos: u64) -> String {
+pub fn format_rfc3339(nanos: u64) -> String {
     // 64-bit nanoseconds end in the year 2554, which is in range.
     Timestamp::from_nanosecond(nanos.into()).unwrap_or(Timestamp::MAX).to_string()
 }
 
 /// A time such as `2026-11-20 23:07:07.564 +0000 UTC`, from nanoseconds since the Unix epoch.
-pub fn long_time(nanos: u64) -> String {
-    rfc3339(nanos).replace('T', " ").replace('Z', " +0000 UTC")
+pub fn format_go_time(nanos: u64) -> String {
+    format_rfc3339(nanos).replace('T', " ").replace('Z', " +0000 UTC")
 }
 
 /// Parses a time: `2026-11-20T23:07:07.5+01:00`, a number of seconds since the Unix epoch, or a duration before
@@ -31,7 +31,7 @@ pub fn parse_moment_in(text: &str, now_ms: u64, offset: impl Fn(u64) -> i32) -> 
         return Ok(now_ms.saturating_sub(back));
     }
     if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
-        return fixed(text, 1000).and_then(|ms| u64::try_from(ms).ok()).ok_or_else(error);
+        return parse_fixed_point(text, 1000).and_then(|ms| u64::try_from(ms).ok()).ok_or_else(error);
     }
     let (wall, zone) = split_zone(text).ok_or_else(error)?;
     let wall = parse_wall_time(wall).ok_or_else(error)?;
@@ -64,7 +64,7 @@ fn parse_wall_time(text: &str) -> Option<u64> {
     let day = parts.next()?.parse::<u64>().ok()?;
     let mut time = time.split(':');
     let (hour, minute) = (time.next()?.parse::<u64>().ok()?, time.next().unwrap_or("0").parse::<u64>().ok()?);
-    let millis = u64::try_from(fixed(time.next().unwrap_or("0"), 1000)?).ok()?;
+    let millis = u64::try_from(parse_fixed_point(time.next().unwrap_or("0"), 1000)?).ok()?;
     ((1..=31).contains(&day) && hour < 24 && minute < 60 && millis < 61_000)
         .then(|| month_ms + (((day - 1) * 24 + hour) * 60 + minute) * 60_000 + millis)
 }
@@ -82,8 +82,8 @@ mod tests {
             ("2026-11-20T03:07:07.05Z", 1_795_144_027_050_000_000),
             ("2554-07-21T23:34:33.709551615Z", u64::MAX),
         ] {
-            assert_eq!(rfc3339(nanos), text);
-            assert_eq!(long_time(nanos), text.replace('T', " ").replace('Z', " +0000 UTC"));
+            assert_eq!(format_rfc3339(nanos), text);
+            assert_eq!(format_go_time(nanos), text.replace('T', " ").replace('Z', " +0000 UTC"));
             assert_eq!(parse_moment(text, 0), Ok(nanos / 1_000_000), "{text}");
         }
         assert_eq!(parse_moment("10m", 700_000), Ok(100_000));

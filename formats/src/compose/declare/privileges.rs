@@ -1,32 +1,32 @@
 //! A container's privileges: capabilities, devices, sysctls and the seccomp profile.
 
-use super::container::text;
-use super::{Applied, Cursor, Draft, Key, Rejected, object, shown};
+use super::container::parse_string;
+use super::{Applied, Cursor, Draft, Key, Rejected, parse_object, sanitize_for_display};
 use crate::short;
 use rswarm_control::model::{Device, Seccomp};
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("cap_add", Applied(|from, into| into.container.options.cap_add = capabilities(from)), ""),
-    ("cap_drop", Applied(|from, into| into.container.options.cap_drop = capabilities(from)), ""),
+    ("cap_add", Applied(|from, into| into.container.options.cap_add = parse_capabilities(from)), ""),
+    ("cap_drop", Applied(|from, into| into.container.options.cap_drop = parse_capabilities(from)), ""),
     ("device_cgroup_rules", Rejected, "name the devices themselves under `devices`"),
-    ("devices", Applied(devices), "paths, and names in the nodes' CDI files"),
-    ("ipc", Applied(ipc), "`host` or `private`"),
-    ("pid", Applied(pid), "`host`"),
+    ("devices", Applied(parse_devices), "paths, and names in the nodes' CDI files"),
+    ("ipc", Applied(parse_ipc), "`host` or `private`"),
+    ("pid", Applied(parse_pid_mode), "`host`"),
     (
         "privileged",
-        Applied(|from, into| into.container.options.privileged = from.flag()),
+        Applied(|from, into| into.container.options.privileged = from.boolean()),
         "the container has root privileges on its node",
     ),
-    ("security_opt", Applied(security_opt), "`seccomp`, `apparmor` and `no-new-privileges`"),
+    ("security_opt", Applied(parse_security_opt), "`seccomp`, `apparmor` and `no-new-privileges`"),
     ("sysctls", Applied(|from, into| into.container.options.sysctls = from.labels()), ""),
-    ("userns_mode", Applied(userns), "`host` or `auto`"),
+    ("userns_mode", Applied(parse_userns), "`host` or `auto`"),
 ];
 
-fn capabilities(from: &Cursor<'_>) -> Vec<String> {
-    from.texts().iter().map(|name| short::capability(name)).collect()
+fn parse_capabilities(from: &Cursor<'_>) -> Vec<String> {
+    from.strings().iter().map(|name| short::normalize_capability(name)).collect()
 }
 
-fn ipc(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_ipc(from: &Cursor<'_>, into: &mut Draft) {
     match from.text() {
         None | Some("" | "private" | "shareable" | "none") => {}
         Some("host") => into.container.options.host_ipc = true,
@@ -36,7 +36,7 @@ fn ipc(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-fn pid(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_pid_mode(from: &Cursor<'_>, into: &mut Draft) {
     match from.text() {
         None | Some("") => {}
         Some("host") => into.container.options.host_pid = true,
@@ -45,24 +45,24 @@ fn pid(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-fn userns(from: &Cursor<'_>, into: &mut Draft) {
-    into.container.options.userns = from.parsed(short::userns).unwrap_or_default();
+fn parse_userns(from: &Cursor<'_>, into: &mut Draft) {
+    into.container.options.userns = from.parse_with(short::parse_userns).unwrap_or_default();
 }
 
-pub(super) const DEVICE: &[Key<Device>] = &[
-    ("permissions", Applied(|from, into| into.access = text(from)), ""),
-    ("source", Applied(|from, into| into.source = text(from)), ""),
-    ("target", Applied(|from, into| into.target = text(from)), ""),
+pub(super) const DEVICE_KEYS: &[Key<Device>] = &[
+    ("permissions", Applied(|from, into| into.access = parse_string(from)), ""),
+    ("source", Applied(|from, into| into.source = parse_string(from)), ""),
+    ("target", Applied(|from, into| into.target = parse_string(from)), ""),
 ];
 
-fn devices(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_devices(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
         if !item.is_map() {
-            into.container.options.devices.extend(item.parsed(short::device));
+            into.container.options.devices.extend(item.parse_with(short::parse_device));
             continue;
         }
-        let mut device = Device::named("");
-        object(&item, &[DEVICE], &mut device);
+        let mut device = Device::from_cdi_name("");
+        parse_object(&item, &[DEVICE_KEYS], &mut device);
         if !device.is_cdi() {
             if device.target.is_empty() {
                 device.target.clone_from(&device.source);
@@ -75,7 +75,7 @@ fn devices(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-fn security_opt(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_security_opt(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
         let Some(option) = item.text() else { continue };
         let profile = &mut into.container.options;
@@ -83,7 +83,7 @@ fn security_opt(from: &Cursor<'_>, into: &mut Draft) {
             ("seccomp", "unconfined") => profile.seccomp = Seccomp::Unconfined,
             ("seccomp", "builtin" | "default") => profile.seccomp = Seccomp::Default,
             ("seccomp", path) if !path.is_empty() => {
-                profile.seccomp = seccomp(&item, path).unwrap_or_default();
+                profile.seccomp = load_seccomp_profile(&item, path).unwrap_or_default();
             }
             ("no-new-privileges", "" | "true") => profile.new_privileges = false,
             ("no-new-privileges", "false") => profile.new_privileges = true,
@@ -93,15 +93,15 @@ fn security_opt(from: &Cursor<'_>, into: &mut Draft) {
             ("label", _) => item.reject("SELinux labels are not supported; remove this option"),
             _ => item.reject(format!(
                 "`{}` is not supported; expected seccomp=unconfined, seccomp=FILE, apparmor=PROFILE or no-new-privileges",
-                shown(option)
+                sanitize_for_display(option)
             )),
         }
     }
 }
 
 /// A custom seccomp profile, minified because every revision of the service stores it.
-fn seccomp(from: &Cursor<'_>, path: &str) -> Option<Seccomp> {
-    let json = serde_json::from_slice::<serde_json::Value>(from.file(&from.path(path))?);
+fn load_seccomp_profile(from: &Cursor<'_>, path: &str) -> Option<Seccomp> {
+    let json = serde_json::from_slice::<serde_json::Value>(from.read_file(&from.path(path))?);
     match json.map(|json| json.to_string()) {
         Ok(text) if text.len() <= Seccomp::TEXT_MAX => Some(Seccomp::Custom(text)),
         Ok(text) => {
@@ -113,7 +113,7 @@ fn seccomp(from: &Cursor<'_>, path: &str) -> Option<Seccomp> {
             None
         }
         Err(why) => {
-            from.reject(format!("{} is not valid JSON: {why}", shown(path)));
+            from.reject(format!("{} is not valid JSON: {why}", sanitize_for_display(path)));
             None
         }
     }

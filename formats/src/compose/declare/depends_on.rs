@@ -1,30 +1,34 @@
 //! Relations of services to each other: `depends_on` and `links`.
 
-use super::{Applied, Cursor, Draft, Key, Noted, Rejected, object, shown};
+use super::{Applied, Cursor, Draft, Key, Noted, Rejected, parse_object, sanitize_for_display};
 use rswarm_control::model::Condition;
-use rswarm_control::spelling::hint;
+use rswarm_control::spelling::typo_hint;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    ("depends_on", Applied(depends_on), "delays a new service, and the updates that a deployment makes"),
+    (
+        "depends_on",
+        Applied(parse_depends_on),
+        "delays a new service, and the updates that a deployment makes",
+    ),
     (
         "external_links",
         Rejected,
         "join the other service's network, as an external one, and use the service's name",
     ),
-    ("links", Applied(links), "as `depends_on`; an alias becomes a network alias of the other service"),
+    ("links", Applied(parse_links), "as `depends_on`; an alias becomes a network alias of the other service"),
 ];
 
 /// A `depends_on` entry.
-pub(super) struct Wait {
+pub(super) struct DependsOn {
     condition: Condition,
     is_required: bool,
 }
 
-pub(super) const WAIT: &[Key<Wait>] = &[
-    ("condition", Applied(condition), ""),
+pub(super) const DEPENDS_ON_KEYS: &[Key<DependsOn>] = &[
+    ("condition", Applied(parse_condition), ""),
     (
         "required",
-        Applied(|from, into| into.is_required = from.flag()),
+        Applied(|from, into| into.is_required = from.boolean()),
         "with `false`, the service starts even if the other has failed or is disabled",
     ),
     (
@@ -34,39 +38,40 @@ pub(super) const WAIT: &[Key<Wait>] = &[
     ),
 ];
 
-fn condition(from: &Cursor<'_>, into: &mut Wait) {
+fn parse_condition(from: &Cursor<'_>, into: &mut DependsOn) {
     let all = [Condition::Started, Condition::Healthy, Condition::Completed];
-    into.condition = from.named(&all.map(|condition| (condition.word(), condition))).unwrap_or_default();
+    into.condition =
+        from.parse_one_of(&all.map(|condition| (condition.word(), condition))).unwrap_or_default();
 }
 
-fn depends_on(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_depends_on(from: &Cursor<'_>, into: &mut Draft) {
     if !from.is_map() {
         for item in from.items() {
             if let Some(key) = item.text().filter(|key| is_service(&item, key, into)) {
-                into.waits.entry(key.to_owned()).or_default();
+                into.depends_on.entry(key.to_owned()).or_default();
             }
         }
         return;
     }
     for (key, value) in from.entries() {
-        let mut wait = Wait { condition: Condition::default(), is_required: true };
-        object(&value, &[WAIT], &mut wait);
+        let mut wait = DependsOn { condition: Condition::default(), is_required: true };
+        parse_object(&value, &[DEPENDS_ON_KEYS], &mut wait);
         // A service whose profile is inactive is absent.
         let is_absent = !wait.is_required && !into.objects.services.contains(key);
         if !is_absent && is_service(&value, key, into) {
-            into.waits.insert(key.to_owned(), wait.condition);
-            into.optional.extend((!wait.is_required).then(|| key.to_owned()));
+            into.depends_on.insert(key.to_owned(), wait.condition);
+            into.optional_dependencies.extend((!wait.is_required).then(|| key.to_owned()));
         }
     }
 }
 
 /// `SERVICE` or `SERVICE:ALIAS`
-fn links(from: &Cursor<'_>, into: &mut Draft) {
+fn parse_links(from: &Cursor<'_>, into: &mut Draft) {
     for item in from.items() {
         let Some(text) = item.text() else { continue };
         let (key, alias) = text.split_once(':').unwrap_or((text, text));
         if is_service(&item, key, into) {
-            into.waits.entry(key.to_owned()).or_default();
+            into.depends_on.entry(key.to_owned()).or_default();
             if alias != key {
                 into.links.push((key.to_owned(), alias.to_owned()));
             }
@@ -79,8 +84,8 @@ fn is_service(from: &Cursor<'_>, key: &str, draft: &Draft) -> bool {
     let services = &draft.objects.services;
     let is_known = services.contains(key);
     if !is_known {
-        let hint = hint(key, services.iter().map(String::as_str));
-        from.reject(format!("the file has no service `{}`{hint}", shown(key)));
+        let hint = typo_hint(key, services.iter().map(String::as_str));
+        from.reject(format!("the file has no service `{}`{hint}", sanitize_for_display(key)));
     }
     is_known
 }

@@ -10,15 +10,15 @@ use tokio::time::Instant;
 const TTL: Duration = Duration::from_secs(1);
 
 /// The cached result and when it was fetched.
-pub(super) struct Recent<T>(Mutex<Option<(Instant, Arc<T>)>>);
+pub(super) struct TtlCache<T>(Mutex<Option<(Instant, Arc<T>)>>);
 
-impl<T> Default for Recent<T> {
+impl<T> Default for TtlCache<T> {
     fn default() -> Self {
         Self(Mutex::new(None))
     }
 }
 
-impl<T> Recent<T> {
+impl<T> TtlCache<T> {
     /// Returns the cached result or fetches a new one. Concurrent callers wait for the same fetch.
     pub(super) async fn get(&self, request: impl Future<Output = Result<T, Error>>) -> Result<Arc<T>, Error> {
         let mut last = self.0.lock().await;

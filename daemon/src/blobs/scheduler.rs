@@ -19,64 +19,64 @@ const WAITING_MAX: usize = 4096;
 /// One manager's record of the download permits for all blobs.
 #[derive(Default)]
 pub struct DownloadScheduler {
-    blobs: Mutex<BTreeMap<Digest, Blob>>,
+    blobs: Mutex<BTreeMap<Digest, BlobDownloads>>,
 }
 
 #[derive(Default)]
-struct Blob {
+struct BlobDownloads {
     /// The nodes that have the blob; the next one to ask comes first.
     holders: VecDeque<NodeId>,
     /// The number of nodes that are fetching the blob.
-    busy: usize,
-    waiting: VecDeque<Waiting>,
+    active_downloads: usize,
+    waiting: VecDeque<Waiter>,
 }
 
-struct Waiting {
+struct Waiter {
     node: NodeId,
-    except: BTreeSet<NodeId>,
-    go: oneshot::Sender<DownloadPermit>,
+    excluded_nodes: BTreeSet<NodeId>,
+    grant: oneshot::Sender<DownloadPermit>,
 }
 
 /// A node's permit to fetch a blob. It is released on drop.
 pub struct DownloadPermit {
-    turns: Arc<DownloadScheduler>,
+    scheduler: Arc<DownloadScheduler>,
     digest: Digest,
     node: NodeId,
     /// The nodes that have the blob; empty if none is known.
     pub holders: Vec<NodeId>,
     /// The node has the whole blob now.
-    pub fetched: bool,
+    pub is_complete: bool,
     /// The node has the start of the blob, and relays the rest as it arrives.
-    coming: bool,
+    is_relaying: bool,
 }
 
 /// The error when too many blobs are being fetched to track another.
 #[derive(Debug)]
-pub struct Busy;
+pub struct TooManyDownloads;
 
 impl DownloadScheduler {
     /// Requests a permit, which is granted now or later. A node that gives up waiting drops the receiver. The nodes
     /// in `except` have failed to send the blob.
-    pub fn ask(
+    pub fn request_permit(
         self: &Arc<Self>,
         node: NodeId,
         digest: &Digest,
         except: BTreeSet<NodeId>,
-    ) -> Result<oneshot::Receiver<DownloadPermit>, Busy> {
+    ) -> Result<oneshot::Receiver<DownloadPermit>, TooManyDownloads> {
         let (go, turn) = oneshot::channel();
         let mut blobs = self.lock();
         if blobs.len() >= BLOBS_MAX && !blobs.contains_key(digest) {
-            let idle = |blob: &Blob| blob.busy == 0 && blob.waiting.is_empty();
+            let idle = |blob: &BlobDownloads| blob.active_downloads == 0 && blob.waiting.is_empty();
             // The blob's holders are forgotten, and can be found again by asking the nodes.
             let idle = blobs.iter().find(|(_, blob)| idle(blob)).map(|(digest, _)| digest.clone());
-            blobs.remove(&idle.ok_or(Busy)?);
+            blobs.remove(&idle.ok_or(TooManyDownloads)?);
         }
         let blob = blobs.entry(digest.clone()).or_default();
-        blob.waiting.retain(|waiting| !waiting.go.is_closed());
+        blob.waiting.retain(|waiting| !waiting.grant.is_closed());
         if blob.waiting.len() >= WAITING_MAX {
-            return Err(Busy);
+            return Err(TooManyDownloads);
         }
-        blob.waiting.push_back(Waiting { node, except, go });
+        blob.waiting.push_back(Waiter { node, excluded_nodes: except, grant: go });
         let undelivered = self.grant_permits(digest, blob);
         drop(blobs);
         drop(undelivered);
@@ -85,53 +85,59 @@ impl DownloadScheduler {
 
     /// Grants permits to the nodes that may fetch now. Returns the permits of nodes that have stopped waiting, so that
     /// the caller can drop them after releasing the lock.
-    fn grant_permits(self: &Arc<Self>, digest: &Digest, blob: &mut Blob) -> Vec<DownloadPermit> {
+    fn grant_permits(self: &Arc<Self>, digest: &Digest, blob: &mut BlobDownloads) -> Vec<DownloadPermit> {
         let mut undelivered = Vec::new();
         let mut at = 0;
         while at < blob.waiting.len() {
             let waiting = &blob.waiting[at];
-            let useful = |holder: &&NodeId| **holder != waiting.node && !waiting.except.contains(*holder);
+            let useful =
+                |holder: &&NodeId| **holder != waiting.node && !waiting.excluded_nodes.contains(*holder);
             let holders: Vec<NodeId> =
                 blob.holders.iter().filter(useful).take(SUGGESTED_MAX).copied().collect();
             // A node that none of the holders could serve does not wait for them.
             let in_vain = holders.is_empty() && !blob.holders.is_empty();
-            if !in_vain && blob.busy >= (DOWNLOADS_PER_HOLDER * blob.holders.len()).max(1) {
+            if !in_vain && blob.active_downloads >= (DOWNLOADS_PER_HOLDER * blob.holders.len()).max(1) {
                 at += 1;
                 continue;
             }
-            let Some(Waiting { node, go, .. }) = blob.waiting.remove(at) else { break };
+            let Some(Waiter { node, grant: go, .. }) = blob.waiting.remove(at) else { break };
             if let Some(requested) = holders.first() {
                 blob.holders.retain(|holder| holder != requested);
                 blob.holders.push_back(*requested);
             }
-            blob.busy += 1;
+            blob.active_downloads += 1;
             let (turns, digest) = (self.clone(), digest.clone());
-            if let Err(turn) =
-                go.send(DownloadPermit { turns, digest, node, holders, fetched: false, coming: false })
-            {
+            if let Err(turn) = go.send(DownloadPermit {
+                scheduler: turns,
+                digest,
+                node,
+                holders,
+                is_complete: false,
+                is_relaying: false,
+            }) {
                 undelivered.push(turn);
             }
         }
         undelivered
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Digest, Blob>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Digest, BlobDownloads>> {
         self.blobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl DownloadPermit {
     /// Records that the node has the start of the blob, so that others can copy from it.
-    pub fn coming(&mut self) {
-        let mut blobs = self.turns.lock();
+    pub fn mark_relaying(&mut self) {
+        let mut blobs = self.scheduler.lock();
         let Some(blob) = blobs.get_mut(&self.digest) else { return };
         if blob.holders.contains(&self.node) || blob.holders.len() >= HOLDERS_MAX {
             return;
         }
-        self.coming = true;
+        self.is_relaying = true;
         // At the end of the list, since nodes with the whole blob are better sources.
         blob.holders.push_back(self.node);
-        let undelivered = self.turns.grant_permits(&self.digest, blob);
+        let undelivered = self.scheduler.grant_permits(&self.digest, blob);
         drop(blobs);
         drop(undelivered);
     }
@@ -139,17 +145,17 @@ impl DownloadPermit {
 
 impl Drop for DownloadPermit {
     fn drop(&mut self) {
-        let mut blobs = self.turns.lock();
+        let mut blobs = self.scheduler.lock();
         let Some(blob) = blobs.get_mut(&self.digest) else { return };
-        blob.busy = blob.busy.saturating_sub(1);
-        if self.coming && !self.fetched {
+        blob.active_downloads = blob.active_downloads.saturating_sub(1);
+        if self.is_relaying && !self.is_complete {
             blob.holders.retain(|holder| *holder != self.node);
         }
-        if self.fetched && !blob.holders.contains(&self.node) {
+        if self.is_complete && !blob.holders.contains(&self.node) {
             blob.holders.push_front(self.node);
             blob.holders.truncate(HOLDERS_MAX);
         }
-        let undelivered = self.turns.grant_permits(&self.digest, blob);
+        let undelivered = self.scheduler.grant_permits(&self.digest, blob);
         drop(blobs);
         drop(undelivered);
     }
@@ -161,11 +167,11 @@ mod tests {
 
     fn ask(turns: &Arc<DownloadScheduler>, node: u64, except: &[u64]) -> oneshot::Receiver<DownloadPermit> {
         let except = except.iter().map(|node| NodeId(*node)).collect();
-        turns.ask(NodeId(node), &Digest::of(b"blob"), except).unwrap()
+        turns.request_permit(NodeId(node), &Digest::compute(b"blob"), except).unwrap()
     }
 
     fn end(mut turn: DownloadPermit, fetched: bool) {
-        turn.fetched = fetched;
+        turn.is_complete = fetched;
     }
 
     fn come(turn: &mut oneshot::Receiver<DownloadPermit>) -> DownloadPermit {
@@ -217,12 +223,12 @@ mod tests {
         let turns = Arc::new(DownloadScheduler::default());
         let mut all: Vec<_> = (1..=6).map(|node| ask(&turns, node, &[])).collect();
         let mut first = come(&mut all[0]);
-        first.coming();
+        first.mark_relaying();
         let mut followers: Vec<DownloadPermit> =
             all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
         assert_eq!(followers.len(), DOWNLOADS_PER_HOLDER - 1, "it has itself to look after");
         assert!(followers.iter().all(|turn| turn.holders == [NodeId(1)]));
-        followers[0].coming();
+        followers[0].mark_relaying();
         let rest: Vec<DownloadPermit> = all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
         assert_eq!(rest.len(), 2);
         // After an interruption the node is no longer a holder. Once no other node is fetching, the next one
@@ -236,12 +242,12 @@ mod tests {
     fn the_number_of_remembered_blobs_is_bounded() {
         let turns = Arc::new(DownloadScheduler::default());
         for number in 0..BLOBS_MAX as u64 + 10 {
-            let digest = Digest::of(&number.to_le_bytes());
-            end(come(&mut turns.ask(NodeId(1), &digest, BTreeSet::new()).unwrap()), true);
+            let digest = Digest::compute(&number.to_le_bytes());
+            end(come(&mut turns.request_permit(NodeId(1), &digest, BTreeSet::new()).unwrap()), true);
         }
         assert_eq!(turns.lock().len(), BLOBS_MAX);
         let held: Vec<_> = (0..=WAITING_MAX as u64).map(|node| ask(&turns, node, &[])).collect();
-        assert!(turns.ask(NodeId(1), &Digest::of(b"blob"), BTreeSet::new()).is_err());
+        assert!(turns.request_permit(NodeId(1), &Digest::compute(b"blob"), BTreeSet::new()).is_err());
         drop(held);
     }
 }

@@ -3,12 +3,12 @@
 use super::Transaction;
 use crate::ids::NodeId;
 use crate::model::Rotation;
-use crate::state::{Stale, stale};
+use crate::state::{StaleProposal, stale_error};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Transaction {
-    pub(super) fn begin_rotation(&mut self, version: u64, rotation: &Rotation) -> Result<(), Stale> {
+    pub(super) fn begin_rotation(&mut self, version: u64, rotation: &Rotation) -> Result<(), StaleProposal> {
         self.update_cluster(version, |cluster| {
             let (trusted_by, moved) = (BTreeSet::new(), BTreeSet::new());
             cluster.rotation =
@@ -16,18 +16,18 @@ impl Transaction {
         })
     }
 
-    pub(super) fn activate_next_root(&mut self, version: u64) -> Result<(), Stale> {
-        if self.rotation().is_none_or(|rotation| rotation.signs) {
-            return stale("no new root certificate is pending");
+    pub(super) fn activate_next_root(&mut self, version: u64) -> Result<(), StaleProposal> {
+        if self.current_rotation().is_none_or(|rotation| rotation.signs) {
+            return stale_error("no new root certificate is pending");
         }
         self.update_cluster(version, |cluster| {
             cluster.rotation.iter_mut().for_each(|rotation| rotation.signs = true);
         })
     }
 
-    pub(super) fn end_rotation(&mut self, version: u64) -> Result<(), Stale> {
-        if self.rotation().is_none_or(|rotation| !rotation.signs) {
-            return stale("no root rotation is ready to finish");
+    pub(super) fn end_rotation(&mut self, version: u64) -> Result<(), StaleProposal> {
+        if self.current_rotation().is_none_or(|rotation| !rotation.signs) {
+            return stale_error("no root rotation is ready to finish");
         }
         self.update_cluster(version, |cluster| {
             if let Some(rotation) = cluster.rotation.take() {
@@ -46,25 +46,25 @@ impl Transaction {
         digest: &str,
         trusts: bool,
         moved: bool,
-    ) -> Result<(), Stale> {
-        let current = self.rotation().is_some_and(|rotation| rotation.digest == digest);
+    ) -> Result<(), StaleProposal> {
+        let current = self.current_rotation().is_some_and(|rotation| rotation.digest == digest);
         if !current || self.state.node(node).is_none() {
             return Ok(());
         }
         let cluster = self.state.cluster.as_mut().map(Arc::make_mut);
         if let Some(rotation) = cluster.and_then(|cluster| cluster.rotation.as_mut()) {
-            note(&mut rotation.trusted_by, node, trusts);
-            note(&mut rotation.moved, node, moved);
+            set_membership(&mut rotation.trusted_by, node, trusts);
+            set_membership(&mut rotation.moved, node, moved);
         }
         Ok(())
     }
 
-    fn rotation(&self) -> Option<&Rotation> {
+    fn current_rotation(&self) -> Option<&Rotation> {
         self.state.cluster.as_ref()?.rotation.as_deref()
     }
 }
 
-fn note(nodes: &mut BTreeSet<NodeId>, node: NodeId, is_one: bool) {
+fn set_membership(nodes: &mut BTreeSet<NodeId>, node: NodeId, is_one: bool) {
     match is_one {
         true => nodes.insert(node),
         false => nodes.remove(&node),
