@@ -20,8 +20,7 @@ fn main() {
     cargo.args(["build", "--package", "rswarm-shim", "--package", "rswarm-demo", "--bins"]);
     cargo.args(["--profile", "shim", "--locked"]);
     cargo.args(["--target", &target, "--target-dir"]).arg(&target_dir);
-    // Variables that cargo sets for this build would confuse the inner one, which has its own wrappers and
-    // flags.
+    // Cargo's variables for this build would confuse the nested build, which has its own wrappers and flags.
     let removed = ["CARGO_", "RUSTC", "RUSTDOC", "DEP_"];
     let preserved = [
         "CARGO_HOME",

@@ -1,4 +1,4 @@
-//! Passes the commit to the binary. Only this small crate knows it, so a new commit rebuilds nothing else.
+//! Embeds the Git commit in the binary. Only this small crate depends on it, so a new commit rebuilds nothing else.
 
 #[path = "build/commit.rs"]
 mod commit;
@@ -10,7 +10,7 @@ fn main() {
     println!("cargo::rerun-if-env-changed=RSWARM_COMMIT");
     let commit = match env::var("RSWARM_COMMIT") {
         Ok(commit) if !commit.is_empty() => commit,
-        // A commit would relink the binary and all its tests, and a stale one would mislead.
+        // Debug builds omit the commit: tracking it would relink the binary and all tests after every commit.
         _ if env::var("PROFILE").is_ok_and(|profile| profile == "debug") => "dev".into(),
         _ => {
             let node = env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it for build scripts");

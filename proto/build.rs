@@ -1,5 +1,5 @@
-//! Generates Rust from the `.proto` files without `protoc`. Also lists all their fields, so that a test can check that
-//! none ever changes.
+//! Generates Rust from the `.proto` files without `protoc`. Also lists all message fields, so that a test can check
+//! that no field ever changes.
 
 use std::fmt::Write;
 
@@ -37,7 +37,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .btree_map(".")
         .bytes(".")
-        // Their bytes may be secret.
+        // These messages can contain secrets, so they get no derived `Debug`.
         .skip_debug(["rswarm.v1.Payload", "rswarm.v1.PayloadChunk", "rswarm.v1.AddPayloadRequest"])
         .compile_fds(descriptors)?;
     Ok(())

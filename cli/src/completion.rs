@@ -14,7 +14,7 @@ pub struct Completion {
     shell: Shell,
 }
 
-/// Completes object names in bash. The generated script before it completes everything else.
+/// Completes object names in bash. It is appended to clap's generated script, which completes everything else.
 const BASH_SCRIPT: &str = r#"
 _rswarm_names() {
     _rswarm "$@"
@@ -27,7 +27,7 @@ _rswarm_names() {
 complete -F _rswarm_names -o bashdefault -o default rswarm
 "#;
 
-/// Completes object names in zsh. The generated script before it completes everything else.
+/// Completes object names in zsh. It is appended to clap's generated script, which completes everything else.
 const ZSH_SCRIPT: &str = r#"
 _rswarm_names() {
     local -a names
@@ -41,7 +41,7 @@ _rswarm_names() {
 compdef _rswarm_names rswarm
 "#;
 
-/// Completes object names in fish, in addition to the generated script before it.
+/// Completes object names in fish. It is appended to clap's generated script, which completes everything else.
 const FISH_SCRIPT: &str = r#"
 complete -c rswarm -f -a '(rswarm candidates -- (commandline -opc) "$(commandline -ct)" 2>/dev/null)'
 "#;

@@ -84,8 +84,8 @@ impl Context {
         Ok(rswarm_client::connect(&self.socket, self.stale_read_age.clone()).await?)
     }
 
-    /// The cluster's time, against which the ages of its objects are measured. It differs from this machine's clock
-    /// while either is wrong.
+    /// The current cluster time, used to compute the ages of objects. It differs from this machine's time if either
+    /// clock is wrong.
     pub async fn cluster_now_ms(&self) -> u64 {
         let status = async { self.client().await.ok()?.brief_status().await.ok() };
         let offset = status.await.map_or(0, |status| status.clock_offset_ms);

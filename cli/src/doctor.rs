@@ -12,7 +12,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::PathBuf;
 
-/// Runs the checks in this process, with this egress target.
+/// Runs the machine checks in this process. The argument is the target of the egress probe.
 pub type CheckMachine = fn(String) -> LocalBoxFuture<'static, Result<pb::MachineChecks>>;
 
 /// Check that this machine can run as a node, before or after it joins
@@ -37,7 +37,7 @@ pub struct ProbeOptions {
 }
 
 impl ProbeOptions {
-    /// The target for a request; empty for the daemon's setting.
+    /// The egress probe target to send to the daemon; empty to use the daemon's configured target.
     pub fn probe_target(&self) -> String {
         self.egress_target.clone().unwrap_or_default()
     }
@@ -73,7 +73,7 @@ impl Doctor {
         }
     }
 
-    /// Prefers a running daemon, which has the configuration and the privileges.
+    /// Runs the checks, preferably through a running daemon, which has the necessary configuration and privileges.
     async fn check(&self, cx: &mut Context) -> Result<pb::MachineChecks> {
         let mut client = match rswarm_client::connect(&cx.socket, None).await {
             Ok(client) => client,

@@ -33,7 +33,7 @@ pub struct Events {
 const FILTER_KEYS: [&str; 10] =
     ["type", "event", "service", "node", "network", "secret", "config", "container", "task", "scope"];
 
-/// The event types that rswarm emits, including `swarm`, and Docker's types that it never emits.
+/// The accepted event types: those that rswarm emits (including `swarm`), plus Docker types that it never emits.
 const EVENT_TYPES: [&str; 13] = [
     "config",
     "container",
@@ -157,7 +157,7 @@ fn format_event(event: &pb::Event) -> String {
     format!("{at} {kind} {action} {id} ({})\n", pairs.join(", "))
 }
 
-/// The keys of Docker's events, and the log entry's index.
+/// The structured form of an event: the fields of a Docker event, plus the Raft log index.
 fn event_view(event: &pb::Event) -> Value {
     let attributes = docker_attributes(event);
     let image = attributes.iter().find(|(name, _)| name == "image").map(|(_, image)| image.clone());

@@ -68,8 +68,8 @@ impl From<rswarm_client::Error> for Failure {
     }
 }
 
-/// An exit code that is the command's result: that of a remote process, or a yes/no result.
-/// Everything has been printed already.
+/// An exit code that is itself the command's result, such as a remote process's exit code or a yes/no result.
+/// No error message is printed.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("exit code {0}")]
 pub struct SilentExit(pub u8);

@@ -25,7 +25,7 @@ pub struct Inspect {
     format: Option<String>,
 }
 
-/// The kind of an object, in the order in which objects are looked for.
+/// The object kinds, in search order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum ObjectKind {
     #[value(alias = "container")]

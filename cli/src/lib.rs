@@ -241,7 +241,7 @@ pub fn change_author() -> String {
     format!("{user}@{}", rustix::system::uname().nodename().to_string_lossy())
 }
 
-/// The username to use if the environment has none. Only root's is known without the C library's NSS modules.
+/// The username to use if the environment has none. Without libc's NSS modules, only root's name can be resolved.
 fn fallback_user_name(id: Uid) -> String {
     if id.is_root() { "root".into() } else { id.to_string() }
 }

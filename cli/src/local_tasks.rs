@@ -70,7 +70,7 @@ pub(crate) async fn logs(
     Ok(Some(stream::iter(note).chain(lines).boxed()))
 }
 
-/// The containers with this task name, or else the only one whose id begins with `text`.
+/// The containers whose task name is `text`, or else the single container whose ID starts with `text`.
 fn matching_containers<'a>(containers: &'a [pb::Container], text: &str) -> Vec<&'a pb::Container> {
     let by_name: Vec<_> = containers.iter().filter(|one| one.name == text).collect();
     let by_id: Vec<_> =

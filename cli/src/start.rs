@@ -46,8 +46,8 @@ pub enum StartMethod {
 }
 
 impl StartMethod {
-    /// Stops a daemon that was started for a cluster but did not become part of it, so that a failed command
-    /// leaves nothing behind. A daemon that ran before, or is in a cluster, keeps running.
+    /// Stops the daemon if this command started it and it has not joined a cluster, so that a failed command leaves
+    /// nothing behind. A daemon that was already running is never stopped.
     pub async fn stop_unused_daemon(self, client: &mut Client) {
         let status = client.status().await;
         if !status.is_ok_and(|status| status.state() == pb::status_response::State::Inactive) {
@@ -98,7 +98,7 @@ pub fn ensure_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write
     Ok(child.map_or(StartMethod::AlreadyRunning, StartMethod::AsChild))
 }
 
-/// The daemon's log, and the position at which this start begins.
+/// The daemon's log, and the position of its first entry for this start attempt.
 struct DaemonLog {
     path: PathBuf,
     file: File,
@@ -116,7 +116,7 @@ fn open_log(state_dir: &Path) -> Result<DaemonLog> {
 }
 
 impl DaemonLog {
-    /// The last lines that the daemon wrote since this start.
+    /// The last log lines from this start attempt.
     fn log_tail(&self) -> String {
         const BYTES_MAX: u64 = 4096;
         let mut text = Vec::new();

@@ -53,7 +53,7 @@ fn is_healthy(status: &pb::StatusResponse, min_severity: SeverityArg) -> bool {
     status.state() == pb::status_response::State::Active && status.quorum && !has_problem
 }
 
-/// Warns about ports that nodes cannot open or that their firewalls block, after a service has published some.
+/// After a service publishes ports, warns about any that nodes cannot open or that node firewalls block.
 pub(crate) async fn warn_about_ports(cx: &mut Context, client: &mut Client) -> Result<()> {
     // The service is running, so a failed status request does not fail the command.
     let Ok(status) = client.status_without_headroom().await else { return Ok(()) };

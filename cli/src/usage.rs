@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// The node list columns that require measuring disk usage.
 const DISK_USAGE_COLUMNS: [&str; 3] = ["ImagesDisk", "VolumesDisk", "ContainersDisk"];
-/// The filesystem to show where only one fits.
+/// The filesystem to show when there is space for only one.
 const MAIN_DISK: &str = "images";
 /// The text for an unknown value.
 const UNKNOWN_PLACEHOLDER: &str = "--";
@@ -39,8 +39,8 @@ pub fn needs_disk_usage(format: Option<&str>) -> bool {
     format == Some("json") || uses_any_field(format, DISK_USAGE_COLUMNS)
 }
 
-/// Measures these nodes, or all if there are none. A node that cannot be measured is not an error; its entry
-/// contains the reason. If the whole call fails, only nodes that were given have an entry.
+/// Fetches the usage of the given nodes, or of all nodes if none are given. If a node cannot be measured, its entry
+/// contains the reason. If the whole call fails, only the explicitly given nodes get an entry.
 pub async fn fetch_node_usage(
     client: &mut Client,
     nodes: Vec<String>,

@@ -27,7 +27,7 @@ impl Version {
 #[derive(Clone, Copy)]
 struct BuildInfo<'a> {
     version: &'a str,
-    /// Empty for a daemon that does not report it.
+    /// The Git commit; empty if the daemon does not report it.
     commit: &'a str,
 }
 

@@ -1,4 +1,4 @@
-//! A container of the daemon's node, with the ID, name and labels that Docker's tools know it by.
+//! A container on the local node, with the ID, name and labels that Docker tools expect.
 
 use crate::{Result, decode_one, pb};
 use rswarm_control::assignment::AssignedTask;
@@ -15,7 +15,7 @@ pub struct Container {
     pub id: String,
     /// What the daemon reports about it.
     pub state: pb::Container,
-    /// Its task, unless the node has not received the assignment since the daemon started.
+    /// The container's task; `None` if the node has not received the assignment since the daemon started.
     pub task: Option<AssignedTask>,
 }
 

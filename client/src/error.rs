@@ -41,7 +41,7 @@ impl From<&Status> for Error {
         let failed =
             |what: &str| Self { reason: Reason::from_status(status), ..Self::new(status.code(), what) };
         match status.code() {
-            // This text is tonic's. It has no code of its own, and no typed source once a daemon has relayed it.
+            // Match on tonic's message: a transport error has no distinct code, and loses its source type when relayed.
             Code::Unavailable if message.is_empty() || message.contains("transport error") => {
                 failed("lost the connection to the daemon")
                     .with_help("check the daemon log and `rswarm status`")

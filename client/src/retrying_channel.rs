@@ -24,9 +24,9 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause between two attempts to reach the daemon.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The service whose calls are retried: each is a single message.
+/// The gRPC service whose calls are retried. Each of its requests is a single message.
 const RETRIED_SERVICE: &str = "/rswarm.v1.Control/";
-/// The calls of that service that have a streaming response.
+/// The methods of [`RETRIED_SERVICE`] that have a streaming response.
 const STREAMING_METHODS: [&str; 3] =
     ["/rswarm.v1.Control/ExportVolume", "/rswarm.v1.Control/WatchService", "/rswarm.v1.Control/Logs"];
 

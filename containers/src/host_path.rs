@@ -1,7 +1,7 @@
 //! Access to paths that users supply, whose file system may never respond, such as an NFS mount without its server.
 //!
-//! A system call on such a path cannot be canceled. It therefore runs on a thread of its own, outside of tokio's
-//! blocking pool, and each file system has only [`THREADS_MAX`] of them. Further callers wait without a thread, and
+//! A system call on such a path cannot be canceled. It therefore runs on a dedicated thread, outside of tokio's
+//! blocking pool, with at most [`THREADS_MAX`] threads per file system. Further callers wait without a thread, and
 //! other file systems are not affected. The process can exit while threads are blocked.
 
 mod mount_table;
@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 /// The maximum number of threads that one file system can block.
 pub const THREADS_MAX: usize = 4;
-/// A file system that takes longer is reported as unresponsive.
+/// A file system that takes longer than this to respond is reported as unresponsive.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of symbolic links in a path, as in the kernel.
 const LINKS_MAX: usize = 40;
@@ -35,8 +35,8 @@ pub async fn probe(path: &Path) -> io::Result<()> {
     let mounts = Arc::new(run("/proc", MountTable::read).await?);
     let mut walk = PathResolver { resolved: "/".into(), remaining: Vec::new(), symlink_count: 0 };
     walk.push(&std::path::absolute(path)?);
-    // Walk one file system at a time, so that a symlink to a hung mount does not block a thread of the file system
-    // that holds the link.
+    // Resolve the path one file system at a time, so that a symlink to a hung mount does not use up a thread of the
+    // healthy file system that contains the symlink.
     loop {
         let (mount, mounts) = (mounts.mount_point_of(&walk.next()).to_owned(), mounts.clone());
         let pool = mount.to_string_lossy().into_owned();
@@ -117,7 +117,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Path resolution (`path_resolution(7)`), one component at a time.
 struct PathResolver {
-    /// The part that is resolved: it has no symbolic links.
+    /// The prefix resolved so far, which contains no symbolic links.
     resolved: PathBuf,
     /// The remaining components, in reverse order.
     remaining: Vec<OsString>,
@@ -144,7 +144,7 @@ impl PathResolver {
         }
     }
 
-    /// Continues until the path leaves `mount`, and returns the rest. `None` at the end of the path.
+    /// Resolves components until the path leaves `mount`, and returns the remainder; `None` if it is fully resolved.
     fn resolve_within(mut self, mount: &Path, mounts: &MountTable) -> io::Result<Option<Self>> {
         loop {
             let next = self.next();
@@ -156,7 +156,7 @@ impl PathResolver {
                 let _ = rustix::fs::statfs(&next);
                 return Ok(None);
             }
-            // The links in /proc are not paths.
+            // Magic links in /proc cannot be resolved as ordinary paths.
             if !fs::symlink_metadata(&next)?.is_symlink() || mount == Path::new("/proc") {
                 self.resolved = next;
             } else if self.symlink_count < LINKS_MAX {

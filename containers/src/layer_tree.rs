@@ -16,20 +16,19 @@ use rustix::mount::{
 
 use crate::files;
 
-/// Opens the root of the tree. The first layer is the topmost. `tmp` is for an empty directory.
+/// Mounts the layers, topmost first, and opens the root of the tree. An empty helper directory is created in `tmp`.
 pub fn open(layers: &[PathBuf], tmp: &Path) -> io::Result<OwnedFd> {
     const MOUNT_METHODS: [MountMethod; 2] = [mount_per_layer, mount_legacy];
     let first = usize::from(!overlay_takes_single_layers());
     open_in(layers, tmp, &MOUNT_METHODS[first..])
 }
 
-/// A method of mounting layers. The second path is a directory that the mount may cover.
+/// A method of mounting layers. The second argument is a directory that it can use as a mount point.
 type MountMethod = fn(&[&Path], &Path) -> io::Result<OwnedFd>;
 
 /// Opens the tree with the first method that works.
 fn open_in(layers: &[PathBuf], tmp: &Path, methods: &[MountMethod]) -> io::Result<OwnedFd> {
-    // Overlayfs needs at least two layers, and respects a whiteout in the lowest only if there is another one
-    // below.
+    // Add an empty bottom layer: overlayfs needs at least two layers, and does not honor whiteouts in the lowest.
     let lowest = tmp.join("nothing");
     fs::create_dir_all(&lowest)?;
     let layers: Vec<&Path> = layers.iter().chain([&lowest]).map(PathBuf::as_path).collect();

@@ -14,11 +14,11 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// A directory of such files, which only root can enter.
+/// A directory of in-memory files, accessible only to root.
 #[derive(Debug)]
 pub struct MemoryDirectory {
     path: PathBuf,
-    /// Held while files are written or removed, because the first mounts the file system, and the last unmounts it.
+    /// Held while files are written or removed. The first write mounts the ramfs, and the last removal unmounts it.
     write_lock: Mutex<()>,
 }
 

@@ -1,9 +1,8 @@
 //! Hostname resolution by the C library, without NSS modules.
 //!
-//! `/etc/nsswitch.conf` names the modules that look up hosts, such as `resolve` or `mdns4_minimal` on Fedora,
-//! Arch and desktops. A module needs exactly the C library that it was built for. A static binary contains
-//! another one, and may crash while it loads the module. So only `files` (`/etc/hosts`) and `dns`, which are
-//! built in, are used.
+//! `/etc/nsswitch.conf` lists the NSS modules for host lookups, such as `resolve` or `mdns4_minimal` on Fedora, Arch
+//! and desktops. A module needs the exact C library that it was built for. A static binary contains a different C
+//! library, and can crash while loading the module. So only the built-in `files` (`/etc/hosts`) and `dns` are used.
 
 /// Keeps this process from loading modules when it looks up a host, whatever `/etc/nsswitch.conf` says. Call it
 /// before the process starts threads.

@@ -10,7 +10,7 @@ pub fn parse_nanos(stamp: &str) -> Option<u64> {
     Offset::UTC.to_timestamp(time).ok()?.as_nanosecond().try_into().ok()
 }
 
-/// The inverse of [`parse_nanos`], from milliseconds.
+/// Formats milliseconds since the epoch as a timestamp that [`parse_nanos`] accepts.
 pub fn format_millis(millis: u64) -> String {
     let time = Timestamp::from_nanosecond(i128::from(millis) * 1_000_000).unwrap_or(Timestamp::MAX);
     format!("{time:.9}")

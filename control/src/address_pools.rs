@@ -1,5 +1,5 @@
-//! The pools from which networks get their subnets. A container cannot reach a machine whose address lies in one of
-//! its own networks, so subnets avoid the routes of all nodes.
+//! The address pools from which network subnets are allocated. Subnets avoid the routes of all nodes, because a
+//! container cannot reach an outside machine whose address falls within one of the container's networks.
 
 use crate::allocator;
 use crate::model::problem_kind::Kind;
@@ -11,12 +11,12 @@ use std::net::Ipv4Addr;
 /// reach all other services that have not chosen networks of their own.
 pub const DEFAULT_NETWORK: &str = "default";
 
-/// Longest prefix of the default network, where the pools allow: most services are in it, so it is larger than other
-/// networks.
+/// The longest prefix for the default network, if the pools are big enough. It is larger than other networks because
+/// most services use it.
 const DEFAULT_NETWORK_PREFIX: u8 = 16;
 
-/// The pools of a new cluster. Hosting providers begin their private networks at 10.0.0.0 or 10.128.0.0, and Docker
-/// at 172.17.0.0. The later pools are for machines that route all of 10.0.0.0/8.
+/// The pools of a new cluster. They avoid 10.0.0.0 and 10.128.0.0, where hosting providers' private networks start, and
+/// Docker's 172.17.0.0. The later pools are fallbacks for machines that route all of 10.0.0.0/8.
 pub fn default_pools() -> Vec<Subnet> {
     let pools = [([10, 64, 0, 0], 11), ([172, 24, 0, 0], 14), ([192, 168, 128, 0], 17)];
     pools.into_iter().filter_map(|(base, prefix)| Subnet::new(Ipv4Addr::from(base), prefix).ok()).collect()
@@ -62,7 +62,7 @@ impl OccupiedRanges {
     /// The subnet for a default network: the largest possible block.
     pub(crate) fn for_default_network(&self, settings: &Settings) -> Option<Subnet> {
         let smallest = settings.address_pool_prefix;
-        // It leaves at least half of the pools to other networks, if they have more than one subnet.
+        // Leave at least half of the pools' space to other networks, unless the pools hold only one subnet.
         let widest = settings.address_pools.iter().map(|pool| pool.prefix_len()).min()?;
         let largest = (widest + 1).max(DEFAULT_NETWORK_PREFIX).min(smallest);
         self.find_free_subnet(&settings.address_pools, largest..=smallest)

@@ -133,8 +133,8 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
 /// Maximum number of new tasks of a service for which nodes are notified at once.
 const URGENT_TASKS_MAX: usize = 20;
 
-/// Nodes with new tasks of services that are now fully scheduled: such a service only waits for its nodes to be
-/// notified. Services that are still growing, or get many tasks at once, can wait.
+/// The nodes to notify immediately: those with new tasks of a service that is now fully scheduled, and so waits only
+/// for its nodes. Services that are still scaling up, or that get many tasks at once, are less urgent.
 pub fn fully_scheduled_nodes(before: &State, after: &State) -> BTreeSet<NodeId> {
     let mut new_tasks: BTreeMap<ServiceId, Vec<NodeId>> = BTreeMap::new();
     for change in before.all_tasks().diff(after.all_tasks()) {

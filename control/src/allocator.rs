@@ -1,7 +1,7 @@
 //! Allocates numbers that must be unique: subnets, network ids, addresses and published ports.
 //!
-//! Services and networks receive theirs on admission, so they always have them; tasks receive theirs here, in
-//! the leader's reconcile pass. A task's addresses are released when its terminal state is applied.
+//! Services and networks get their allocations on admission, so they are never without them. Tasks get theirs in the
+//! leader's reconcile pass. A task's addresses are released when its terminal state is applied.
 
 use crate::ids::{NetworkId, ServiceId};
 use crate::model::{
@@ -47,7 +47,8 @@ pub(crate) fn static_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
     specs.flat_map(|spec| spec.task.addresses.values().copied()).collect()
 }
 
-/// Frees a task's static addresses. A holder on a lost node would keep them for a day, so it is marked orphaned.
+/// Frees the static addresses that `task` needs. If a task on a lost node holds one, that task is marked orphaned;
+/// otherwise it would keep the address for a day.
 fn reclaim_static_addresses(builder: &mut PlanBuilder, task: &Task) {
     for (network, address) in &task.spec.addresses {
         let Some(Owner::Task(holder)) = builder.state().address_owner(*network, *address) else { continue };
@@ -59,8 +60,8 @@ fn reclaim_static_addresses(builder: &mut PlanBuilder, task: &Task) {
     }
 }
 
-/// The task's addresses. Networks that are `used_up` are not searched again: no address is released during a
-/// reconcile pass, and each search would scan every address.
+/// Allocates a task's addresses. Networks in `used_up` are skipped: no address is released during a reconcile pass, so
+/// another search would only scan every address again.
 fn allocate_addresses(
     state: &State,
     task: &Task,
@@ -128,11 +129,11 @@ pub(crate) fn free_address(
         all.find(|address| *address != network.gateway && !reserved.contains(address) && is_free(*address))
     };
     find(&|address| state.address_owner(network.id, address).is_none())
-        // Gateways work without an address, so theirs can be reclaimed.
+        // As a last resort, reclaim a gateway's address, since gateways also work without one.
         .or_else(|| find(&|address| !state.is_taken(network.id, address)))
 }
 
-/// The addresses and ports of a service with this `spec`. It keeps its `current` ones where possible.
+/// Allocates the addresses and ports of a service with this `spec`, reusing the `current` allocation where possible.
 ///
 /// # Errors
 /// A message for the user if an address or port is not available.
@@ -152,7 +153,7 @@ pub(crate) fn allocate_endpoint(
     })
 }
 
-/// The virtual IPs of a service. It keeps its current ones on the networks that it still joins.
+/// Allocates a service's virtual IPs. Existing virtual IPs are kept on networks that it is still attached to.
 pub(crate) fn allocate_vips(
     state: &State,
     networks: &[NetworkId],
@@ -171,8 +172,8 @@ pub(crate) fn allocate_vips(
     networks.iter().map(vip).collect()
 }
 
-/// The published ports of a service. Ports that the user did not choose stay the same if the rest of the port
-/// is unchanged.
+/// Allocates a service's published ports. A dynamically assigned port is kept as long as the rest of its port spec is
+/// unchanged.
 ///
 /// # Errors
 /// Names the port that is taken and its owner, or says that all ports are taken.
@@ -198,7 +199,7 @@ pub(crate) fn allocate_ports(
                     let name = &holder.spec.name;
                     return Err(format!("port {published} is already in use by service {name}"));
                 }
-                // A service that got this port under an older version may still be changed.
+                // Allow updates to a service that already got this port under an older version.
                 let is_kept = current.iter().any(|p| p.published == published && p.protocol == protocol);
                 if !is_kept && let Some(Node { hostname, addr, .. }) = node_listening_on(state, published) {
                     return Err(format!(

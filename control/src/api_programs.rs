@@ -1,5 +1,5 @@
-//! Well-known applications that modify the cluster through the Docker socket. A service has read-only access there
-//! unless it was given a role, so users of these applications get a warning that says what to add.
+//! Well-known applications that modify the cluster through the Docker socket. The socket is read-only unless the
+//! service has an API role, so users of these applications get a warning that says what to add.
 
 use crate::ids::ServiceId;
 use crate::model::{API_LABEL, ApiSocket, ContainerSpec, Mount, ServiceSpec};
@@ -69,7 +69,7 @@ pub(crate) fn full_access_warning(state: &State, service: ServiceId) -> Option<S
     ))
 }
 
-/// Why a service has more access than its spec suggests. Earlier versions stored such specs.
+/// A warning that a service has more access than its spec suggests. Only earlier versions accepted such specs.
 pub(crate) fn unenforced_role_warning(spec: &ServiceSpec) -> Option<String> {
     spec.task.containers.iter().find_map(|container| {
         let is_viewer =

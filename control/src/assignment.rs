@@ -24,7 +24,7 @@ use std::sync::Arc;
 pub struct Assignment {
     /// Tasks by id. Stopped tasks stay listed while they are in the task history, so that the node keeps their logs.
     pub tasks: BTreeMap<TaskId, AssignedTask>,
-    /// The networks that live tasks of this node join, and those on which its gateway has an address.
+    /// The networks used by this node's live tasks, plus the networks on which the node's gateway has an address.
     pub networks: BTreeMap<NetworkId, Arc<Network>>,
     /// The payloads that this node's live tasks need: secrets, configs and registry credentials. The session sends
     /// them in advance.
@@ -91,7 +91,7 @@ pub struct AssignedTask {
     pub desired_state: Desired,
     /// Whether the managers have recorded a terminal state for the task, in which case it must not run.
     pub is_terminal: bool,
-    /// Whether the managers know that the task was started: a node that has no trace of it must not start it
+    /// Whether the managers know that the task was started. If so, a node with no record of the task must not start it
     /// again.
     pub was_started: bool,
     /// Whether the managers know that the task is unhealthy: it gets no new connections, and may be stopped.

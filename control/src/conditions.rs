@@ -85,14 +85,14 @@ pub fn is_settled(state: &State, peer: NodeId, now: Timestamp) -> bool {
     peer.is_some_and(|peer| peer.status_since.after(PEER_GRACE) <= now)
 }
 
-/// The recorded conditions of a node that still apply. Those of a node that is not ready may be stale.
+/// A node's recorded conditions that still apply. If the node is not ready, its conditions may be stale.
 pub fn active_conditions<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = &'a NodeCondition> {
     let is_ready = move |id| state.node(id).is_some_and(|node| node.status == NodeStatus::Ready);
     node.conditions.iter().filter(move |condition| is_ready(node.id) && condition.peer.is_none_or(is_ready))
 }
 
-/// The routes that are worth recording, sorted: at most [`ROUTES_MAX`], none inside another. Those shorter than /8
-/// are left out, because VPNs use them in place of a default route.
+/// The routes to record, sorted: at most [`ROUTES_MAX`], and none contained in another. Prefixes shorter than /8 are
+/// omitted, because VPNs use them in place of a default route.
 pub fn widest_routes(routes: impl Iterator<Item = Subnet>) -> Vec<Subnet> {
     let mut routes: Vec<Subnet> = routes.filter(|route| route.prefix_len() >= 8).collect();
     routes.sort();
@@ -121,7 +121,7 @@ pub(crate) fn unenforced_limit_warnings(state: &State, service: ServiceId) -> Ve
 /// The condition for a node whose clock is this many milliseconds behind the cluster's time, or ahead of it if
 /// negative. `None` if the difference does not matter.
 pub fn clock_skew_condition(offset_ms: i64) -> Option<NodeCondition> {
-    // The text is coarse, because the difference shrinks all the time.
+    // Round the amount coarsely, so that the message stays stable while the offset keeps shrinking.
     let amount = match offset_ms.unsigned_abs() / 60_000 {
         0 => return None,
         1..10 => "a few minutes".to_owned(),

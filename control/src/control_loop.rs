@@ -16,15 +16,15 @@ use std::time::Duration;
 
 /// Examines the whole cluster and proposes the next changes.
 ///
-/// Calling it twice with the same state returns the same plan; calling it with the resulting state returns an
-/// empty one. It must be called when the state has changed, when the plan's `wake_at` has come, and when a
-/// node that is not [`Ready`](crate::model::NodeStatus::Ready) sends a heartbeat. It keeps no memory between
-/// calls, so a new leader continues at the same point.
+/// The same state always yields the same plan, and the state after applying that plan yields an empty plan. Call this
+/// when the state changes, when the plan's `wake_at` time is reached, and when a node that is not
+/// [`Ready`](crate::model::NodeStatus::Ready) sends a heartbeat. It is stateless, so a new leader can continue where
+/// the previous leader stopped.
 pub fn tick(state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
     ControlLoop::default().reconcile(state, heartbeats, now)
 }
 
-/// Compute time budget of a reconcile pass; after a longer one, the next pass does less.
+/// The compute time budget of a reconcile pass. If a pass exceeds it, the next pass does less work.
 const COMPUTE_TIME_BUDGET: Duration = Duration::from_millis(75);
 
 /// Consecutive reconcile passes of one leader. Unchanged parts of the state are not examined again.
@@ -50,7 +50,7 @@ impl Default for ControlLoop {
 }
 
 impl ControlLoop {
-    /// A loop that examines everything each time, for comparison in tests.
+    /// A loop that skips nothing, as a reference for tests.
     #[cfg(test)]
     pub(crate) fn thorough() -> Self {
         let mut this = Self::default();
@@ -58,8 +58,8 @@ impl ControlLoop {
         this
     }
 
-    /// Adjusts the size of the next pass to the compute time of the last one: client requests wait for
-    /// the current pass and the next.
+    /// Adjusts the size of the next pass based on how long the last pass took. Passes must stay short, because a client
+    /// request waits for both the current pass and the next.
     pub fn record_compute_time(&mut self, compute_time: Duration) {
         let slots = match compute_time {
             long if long > COMPUTE_TIME_BUDGET => self.slots_per_pass / 2,
@@ -114,7 +114,7 @@ impl ControlLoop {
             let gave_up = rebalance::abort_stuck_rebalances(builder);
             // Tasks that became unnecessary in this pass need not wait for the next.
             reaper::finalize_abandoned_tasks(builder);
-            // The result of this pass may make moves worthwhile, or no longer so, and may let services start.
+            // This pass can change which rebalancing moves are worthwhile, and can unblock services.
             let mut changed = rebalance::advance_rebalance(builder);
             changed.extend(orchestrator::start(builder));
             changed.extend(rollout::activate_pending_specs(builder));
@@ -134,7 +134,7 @@ impl ControlLoop {
         payloads::collect_unused(builder);
         for (service, before, wake_at) in reconciled {
             let existing = builder.state().service(service).cloned();
-            // A service that only waits for its share of slots still needs changes.
+            // A service that is only waiting for its share of the slot budget is not done yet.
             if existing.is_none_or(|service| orchestrator::replica_gap(builder, &service) == 0) {
                 self.unchanged_services.cache_if_unchanged(&before, builder.state(), service, wake_at);
             }
@@ -151,7 +151,7 @@ impl ControlLoop {
     }
 }
 
-/// Sets the cluster time back if it came from a clock that was ahead. `now` precedes the cluster time only if the
+/// Moves cluster time back if it was set by a clock that ran ahead. `now` is earlier than cluster time only if the
 /// leader's clock is known to be correct.
 fn correct_clock(builder: &mut PlanBuilder) {
     let state = builder.state();

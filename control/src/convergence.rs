@@ -18,15 +18,15 @@ pub struct ServiceProgress {
     pub replicas: u32,
     /// Whether it is a job.
     pub is_job: bool,
-    /// Number of slots that have completed: in a job, or in a service that [may](Service::may_complete).
+    /// Number of completed slots, for a job or another service that [can complete](Service::may_complete).
     pub completed: u32,
     /// Number of slots with a running, healthy and ready task on a reachable node.
     pub running: u32,
-    /// Number of those that run the current spec.
+    /// Number of `running` slots whose task has the current spec.
     pub up_to_date: u32,
     /// Number of tasks that still have to stop.
     pub stopping: u32,
-    /// The summary of the above.
+    /// The overall convergence status.
     pub status: ConvergenceStatus,
     /// When the newest running task started.
     pub last_started_at: Option<Timestamp>,
@@ -71,9 +71,9 @@ impl ServiceProgress {
     }
 }
 
-/// The number of tasks that a service should have now. For a global service, that is the number of nodes that
-/// may run a task or have one already, without tasks on lost nodes. For a job, it is the remaining runs, up
-/// to the number that may run at once.
+/// The number of tasks that a service should have now. For a global service, this counts the nodes that are eligible or
+/// already have a task, excluding lost nodes. For a job, it is the number of remaining runs, capped at the job's
+/// maximum concurrency.
 pub fn desired_task_count(state: &State, service: &Service) -> u32 {
     orchestrator::desired_task_count(state, service)
 }
@@ -132,8 +132,8 @@ pub fn task_counts(state: &State, service: &Service) -> TaskCounts {
     }
 }
 
-/// Whether a task runs its service's current spec, or an earlier one that differs too little to replace the task. After
-/// a rollback, these include the tasks that the update had not reached. `node` is the task's node.
+/// Whether a task is up to date: it runs the service's current spec, or an earlier spec whose differences need no new
+/// task. After a rollback, this includes tasks that the update never reached. `node` is the task's node.
 pub fn is_current(service: &Service, task: &Task, node: Option<&Node>) -> bool {
     runs_spec_of(service, task, node)
 }
@@ -243,7 +243,7 @@ pub fn blocked_reason(state: &State, service: &Service) -> Option<String> {
     (!awaited.is_empty()).then(|| format!("waits for {}", awaited.join(", and for ")))
 }
 
-/// Whether a removed service has no tasks left except on lost nodes, where they end when the nodes return.
+/// Whether all tasks of a removed service are gone. Tasks on lost nodes are ignored; they stop when their node returns.
 pub fn is_removed(state: &State, service: ServiceId) -> bool {
     let mut left = state.tasks_of(service).filter(|task| task.is_live() && !state.is_lost(task));
     state.service(service).is_none() && left.next().is_none()
@@ -270,8 +270,8 @@ pub(crate) fn progress_deadline(state: &State, service: &Service) -> Option<Time
     Some(service.spec_since.max(service.version_since).max(last.unwrap_or_default()).after(deadline))
 }
 
-/// The newest failed task of the current spec in whose slot no later task runs or has completed. A process that is
-/// meant to keep running has also failed if it exits with 0.
+/// The newest failed task with the current spec, ignoring slots in which a later task is running or has completed. For
+/// a long-running service, exiting with 0 also counts as a failure.
 fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>> {
     let is_done = |task: &Task| {
         task.observed == Observed::Completed && (service.spec.mode.is_job() || service.may_complete())

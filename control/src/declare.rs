@@ -1,5 +1,5 @@
-//! Declares a stored type: plain Rust, with annotations in brackets. Everything else about its fields is generated
-//! from the declaration:
+//! The `declare!` macro, which defines a stored type as plain Rust with annotations in brackets. The following are
+//! generated from each declaration:
 //!
 //! | what | where |
 //! |---|---|

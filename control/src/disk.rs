@@ -81,7 +81,7 @@ impl Thresholds {
         self.image_gc != Some(100)
     }
 
-    /// Whether an image should be removed. Once `is_collecting`, removal continues to `GC_MARGIN` below the threshold.
+    /// Whether to remove an image. If `is_collecting`, removal continues until `GC_MARGIN_PERCENT` below the threshold.
     pub fn needs_gc(self, usage: DiskUsage, is_collecting: bool) -> bool {
         let threshold = u64::from(self.image_gc.unwrap_or(DEFAULT_GC_PERCENT));
         let margin = if is_collecting { GC_MARGIN_PERCENT } else { 0 };

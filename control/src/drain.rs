@@ -56,8 +56,8 @@ fn describe_state(task: &Task) -> String {
     }
 }
 
-/// A task in another slot that is not running yet. The service moves a limited number of tasks at a time, so
-/// this one waits.
+/// A task in another slot that blocks `task` because it is not running yet. A service moves only a limited number of
+/// tasks at a time.
 fn blocking_task<'a>(state: &'a State, service: &Service, task: &Task) -> Option<&'a Arc<Task>> {
     let coming = |other: &&Arc<Task>| {
         other.slot != task.slot && other.is_live() && other.is_wanted() && other.observed != Observed::Running

@@ -1,5 +1,5 @@
-//! The feature level that a part of a stored object needs, and the timestamps in it. For a type with fields, both are
-//! generated from its declaration; see `declare.rs`.
+//! The [`Field`] trait, which reports the feature level that a stored value needs and visits its timestamps. For
+//! structs and enums, it is generated from the declaration; see `declare.rs`.
 
 use crate::ids::{ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
 use crate::time::Timestamp;
@@ -29,7 +29,7 @@ pub(crate) fn level_if_set(level: u32, value: &impl Field) -> u32 {
     }
 }
 
-/// Types whose parts have no feature level of their own. Those `with default` are unset if they have that value.
+/// Implements [`Field`] for leaf types. Types marked `with default` count as unset when they equal their default.
 macro_rules! values {
     (with default: $($type:ty),+) => {$(
         impl $crate::field::Field for $type {

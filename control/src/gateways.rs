@@ -1,7 +1,7 @@
 //! Gives each node's gateway an address on every network with a routed service, so that its connections to tasks go
 //! directly through the overlay and survive daemon restarts. A gateway also works without such an address: its daemon
-//! then proxies the connection. So services and tasks take priority. Gateways fill at most half of a network, and a
-//! task that finds no other address takes one of theirs.
+//! then proxies the connection. Services and tasks therefore take priority: gateways use at most half of a network's
+//! addresses, and a task that finds no free address takes a gateway's.
 
 use crate::endpoints::is_routed;
 use crate::http::has_gateway;
@@ -34,7 +34,7 @@ pub(crate) fn reconcile_addresses(builder: &mut PlanBuilder) {
     changes.into_iter().for_each(|change| builder.propose(change));
 }
 
-/// A snapshot of the state in which all gateway addresses were correct. They stay correct while it is unchanged.
+/// The last state in which all gateway addresses were correct. No reconciliation is needed until that state changes.
 #[derive(Default)]
 struct ReconciledSnapshot {
     cluster: Option<Arc<Cluster>>,
@@ -98,7 +98,7 @@ fn plan_changes(state: &State) -> (Vec<Change>, bool) {
     (changes, is_complete)
 }
 
-/// Whether a network that routed services have left still has their tasks, to which gateways may be connected.
+/// Whether a network still has tasks of routed services that have left it. Gateways may still be connected to them.
 fn has_routed_tasks(state: &State, network: NetworkId) -> bool {
     state.address_owners(network).any(|(address, owner)| {
         let Owner::Task(task) = owner else { return false };

@@ -50,8 +50,8 @@ pub struct Shortfall {
     pub reason: String,
 }
 
-/// Checks whether the cluster can absorb the loss of any one node at this moment. Tasks that are bound to
-/// their node, or wait for it by policy, are left out, as no other node takes them over.
+/// Checks whether the cluster can currently absorb the loss of any one node. Tasks that are bound to their node, or
+/// whose policy is to wait for it, are ignored because they would not be rescheduled.
 pub fn compute_headroom(state: &State, now: Timestamp) -> Headroom {
     headroom_within_budget(state, now, WORK_MAX)
 }

@@ -1,6 +1,6 @@
 //! Decides when a container's health check runs and what its results mean. The rules are Docker's, with one
-//! difference: without a start period, the first interval, in which Docker does not check, serves as one, so
-//! that a container that starts fast is soon known to be healthy.
+//! difference: if there is no start period, the first interval acts as one. Docker runs no checks during that
+//! interval, but checking early lets a fast-starting container become healthy sooner.
 
 use crate::model::{Health, HealthCheck, Observed, Readiness, Task};
 use crate::time::Timestamp;
@@ -28,8 +28,8 @@ pub enum Status {
 }
 
 impl HealthMonitor {
-    /// A monitor for a container started at `started_at`. A container that was already running when it was
-    /// found is checked at once.
+    /// Creates a monitor for a container started at `started_at`. An already running container that was adopted is
+    /// checked immediately.
     pub fn new(check: HealthCheck, started_at: Timestamp, now: Timestamp) -> Self {
         let mut this = Self {
             check,
@@ -87,7 +87,7 @@ impl HealthMonitor {
             return regular;
         }
         let soon = from.after(self.check.start_interval);
-        // Without a start period, the first check is not later than Docker's.
+        // Without a start period, check no later than Docker's first check would run.
         if self.check.start_period.is_zero() { soon.min(ends) } else { soon }
     }
 }
@@ -112,9 +112,8 @@ impl ReadinessMonitor {
         self.next_at
     }
 
-    /// Records a probe that ended at `now`, and returns whether the container is ready; `None` if that is not
-    /// known yet. A new monitor (after a daemon restart) then leaves the earlier result in place, until
-    /// the probe has failed often enough.
+    /// Records a probe that ended at `now`, and returns whether the container is ready; `None` if that is not known
+    /// yet. After a daemon restart, `None` keeps the previous result in effect until enough probes have failed.
     pub fn record_probe(&mut self, passed: bool, now: Timestamp) -> Option<bool> {
         self.next_at = now.after(self.readiness.interval);
         self.consecutive_failures = if passed { 0 } else { self.consecutive_failures.saturating_add(1) };

@@ -1,5 +1,5 @@
 //! Redacts environment variables and volume options that look like secrets. Viewers see [`REDACTED`] instead of their
-//! values. When a client writes that back, the value is left unchanged.
+//! values. If a client sends that placeholder back in an update, the stored value is left unchanged.
 
 use crate::model::{EnvVar, Mount, ServiceSpec};
 use crate::rejection::Rejection;
@@ -83,7 +83,7 @@ fn has_part(name: &str, parts: &[&str]) -> bool {
 /// Replaces redacted values with the service's current ones. `before` is its current spec.
 ///
 /// # Errors
-/// If a variable has no current value to restore and is unlikely to mean the placeholder literally.
+/// If a variable has no current value to restore, and the placeholder is probably not meant as a literal value.
 pub(crate) fn restore_redacted(
     spec: &mut ServiceSpec,
     before: Option<&ServiceSpec>,

@@ -1,6 +1,6 @@
 //! The size of a huge page as the kernel and container runtimes write it: `2MB`.
 
-/// The name of a size in bytes.
+/// Formats a page size in bytes as a name such as `2MB`.
 pub fn name(size: u64) -> String {
     match size {
         size if size >= 1 << 30 => format!("{}GB", size >> 30),

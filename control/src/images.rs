@@ -1,7 +1,7 @@
 //! Resolves image names to digests when a service is created or updated, and decides which images managers retain.
 //!
-//! The registry's response takes precedence. Without one, the image on the manager where the command was run is
-//! used, then another manager's. The result does not depend on which manager is the leader.
+//! The registry takes precedence. If it does not supply the image, the local image of the manager where the command
+//! was run is used, and then another manager's. The result does not depend on which manager is the leader.
 
 use crate::model::{Platform, ServiceSpec};
 use crate::state::State;
@@ -69,7 +69,7 @@ pub struct ImageChoice {
     pub image: PinnedImage,
     /// The manager or registry that the choice is based on, for display.
     pub source: String,
-    /// A warning that names the managers with other images, if there are any.
+    /// A warning that lists the managers that have a different image under this name, if any.
     pub warning: Option<String>,
 }
 
@@ -177,8 +177,8 @@ pub fn retained_images(state: &State) -> Vec<RetainedImage> {
 }
 
 /// The images, by name and digest, that a node must not garbage-collect: those that services use, and those that a
-/// service or stack rollback would use. Images of revisions older than the previous one are [retained] only by
-/// managers.
+/// service or stack rollback would use. Only managers [retain](retained_images) the images of revisions older than the
+/// previous revision.
 pub fn required_images(state: &State, is_manager: bool) -> BTreeSet<(&str, Option<&str>)> {
     fn images(spec: &ServiceSpec) -> impl Iterator<Item = (&str, Option<&str>)> {
         spec.task.containers.iter().map(|it| (it.image.as_str(), it.image_digest.as_deref()))

@@ -12,15 +12,15 @@
 //! | 2 | stored responses, for idempotent requests |
 //! | 3 | health events, rebalancing, [container options](crate::model::RuntimeOptions), [task limits](crate::model::Bounds), in-place updates of limits |
 //! | 4 | isolated networks, allow lists, services without a virtual IP, client affinity, the PROXY protocol |
-//! | 5 | [rotation](crate::authority) of the root certificate, aliases, more limits and [volumes](crate::model::VolumeSpec) |
+//! | 5 | [rotation](crate::root_ca) of the root certificate, aliases, more limits and [volumes](crate::model::VolumeSpec) |
 //! | 6, 7 | see `docs/upgrades.md` |
 //!
 //! Workers need not understand the log, but an older worker would silently ignore container options that it does not
 //! support. So a task with such options is only placed on nodes that report the required level ([`required_by_task`]).
 //!
-//! Every addition to the log has a level above that of the last release. It is part of the declaration of the field
-//! or the change (`declare.rs`), and a test rejects an addition without it. The constants here are for decisions
-//! that depend on the level.
+//! Anything added to the log gets a level higher than the last release's. The level is declared together with the field
+//! or change (see `declare.rs`), and a test fails if it is missing. The constants here are for code that branches on
+//! the level.
 
 use crate::field::{BASE_LEVEL, Field};
 use crate::model::{Description, Node, ServiceSpec, TaskSpec};
@@ -35,8 +35,8 @@ pub const REQUEST_DEDUPLICATION: u32 = 2;
 pub const HEALTH_EVENTS: u32 = 3;
 /// The level from which services can be rebalanced.
 pub const REBALANCE: u32 = 3;
-/// The level from which containers have a [`RuntimeOptions`](crate::model::RuntimeOptions), and limits of running tasks can
-/// be changed.
+/// The level from which containers have [`RuntimeOptions`](crate::model::RuntimeOptions), and the limits of running
+/// tasks can be changed.
 pub const RUNTIME_OPTIONS: u32 = 3;
 
 /// The level from which networks can be isolated and services can have allow lists, which older nodes do not
@@ -88,8 +88,8 @@ pub const HTTP_OPTIONS: u32 = 7;
 /// The level from which reason codes are stored. Below it, they are [derived from messages](crate::legacy).
 pub const REASON_CODES: u32 = 7;
 
-/// The level from which a daemon supports everything in a task's spec. An older one would silently ignore
-/// some of it.
+/// The lowest level at which a daemon supports everything in a task's spec. An older daemon would silently ignore
+/// parts of the spec.
 pub fn required_by_task(spec: &TaskSpec) -> u32 {
     spec.needs().max(OLDEST)
 }

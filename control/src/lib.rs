@@ -1,15 +1,15 @@
 //! The decisions of a cluster's managers, as pure functions of `(state, heartbeats, now)`.
 //!
 //! ```text
-//! a request ──► admission::admit(state, request, now) ──► changes | Refused
+//! a request ──► admission::admit(state, request, now) ──► changes | Rejection
 //!                                                            │
 //!                     (a quorum agrees on a Proposal)        ▼
 //!      ┌─────────────────────────────────────────── State::apply ──► events, for clients that watch
 //!      ▼                                                     ▲
-//! tick(state, heard, now) ──► Plan { changes, wake_at } ─────┤   the leader only
+//! tick(state, heartbeats, now) ──► Plan { changes, wake_at } ┤   the leader only
 //!      liveness → reaper → orchestrator (slots, restart, update) → allocator → scheduler → reaper
 //!                                                            │
-//! assignment::of(state, node), endpoints::of(state, node) ◄──┘   sent to each node, where
+//! Assignment::for_node, endpoints::table_for_node ◄──────────┘   sent to each node, where
 //!      worker::Worker turns assignments and the executor's observations into effects, and
 //!      reports go back as Change::Report
 //! ```

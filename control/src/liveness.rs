@@ -33,7 +33,7 @@ pub const RESCHEDULING_PAUSE_NODES_MIN: usize = 5;
 
 /// A node that has had no confirmation from a leader for this long stops its fenced tasks.
 pub const LEASE_DURATION: Duration = Duration::from_secs(6);
-/// Grace period after which those tasks are killed, even if their own is longer.
+/// Grace period after which fenced tasks are killed, even if their own stop grace period is longer.
 pub const LEASE_GRACE: Duration = Duration::from_secs(4);
 /// Time without a heartbeat after which a down node has certainly stopped its fenced tasks, even if its clock runs 5%
 /// slower than the leader's.
@@ -128,9 +128,8 @@ impl Heartbeats {
         self.nodes.get(&node).map(|beat| beat.at)
     }
 
-    /// The time from which a node's heartbeat timeout is measured. A node that has just opened a session is present,
-    /// although the first heartbeat of that session may still be in flight. For a suspect node, this is the same
-    /// point as before it became suspect.
+    /// The time from which a node's heartbeat timeout is measured. Opening a session counts as contact, since the
+    /// session's first heartbeat may still be in flight. Becoming suspect does not change this time.
     fn last_contact(&self, node: &Node, now: Timestamp) -> Timestamp {
         let (suspect_after, _) = self.timeouts(node.id);
         // Rounded up, or the node would be ready again in the next reconcile pass.
@@ -158,22 +157,21 @@ impl Heartbeats {
                 (beat.longest_gap * 5 / 2).clamp(SUSPECT_AFTER, SUSPECT_MAX),
                 (beat.longest_gap * 5).clamp(DOWN_AFTER, DOWN_MAX),
             ),
-            // After a change of leader, nodes need a moment to open a session with the new one.
+            // After a leader change, nodes need a moment to open a session with the new leader.
             None => (SUSPECT_AFTER * 2, DOWN_AFTER),
         }
     }
 }
 
-/// Rescheduling is paused because many nodes stopped responding at once. A fault in the leader's own network or
-/// the network between them is then more likely, and restarting all tasks on the few remaining nodes
-/// would make it worse.
+/// A pause in rescheduling because many nodes stopped responding at once. The likely cause is a network fault at the
+/// leader or between the nodes, and restarting all tasks on the few remaining nodes would make things worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReschedulingPause {
     /// Number of unresponsive nodes.
     pub unresponsive_nodes: usize,
     /// Number of all nodes.
     pub nodes: usize,
-    /// If enough nodes have reconnected, the deadline for the remaining ones to do so.
+    /// If enough nodes have reconnected, the deadline for the remaining nodes to reconnect.
     pub until: Option<Timestamp>,
 }
 
@@ -211,7 +209,7 @@ fn rescheduling_pause_if(
         }
         nodes += 1;
         let until = node.status_since.after(RECOVERY_WINDOW);
-        // A node that has only just joined was not away.
+        // A node that has only just joined does not count as having reconnected.
         let was_away = node.status_since > node.meta.created_at.after(DOWN_AFTER);
         if is_unresponsive(node) {
             silent += 1;
@@ -223,7 +221,7 @@ fn rescheduling_pause_if(
     if nodes < RESCHEDULING_PAUSE_NODES_MIN || silent == 0 || !are_many(silent + back.len()) {
         return None;
     }
-    // The pause lasts as long as this number of returned nodes still counts as missing.
+    // Find how many reconnected nodes must still count as missing for the pause to continue.
     let needed = (0..=back.len()).find(|some| are_many(silent + some))?;
     back.sort_unstable_by(|one, other| other.cmp(one));
     let until = needed.checked_sub(1).map(|last| back[last]);
@@ -266,8 +264,8 @@ pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
     }
 }
 
-/// Marks the fenced tasks of a node as orphaned once it has been down so long that it has certainly stopped them. A new
-/// leader does not know the node's last heartbeat, and waits the full time.
+/// Marks a node's fenced tasks as orphaned once the node has been down long enough to have certainly stopped them. A
+/// new leader does not know the node's last heartbeat, so it waits the full time.
 fn orphan_fenced_tasks(builder: &mut PlanBuilder, heartbeats: &Heartbeats, id: NodeId) {
     if builder.state().node(id).is_none_or(|node| node.status != NodeStatus::Down) {
         return;

@@ -65,7 +65,7 @@ pub fn find_running_task(state: &State, text: &str) -> Result<Arc<Task>, Rejecti
     find_task_that(state, text, |task| task.observed == Observed::Running)
 }
 
-/// As [`find_running_task`], but also prefers an exited task, which has files, to one that has not started.
+/// Like [`find_running_task`], but also prefers an exited task, which has files, to a task that has not started.
 pub fn find_started_task(state: &State, text: &str) -> Result<Arc<Task>, Rejection> {
     let running = find_running_task(state, text)?;
     match running.observed {
@@ -76,7 +76,7 @@ pub fn find_started_task(state: &State, text: &str) -> Result<Arc<Task>, Rejecti
     }
 }
 
-/// Among the tasks with this name, prefers one that `fits`, then a live one, then the newest.
+/// Finds a task by name. Prefers a task for which `fits` is true, then a live task, then the newest.
 fn find_task_that(state: &State, text: &str, fits: fn(&Task) -> bool) -> Result<Arc<Task>, Rejection> {
     let named = state.tasks().filter(|task| task.name() == text);
     let named = named.max_by_key(|task| (fits(task), task.is_live(), task.meta.number));

@@ -14,8 +14,8 @@ pub struct RaftMember {
     pub addr: String,
 }
 
-/// The desired Raft members. The leader compares them with the existing ones, and adds and removes one at
-/// a time. Managers that were demoted or removed are not included.
+/// The desired Raft members, excluding demoted and removed managers. The leader compares them with the current members,
+/// and adds or removes one member at a time.
 pub fn raft_membership(state: &State) -> BTreeMap<RaftId, RaftMember> {
     state
         .nodes()
@@ -33,8 +33,8 @@ pub enum MembershipChange {
     Remove(RaftId),
 }
 
-/// The changes that turn the current `voters` into the desired members. The leader applies the first one, or the next
-/// if that fails: an unresponsive new manager must not block the removal of another.
+/// The changes that turn the current `voters` into the desired members. The leader applies the first change that
+/// succeeds, so that an unresponsive new manager does not block the removal of another manager.
 pub fn membership_changes(state: &State, voters: &BTreeMap<RaftId, RaftMember>) -> Vec<MembershipChange> {
     let members = raft_membership(state);
     if members.is_empty() {
@@ -58,8 +58,8 @@ pub fn membership_changes(state: &State, voters: &BTreeMap<RaftId, RaftMember>) 
     steps
 }
 
-/// The first change that the leader proposes in a new cluster epoch (`epoch`): it is the only manager, and the
-/// other Raft members no longer exist. `None` once this is applied.
+/// The first change that the leader proposes in a new cluster `epoch`. It records that the leader is the only manager
+/// and that the other Raft members are gone. `None` if it has already been applied.
 pub fn start_anew(state: &State, epoch: u64, node: NodeId, addr: &str) -> Option<Change> {
     let cluster = state.cluster()?;
     (cluster.epoch < epoch).then(|| Change::StartAnew { epoch, node, addr: addr.into() })

@@ -9,13 +9,13 @@ use std::time::Duration;
 const SPEEDUP_DIVISOR: u64 = 64;
 /// Cluster time runs slower by 1/N while the wall clock is behind. That only makes delays longer.
 const SLOWDOWN_DIVISOR: u64 = 8;
-/// A clock that jumps forward by more than this was previously unset, as on machines that boot at 1970. Ten years, in
-/// milliseconds.
+/// A forward jump larger than this means that the clock was previously unset, as on machines that boot in 1970. Ten
+/// years, in milliseconds.
 const UNSET_CLOCK_JUMP_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 
-/// The cluster time in microseconds, given the `wall` clock and the latest cluster time `seen`. `last` is the previous
-/// result on this machine, with the time elapsed since. If the machine has just been started, `just_started`
-/// returns whether its clock is known to be correct.
+/// Computes the cluster time in microseconds from the `wall` clock and the latest cluster time `seen`. `last` holds the
+/// time elapsed since the previous call on this machine, and that call's result. `just_started` is set only right after
+/// the machine has started, and returns whether its clock is known to be correct.
 pub fn cluster_time_us(
     last: Option<(Duration, u64)>,
     wall: Timestamp,

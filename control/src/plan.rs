@@ -20,8 +20,8 @@ pub struct Plan {
 
 /// A plan under construction: the changes so far, and the state that they lead to.
 ///
-/// Changes are applied by the same function as entries of the replicated log. So later steps see the
-/// proposals of earlier ones, and the plan has the same effect everywhere.
+/// Changes are applied by the same function that applies Raft log entries. Later steps therefore see the changes of
+/// earlier steps, and the plan has the same effect on every manager.
 pub(crate) struct PlanBuilder {
     pub(crate) now: Timestamp,
     /// The caches of the parts of the control loop.
@@ -49,7 +49,7 @@ impl PlanBuilder {
         &self.transaction.state
     }
 
-    /// The caller's cache, found by its type, and the state that the plan leads to.
+    /// Returns the cache of type `M`, and the state with the plan's changes so far applied.
     pub(crate) fn cache_and_state<M: Any + Default + Send>(&mut self) -> (&mut M, &State) {
         (self.memory.get_or_default(), &self.transaction.state)
     }
@@ -74,7 +74,7 @@ impl PlanBuilder {
         self.plan.wake_at = Some(self.plan.wake_at.map_or(when, |wake| wake.min(when)));
     }
 
-    /// Runs `work`, and returns the time for which it requests another pass, if any.
+    /// Runs `work`, and returns the wakeup time that it requested, if any.
     pub(crate) fn capture_wakeup(&mut self, work: impl FnOnce(&mut Self)) -> Option<Timestamp> {
         let before = self.plan.wake_at.take();
         work(self);
@@ -83,7 +83,7 @@ impl PlanBuilder {
         during
     }
 
-    /// Requests another pass at `until`, and records what waits for it.
+    /// Requests another pass at `until`, and records that `subject` is waiting until then.
     pub(crate) fn defer_until(&mut self, subject: HoldSubject, until: Timestamp, why: HoldReason) {
         self.wake_at(until);
         let hold = RecordedWait { subject, until: Some(until), reason: why };
@@ -140,7 +140,7 @@ impl PlanBuilder {
         }));
     }
 
-    /// Stops a task. One that never ran is also removed from the history.
+    /// Stops a task. If it never ran, it is also removed from the history.
     pub(crate) fn stop_or_remove_task(&mut self, task: &Task) {
         let never_ran = task.status.running_at.is_none();
         self.set_desired_state(task.id, if never_ran { Desired::Remove } else { Desired::Shutdown });
@@ -156,8 +156,8 @@ impl PlanBuilder {
 pub(crate) enum ReachableNodes {
     /// All nodes that are ready.
     All,
-    /// Use these nodes only as a last resort: their status is ready, but they have not sent a heartbeat to this leader
-    /// yet. One of them may be the failed former leader.
+    /// Use these nodes only as a last resort. Their status is ready, but this leader has no heartbeat from them yet,
+    /// and they could include the failed former leader.
     Without(BTreeSet<NodeId>),
     /// Schedule nothing until this time, or until more nodes have sent heartbeats; otherwise the first nodes to
     /// reconnect would get all tasks.

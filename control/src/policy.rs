@@ -55,8 +55,8 @@ pub fn evaluate_policy(
 /// The paths over which one service may reach another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reachability {
-    /// The networks that both services have joined, in the order in which the client resolves names: the name
-    /// of the other service resolves to its address on the first of them.
+    /// The networks that both services are attached to, in the client's name resolution order. The target service's
+    /// name resolves to its address on the first network.
     pub networks: Vec<(NetworkId, PolicyDecision)>,
     /// The published node ports at which any client can reach the other service.
     pub published_ports: Vec<(u16, PortMode)>,

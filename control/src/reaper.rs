@@ -1,4 +1,4 @@
-//! Finalizes tasks on which no node will report, and prunes the task history.
+//! Finalizes tasks that no node will ever report on, and prunes the task history.
 
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{Network, Node, NodeStatus, Observed, RestartPolicy, Service, Task};
@@ -12,7 +12,7 @@ pub const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of terminated tasks that are retained so that a restart policy can count attempts.
 const WINDOW_HISTORY_MAX: u32 = 100;
 
-/// Moves tasks on which no node will report to a terminal state.
+/// Moves tasks to a terminal state if no node will ever report on them.
 pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) {
     let mut endings = Vec::new();
     for task in builder.state().unscheduled_tasks().filter(|task| !task.is_wanted()) {
@@ -70,13 +70,13 @@ pub(crate) fn prune_task_history(builder: &mut PlanBuilder, id: ServiceId) {
     };
     let counted = if service.as_ref().is_some_and(moves) { 2 } else { 0 };
     for tasks in slots.values() {
-        // The last task of a slot whose restart policy is exhausted records that fact.
+        // Keep the last task of a slot whose restart policy is exhausted, because it is the only record of that.
         let given_up = usize::from(!tasks.iter().any(|task| task.is_wanted() && task.is_live()));
         let keep = tasks.last().map_or(0, |task| history_limit(&task.spec.restart, limit)).max(given_up);
         let keep = keep.max(counted);
         let ended: Vec<_> = tasks.iter().filter(|task| !task.is_live()).collect();
         let surplus = ended.len().saturating_sub(keep);
-        // The last task that ran shows where its data is, and so where the next one must run.
+        // Keep the last task that ran, because it records where the data is and so where the next task must run.
         let follows = tasks.last().is_some_and(|task| task.spec.is_pinned_to_data());
         let ran = ended.iter().rfind(|task| follows && task.status.running_at.is_some()).map(|task| task.id);
         unwanted.extend(ended[..surplus].iter().map(|task| task.id).filter(|task| Some(*task) != ran));

@@ -20,7 +20,7 @@ use std::time::Duration;
 /// Time for which a node must have been back before tasks are moved to it automatically.
 pub const NODE_RETURN_DELAY: Duration = Duration::from_secs(60);
 
-/// Maximum number of moves for each task, on average.
+/// Limits a rebalance to this many moves per task, on average.
 const MOVES_PER_TASK_MAX: u32 = 4;
 
 /// Admits a request to rebalance the named services, or all eligible ones if `names` is empty. Changes nothing if no
@@ -56,7 +56,7 @@ pub(crate) fn admit(
     if services.iter().all(|service| next(&mut node_set, state, service, 1).is_empty()) {
         return Ok((Vec::new(), RequestResult::Done));
     }
-    // Moving the tasks of one service may make moves of another worthwhile.
+    // Moving one service's tasks can make it worthwhile to move another service's tasks.
     let begin = |service: &Arc<Service>| {
         // Moves that have already begun continue.
         let moving = service.rebalance.as_ref().map(|under_way| under_way.moving.clone()).unwrap_or_default();
@@ -90,10 +90,9 @@ fn max_moves(state: &State, service: &Service) -> u32 {
     u32::try_from(movable_tasks(state, service).len()).unwrap_or(u32::MAX).saturating_mul(MOVES_PER_TASK_MAX)
 }
 
-/// The next tasks that would be better placed on another node, at most `width`, with the reasons. They are
-/// examined in the order in which they will be placed. With a `width` above one, the node set then shows the
-/// tasks on their new nodes, while their old resources stay reserved until they have stopped. So each
-/// task ends up on the node that was found for it.
+/// Selects up to `width` tasks that would be better placed on another node, each with the reason. Tasks are examined in
+/// the order in which they will be scheduled. If `width` is above one, each selected move is applied to `node_set`,
+/// with the task's old resources still reserved until it stops. Each task therefore lands on the node chosen for it.
 fn next(node_set: &mut NodeSet, state: &State, service: &Service, width: usize) -> BTreeMap<TaskId, String> {
     let mut moves = BTreeMap::new();
     let mut filled = BTreeSet::new();
@@ -103,8 +102,8 @@ fn next(node_set: &mut NodeSet, state: &State, service: &Service, width: usize) 
         if moves.len() == width {
             break;
         }
-        // No task leaves a node to which another has just been moved, as that would change the reason for the
-        // first move.
+        // Do not move a task off a node that has just received another task, as that would invalidate the reason for
+        // the earlier move.
         if task.node.is_some_and(|home| filled.contains(&home))
             || settled.contains(&(task.node, task.spec_version))
         {
@@ -124,8 +123,8 @@ fn next(node_set: &mut NodeSet, state: &State, service: &Service, width: usize) 
     moves
 }
 
-/// Takes the next step, for one service at a time: a move is evaluated when all other moves are complete, so
-/// that an immediate second pass has nothing to do. Returns the changed services.
+/// Takes the next rebalancing step, one service at a time. A move is evaluated only once all other moves are complete,
+/// so that rebalancing again right away finds nothing to do. Returns the changed services.
 pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     if builder.state().feature_level() < level::REBALANCE {
         return Vec::new();
@@ -165,7 +164,7 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
             width => width,
         };
         let width = width.min(rebalance.left);
-        // The node set is reused for all services, because only the last one evaluated changes it.
+        // Reuse the node set for all services, because only the last service evaluated modifies it.
         let node_set = node_set.get_or_insert_with(|| NodeSet::new(builder.state(), builder.now, None));
         let moving = next(node_set, builder.state(), &service, width as usize);
         if moving.is_empty() {
@@ -179,7 +178,7 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
         let left = rebalance.left.saturating_sub(moving.len() as u32);
         changes.push((service.id, rebalance.since, Some(Rebalance { left, moving, ..rebalance })));
     }
-    // The rebalances end together, since moves of the last service may make moves of the first worthwhile.
+    // End all rebalances together, since moving the last service's tasks can make moves worthwhile for the first.
     if !moves && !waits {
         changes.extend(idle.into_iter().map(|(service, since)| (service, since, None)));
     }
@@ -215,8 +214,8 @@ pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder) -> bool {
     !stuck.is_empty()
 }
 
-/// Whether all tasks of the last step have left and a replacement keeps failing. Other services need not wait
-/// for that.
+/// Whether all tasks of the last step have left their nodes, and a replacement keeps failing. Other services do not
+/// wait for such a service.
 fn is_replacement_failing(state: &State, service: &Service, rebalance: &Rebalance) -> bool {
     let mut live = state.tasks_of(service.id).filter(|task| task.is_live());
     let moves = |id: &TaskId| state.task(*id).is_some_and(|task| task.is_live());

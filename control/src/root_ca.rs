@@ -1,9 +1,10 @@
 //! CA rotation: replaces the cluster's root certificate while all nodes can still reach each other.
 //!
-//! First every connected node is told to trust the next root as well. When all have confirmed that, the next
-//! root signs certificates, and each node is told to request one. When all have confirmed that, it becomes
-//! the cluster's root, and the former root is no longer trusted. The progress is part of the state, so
-//! another leader can continue.
+//! 1. Every connected node is told to trust the next root as well.
+//! 2. Once all nodes confirm, the next root starts signing, and each node is told to request a new certificate.
+//! 3. Once all nodes confirm again, the next root becomes the cluster's root, and the old root is no longer trusted.
+//!
+//! The progress is stored in the replicated state, so a new leader can continue the rotation.
 
 use crate::ids::NodeId;
 use crate::level;
@@ -17,11 +18,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Maximum number of rotations that may supersede each other: all their roots are trusted until the last
-/// rotation has completed.
+/// Maximum number of superseded rotations in a row. All of their roots stay trusted until the last rotation completes.
 const SUPERSEDED_ROOTS_MAX: usize = 4;
 
-/// A root certificate that is to replace the cluster's. Its key and tokens are random.
+/// A new root certificate to replace the cluster's current root. Its key and join tokens are random.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NextRoot {
     /// The root that it replaces.
@@ -45,7 +45,7 @@ pub struct SigningCa<'a> {
     pub cert_pem: &'a str,
     /// The CA key.
     pub key_pem: &'a SecretString,
-    /// The cross-signed certificate that links it to the root named in join tokens, if that is a different one.
+    /// The cross-signed certificate that links this CA to the root pinned in join tokens, if the two differ.
     pub cross_pem: Option<&'a str>,
 }
 
@@ -62,7 +62,7 @@ impl Cluster {
         }
     }
 
-    /// The roots that nodes trust besides the one that join tokens name.
+    /// The additional roots that nodes trust, besides the root pinned in join tokens.
     pub fn extra_trusted_roots(&self) -> impl Iterator<Item = &str> {
         self.rotation.iter().flat_map(|next| {
             std::iter::once(next.cert_pem.as_str()).chain(next.former.iter().map(String::as_str))
@@ -70,9 +70,8 @@ impl Cluster {
     }
 }
 
-/// The time until a node should renew its certificate, which is valid within these seconds since the epoch.
-/// Renewal is due between 50% and 80% of the certificate's lifetime; `share`, in thousandths, is the node's
-/// jitter within that range.
+/// The time until a node should renew its certificate. `valid` is the validity period, in Unix seconds. Renewal is due
+/// between 50% and 80% of the certificate's lifetime; `share`, in thousandths, is the node's jitter within that range.
 ///
 /// A certificate that is not valid yet is renewed immediately: the signer's clock was ahead, so the
 /// certificate would also expire too late.
@@ -93,8 +92,8 @@ pub struct RotationProgress {
     pub digest: String,
     /// When the rotation began.
     pub began_at: Timestamp,
-    /// Whether the next root already signs, so that nodes request certificates from it; before that they only
-    /// learn to trust it.
+    /// Whether the next root already signs, so that nodes request certificates from it. Until then, nodes only add it
+    /// to their trusted roots.
     pub next_root_signs: bool,
     /// The number of nodes.
     pub nodes: usize,
@@ -158,7 +157,7 @@ fn pending_nodes<'a>(state: &'a State, rotation: &'a Rotation) -> impl Iterator<
     })
 }
 
-/// Takes the next step of the rotation once all nodes have confirmed the last.
+/// Takes the next step of the rotation once all nodes have confirmed the previous step.
 pub(crate) fn advance_rotation(builder: &mut PlanBuilder) {
     let state = builder.state();
     let Some(cluster) = state.cluster() else { return };

@@ -20,7 +20,7 @@ pub const NETWORK_LABEL: &str = "prometheus.network";
 pub struct ScrapeTarget {
     /// The address with the port.
     pub addr: SocketAddr,
-    /// The network of the address; none if it is the node's own.
+    /// The network of the address; `None` if it is the node's own address.
     pub network: Option<NetworkId>,
 }
 
@@ -32,8 +32,9 @@ pub fn port(service: &Service) -> Option<u16> {
 
 /// The address at which `client` can scrape a task, if its service has opted in and the task is running.
 ///
-/// The network that the service names comes first, then one that the client is on. Other clients are probably outside
-/// the cluster, and can reach ports on the task's node. Without such a port, Prometheus shows the target as down.
+/// Prefers the network that the service's label names, then a network shared with the client. Any other client is
+/// probably outside the cluster, so it gets a port on the task's node. If there is no such port, Prometheus shows the
+/// target as down.
 pub fn scrape_target(
     service: &Service,
     task: &Task,

@@ -50,8 +50,8 @@ impl StopPlan {
         self.0.get(&task).map_or(DEFAULT_GRACE_PERIOD, |settings| settings.grace_period)
     }
 
-    /// The running tasks that may stop now, because no other running task depends on them. If they all depend on one
-    /// another, that is all of them.
+    /// The running tasks that can stop now, because no other running task depends on them. If a dependency cycle leaves
+    /// no such task, returns all running tasks.
     pub fn stoppable_tasks(&self, running: &BTreeSet<TaskId>) -> BTreeSet<TaskId> {
         let known = running.iter().filter_map(|task| self.0.get(task));
         let needed: BTreeSet<&String> = known.flat_map(|settings| &settings.depends_on).collect();
@@ -73,8 +73,8 @@ impl StopPlan {
     }
 }
 
-/// Whether the leader replaces a task because its node is shutting down. A task that still serves stays, since its
-/// dependents may need it while they stop.
+/// Whether the leader should replace a task because its node is shutting down. A task that is still serving stays,
+/// since its dependents may need it while they stop.
 pub(crate) fn is_evicted(node: &Node, task: &Task) -> bool {
     node.description.shutting_down && (task.status.unready || task.observed < Observed::Starting)
 }

@@ -34,7 +34,7 @@ impl<'a> Placeholders<'a> {
         Self::from_parts((service.id, &service.spec.name), (slot, TaskId(0)), ("", ""))
     }
 
-    /// The values for a task without a node, as if it were placed on this one.
+    /// The values for an unscheduled task, as if it were placed on the given node.
     pub(crate) fn for_task(task: &'a Task, node_id: &'a str, hostname: &'a str) -> Self {
         let Task { id, service, service_name, slot, .. } = task;
         Self { service: *service, service_name, slot: *slot, task: *id, node_id, hostname }

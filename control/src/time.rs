@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-/// A timestamp that is further than this ahead of a correct clock must come from a wrong one.
+/// A timestamp more than this far ahead of a correct clock must have come from a wrong clock.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// Milliseconds since the Unix epoch, by the clock of the leader that wrote the entry.

@@ -26,7 +26,7 @@ pub(crate) struct UnchangedServices {
     services: BTreeMap<ServiceId, CheckedService>,
 }
 
-/// A service and its tasks in a pass without changes. This stays valid until `wake_at` if neither changes.
+/// A service and its tasks, as seen in a pass that changed nothing. Valid until `wake_at`, unless either changes.
 #[derive(Debug)]
 struct CheckedService {
     service: Option<Arc<Service>>,
@@ -70,7 +70,7 @@ impl UnchangedServices {
         self.last_services = state.service_map().clone();
     }
 
-    /// `None` if the service must be reconciled now; otherwise the time at which it must be, if there is one.
+    /// The service's cached wakeup: `None` if it must be reconciled now, `Some(None)` if no wakeup is scheduled.
     pub(crate) fn cached_wakeup(&self, state: &State, service: ServiceId) -> Option<Option<Timestamp>> {
         let seen = self.services.get(&service)?;
         let is_same = is_same_arc(seen.service.as_ref(), state.service(service))
@@ -98,8 +98,8 @@ impl UnchangedServices {
     }
 }
 
-/// Whether a service's needs follow from its own tasks and their nodes alone. An updating service may be
-/// waiting for resources that other services' tasks release, and a held one waits for its dependencies.
+/// Whether reconciling a service depends only on its own tasks and their nodes. This is not so for an updating service,
+/// which may be waiting for resources from other services' tasks, or for a service waiting for its dependencies.
 fn depends_on_its_own(service: &Service) -> bool {
     let is_updated = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
     match service.spec.mode {

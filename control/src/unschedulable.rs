@@ -6,7 +6,7 @@ use crate::ids::ServiceId;
 use crate::scheduler;
 use crate::state::State;
 
-/// The reasons why no node may run a task of a global service; `None` if one may, or has one.
+/// Why no node is eligible for a global service's tasks; `None` if some node is eligible or already has a task.
 pub fn global_service_reasons(state: &State, service: ServiceId) -> Option<String> {
     let service = state.service(service).filter(|service| service.spec.mode.is_global())?;
     if convergence::total_task_count(state, service) > 0 {

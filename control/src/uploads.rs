@@ -38,7 +38,7 @@ pub(crate) fn newest_upload<'a>(state: &'a State, volume: &str) -> Option<&'a Up
         .max_by_key(|upload| upload.sequence)
 }
 
-/// The volumes for which a task's upload is not the newest. The task must not undo the merge of the newest upload.
+/// The volumes for which a newer upload than the task's exists. The task must not overwrite that newer upload.
 pub(crate) fn superseded_volumes(state: &State, task: &Task) -> BTreeSet<String> {
     let is_superseded = |(volume, own): &(&str, &Upload)| {
         !volume.is_empty() && newest_upload(state, volume).is_some_and(|newest| newest.digest != own.digest)

@@ -1,7 +1,7 @@
 //! The volume state that is assigned to a node, and the steps that reconcile the node's copies with it.
 //!
-//! A node mounts a copy only if it has the generation that the managers specify. It never deletes a conflicting copy,
-//! but sets it aside.
+//! A node mounts a copy only if it has the generation that the managers specify. A conflicting copy is never deleted;
+//! it is set aside as a stale copy.
 
 use crate::ids::{NodeId, PayloadId};
 use crate::model::{CopyLocation, VolumeCopy, VolumeOrigin};
@@ -32,9 +32,9 @@ pub struct AssignedVolume {
 pub enum VolumeRole {
     /// The node has the current copy.
     Home,
-    /// Another node has it, so older copies here are stale.
+    /// Another node has the current copy, so older copies on this node are stale.
     Away,
-    /// No node is known to have it, so copies here stay as they are.
+    /// No node is known to have the current copy, so copies on this node are left unchanged.
     Unknown,
     /// Each node has its own copy.
     Independent,
@@ -51,7 +51,7 @@ pub struct AssignedMove {
     pub peer_addr: String,
     /// Whether the tasks are stopped for the final sync.
     pub is_finalizing: bool,
-    /// The generation of a stale copy on the target that the move may overwrite, so that less is sent; or 0.
+    /// The generation of a stale copy on the target that the move can reuse, to send less data; 0 if there is none.
     pub base_generation: u64,
     /// The images that the target pulls before any task stops.
     pub images: Vec<MoveImage>,
@@ -75,7 +75,7 @@ pub enum CopyStep {
     Stamp(u64),
     /// Block new mounts of the active copy, for the move with this generation.
     Seal(u64),
-    /// Set the active copy aside.
+    /// Set the active copy aside as a stale copy.
     Displace,
     /// Make the copy with this location and generation the active one.
     Promote(CopyLocation, u64),
@@ -124,7 +124,7 @@ pub fn next_step(assigned: Option<&AssignedVolume>, copies: &[VolumeCopy]) -> Op
     assigned.and_then(|volume| step_of_active(volume, copies)).or_else(cleanup)
 }
 
-/// Whether a container may mount the volume `name`. One that does not need the current copy only reads.
+/// Whether a container can mount the volume `name`. Containers that do not need the current copy are read-only users.
 pub fn mount_access(
     name: &str,
     assigned: Option<&AssignedVolume>,

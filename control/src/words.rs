@@ -1,6 +1,6 @@
 //! Enums whose variants each have a stable string name, for users and other programs.
 
-/// Declares such an enum.
+/// Declares an enum whose variants each have a stable string name.
 macro_rules! message {
     ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)* }) => {
         $(#[$meta])*

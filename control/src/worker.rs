@@ -1,8 +1,8 @@
 //! The worker: decides how a node carries out its assignment. It sends [`SequencedAction`]s to the executor, which
 //! responds with an [`Observation`], and produces reports for the managers.
 //!
-//! Effects are idempotent and numbered. The executor ignores an effect that is older than the last one for
-//! the same task, and its responses contain the number of the effect.
+//! Actions are idempotent and numbered. The executor ignores an action that is older than the latest action for the
+//! same task, and each response carries the sequence number of its action.
 
 use crate::assignment::{AssignedTask, Assignment};
 use crate::ids::{NodeId, PayloadId, TaskId};
@@ -32,8 +32,9 @@ pub struct Worker {
     shutdown: Option<eviction::Shutdown>,
 }
 
-/// The lease that allows fenced tasks to run on this node. It expires [`LEASE_DURATION`](crate::liveness::LEASE_DURATION) after the node
-/// sent the last message that a leader acknowledged, as measured by the node's own clock.
+/// The lease that allows fenced tasks to run on this node. It expires
+/// [`LEASE_DURATION`](crate::liveness::LEASE_DURATION) after the node sent its last acknowledged message to the leader,
+/// as measured by the node's own clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lease {
     /// The daemon has just started. No fenced task is started, and running ones are controlled by the leases
@@ -48,7 +49,7 @@ enum Lease {
 /// An action with its sequence number.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SequencedAction {
-    /// The sequence number, which increases with every effect of a worker.
+    /// The sequence number, which increases with every action of the worker.
     pub generation: u64,
     /// The action.
     pub action: Action,
@@ -62,14 +63,14 @@ pub enum Action {
     Prepare(Box<AssignedTask>),
     /// Start a prepared task. Results in [`Observation::Running`] or [`Observation::Ended`].
     Start(TaskId),
-    /// Update a running task in place: change its limits, and rewrite its secrets and configs where they differ; the
-    /// container's process then gets the signal of [`OnChange`](crate::model::OnChange). A restarted daemon gets this
-    /// for each running task, so it must be a no-op if nothing differs. Results in
+    /// Update a running task in place: change its limits, rewrite changed secrets and configs, and then send the
+    /// container the signal set in [`OnChange`](crate::model::OnChange). After a daemon restart this action is issued
+    /// for every running task, so it must be a no-op if nothing changed. Results in
     /// [`Observation::UpdatedInPlace`] or [`Observation::UpdateRejected`].
     UpdateInPlace {
         /// The task with its new limits and files.
         task: Box<AssignedTask>,
-        /// Delay before the update, unless another effect arrives first.
+        /// Delay before the update. A newer action for the task cancels the wait.
         delay: Duration,
     },
     /// Stop a task in any state. Results in [`Observation::Ended`]. Repeating it with a shorter grace period shortens
@@ -79,7 +80,7 @@ pub enum Action {
         task: TaskId,
         /// Time between the first stop signal and SIGKILL.
         grace: Duration,
-        /// Time to wait before the stop signal, unless another effect arrives first.
+        /// Delay before the stop signal. A newer action for the task cancels the wait.
         delay: Duration,
     },
     /// Like [`Action::Stop`], but first record on disk that the node's shutdown is the cause, so that a later
@@ -89,7 +90,7 @@ pub enum Action {
         task: TaskId,
         /// Time between the stop signal and SIGKILL.
         grace: Duration,
-        /// Time to wait before the stop signal, unless another effect arrives first.
+        /// Delay before the stop signal. A newer action for the task cancels the wait.
         delay: Duration,
     },
     /// Remove everything that is left of a task, including its logs. Results in [`Observation::Gone`].
@@ -110,7 +111,7 @@ pub enum Observation {
     Unpreparable(String),
     /// The task was started, and its health check has not succeeded yet.
     Starting { pid: u32 },
-    /// A health check failed before one has ever succeeded; with its output.
+    /// A health check failed, and none has succeeded yet. Contains the check's output.
     StartupProbeFailed(String),
     /// The health check succeeded.
     Healthy,
@@ -153,7 +154,7 @@ pub enum Observation {
 struct LocalTask {
     observed_state: Observed,
     pending_request: PendingRequest,
-    /// The grace period of the last request to stop; the longest possible before the first.
+    /// The grace period of the last stop request. Until a stop is requested, this is the maximum value.
     grace_period: Duration,
     message: StatusMessage,
     error: StatusMessage,
@@ -170,7 +171,7 @@ struct LocalTask {
     is_ready: Option<bool>,
     /// The last [`Observation::Warning`].
     warning: String,
-    /// The limits and files that the executor last received; `None` if an earlier daemon sent them.
+    /// The limits and files last sent to the executor; `None` if they were sent before the daemon restarted.
     applied_config: Option<LiveConfig>,
     /// Number of consecutive failed in-place updates, and whether to try again.
     update_failures: u32,
@@ -230,8 +231,7 @@ impl Worker {
         self.assigned_tasks = Some(assignment.tasks.clone());
         let tasks: BTreeSet<TaskId> =
             assignment.tasks.keys().chain(self.local_tasks.keys()).copied().collect();
-        // This happens before any task starts, as a task may have to wait for one that comes later in the
-        // list.
+        // Do this before starting any task, because a task may have to wait for a task later in the list.
         for (task, held) in self.local_tasks.iter_mut().filter(|(_, held)| held.slot_spec.is_none()) {
             held.slot_spec = assignment.tasks.get(task).map(volume_exclusion::SlotSpec::from_task);
         }
@@ -326,7 +326,7 @@ impl Worker {
         effects.list
     }
 
-    /// The end of the lease, at which [`Worker::enforce_lease`] must be called; `None` without one.
+    /// When the lease expires and [`Worker::enforce_lease`] must be called; `None` if there is no active lease.
     pub fn lease_expiry(&self) -> Option<Timestamp> {
         match self.lease {
             Lease::Until(until) => Some(until),
@@ -342,7 +342,7 @@ impl Worker {
         live.map(|(task, _)| *task).filter(fenced)
     }
 
-    /// Reports about all tasks, for a new session: reports in flight may have been lost with the last one.
+    /// Reports for all tasks, to send in a new session: the previous session may have lost reports in flight.
     pub fn all_reports(&self) -> Vec<Report> {
         self.local_tasks.iter().map(|(task, held)| held.build_report(*task, self.node)).collect()
     }
@@ -411,7 +411,7 @@ fn advance_task(
     };
     let ended = this.observed_state.is_terminal();
     match (wanted, assigned) {
-        // Another effect would cancel its stop.
+        // A new action would cancel the evicted task's pending stop.
         (Some(_), _) if this.is_evicted => {}
         (Some(task), _)
             if this.observed_state == Observed::Ready && this.pending_request == PendingRequest::Nothing =>
@@ -432,7 +432,7 @@ fn advance_task(
             effects.push(Action::Prepare(Box::new(task.clone())));
         }
         (Some(task), _) if this.stopping_unhealthy && !ended => {
-            // The managers first tell other nodes to send no more connections. The wait for that is limited.
+            // Wait, up to a timeout, for the managers to take the task out of load balancing.
             let (pending, delay) = match task.is_unhealthy {
                 true => (PendingRequest::Stop, Duration::ZERO),
                 false => (PendingRequest::StopSoon, UNROUTE_TIMEOUT),
@@ -442,7 +442,7 @@ fn advance_task(
                 effects.push(Action::Stop { task: id, grace: this.grace_period, delay });
             }
         }
-        // A fenced task must keep stopping, and another effect would cancel that.
+        // Skip a fenced task that is being stopped: a new action would cancel the stop.
         (Some(task), _) if this.observed_state == Observed::Running && !this.is_fenced => {
             let config = Some(LiveConfig::from_spec(&task.spec));
             let others = this.applied_config != config;
@@ -472,8 +472,8 @@ fn advance_task(
     }
 }
 
-/// Backoff before an in-place update is retried, after this number of consecutive failures: the task may
-/// use fewer resources by then.
+/// Backoff before retrying an in-place update, given the number of consecutive failures. A retry can succeed
+/// because the task's resource usage may have dropped.
 fn update_retry_delay(refusals: u32) -> Duration {
     const BACKOFF_INITIAL: Duration = Duration::from_secs(2);
     const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -483,11 +483,10 @@ fn update_retry_delay(refusals: u32) -> Duration {
     }
 }
 
-/// Maximum time that an unhealthy task keeps running until the managers confirm that it gets no new
-/// connections.
+/// How long an unhealthy task keeps running while it waits for the managers to take it out of load balancing.
 pub const UNROUTE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The error of a fenced task that its node stopped by itself.
+/// The error reported when a node stops a fenced task because its lease expired.
 pub const FENCED_ERROR: &str = "stopped by its node, which could not reach the managers";
 
 /// The longest grace period of the task's containers, or the default for an unknown task.

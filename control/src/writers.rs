@@ -24,7 +24,7 @@ impl WritableVolume<'_> {
         self.is_of_one_task() || self.name.contains(".Task.Slot")
     }
 
-    /// Whether this is the same volume as that of another service's task on the same node.
+    /// Whether `other`, used by another service's task on the same node, is the same volume.
     fn is_same_volume(&self, other: &Self) -> bool {
         let is_plain = !self.name.contains("{{");
         is_plain && self.name == other.name
@@ -35,8 +35,8 @@ impl WritableVolume<'_> {
         self.spec.options.get("device")
     }
 
-    /// Whether this may be the same volume for another task of the same slot, as far as is known before
-    /// either has a node.
+    /// Whether `other`, used by another task of the same slot, could be the same volume. Decided before either task is
+    /// scheduled to a node.
     fn may_be_same_volume(&self, other: &Self) -> bool {
         if self.is_of_one_task() || other.is_of_one_task() {
             return false;
@@ -82,7 +82,7 @@ pub fn shared_write_warnings(state: &State, service: ServiceId) -> Vec<String> {
                 service.spec.name
             ));
         }
-        // The services of a stack that name one volume are meant to share it.
+        // Services in one stack that use the same volume name share the volume on purpose.
         let owner =
             |service: &Service| service.declaration.as_ref().map(|declaration| declaration.owner.clone());
         let is_stranger = |other: &Service| owner(service).is_none() || owner(other) != owner(service);

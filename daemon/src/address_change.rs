@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// An address is considered gone after this many consecutive misses, because a DHCP renewal removes it briefly.
 const MISSES_MAX: u32 = 2;
 
-/// Watches this machine's address until `stop`.
+/// Watches this machine's address until `stop` is canceled.
 pub async fn watch_address(daemon: Arc<Daemon>, stop: CancellationToken) {
     let mut missing = 0;
     let mut ticks = tokio::time::interval(POLL_INTERVAL);

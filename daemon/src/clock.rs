@@ -16,16 +16,17 @@ pub fn now() -> Timestamp {
     Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// The cluster time. It follows the wall clock without its jumps, and is never earlier than the time that the cluster
-/// has already `seen`, unless that time was wrong.
+/// The cluster time: the wall clock with jumps smoothed out. It is never earlier than `seen`, the latest time that the
+/// cluster has recorded, unless `seen` itself was wrong.
 ///
-/// If a leader's clock is behind its predecessor's, cluster time continues from the predecessor's value at the rate of
-/// the new clock, so that delays expire however wrong a clock was. If a leader's clock is set forward, nodes must not
-/// appear unresponsive for the skipped time, so cluster time slews toward the clock too slowly to affect any delay.
-/// Shortly after boot it steps to the clock instead, because many machines boot with a wrong clock until they reach a
-/// time server. Only then may it also go backward: once the clock is synchronized, and through
-/// [`Change::SetClockBack`](rswarm_control::Change::SetClockBack), which the leader proposes when it sees that cluster
-/// time is ahead.
+/// - If a new leader's clock is behind the old leader's, cluster time continues from the old leader's value at the rate
+///   of the new clock, so that timers still expire.
+/// - If a leader's clock jumps forward, cluster time slews toward it too slowly to affect any timer, so that nodes do
+///   not appear unresponsive for the skipped time.
+/// - Shortly after boot, cluster time steps to the wall clock instead, because many machines have a wrong clock until
+///   they reach a time server. Only in this period can it go backward: once the clock is synchronized, and through
+///   [`Change::SetClockBack`](rswarm_control::Change::SetClockBack), which the leader proposes when it sees that
+///   cluster time is ahead.
 pub fn cluster_time_after(seen: Timestamp) -> Timestamp {
     let uptime = clock_gettime(ClockId::Boottime).tv_sec;
     let is_synchronized: &dyn Fn() -> bool =
@@ -53,14 +54,14 @@ pub fn offset_ms() -> i64 {
 }
 
 static OFFSET_MS: AtomicI64 = AtomicI64::new(0);
-/// Smaller offsets are ignored, because they may just be heartbeat latency.
+/// Clock offsets below this value are ignored, because they might just be heartbeat latency.
 const OFFSET_MIN_MS: u64 = 5_000;
 
 static CLOCK: MonotonicClock = MonotonicClock(Mutex::new(None));
 /// Whether all managers support setting cluster time back.
 static CAN_BE_SET_BACK: AtomicBool = AtomicBool::new(false);
 
-/// The period after boot in which the clock may be set for the first time, in seconds.
+/// The period after boot, in seconds, during which the wall clock is expected to be set for the first time.
 const BOOT_WINDOW_SECS: i64 = 600;
 
 /// A monotonic clock: the last time returned, in microseconds, and when it was returned.

@@ -66,7 +66,7 @@ pub struct DockerPort {
 pub struct Config {
     /// The directory of the node's identity, log, images and containers.
     pub state_dir: PathBuf,
-    /// The directory of files that a reboot may delete.
+    /// The directory for runtime files, which need not survive a reboot.
     pub run_dir: PathBuf,
     /// The API's unix socket.
     pub socket: PathBuf,
@@ -83,11 +83,11 @@ pub struct Config {
     pub uses_wan_timeouts: bool,
     /// The host ID range for containers with their own user namespace.
     pub user_ids: UserIds,
-    /// The OCI runtime that creates containers. If `None`, the shims do.
+    /// The OCI runtime that creates containers. If `None`, the shims use the built-in runtime.
     pub runtime: Option<PathBuf>,
     /// The directories of CDI files, which define devices. A later directory overrides an earlier one.
     pub cdi_spec_dirs: Vec<PathBuf>,
-    /// Directories that hold the same files on other nodes, so that tasks are not pinned to this one by them.
+    /// Directories with the same files on all nodes. Bind mounts below them do not pin a task to this node.
     pub shared_paths: Vec<PathBuf>,
     /// The listener for remote Docker clients, if enabled.
     pub docker_port: Option<DockerPort>,
@@ -103,7 +103,7 @@ pub struct Config {
     pub otlp: Option<Otlp>,
     /// Where the egress probe sends its packet.
     pub egress_target: EgressTarget,
-    /// The disk usage thresholds for image garbage collection, and for no longer scheduling tasks on the node.
+    /// The disk usage thresholds at which images are garbage collected and the node stops getting new tasks.
     pub disk_thresholds: Thresholds,
     /// Warnings about keys in the file that have no effect any more.
     pub obsolete_key_warnings: Vec<String>,
@@ -168,7 +168,7 @@ impl Config {
     }
 }
 
-/// The environment overrides the file.
+/// The egress probe's target. The environment variable overrides the configuration file.
 fn egress_target(configured: Option<String>) -> Result<EgressTarget> {
     let text = std::env::var("RSWARM_EGRESS_TARGET").ok().or(configured).unwrap_or_default();
     text.parse().context("egress-target")
@@ -228,8 +228,8 @@ fn read(path: &Path) -> Result<File> {
     }
 }
 
-/// The address that other nodes use to reach this one: as given (an address with or without a port, or the
-/// name of an interface), or this machine's only one.
+/// The address that other nodes use to reach this node. `given` is an IP address, an `ip:port` or an interface name;
+/// if it is empty, the machine's only address is used.
 pub fn advertise_addr(given: &str, port: u16) -> Result<SocketAddr> {
     if let Ok(addr) = given.parse::<SocketAddr>() {
         return require_specific_ip(addr);
@@ -287,8 +287,8 @@ fn format_addresses(addresses: &[(String, IpAddr)]) -> String {
     if entries.is_empty() { "only loopback".into() } else { entries.join(", ") }
 }
 
-/// This machine's addresses with their interfaces, IPv4 first, without loopback and link-local ones, and without
-/// those of interfaces that rswarm itself made.
+/// This machine's addresses and their interfaces, IPv4 first. Excludes loopback and link-local addresses, and
+/// interfaces created by rswarm.
 fn interface_addresses() -> Result<Vec<(String, IpAddr)>> {
     let all = nix::ifaddrs::getifaddrs().context("cannot list this machine's addresses")?;
     let mut found: Vec<(String, IpAddr)> = all

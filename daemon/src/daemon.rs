@@ -36,15 +36,15 @@ use tonic::transport::Server;
 /// How long a graceful shutdown may take before the process exits anyway.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs a node until it receives a stop signal. Containers' Docker API sockets are sent to `sockets`, and `state` is
-/// connected to this node.
+/// Runs a node until it receives a stop signal. Each container's Docker API socket is sent to `sockets`, and `state`
+/// is attached to this node.
 pub fn run(
     config: Config,
     sockets: mpsc::Sender<TaskSocket>,
     state: OwnState,
 ) -> LocalBoxFuture<'static, Result<()>> {
-    // The future is boxed, because a crate that awaits an `async fn` compiles it again along with everything it calls,
-    // which here is most of the daemon.
+    // Box the future: otherwise the calling crate would recompile this `async fn` and everything it calls, which is
+    // most of the daemon.
     Box::pin(run_parts(config, sockets, state))
 }
 
@@ -187,7 +187,7 @@ pub async fn shut_down_offline(mut config: Config) -> Result<usize> {
         config.run_dir.display()
     );
     let _locks = lock(&config)?;
-    // No container is started, so skip the runtime check and cgroup creation. Each container records its own.
+    // No container is started, so skip the runtime check and cgroup creation. Containers record their own settings.
     config.runtime = None;
     let executor = open_executor(&config, "/dev/null").await?;
     let tasks = running_tasks(&executor).len();
@@ -233,8 +233,8 @@ fn registry_settings(config: &Config) -> RegistrySettings {
 /// The lock file in the run directory. A stopping daemon removes it, leaving only the sockets for the next daemon.
 const RUN_LOCK: &str = "run.lock";
 
-/// Locks the state directory and the run directory. The latter holds the state of containers and networks, so
-/// each belongs to one daemon.
+/// Locks the state directory and the run directory, so that only one daemon uses each. The run directory needs a lock
+/// because it holds the state of containers and networks.
 fn lock(config: &Config) -> Result<[File; 2]> {
     Ok([
         lock_directory(&config.state_dir, "lock", "state directory", "--state-dir")?,

@@ -23,7 +23,7 @@ use std::time::Duration;
 const HOLD_TIMEOUT: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
 /// The command that holds the sockets.
 const HOLD_COMMAND: &str = "hold-sockets";
-/// The Unix socket in the run directory on which the next daemon requests them.
+/// The Unix socket in the run directory on which the next daemon requests the listening sockets.
 const HANDOVER_SOCKET: &str = "next.sock";
 /// The number of file descriptors per message; the kernel allows 253.
 const FDS_PER_MESSAGE: usize = 250;
@@ -36,7 +36,7 @@ pub fn leave(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
         return Ok(None);
     }
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    // Messages stay in the receiving end for as long as a process holds it.
+    // Queued messages and their descriptors stay alive as long as any process holds the receiving end.
     let (sender, held) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
     let sockets: Vec<(String, OwnedFd)> = sockets.into_iter().collect();
     for batch in sockets.chunks(FDS_PER_MESSAGE) {
@@ -94,7 +94,7 @@ fn hold_sockets(socket_path: &Path) -> io::Result<()> {
     std::fs::remove_file(socket_path)?;
     if ready_count > 0 {
         let (next, _) = listener.accept()?;
-        // The receiver will serve in our place, so it must run as the same user.
+        // The receiver takes over our listeners, so it must run as the same user.
         if socket_peercred(&next)?.uid != rustix::process::getuid() {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -112,7 +112,7 @@ pub(crate) fn send(to: BorrowedFd<'_>, bytes: &[u8], descriptors: &[BorrowedFd<'
     Ok(())
 }
 
-/// Receives a message with its file descriptors. At the end of the stream, there are none.
+/// Receives a message with its file descriptors. Returns no descriptors at the end of the stream.
 pub(crate) fn take(from: BorrowedFd<'_>) -> io::Result<(String, Vec<OwnedFd>)> {
     let mut bytes = vec![0; NAMES_MAX];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_PER_MESSAGE))];

@@ -91,8 +91,8 @@ fn cpu_count() -> u64 {
     std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u64)
 }
 
-/// Disables transparent huge pages for this process: a daemon uses a little memory in many places, and would
-/// hold twice as much as it uses. Children inherit the setting; a container's shim resets it.
+/// Disables transparent huge pages for this process, because the daemon's many small allocations would double its
+/// memory usage. Children inherit the setting; a container's shim resets it.
 pub fn without_huge_pages() -> std::io::Result<()> {
     Ok(nix::sys::prctl::set_thp_disable(true)?)
 }

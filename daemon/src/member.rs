@@ -1,5 +1,4 @@
-//! This machine as a member of a cluster: its listener, its agent, its overlay, and its manager while it is
-//! one.
+//! This machine as a cluster member: its listener, agent and overlay, and on a manager node also its manager.
 
 mod conditions;
 mod image_gc;
@@ -66,7 +65,7 @@ pub struct Member {
     renewal_lock: tokio::sync::Mutex<()>,
     /// Held while the manager is started or stopped.
     role_change_lock: tokio::sync::Mutex<()>,
-    /// The reason why the manager's log was lost, while it waits for a new Raft member ID.
+    /// Why the manager's Raft log was lost. Set while the node waits for a new Raft member ID.
     log_loss_reason: Mutex<Option<String>>,
     /// The state of this manager's Raft membership, which the agent reports to the leader.
     member_status: watch::Sender<MemberStatus>,
@@ -79,7 +78,7 @@ pub struct Member {
 pub struct Denial {
     /// The reason.
     pub message: String,
-    /// The command that fixes it.
+    /// The command that resolves the rejection.
     pub fix: String,
 }
 
@@ -218,7 +217,7 @@ impl Member {
         &self.host_services
     }
 
-    /// The manager on this node, if it is one.
+    /// The manager running on this node; `None` on a worker.
     pub fn manager(&self) -> Option<Arc<Manager>> {
         self.manager.load_full()
     }
@@ -246,15 +245,15 @@ impl Member {
 
     /// Returns once the cluster rejects this node in its current role.
     pub async fn wait_until_denied(&self) {
-        // An error means that the member has stopped, and with it all callers.
+        // An error means that the member has stopped, so all callers are stopping too.
         let _ = self.denial.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Stops the member; containers keep running. Returns the overlay's sockets for the next daemon.
     pub async fn stop(&self) -> Sockets {
         if let Some(manager) = self.manager() {
-            // The node still serves calls meanwhile: the next leader needs this manager's vote, and this one
-            // must learn who that is.
+            // Keep serving calls while the manager stops: the next leader needs this manager's vote, and this
+            // manager must learn who the next leader is.
             manager.stop().await;
         }
         self.stop.cancel();
@@ -351,11 +350,11 @@ impl Roles for Member {
     }
 }
 
-/// The fix for a manager that has lost its log while no other manager is left to copy it from.
+/// The hint shown when a manager has lost its Raft log and no other manager has a copy.
 pub const FORCE_LEAVE_HINT: &str = "`rswarm leave --force` removes this node from the cluster";
 
-/// A follower that has not heard from its leader for 3.5 heartbeats forwards no calls to it until it is heard
-/// again or another manager leads.
+/// A follower stops forwarding calls after 3.5 heartbeats without contact with the leader. Forwarding resumes when
+/// contact returns or a new leader is elected.
 fn leader_contact_timeout(status: &rswarm_raft::Status) -> Duration {
     status.heartbeat_interval * 7 / 2
 }
@@ -394,7 +393,7 @@ impl FindLeader for Member {
             if admission::has_level(&manager.cluster().state(), level).is_ok() {
                 return Ok(());
             }
-            // This manager may not know yet that the last of the other managers has been upgraded.
+            // Read linearizably: the local state might not show yet that all managers have been upgraded.
             let state = manager.cluster().read_linearizable().await?;
             admission::has_level(&state, level).map_err(|rejected| rejection_status(&rejected))
         })
@@ -486,7 +485,7 @@ impl FindLeader for Member {
                 {
                     return;
                 }
-                // The log is closed when this manager stops; no call waits then.
+                // The log closes when this manager stops, and then no call needs to wait.
                 if let Ok(Err(_)) = tokio::time::timeout(leader_contact_timeout(&now), status.changed()).await
                 {
                     return;

@@ -64,7 +64,7 @@ impl Daemon {
         *self.membership.write().unwrap_or_else(PoisonError::into_inner) = membership;
     }
 
-    /// The member, or an error that says how to become one.
+    /// The running member, or an error that explains how to create or join a cluster.
     pub fn member(&self) -> Result<Arc<Member>, Status> {
         match self.membership() {
             Membership::Active(member) => Ok(member),

@@ -22,7 +22,7 @@ const DNS_PORT: u16 = 53;
 /// Interval at which the host's `resolv.conf` is read.
 const RESOLV_CONF_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Starts the overlay with the sockets of the previous one, and logs its events.
+/// Starts the overlay with the sockets inherited from the previous daemon, and logs overlay events.
 pub fn start(
     config: &Config,
     identity: &Identity,
@@ -87,7 +87,7 @@ fn host_dns_servers() -> Vec<SocketAddr> {
     name_servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }
 
-/// Keeps the host's DNS servers up to date: they change with its networks, and a VPN brings its own.
+/// Keeps the list of the host's DNS servers up to date, since it changes with the host's networks and VPNs.
 async fn follow_host_servers(servers: watch::Sender<Vec<SocketAddr>>) {
     loop {
         tokio::select! {
@@ -117,7 +117,7 @@ fn name_servers(text: &str) -> Vec<SocketAddr> {
         .collect()
 }
 
-/// A link-local address names its interface: `fe80::1%eth0`.
+/// Parses a DNS server address. A link-local address includes its interface: `fe80::1%eth0`.
 fn name_server(text: &str) -> Option<SocketAddr> {
     let Some((ip, interface)) = text.split_once('%') else {
         return Some(SocketAddr::new(text.parse().ok()?, DNS_PORT));

@@ -20,7 +20,7 @@ pub(crate) async fn stop_tasks(daemon: &Daemon) -> Result<usize> {
     tracing::info!(tasks, "the machine is shutting down: stopping tasks");
     if let Ok(member) = daemon.member() {
         member.agent().shut_down().await;
-        // Last, so that no election delays the draining.
+        // Transfer leadership last, so that an election does not delay connection draining.
         if let Some(manager) = member.manager().filter(|manager| manager.leadership().is_some())
             && let Ok(Err(error)) =
                 tokio::time::timeout(TRANSFER_TIMEOUT, manager.cluster().log().transfer_leadership(None))

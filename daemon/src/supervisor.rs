@@ -1,5 +1,5 @@
-//! Supervises the daemon's long-lived components. One that panics restarts after a delay, without affecting others.
-//! `rswarm status` shows the panic's message, and those of all other panics in the process.
+//! Supervises the daemon's long-lived components. A component that panics restarts after a delay, without affecting
+//! the others. `rswarm status` shows the message of every panic in the process.
 
 use crate::failpoint;
 use futures_util::FutureExt;
@@ -34,9 +34,9 @@ pub struct Panic {
     pub message: String,
     /// The number of panics.
     pub count: u64,
-    /// The time of the first, in milliseconds since the epoch.
+    /// The time of the first panic, in Unix milliseconds.
     pub first_ms: u64,
-    /// The time of the last, in milliseconds since the epoch.
+    /// The time of the last panic, in Unix milliseconds.
     pub last_ms: u64,
 }
 

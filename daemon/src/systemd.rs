@@ -34,7 +34,7 @@ pub struct SystemdService {
 }
 
 impl SystemdService {
-    /// `None` for a daemon that was started in another way, such as in a lab or by hand.
+    /// Detects the systemd service. Returns `None` if the daemon was started another way, such as in a lab or by hand.
     pub fn detect() -> Option<Self> {
         let is_main = std::env::var("SYSTEMD_EXEC_PID").ok()? == std::process::id().to_string();
         let companion = companion_unit_name(&own_cgroup()?).filter(|_| is_main)?;
@@ -98,7 +98,7 @@ impl SystemdService {
         command_output(command.arg(program).arg(HOLD_COMMAND)).await.map(drop)
     }
 
-    /// Moves a process that outlives the daemon out of the daemon's unit, where systemd would warn about it.
+    /// Moves a process that must outlive the daemon out of the daemon's unit, so that systemd does not warn about it.
     pub fn release(&self, pid: u32) {
         let Some(cgroup) = self.cgroup.as_deref().and_then(holder_cgroup) else { return };
         if let Err(error) = cgroup.add(pid.cast_signed()) {
@@ -127,8 +127,8 @@ pub fn notify(message: &str) {
     }
 }
 
-/// Keeps the unit's timeout from expiring during `work`, which must be bounded itself: grace periods may be longer
-/// than `TimeoutStopSec`.
+/// Keeps extending the unit's stop timeout during `work`, because grace periods can exceed `TimeoutStopSec`. `work`
+/// must have its own timeout.
 pub async fn with_extended_timeout<T>(work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     loop {
@@ -144,7 +144,7 @@ pub fn dispatch() -> Option<ExitCode> {
     std::env::args_os().nth(1).filter(|first| first == OsStr::new(HOLD_COMMAND))?;
     // Rename the process, because `killall rswarm` is meant for the daemon.
     let _ = nix::sys::prctl::set_name(c"rswarm-cgroup");
-    // Without the unit, nothing would stop containers in order at shutdown. systemd ends it with SIGHUP.
+    // Ignore these signals: the unit must survive to stop containers at shutdown. systemd stops it with SIGHUP.
     let _ = [Signal::SIGTERM, Signal::SIGINT].into_iter().collect::<SigSet>().thread_block();
     // A cgroup with processes cannot enable controllers for its children, so this process moves into a leaf first.
     let entered =

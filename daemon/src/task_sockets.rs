@@ -1,6 +1,6 @@
-//! Per-container Docker API sockets. The daemon creates one for each container that mounts the Docker socket, so it
-//! knows who is calling. The API itself is deliberately implemented elsewhere: each socket is handed to the API server,
-//! along with a way to connect to the daemon with the container's permissions.
+//! Per-container Docker API sockets. Each container that mounts the Docker socket gets its own, which identifies the
+//! caller. The API is deliberately implemented elsewhere: each socket is handed to the API server, along with a way to
+//! connect to the daemon with the container's permissions.
 
 use crate::rpc::access::{IdentifiedConnection, Peer};
 use anyhow::{Context, Result};

@@ -8,7 +8,7 @@ use http::Uri;
 pub(crate) struct RequestUri {
     /// The version of the API, if the path begins with one.
     pub(crate) version: Option<(u32, u32)>,
-    /// The decoded path segments after the version. None is empty.
+    /// The decoded path segments after the version. No segment is empty.
     pub(crate) path: Vec<String>,
     /// The keys and values of the query, decoded, in their order.
     pub(crate) query: Vec<(String, String)>,

@@ -19,12 +19,12 @@ use tokio::sync::mpsc;
 const STAT_HEADER: &str = "x-docker-container-path-stat";
 /// The size of a tar archive's blocks.
 const TAR_BLOCK_SIZE: usize = 512;
-/// The maximum number of bytes before the first file's own header, such as a long name.
+/// The size limit for tar metadata, such as a long name, that precedes the first file's header.
 const PREAMBLE_BYTES_MAX: usize = 1 << 20;
 /// The number of chunks buffered for a slow client.
 const CHANNEL_CAPACITY: usize = 16;
 
-/// Sends the files at a path, or for `HEAD` only the properties of the first.
+/// Sends the files at a path as a tar archive. For `HEAD`, sends only the metadata of the path itself.
 pub(crate) async fn read(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let path = path(call)?;
     let contents = path.ends_with("/.");

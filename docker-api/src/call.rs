@@ -19,7 +19,7 @@ const DISCARD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// A request of a Docker client.
 pub(crate) struct Call {
     pub(crate) method: Method,
-    /// The version of the API that the client speaks; the newest if it gives none.
+    /// The client's API version; defaults to the newest version.
     pub(crate) version: (u32, u32),
     /// The decoded path segments after the version.
     pub(crate) path: Vec<String>,

@@ -7,7 +7,7 @@ use rswarm_proto::v1 as pb;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 
-/// The object types that can be used as event filters. Each filter also matches events of other types.
+/// The object types that can be used as event filters. A filter for one type can also match events of other types.
 pub(crate) const OBJECT_TYPES: [&str; 7] =
     ["service", "node", "secret", "config", "network", "container", "volume"];
 

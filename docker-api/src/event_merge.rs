@@ -11,11 +11,11 @@ use tonic::Streaming;
 /// The time of an event, and its line in the response.
 pub(crate) type EventLine = (u64, io::Result<Bytes>);
 
-/// How long past events are collected, and how many, before they are sorted and sent.
+/// Time and count limits for collecting past events before they are sorted and sent.
 const REPLAY_TIME: Duration = Duration::from_millis(300);
 const REPLAY_LINES_MAX: usize = 10_000;
 
-/// The lines of both sources, until `cluster` ends. With `is_replay`, past events are in chronological order.
+/// Merges both event sources until `cluster` ends. With `is_replay`, past events are sorted by time.
 pub(crate) fn merge(
     mut cluster: mpsc::Receiver<EventLine>,
     mut local: Streaming<pb::EventBatch>,

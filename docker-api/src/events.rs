@@ -44,7 +44,7 @@ const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 struct Subscription {
     filters: Filters,
-    /// This node. Events of other nodes' containers are left out, because clients would look for the containers here.
+    /// This node's ID. Container events from other nodes are omitted, because clients expect containers to be local.
     node: String,
     /// Events up to and including this Raft log index are skipped.
     after_index: u64,
@@ -97,7 +97,7 @@ pub(crate) async fn stream_events(api: &Api, call: &Call) -> Result<Reply, Failu
         tokio::spawn(forward(listener, events(client, since_ms, until_ms).await?, sender));
     } else {
         let feed = api.events.join(events(client.clone(), since_ms, 0)).await?;
-        // Everything that the feed has already delivered is older than this.
+        // Skip events up to the current log index, which predate this subscription.
         listener.after_index = client.brief_status().await?.applied;
         tokio::spawn(forward_shared_feed(listener, feed, client, sender));
     }

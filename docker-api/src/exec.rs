@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 /// The maximum number of exec instances retained. Clients request the exit code after the process exits.
 const EXECS_MAX: usize = 1_024;
-/// The maximum total size of their configurations, which may have long arguments.
+/// The maximum total size of the retained exec configurations, which can have long arguments.
 const EXECS_BYTES_MAX: usize = 16 << 20;
 
 /// The exec instances that clients have created, and the terminals in use.
@@ -43,7 +43,7 @@ struct Exec {
 enum ExecState {
     Created,
     Running,
-    /// With the exit code, if it is known.
+    /// The process has exited. Contains the exit code, if known.
     Ended(Option<i32>),
 }
 
@@ -113,8 +113,7 @@ impl ExecRegistry {
     }
 }
 
-/// A running exec or attach session. The client may disconnect before it starts, so dropping this guard marks it
-/// as finished.
+/// Marks an exec or attach session as finished on drop, even if the client disconnects before the session starts.
 struct ExecGuard {
     execs: Arc<ExecRegistry>,
     id: String,

@@ -63,7 +63,7 @@ impl Filters {
         self.labels("label", labels) && !self.values("label!").iter().any(|kept| has_label(labels, kept))
     }
 
-    /// The filter `name` of containers, networks and volumes.
+    /// Parses the `name` filter for containers, networks and volumes.
     pub(crate) fn names(&self) -> Result<NameFilter, Failure> {
         NameFilter::new(self.values("name")).map_err(Failure::invalid)
     }
@@ -78,7 +78,7 @@ impl Filters {
         }
     }
 
-    /// The time of the filter `until`, in milliseconds since the Unix epoch.
+    /// Parses the `until` filter, as Unix milliseconds.
     pub(crate) fn until_ms(&self) -> Result<Option<u64>, Failure> {
         match self.values("until") {
             [] => Ok(None),

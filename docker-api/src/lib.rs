@@ -140,7 +140,7 @@ impl Api {
         Ok(self.client.get_or_try_init(|| rswarm_client::connect_or_masked(&self.daemon)).await?.clone())
     }
 
-    /// The cluster's state. If there is none, the caller must query the daemon.
+    /// The in-process cluster state. If `None`, the caller must query the daemon over gRPC.
     pub(crate) async fn state(&self) -> Result<Option<Arc<State>>, Failure> {
         match &self.read_state {
             Some(read) => Ok(read().await?),

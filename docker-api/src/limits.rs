@@ -6,7 +6,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 /// The stream permits shared by all containers.
 static CONTAINER_STREAMS: Semaphore = Semaphore::const_new(1_024);
-/// A node allows 32 concurrent copies, so this leaves some for the host's clients.
+/// The copy permits shared by all containers. A node allows 32 concurrent copies; the rest are for host clients.
 static CONTAINER_COPIES: Semaphore = Semaphore::const_new(24);
 static CONTAINER_LARGE_BODIES: Semaphore = Semaphore::const_new(4);
 
@@ -63,7 +63,7 @@ impl Limiter {
 
     /// Waits for a permit. This always succeeds eventually, because the semaphores are never closed.
     pub(crate) async fn take(&self) -> Option<Permit> {
-        // In this order, a container never queues for more shared permits than its own limit.
+        // Take the per-socket permit first, so that a container never queues for more shared permits than its limit.
         let own = self.socket_permits.clone().acquire_owned().await.ok()?;
         let common = match self.shared_permits {
             Some(common) => Some(common.acquire().await.ok()?),

@@ -27,7 +27,7 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let mut request = pb::LogsRequest {
         of: String::new(),
         follow: call.query_flag("follow"),
-        // As in Docker, everything but a number means all.
+        // As in Docker, any non-numeric value means all lines.
         tail: call.query("tail").parse::<u32>().map_or(-1, i64::from),
         since_ms: parse_timestamp(call.query("since"))?,
         until_ms: parse_timestamp(call.query("until"))?,
@@ -64,7 +64,7 @@ struct LogStream {
     stdout: bool,
     stderr: bool,
     with_times: bool,
-    /// The container has a terminal: its output has no frames.
+    /// Whether the container has a TTY, in which case its output is not multiplexed into frames.
     is_terminal: bool,
     /// Set if the client requested `details`.
     log_details: Option<LogDetails>,

@@ -69,7 +69,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let json = call.read_json().await?;
     let (spec, notes) = read::parse_network(&json)?;
-    // Compose expects a bridge network for standalone containers, which it would then fail to create.
+    // Reject Compose's bridge network early: the standalone containers that Compose creates next would fail anyway.
     if spec.labels.contains_key("com.docker.compose.network")
         && get_ignoring_case(&json, "Driver") != "overlay"
     {

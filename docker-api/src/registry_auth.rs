@@ -9,7 +9,7 @@ use rswarm_control::model::ServiceSpec;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 
-/// The credentials in the form in which the cluster stores them. Many clients send an empty object.
+/// Parses the header into the cluster's credential format. Returns `None` for an empty object, which many clients send.
 pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Json>, Failure> {
     let wrong = || Failure::invalid("the X-Registry-Auth header is not Base64-encoded JSON");
     let Some(header) = headers.get("x-registry-auth").filter(|header| !header.is_empty()) else {
@@ -29,7 +29,7 @@ pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Json>, Failure> {
     })
 }
 
-/// Stores credentials in the cluster for the registries of a service's images, in place of earlier ones.
+/// Stores credentials in the cluster for the registries of a service's images, replacing any earlier credentials.
 pub(crate) async fn store(
     client: &mut Client,
     credentials: Option<Json>,

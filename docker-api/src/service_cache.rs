@@ -1,8 +1,8 @@
 //! Caches the JSON of services between requests: Traefik, Portainer and Prometheus list all services every few
 //! seconds, and few change in between.
 //!
-//! The cache key covers everything that the JSON depends on, or the service's version in the state. So entries need no
-//! invalidation, and clients that see different values for the same service get separate entries.
+//! The cache key covers every input of the JSON, either directly or through the service's version. Entries therefore
+//! need no invalidation, and clients with different views of a service get separate entries.
 
 use rswarm_control::NetworkId;
 use rswarm_control::model::{Meta, Network, Service};
@@ -18,7 +18,7 @@ const GENERATION_BYTES: usize = 1 << 20;
 /// All sockets share one cache.
 static CACHE: LazyLock<Cache> = LazyLock::new(Cache::default);
 
-/// The id of a service, and a hash of what distinguishes its JSON.
+/// A service ID, and a hash of the inputs of the service's JSON.
 pub(crate) type Key = (String, u64);
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ struct Cache {
     generations: Mutex<Generations>,
 }
 
-/// When the young generation is full, it replaces the old one. A cache hit moves an entry back to the young one.
+/// A two-generation cache. When full, the young generation replaces the old. A hit makes an entry young again.
 #[derive(Default)]
 struct Generations {
     young: BTreeMap<Key, Arc<str>>,
@@ -36,14 +36,14 @@ struct Generations {
     old: BTreeMap<Key, Arc<str>>,
 }
 
-/// A view of the cache for one set of networks, on which the JSON of virtual IPs depends.
+/// A view of the cache for one set of networks, because the JSON of virtual IPs depends on the networks.
 pub(crate) struct ServiceCache {
     cache: &'static Cache,
     networks: u64,
 }
 
 impl ServiceCache {
-    /// The services on these networks.
+    /// Creates the cache view for these networks.
     pub(crate) fn for_networks(networks: &BTreeMap<NetworkId, Network>) -> Self {
         // The JSON of an address contains its network's prefix.
         let prefixes: Vec<(NetworkId, u8)> =

@@ -151,7 +151,7 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// Rolls back to the revision that the client saw as the previous one.
+/// Rolls back to the revision that the client saw as `PreviousSpec`.
 async fn roll_back(client: &mut Client, before: &Service, version: u64) -> Result<Vec<String>, Failure> {
     if before.meta.version != version {
         return Err(versions::out_of_sequence(&format!("service {}", before.spec.name)));
@@ -172,7 +172,7 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Service, Fai
     Ok(decode_one(found.ok_or_else(missing)?)?)
 }
 
-/// The spec in a request, with warnings about it. `before` is the spec that it replaces.
+/// Parses the spec in a request, and returns it with any warnings. `before` is the spec being replaced.
 async fn parse_submitted_spec(
     client: &mut Client,
     call: &mut Call,
@@ -181,7 +181,7 @@ async fn parse_submitted_spec(
     let absent = before.map_or(AbsentKeys::Default, AbsentKeys::Kept);
     let (draft, sent, notes) = read::parse_submitted_service(&call.read_json().await?, absent)?;
     let mut warnings: Vec<String> = notes.iter().map(ToString::to_string).collect();
-    // The recorded spelling refers to networks by ID, so the names are resolved before the request is sent.
+    // Resolve network names first, because the stored form of the client's JSON refers to networks by ID.
     let networks = if draft.networks.is_empty() { BTreeMap::new() } else { lists::networks(client).await? };
     let find = |name: &str| NetworkRef::find(networks.values(), name);
     let mut spec = draft.resolve_networks(find).map_err(|rejection| match rejection {
@@ -195,8 +195,8 @@ async fn parse_submitted_spec(
     // Docker's clients send the restart condition `any` for jobs too, so it counts as omitted.
     apply_job_defaults(&mut spec);
     spelling::record(&mut spec, sent, before, |name| find(name).ok()?.id());
-    // `docker service update --network-add` extends the list that it has read, in which the default network is implicit.
-    // Other clients send the networks that they want.
+    // `docker service update --network-add` appends to a list that omits the implicit default network. Other clients
+    // send the complete list.
     let is_docker_cli =
         call.headers.get(USER_AGENT).is_some_and(|it| it.as_bytes().starts_with(b"Docker-Client/"));
     if is_docker_cli

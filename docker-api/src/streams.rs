@@ -3,7 +3,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Stream IDs in a frame header. Clients treat text on the last one as the error that ended the output.
+/// Stream IDs in a frame header. Clients treat text on the system error stream as the error that ended the output.
 const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 pub(crate) const SYSTEM: u8 = 3;

@@ -128,7 +128,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     if version != cluster.version {
         return Err(versions::out_of_sequence("the swarm"));
     }
-    // Docker cannot change the pools, so its spec has no keys for them. They are accepted under the names of `init`.
+    // Docker cannot change address pools, so its spec has no keys for them. Accept the key names of `/swarm/init`.
     let address_pools = address_pools(&wanted)?;
     if let Some(spec) = wanted.as_object_mut() {
         spec.retain(|key, _| !["defaultaddrpool", "subnetsize"].contains(&key.to_lowercase().as_str()));
@@ -211,7 +211,7 @@ impl Changes {
     }
 }
 
-/// Adds the paths of all values in `wanted` that are neither empty nor the same as in `now`.
+/// Collects the paths of all non-empty values in `wanted` that differ from `now`.
 fn collect_changed_paths(path: &str, now: &Json, wanted: &Json, found: &mut Vec<String>) {
     let is_empty = match wanted {
         Json::Object(fields) => {

@@ -13,7 +13,7 @@ use rswarm_proto::v1::status_response::State as Membership;
 use rswarm_system::platform::architecture;
 use serde_json::{Value as Json, json};
 
-/// Kernel features, with the cgroup controller that each needs. Clients warn about those that are missing.
+/// Kernel features, each with the cgroup controller it needs. Clients warn about missing features.
 const KERNEL_FEATURES: [(&str, &str); 9] = [
     ("CPUSet", ""),
     ("CPUShares", "cpu"),

@@ -18,7 +18,7 @@ use tonic::Streaming;
 
 /// The number of input chunks buffered for the daemon.
 const CHANNEL_CAPACITY: usize = 16;
-/// How often to check whether an idle client has disconnected. If the process is idle too, the stream would leak.
+/// How often to check whether an idle client has disconnected. Without the check, an idle stream would leak.
 const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The read buffer size, in bytes.
 const READ_BUFFER_BYTES: usize = 32 * 1024;

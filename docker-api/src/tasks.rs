@@ -112,8 +112,8 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Task, Failur
     Ok(decode_one(found.ok_or_else(missing)?)?)
 }
 
-/// A global task on a lost node is kept for the node's return. Swarm shuts such a task down, and its clients, such as
-/// Traefik, send requests to every task whose desired state is `running`.
+/// Reports a global task on a lost node as shut down, as Swarm does. rswarm keeps the task for the node's return, but
+/// clients such as Traefik send requests to every task whose desired state is `running`.
 fn shut_down_if_lost(mut task: Arc<Task>, home: Option<&Node>) -> Arc<Task> {
     let is_lost = task.slot.node().is_some() && home.is_some_and(|node| node.status.is_lost());
     if is_lost && task.is_wanted() && task.observed != Observed::Completed {
@@ -122,10 +122,10 @@ fn shut_down_if_lost(mut task: Arc<Task>, home: Option<&Node>) -> Arc<Task> {
     task
 }
 
-/// Docker numbers the slots of a replicated job from 0, and its CLI waits until each of them has completed.
+/// Adapts a job task's JSON to Docker, which numbers job slots from 0. The Docker CLI waits for every slot to complete.
 fn as_in_docker(mut json: Value, task: &Task, owner: Option<&Service>) -> Value {
     if let (Value::Struct(fields), true) = (&mut json, owner.is_some_and(|it| it.spec.mode.is_job())) {
-        // The CLI follows the least advanced task of each slot in a run. One on a lost node would hide its replacement.
+        // The CLI shows each slot's least advanced task, so a task on a lost node would hide its replacement.
         if task.is_live() && !task.is_wanted() {
             fields.remove(&["JobIteration"]);
         }
@@ -136,7 +136,7 @@ fn as_in_docker(mut json: Value, task: &Task, owner: Option<&Service>) -> Value 
     json
 }
 
-/// `owner` is the task's service, and `home` its node, if they still exist.
+/// Whether a task matches the filters. `owner` is the task's service and `home` is its node, if they still exist.
 fn passes_filters(filters: &Filters, task: &Task, owner: Option<&Service>, home: Option<&Node>) -> bool {
     // Stacks label both services and containers, and clients list a stack's tasks after its services are removed.
     let labels = match (owner, task.spec.containers.first()) {
@@ -153,9 +153,9 @@ fn passes_filters(filters: &Filters, task: &Task, owner: Option<&Service>, home:
         && filters.passes("runtime", |runtime| runtime == "container")
 }
 
-/// Whether a task counts toward the progress of an update. A task of an earlier revision counts if it keeps running
-/// under the newest one: clients would otherwise wait forever for its replacement. Likewise, they wait for every node
-/// that has a task of a global service, even if it is lost or drained.
+/// Whether a task counts toward the progress of an update. A task of an earlier revision counts if the update keeps it
+/// running; otherwise clients would wait forever for its replacement. Clients also wait for every node that has a task
+/// of a global service, even a lost or drained node.
 fn is_up_to_date(service: &Service, task: &Task, home: Option<&Node>) -> bool {
     if task.slot.node().is_some() && !task.is_wanted() && task.observed != Observed::Completed {
         return false;

@@ -40,7 +40,7 @@ pub struct TlsFiles {
 /// The identity, size and last change time of each file that exists.
 type FileVersions = [Option<(u64, u64, i64, i64)>; 3];
 
-/// Changed files, and the result of loading them.
+/// The versions of the changed TLS files, and the result of reloading them.
 type Reloaded = (FileVersions, Result<Arc<ServerConfig>>);
 
 /// How long a connection waits for the check for changed files.
@@ -151,7 +151,7 @@ impl TlsPort {
         }
     }
 
-    /// The TLS configuration for the next connection. If changed files fail to load, the previous one is kept.
+    /// The TLS configuration for the next connection. If changed files fail to load, the old configuration is kept.
     async fn current_config(&mut self) -> Arc<ServerConfig> {
         let (files, known) = (self.files.clone(), self.versions);
         // One check at a time, so that a hung file system blocks only one thread.

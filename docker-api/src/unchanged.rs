@@ -1,5 +1,5 @@
-//! Tracks services that received a no-op update. In Docker, every update leaves a previous spec, even an identical one,
-//! and Shepherd reads it after each of its updates. The cluster only stores specs that differ.
+//! Tracks services that received a no-op update. Docker sets `PreviousSpec` on every update, even a no-op, and the
+//! Shepherd image updater reads it after each update. rswarm only stores a previous spec that differs.
 
 use rswarm_control::ServiceId;
 use rswarm_control::model::{Revision, Service};
@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 /// The maximum number of services tracked. Clients read back immediately, so evicting the oldest is harmless.
 const SERVICES_MAX: usize = 1024;
 
-/// The services without a previous spec that clients of this API have updated.
+/// Services that were updated through this API but have no stored previous spec.
 #[derive(Default)]
 pub(crate) struct NoOpUpdates(Mutex<VecDeque<ServiceId>>);
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub struct ServiceDraft {
     /// The service, without its networks. Its name is empty if none was given.
     pub spec: ServiceSpec,
-    /// The networks that it joins.
+    /// The networks that the service joins.
     pub networks: Vec<Joined>,
     /// The names of the fields that the input sets, for inputs that leave other fields unchanged. See
     /// [`field_names`](rswarm_control::admission::field_names).
@@ -33,7 +33,7 @@ pub struct ContentDraft {
 }
 
 impl ServiceDraft {
-    /// The spec, attached to its networks.
+    /// Returns the service spec, with network names resolved by `find`.
     ///
     /// # Errors
     /// If `find` fails to resolve a name.

@@ -16,7 +16,7 @@ pub struct Files {
     pub missing: BTreeMap<String, String>,
     /// What was found on disk at each mountable path that was looked up.
     pub local_paths: BTreeMap<String, LocalPath>,
-    /// The objects of the cluster that decide how such paths are mounted.
+    /// The existing cluster objects that determine how relative paths are mounted.
     pub existing: ExistingObjects,
     /// The values of variables that the files may use.
     pub variables: BTreeMap<String, String>,
@@ -36,7 +36,7 @@ pub enum LocalPath {
     File { mode: u32, uid: u32, gid: u32 },
 }
 
-/// The label of a config or a secret that has the mode and the owner of the mounted file.
+/// The label that marks a config or secret as preserving the mode and owner of a mounted file.
 pub const MOUNTED_FILE_LABEL: &str = "rswarm.mounted-file";
 
 /// The objects of a cluster that earlier deployments have made for relative bind mounts.
@@ -44,34 +44,34 @@ pub const MOUNTED_FILE_LABEL: &str = "rswarm.mounted-file";
 pub struct ExistingObjects {
     /// Whether the cluster can store uploads.
     pub takes_uploads: bool,
-    /// The volumes, and whether each was imported.
+    /// The existing volumes by name; the value is `true` for an imported volume.
     pub volumes: BTreeMap<String, bool>,
-    /// Those of the volumes that stay mounted although the project only reads them, because containers have written there.
+    /// Volumes that containers have written to. They stay mounted even if the project now only reads them.
     pub written_volumes: BTreeSet<String>,
     /// The configs and secrets, and whether each has the [`MOUNTED_FILE_LABEL`].
     pub contents: BTreeMap<String, bool>,
 }
 
-/// A relative path that services mount. Its mounts refer to an upload whose digest the caller fills in.
+/// A relative path that services bind-mount. The mounts refer to an upload; the caller fills in its digest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MountedPath {
-    /// The name that a volume for the path has, or would have.
+    /// The volume name derived from the path, whether or not the volume exists.
     pub name: String,
-    /// The volume that has its files. Without one, they are an immutable copy or a config.
+    /// The volume that holds the path's files; `None` if they are stored as an immutable copy or a config.
     pub volume: Option<String>,
     /// Whether the path needs an upload, as opposed to being a config, secret or imported volume.
     pub is_uploaded: bool,
-    /// Whether it is a single file.
+    /// Whether the path is a single file.
     pub is_file: bool,
-    /// The paths inside it that have their own volumes, and whether each is a file.
+    /// Nested paths that have their own volumes; the value is `true` for a file.
     pub mount_points: BTreeMap<String, bool>,
-    /// The paths inside it that other mounts cover, and whether each is a file. They must exist in a read-only mount.
+    /// Nested paths hidden by other mounts; `true` for a file. A read-only mount must contain these mount points.
     pub shadowed_paths: BTreeMap<String, bool>,
-    /// If it has a volume: the existing volumes of its ancestor directories, each with the path relative to it.
+    /// For a path with a volume: each ancestor directory's existing volume, and this path relative to that ancestor.
     pub ancestor_volumes: Vec<(String, String)>,
 }
 
-/// The result of reading files that may refer to others.
+/// The result of reading files, which can reference further files.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReadResult {
     /// The objects.
@@ -110,7 +110,7 @@ impl Declared {
         self.diagnostics.iter().all(|warning| warning.outcome != Outcome::Rejected)
     }
 
-    /// Leaves only the `named` services, with their dependencies if `has_dependencies`, and the objects that they use.
+    /// Keeps only the `named` services and the objects they use, plus their dependencies if `has_dependencies` is set.
     pub fn select(&mut self, named: &BTreeSet<String>, has_dependencies: bool) {
         let (mut others, mut next) =
             (std::mem::take(&mut self.services), Vec::from_iter(named.iter().cloned()));
@@ -147,18 +147,18 @@ pub struct Diagnostic {
     pub field_path: FieldPath,
     /// The outcome.
     pub outcome: Outcome,
-    /// The object, or the reason.
+    /// The name of the declared object, or why this part of the file was ignored or rejected.
     pub text: String,
 }
 
 /// The outcome for a part of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It declares an object.
+    /// This part of the file declares an object.
     Applied,
-    /// It is ignored, which is harmless.
+    /// This part of the file is ignored, which is harmless.
     Noted,
-    /// It requests something unsupported or invalid, so the object is omitted.
+    /// This part of the file is unsupported or invalid, so its object is omitted.
     Rejected,
 }
 

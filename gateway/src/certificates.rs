@@ -29,7 +29,7 @@ pub(crate) struct Certificates {
     /// The sources from which `hosts` was built.
     host_sources: Mutex<Vec<Certificate>>,
     hosts: ArcSwap<CertificateIndex>,
-    /// The same for the certificates that users have added.
+    /// The sources from which the index of user-supplied certificates was built.
     own_sources: Mutex<Vec<Certificate>>,
     user_supplied: ArcSwap<CertificateIndex>,
     challenges: ArcSwap<CertificateIndex>,
@@ -40,7 +40,7 @@ pub(crate) struct Certificates {
 type KeyLoader = fn(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) -> Result<CertifiedKey>;
 
 impl Certificates {
-    /// Replaces all certificates. Unusable ones are logged and skipped.
+    /// Replaces all certificates. Unusable certificates are logged and skipped.
     pub(crate) fn replace(&self, certificates: &[Certificate]) {
         CertificateIndex::update(&self.hosts, &self.host_sources, certificates);
     }
@@ -101,7 +101,7 @@ impl CertificateIndex {
         }
     }
 
-    /// If a host has several certificates, the one that expires last is used.
+    /// Indexes certificates by hostname. If a host has several, the certificate that expires last is used.
     fn new(certificates: &[Certificate], load_key: KeyLoader) -> Self {
         let usable = certificates.iter().filter_map(|certificate| {
             let read = read(&certificate.pem, load_key);
@@ -187,7 +187,7 @@ fn load_challenge_key(
 /// Checks that a PEM file contains a certificate with a DNS name, and its private key.
 ///
 /// # Errors
-/// If gateways could not use it.
+/// If a gateway could not use the certificate or its key.
 pub fn check_key_pair(pem: &str) -> Result<()> {
     read(pem, load_key).map(drop)
 }
@@ -195,7 +195,7 @@ pub fn check_key_pair(pem: &str) -> Result<()> {
 /// The DNS names of a PEM certificate, including wildcards.
 ///
 /// # Errors
-/// If it cannot be parsed, or has no DNS name.
+/// If the certificate cannot be parsed, or has no DNS name.
 pub fn certificate_names(pem: &str) -> Result<Vec<String>> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
     let certificate =

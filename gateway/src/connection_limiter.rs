@@ -17,7 +17,7 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(180);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEPALIVE_PROBES: u32 = 4;
 /// The limit for unsent bytes in a socket (`TCP_NOTSENT_LOWAT`). By default, a socket becomes writable only when a
-/// third of its buffer has drained, so a slow client would look like a stalled one for minutes.
+/// third of its buffer has drained, so a slow client would appear stalled for minutes.
 const UNSENT_MAX: u32 = 128 << 10;
 
 /// The number of connections per client address.

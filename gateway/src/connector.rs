@@ -33,12 +33,12 @@ pub struct DaemonClient {
     socket_pool: Arc<SocketPool>,
     outage: Arc<Outage>,
     active_tasks: ActiveTasks,
-    /// How long a request that gets no socket from the pool waits for the daemon before it fails.
+    /// How long a request waits for the daemon to come back if the socket pool is empty.
     restart_timeout: Duration,
 }
 
-/// The times of the first and the last failed attempt to reach the daemon. All requests share them, since each is tried
-/// several times, and would otherwise restart its wait each time.
+/// The times of the first and last failed attempts to reach the daemon. Shared by all requests, so that retrying a
+/// request does not restart its timeout.
 #[derive(Debug, Default)]
 struct Outage(Mutex<Option<(Instant, Instant)>>);
 
@@ -138,7 +138,7 @@ impl Connector {
 }
 
 impl DaemonClient {
-    /// The daemon that listens at a socket.
+    /// Creates a client for the daemon that listens on `socket`.
     pub fn at(socket: impl Into<PathBuf>) -> Self {
         Self {
             socket: socket.into(),

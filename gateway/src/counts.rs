@@ -26,7 +26,7 @@ pub struct RequestCounts {
     pub latencies: [u64; LATENCIES_MS.len() + 1],
     /// The sum of all latencies, in microseconds.
     pub latency_us: u64,
-    /// The number of requests whose clients gave up before the response. They are in no class.
+    /// The number of requests that the client abandoned before the response. Not counted in any status class.
     #[serde(default)]
     pub aborted: u64,
 }
@@ -88,7 +88,7 @@ impl CounterRegistry {
         all.entry((service.to_owned(), version)).or_insert_with(new).clone()
     }
 
-    /// Drops the counters of all other services, and of the oldest versions.
+    /// Drops the counters of services that are not in `services`, and of each service's oldest versions.
     pub(crate) fn retain_services(&self, services: &BTreeSet<&str>) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|(service, _), _| services.contains(service.as_str()));

@@ -30,7 +30,7 @@ pub struct ConnectRequest {
 /// The request for unconnected sockets: also one line of JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SocketsRequest {
-    /// The number of the network.
+    /// The network's VNI.
     pub network: u32,
     /// The number of sockets.
     pub sockets: usize,

@@ -1,5 +1,5 @@
-//! Connections to tasks that were removed from the table. A draining task still acknowledges packets and may take its
-//! time. A task on a lost node does not, and its requests must time out sooner than they would for a daemon restart.
+//! Shortens the TCP timeout for tasks that were removed from the table. A draining task still acknowledges packets, so
+//! it is unaffected. A task on a lost node does not, so its requests fail sooner than the daemon restart timeout.
 
 use crate::table::{Table, Task};
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl, set_tcp_user_timeout};

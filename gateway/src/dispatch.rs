@@ -31,11 +31,11 @@ pub(crate) struct Client {
     /// The server name (SNI) for which the client received a certificate.
     pub(crate) server_name: Option<String>,
     pub(crate) activity: Arc<ConnectionActivity>,
-    /// The connection's permit, which a tunnel keeps.
+    /// The connection's permit. A tunnel holds it after an upgrade.
     pub(crate) permit: Arc<ConnectionPermit>,
 }
 
-/// Counts a request as aborted if it is dropped first, which happens when its client disconnects.
+/// Counts a request as aborted if dropped before the response is ready, which happens when the client disconnects.
 struct AbortGuard<'a>(Option<&'a Counters>);
 
 impl Gateway {
@@ -59,7 +59,7 @@ impl Gateway {
         line.log_on_completion(response, by, started, self.log.clone()).map(|body| body.boxed_unsync())
     }
 
-    /// The response of a route carries the counters of the service version that produced it.
+    /// Produces the response. A routed response carries the counters of the service version that served it.
     async fn respond(
         &self,
         view: &RoutingView,
@@ -131,7 +131,7 @@ impl Gateway {
         let authority = authority(request).filter(|_| !upgrade::is_proxy_connect(request));
         let authority = authority.ok_or_else(|| invalid("the request must have one Host header"))?;
         if request.headers().contains_key(TRANSFER_ENCODING) {
-            // Another server on the path may use the other length, which allows request smuggling.
+            // Reject ambiguous framing: servers that disagree about the body length allow request smuggling.
             if client.activity.has_content_length() {
                 return Err(invalid("the request has both Content-Length and Transfer-Encoding"));
             }
@@ -164,7 +164,7 @@ impl Gateway {
         let (mut head, body) = request.into_parts();
         let expects =
             head.headers.get(EXPECT).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-        // Only clients of HTTP/1.1 understand 100 Continue, so the others are not kept waiting.
+        // Only HTTP/1.1 clients wait for 100 Continue, so do not hold back the body for other versions.
         let expects = expects && head.version == Version::HTTP_11 && !body.is_end_stream();
         if !expects {
             head.headers.remove(EXPECT);

@@ -177,7 +177,7 @@ impl<'a> Exchange<'a> {
     }
 }
 
-/// Forwards a task's response. `guard`, such as its load guard, lives until the client has received the whole body.
+/// Forwards a task's response. `guard`, such as a load guard, is held until the client has received the whole body.
 pub(crate) fn forward_response(
     mut response: Response<Incoming>,
     guard: impl Unpin + Send + 'static,

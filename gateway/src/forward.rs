@@ -1,5 +1,4 @@
-//! Forwards a request to a task of its service. A request is retried only if no task can have received it, or if it is
-//! idempotent.
+//! Forwards a request to a task of its service. A request is retried only if it is idempotent or never reached a task.
 
 use crate::body::{Body, empty};
 use crate::connector::{UpstreamTarget, is_unreachable};
@@ -18,9 +17,9 @@ use tokio::time::{Instant, sleep};
 const ATTEMPTS_MAX: usize = 3;
 /// How long a request is retried while tasks are unreachable, measured from the first such failure.
 const UNREACHABLE_RETRY_PERIOD: Duration = Duration::from_secs(5);
-/// The same while connections time out, which also happens when a machine is only overloaded. Traefik waits as long.
+/// How long a request is retried while connections time out, as they can on an overloaded machine. Matches Traefik.
 const TIMEOUT_RETRY_PERIOD: Duration = Duration::from_secs(30);
-/// The connect timeout while there are other tasks to try. It then doubles with each attempt, up to the second value.
+/// The initial and maximum connect timeout while there are other tasks to try. It doubles with each attempt.
 const CONNECT_TIMEOUT: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
 /// The delay before a retry, once all tasks have been tried and the last one was unreachable.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -46,8 +45,8 @@ pub(crate) enum Failure {
 }
 
 impl Gateway {
-    /// Sends a request to a task of the service, trying the `preferred` one first. The request adds to the task's load
-    /// until the result is dropped.
+    /// Sends a request to a task of the service, trying the `preferred` task first. The request counts toward the
+    /// task's load until the result is dropped.
     pub(crate) async fn forward(
         &self,
         service: &Service,
@@ -66,7 +65,7 @@ impl Gateway {
             let service = service.filter(|_| target.port != 0).ok_or(Failure::NoTask)?;
             let number = self.random_number();
             let untried = preferred.take().or_else(|| service.choose_task(number, &tried));
-            // With a single task, only another connection is left to try.
+            // If every task has been tried, retry one of them on another connection.
             let task = untried.or_else(|| service.choose_task(number, &[])).ok_or(Failure::NoTask)?;
             if untried.is_some() {
                 tried.push(task.endpoint);

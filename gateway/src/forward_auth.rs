@@ -52,7 +52,7 @@ impl Exchange<'_> {
     }
 }
 
-/// Copies the selected headers. Those that the client has sent are removed in any case, or it could forge them.
+/// Copies the selected headers from the auth response. Client-supplied values are always removed, to prevent forgery.
 fn copy_headers(auth: &ForwardAuth, from: &HeaderMap, into: &mut HeaderMap) {
     let is_selected = |name: &str| {
         let is_listed =

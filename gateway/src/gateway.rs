@@ -1,4 +1,4 @@
-//! The state of a gateway: the view of its table, and everything that requests share.
+//! A gateway's shared state: the routing table, and everything else that requests share.
 
 use crate::certificates::Certificates;
 use crate::compress::Encoders;
@@ -49,7 +49,7 @@ impl Gateway {
         Self::with_log(connector, timeouts, Box::new(std::io::stderr()))
     }
 
-    /// A gateway without routes, with another output for its access log.
+    /// Creates a gateway without routes that writes its access log to `log`.
     pub fn with_log(connector: Connector, timeouts: ClientTimeouts, log: Box<dyn Write + Send>) -> Arc<Self> {
         Arc::new(Self {
             certificates: Arc::default(),

@@ -43,12 +43,12 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Whether `chunked` is the only transfer coding. Others would be lost with the header.
+/// Whether `chunked` is the only transfer coding. Other codings would be lost when `Transfer-Encoding` is stripped.
 pub(crate) fn is_only_chunked(headers: &HeaderMap) -> bool {
     headers.get_all(TRANSFER_ENCODING).iter().all(|coding| coding.as_bytes().eq_ignore_ascii_case(b"chunked"))
 }
 
-/// Joins the `Cookie` headers, of which HTTP/2 allows several, into the single one that HTTP/1 requires.
+/// Joins multiple `Cookie` headers, which HTTP/2 allows, into the single header that HTTP/1 requires.
 pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
     if cookies.len() > 1
@@ -76,15 +76,15 @@ pub(crate) fn set_session_cookie(headers: &mut HeaderMap, name: &str, value: &st
     }
 }
 
-/// Sets headers, or removes those with an empty value.
+/// Sets headers. An empty value removes the header.
 pub(crate) fn apply_header_changes(headers: &mut HeaderMap, changes: &BTreeMap<String, String>) {
     for (name, value) in changes {
         set(headers, name, value);
     }
 }
 
-/// Removes the headers whose names match. Many applications treat an underscore as a hyphen, so `X_Real_Ip` must not
-/// bypass a change of `X-Real-Ip`. `is_match` receives names with hyphens only.
+/// Removes the headers whose names match. Underscores are converted to hyphens before `is_match` is called, because
+/// many applications treat `X_Real_Ip` as `X-Real-Ip`.
 pub(crate) fn remove(headers: &mut HeaderMap, is_match: impl Fn(&str) -> bool) {
     let is_match = |name: &&HeaderName| match name.as_str() {
         name if name.contains('_') => is_match(&name.replace('_', "-")),

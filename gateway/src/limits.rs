@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 /// The maximum number of clients whose rates are tracked.
 const CLIENTS_MAX: usize = 100_000;
-/// The longest delay with which a request is admitted early instead of rejected, as in Traefik.
+/// A request over the rate limit is delayed instead of rejected if the wait is at most this long, as in Traefik.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// The counters, by the hash of the limit and the client.
@@ -21,16 +21,16 @@ pub(crate) struct Limiters {
     in_flight: Arc<Mutex<HashMap<u64, u32>>>,
 }
 
-/// A request that counts as in flight until this is dropped.
+/// A guard that counts a request as in flight until it is dropped.
 pub(crate) struct InFlight(Arc<Mutex<HashMap<u64, u32>>>, u64);
 
 impl Limiters {
-    /// Admits a request after the returned delay. The error is the time until the next one would be admitted.
+    /// Applies a rate limit. Returns the delay before the request can proceed, or `Err` with the time to retry after.
     pub(crate) fn admit(&self, key: impl Hash, interval: Duration, burst: u32) -> Result<Duration, Duration> {
         let (key, now) = (self.hasher.hash_one(key), Instant::now());
         let mut arrivals = self.arrivals.lock().unwrap_or_else(PoisonError::into_inner);
         if arrivals.len() >= CLIENTS_MAX {
-            // Evicts idle clients first, then active ones, so that eviction is rare even if all clients are active.
+            // Evict idle clients first, then also active clients, so that evictions stay rare even if all are active.
             let mut kept = 0;
             arrivals.retain(|_, arrival| {
                 kept += usize::from(*arrival > now);

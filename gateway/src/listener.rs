@@ -35,8 +35,8 @@ const STREAMS_MAX: u32 = 128;
 /// memory use of a connection.
 const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
 const SEND_BUFFER_BYTES: usize = 64 << 10;
-/// How long a gateway that is shutting down waits for a connection's first request, which may be in transit. Its table
-/// becomes stale meanwhile.
+/// How long a gateway that is shutting down waits for a new connection's first request. Kept short, because the
+/// gateway no longer receives table updates.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The grace period for closing a connection that has timed out.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ const MAINTENANCE_PAGE: &str = "<!doctype html><meta name=viewport content=\"wid
 /// The part of a middleware that applies to the response.
 pub(crate) enum ResponseStep<'a> {
     Headers(&'a HeaderChanges),
-    /// With the origin of the request.
+    /// Adds CORS headers for the request's origin.
     Cors(&'a Cors, String),
     Compress,
 }
@@ -143,7 +143,7 @@ impl<'a> Exchange<'a> {
         Ok(())
     }
 
-    /// Identifies the counter of this request's client.
+    /// The key of this client's counter for a limit.
     fn key<'k>(&'k self, limit: &'k Limit) -> (&'k str, &'k str, Option<IpAddr>, Vec<u8>) {
         let (address, text) = match &limit.key {
             ClientKey::Ip(strategy) => {
@@ -160,7 +160,7 @@ impl<'a> Exchange<'a> {
     }
 }
 
-/// A redirect. Methods with a body get the status that preserves it.
+/// Builds a redirect. Methods with a body get 307 or 308, which preserve the body.
 pub(crate) fn redirect(method: &Method, location: &str, is_permanent: bool) -> Response<Body> {
     let status = match (is_permanent, [Method::GET, Method::HEAD].contains(method)) {
         (true, true) => StatusCode::MOVED_PERMANENTLY,

@@ -6,7 +6,7 @@ use http::header::{FORWARDED, HeaderMap, HeaderName, HeaderValue};
 use rswarm_routes::{GatewaySettings, IpStrategy};
 use std::net::{IpAddr, SocketAddr};
 
-/// The addresses of the client and of each proxy, the client's first.
+/// The header that lists the client's address, followed by each proxy's address.
 const X_FORWARDED_FOR: &str = "x-forwarded-for";
 /// The client's address.
 const X_REAL_IP: &str = "x-real-ip";
@@ -36,7 +36,7 @@ pub(crate) struct Origin<'a> {
     client: IpAddr,
     /// The entries of `X-Forwarded-For` from a trusted proxy.
     forwarded: Vec<Option<IpAddr>>,
-    /// Whether the client uses TLS, perhaps only up to a trusted proxy.
+    /// Whether the client connected with TLS, either to this gateway or to a trusted proxy.
     pub(crate) is_tls: bool,
     pub(crate) host: &'a str,
 }

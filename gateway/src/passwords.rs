@@ -66,7 +66,7 @@ impl Passwords {
         }
         let queue = self.queue(&hash);
         let _queue_permit = queue.acquire().await.ok()?;
-        // A browser sends many requests at once, and one check is enough for them.
+        // Check the cache again: a browser sends many requests at once, and another may have just verified this.
         if self.is_cached(&cache_key) {
             return Some(user);
         }

@@ -30,7 +30,7 @@ enum ProxyHeader {
     Incomplete,
     /// The connection has no PROXY protocol header.
     Absent,
-    /// The header's length, and the client's address unless the connection is the proxy's own.
+    /// The header's length and the client's address. The address is `None` if the proxy itself opened the connection.
     Complete(usize, Option<SocketAddr>),
     /// The header is malformed.
     Malformed,

@@ -16,7 +16,7 @@ pub(crate) enum RequestLine {
 }
 
 impl RequestLine {
-    /// Scans the next bytes of the request. Returns their replacement if any need to be encoded.
+    /// Scans the next bytes of the request. Returns the encoded bytes, or `None` if nothing needs encoding.
     pub(crate) fn encode(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut start = 0;
         if *self == Self::Start {

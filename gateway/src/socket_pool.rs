@@ -32,7 +32,7 @@ pub(crate) struct SocketPool {
 /// The sockets of one network.
 #[derive(Debug)]
 struct NetworkSockets {
-    /// The gateway's address there, to which the sockets are bound.
+    /// The gateway's address on this network, to which the sockets are bound.
     address: Ipv4Addr,
     sockets: Vec<OwnedFd>,
 }
@@ -42,8 +42,8 @@ impl SocketPool {
         self.networks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tracks the networks of the table. Returns those on which the gateway's address has changed or was removed:
-    /// connections from the old address are dead.
+    /// Updates the networks from a new table. Returns the networks on which the gateway's address changed or was
+    /// removed, because connections from the old address are dead.
     pub(crate) fn update_networks(&self, table: &Table) -> BTreeSet<u32> {
         let of_services = table.services.iter().filter_map(|service| {
             let network = service.tasks.first()?.network;

@@ -44,9 +44,9 @@ pub struct Service {
     pub name: String,
     /// Its routes.
     pub routes: Vec<Route>,
-    /// The tasks that may get requests now.
+    /// The tasks that are currently eligible for requests.
     pub tasks: Vec<Task>,
-    /// The version of each task's spec, in the same order.
+    /// The spec version of each task, in the order of `tasks`.
     #[serde(default)]
     pub versions: Vec<u64>,
     /// The gateway's own address on the network of the tasks, if it has one.
@@ -57,16 +57,16 @@ pub struct Service {
 /// The network location of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Task {
-    /// The number of the network on which the task is reached.
+    /// The VNI of the network on which the task is reached.
     pub network: u32,
-    /// The task's address there.
+    /// The task's address on that network.
     pub address: Ipv4Addr,
 }
 
 /// A certificate with its key.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// The name of the secret that holds it, for messages.
+    /// The name of the secret that holds the certificate, for log messages.
     pub name: String,
     /// The certificate, its intermediates and its key, all in PEM.
     pub pem: String,

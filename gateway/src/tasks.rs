@@ -1,5 +1,5 @@
-//! The pool of connections to tasks. Idle connections are reused, but one that the task may be about to close is not
-//! used for requests that cannot be retried.
+//! The pool of connections to tasks. A non-retryable request only reuses a connection that has been idle briefly,
+//! because the task might be about to close an older connection.
 
 use crate::body::Body;
 use crate::connector::{Connector, Stream, UpstreamStream, UpstreamTarget};
@@ -15,12 +15,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long an idle connection is kept. Most servers close theirs after 65 s or more.
+/// How long an idle connection is kept. Most servers close idle connections after 65 s or more.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an idle connection is safe for requests that cannot be retried. Some servers close theirs after 5 s.
+/// The idle time up to which a non-retryable request can reuse a connection. Some servers close it after 5 s.
 const NON_RETRYABLE_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a connection that the daemon relays gets new requests. It closes when the daemon exits, and its
-/// replacement may be a direct one.
+/// How long a connection relayed by the daemon is reused. Kept short, because a relayed connection closes when the
+/// daemon exits, and a new connection might be direct.
 const RELAYED_LIFETIME: Duration = Duration::from_secs(10);
 /// The maximum number of idle connections per target. A single HTTP/2 client may need 128 at once, repeatedly.
 const IDLE_MAX: usize = 256;
@@ -37,7 +37,7 @@ pub(crate) struct ConnectionPool(Mutex<BTreeMap<UpstreamTarget, Vec<(Instant, Po
 /// An open connection.
 struct PooledConnection {
     sender: RequestSender,
-    /// When it stops being reused, if ever.
+    /// When the connection stops being reused; `None` for no limit.
     reusable_until: Option<Instant>,
 }
 
@@ -66,7 +66,7 @@ impl ConnectionPool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An idle connection, or a new one.
+    /// Returns an idle connection, or opens a new connection.
     pub(crate) async fn connect(
         self: &Arc<Self>,
         connector: &Connector,
@@ -124,7 +124,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Closes expired connections, and those to targets for which `is_active` returns false.
+    /// Closes expired connections, and connections to targets for which `is_active` returns `false`.
     pub(crate) fn sweep(&self, is_active: impl Fn(&UpstreamTarget) -> bool) {
         self.lock_connections().retain(|upstream, idle| {
             idle.retain(|(since, open)| match &open.sender {
@@ -188,7 +188,7 @@ impl Connection {
             RequestSender::Http2(mut sender) => sender.try_send_request(request).await.map_err(Box::new),
             RequestSender::Http1(mut sender) => {
                 let response = sender.try_send_request(request).await.map_err(Box::new)?;
-                // The connection can be reused once the response has been read, which a short one already has.
+                // The connection is reusable once the response has been read, which may already be true.
                 if sender.is_ready() {
                     idle.put(
                         upstream,

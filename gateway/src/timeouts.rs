@@ -21,9 +21,9 @@ pub struct ClientTimeouts {
     pub idle_timeout: Duration,
     /// From the first byte of a request to the end of its headers.
     pub header_timeout: Duration,
-    /// While the client sends a body.
+    /// The idle timeout while the client is sending a request body.
     pub body: Duration,
-    /// While the client does not read a response.
+    /// How long the client can go without reading a response.
     pub send: Duration,
 }
 
@@ -60,9 +60,9 @@ struct State {
     /// The bytes received since the headers started (HTTP/1 only).
     header: Vec<u8>,
     line: RequestLine,
-    /// The number of open request bodies and tunnels. While there is one, incoming bytes may not be headers.
+    /// The number of open request bodies and tunnels. While nonzero, incoming bytes are not assumed to be headers.
     open_bodies: usize,
-    /// The timeout for an unread response, if the last route has its own.
+    /// The last route's override of the send timeout, if any.
     send_timeout: Option<Duration>,
 }
 
@@ -126,10 +126,10 @@ impl ConnectionActivity {
         self.state().send_timeout = timeout;
     }
 
-    /// Records bytes from the client. Returns their replacement if they have a request target that needs encoding.
+    /// Records bytes from the client. Returns a percent-encoded copy if the request target needs encoding.
     fn record_read(&self, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut state = self.state();
-        // HTTP/2 clients also send control frames, and would never be considered idle.
+        // Reads do not count as activity on HTTP/2, or control frames would keep the connection from going idle.
         if state.requests > 0 || state.is_http2 {
             return None;
         }

@@ -1,5 +1,5 @@
-//! Upgraded connections, such as WebSockets. They are tied to their task, not to the table, so route changes do not
-//! affect them. Most are idle most of the time, and hold no buffer then.
+//! Tunnels for upgraded connections, such as WebSockets. A tunnel stays with its task when routes change. Most tunnels
+//! are usually idle, so an idle tunnel holds no buffer.
 
 use anyhow::Result;
 use bytes::{Buf as _, Bytes};

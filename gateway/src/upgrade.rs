@@ -14,7 +14,7 @@ pub(crate) struct Upgrade {
     protocol: HeaderValue,
     /// The client's side of the upgraded connection.
     pub(crate) client_side: OnUpgrade,
-    /// Whether that is a stream of an HTTP/2 connection.
+    /// Whether the client side is a stream of an HTTP/2 connection.
     pub(crate) is_stream: bool,
 }
 
@@ -23,8 +23,8 @@ pub(crate) fn is_proxy_connect(request: &Request<Incoming>) -> bool {
     request.method() == Method::CONNECT && request.extensions().get::<Protocol>().is_none()
 }
 
-/// Whether the client offers an upgrade to h2c. It stays on HTTP/1 if the offer is ignored. A task that accepted it
-/// would receive further requests that bypass the routes and their middlewares.
+/// Whether the client offers an upgrade to h2c. The offer is ignored, which keeps the client on HTTP/1: after an
+/// upgrade, requests would reach the task without passing routes and middlewares.
 fn offers_h2c(protocols: &HeaderValue) -> bool {
     let is_http =
         |name: &[u8]| name.trim_ascii().get(..3).is_some_and(|name| name.eq_ignore_ascii_case(b"h2c"));

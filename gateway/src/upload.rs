@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How long a body is held back for a task that does not respond to `Expect: 100-continue`. Go waits as long.
+/// How long a body is held back for a task that ignores `Expect: 100-continue`. Matches Go's HTTP client.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the rest of a rejected body is read. Stopping at once would reset the connection or the stream before the
 /// client has read the response.
@@ -37,7 +37,7 @@ pub(crate) struct Upload {
     pub(crate) idle_timeout: OnceLock<Duration>,
     /// Canceled when the task is ready for the body.
     pub(crate) body_requested: CancellationToken,
-    /// Canceled when no more of it will be sent.
+    /// Canceled when no more of the body will be sent.
     pub(crate) body_finished: CancellationToken,
 }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 #[derive(Default)]
 pub(crate) struct RoutingView {
     services: Vec<Service>,
-    /// Yields the index of a service, and of the route within it.
+    /// Maps a request to a service index and the index of a route within that service.
     router: Router<(usize, usize)>,
     challenge_responses: Vec<table::HttpChallenge>,
     pub(crate) settings: GatewaySettings,
@@ -43,7 +43,7 @@ pub(crate) struct Task {
     unreachable_at: Arc<Mutex<Option<Instant>>>,
 }
 
-/// How long other tasks are preferred to one that could not be reached.
+/// How long an unreachable task is avoided in favor of other tasks.
 const AVOID_PERIOD: Duration = Duration::from_secs(5);
 
 /// A guard that counts a request toward a task's load until it is dropped.
@@ -122,8 +122,8 @@ impl Service {
         self.tasks.iter().find(|task| task.sticky_token() == token)
     }
 
-    /// Selects a task by the power of two choices: of two that `number` picks, the one with fewer requests. Tasks in
-    /// `tried` are excluded.
+    /// Selects a task by the power of two choices: picks two tasks using the random `number`, and returns the less
+    /// loaded task. Tasks in `tried` are excluded.
     pub(crate) fn choose_task(&self, number: u64, tried: &[table::Task]) -> Option<&Task> {
         let free = self.tasks.iter().filter(|task| !tried.contains(&task.endpoint));
         let count = if tried.is_empty() { self.tasks.len() } else { free.clone().count() };

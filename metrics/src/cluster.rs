@@ -1,4 +1,4 @@
-//! Cluster metrics. Only the leader exports those of services, so that sums over all nodes count nothing twice.
+//! Cluster metrics. Only the leader exports service metrics, so that sums over all nodes count nothing twice.
 
 use super::text::{Kind, Labels, TextEncoder};
 use rswarm_control::legacy;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// The objects of the cluster, as its leader knows them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cluster {
-    /// The status with the problems.
+    /// The cluster status, including current problems.
     pub(super) status: pb::StatusResponse,
     pub(super) services: pb::ListServicesResponse,
     pub(super) tasks: Vec<pb::Task>,
@@ -23,7 +23,7 @@ struct TaskCounts {
     ready: u32,
     starting: u32,
     pending: u32,
-    /// Since when the oldest pending task has been waiting for a node, and why.
+    /// When the oldest pending task started waiting for a node, and why it is pending.
     oldest_pending: Option<(u64, Option<PendingReason>)>,
 }
 
@@ -161,7 +161,7 @@ impl Cluster {
     }
 }
 
-/// What a pending task lacks; `None` until the scheduler has tried to place it.
+/// Why a task is pending; `None` until the scheduler has tried to place it.
 fn pending_reason(task: &pb::Task) -> Option<PendingReason> {
     let stored = task.status.as_ref().and_then(|status| PendingReason::of(&status.pending_reason));
     stored.or_else(|| (!task.note.is_empty()).then(|| legacy::parse_pending_reason(&task.note)))

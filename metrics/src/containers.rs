@@ -135,7 +135,7 @@ pub(super) fn add(text: &mut TextEncoder, containers: &Containers, machine: &Mac
     add_states(text, containers);
 }
 
-/// Adds the machine's file systems. The share of each container would have to be measured file by file.
+/// Adds the machine's file system metrics. Per-container usage is omitted, because it would require a file walk.
 fn add_filesystems(text: &mut TextEncoder, root: &Labels, machine: &Machine) {
     type Amount = fn(&Filesystem) -> u64;
     let amounts: [(&str, &str, Amount); 2] = [

@@ -1,8 +1,8 @@
 //! Prometheus metrics for this node, its containers and its cluster. They use the names that existing dashboards
 //! expect, plus some that are specific to rswarm.
 //!
-//! Metrics are only collected on request. Each node reports its own, and the leader also reports the cluster's. This
-//! crate deliberately keeps no history.
+//! Metrics are only collected on request. Each node reports its own metrics, and the leader also reports cluster
+//! metrics. This crate deliberately keeps no history.
 
 mod cluster;
 mod containers;
@@ -72,12 +72,12 @@ impl Metrics {
         Self { socket, ..Self::default() }
     }
 
-    /// The metrics that this client may see.
+    /// Creates a collector that sees only what this client has permission to read.
     pub fn with_client(client: Client) -> Self {
         Self { client: OnceCell::new_with(Some(client)), ..Self::default() }
     }
 
-    /// The content type and the chunks of the metrics, or of the named part of them, in a format that `accept` allows.
+    /// Returns the content type and the chunks of the metrics, negotiated from `accept`. `part` can select a subset.
     pub async fn scrape(&self, accept: &str, part: &str) -> Result<(&'static str, Vec<String>), Error> {
         let invalid = || Error::new(Code::InvalidArgument, "invalid part: must be `containers` or `node`");
         let (part, format) =

@@ -60,7 +60,7 @@ async fn accept(addr: SocketAddr, daemon: PathBuf) {
     }
 }
 
-/// Listens as soon as the machine has the address, which may be later than the daemon's start.
+/// Binds the address, retrying until the machine has it; the address can be assigned after the daemon starts.
 async fn listen(addr: SocketAddr) -> TcpListener {
     let mut is_reported = false;
     loop {

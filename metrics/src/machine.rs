@@ -27,7 +27,7 @@ const MEMINFO_FIELDS: [&str; 9] = [
 /// A network device's counters, in the order that the kernel uses for both directions.
 const NETDEV_COUNTERS: [(&str, &str); 4] =
     [("bytes", "Bytes"), ("packets", "Packets"), ("errs", "Errors"), ("drop", "Dropped packets")];
-/// The index of the byte counter in this list.
+/// The index of the byte counter in `NETDEV_COUNTERS`.
 pub(super) const BYTES_COLUMN: usize = 0;
 
 /// A snapshot of the host's statistics.
@@ -241,7 +241,7 @@ impl Machine {
         ];
         for (name, help, amount) in amounts {
             let samples = self.filesystems.iter().flat_map(|system| {
-                // Exporters in containers see the root file system at another path, which dashboards look for.
+                // Also report `/` as `/rootfs`, the path that containerized exporters use and that dashboards expect.
                 let also = (system.path == "/").then_some("/rootfs");
                 let paths = [system.path.as_str()].into_iter().chain(also);
                 paths.map(move |path| {
@@ -324,7 +324,7 @@ fn is_partition(name: &str, disk: &str) -> bool {
     number.is_some_and(|number| number.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-/// The root file system, and the others on disks, each at its first path: `(device, path, type)`.
+/// The root file system and all disk-backed file systems, as `(device, first mount path, type)`.
 fn parse_mounts(mounts: &str) -> Vec<[&str; 3]> {
     let mut found: Vec<[&str; 3]> = Vec::new();
     for line in mounts.lines() {
@@ -333,7 +333,7 @@ fn parse_mounts(mounts: &str) -> Vec<[&str; 3]> {
             continue;
         };
         let is_new = found.iter().all(|[known, at, _]| *known != device && *at != path);
-        // Others may be network file systems, which hang while the network is down.
+        // Skip other mounts: they might be network file systems, which hang while the network is down.
         if is_new && (path == "/" || device.starts_with("/dev/")) {
             found.push([device, path, kind]);
         }

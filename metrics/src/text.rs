@@ -6,13 +6,13 @@ use std::mem;
 
 /// The size at which a chunk of the text is complete.
 const CHUNK_BYTES: usize = 256 << 10;
-/// The capacity of a chunk, whose last line exceeds that size.
+/// The buffer capacity of a chunk, with room for a last line that overshoots `CHUNK_BYTES`.
 const CHUNK_CAPACITY: usize = CHUNK_BYTES + CHUNK_BYTES / 8;
 
 /// The two exposition formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// The older one, which every client reads.
+    /// The original Prometheus text format, which every client supports.
     Prometheus,
     OpenMetrics,
 }
@@ -27,7 +27,7 @@ impl Format {
         if accept.split(',').any(is_open) { Self::OpenMetrics } else { Self::Prometheus }
     }
 
-    /// Prometheus rejects a response without a content type.
+    /// The format's content type. Prometheus rejects a response without a content type.
     pub(super) fn content_type(self) -> &'static str {
         match self {
             Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
@@ -48,7 +48,7 @@ pub(super) enum MetricSubset {
 }
 
 impl MetricSubset {
-    /// The part with this name; without a name, it is everything.
+    /// Parses a subset name. An empty name selects all metrics.
     pub(super) fn from_name(name: &str) -> Option<Self> {
         match name {
             "" => Some(Self::All),
@@ -75,11 +75,11 @@ pub(super) enum Kind {
     /// A monotonic counter, whose name ends in `_total`.
     Counter,
     Gauge,
-    /// A gauge that Docker gives the name of a counter.
+    /// A gauge whose Docker name looks like a counter's name.
     Untyped,
 }
 
-/// The labels of a sample, as they are written.
+/// The labels of a sample, already formatted for output.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Labels(String);
 
@@ -88,7 +88,7 @@ impl Labels {
         Self::default().with(name, value)
     }
 
-    /// The same labels and another one.
+    /// Adds a label.
     pub(super) fn with(mut self, name: &str, value: &str) -> Self {
         if !self.0.is_empty() {
             self.0.push(',');

@@ -1,5 +1,5 @@
-//! Hands over the listening sockets for DNS and published ports. An overlay that shuts down passes them to the next
-//! one, so that clients arriving in between are queued in the kernel instead of being refused.
+//! Hands over the listening sockets for DNS and published ports from a stopping overlay to its successor. Clients that
+//! connect in between are queued in the kernel instead of being refused.
 
 use std::{
     collections::BTreeMap,
@@ -10,13 +10,13 @@ use std::{
 
 use tokio_util::sync::CancellationToken;
 
-/// The sockets that an overlay leaves to the next one, by purpose.
+/// The sockets that an overlay hands over to its successor, keyed by purpose.
 pub type Sockets = BTreeMap<String, OwnedFd>;
 
-/// A socket that is not claimed by then is closed: its container has exited, or its port is no longer published.
+/// An inherited socket that stays unclaimed this long is closed: its container has exited, or its port was unpublished.
 pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The sockets inherited from the previous overlay, and later those handed over to the next one.
+/// Holds the sockets inherited from the previous overlay, and at shutdown the sockets for the next overlay.
 #[derive(Debug)]
 pub(crate) struct Handover {
     sockets: Mutex<Sockets>,
@@ -35,7 +35,7 @@ impl Handover {
         self.sockets.lock().unwrap_or_else(PoisonError::into_inner).remove(what).map(S::from)
     }
 
-    /// Hands `socket` over to the next overlay if this one is shutting down.
+    /// Hands `socket` over to the next overlay if the current overlay is shutting down.
     pub fn leave(&self, what: String, socket: &impl AsFd) {
         if !self.stop.is_cancelled() {
             return;

@@ -1,6 +1,6 @@
-//! Published ports: this node listens on each of them and selects a task. A TCP client's connection is relayed to one
-//! that the task's node opens from the client's own address (`tcp`). `udp` relays datagrams, `stream_header` defines
-//! the messages between nodes, and `measure` measures the throughput between two nodes.
+//! Published ports: this node listens on each port and selects a task. `tcp` relays a client's connection to the task's
+//! node, which connects to the task from the client's address. `udp` relays datagrams, `stream_header` defines the
+//! messages between nodes, and `measure` measures the throughput between two nodes.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -47,13 +47,13 @@ pub use self::{
     routed::{ReachError, RelayedStream, TaskConnection},
 };
 
-/// If no task has accepted by then, the client's connection is reset.
+/// How long to wait for any task to accept before resetting the client's connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a peer may take to send the first message on a stream.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The retry interval for a port that could not be bound.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The same, just after a listener was closed.
+/// The bind retry delay right after a listener was closed.
 const REBIND_DELAY: Duration = Duration::from_millis(50);
 /// The maximum number of concurrent connections through this node's published ports.
 const CONNECTIONS_MAX: usize = 16 << 10;
@@ -62,11 +62,10 @@ const DATAGRAM_BYTES: usize = 32 << 20;
 
 /// Connects to tasks on this node, from the network's namespace.
 pub trait Connect: Send + Sync + 'static {
-    /// Connects to `target` in `network`, if possible from `client`.
+    /// Connects to `target` in `network`, using `client` as the source address if possible.
     fn connect(&self, network: NetworkId, client: SocketAddr, target: SocketAddrV4) -> Connecting;
 
-    /// A non-blocking socket in `network`'s namespace that exchanges datagrams with `target`, if possible from
-    /// `client`.
+    /// A non-blocking UDP socket to `target` in `network`, using `client` as the source address if possible.
     fn connect_udp(
         &self,
         network: NetworkId,
@@ -74,7 +73,7 @@ pub trait Connect: Send + Sync + 'static {
         target: SocketAddrV4,
     ) -> io::Result<std::net::UdpSocket>;
 
-    /// Non-blocking sockets for connections to tasks in `network` from `own`, an address that this node has there.
+    /// Non-blocking sockets for connecting to tasks in `network`, bound to `own`, this node's address on that network.
     fn sockets(
         &self,
         network: NetworkId,
@@ -185,7 +184,7 @@ impl Ingress {
                 }
                 keep
             });
-            // A socket that was just closed may still block a new one for the same port.
+            // A socket that was just closed can briefly block a new bind to the same port.
             let retry = if listeners.len() < open { REBIND_DELAY } else { BIND_RETRY_INTERVAL };
             for published in &table.ports {
                 let state = states.entry((published.protocol, published.port)).or_insert(PortState::Open);
@@ -273,12 +272,12 @@ impl Ingress {
         *ports = states;
     }
 
-    /// Serves the streams other nodes open to tasks of this one.
+    /// Serves the streams that other nodes open to this node's tasks.
     async fn serve_peers(self: Arc<Self>, mut accept: IncomingStreams) {
         loop {
             let next = tokio::select! {
-                // A stream that arrives now is not rejected: when the connection closes, its node retries, here or at
-                // another node.
+                // Leave new streams unanswered instead of rejecting them: when the connection closes, the peer retries
+                // here or at another node.
                 () = self.closing.cancelled() => return self.stop.cancelled().await,
                 next = accept.recv() => next,
             };
@@ -332,7 +331,7 @@ impl Ingress {
         }
     }
 
-    /// A peer may reach the tasks of published and routed ports, and nothing else.
+    /// Whether the request targets a published or routed port. Peers are not allowed to reach anything else.
     fn is_published(&self, request: &Request) -> bool {
         let view = self.view.borrow();
         routed::is_routed_task(&view.table, request, &self.node)

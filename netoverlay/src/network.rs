@@ -4,8 +4,8 @@
 //! TUN [`TUN_NAME`] that leads to the other nodes: no bridge, no flooding. Everything is found by name, so a
 //! restarted daemon calls the same functions again, and only differences are changed.
 //!
-//! Netfilter calls block the caller: [`Network::render`] for about 10 ms (100 services, and a walk through the
-//! kernel's table of connections), so it belongs on a blocking thread.
+//! Netfilter calls block. [`Network::render`] takes about 10 ms for 100 services, including a conntrack scan, so call
+//! it on a blocking thread.
 
 use std::{
     collections::BTreeSet,
@@ -49,7 +49,7 @@ pub const TUN_NAME: &str = "ov0";
 
 /// Marks packets for sockets bound to a client's address; see [`Network::connect_from`].
 const TRANSPARENT_MARK: u32 = 1;
-/// The routing table that delivers such packets locally.
+/// The routing table that delivers packets with `TRANSPARENT_MARK` locally.
 const TRANSPARENT_TABLE: u32 = 100;
 /// The default routing table.
 const MAIN_TABLE: u32 = 254;
@@ -105,21 +105,21 @@ pub struct Attachment {
     pub link: String,
     /// The container's address.
     pub address: Ipv4Addr,
-    /// Whether the container's default route goes here: true for one of its networks.
+    /// Whether the container's default route uses this network. True for only one of a container's networks.
     pub default_route: bool,
 }
 
 /// The services of a network, as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backends {
-    /// Every virtual IP; one that is missing here is removed.
+    /// The complete list of virtual IPs. Any virtual IP not listed is removed.
     pub vips: Vec<Vip>,
     /// The access rules.
     pub policy: Policy,
     /// The ports that this node's gateway may reach, if it has an address here.
     pub gateway: Option<GatewayPorts>,
-    /// Whether the services were cached before a restart, so that newer ones may have been in effect. Connections
-    /// that have seen a reply then stay open.
+    /// Whether this list was cached before a restart, and so might be older than the rules in the kernel. If so,
+    /// connections that have seen a reply stay open.
     pub outdated: bool,
 }
 
@@ -140,7 +140,7 @@ pub struct Network {
     links: Links,
     nft: Nft,
     conntrack: Conntrack,
-    /// The services with which the tracked connections were last compared.
+    /// The services as of the last conntrack scan.
     last_swept: Mutex<Option<Backends>>,
     /// Whether there is a TUN.
     has_tun: bool,
@@ -198,9 +198,8 @@ impl Network {
         if let Err(error) = netns.set_sysctls(&[("net/netfilter/nf_conntrack_tcp_be_liberal", "1")]) {
             tracing::debug!(%error, "cannot make connection tracking liberal");
         }
-        // Clients that connect to a service thousands of times a second would fill the conntrack table, which all
-        // namespaces share, with closed connections, which it keeps for two minutes. Retransmissions arrive within a
-        // few seconds.
+        // Shorten the default of two minutes: thousands of connections per second would fill the conntrack table,
+        // which all namespaces share. Retransmissions arrive within a few seconds.
         if let Err(error) = netns.set_sysctls(&[("net/netfilter/nf_conntrack_tcp_timeout_time_wait", "10")]) {
             tracing::debug!(%error, "cannot shorten the tracking of closed connections");
         }
@@ -312,10 +311,14 @@ impl Network {
             .collect())
     }
 
-    /// Atomically applies the virtual IPs and the policy. Then deletes these conntrack entries: those to backends that
-    /// are gone; after a delay, those to draining backends that are UDP, which would never close, or unreplied; and
-    /// those that are no longer allowed, whose next packet is rejected. Call it on every change. Connections are
-    /// scanned only if some may have to be closed, and after [`Network::repair_settings`].
+    /// Atomically applies the virtual IPs and the policy. Call it on every change. It then deletes the conntrack
+    /// entries of:
+    ///
+    /// - connections to removed backends;
+    /// - after a delay, UDP flows (which never close) and unreplied connections to draining backends;
+    /// - connections that the policy no longer allows, so that their next packet is rejected.
+    ///
+    /// The conntrack table is scanned only if an entry might need deleting, and after [`Network::repair_settings`].
     pub fn render(&self, backends: &Backends) -> Result<Rendered> {
         let changed = self.nft.ensure_table(&filter::build_table(&self.spec, backends))?;
         let mut swept = self.last_swept.lock().unwrap_or_else(PoisonError::into_inner);
@@ -350,9 +353,8 @@ impl Network {
         }
     }
 
-    /// A nonblocking socket that exchanges datagrams with a container of this network from the client's own
-    /// address, so that the container sees the client. If another flow of the same client uses that address
-    /// here, the gateway's is used.
+    /// A nonblocking UDP socket to a container on this network, bound to the client's address so that the container
+    /// sees the client. Falls back to the network's gateway address if another flow already uses the client's address.
     ///
     /// Replies are routed back only if the container's default route points to this network.
     pub fn transparent_udp_socket(
@@ -378,9 +380,8 @@ impl Network {
         opened.map_err(io::Error::other)?
     }
 
-    /// Nonblocking sockets that connect to containers of this network from `own`, an address of this node's that no
-    /// container has. Like those of a container, they also reach other nodes, and no longer depend on the daemon.
-    /// Fails on a network that is local to this node.
+    /// Nonblocking sockets bound to `own`, this node's own address on the network. Like a container's sockets, they can
+    /// reach containers on any node and do not depend on the daemon. Fails on a network that is local to this node.
     pub fn gateway_sockets(&self, own: Ipv4Addr, count: usize) -> io::Result<Vec<std::net::TcpStream>> {
         if !self.has_tun {
             return Err(io::ErrorKind::NetworkUnreachable.into());
@@ -475,7 +476,7 @@ async fn open_tun(spec: &Spec, netns: &Netns, links: &Links) -> Result<Vec<Owned
     }
 }
 
-/// Whether this process is root of a user namespace only.
+/// Whether this process is root only inside a user namespace, not on the host.
 fn is_inside_user_namespace() -> bool {
     let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     !map.split_whitespace().eq(["0", "0", "4294967295"])

@@ -76,7 +76,7 @@ pub struct Config {
 pub struct AttachRequest {
     /// The container's ID, which is never reused on this node.
     pub sandbox: String,
-    /// Its networks, with its address in each. The first one that is not internal has its default route.
+    /// The container's networks and its address in each. The first non-internal network provides the default route.
     pub networks: Vec<(NetworkId, Ipv4Addr)>,
     /// The upstream DNS servers to use instead of the host's; empty for the host's.
     pub upstreams: Vec<SocketAddr>,
@@ -216,8 +216,8 @@ impl fmt::Debug for Call {
 }
 
 impl Overlay {
-    /// Starts the overlay inside the calling thread's network namespace, which has to be the one of all of the
-    /// runtime's threads. Nothing exists before [`Overlay::apply`].
+    /// Starts the overlay in the calling thread's network namespace, which all of the runtime's threads must share.
+    /// Nothing is created until [`Overlay::apply`].
     pub fn start(config: Config) -> Result<(Self, mpsc::UnboundedReceiver<Event>), StartError> {
         let host = Netns::current().map_err(|error| StartError::Thread(io::Error::other(error)))?;
         let node = config.mesh.node.clone();
@@ -378,9 +378,8 @@ impl Overlay {
         self.call(|reply| Call::Ended(endpoints, reply)).await?
     }
 
-    /// Removes the namespace of an exited container as soon as its addresses, `endpoints`, are released and its last
-    /// packets have had time to arrive. A container may be retained long after it exits while its addresses are
-    /// reassigned, and its namespace would keep responding for them.
+    /// Removes an exited container's namespace once its addresses (`endpoints`) are released and its last packets have
+    /// had time to arrive. Otherwise a retained container would keep responding for addresses that were reassigned.
     pub async fn retire_sandbox(
         &self,
         sandbox: &str,
@@ -468,14 +467,14 @@ impl Overlay {
         self.ingress.connect_routed(network, task).await
     }
 
-    /// Sockets with which this node's gateway can connect to tasks of a network by itself, also while no overlay runs.
-    /// Fails if it has no address there.
+    /// Sockets with which this node's gateway can connect to tasks directly, even while the overlay is stopped.
+    /// Fails if the gateway has no address on the network.
     pub fn gateway_sockets(&self, network: NetworkId, count: usize) -> io::Result<Vec<std::net::TcpStream>> {
         self.ingress.gateway_sockets(network, count)
     }
 
-    /// Waits, for at most `time_limit`, until all packets that other nodes' containers have already sent to this
-    /// node's have arrived. Does not wait for unresponsive nodes.
+    /// Waits up to `time_limit` for all packets in flight to this node's containers to arrive. Does not wait for
+    /// unresponsive nodes.
     pub async fn wait_for_in_flight(&self, time_limit: Duration) {
         let peers: BTreeSet<NodeId> = {
             let view = self.view.borrow();

@@ -36,7 +36,7 @@ mod upstream;
 
 /// The maximum number of concurrent upstream UDP queries per container.
 const FORWARDED_MAX: usize = 1024;
-/// The maximum number of its queued queries; more get SERVFAIL.
+/// The maximum number of queued queries per container; further queries get SERVFAIL.
 const QUEUED_MAX: usize = 1024;
 /// The maximum number of concurrent connections per container.
 const CONNECTIONS_MAX: usize = 16;
@@ -68,7 +68,7 @@ struct DnsServer {
 }
 
 impl Resolver {
-    /// The sockets on which the previous overlay has served a container.
+    /// The container's DNS sockets inherited from the previous overlay, if any.
     pub fn inherited_sockets(&self, container: &str) -> Option<DnsSockets> {
         let (udp, tcp) = handover_names(container);
         Some(DnsSockets { udp: self.handover.take(&udp)?, tcp: self.handover.take(&tcp)? })

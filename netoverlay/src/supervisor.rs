@@ -1,5 +1,5 @@
-//! Supervises the overlay's components: one that panics is restarted after a delay, while the others keep running.
-//! Recording the panic is left to the process.
+//! Supervises the overlay's components. A component that panics is restarted after a delay, while the rest keep
+//! running. The process's panic hook records the panic.
 
 use futures_util::FutureExt;
 use std::{

@@ -88,11 +88,11 @@ pub struct Network {
     pub subnet: Ipv4Addr,
     /// Length of the subnet's prefix in bits, at most 32.
     pub prefix: u8,
-    /// The address of each node's end of the network: gateway and DNS server.
+    /// The network's gateway and DNS server address, which is the same on every node.
     pub gateway: Ipv4Addr,
     /// The network's MTU, in bytes.
     pub mtu: u16,
-    /// Whether its containers are cut off from everything outside of their networks.
+    /// Whether the network is internal: its containers have no external connectivity.
     pub internal: bool,
     /// Whether its tasks accept only the connections that their services allow.
     pub isolated: bool,
@@ -114,7 +114,7 @@ impl Network {
     }
 }
 
-/// The service of endpoints that are nodes' [gateways](RoutedPort) rather than tasks. No service has this name.
+/// The reserved service name for endpoints that are nodes' [HTTP gateways](RoutedPort) rather than tasks.
 pub const GATEWAY_SERVICE: &str = "http.gateways";
 
 /// The address of one task in one network.
@@ -124,17 +124,17 @@ pub struct Endpoint {
     pub network: NetworkId,
     /// The task's address.
     pub address: Ipv4Addr,
-    /// The node it runs on.
+    /// The node on which the task runs.
     pub node: NodeId,
     /// Names of this task alone: `web.1`, its hostname, its container's name.
     pub names: Vec<String>,
-    /// Its service; `None` if that is not known. A task whose service is not listed in the network accepts no
-    /// new connections.
+    /// The task's service; `None` if unknown. A task whose service is not listed in the network accepts no new
+    /// connections.
     pub service: Option<Arc<str>>,
 }
 
 impl Endpoint {
-    /// The address of a task without names, whose service is not known.
+    /// Creates an endpoint with no names and no known service.
     pub fn new(network: NetworkId, address: impl Into<Ipv4Addr>, node: NodeId) -> Self {
         Self { network, address: address.into(), node, names: Vec::new(), service: None }
     }
@@ -149,7 +149,7 @@ pub struct Service {
     pub name: String,
     /// Its DNS aliases in this network.
     pub aliases: Vec<String>,
-    /// Its stack; may be empty. Its tasks resolve names in this stack before those in others.
+    /// The service's stack, or empty. The service's tasks prefer names in this stack to names in other stacks.
     pub stack: String,
     /// Its virtual IP; `None` for a service whose name resolves to its tasks' addresses.
     pub vip: Option<Ipv4Addr>,
@@ -157,7 +157,7 @@ pub struct Service {
     pub client_affinity: bool,
     /// Addresses of the tasks that take new connections now.
     pub backends: Vec<Ipv4Addr>,
-    /// Addresses of the tasks that keep the TCP connections they have, and take no new ones.
+    /// Addresses of the tasks that keep their existing TCP connections but get no new connections.
     pub draining: Vec<Ipv4Addr>,
     /// The services that may connect to its tasks.
     pub access: Access,
@@ -195,7 +195,7 @@ pub enum Access {
 pub struct AllowRule {
     /// The service whose tasks may connect.
     pub service: Arc<str>,
-    /// The only port they may connect to; `None` allows all ports and protocols.
+    /// The only allowed destination port; `None` allows all ports and protocols.
     pub port: Option<(Protocol, u16)>,
 }
 
@@ -220,7 +220,7 @@ impl fmt::Display for Protocol {
 /// A task behind a published port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backend {
-    /// The node it runs on.
+    /// The node on which the task runs.
     pub node: NodeId,
     /// Its address in the port's network.
     pub address: Ipv4Addr,
@@ -235,7 +235,7 @@ pub struct PublishedPort {
     pub host_ip: Option<IpAddr>,
     /// Its protocol.
     pub protocol: Protocol,
-    /// The service it belongs to, for messages.
+    /// The name of the port's service, for log messages.
     pub service: String,
     /// The network through which the tasks are reached.
     pub network: NetworkId,
@@ -250,7 +250,7 @@ pub struct PublishedPort {
 }
 
 impl PublishedPort {
-    /// The key that distinguishes the port from others of its protocol.
+    /// The key that identifies this port among the published ports of the same protocol.
     pub fn binding(&self) -> Binding {
         Binding { port: self.port, host_ip: self.host_ip }
     }
@@ -284,13 +284,13 @@ pub const CACHED_GENERATION: u64 = 0;
 pub struct Table {
     /// Increases with every change; a table older than the current one is rejected.
     pub generation: u64,
-    /// All nodes of the cluster, this one among them.
+    /// All nodes of the cluster, including this node.
     pub nodes: Vec<Node>,
     /// The networks this node needs.
     pub networks: Vec<Network>,
-    /// All endpoints in them.
+    /// All endpoints in these networks.
     pub endpoints: Vec<Endpoint>,
-    /// All services in them.
+    /// All services in these networks.
     pub services: Vec<Service>,
     /// All published ports.
     pub ports: Vec<PublishedPort>,
@@ -307,7 +307,7 @@ pub enum InvalidTable {
         /// A description of the duplicate entry.
         what: String,
     },
-    /// An entry refers to another that is not listed.
+    /// An entry refers to an entry that is not in the table.
     #[error("the overlay's table names {what}, but does not list it")]
     Missing {
         /// A description of the missing entry.
@@ -332,8 +332,7 @@ pub enum InvalidTable {
 }
 
 impl Table {
-    /// Checks that every entry points to a listed one, that no address has two owners, and that addresses lie
-    /// in their network.
+    /// Checks that all references resolve, that no address has two owners, and that every address is in its subnet.
     pub fn check(&self) -> Result<(), InvalidTable> {
         let twice = |fresh: bool, what: &dyn Fn() -> String| {
             if fresh { Ok(()) } else { Err(InvalidTable::Twice { what: what() }) }

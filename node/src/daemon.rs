@@ -26,8 +26,8 @@ const SOCKET_QUEUE: usize = 64;
 pub fn run(flags: Flags, socket: PathBuf) -> ExitCode {
     rswarm::telemetry::init();
     let run = || -> Result<()> {
-        // The process that starts the daemon may block signals, and the daemon inherits that: SIGTERM would
-        // not arrive. Threads inherit it too, so signals are unblocked before any thread starts.
+        // Unblock all signals before any thread starts: a signal mask inherited from the parent process could block
+        // SIGTERM, and threads inherit the mask too.
         nix::sys::signal::SigSet::empty().thread_set_mask().context("cannot unblock signals")?;
         let config = Config::new(flags, Some(socket))?;
         let port = tls_port(&config)?;

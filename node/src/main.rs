@@ -59,7 +59,7 @@ enum Command {
 fn main() -> ExitCode {
     rswarm_containers::name_service::use_built_in();
     rswarm_proto::build_commit::set(env!("RSWARM_BUILD_COMMIT"));
-    // A lab's processes change namespaces, which only a single-threaded process may do, so this comes first.
+    // This must run before any thread starts, because lab processes change namespaces, which requires a single thread.
     let dispatched = rswarm_chaos::lab::dispatch().or_else(rswarm::handover::dispatch);
     let dispatched = dispatched.or_else(rswarm_demo::stamp::dispatch).or_else(bench::exec::floor::dispatch);
     let dispatched = dispatched.or_else(rswarm::gateway::process::dispatch).or_else(bench::gateway::dispatch);

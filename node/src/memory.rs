@@ -2,9 +2,9 @@
 
 use mimalloc::MiMalloc;
 
-/// A manager's many threads allocate and free small objects. With the C library's allocator, above all when
-/// linked statically, that makes up a sixth of the replicated log's cost. mimalloc is built without huge
-/// pages, which would double the memory of an idle daemon.
+/// mimalloc, because a manager's many threads allocate many small objects. With libc's allocator, especially in a
+/// static build, allocation is a sixth of the Raft log's CPU cost. mimalloc is built without huge pages, which would
+/// double the memory of an idle daemon.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

@@ -1,4 +1,4 @@
-//! The formats of the packages: a compressed tar archive, and Debian's `ar` archive around two of them.
+//! The package formats: a compressed tar archive, and Debian's `ar` archive, which wraps two such tar archives.
 
 use crate::{Target, VERSION};
 use flate2::Compression;

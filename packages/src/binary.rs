@@ -1,4 +1,4 @@
-//! The binary to package: checks that it is the right one, and runs it to generate completions and man pages.
+//! The binary to package: verifies its version and target, and runs it to generate completions and man pages.
 
 use crate::toolchain::command_output;
 use crate::{Target, VERSION, read};
@@ -42,7 +42,7 @@ impl Binary {
     }
 
     pub fn commit(&self) -> Result<String> {
-        // `version` also queries the daemon, and one that runs on this machine is none of our business.
+        // Use an empty directory, so that `version` does not query a daemon running on this machine.
         let empty = tempfile::tempdir()?;
         let mut command = self.command();
         command.arg("--socket").arg(empty.path().join("none.sock"));

@@ -1,7 +1,7 @@
 //! The crates that are linked into the binary.
 //!
-//! `cargo tree` selects them, because the graph of `cargo metadata` includes what the features of tests and of other
-//! workspace members pull in. `cargo metadata` supplies the details.
+//! The list comes from `cargo tree`, because `cargo metadata` also includes crates pulled in by tests and by other
+//! workspace members. `cargo metadata` supplies each crate's details.
 
 use crate::Target;
 use crate::toolchain::{cargo, command_output};
@@ -27,7 +27,7 @@ pub(crate) struct Crate {
 }
 
 impl Crate {
-    /// Whether it comes from outside this repository.
+    /// Whether the crate comes from outside this repository.
     pub fn is_third_party(&self) -> bool {
         self.source.is_some()
     }

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const LICENSE: &str = include_str!("../../LICENSE");
 const UNIT: &str = include_str!("../../node/systemd/rswarm.service");
-/// The binary's path in the unit, which is also where the tarball installs it.
+/// The binary's path in the systemd unit, which is also where the tarball installs it.
 const UNIT_BINARY: &str = "/usr/local/bin/rswarm";
 
 /// The files of a release for one architecture.

@@ -17,7 +17,7 @@ const LGPL_PATHS: [&str; 3] = [
 /// Where distributions keep the copyright notices of glibc's parts, if they do.
 const GLIBC_COPYRIGHT_PATHS: [&str; 2] =
     ["/usr/share/doc/libc6/copyright", "/usr/share/licenses/glibc/LICENSES"];
-/// How the names of license files and directories start, in lowercase.
+/// The lowercase name prefixes of license files and directories.
 const LICENSE_NAMES: [&str; 6] = ["license", "licence", "unlicense", "copying", "copyright", "notice"];
 
 /// The text of `THIRD-PARTY-NOTICES`.

@@ -19,7 +19,7 @@ impl Target {
     /// This machine's architecture.
     ///
     /// # Errors
-    /// If rswarm is not released for it.
+    /// If rswarm is not released for this architecture.
     pub fn host() -> Result<Self> {
         let host = std::env::consts::ARCH;
         let found = Self::ALL.into_iter().find(|target| target.name() == host);

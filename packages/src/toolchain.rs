@@ -7,10 +7,10 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// A static binary relocates itself with glibc's code, and crashes at startup if that does not know `DT_RELR`.
+/// The first glibc version that supports `DT_RELR`. With an older glibc, a static binary using it crashes at startup.
 const GLIBC_WITH_PACKED_RELOCATIONS: (u32, u32) = (2, 36);
 
-/// What builds the binary for a target.
+/// The toolchain that builds the binary for a target.
 #[derive(Debug)]
 pub struct Toolchain {
     pub(crate) target: Target,
@@ -25,7 +25,7 @@ impl Toolchain {
     /// Queries `rustc` and the target's C compiler.
     ///
     /// # Errors
-    /// If one of them is missing, or the C library is not glibc.
+    /// If either compiler is missing, or the C library is not glibc.
     pub fn detect(target: Target) -> Result<Self> {
         let rustc = |args: &[&str]| {
             let rustc = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());

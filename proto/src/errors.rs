@@ -16,7 +16,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The error for this reason. `details` continues its message.
+    /// Builds the gRPC error for this reason, with `details` appended to the standard message.
     pub fn status(self, details: &str) -> Status {
         let (code, prefix) = self.wire_form();
         let mut status = Status::failed_precondition(format!("{prefix}{details}"));
@@ -24,7 +24,7 @@ impl Reason {
         status
     }
 
-    /// The reason of an error, if it has one that this version knows.
+    /// The reason code of an error; `None` if it has none or the code is unknown to this version.
     pub fn from_status(status: &Status) -> Option<Self> {
         [Self::NoCluster, Self::NotManager].into_iter().find(|reason| {
             let (code, prefix) = reason.wire_form();
@@ -35,7 +35,7 @@ impl Reason {
         })
     }
 
-    /// The code and message prefix. Up to feature level 6, only the prefix is sent and recognized, so it cannot change.
+    /// The reason code and message prefix. The prefix must not change: feature levels up to 6 match on it alone.
     fn wire_form(self) -> (&'static str, &'static str) {
         match self {
             Self::NoCluster => ("no-cluster", "this node is not part of a cluster"),
@@ -44,7 +44,7 @@ impl Reason {
     }
 }
 
-/// An error with its causes on one line. A cause that its predecessor's text already contains is left out.
+/// Formats an error and its causes on one line, skipping any cause whose text is already in the previous message.
 pub fn message(error: &anyhow::Error) -> String {
     let mut chain: Vec<String> = Vec::new();
     for cause in error.chain().map(ToString::to_string) {

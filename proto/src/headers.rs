@@ -21,8 +21,7 @@ pub const STALE: &str = "rswarm-stale";
 pub const MASKED: &str = "rswarm-masked";
 /// Response header: the index of the last entry in the state.
 const INDEX_HEADER: &str = "rswarm-stale-index";
-/// Response header: for how many milliseconds the state has not been confirmed as current. Absent if
-/// it never was.
+/// Response header: the milliseconds since the state was last confirmed as current. Absent if it never was.
 const STALENESS_MS: &str = "rswarm-stale-unheard-ms";
 
 /// Calls that only read the state. Any manager serves them.
@@ -56,8 +55,8 @@ pub fn is_open_to_workers(path: &str) -> bool {
 pub struct Age {
     /// The index of the last entry in the state.
     pub index: u64,
-    /// How long the state has not been confirmed as the newest: by the leader on a follower, or by a majority
-    /// on the leader. `None` if it never was since the daemon started.
+    /// The time since the state was last confirmed as current: by the leader on a follower, or by a majority on the
+    /// leader. `None` if that has not happened since the daemon started.
     pub staleness: Option<Duration>,
 }
 

@@ -31,7 +31,7 @@ pub mod etcd {
     tonic::include_proto!("etcdserverpb");
 }
 
-/// The position of a cluster's epoch (`incarnation` in messages) in the sequence of forced restarts, from 1.
+/// The 1-based sequence number of a cluster epoch (called `incarnation` in messages). Each forced restart raises it.
 pub fn epoch_number(epoch: u64) -> u64 {
     (epoch >> 32) + 1
 }

@@ -18,8 +18,8 @@ pub fn is_plan(path: &str) -> bool {
     PLAN_METHODS.contains(&path)
 }
 
-/// The feature level that the call with this path and body needs. An invalid request needs none, because the leader
-/// explains what is wrong with it.
+/// The feature level required by the call with this path and body. An invalid request requires no level, so that it
+/// reaches the leader and gets a proper error.
 pub fn required_level(path: &str, body: &[u8]) -> u32 {
     let is_plain = body.first() == Some(&0);
     let message = body.get(GRPC_PREFIX_LEN..).filter(|_| is_plain).unwrap_or_default();

@@ -7,7 +7,7 @@ use std::io::{self, Read};
 /// The size in bytes at which a batch is sent.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Collects small blobs in one message, and splits large ones.
+/// Batches small blobs into one message, and splits large blobs across messages.
 pub struct Batcher<S> {
     send: S,
     chunks: Vec<Chunk>,

@@ -1,13 +1,13 @@
 //! Size-based log compaction. openraft compacts by entry count, but a thousand entries may take a kilobyte or a
 //! gigabyte.
 //!
-//! Above [`Config::log_bytes_max`](crate::Config::log_bytes_max), entries that a snapshot covers are purged. The newest
-//! ones, up to half that size, are retained for followers that lag slightly. If most entries are not covered, a new
-//! snapshot is taken. That writes the whole state, so it is done only if the new entries amount to at least a quarter
-//! of the last snapshot's size.
+//! Above [`Config::log_bytes_max`](crate::Config::log_bytes_max), entries that are already in a snapshot are purged.
+//! The newest entries, up to half that size, are kept for slightly lagging followers. If most entries are newer than
+//! the snapshot, a new snapshot is taken. A snapshot writes the whole state, so this happens only if the new entries
+//! amount to at least a quarter of the last snapshot's size.
 //!
 //! Once the log is idle, [`Config::quiet_bytes_max`](crate::Config::quiet_bytes_max) is the limit instead: entries are
-//! held in memory, and an idle manager should not retain those from its peak load.
+//! held in memory, and an idle manager should not keep the entries from its peak load.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::Status;
 use crate::engine::Core;
 
-/// Maximum number of covered entries that are kept when the log is large.
+/// Maximum number of already snapshotted entries that are kept when the log is large.
 const LARGE_LOG_RETAINED_MAX: u64 = 1000;
 
 /// Compacts the log early while its entries, which are all in memory, are too large. Runs as a task.

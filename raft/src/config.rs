@@ -19,16 +19,16 @@ pub struct Config {
     pub id: RaftId,
     /// The cluster of this manager.
     pub cluster: ClusterTag,
-    /// The latest known cluster epoch. A log of an earlier one is rejected; a log of a later one
-    /// is accepted. Default [`ClusterEpoch::FIRST`].
+    /// The latest known cluster epoch. A log from an earlier epoch is rejected; a log from a later epoch is accepted.
+    /// Default [`ClusterEpoch::FIRST`].
     pub epoch: ClusterEpoch,
     /// Interval of a leader's heartbeats. Default 100 ms.
     pub heartbeat_interval: Duration,
     /// Minimum time that a follower waits after its leader's lease has ended before it stands for election.
     /// Default 200 ms.
     pub election_min: Duration,
-    /// Maximum of that time, and the length of the lease. Default 400 ms. Replacing a lost leader takes
-    /// between `election_max + election_min` and twice `election_max`.
+    /// Maximum time that a follower waits before it stands for election, and also the length of the leader's lease.
+    /// Default 400 ms. Replacing a lost leader takes between `election_max + election_min` and twice `election_max`.
     pub election_max: Duration,
     /// Number of entries after which a snapshot is taken. Default 50,000.
     pub snapshot_after_entries: u64,
@@ -36,15 +36,15 @@ pub struct Config {
     /// slightly behind. Default 10 000. Smaller values are for tests, since they make an open bug of openraft
     /// more likely: an apply that was queued behind a purge finds its entry gone.
     pub keep_entries: u64,
-    /// Total size of the commands in the log, all of which are in memory, above which a snapshot is taken early. The
-    /// newest 1000 entries that it covers are retained, or fewer if they exceed half this size. If a quarter of the
-    /// last snapshot is larger than this, that is the limit instead. Default 32 MiB.
+    /// Total size of the in-memory log entries above which a snapshot is taken early. The newest 1000 snapshotted
+    /// entries are kept, or fewer if they exceed half this size. The effective limit is at least a quarter of the last
+    /// snapshot's size. Default 32 MiB.
     pub log_bytes_max: u64,
     /// Time without a new entry after which the log is quiet. Default 30 s.
     pub quiet_after: Duration,
-    /// As `log_bytes_max`, for a quiet log. Default 4 MiB.
+    /// Replaces `log_bytes_max` while the log is quiet. Default 4 MiB.
     pub quiet_bytes_max: u64,
-    /// Size of a segment of the log, 64 KiB to 1 GiB; one is prepared in advance. Default 16 MiB.
+    /// Size of a log segment, 64 KiB to 1 GiB. The next segment is preallocated. Default 16 MiB.
     pub segment_bytes: u64,
     /// Time after which a proposal or a read is abandoned, with an unknown outcome. Default 5 s.
     pub request_timeout: Duration,
@@ -54,8 +54,8 @@ pub struct Config {
     pub append_timeout: Duration,
     /// Time without progress after which sending a snapshot to a follower is abandoned. Default 30 s.
     pub snapshot_timeout: Duration,
-    /// Time for which the applied index may stay behind the committed one without moving, before
-    /// [`crate::Status::stalled`] is set. Default 5 s.
+    /// How long the applied index can be stuck behind the commit index before [`crate::Status::stalled`] is set.
+    /// Default 5 s.
     pub stall_timeout: Duration,
     /// The simulated parts.
     #[cfg(feature = "sim")]
@@ -152,8 +152,8 @@ impl Config {
             // otherwise suppress an election.
             quorum_loss_probe_interval: Some(2 * election_max + election_max / 2),
             enable_pre_vote: Some(true),
-            // Otherwise a leader that restarts at once, with a disk slower than its followers', could
-            // continue to lead with a log shorter than what it had committed.
+            // Disabled, because a quickly restarted leader whose disk is slower than its followers' disks could resume
+            // leading with committed entries missing from its own log.
             enable_leader_restore: Some(false),
             backoff: "20ms 40ms ...500ms".into(),
             ..openraft::Config::default()

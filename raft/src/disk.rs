@@ -14,7 +14,7 @@ use crate::RaftId;
 pub struct DiskStatus {
     /// Whether there is no space for the next segment of the log.
     pub full: bool,
-    /// Duration of the current sync so far.
+    /// How long the sync in progress has been running.
     pub current_sync: Duration,
     /// Median duration of the last syncs.
     pub median_sync: Duration,
@@ -31,16 +31,16 @@ pub struct DiskFull {
 
 /// A leader transfers leadership if a sync takes longer than this.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
-/// Median below which a leader's disk is fast enough, however fast others are.
+/// A leader whose median sync time is below this never transfers leadership for speed, however fast other disks are.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(50);
 /// Factor by which another disk must be faster to justify a change of leader.
 const SPEEDUP_MIN: u32 = 4;
 /// Minimum time as leader before transferring leadership because of a slow disk.
 const TENURE_MIN: Duration = Duration::from_secs(10);
 
-/// The manager to which a leader should transfer leadership, after leading for `led`. `others` are the responsive
-/// voters. The successor has no reason to transfer it back: its disk has space, is not stalled, and is much faster
-/// if slowness is the reason.
+/// Chooses the manager to transfer leadership to. `led` is the time spent as leader, and `others` are the responsive
+/// voters. To avoid a transfer back, the successor's disk must have space, must not be stalled, and must be much faster
+/// if speed is the reason.
 pub(crate) fn choose_successor(
     mine: DiskStatus,
     others: &BTreeMap<RaftId, DiskStatus>,
@@ -98,7 +98,7 @@ impl DiskGauge {
         }
     }
 
-    /// The directory that lacks space, if it does.
+    /// The directory and the space it needs, if the disk is full.
     pub(crate) fn full(&self) -> Option<DiskFull> {
         self.lock_reading().full.clone()
     }

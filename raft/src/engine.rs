@@ -42,7 +42,7 @@ pub(crate) struct Core {
     pub(crate) status_sender: Arc<watch::Sender<Status>>,
     /// Locked during a change of membership.
     pub(crate) membership_lock: tokio::sync::Mutex<()>,
-    /// The index of the last entry applied here; ahead of the status.
+    /// The index of the last locally applied entry. Updated earlier than the index in the status.
     pub(crate) applied: watch::Receiver<u64>,
     pub(crate) proposals: Semaphore,
     pub(crate) store: LogStore,
@@ -116,8 +116,7 @@ impl Core {
         }
     }
 
-    /// Without space for the log, waits for another manager to take over leadership. If none can, proposals
-    /// are rejected.
+    /// If the disk is full, waits for another manager to take over leadership. Fails if no manager can.
     async fn ensure_disk_space(&self) -> Result<(), ProposeError> {
         let full = || self.disk_full().filter(|_| self.status.borrow().is_leader());
         if full().is_none() {
@@ -149,7 +148,7 @@ impl Core {
         voters.map(|id| (id, disks.get(&id).copied().unwrap_or_default())).collect()
     }
 
-    /// Whether this leader has had no response from a quorum for so long that a timely one is unlikely.
+    /// Whether this leader has gone so long without a response from a quorum that a request would likely time out.
     fn quorum_is_lost(&self) -> bool {
         let metrics = self.raft.metrics().current();
         let max_wait = self.config.quorum_timeout();
@@ -158,8 +157,8 @@ impl Core {
         silent && metrics.state.is_leader() && metrics.membership_config.voter_ids().count() > 1
     }
 
-    /// The error of a proposal after the log has stopped. If that was before the proposal, nothing was
-    /// proposed; otherwise the outcome is unknown.
+    /// The error for a proposal when the log has stopped. If the log stopped first, nothing was proposed; otherwise the
+    /// outcome is unknown.
     fn stopped_error(&self, error: impl Display) -> ProposeError {
         match self.status.borrow().role {
             Role::Stopped => ProposeError::Stopped(error.to_string()),

@@ -12,8 +12,8 @@ use crate::{ClusterEpoch, ClusterTag, DiskFull, Member, RaftId};
 pub enum OpenError {
     #[error("{} is in use by another process; stop that one first", dir.display())]
     Busy { dir: PathBuf },
-    /// A file's content differs from what was written and synced, or a file is missing. The manager must not
-    /// continue under its [`RaftId`]: after a wipe, it may join under a new one.
+    /// A file is missing, or differs from what was written and synced. The manager must not continue under its
+    /// [`RaftId`], but can rejoin with a new ID after its directory is wiped.
     #[error("{} is corrupt at byte {offset}: {what}", file.display())]
     Damaged { file: PathBuf, offset: u64, what: &'static str },
     #[error("{} belongs to manager {id} of cluster {cluster}; give this manager a directory of its own", file.display())]
@@ -67,8 +67,7 @@ pub enum ProposeError {
     /// command again.
     #[error("it is not known whether the command was committed: {0}")]
     Unknown(String),
-    /// This manager leads, there is no space for its log, and no other manager can lead. The command is not in
-    /// the log.
+    /// This manager is the leader, its disk is full, and no other manager can take over. The command is not in the log.
     #[error("no space left in {} for the manager's log, which needs {} MiB more", .0.dir.display(), .0.needed_bytes >> 20)]
     Full(DiskFull),
     #[error("the command is too large: {bytes} bytes (maximum {})", crate::COMMAND_BYTES_MAX)]

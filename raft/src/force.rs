@@ -1,5 +1,4 @@
-//! Recovery from a lost quorum: a surviving manager starts a new cluster epoch, alone, with its
-//! own state.
+//! Recovery from quorum loss: a surviving manager starts a new cluster epoch from its own state, as the only member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +13,10 @@ use crate::storage::{Dir, Identity};
 use crate::types::{Entry, LogId, Membership, Payload, Vote};
 use crate::{ClusterEpoch, Config, Member, OpenError};
 
-/// Makes the manager whose log is in [`Config::dir`] the only member of the cluster's next epoch, and returns that
-/// epoch. The log must be closed. All its entries are kept, even those not known to be committed, since the other
-/// managers may have acknowledged them. The other managers are no longer members, and their messages are rejected
-/// from now on. `tail` is random. Blocks.
+/// Starts the next cluster epoch with the manager whose log is in [`Config::dir`] as its only member, and returns the
+/// epoch. The log must be closed. All entries are kept, even those not known to be committed, since other managers
+/// might have acknowledged them. Messages from the former members are rejected from now on. `tail` is the random half
+/// of the new epoch. This function blocks.
 ///
 /// The change is one synced record, so a crash leaves either the old epoch or the new one.
 /// [`Config::epoch`] need not be raised before the log is opened again.

@@ -164,7 +164,7 @@ impl TryFrom<StoredMembershipPb> for StoredMembership {
 pub(crate) struct EntryPb {
     #[prost(message, required, tag = "1")]
     id: LogIdPb,
-    /// An entry with neither of the two following fields is blank.
+    /// The command. An entry with neither a command nor a membership is a blank entry.
     #[prost(bytes = "bytes", optional, tag = "2")]
     command: Option<Bytes>,
     #[prost(message, optional, tag = "3")]

@@ -19,8 +19,8 @@ const TERM: u64 = 1;
 /// Creates a log in [`Config::dir`], where none may exist. Its first `index` entries are already compacted
 /// into `state`, and `me` is the only member. Its cluster epoch is [`Config::epoch`]. Blocks.
 ///
-/// After a crash, parts of it may remain, which must be removed with [`crate::wipe`]. So the caller should
-/// record only afterwards that the log can be opened.
+/// A crash can leave a partial log, which must be removed with [`crate::wipe`]. The caller should therefore record that
+/// the log exists only after this function returns.
 ///
 /// # Errors
 /// See [`OpenError`]; [`OpenError::Start`] if a log exists there.

@@ -73,9 +73,8 @@ impl fmt::Display for ClusterTag {
     }
 }
 
-/// A cluster epoch. Each [`force_new_cluster`] starts a new one, whose managers reject messages of
-/// earlier ones. The upper half is a counter, the lower half is random, because two managers may be forced
-/// independently of each other.
+/// A cluster epoch. Each [`force_new_cluster`] starts a new epoch, whose managers reject messages from earlier epochs.
+/// The upper half is a counter. The lower half is random, because two managers can be forced independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterEpoch(pub u64);
 
@@ -83,14 +82,13 @@ impl ClusterEpoch {
     /// The epoch of a cluster that was never force-created.
     pub const FIRST: Self = Self(1);
 
-    /// The next epoch; `tail` is random.
+    /// The next epoch. `tail` becomes its random lower half.
     pub fn next(self, tail: u32) -> Self {
         Self(((self.0 >> 32) + 1) << 32 | u64::from(tail))
     }
 
-    /// The epoch of a cluster that is restored from a backup of this one, at this Unix time. The cluster may have been
-    /// force-created or restored since the backup, so the counter jumps to the seconds since 2026, which is later than
-    /// any earlier epoch.
+    /// The epoch for a cluster restored at this Unix time from a backup of this epoch. The original cluster might have
+    /// moved to later epochs since the backup, so the counter jumps to the seconds since 2026 to exceed all of them.
     pub fn restored(self, unix_seconds: u64, tail: u32) -> Self {
         const EPOCH: u64 = 1_767_225_600;
         /// The minimum increment, in case the machine's clock is wrong.
@@ -104,7 +102,7 @@ impl ClusterEpoch {
         (self.0 >> 32) + 1
     }
 
-    /// Whether `other` is later. Of two epochs started from the same one, neither precedes the other.
+    /// Whether `other` is a later epoch. Two epochs with the same parent do not precede each other.
     pub fn precedes(self, other: Self) -> bool {
         self.number() < other.number()
     }
@@ -125,11 +123,11 @@ impl fmt::Display for ClusterEpoch {
 /// A manager that takes part in the log.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
-    /// Its id in the log.
+    /// The manager's Raft member ID.
     pub id: RaftId,
     /// The address of its control port, "ip:port".
     pub addr: String,
-    /// The node ID as which it must authenticate when another manager connects.
+    /// The node ID that the manager's certificate must have when another manager connects to it.
     pub node: String,
 }
 
@@ -173,7 +171,7 @@ pub trait StateMachine: Send + 'static {
     /// A view of the current state. Must be cheap, as no entries are applied in the meantime.
     fn freeze(&self) -> Box<dyn Frozen>;
 
-    /// Replaces the state by one that [`Frozen::write`] wrote, which covers everything up to `index`.
+    /// Replaces the state with a snapshot written by [`Frozen::write`], which covers all entries up to `index`.
     ///
     /// # Errors
     /// If the bytes cannot be read or are invalid; the log then stops.
@@ -185,6 +183,6 @@ pub trait Frozen: Send + 'static {
     /// Writes the state. Runs on a thread that may block, while entries are applied to the live state.
     ///
     /// # Errors
-    /// The errors of `to`; the log then stops, since it cannot be compacted.
+    /// If writing to `to` fails. The log then stops, since it cannot be compacted.
     fn write(self: Box<Self>, to: &mut dyn Write) -> io::Result<()>;
 }

@@ -38,7 +38,7 @@ pub struct Log(Arc<Handle>);
 struct Handle {
     core: Arc<Core>,
     reads: ReadQueue,
-    /// The last clone may be dropped outside of the runtime.
+    /// The log's runtime, kept because the last clone can be dropped outside of it.
     runtime: tokio::runtime::Handle,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -207,8 +207,8 @@ impl Log {
         self.0.core.propose(command).await
     }
 
-    /// Returns an index that covers everything acknowledged before this call, once it has been applied here:
-    /// reads of the state machine after that are linearizable. Works on any member.
+    /// Waits until everything acknowledged before this call has been applied locally, and returns that index. Reading
+    /// the state machine afterward is linearizable. Works on any member.
     ///
     /// # Errors
     /// See [`crate::ReadError`]; a linearizable read needs a quorum.
@@ -216,7 +216,7 @@ impl Log {
         self.0.reads.send_request(self.0.core.config.request_timeout).await
     }
 
-    /// The status, and each change of it.
+    /// Watches the status for changes.
     pub fn watch(&self) -> watch::Receiver<Status> {
         self.0.core.status.clone()
     }
@@ -231,8 +231,8 @@ impl Log {
         self.0.core.context.leader_contact.last_contact()
     }
 
-    /// When another member last sent a message to this one. Followers only hear from each other while there
-    /// is no leader.
+    /// When this member last received a message from member `id`. Followers only hear from each other while there is
+    /// no leader.
     pub fn last_contact(&self, id: RaftId) -> Option<std::time::Instant> {
         let seen = self.0.core.context.last_seen.lock().expect("nothing panics while it holds this lock");
         seen.get(&id).copied()
@@ -243,13 +243,12 @@ impl Log {
         self.0.core.disk_status()
     }
 
-    /// The directory that lacks space for this log, and the amount needed, if it does. Proposals are rejected
-    /// until there is space.
+    /// The log's directory and the space it needs, if the disk is full. Proposals are rejected until there is space.
     pub fn disk_full(&self) -> Option<DiskFull> {
         self.0.core.disk_full()
     }
 
-    /// The other members without space for their log, as far as this one knows.
+    /// The other members that are known to have a full disk.
     pub fn full_members(&self) -> BTreeSet<RaftId> {
         self.0.core.context.full_members(self.status().is_leader())
     }
@@ -274,10 +273,9 @@ impl Log {
         triggered.map_err(|error| ProposeError::Stopped(error.to_string()))
     }
 
-    /// Makes `member` a voter or a learner, and returns once that is committed. A voter first has to catch up
-    /// with the log; if it does not do so `within` this time, it is removed again, unless it was a member
-    /// before. For an existing member, this changes its address or its role. Works on any member, which
-    /// forwards it to the leader.
+    /// Makes `member` a voter or a learner, and returns once the change is committed. A new voter must catch up with
+    /// the log before the `within` timeout, or it is removed again. For an existing member, this changes the address
+    /// or role, and a timeout does not remove the member. Works on any member, by forwarding to the leader.
     pub async fn add(&self, member: Member, role: MemberRole, within: Duration) -> Result<(), ChangeError> {
         self.0.core.add(member, role, within).await
     }
@@ -313,7 +311,7 @@ impl Log {
         core.stop().await;
     }
 
-    /// Stops the log as a crash would, once its disk accepts no more writes: leadership is not transferred.
+    /// Simulates a crash: stops the log without transferring leadership. The disk must already have stopped writing.
     #[cfg(feature = "sim")]
     pub async fn kill(&self) {
         for task in self.0.stop_tasks() {
@@ -346,8 +344,7 @@ fn open_storage(config: &Config) -> Result<(LogStore, Snapshots, ClusterEpoch), 
     Ok((LogStore::new(wal, recovered, dir.gauge.clone()), snapshots, epoch))
 }
 
-/// Transfers leadership while this manager leads with a disk that is stuck, full, or much slower than the
-/// others'. Runs as a task.
+/// A background task that transfers leadership if the leader's disk is stalled, full, or much slower than its peers'.
 async fn step_down_on_bad_disk(core: Arc<Core>) {
     let mut status = core.status.clone();
     loop {

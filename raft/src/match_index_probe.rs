@@ -1,10 +1,10 @@
 //! Lets a new leader find a follower's match index in two round trips.
 //!
-//! openraft uses a binary search with one round trip per step: a dozen for a log of 50,000 entries, during which
-//! nothing is committed. But a follower nearly always has all entries from before the new term, so after the first
-//! step, this module probes for exactly that. If the follower confirms it, openraft is told that the search ends at
-//! its current position, and sends all later entries. Entries that the follower is known to have are stripped from
-//! those requests, which then carry only the last entry's ID, and the follower confirms them one by one.
+//! openraft finds the match index by binary search, with one round trip per step: a dozen for 50,000 entries, during
+//! which nothing is committed. But a follower nearly always has every entry from before the new term, so this module
+//! probes for that after the first step. If the follower confirms, openraft is told to end its search, and sends all
+//! entries after its current position. Entries that the follower already has are stripped from those requests, which
+//! then carry only the last entry's ID for the follower to confirm.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,11 +21,11 @@ pub(crate) struct MatchIndexProbe {
     pub(crate) matched: AtomicU64,
     /// Number of snapshots sent to any follower when the search began.
     snapshots: u64,
-    /// The follower has all entries up to this one.
+    /// The last entry that the follower is known to have.
     pub(crate) known_match: Option<LogId>,
     /// The entry that the follower is being asked about.
     probed: Option<LogId>,
-    /// Whether the probe was sent; once is enough.
+    /// Whether the probe was already sent. It is sent only once.
     is_done: bool,
 }
 
@@ -35,8 +35,8 @@ impl MatchIndexProbe {
         Self { matched: AtomicU64::new(0), snapshots, known_match: None, probed: None, is_done: false }
     }
 
-    /// The probe to send before a stream that begins with `first`, if that is a step of a search.
-    /// `snapshots` is the number of snapshots sent by now.
+    /// Returns the probe to send if `first`, a stream's first request, is a step of openraft's binary search.
+    /// `snapshots` is the number of snapshots sent so far.
     pub(crate) fn probe(
         &mut self,
         first: &AppendRequest,

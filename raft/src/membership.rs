@@ -45,7 +45,7 @@ pub(crate) async fn finish_changes(core: Arc<Core>) {
             return;
         }
         {
-            // The holder of this lock is changing the membership in this very term, and completes its change.
+            // Wait for any change in progress in this term: the lock holder completes its own change.
             let _guard = core.membership_lock.lock().await;
             if unfinished(&core.status.borrow()) {
                 tracing::info!("finishing a change of voters that an earlier leader began");
@@ -205,8 +205,7 @@ impl Core {
         }
     }
 
-    /// Makes the new member a learner, or corrects the address of a known one. Returns whether it was a
-    /// member before.
+    /// Adds a new member as a learner, or updates an existing member's address. Returns whether the member existed.
     async fn add_learner(
         &self,
         status: &Status,

@@ -64,7 +64,7 @@ impl Network {
         });
     }
 
-    /// Splits the connected managers: those in `apart` and the others can no longer reach each other.
+    /// Partitions the network, so that the managers in `apart` cannot reach the remaining managers.
     pub fn partition(&self, apart: &[RaftId]) {
         self.change(|state| {
             let (inside, outside): (Vec<RaftId>, Vec<RaftId>) =

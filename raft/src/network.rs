@@ -108,15 +108,15 @@ pub(crate) struct PeerContext {
     pub(crate) log: LogStore,
     /// Number of snapshots whose transmission was started.
     pub(crate) snapshots_sent: AtomicU64,
-    /// The index of a committed membership without this manager, as reported by a peer.
+    /// The index of the committed membership entry that removed this manager, as reported by a peer.
     pub(crate) removed_by: AtomicU64,
     pub(crate) leader_contact: LeaderContact,
     /// The members according to the last membership: a peer's address may change during an exchange.
     pub(crate) members: Mutex<BTreeMap<RaftId, Member>>,
     /// When each peer last sent a valid message to this manager.
     pub(crate) last_seen: Mutex<BTreeMap<RaftId, std::time::Instant>>,
-    /// The later cluster epoch that a peer belongs to; 0 if none is known. Once it is set, this
-    /// manager neither sends nor accepts messages.
+    /// A later cluster epoch seen in a peer's message; 0 if none. Once set, this manager stops sending and accepting
+    /// messages.
     pub(crate) superseded_by: AtomicU64,
     /// The state of the followers' disks, as they last reported it.
     pub(crate) disks: Mutex<BTreeMap<RaftId, DiskStatus>>,
@@ -293,9 +293,8 @@ impl NetStreamAppend<Types> for Client {
         }
         self.find_peer();
         Box::pin(async move {
-            // openraft waits for its backoff when the first request is taken from the stream, so that must
-            // happen before connecting. Otherwise connections to a lost manager would be attempted without a
-            // pause.
+            // Take the first request before connecting, because that is when openraft applies its backoff. Otherwise
+            // an unreachable manager would be redialed in a tight loop.
             let mut input = input.peekable();
             let first = Pin::new(&mut input).peek().await;
             let sent = self.context.snapshots_sent.load(Ordering::Relaxed);
@@ -381,8 +380,7 @@ impl Client {
 
 #[cfg(feature = "sim")]
 impl Client {
-    /// The injected fault of a candidate that counts its own vote twice: the second time it replaces the vote
-    /// of the first other manager.
+    /// Fault injection: makes a candidate count its own vote twice, in place of the first peer's vote.
     fn inject_double_vote(&self, request: &VoteRequest<Types>) -> Option<VoteResponse<Types>> {
         let first = RaftId(if self.context.local_id == RaftId(1) { 2 } else { 1 });
         let twice = self.context.flaws.vote_twice && self.to.id == first;

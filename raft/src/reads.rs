@@ -1,4 +1,4 @@
-//! Linearizable reads. Those that arrive while a confirmation is in progress share the next one.
+//! Linearizable reads. Reads that arrive during a quorum confirmation are batched into the next confirmation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::engine::Core;
 use crate::wire::{Body, Empty};
 use crate::{Member, ReadError, Status};
 
-/// Maximum number of waiting reads; further ones are delayed before they are registered.
+/// Maximum number of queued reads; further reads wait for space in the queue.
 const WAITING_MAX: usize = 4096;
 
 type Responder = oneshot::Sender<Result<u64, ReadError>>;
@@ -110,7 +110,7 @@ impl Core {
         Err(error)
     }
 
-    /// The leader's part of a read: confirms with a quorum that this manager still leads.
+    /// The leader side of a read: confirms with a quorum that this manager is still the leader.
     pub(crate) async fn leader_index(&self) -> Result<u64, ReadError> {
         #[cfg(feature = "sim")]
         if self.config.sim.injected_faults.read_local_state && self.status.borrow().is_leader() {

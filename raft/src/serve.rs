@@ -176,8 +176,8 @@ impl Core {
         Body::TransferDone(done)
     }
 
-    /// The index of a committed membership without `id`. A removed manager learns of its removal this way, as
-    /// the leader no longer sends messages to it.
+    /// The index of the committed membership entry, if `id` is not a member in it. This is how a removed manager learns
+    /// of its removal, since the leader no longer sends it messages.
     fn removed_at_index(&self, id: RaftId) -> Option<u64> {
         let metrics = self.raft.metrics().current();
         let committed = &metrics.committed_membership_config;
@@ -234,8 +234,7 @@ impl Core {
         check_failpoint("snapshot.received").map_err(local)?;
         let path = file.path.clone();
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: file }).await;
-        // openraft may have ignored the snapshot, or may have stopped; then the file still exists under this
-        // name.
+        // Remove the temporary file, which remains if openraft ignored the snapshot or has stopped.
         drop(blocking(move || std::fs::remove_file(path)).await);
         let response = installed.map_err(|error| error.to_string())?;
         Ok(SnapshotDonePb { vote: response.vote.into() })

@@ -38,9 +38,8 @@ pub struct InjectedFaults {
     pub vote_twice: bool,
 }
 
-/// A simulated disk; clones share it. It lasts for one run of one manager: after [`Disk::cut_power`] or
-/// [`Disk::stop_writes`] nothing is written through it any more, and the next run gets a new one on the same
-/// directory.
+/// A simulated disk for one run of one manager; clones share it. After [`Disk::cut_power`] or [`Disk::stop_writes`] it
+/// accepts no more writes, and the next run gets a new `Disk` on the same directory.
 #[derive(Clone, Debug)]
 pub struct Disk {
     state: Arc<Mutex<State>>,
@@ -80,7 +79,7 @@ impl Disk {
         self.state().full = full;
     }
 
-    /// Lets the next sync fail, and loses the data that it should have made durable.
+    /// Makes the next sync fail, losing the data that the sync should have made durable.
     pub fn fail_next_sync(&self) {
         self.state().fails_next_sync = true;
     }
@@ -94,8 +93,8 @@ impl Disk {
         self.state().dead = true;
     }
 
-    /// Cuts the power. For each sector that was written and not synced, `survives` decides whether the new
-    /// content stays (2), the old one (0), or half of each, the first half being new (1).
+    /// Simulates a power failure. For each unsynced sector, `survives` picks the result: 0 keeps the old content,
+    /// 1 keeps only the first half of the new content, and 2 keeps all of the new content.
     pub fn cut_power(&self, mut survives: impl FnMut() -> u8) -> io::Result<()> {
         let mut state = self.state();
         state.dead = true;
@@ -227,8 +226,8 @@ thread_local! {
     static ARMED: RefCell<Option<(String, FailpointAction)>> = const { RefCell::new(None) };
 }
 
-/// Calls `strike` once, when this thread next reaches the given one of [`FAILPOINTS`] or [`OFFLINE_FAILPOINTS`]. The
-/// operation that reached it then fails.
+/// Calls `strike` once, the next time this thread reaches `point`, and makes the interrupted operation fail. `point`
+/// is one of [`FAILPOINTS`] or [`OFFLINE_FAILPOINTS`].
 pub fn arm(point: &str, strike: impl FnOnce() + 'static) {
     assert!(is_point(point), "unknown failpoint {point}");
     ARMED.set(Some((point.to_owned(), Box::new(strike))));

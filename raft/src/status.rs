@@ -56,13 +56,13 @@ pub struct Status {
     pub membership_index: u64,
     /// Whether a change of voters is in progress.
     pub joint: bool,
-    /// On a leader, when a quorum last acknowledged it; on others, when they last heard from their leader.
+    /// On a leader, the time of the last quorum acknowledgment; on a follower, the time of the leader's last message.
     /// Updated without notifying watchers.
     pub quorum_seen_at: Option<Instant>,
     /// Interval of a leader's heartbeats.
     pub heartbeat_interval: Duration,
-    /// Whether the others have committed a membership without this manager. It receives no more entries, and
-    /// should wipe its directory.
+    /// Whether this manager has been removed from the Raft group. If so, it receives no more entries and should wipe
+    /// its directory.
     pub removed: bool,
     /// The cluster epoch to which this log belongs.
     pub epoch: ClusterEpoch,
@@ -71,7 +71,7 @@ pub struct Status {
     pub superseded: Option<ClusterEpoch>,
     /// The reason why the log stopped; it must be opened again.
     pub fatal_error: Option<String>,
-    /// Whether there are committed entries, but the applied index has not moved for [`crate::Config::stall`].
+    /// Whether committed entries have been waiting to be applied for [`crate::Config::stall_timeout`] without progress.
     pub stalled: bool,
 }
 
@@ -147,9 +147,8 @@ pub(crate) async fn publish(
         next.heartbeat_interval = heartbeat;
         next.superseded = context.superseded_by();
         let is_changed = status.send_if_modified(|status| status.replace_with(next));
-        // Under load the metrics change several times for each entry or read, and each poll costs time. In an idle
-        // cluster they change twice for each heartbeat, and a timer for each of these changes would cost more than the
-        // poll itself.
+        // Throttle polling only under load, when the metrics change several times per entry or read. An idle cluster
+        // has only two changes per heartbeat, and a timer for each would cost more than the poll itself.
         let before = std::mem::replace(&mut polled_at, tokio::time::Instant::now());
         if is_changed || before.elapsed() < PUBLISH_INTERVAL_MIN {
             tokio::select! {

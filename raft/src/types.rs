@@ -21,7 +21,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// The address of a member, and the node ID as which it must authenticate.
+/// A member's address, and the node ID that its certificate must have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contact {
     pub(crate) addr: String,

@@ -16,7 +16,7 @@ type AppendResult = openraft::raft::StreamAppendResult<Types>;
 type VoteRequest = openraft::raft::VoteRequest<Types>;
 type VoteResponse = openraft::raft::VoteResponse<Types>;
 
-/// The version of the messages. A receiver rejects newer ones.
+/// The protocol version. A receiver rejects messages with a newer version.
 pub(crate) const VERSION: u32 = 1;
 
 /// Maximum size of a command, chosen so that a frame always fits the limits of transports and peers.
@@ -36,7 +36,7 @@ pub(crate) struct Envelope {
     pub(crate) to: u64,
     #[prost(oneof = "Body", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21")]
     pub(crate) body: Option<Body>,
-    /// 0 from managers that predate cluster epochs, which means the first.
+    /// The cluster epoch. Managers that predate epochs send 0, which means the first epoch.
     #[prost(uint64, tag = "22")]
     pub(crate) epoch: u64,
 }
@@ -128,7 +128,7 @@ pub(crate) struct AppendDonePb {
     conflict: Option<LogIdPb>,
     #[prost(message, optional, tag = "3")]
     higher: Option<VotePb>,
-    /// The state of the follower's disk.
+    /// Whether the follower's disk is full.
     #[prost(bool, tag = "4")]
     full: bool,
     #[prost(uint64, tag = "5")]

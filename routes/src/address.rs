@@ -1,5 +1,5 @@
-//! Normalizes the host and path of a request for both rules and tasks. Two spellings that a task treats as the same
-//! must match the same route, or one of them could bypass authentication.
+//! Normalizes a request's host and path, for both route matching and forwarding. URLs that a task treats as equal must
+//! match the same route; otherwise an alternative spelling could bypass authentication.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
@@ -32,7 +32,7 @@ impl std::error::Error for Malformed {}
 /// Returns the lowercase host of a `Host` header or an `:authority`, without the port and the trailing dot.
 ///
 /// # Errors
-/// If it is neither a hostname nor an IP address.
+/// If the host is neither a hostname nor an IP address.
 pub fn parse_host(authority: &str) -> Result<String, Malformed> {
     let name = match authority.strip_prefix('[') {
         // The colons of an IPv6 address are inside of brackets.
@@ -114,13 +114,13 @@ fn unescape(raw: &str) -> Result<String, Malformed> {
     Ok(if plain.contains('\\') { plain.replace('\\', "%5C") } else { plain })
 }
 
-/// A normalized path as rules see it, and as Traefik's do: only reserved characters stay encoded.
+/// Converts a normalized path to the form that rules match. As in Traefik, only reserved characters stay encoded.
 pub(crate) fn for_matching(path: &str) -> Cow<'_, str> {
     decode(path, RESERVED)
 }
 
-/// A normalized path as a lenient server reads it, if that differs: encoded slashes and backslashes separate segments,
-/// and path parameters are dropped.
+/// How a lenient server would interpret a normalized path: encoded slashes and backslashes separate segments, and path
+/// parameters are dropped. Returns `None` if that changes nothing.
 pub(crate) fn lenient_path(normalized: &str) -> Option<String> {
     if !normalized.contains(['%', ';']) {
         return None;

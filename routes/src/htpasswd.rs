@@ -10,7 +10,7 @@ const COST_MAX: &str = "14";
 /// Parses an htpasswd file.
 ///
 /// # Errors
-/// If it has no users, or an entry that gateways cannot verify.
+/// If the file has no users, or has an entry that gateways cannot verify.
 pub fn parse(file: &str) -> Result<BTreeMap<String, String>, String> {
     parse_users(file.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')))
 }

@@ -16,9 +16,9 @@ pub enum Middleware {
     BasicAuth(BasicAuth),
     /// Lets another service authorize the request.
     ForwardAuth(ForwardAuth),
-    /// Rejects clients with other addresses.
+    /// Rejects clients whose address is not on the list.
     IpAllowList(IpAllowList),
-    /// Rejects requests for other hosts.
+    /// Rejects requests for hosts that are not on the list.
     AllowedHosts(Vec<String>),
     /// Limits the rate of requests.
     RateLimit {
@@ -35,7 +35,7 @@ pub enum Middleware {
     Redirect {
         /// The target.
         to: Redirect,
-        /// Whether clients may cache it.
+        /// Whether the redirect is permanent, so that clients can cache it.
         is_permanent: bool,
     },
     /// Sets or removes headers.
@@ -84,7 +84,7 @@ pub struct ForwardAuth {
     pub request_headers: Vec<String>,
     /// The response cookies that are passed to the client.
     pub cookies: Vec<String>,
-    /// Whether it gets the request's method instead of GET.
+    /// Whether the auth service is called with the request's method instead of GET.
     pub keeps_method: bool,
 }
 
@@ -93,9 +93,9 @@ pub struct ForwardAuth {
 pub struct IpAllowList {
     /// Their addresses.
     pub ranges: Vec<AddressBlock>,
-    /// The address of a request that is checked.
+    /// How the client address to check is determined.
     pub strategy: IpStrategy,
-    /// The status for other clients.
+    /// The HTTP status for rejected clients.
     pub reject_status: u16,
 }
 
@@ -145,7 +145,7 @@ pub struct HeaderChanges {
     pub response: BTreeMap<String, String>,
 }
 
-/// A policy for cross-origin requests. Lists for headers are already joined.
+/// A CORS policy. List-valued headers are stored already joined into one string.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the fields are named after the headers of the Fetch standard")]
 pub struct Cors {
@@ -174,7 +174,7 @@ impl Middleware {
         Self::Redirect { to: Redirect::https(), is_permanent: true }
     }
 
-    /// Whether it denies some clients all access to the task.
+    /// Whether this middleware denies some clients all access to the task.
     pub fn restricts_access(&self) -> bool {
         matches!(
             self,
@@ -187,7 +187,7 @@ impl Middleware {
         )
     }
 
-    /// Whether omitting it could let through a request that it would reject or redirect.
+    /// Whether skipping this middleware could let through a request that it would reject or redirect.
     pub fn may_protect(&self) -> bool {
         !matches!(self, Self::Headers(_) | Self::Cors(_) | Self::Compress | Self::Rewrite(_))
     }

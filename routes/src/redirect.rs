@@ -14,18 +14,18 @@ pub enum Redirect {
         /// The port, unless it is the scheme's default.
         port: Option<u16>,
     },
-    /// To a replacement of the URLs that a regular expression matches.
+    /// To the result of a regular expression replacement on the URL.
     Regex {
         /// The expression, which sees the whole URL.
         pattern: Pattern,
         /// The replacement, with `${1}` for the first group.
         replacement: String,
     },
-    /// To a URL, followed by the query and by the part of the path after a prefix.
+    /// To a fixed URL, with the rest of the request path after `prefix` and the query appended.
     Url {
         /// The prefix of the route.
         prefix: String,
-        /// The URL. One with a query or a fragment is used as it is.
+        /// The target URL. If it has a query or a fragment, nothing is appended.
         url: String,
     },
 }

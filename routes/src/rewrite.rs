@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PathRewrite {
-    /// Removes the first of these that the path begins with.
+    /// Removes the first matching prefix from the path.
     StripPrefix(Vec<String>),
     /// Removes the first match at the beginning of the path.
     StripPrefixRegex(Vec<Pattern>),
-    /// Puts this before the path.
+    /// Prepends this prefix to the path.
     AddPrefix(String),
     /// Replaces the path.
     Replace(String),
@@ -23,7 +23,7 @@ pub enum PathRewrite {
 /// The result of a rewrite.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rewritten {
-    /// The new path. An empty one stands for `/`, but gets no slash after a prefix that is added next, as in Traefik.
+    /// The new path. As in Traefik, an empty path means `/`, but a later `AddPrefix` adds no trailing slash.
     pub path: String,
     /// The header that carries the removed or replaced path to the task.
     pub header: Option<(&'static str, String)>,
@@ -33,7 +33,7 @@ impl PathRewrite {
     /// Rewrites a normalized path. Returns `None` if the rewrite does not apply to it.
     ///
     /// # Errors
-    /// If the result has a dot segment. `/api../admin` without `/api` would reach a path that no rule has seen.
+    /// If the result has a dot segment: stripping `/api` from `/api../admin` would reach a path that no rule checked.
     pub fn apply(&self, path: &str) -> Result<Option<Rewritten>, Malformed> {
         let strip = |prefix: &str| {
             let rest = path.strip_prefix(&*address::escape(prefix)).filter(|_| !prefix.is_empty())?;

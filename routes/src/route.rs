@@ -7,11 +7,11 @@ use std::time::Duration;
 /// A route to a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
-    /// The hosts and paths of its requests.
+    /// The hosts and paths that the route matches.
     pub rule: Rule,
-    /// The ports on which they arrive.
+    /// The gateway ports on which the route is served.
     pub entry_points: EntryPoints,
-    /// The router in Traefik's labels that it comes from; `None` for a native route.
+    /// The Traefik router from which the route was derived; `None` for a native route.
     pub router: Option<LabelRouter>,
     /// The middlewares, in their order.
     pub middlewares: Vec<Middleware>,
@@ -28,7 +28,7 @@ pub struct Route {
 pub struct LabelRouter {
     /// Its name.
     pub name: String,
-    /// Its whole rule, if hosts and paths alone do not express it.
+    /// The router's full rule, if hosts and paths alone do not express it.
     pub condition: Option<Matcher>,
     /// The text of that rule.
     pub condition_text: String,
@@ -40,7 +40,7 @@ pub struct LabelRouter {
     pub domains: Vec<String>,
     /// Whether labels were enabled under release b9d63a4a, so that its route precedence still applies.
     pub is_legacy: bool,
-    /// Whether that release did not serve the router. It then stays disabled until `rswarm http enable` runs again.
+    /// Whether release b9d63a4a did not serve this router. If so, it stays disabled until `rswarm http enable` reruns.
     pub is_held: bool,
 }
 
@@ -55,7 +55,7 @@ pub enum EntryPoints {
     Http,
     /// Port 443.
     Https,
-    /// Neither: the route is only listed.
+    /// Neither port: the route is listed but not served.
     None,
 }
 
@@ -155,7 +155,7 @@ impl Route {
             || self.entry_points == EntryPoints::All && self.redirects_to_https()
     }
 
-    /// Whether it redirects requests without TLS to HTTPS.
+    /// Whether the route redirects plain HTTP requests to HTTPS.
     pub fn redirects_to_https(&self) -> bool {
         self.middlewares.iter().any(|middleware| {
             matches!(middleware, Middleware::Redirect { to: Redirect::Scheme { scheme, .. }, .. } if scheme == "https")
@@ -171,7 +171,7 @@ impl LabelRouter {
 }
 
 impl EntryPoints {
-    /// Whether they include the port for requests with or without TLS.
+    /// Whether these entry points include the HTTPS port (if `tls`) or the HTTP port (otherwise).
     pub fn accept(self, tls: bool) -> bool {
         match self {
             Self::All => true,

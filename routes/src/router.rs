@@ -4,8 +4,8 @@
 //! priority wins, as in Traefik. If both kinds match, the more specific of the two winners applies. Ties go to the
 //! route that restricts access, and then to the first in the list.
 //!
-//! Release b9d63a4a ranked all routes like native ones. Until labels are re-enabled, that ranking still applies, and
-//! Traefik's is used only where it protects a request that would otherwise be served unprotected.
+//! Release b9d63a4a ranked label routes like native routes. That ranking applies until labels are re-enabled, except
+//! where Traefik's ranking protects a request that would otherwise be served unprotected.
 
 use crate::{EntryPoints, HostRule, Matcher, PathMatch, PathRule, Pattern, Request, Route, address};
 use std::cmp::Reverse;
@@ -43,7 +43,7 @@ struct Entry {
     owner: usize,
 }
 
-/// The kind of host, whether the path is a prefix, and its length. The lowest is the most specific.
+/// The sort key of a route: its host kind, whether its path is a prefix, and the path length. Lower is more specific.
 type Specificity = (u8, bool, Reverse<usize>);
 
 impl<T> Default for Router<T> {
@@ -86,8 +86,8 @@ impl<T> Router<T> {
         Some(&self.owners[self.find_entry(request)?.owner])
     }
 
-    /// Whether a task could read the request's path as one that another route protects, such as `/admin%2Fusers` or
-    /// `/x/..;/admin`. Such a request must be rejected.
+    /// Whether a task could interpret the request's path as a path that another route protects, as with
+    /// `/admin%2Fusers` or `/x/..;/admin`. Such a request must be rejected.
     pub fn is_ambiguous(&self, request: &Request<'_>) -> bool {
         let Some(path) = address::lenient_path(request.path) else { return false };
         let (Some(strict), Some(lenient)) =

@@ -21,7 +21,7 @@ pub struct Rule {
 pub enum HostRule {
     /// One host.
     Name(String),
-    /// All hosts with one more label than this: `a.test` for `*.a.test`.
+    /// Direct subdomains of this domain. The rule `*.a.test` is stored as `a.test`.
     Wildcard(String),
     /// All hosts that a regular expression matches.
     Pattern(String),
@@ -34,7 +34,7 @@ pub enum HostRule {
 pub struct PathRule {
     /// The path; empty for all.
     pub path: String,
-    /// Which paths match it.
+    /// How request paths are compared with `path`.
     pub kind: PathMatch,
 }
 

@@ -21,7 +21,7 @@ impl GatewaySettings {
     }
 }
 
-/// The counterpart of Traefik's static configuration: which labels are read, and what they refer to.
+/// The equivalent of Traefik's static configuration: which services' labels are read, and the names they can use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LabelSettings {
     /// Whether a service needs `traefik.enable=true`.

@@ -20,10 +20,10 @@ const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct Manifest {
     pub entries: BTreeMap<String, Entry>,
-    /// Paths that are not deleted when a later upload lacks them: the topmost git-ignored paths, and mount points.
+    /// Paths that are kept even if a later upload lacks them: the topmost git-ignored paths, and mount points.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub untracked: BTreeSet<String>,
-    /// Identifies the project directory from which the path was first uploaded.
+    /// Identifies the checkout (project directory) from which this tree was first uploaded.
     #[serde(default)]
     pub checkout: String,
 }
@@ -39,7 +39,7 @@ pub struct Entry {
     pub owner: (u32, u32),
 }
 
-/// The part of an entry in which both sides of a merge can conflict.
+/// An entry's type and data, as opposed to its metadata. Only content can conflict in a merge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs, reason = "the names and types say it")]
@@ -114,7 +114,7 @@ impl Manifest {
         sizes.fold(0, u64::saturating_add)
     }
 
-    /// The entry at a path, and those below it.
+    /// The entry at a path and all entries below it.
     pub fn subtree<'a>(&'a self, root: &str) -> impl Iterator<Item = (&'a String, &'a Entry)> + use<'a> {
         let prefix = if root.is_empty() { String::new() } else { format!("{root}/") };
         let below = self.entries.range((Bound::Excluded(prefix.clone()), Bound::Unbounded));
@@ -131,8 +131,8 @@ impl Manifest {
         }
     }
 
-    /// The tree to apply to a volume that has `base`. At the root, at untracked paths and in directories with a
-    /// placeholder, an entry that is missing or empty in this manifest does not delete or truncate an existing file.
+    /// Merges this manifest over `base`, the tree that a volume already has. A missing or empty entry does not delete
+    /// or truncate an existing file if it is the root, an untracked path, or in a directory with a placeholder.
     pub fn merge_over(&self, base: &Self) -> Self {
         let mut merged = self.clone();
         let placeholders = self.entries.keys().filter(|path| is_placeholder(path)).map(|path| split(path).0);
@@ -157,8 +157,8 @@ impl Manifest {
         merged
     }
 
-    /// Inherits the metadata that git does not track from another checkout's upload: the owners and modes of entries
-    /// that have this checkout's `default_owner` or a default mode. A new entry gets the owner of its directory.
+    /// Copies owners and modes, which git does not track, from `former`, an upload from another checkout. Applies only
+    /// to entries with `default_owner` or a default mode. A new entry gets the owner of its directory.
     pub fn inherit_metadata(&mut self, former: &Self, default_owner: (u32, u32)) {
         self.checkout.clone_from(&former.checkout);
         for (path, entry) in &mut self.entries {

@@ -30,12 +30,12 @@ impl Platform {
         Self { os: "linux".into(), architecture: architecture().into(), variant: String::new() }
     }
 
-    /// Ranks an image for `offered` on this platform: lower is better, and `None` means that it cannot run.
+    /// Ranks how well an image built for `offered` suits this platform. Lower is better; `None` means it cannot run.
     pub fn match_rank(&self, offered: &Self) -> Option<u32> {
         if self.os != offered.os || self.architecture != offered.architecture {
             return None;
         }
-        // Some indices give arm64 the variant v8, others none: there is no other variant yet.
+        // Image indexes list arm64 either with variant v8 or with no variant; both mean the same.
         let is_default =
             |variant: &str| variant.is_empty() || self.architecture == "arm64" && variant == "v8";
         match (&*self.variant, &*offered.variant) {

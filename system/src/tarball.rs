@@ -1,8 +1,8 @@
 //! A tar reader for untrusted archives: every header has a size limit before it is held in memory.
 //!
-//! It reads ustar, GNU (long names, base-256 numbers) and PAX (with binary values). Where tar readers differ,
-//! this one accepts what image builders write: empty numbers are zero, and links, directories and pipes have
-//! no data whatever their size field says. Sparse files and multi-volume archives are rejected.
+//! It reads ustar, GNU (long names, base-256 numbers) and PAX (with binary values). Where tar implementations differ,
+//! this reader accepts what image builders write: empty numbers are zero, and links, directories and pipes have no data
+//! regardless of their size field. Sparse files and multi-volume archives are rejected.
 //!
 //! Common libraries read an extended header into memory before they check its size, and unpack by path names.
 //! This reader only returns entries; `unpack` writes them.
@@ -56,13 +56,12 @@ impl Entry {
     }
 }
 
-/// Reads entries one after the other. Between two calls of [`Reader::next`] it is a [`Read`] of the entry's
-/// data.
+/// A streaming tar reader. After each call to [`Reader::next`], its [`Read`] implementation yields that entry's data.
 pub struct Reader<R> {
     inner: R,
     /// Bytes of the current entry that have yet to be read.
     remaining: u64,
-    /// Zeros between that data and the next header.
+    /// The number of padding bytes between the current entry's data and the next header.
     padding: u64,
     globals: PaxRecords,
     done: bool,

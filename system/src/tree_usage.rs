@@ -12,7 +12,7 @@ const DEPTH_MAX: usize = 400;
 /// The size and age of a tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The disk space that it takes.
+    /// The disk space that the tree uses, in bytes.
     pub bytes: u64,
     /// The latest modification of a file, in milliseconds since the Unix epoch.
     pub modified_ms: u64,

@@ -1,4 +1,4 @@
-//! The wall clock of this node: the machine's, or in a lab one with an offset from a file.
+//! This node's wall clock: the system clock, plus in a lab an offset read from a file.
 //!
 //! The nodes of a lab share one machine's clock. `RSWARM_LAB_CLOCK` names a file with a number of
 //! milliseconds, which is read each time, so that the clock can jump while the daemon runs. This adds no
@@ -13,7 +13,7 @@ use nix::libc;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
-/// The environment variable that names the file.
+/// The environment variable that names the clock offset file.
 const CLOCK_VARIABLE: &str = "RSWARM_LAB_CLOCK";
 
 /// The time of this node's clock.
@@ -53,7 +53,7 @@ fn add_millis(time: SystemTime, ms: i64) -> SystemTime {
     result.filter(|result| *result >= UNIX_EPOCH).unwrap_or(time)
 }
 
-/// The same clock, as the time source for certificate validation.
+/// This node's wall clock, as the time source for TLS certificate validation.
 #[derive(Debug)]
 pub struct WallClock;
 

@@ -12,7 +12,7 @@ const DIGITS: usize = 25;
 /// The secrets of one web UI session.
 #[derive(Debug)]
 pub(super) struct Access {
-    /// The cookie's name. Browsers do not isolate cookies by port.
+    /// The cookie's name, which includes the port because browsers do not isolate cookies by port.
     cookie: String,
     /// Its value.
     session_secret: String,

@@ -1,5 +1,5 @@
-//! The objects that the web UI shows, as JSON, each with the board version at which it last changed. A page that
-//! reconnects receives exactly the objects that it missed, however long it was disconnected.
+//! The board: a versioned store of the JSON objects that the web UI shows. Each object records the version at which it
+//! last changed, so a reconnecting page receives exactly the changes that it missed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -58,7 +58,7 @@ impl Board {
         self.version
     }
 
-    /// Replaces all objects. Returns whether any differs.
+    /// Replaces all objects. Returns whether anything changed.
     pub(super) fn replace(&mut self, next: Objects) -> bool {
         let version = self.version.number + 1;
         let mut before = std::mem::take(&mut self.objects);
@@ -86,9 +86,9 @@ impl Board {
         is_changed
     }
 
-    /// The message that updates a page from the version it has seen to the current one. It replaces all objects if the
-    /// page has seen no version, or if the delta is unknown. Only the last event of a long message carries the version,
-    /// so a page that received only part of it requests it again.
+    /// Builds the message that updates a page from version `seen` to the current version. It is a full reload if `seen`
+    /// is `None` or too old for a delta. Only the message's last event carries the version, so a page that is
+    /// disconnected midway gets the whole message again.
     pub(super) fn message(&self, seen: Option<Cursor>) -> String {
         let is_known = |seen: &Cursor| {
             seen.run == self.version.run && (self.forgotten..=self.version.number).contains(&seen.number)

@@ -42,7 +42,7 @@ pub(super) async fn stream(
 }
 
 impl Viewer {
-    /// The next message; `None` at the end. A slow browser gets several changes as one.
+    /// The next message; `None` at the end. Changes are batched for a slow browser.
     async fn next(&mut self) -> Option<String> {
         loop {
             if let Some((version, message)) = self.live.message(self.seen) {

@@ -1,5 +1,5 @@
 //! Deploys a Compose file from the web UI: the browser receives the plan and sends the same plan back to apply it.
-//! The managers reject a plan whose result would differ by then.
+//! The managers reject the plan if the cluster has since changed in a way that alters the result.
 
 use super::error::HttpError;
 use super::{reply, to_json};
@@ -27,7 +27,7 @@ const FILE: &str = "compose.yaml";
 struct Draft {
     name: String,
     text: String,
-    /// Whether objects of the stack that the text does not name are removed.
+    /// Whether to remove the stack's objects that are not in the Compose file.
     prune: bool,
 }
 

@@ -18,8 +18,8 @@ pub(super) struct Params {
     day: u8,
 }
 
-/// Responds with the usage of the tasks in the query, or else of the nodes. The query always names the nodes, and
-/// `day=1` selects the last day.
+/// Responds with the usage history of the tasks in the query, or of the nodes if it names no tasks. The query always
+/// names the nodes. `day=1` selects the last day.
 pub(super) async fn usage(
     State(mut client): State<Client>,
     Query(query): Query<Vec<(String, String)>>,

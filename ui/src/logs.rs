@@ -15,7 +15,7 @@ use tonic::Status;
 
 /// The maximum number of services and tasks whose logs are shown together.
 const STREAMS_MAX: usize = 64;
-/// The maximum number of lines in a chunk. Lines that are ready never wait for more.
+/// The maximum number of lines in a chunk. A chunk is sent without waiting for it to fill up.
 const LINES_MAX: usize = 512;
 
 #[derive(Debug, Default, Deserialize)]

@@ -26,7 +26,7 @@ fn ours() -> [Option<u32>; 3] {
 /// The UID that owns the connection with local address `from`. Each row has an index, both addresses, five other
 /// columns, and the UID.
 fn owner(table: &str, from: SocketAddrV4) -> Option<u32> {
-    // The kernel prints the four bytes as one number. The IPv6 table has more digits before them.
+    // The kernel prints an IPv4 address as one hex number. In the IPv6 table, it is the end of a longer number.
     let from = format!("{:08X}:{:04X}", u32::from_ne_bytes(from.ip().octets()), from.port());
     table.lines().skip(1).find_map(|row| {
         let mut columns = row.split_whitespace().skip(1);

@@ -1,5 +1,4 @@
-//! The connections of browsers. They are accepted here because `axum::serve` limits neither their number nor the time
-//! for sending headers.
+//! Accepts browser connections. `axum::serve` is not used, because it has no connection limit and no header timeout.
 
 use super::access::Access;
 use super::live::Live;

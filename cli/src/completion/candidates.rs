@@ -99,7 +99,7 @@ fn expected_value_name(root: &Command, args: &[OsString]) -> Option<String> {
     Some(named.map_or_else(|| arg.get_id().as_str().to_uppercase(), ToString::to_string))
 }
 
-/// The option whose value is the next word.
+/// The option that `word` names, if that option takes the next word as its value.
 fn option_before_value<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     let is_it = |arg: &&Arg| match word.strip_prefix("--") {
         Some(name) => arg.get_long() == Some(name),
@@ -109,7 +109,7 @@ fn option_before_value<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> 
     command.get_arguments().filter(has_value).find(is_it)
 }
 
-/// Collects the names of the object kinds that a value name mentions.
+/// Collects the names of all objects whose kind appears in `kinds`, a value name such as `TASK|SERVICE`.
 async fn find(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) -> Result<()> {
     let mut client = cx.client().await?;
     // This node's own objects come first, because they need no leader.

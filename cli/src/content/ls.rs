@@ -13,7 +13,7 @@ pub struct Ls {
     options: ListOptions,
 }
 
-/// The columns. Only secrets have the first, as in Docker.
+/// The table columns. As in Docker, the first column applies only to secrets.
 const COLUMNS: &[(&str, &str)] = &[
     ("Driver", "DRIVER"),
     ("ID", "ID"),

@@ -57,7 +57,7 @@ fn with_value_name(arg: Arg, kind: &'static str) -> Arg {
     }
 }
 
-/// Lists the objects of a kind with these names, or all of them. Configs include their data if `with_bytes` is set.
+/// Lists the named secrets or configs, or all if no name is given. Configs include their data if `with_bytes` is set.
 pub async fn list(
     client: &mut Client,
     kind: ContentKind,

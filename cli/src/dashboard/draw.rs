@@ -1,4 +1,4 @@
-//! The screen, as a function of the state and the cluster.
+//! Renders the screen from the UI state and a cluster snapshot.
 
 use super::rows::{List, Row};
 use super::state::{State, Typing};
@@ -87,7 +87,7 @@ fn header(snapshot: &Snapshot, now_ms: u64) -> (String, DisplayStatus) {
     (format!("{} {text}", sign(display_status)), display_status)
 }
 
-/// The tab bar: each list with its key. The current one is in brackets.
+/// The tab bar, which shows each list with its shortcut key. The current list is in brackets.
 fn tabs(state: &State) -> String {
     let tab = |(number, list): (usize, &List)| match *list == state.list {
         true => format!("[{number} {}]", list.name()),

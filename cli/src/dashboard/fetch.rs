@@ -43,7 +43,7 @@ pub(super) async fn watch_snapshots(
     }
 }
 
-/// Fetches one text at a time.
+/// Fetches the content of the text view (an explanation, logs or charts), one request at a time.
 pub(super) struct Fetch {
     client: Client,
     /// The fetch in progress. Each fetch has its own channel, so it never receives lines from an earlier one.

@@ -25,7 +25,7 @@ pub(super) fn listen() -> io::Result<mpsc::Receiver<Event>> {
     let listen = move || -> Option<()> {
         loop {
             let event = event::read().ok()?;
-            // Over a slow connection, Escape and the next character arrive together, which also encodes Alt.
+            // Over a slow connection, Escape and the next character can arrive together and be misread as Alt+key.
             if let Event::Key(key) = event
                 && key.modifiers.contains(KeyModifiers::ALT)
                 && matches!(key.code, KeyCode::Char(_))
@@ -35,7 +35,7 @@ pub(super) fn listen() -> io::Result<mpsc::Receiver<Event>> {
             sender.blocking_send(event).ok()?;
         }
     };
-    // Reads block, so on one of the runtime's own threads they would delay its shutdown.
+    // Use a dedicated thread: a blocking read on a runtime thread would delay the runtime's shutdown.
     thread::Builder::new().name("keys".into()).spawn(listen)?;
     Ok(receiver)
 }

@@ -115,11 +115,11 @@ fn problems(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
             ..Row::default()
         }
     };
-    // They are already sorted.
+    // The snapshot's problems are already sorted.
     snapshot.problems.iter().map(row).collect()
 }
 
-/// The kind of an object, if it has an explanation or tasks.
+/// The object kind for a row; empty if objects of this kind have no explanation and no tasks.
 fn kind(name: &str) -> &'static str {
     ["service", "task", "node"].into_iter().find(|kind| *kind == name).unwrap_or_default()
 }

@@ -11,7 +11,7 @@ use std::mem::ManuallyDrop;
 
 /// Holds the terminal in raw mode on the alternate screen until dropped.
 pub(super) struct Screen {
-    /// Its destructor panics if the terminal has hung up.
+    /// Wrapped in `ManuallyDrop` because its destructor panics if the terminal has hung up.
     terminal: ManuallyDrop<DefaultTerminal>,
     _raw: RawModeGuard,
 }
@@ -19,7 +19,7 @@ pub(super) struct Screen {
 impl Screen {
     /// Takes over the terminal. Returns `None` if there is no terminal.
     pub(super) fn enter() -> Option<Self> {
-        // A fixed viewport, because a serial console reports a size of zero and `window` has a default for that.
+        // Use a fixed viewport: a serial console reports a size of zero, which `window` replaces with a default size.
         let options = TerminalOptions { viewport: Viewport::Fixed(Rect::ZERO) };
         let terminal = Terminal::with_options(CrosstermBackend::new(io::stdout()), options).ok()?;
         let screen = Self { terminal: ManuallyDrop::new(terminal), _raw: RawModeGuard::enable()? };

@@ -38,9 +38,9 @@ pub(super) enum Action {
 /// Text input in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Typing {
-    /// The filter, which stores the typed text itself.
+    /// Editing the filter. The typed text is stored in the filter, not here.
     Filter,
-    /// The name of a list.
+    /// Typing the name of the list to jump to.
     Jump(String),
 }
 
@@ -53,7 +53,7 @@ pub(super) struct State {
     pub(super) typing: Option<Typing>,
     /// Whether only rows with problems are shown.
     pub(super) only_bad: bool,
-    /// The selected row. While a row with this ID exists, the selection follows it.
+    /// The index and ID of the selected row. If the row moves, the selection follows its ID.
     pub(super) selected: (usize, String),
     /// A text view that is shown instead of the list.
     pub(super) text: Option<Text>,
@@ -81,7 +81,7 @@ impl State {
         found.unwrap_or(*index).min(rows.len().saturating_sub(1))
     }
 
-    /// Handles a key. `rows` are those of the list, and `size` is the width and height available for them.
+    /// Handles a key press. `rows` are the current list's rows, and `size` is the available width and height.
     pub(super) fn press(&mut self, key: KeyEvent, rows: &[Row], size: (usize, usize)) -> Action {
         let key = match key.code {
             code if !key.modifiers.contains(KeyModifiers::CONTROL) => code,

@@ -83,7 +83,7 @@ impl Text {
         self.follows = self.top == end && !matches!(key, KeyCode::Up | KeyCode::PageUp | KeyCode::Home);
     }
 
-    /// The visible rows for a screen of this size. Long lines wrap onto several.
+    /// The visible rows for a screen of this size. Long lines wrap onto several rows.
     pub(super) fn rows(&self, width: usize, height: usize) -> Vec<String> {
         if self.follows {
             let mut last: Vec<&String> = self.found().rev().take(height).collect();

@@ -116,7 +116,7 @@ impl SecretRedactor {
         let probes = TaskReason::PROBE_FAILURES
             .map(|reason| regex::escape(reason.message_prefix().trim_end_matches(": ")));
         let probes = probes.join("|");
-        // It extends to the end of the string in JSON, and to the end of the line elsewhere.
+        // Probe output extends to the end of the string in JSON, and to the end of the line elsewhere.
         let probe_in_json = format!(r#"(": ?"(?:[^"\\\n]|\\.)*?(?:{probes})): (?:[^"\\]|\\.)*"#);
         let probe_in_text = format!("({probes}): .*");
         let patterns = [

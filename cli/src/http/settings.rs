@@ -18,7 +18,7 @@ pub(super) async fn update_settings(client: &mut Client, wanted: pb::UpdateClust
     Ok(())
 }
 
-/// The failure for a setting that some nodes would ignore.
+/// The error for a setting that nodes running an older version would ignore.
 pub(super) fn needs_upgrade() -> Failure {
     Failure::general("some nodes run an older version that does not support these options")
         .with_help("upgrade all nodes first")

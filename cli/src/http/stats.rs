@@ -104,7 +104,7 @@ fn add(sums: &mut TotalsByRevision, http: pb::HttpCounts) {
     }
 }
 
-/// Keeps only the counts since `before`. A gateway that started in the meantime is treated as new.
+/// Subtracts the earlier totals in `before`. Totals that have decreased (a gateway restarted) are left unchanged.
 fn subtract_baseline(sums: &mut TotalsByRevision, before: &TotalsByRevision) {
     for (key, sum) in sums.iter_mut() {
         let Some(before) = before.get(key).filter(|before| before.requests <= sum.requests) else { continue };

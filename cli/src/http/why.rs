@@ -30,7 +30,7 @@ pub struct Why {
 /// A normalized URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Url {
-    /// `None` without a scheme.
+    /// Whether the URL uses HTTPS; `None` if it has no scheme.
     is_tls: Option<bool>,
     host: String,
     path: String,

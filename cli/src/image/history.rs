@@ -36,7 +36,7 @@ pub const LISTING: ListFormat = ListFormat {
     raw_template: "id: {{.ID}}\ncreated_at: {{.CreatedAt}}\ncreated_by: {{.CreatedBy}}\nsize: {{.Size}}\n",
 };
 
-/// The longest step that a table shows in full, in characters.
+/// The maximum length of a build step in the table, in characters. Longer steps are truncated.
 const STEP_MAX: usize = 45;
 
 #[derive(Deserialize)]
@@ -99,7 +99,7 @@ fn table_rows(details: &pb::ImageDetails, no_trunc: bool, now_ms: u64) -> Result
     };
     let mut rows: Vec<Struct> = steps.into_iter().map(row).collect();
     rows.reverse();
-    // Only the result of the last step still has an id.
+    // Only the final build step has an image ID; intermediate images are not kept.
     if let (Some(first), Some(id)) = (rows.first_mut(), id) {
         first.set("ID", id);
     }

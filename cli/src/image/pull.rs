@@ -54,7 +54,7 @@ impl Pull {
     }
 }
 
-/// Updates the progress of one layer, and shows that of all layers.
+/// Updates one layer's progress, and redraws the progress of all layers.
 pub fn show_layer(
     cx: &mut Context,
     progress: &mut ProgressDisplay,

@@ -6,7 +6,7 @@ use anyhow::Result;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// Says what was checked, because a firewall outside the nodes is invisible here.
+/// The success message. It states what was checked, because the checks cannot see firewalls outside the nodes.
 const NO_PROBLEMS_MESSAGE: &str = "\nNo problems found in the paths between nodes or in the nodes' nftables rules.\nRun `rswarm doctor` on a node \
  to test its egress with a real packet.\n";
 

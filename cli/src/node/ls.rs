@@ -51,7 +51,7 @@ pub const LISTING: ListFormat = ListFormat {
           manager_status: {{.ManagerStatus}}\n",
 };
 
-/// The number of columns that need no measurement, which come first. The others are filled only on request.
+/// The number of leading columns that need no usage data. The remaining columns are filled only on request.
 const BASE_COLUMN_COUNT: usize = 8;
 
 /// The table that `--usage` prints.

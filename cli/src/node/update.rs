@@ -81,7 +81,7 @@ impl Update {
             anyhow::ensure!(drains, Failure::usage_error("--move-volumes needs `--availability drain`"));
             let (nodes, listed) = super::list_nodes(&mut client).await?;
             let id = emptied.insert(super::find(&nodes, &listed.self_id, &self.node)?.id.to_string());
-            // Before the drain, so that tasks keep running while their data is copied.
+            // Move the volumes before the drain, so that tasks keep running while their data is copied.
             empty_node(cx, &mut client, id)
                 .await
                 .with_context(|| format!("`{}` was not drained", self.node))?;
@@ -90,7 +90,7 @@ impl Update {
         let updated = client.control.update_node(request).await;
         updated.into_message().with_context(|| format!("cannot update `{}`", self.node))?;
         if let Some(id) = emptied {
-            // A new volume may have been placed there meanwhile.
+            // A new volume may have been placed on the node in the meantime.
             empty_node(cx, &mut client, &id).await?;
         }
         writeln!(cx.out, "{}", self.node)?;
@@ -110,8 +110,8 @@ impl Update {
     }
 }
 
-/// The effects of a drain on the node's tasks. Empty if the manager does not respond in time, because the drain
-/// does not depend on it.
+/// Previews how a drain affects the node's tasks. Empty if the manager does not respond in time, because the drain
+/// can proceed without a preview.
 async fn drain_preview(client: &mut Client, request: &pb::UpdateNodeRequest) -> String {
     let request = pb::PlannedRequest { what: Some(What::UpdateNode(request.clone())) };
     match tokio::time::timeout(DRY_RUN_TIMEOUT, client.diagnostics.rehearse(request)).await {

@@ -63,13 +63,13 @@ pub fn values<'a>(filters: &'a [Filter], key: &'a str) -> impl Iterator<Item = &
     filters.iter().filter(move |filter| filter.key == key).map(|filter| filter.value.as_str())
 }
 
-/// Whether one of the conditions on `key` holds, or there is none.
+/// Whether any filter on `key` matches. Also true if there is no filter on `key`.
 pub fn matches_any(filters: &[Filter], key: &str, holds: impl Fn(&str) -> bool) -> bool {
     let mut conditions = filters.iter().filter(|filter| filter.key == key).peekable();
     conditions.peek().is_none() || conditions.any(|filter| holds(&filter.value))
 }
 
-/// Whether every condition on `key` holds. Each is a label's `NAME` or `NAME=VALUE`.
+/// Whether `labels` matches every filter on `key`. A filter value is `NAME` or `NAME=VALUE`.
 pub fn labels(filters: &[Filter], key: &str, labels: &BTreeMap<String, String>) -> bool {
     filters.iter().filter(|filter| filter.key == key).all(|filter| match filter.value.split_once('=') {
         Some((name, value)) => labels.get(name).is_some_and(|is| is == value),

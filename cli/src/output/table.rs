@@ -1,5 +1,5 @@
-//! Columns of text. A cell ends with a tab. A column is as wide as its widest cell among consecutive lines
-//! that have this column.
+//! Aligns tab-terminated cells into columns, like Go's tabwriter. A column's width is that of its widest cell within
+//! a run of consecutive lines that have the column.
 
 use unicode_width::UnicodeWidthStr as _;
 

@@ -12,7 +12,7 @@ pub enum Color {
     Yellow,
 }
 
-/// Unicode noncharacters that mark the colors and the color reset, with the escape sequences that replace them.
+/// Maps the placeholders for each color and for reset (Unicode noncharacters) to their ANSI escape sequences.
 const COLOR_MARKERS: [(char, &str); 4] =
     [('\u{fdd0}', "\x1b[31m"), ('\u{fdd1}', "\x1b[32m"), ('\u{fdd2}', "\x1b[33m"), ('\u{fdd3}', "\x1b[0m")];
 
@@ -48,7 +48,7 @@ impl<W: Write> Output<W> {
     }
 }
 
-/// The text as an [`Output`] without colors writes it, for a screen that is drawn by other means.
+/// Escapes control characters as an [`Output`] without colors does, for screens that bypass [`Output`].
 pub fn escape(text: &str) -> String {
     escape_with(text, false)
 }

@@ -20,7 +20,7 @@ pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
     })
 }
 
-/// The zone's offset from UTC at a local time, which is given as if it were in UTC.
+/// The zone's UTC offset at a local time. `wall_ms` is that local time, encoded as if it were UTC.
 fn utc_offset_seconds(zone: &TimeZone, wall_ms: u64) -> i32 {
     let wall = Timestamp::from_nanosecond(i128::from(wall_ms) * 1_000_000).unwrap_or(Timestamp::MAX);
     match zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(wall)).offset() {

@@ -73,7 +73,7 @@ const COMPOSE_OPTIONS: [&str; 10] = [
     "-p",
 ];
 
-/// Moves options from between `compose` and its subcommand to after the subcommand, if that has another name here.
+/// Moves the options between `compose` and its subcommand to after the subcommand, if the subcommand is an alias.
 fn move_compose_options(args: &mut [OsString], compose: usize) {
     let mut command = compose + 1;
     while let Some(option) = args.get(command).filter(|word| word.as_encoded_bytes().starts_with(b"-")) {

@@ -1,5 +1,5 @@
-//! Warnings about anonymous volumes whose files will be lost. Only the image declares those volumes, and each manager
-//! has the images of all services.
+//! Warnings about anonymous volumes whose files will be lost. These volumes are declared only in the image, which can
+//! be read on any manager because managers store the images of all services.
 
 use crate::{Client, Context, pb};
 use anyhow::Result;
@@ -8,7 +8,7 @@ use rswarm_control::model::image_volume_paths;
 use rswarm_control::model::{ContainerSpec, Mount, Service};
 use serde_json::Value;
 
-/// Warns about the `VOLUME` paths of these services' images, which are emptied with each task.
+/// Warns about the `VOLUME` paths in these services' images, whose contents are lost when a task is replaced.
 pub async fn warn_of_discarded(cx: &mut Context, client: &mut Client, names: &[String]) -> Result<()> {
     for service in services(client, names).await.iter().filter(|service| !keeps_volumes(service)) {
         for container in &service.spec.task.containers {
@@ -25,7 +25,7 @@ pub async fn warn_of_discarded(cx: &mut Context, client: &mut Client, names: &[S
     Ok(())
 }
 
-/// Warns about the anonymous volumes of services that `up` takes over, because it can keep only those of later tasks.
+/// Warns that existing services adopted by `up` lose their anonymous volumes: only new tasks get persistent ones.
 pub async fn warn_of_takeover(cx: &mut Context, client: &mut Client, names: &[String]) -> Result<()> {
     for service in services(client, names).await.iter().filter(|service| !keeps_volumes(service)) {
         for container in &service.spec.task.containers {
@@ -49,7 +49,7 @@ fn keeps_volumes(service: &Service) -> bool {
     service.declaration.as_ref().is_some_and(|declaration| declaration.compose.is_some())
 }
 
-/// Those of the named services that exist. Errors are ignored, because a warning must not fail the command.
+/// Fetches the named services that exist. Errors are ignored, because a warning must not fail the command.
 async fn services(client: &mut Client, names: &[String]) -> Vec<Service> {
     let mut found = Vec::new();
     for name in names {
@@ -62,7 +62,7 @@ async fn services(client: &mut Client, names: &[String]) -> Vec<Service> {
     found
 }
 
-/// The image's volumes that no mount covers, if this machine has the image.
+/// The image's `VOLUME` paths that have no mount. Empty if this machine does not have the image.
 async fn uncovered_image_volumes(client: &mut Client, container: &ContainerSpec) -> Vec<String> {
     let request = pb::InspectImagesRequest { names: vec![container.pinned_image()] };
     let Ok(response) = client.local.inspect_images(request).await else { return Vec::new() };

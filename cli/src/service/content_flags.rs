@@ -43,7 +43,7 @@ pub struct ContentChanges {
 }
 
 impl ContentChanges {
-    /// Warnings about options that remove what the container does not have.
+    /// Warnings about attempts to remove a secret or config that the container does not have.
     pub fn removal_warnings(&self, profile: &RuntimeOptions) -> Vec<String> {
         let is_in = |files: &[ContentFile], name: &str| files.iter().any(|file| is_from_source(file, name));
         [
@@ -53,7 +53,7 @@ impl ContentChanges {
         .concat()
     }
 
-    /// Applies the options to a container. Files that no option names keep their versions.
+    /// Applies the options to a container. Secrets and configs that are not mentioned keep their current versions.
     pub fn apply(self, profile: &mut RuntimeOptions) {
         update_files(ContentKind::Secret, &mut profile.secrets, &self.secret_rm, self.secret_add);
         update_files(ContentKind::Config, &mut profile.configs, &self.config_rm, self.config_add);

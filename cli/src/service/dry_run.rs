@@ -71,7 +71,7 @@ impl DryRun {
     }
 }
 
-/// A line for each volume that follows its task to another node. A cluster that cannot list volumes moves none.
+/// One line for each volume that would move to another node with its task. Empty if the cluster cannot list volumes.
 async fn volume_move_lines(client: &mut Client, plan: &pb::Rehearsal) -> Vec<String> {
     let moved = |placement: &&Place| {
         placement.fate() == Fate::Replaced
@@ -122,7 +122,7 @@ async fn volume_move_lines(client: &mut Client, plan: &pb::Rehearsal) -> Vec<Str
 
 /// The changes as the lines of a diff, by object.
 pub fn diff(plan: &pb::Rehearsal) -> Vec<(Action, String)> {
-    // An older leader sends only the fields of the model.
+    // An older leader sends no `changes`, only the raw `differences` between model fields.
     if plan.changes.is_empty() {
         return plan
             .differences

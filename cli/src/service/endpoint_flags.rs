@@ -23,7 +23,7 @@ pub struct EndpointOptions {
     client_affinity: Option<bool>,
 }
 
-/// The addresses behind a service's name, as an option's value.
+/// The endpoint mode, as an option's value. It determines which addresses the service's name resolves to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum EndpointArg {
     /// One virtual IP
@@ -73,16 +73,16 @@ impl FromStr for NetworkArg {
 }
 
 impl NetworkArg {
-    /// The names for the leader to resolve, without repetitions. `None` if there are aliases, which a request can only
-    /// specify by network ID.
+    /// The deduplicated network names, for the leader to resolve. `None` if any network has aliases, because a request
+    /// with aliases must use network IDs.
     pub fn network_names(joined: &[Self]) -> Option<Vec<String>> {
         let mut names = Vec::new();
         joined.iter().for_each(|Self(joined)| put(&mut names, joined.network.clone()));
         joined.iter().all(|Self(joined)| joined.aliases.is_empty()).then_some(names)
     }
 
-    /// Makes a service leave and join networks. For a network that it has already joined, only the aliases are
-    /// replaced. Returns warnings about networks to leave that the service had not joined.
+    /// Disconnects a service from networks and connects it to others. If it is already connected to a network, only its
+    /// aliases are replaced. Returns a warning for each network to remove that the service was not connected to.
     pub async fn update_networks(
         client: &mut Client,
         joined: &[Self],

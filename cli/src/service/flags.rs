@@ -10,7 +10,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An environment variable: `NAME=VALUE`, or `NAME` for the value that this process has.
+/// An environment variable: `NAME=VALUE`, or just `NAME` to take the value from this process's environment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnvVarArg {
     name: String,
@@ -56,7 +56,7 @@ pub fn put<T: PartialEq>(list: &mut Vec<T>, value: T) {
     }
 }
 
-/// Removes values from a list, and adds those that it does not have yet.
+/// Removes the `removed` values from a list, then appends the `new` values that are not already present.
 pub fn update_list<T: PartialEq>(list: &mut Vec<T>, removed: &[T], new: Vec<T>) {
     list.retain(|value| !removed.contains(value));
     new.into_iter().for_each(|value| put(list, value));

@@ -41,7 +41,7 @@ impl HttpOptions {
 }
 
 impl HttpChanges {
-    /// Warnings about routes and options that the service does not have, and about routes that an option cannot affect.
+    /// Warnings about removing routes or options that the service lacks, and about options that cannot affect a route.
     pub fn removal_warnings(&self, spec: &ServiceSpec) -> Vec<String> {
         let routes = &spec.endpoint.http;
         let mut warnings = removal_warnings("--http-rm", &self.http_rm, |removed| {
@@ -92,7 +92,7 @@ impl HttpChanges {
     }
 }
 
-/// Whether a name, or a name with a value, refers to an option.
+/// Whether `given`, a name with or without a value, matches `option`.
 fn is_meant(given: &str, option: &str) -> bool {
     given == option || given == split(option).0
 }

@@ -132,7 +132,7 @@ impl LogOptions {
         Ok(())
     }
 
-    /// The line with its prefix. `width` is that of the widest prefix so far, so that the lines are aligned.
+    /// Formats a line with its prefix. `width` tracks the widest prefix so far, to keep lines aligned.
     fn render(&self, line: &pb::LogLine, width: &mut usize) -> Vec<u8> {
         let mut text = Vec::new();
         if self.timestamps {
@@ -163,7 +163,7 @@ struct LineAssembler {
 }
 
 impl LineAssembler {
-    /// The longest line that is printed as one, in bytes.
+    /// The maximum length of a reassembled line, in bytes. Longer lines are split.
     const LINE_MAX: usize = 64 << 20;
 
     /// Adds a line or a part of one. Returns the whole line once it is complete.

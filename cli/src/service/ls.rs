@@ -30,7 +30,7 @@ pub const LISTING: ListFormat = ListFormat {
           ports: {{.Ports}}\n",
 };
 
-/// The table if a service has hostnames. They come last, so that the other columns keep their positions.
+/// The table used if any service has hostnames. The hostname column is last, so the others keep their positions.
 const HOSTNAMES_LISTING: ListFormat = ListFormat {
     table: "{{.ID}}\t{{.Name}}\t{{.Mode}}\t{{.Replicas}}\t{{.Image}}\t{{.Ports}}\t{{.Hostnames}}",
     ..LISTING
@@ -119,7 +119,7 @@ fn format_replicas(service: &Service, status: Option<&pb::ServiceStatus>) -> Str
     }
 }
 
-/// The name and the tag, if there is one.
+/// The image reference without its digest.
 pub fn without_digest(image: &str) -> &str {
     image.split_once('@').map_or(image, |(name, _)| name)
 }

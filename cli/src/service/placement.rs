@@ -132,7 +132,7 @@ pub struct PlacementChanges {
 }
 
 impl PlacementChanges {
-    /// Warnings about options that remove what the task does not have.
+    /// Warnings about attempts to remove placement settings that the task does not have.
     pub fn removal_warnings(&self, task: &TaskSpec) -> Vec<String> {
         let placement = &task.placement;
         let has = |rule: AffinityRule, service: &String| {

@@ -248,7 +248,7 @@ pub struct ListChanges {
 }
 
 impl ListChanges {
-    /// Warnings about options that remove what the container does not have.
+    /// Warnings about attempts to remove settings that the container does not have.
     pub fn removal_warnings(&self, profile: &RuntimeOptions) -> Vec<String> {
         let RuntimeOptions { groups, hosts, dns, sysctls, ulimits, devices, .. } = profile;
         [
@@ -368,7 +368,7 @@ pub fn write_pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Re
     Ok(())
 }
 
-/// Writes a task's other limits for `--pretty`.
+/// Writes a task's process and swap limits for `--pretty`.
 pub fn write_pretty_limits(out: &mut String, bounds: &Bounds) -> std::fmt::Result {
     if let Some(pids) = bounds.pids {
         let max = if pids == 0 { "unlimited".to_owned() } else { pids.to_string() };

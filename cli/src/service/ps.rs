@@ -57,7 +57,7 @@ pub const LISTING: ListFormat = ListFormat {
           current_state: {{.CurrentState}}\nerror: {{.Error}}\nports: {{.Ports}}\n",
 };
 
-/// The number of columns that need no measurement, which come first. The others are filled only on request.
+/// The number of leading columns that need no usage data. The remaining columns are filled only on request.
 const BASE_COLUMN_COUNT: usize = 8;
 
 /// The table that `--usage` prints.
@@ -117,7 +117,7 @@ pub async fn print(
     Ok(())
 }
 
-/// The nodes of tasks, and their ports there.
+/// Node details for the task list: names, lost nodes and host-mode ports.
 #[derive(Default)]
 struct NodeInfo {
     /// The names of nodes by id.
@@ -130,7 +130,7 @@ struct NodeInfo {
 /// The host-mode ports of each service, which are published only on the nodes of its tasks.
 pub type HostPorts = BTreeMap<ServiceId, String>;
 
-/// Finds the ports of the services to which running tasks belong.
+/// Fetches the host-mode ports of the services that have running tasks.
 pub async fn fetch_host_ports(client: &mut Client, tasks: &[Task]) -> Result<HostPorts> {
     if !tasks.iter().any(|task| task.observed == Observed::Running) {
         return Ok(HostPorts::new());
@@ -146,7 +146,7 @@ pub async fn fetch_host_ports(client: &mut Client, tasks: &[Task]) -> Result<Hos
 /// The resources that running tasks use, by task id.
 type UsageByTask = BTreeMap<String, pb::Used>;
 
-/// Measures each node with running tasks once.
+/// Fetches the resource usage of running tasks, querying each node once.
 async fn fetch_task_usage(client: &mut Client, tasks: &[Task]) -> UsageByTask {
     let running = tasks.iter().filter(|task| task.observed == Observed::Running);
     let nodes: BTreeSet<String> = running.filter_map(|task| Some(task.node?.to_string())).collect();

@@ -28,8 +28,8 @@ impl RegistryOptions {
     }
 }
 
-/// Stores this node's credentials for the registries of all images in the cluster. A failure is only a warning, because
-/// nodes copy images from each other too.
+/// Uploads this node's credentials for the images' registries to the cluster. A failure is only a warning, because
+/// nodes can also copy images from each other.
 pub async fn share_logins<'a>(
     cx: &mut Context,
     client: &mut Client,

@@ -9,8 +9,8 @@ use rswarm_control::model::Service;
 use std::io::Write as _;
 use std::time::Instant;
 
-/// Prints a line for each object, and waits until the services run as declared, or until the tasks of removed ones
-/// have stopped.
+/// Prints a line for each object, then waits for services to converge or, if they were removed, for their tasks to
+/// stop.
 pub async fn finish(
     cx: &mut Context,
     client: &mut Client,
@@ -35,7 +35,7 @@ pub async fn finish(
     Ok(wait::release(client, (&owner, release), started, options).await?)
 }
 
-/// Prints the services that a changed secret or config updates, and waits for them.
+/// Prints the services that are updated because a secret or config changed, and waits for them.
 pub async fn wait_for_updates(
     cx: &mut Context,
     client: &mut Client,

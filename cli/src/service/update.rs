@@ -146,7 +146,7 @@ impl Update {
         wait::wait_for_update(cx, &mut client, &name, &updated, &wait).await
     }
 
-    /// Warnings about options that remove what the spec does not have.
+    /// Warnings about attempts to remove settings that the spec does not have.
     fn absent(&self, spec: &ServiceSpec) -> Vec<String> {
         let task = &spec.task;
         let Some(container) = task.containers.first() else { return Vec::new() };

@@ -42,8 +42,7 @@ impl WaitOptions {
         (self.detach, self.timeout) = (false, timeout.unwrap_or(self.timeout));
     }
 
-    /// Prints lines about a request unless `--quiet` is given, such as the images to which the names in a service's
-    /// spec were resolved.
+    /// Prints informational notes, such as how image names were resolved, unless `--quiet` is given.
     ///
     /// # Errors
     /// If standard error is closed.
@@ -57,7 +56,7 @@ impl WaitOptions {
 
 const TASKS_SHOWN_MAX: usize = 20;
 
-/// Waits until the service runs according to its spec of `version`.
+/// Waits until the service converges on the given spec `version`.
 ///
 /// # Errors
 /// If the service cannot converge without another request, the wait times out, or the user interrupts.
@@ -72,7 +71,7 @@ pub async fn wait_for_convergence(
         .await
 }
 
-/// Waits until the service runs according to its last change, or the cluster has rolled that back.
+/// Waits until the service converges on its latest change, or until that change is rolled back.
 ///
 /// # Errors
 /// As [`wait_for_convergence`], and if the change was rolled back.
@@ -153,7 +152,7 @@ fn follow_up_hint(name: &str, removal: bool) -> String {
     }
 }
 
-/// One line for the service, with the number of tasks that are as `wanted`, then a line for each task.
+/// A summary line with the number of tasks in the `wanted` state, followed by a line for each task.
 fn progress_lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wanted: &str) -> Vec<String> {
     let mut head = match removal {
         true => format!("{name}: {} still to stop", format_task_count(progress.tasks.len())),

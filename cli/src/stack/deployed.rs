@@ -22,13 +22,13 @@ pub(super) struct DeployedState {
     /// The times of imports, by volume.
     pub(super) import_times: BTreeMap<String, u64>,
     stack_name: String,
-    /// Whether the deployment removes the services that it does not name.
+    /// Whether this deployment removes the stack's services that it does not declare.
     prunes_services: bool,
     services: Vec<Service>,
 }
 
 impl DeployedState {
-    /// `declared` is the project as it would be deployed in an empty cluster.
+    /// Fetches the state left by earlier deployments. `declared` is the project as an empty cluster would get it.
     pub(super) async fn find(
         client: &mut Client,
         stack: &str,
@@ -76,7 +76,7 @@ impl DeployedState {
         Ok(deployed)
     }
 
-    /// Whether the volume of a path that the project only reads has another writer, or was written to before.
+    /// For a path that the project mounts read-only: whether its volume has another writer or contains written files.
     async fn has_writes(&self, client: &mut Client, volume: &str, declared: &Declared) -> bool {
         if !self.existing_objects.volumes.contains_key(volume) {
             return false;
@@ -154,7 +154,7 @@ impl DeployedState {
         Ok(warnings)
     }
 
-    /// Checks that containers have not changed a file whose own mount is being replaced by a mount of its directory.
+    /// Checks that containers have not modified a file whose single-file mount is being replaced by a directory mount.
     async fn check_file_volumes(
         &self,
         client: &mut Client,
@@ -184,7 +184,7 @@ impl DeployedState {
         Ok(())
     }
 
-    /// Warnings about files that were written to an outer volume while an existing one inside it was not mounted.
+    /// Warnings about files that were written to a parent volume while an existing nested volume was not mounted.
     async fn hidden_file_warnings(&self, client: &mut Client, declared: &Declared) -> Vec<String> {
         let (mut warnings, is_mounted) =
             (Vec::new(), |volume: &str| self.mounts().any(|(_, it)| mount_source(it) == Some(volume)));
@@ -286,7 +286,7 @@ fn hidden_files_failure(
     missing_files_failure(path, mounted, (former, files), &copy)
 }
 
-/// The failure for a new volume that replaces another one, which was mounted at `rest` below the new target.
+/// The error for a new volume that replaces the volume `former`, which was mounted at `rest` below the new target.
 fn replaced_volume_failure(
     path: &str,
     mounted: &MountedPath,

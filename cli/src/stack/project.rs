@@ -1,4 +1,4 @@
-//! The name and the files of a project, found as Compose finds them.
+//! Finds a project's name and Compose files, following Docker Compose's rules.
 
 use crate::Failure;
 use rswarm_control::spelling::{sanitize_for_display, typo_hint};
@@ -10,7 +10,7 @@ pub type Variables = BTreeMap<String, String>;
 /// The Compose file names, in order of preference.
 const COMPOSE_FILE_NAMES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-/// The names of the override file that is merged with it.
+/// The names of the override file, which is merged into the Compose file.
 const OVERRIDE_FILE_NAMES: [&str; 4] = [
     "compose.override.yml",
     "compose.override.yaml",
@@ -18,8 +18,8 @@ const OVERRIDE_FILE_NAMES: [&str; 4] = [
     "docker-compose.override.yaml",
 ];
 
-/// The files of a project: those listed in `COMPOSE_FILE`, or else those in the directory or in its nearest ancestor
-/// that has any.
+/// Finds a project's Compose files: those listed in `COMPOSE_FILE`, or else those in `directory` or its closest
+/// ancestor with a Compose file.
 pub fn find_compose_files(variables: &Variables, directory: &Path) -> Result<Vec<PathBuf>, Failure> {
     if let Some(list) = non_empty_variable(variables, "COMPOSE_FILE") {
         let separator = non_empty_variable(variables, "COMPOSE_PATH_SEPARATOR").unwrap_or(":");

@@ -28,13 +28,13 @@ pub enum ResolveImage {
 pub struct DeployMode {
     /// Whether objects that the files no longer name are removed.
     pub prune: bool,
-    /// Set if the services follow Docker Compose.
+    /// Set if the services are deployed with Docker Compose semantics rather than as a Swarm stack.
     pub compose_project: Option<ComposeProject>,
     /// The names of the services to deploy; empty means all.
     pub selected_services: BTreeSet<String>,
-    /// Whether their dependencies are neither deployed nor waited for.
+    /// Whether to skip deploying and waiting for the dependencies of the selected services.
     pub ignores_dependencies: bool,
-    /// Whether their tasks are replaced even if nothing has changed.
+    /// Whether to replace the tasks of the selected services even if nothing has changed.
     pub force_recreate: bool,
 }
 
@@ -112,11 +112,11 @@ async fn check(client: &mut Client, external: &BTreeSet<(&'static str, String)>)
     }
 }
 
-/// The volumes that have data on some node, or had it on one that has left.
+/// The volumes that have data on a current node, or had data on a node that left the cluster.
 async fn volumes(client: &mut Client, external: &BTreeSet<(&'static str, String)>) -> Result<Vec<String>> {
     let wanted = external.iter().filter(|(kind, _)| *kind == "volume").map(|(_, name)| name.clone());
     let listed = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
-        // Until all managers are upgraded, they do not know every volume.
+        // The managers' volume list is incomplete until all managers are upgraded.
         Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
             return Ok(wanted.collect());
         }
@@ -137,7 +137,7 @@ async fn list_content_names(client: &mut Client, kind: ContentKind) -> Result<Ve
     Ok(list(client, kind, &[], false).await?.into_iter().map(|(content, _)| content.name).collect())
 }
 
-/// The failure for objects that the cluster does not have, with the commands that create them.
+/// The error for missing external objects. It includes the commands that create them.
 fn missing_external_failure(
     external: &BTreeSet<(&str, String)>,
     known: &BTreeSet<(&str, String)>,

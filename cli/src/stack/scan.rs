@@ -14,7 +14,7 @@ const IGNORE_FILE: &str = ".rswarmignore";
 /// A directory that exists only in the cluster.
 const VIRTUAL_DIRECTORY: Entry = Entry { content: Content::Directory, mode: 0o755, owner: (0, 0) };
 
-/// The files of one path.
+/// The files found under one mounted path.
 #[derive(Default)]
 pub(super) struct ScanResult {
     pub(super) manifest: Manifest,
@@ -24,7 +24,7 @@ pub(super) struct ScanResult {
     pub(super) special_files: Vec<String>,
 }
 
-/// A path exceeds the limits of an upload.
+/// The error for a path that exceeds the upload limits.
 #[derive(Debug, thiserror::Error)]
 #[error("it exceeds the limit of {} GiB or {FILES_MAX} files", BYTES_MAX >> 30)]
 pub(super) struct TooLarge;
@@ -43,7 +43,7 @@ impl ScanResult {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             root => Some(root?),
         };
-        // Nothing is read until the sizes are known.
+        // Collect all file sizes before reading any contents.
         for entry in root.iter().flat_map(|root| walk_files(root, mount_points)) {
             let (path, name, metadata) = entry?;
             bytes = bytes.saturating_add(if metadata.is_file() { metadata.len() } else { 0 });
@@ -105,11 +105,12 @@ impl ScanResult {
             self.manifest.entries.keys().filter(|path| is_outermost(root.join(path))).cloned().collect();
     }
 
-    /// Adds the paths that other mounts cover, if they are missing. They may exist in `root` as ignored files.
+    /// Adds placeholders for paths hidden by other mounts, if the manifest lacks them. Such a path may exist in `root`
+    /// as an ignored file.
     pub(super) fn add_covered(&mut self, root: &Path, covered: &BTreeMap<String, bool>) {
         for (path, is_file) in covered.iter().filter(|_| !root.is_file()) {
             if !self.manifest.entries.contains_key(path) {
-                // Below a symbolic link, the runtime finds the mount point or reports the error.
+                // This fails below a symbolic link. The runtime then finds the mount point or reports the error.
                 let _ =
                     self.add_mount_points(&[(path.clone(), *is_file || root.join(path).is_file())].into());
             }
@@ -139,7 +140,7 @@ impl ScanResult {
     }
 }
 
-/// Whether the project's patterns exclude a path that exists, or a directory above it.
+/// Whether an existing path, or one of its parent directories, matches the project's ignore patterns.
 pub(super) fn is_ignored(project: &Path, path: &str) -> bool {
     let (Ok(project), Some(path)) = (project.canonicalize(), path.strip_prefix("./")) else { return false };
     let (full, mut builder) = (project.join(path), WalkBuilder::new(&project));

@@ -11,8 +11,8 @@ use rswarm_control::model::{Observed, Task};
 use rswarm_formats::compose::service_name;
 use std::io::Write as _;
 
-/// The full name for `text`: a service of this directory's project or one of its slots, unless a service has
-/// exactly that name.
+/// Expands the short name of a service or slot in the current directory's project. Returns `text` unchanged if a
+/// service has exactly that name.
 pub async fn expand_name(client: &mut Client, text: &str) -> String {
     match resolve_in_project(text) {
         Some((key, service)) if !is_service(client, key).await => service + &text[key.len()..],
@@ -20,7 +20,7 @@ pub async fn expand_name(client: &mut Client, text: &str) -> String {
     }
 }
 
-/// As [`expand_name`], but a service stands for its first running task, which is named on standard error.
+/// Like [`expand_name`], but resolves a service to its first running task, and prints that task's name to stderr.
 pub async fn expand_to_task(cx: &mut Context, client: &mut Client, text: &str) -> Result<String> {
     let name = expand_name(client, text).await;
     // Service names have no dots. Local tasks are checked first, because they are reachable without a leader.
@@ -50,7 +50,7 @@ pub async fn first_running_task(client: &mut Client, service: &str) -> Result<St
     Ok(first.ok_or_else(failure)?.name())
 }
 
-/// The deployed services of a project that have these keys, or all of them.
+/// The project's deployed services with the given Compose keys, or all of its services if `keys` is empty.
 pub async fn services(client: &mut Client, project: &str, keys: &[String]) -> Result<Vec<String>> {
     let deployed = fetch_stack_summary(client, project).await?.services;
     if keys.is_empty() && deployed.is_empty() {
@@ -64,7 +64,7 @@ pub async fn services(client: &mut Client, project: &str, keys: &[String]) -> Re
     if keys.is_empty() { Ok(deployed.clone()) } else { keys.iter().map(find).collect() }
 }
 
-/// The service key that `text` begins with in this directory's project, and that service's name in the cluster.
+/// Matches the start of `text` against the current project's service keys. Returns the key and the full service name.
 fn resolve_in_project(text: &str) -> Option<(&str, String)> {
     let (project, keys) = ProjectSource::open(&[], &FileOptions::default()).ok()?.name_and_services()?;
     let without_slot = text.rsplit_once('.').map(|(key, _)| key);

@@ -1,4 +1,4 @@
-//! Compose files with everything that they refer to, read from the disk.
+//! Reads Compose files from disk, along with all files that they reference.
 //!
 //! The translation in `formats` is pure: it reports which files it needs, and this module reads them.
 
@@ -43,7 +43,7 @@ pub struct FileOptions {
 pub struct ProjectSource {
     /// The directory in which the command runs.
     working_dir: PathBuf,
-    /// The directory of the first file, to which the names in the files are relative.
+    /// The directory of the first Compose file. Relative paths in the files are resolved against it.
     directory: PathBuf,
     options: compose::Options,
     files: Files,
@@ -53,7 +53,7 @@ pub struct ProjectSource {
 }
 
 impl ProjectSource {
-    /// Reads these files, or those of the project in this directory if none are named.
+    /// Reads the named Compose files, or the current directory's project if `named` is empty.
     pub fn open(named: &[PathBuf], options: &FileOptions) -> Result<Self> {
         let cwd = std::env::current_dir().context("cannot find the current directory")?;
         Self::find(named, options, &process_environment(), cwd)
@@ -94,11 +94,11 @@ impl ProjectSource {
         Ok(Self { working_dir: cwd, directory, options, files, pending_notes: notes, builtin })
     }
 
-    /// The project name, in order of precedence: that of a built-in stack, `COMPOSE_PROJECT_NAME`, the name in the
-    /// files, or the name of their directory.
+    /// The project name. In order of precedence: the built-in stack's name, `COMPOSE_PROJECT_NAME`, `name` in the
+    /// Compose files, or the directory name.
     pub fn name(&mut self, cx: &mut Context) -> Result<String> {
         self.name_by(|source| {
-            // Other values may require the variable that is about to be set.
+            // Avoid a full load if the files set no name: other values may need `COMPOSE_PROJECT_NAME`, which is unset.
             if let Ok(Ok(Project { name: None, .. })) = source.try_load(load::load_unresolved) {
                 return Ok(None);
             }
@@ -127,7 +127,7 @@ impl ProjectSource {
     }
 
     fn name_by(&mut self, in_files: impl FnOnce(&mut Self) -> Result<Option<String>>) -> Result<String> {
-        // The variable names this directory's project, which a built-in stack is not part of.
+        // `COMPOSE_PROJECT_NAME` refers to the current directory's project, so a built-in stack ignores it.
         if let Some(builtin) = self.builtin {
             return Ok(builtin.name().to_owned());
         }
@@ -195,7 +195,7 @@ impl ProjectSource {
         Ok(declared)
     }
 
-    /// Like `declared`, but skips rejected objects and prints nothing.
+    /// Like [`load_declared`](Self::load_declared), but skips rejected objects and prints nothing.
     pub fn read(&mut self, name: &str) -> Result<Declared> {
         self.set_name(name);
         self.load_until_complete(|files, options| match compose::read(files, options) {
@@ -209,7 +209,7 @@ impl ProjectSource {
         self.files.existing = existing;
     }
 
-    /// The directory to which the paths in the files are relative.
+    /// The base directory for relative paths in the Compose files.
     pub fn base_directory(&self) -> &Path {
         &self.directory
     }

@@ -23,11 +23,11 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// Maximum total size of the relative mounts in one deployment.
 const DEPLOYMENT_BYTES_MAX: u64 = 4 << 30;
-/// The interval between progress updates: on a terminal, and elsewhere.
+/// The interval between progress updates on a terminal.
 const LIVE_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The treatment of files that have changed on both sides.
+/// How to handle files that have changed both locally and in the cluster.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(super) enum ConflictAction {
     /// Keep the container's version
@@ -103,7 +103,7 @@ impl Uploader<'_> {
         Ok(Manifest::decode(&bytes).ok())
     }
 
-    /// Keeps files that only another checkout can have in a read-only copy. A volume keeps such files automatically.
+    /// In a read-only copy, preserves untracked files uploaded from another checkout. Volumes do this automatically.
     fn keep_untracked(&mut self, path: &str, manifest: &mut Manifest, previous: &Manifest) -> Result<()> {
         let (merged, mut kept) = (manifest.merge_over(previous), PathSample::default());
         let files = merged.entries.iter().filter(|(_, entry)| entry.content != Content::Directory);

@@ -1,4 +1,4 @@
-//! The volumes of a stack. They are on the nodes where its tasks ran; the leader asks each node to remove its own.
+//! A stack's volumes, stored on the nodes where its tasks ran. The leader asks each node to remove its local volumes.
 
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::Result;

@@ -23,7 +23,7 @@ pub fn is_systemd_usable() -> bool {
         && network("1") == network("self")
 }
 
-/// Enables the unit of a daemon that is running, or warns that it has none.
+/// Enables the systemd unit of an already running daemon, or warns that there is no unit.
 pub fn enable_running(err: &mut dyn Write) -> Result<()> {
     if read_unit_property("ActiveState")? != "active" {
         let warning =
@@ -74,7 +74,7 @@ impl UnitSetup {
         })
     }
 
-    /// Stops the daemon and reverts the changes. Errors are ignored, because another one is being reported.
+    /// Stops the daemon and reverts the changes. Errors are ignored, because the caller is already reporting an error.
     pub fn undo(self) {
         let _ = run_systemctl(&["stop", UNIT_NAME]);
         if self.was_enabled {
@@ -100,7 +100,7 @@ fn install() -> Result<()> {
     Ok(())
 }
 
-/// Enables the unit, and returns whether it was disabled.
+/// Enables the unit. Returns `true` if it was previously disabled.
 fn enable_unit() -> Result<bool> {
     let is_disabled = read_unit_property("UnitFileState")? == "disabled";
     if is_disabled {

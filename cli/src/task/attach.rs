@@ -73,7 +73,7 @@ impl FromStr for KeySequence {
 /// Finds the detach sequence in the input. Bytes that may start it are held back.
 struct DetachKeyMatcher {
     keys: Vec<u8>,
-    /// The number of keys that the last bytes match.
+    /// The number of keys in the sequence that have matched so far.
     matched_keys: usize,
 }
 
@@ -193,7 +193,7 @@ async fn forward_signal(number: i32, sender: mpsc::Sender<pb::EnterInput>) {
     }
 }
 
-/// Reports the last interrupt that this command tolerates. The next one exits the process unconditionally.
+/// Notifies `interrupt_sender` after [`INTERRUPTIONS_MAX`] interrupts. One more interrupt exits the process.
 async fn count_interruptions(interrupt_sender: mpsc::Sender<()>) {
     let Ok(mut signals) = signal(SignalKind::interrupt()) else { return };
     for _ in 0..INTERRUPTIONS_MAX {

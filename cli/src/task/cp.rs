@@ -188,7 +188,7 @@ fn base_name(path: &Path) -> OsString {
     path.file_name().map_or_else(|| ".".into(), Into::into)
 }
 
-/// Keeps the slash at the end of a path, which marks a directory.
+/// Restores the trailing slash, which marks a directory, if the path as `written` had one.
 fn with_slash(path: PathBuf, written: &str) -> PathBuf {
     if !written.ends_with('/') || path == Path::new("/") {
         return path;

@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 /// Maximum number of bytes per read.
 const CHUNK_BYTES: usize = 32 * 1024;
 
-/// Flow-control credit: the total number of bytes that the peer accepts. There is no limit until it sends one; older
-/// versions never do.
+/// Flow-control credit: the total number of bytes that the peer accepts. Unlimited until the peer grants credit,
+/// which older versions never do.
 #[derive(Clone, Default)]
 pub struct FlowControlCredit(Arc<(Mutex<Option<u64>>, Condvar)>);
 
@@ -33,8 +33,8 @@ impl FlowControlCredit {
     }
 }
 
-/// Forwards standard input until its end, or until `take` returns true; returns which of the two happened. The
-/// bytes that `take` returns are forwarded. Runs on a thread of its own, because a read from a terminal cannot
+/// Forwards standard input through the filter `take`, which returns the bytes to send and whether to stop. Returns
+/// `true` if `take` stopped the forwarding. Run this on a dedicated thread, because a read from a terminal cannot
 /// be canceled.
 pub fn forward_stdin(
     sender: &mpsc::Sender<pb::EnterInput>,

@@ -27,7 +27,7 @@ impl Top {
     }
 }
 
-/// `kubectl top` takes a kind of object. Those words are valid names here, so the tip follows a failed lookup.
+/// Adds a tip for `kubectl top` arguments such as `node`, but only after a failed lookup: they are valid task names.
 fn with_kubectl_tip(error: anyhow::Error, task: &str) -> anyhow::Error {
     let tip = match task {
         "node" | "nodes" => "`rswarm node ls --usage` shows the resource usage of nodes",

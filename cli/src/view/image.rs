@@ -30,8 +30,7 @@ pub fn image_view(details: &pb::ImageDetails) -> Result<Value> {
         .into())
 }
 
-/// The image's settings for its process. The standard fields are there even if they are empty, so that a template
-/// can refer to them.
+/// The image's process configuration. Standard fields are present even when empty, so that templates can use them.
 fn process_config_view(config: &Json) -> Struct {
     const STANDARD_FIELDS: [&str; 9] =
         ["User", "ExposedPorts", "Env", "Entrypoint", "Cmd", "Volumes", "WorkingDir", "StopSignal", "Labels"];

@@ -17,8 +17,8 @@ const EVENTS_MAX: usize = 400;
 /// How far back events are requested.
 const EVENT_WINDOW_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// The index of an event's log entry, and its position among the events of that entry. This deduplicates events that
-/// are read twice after a daemon restart.
+/// The Raft log index of an event, and its position within that log entry. Used to deduplicate events that are read
+/// twice after a daemon restart.
 pub type EventPosition = (u64, usize);
 
 /// An event.

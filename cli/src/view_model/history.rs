@@ -24,8 +24,8 @@ pub struct UsageSeries {
     pub memory_kib: Vec<Option<u32>>,
 }
 
-/// Fetches from these nodes the usage of the given tasks or, if there are none, of the nodes themselves. `day` selects
-/// the last day instead of the last hour.
+/// Fetches the usage history of the given tasks from the given nodes. With no tasks, fetches the nodes' own usage.
+/// `day` selects the last day instead of the last hour.
 pub async fn fetch_usage_history(
     client: &mut Client,
     nodes: Vec<String>,
@@ -37,7 +37,7 @@ pub async fn fetch_usage_history(
     measured.into_values().flat_map(|node| series_from_node(node, tasks)).collect()
 }
 
-/// The requested series. A node that runs an older version has none.
+/// Extracts the requested series from a node's response. Nodes running an older version send none.
 fn series_from_node(node: pb::NodeUsage, tasks: &BTreeSet<String>) -> Vec<UsageSeries> {
     let Some(pb::UseHistory { end_ms, step_ms, series }) = node.r#use.and_then(|all| all.history) else {
         return Vec::new();

@@ -74,7 +74,7 @@ impl TaskCache {
         is_young && !changed.affects_all && self.list.tasks.len() >= TASKS_MIN
     }
 
-    /// In a brief list, a task shares the spec of an earlier task of its service, so services are replaced as a whole.
+    /// Replaces all cached tasks of `services`. In a brief list, tasks share specs, so single tasks cannot be replaced.
     fn replace(&mut self, services: &BTreeSet<String>, part: pb::ListTasksResponse) {
         self.list.tasks.retain(|task| !services.contains(&task.service));
         self.list.tasks.extend(part.tasks);

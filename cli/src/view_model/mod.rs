@@ -68,7 +68,7 @@ impl SnapshotResponses {
         changed: ChangedServices,
     ) -> rswarm_client::Result<Self> {
         *ages.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        // The headroom is not shown, and takes seconds on a thousand nodes.
+        // Skip the headroom: it is not shown, and computing it takes seconds with a thousand nodes.
         let status = client.status_without_headroom().await?;
         if status.state() != pb::status_response::State::Active {
             *cache = TaskCache::default();
@@ -152,7 +152,7 @@ pub struct Problem {
     pub kind: String,
     /// The kind of the object: `cluster`, `node` or `service`.
     pub of: String,
-    /// The object's name; empty if `words` is a whole sentence.
+    /// The object's name; empty if `message` is a complete sentence.
     pub name: String,
     /// The object's id; may be empty.
     pub id: String,

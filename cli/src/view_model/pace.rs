@@ -4,8 +4,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// The pause after a refresh, as a multiple of its duration. This bounds the share of a manager's time that a display
-/// takes, however large the cluster is.
+/// The pause after a refresh, as a multiple of the time that the refresh took. This caps the load that a UI puts on a
+/// manager, regardless of cluster size.
 const REFRESH_PAUSE_FACTOR: u32 = 50;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// The longest wait before a refresh. Some problems arise from the passage of time alone.
@@ -13,7 +13,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The delay before resubscribing to events after the daemon closes the stream.
 pub(super) const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(2);
 
-/// Waits after a refresh that took this long: first for a fixed delay, and then for a cluster event.
+/// Waits until the next refresh: first for a delay based on `took`, the last refresh's duration, then for an event.
 pub(super) async fn wait_for_next_refresh(took: Duration, happened: &Notify) {
     sleep((took * REFRESH_PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     // Refresh after the timeout even if nothing happened.

@@ -8,7 +8,7 @@ use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 use tonic::Code;
 
-/// How long a command waits for the tasks on a displaced copy.
+/// How long to wait for tasks to stop using the previous copy of a volume.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -84,7 +84,7 @@ pub async fn switch_copy(cx: &mut Context, client: &mut Client, name: &str, acti
     Ok(progress.clear(&mut cx.err)?)
 }
 
-/// The volumes whose only current copy is on a node, given by its id.
+/// The volumes whose only up-to-date copy is on the node with the given ID.
 pub fn volumes_only_on<'a>(
     listed: &'a pb::ListClusterVolumesResponse,
     node: &'a str,

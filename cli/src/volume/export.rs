@@ -87,7 +87,7 @@ impl Export {
     }
 }
 
-/// The volumes of relative mounts inside this one, by their names and by the mounts of its services.
+/// The relative-mount volumes nested inside the volume `name`, found by name prefix and by service mount targets.
 async fn nested_volumes(client: &mut Client, name: &str) -> Result<BTreeSet<String>> {
     if !Upload::is_volume(name) {
         return Ok(BTreeSet::new());

@@ -91,7 +91,7 @@ fn render(
     LISTING.print(&rows, "Name", options)
 }
 
-/// The node, state and details of each copy, and of a home node that has not reported one.
+/// A row (node, state, details) for each copy of the volume, plus one for the home node if it has reported no copy.
 fn copy_rows(listed: &Listed) -> Vec<(&str, &'static str, Option<&pb::VolumeCopy>)> {
     let single = listed.volume.as_ref().filter(|volume| volume.scope == "single");
     let state = |copy: &Copy| match (copy.copy.as_ref().map(pb::VolumeCopy::location), single) {

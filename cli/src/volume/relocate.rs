@@ -98,7 +98,7 @@ pub async fn empty_node(cx: &mut Context, client: &mut Client, node: &str) -> Re
     Ok(())
 }
 
-/// Waits for a move, and then for those of its services that were running.
+/// Waits for a volume move, and then for the previously running services that use the volume.
 async fn wait_for_move(
     cx: &mut Context,
     client: &mut Client,

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// The ports, each with the subset of metrics that it serves; the last one serves all.
+/// The ports, each with the subset of metrics that it serves. The last port serves all metrics.
 const METRICS_PORTS: [(u16, &str); 3] = [(8080, "containers"), (9100, "node"), (9323, "")];
 /// The timeout for a request, including its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -120,7 +120,7 @@ fn upstream_path(head: &str, part: &str, client: IpAddr) -> Option<String> {
     let target = head.lines().next()?.strip_prefix("GET ")?.split(' ').next()?;
     match target.split('?').next()? {
         "/metrics" => Some(format!("/metrics?part={part}")),
-        // The client shares a network with this container, and reads the tasks' metrics there.
+        // Pass the client's address: it scrapes the tasks on the network that it shares with this container.
         "/v1/sd/tasks" => Some(format!("/v1/sd/tasks?client={client}")),
         _ => None,
     }

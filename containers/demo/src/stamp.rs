@@ -15,8 +15,8 @@ pub fn boot_time_ns() -> u64 {
     u64::try_from(now.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or(0)
 }
 
-/// Runs the hidden command, if this process was started for it. Must be called first, because everything
-/// before it is measured.
+/// Runs the hidden command if this process was started with it. Call this first in `main`, because any earlier work
+/// counts toward the measured start time.
 pub fn dispatch() -> Option<ExitCode> {
     let mut args = std::env::args_os().skip(1);
     if args.next()? != COMMAND_NAME {

@@ -11,9 +11,9 @@ use crate::sys;
 /// An attached client.
 pub struct AttachedClient {
     client: RawFd,
-    /// For standard output and standard error.
+    /// The client's descriptors for standard output and standard error.
     output_fds: [Option<OwnedFd>; 2],
-    /// The container blocks until this client has read everything.
+    /// Whether the container blocks until this client has read all output.
     is_waited_for: bool,
     /// Output that the client has yet to read.
     pending_output: [Vec<u8>; 2],

@@ -149,7 +149,7 @@ pub enum MissingController {
 }
 
 impl Limits {
-    /// The limits without those that the machine cannot enforce.
+    /// Returns these limits, minus any that the machine cannot enforce.
     pub fn without_unsupported(mut self, lacks: &[MissingController]) -> Self {
         for lack in lacks {
             match lack {
@@ -167,7 +167,7 @@ impl Limits {
 pub struct Cgroup {
     /// The machine's hierarchies.
     pub layout: CgroupLayout,
-    /// The path in each, relative to its root.
+    /// The cgroup's path, relative to the root of each hierarchy.
     pub path: String,
 }
 
@@ -193,7 +193,7 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Limits that cannot be set here, although the cgroup exists.
+    /// The limits that this cgroup cannot enforce because their controllers are missing.
     pub fn missing_controllers(&self) -> Vec<MissingController> {
         let files: [(MissingController, &str, &str); 3] = if self.layout.unified_controls {
             [
@@ -246,7 +246,7 @@ impl Cgroup {
         fs::write(&file, pid.to_string()).map_err(|error| with_path_context(&file, "cannot join", error))
     }
 
-    /// Moves a process into the unified hierarchy on a hybrid host, where it has no controllers.
+    /// Moves a process into the unified hierarchy on a hybrid host, where that hierarchy has no controllers.
     pub fn add_uncontrolled(&self, pid: i32) -> io::Result<()> {
         match &self.layout.unified {
             Some(root) if !self.layout.unified_controls => self.join(root, "cgroup.procs", pid),
@@ -317,8 +317,8 @@ impl Cgroup {
 
     /// Applies the block I/O limits, and removes those that no longer apply.
     fn limit_io(&self, limits: &Limits) -> io::Result<()> {
-        // Weights have an effect only if the disk's scheduler supports them. The default is the same number
-        // in all of these files.
+        // Weights have an effect only if the disk's scheduler supports them. All of these control files have the same
+        // default weight.
         let weight = limits.io_weight.unwrap_or(IO_WEIGHT_DEFAULT).to_string();
         let weights = if self.layout.unified_controls {
             [("", "io.weight"), ("", "io.bfq.weight")]
@@ -356,7 +356,7 @@ impl Cgroup {
         Ok(())
     }
 
-    /// The devices that have a limit in a control file and none in `limits`.
+    /// The devices that still have a limit in the control file but no longer appear in `limits`.
     fn stale_device_limits(&self, controller: &str, file: &str, limits: &[IoLimit]) -> Vec<String> {
         let text = self.read(controller, file);
         let devices = text.lines().filter_map(|line| line.split(' ').next());

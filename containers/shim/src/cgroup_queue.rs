@@ -31,7 +31,7 @@ impl CgroupOperation {
     }
 }
 
-/// The running operation, and the client that requested it; none once that client has disconnected.
+/// The running operation and the client that requested it. The client is `None` once it has disconnected.
 struct RunningOperation {
     client: Option<RawFd>,
     completion_fd: OwnedFd,

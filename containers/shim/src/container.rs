@@ -63,7 +63,7 @@ fn spawn(bundle: &Bundle, users: Option<&UserNamespace>, stdio: [RawFd; 3]) -> R
     let (errors, child_errors) = sys::message_pair()?;
     let child = match sys::clone_process(namespaces.create, unified.as_ref().map(AsFd::as_fd))? {
         ForkResult::Child => {
-            // An open copy of the other end would hide the shim's death from this process.
+            // Close the shim's end of the channel, or this child would not notice if the shim died.
             drop(errors);
             process::report_and_exit(&child_errors, || {
                 let entered = cgroup.map_or(Ok(()), |cgroup| cgroup.add_current_process(unified.is_some()));

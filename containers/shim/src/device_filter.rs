@@ -88,8 +88,8 @@ const ACCESS_MKNOD: i32 = 1;
 const ACCESS_READ: i32 = 2;
 const ACCESS_WRITE: i32 = 4;
 
-/// Returns 1 if every register holds its value and no forbidden access is requested; otherwise continues
-/// after these instructions.
+/// Emits instructions that allow the access (return 1) if every register in `conditions` has the given value and no
+/// `forbidden` access is requested. Otherwise they fall through to the next instruction.
 fn allow_if(conditions: &[(u8, i32)], forbidden: i32) -> Vec<u64> {
     let length = conditions.len() + if forbidden == 0 { 2 } else { 5 };
     let skip = |at: usize| (length - at - 1) as i16;

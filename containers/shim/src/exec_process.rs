@@ -1,5 +1,5 @@
-//! Starts an exec process in a running container. A fork of the shim enters the container and starts it, so a delay
-//! there blocks neither the shim nor other clients.
+//! Starts an exec process in a running container. A forked child of the shim enters the container and starts the
+//! process, so that a slow start blocks neither the shim nor other clients.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
@@ -33,7 +33,7 @@ impl PendingExec {
         let innermost = cgroups.iter().rev().find_map(|cgroup| cgroup.open_unified());
         match sys::clone_process(0, innermost.as_ref().map(AsFd::as_fd))? {
             ForkResult::Child => {
-                // An open copy of the other end would hide the shim's death from this process.
+                // Close the shim's end of the socket pair, or this child would not notice if the shim died.
                 drop(reports);
                 let cloned = innermost.is_some();
                 process::report_and_exit(&child_reports, || {
@@ -89,7 +89,7 @@ impl PendingExec {
         })
     }
 
-    /// Kills the processes of an unfinished start. They are reaped with all other children.
+    /// Aborts a pending start by killing its processes. The shim reaps them like any other child.
     pub fn abort(&self) {
         for pidfd in
             [&self.intermediate_pidfd].into_iter().chain(self.child.as_ref().map(|child| &child.pidfd))
@@ -129,7 +129,7 @@ fn enter_container(target: &OwnedFd, program: &ProcessLaunch<'_>, reports: &Owne
     }
 }
 
-/// A process that hangs here must not outlive the shim, whose lock it holds.
+/// Makes the kernel kill this process when the shim exits. Otherwise a hung process would keep holding the shim's lock.
 fn exit_with_shim() -> Result<()> {
     // SAFETY: a call on this process only.
     check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) }, "PR_SET_PDEATHSIG").map(drop)

@@ -64,12 +64,12 @@ impl ExecSession {
         let _ = self.signal(libc::SIGTERM);
     }
 
-    /// Kills the process and its descendants, as far as they can be identified.
+    /// Kills the process and all descendants that can be identified.
     fn kill(&self, pid: i32) {
         let _ = self.signal(libc::SIGKILL);
         match &self.cgroup {
             Some(cgroup) => cgroup.kill(),
-            // It leads a process group of its own. SAFETY: a plain signal; the group exists while its leader
+            // SAFETY: a plain signal. The process leads its own process group, which exists as long as the process
             // does.
             None => unsafe {
                 libc::kill(-pid, libc::SIGKILL);
@@ -93,7 +93,7 @@ impl ExecSession {
     }
 }
 
-/// A cgroup to remove, and the time until which processes in it are killed.
+/// A cgroup awaiting removal, and the deadline for killing the processes left in it.
 struct LeftoverCgroup {
     cgroup: Cgroup,
     killing_until: Option<Instant>,
@@ -124,13 +124,13 @@ impl ExecTable {
     ) -> Result<(), StartFailure> {
         let container = bundle.launch_options.cgroup.as_ref();
         if container.is_some_and(Cgroup::is_frozen) {
-            // The new process would be frozen while it enters.
+            // The new process would be frozen as soon as it joined the container's cgroup.
             return Err(StartFailure::setup_error("the container is paused: unpause it first"));
         }
         let mut process = bundle.spec.process.clone();
         process.args = exec.args;
         for entry in exec.env {
-            // Most applications use the first of two variables with the same name.
+            // If two variables have the same name, most applications use the first.
             let name = entry.split('=').next();
             process.env.retain(|known| known.split('=').next() != name);
             process.env.push(entry);
@@ -182,8 +182,8 @@ impl ExecTable {
         self.running.get(&pid).map_or(Ok(()), |exec| exec.signal(signal))
     }
 
-    /// Handles the progress of processes that are being started. Call it after [`ExecTable::ended`] for all children
-    /// that have exited.
+    /// Processes status reports from pending starts. Call [`ExecTable::handle_child_exit`] for all exited children
+    /// first.
     pub fn receive(&mut self, ready: &[RawFd]) -> Vec<Response> {
         let mut responses = Vec::new();
         let mut at = 0;
@@ -226,7 +226,7 @@ impl ExecTable {
         }
     }
 
-    /// Records that any child of the shim has exited.
+    /// Records the exit of a child of the shim, which need not be an exec process.
     pub fn handle_child_exit(&mut self, pid: i32, status: i32) -> Option<Response> {
         let Some(exec) = self.running.remove(&pid) else {
             if !self.starting.is_empty() {
@@ -269,8 +269,8 @@ impl ExecTable {
         gone.into_iter().map(given_up).collect()
     }
 
-    /// Removes the cgroups of exited processes. Descendants of a process that was not `contained` may keep running
-    /// in them.
+    /// Removes the cgroups of exited processes. If a process was not `contained`, its descendants are allowed to keep
+    /// running in its cgroup.
     pub fn remove_leftover_cgroups(&mut self) {
         let now = Instant::now();
         self.leftover_cgroups.retain_mut(|left| {
@@ -282,8 +282,7 @@ impl ExecTable {
         });
     }
 
-    /// Forgets a client that has disconnected. Processes that were still being started for it are killed, and
-    /// so are its `contained` ones.
+    /// Forgets a disconnected client, killing its pending starts and its `contained` processes.
     pub fn remove_client(&mut self, client: RawFd) {
         for exec in self.abort(|exec| exec.client == Some(client)) {
             self.leftover_cgroups.extend(exec.into_leftover_cgroup());

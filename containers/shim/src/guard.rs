@@ -1,5 +1,5 @@
-//! A process that kills an external runtime's container when the shim exits. Only a parent can have the kernel
-//! do that, and the shim is not the container's parent.
+//! A guard process that kills an external runtime's container when the shim exits. `PR_SET_PDEATHSIG` cannot do this,
+//! because the shim is not the container's parent.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 

@@ -1,5 +1,5 @@
-//! Huge page limits, by page size, in the hierarchy that has the hugetlb controller. On a hybrid host, that may be the
-//! unified one.
+//! Huge page limits by page size. They are set in whichever cgroup hierarchy has the hugetlb controller, which on a
+//! hybrid host can be the unified hierarchy.
 
 use std::fs;
 use std::io;
@@ -43,7 +43,7 @@ pub fn supported_sizes() -> Vec<u64> {
     sizes
 }
 
-/// The number of pages of a size, and how many of them are neither in use nor reserved.
+/// Returns the total and available (neither in use nor reserved) number of huge pages of this size.
 pub fn page_counts(size: u64) -> (u64, u64) {
     let directory = Path::new(HUGEPAGES_DIR).join(format!("hugepages-{}kB", size >> 10));
     let number = |file: &str| -> u64 {
@@ -70,7 +70,7 @@ impl CgroupLayout {
         })
     }
 
-    /// The hierarchy with the controller: a v1 hierarchy, or the unified one, which has an empty name.
+    /// The name of the hierarchy with the hugetlb controller; empty for the unified hierarchy.
     fn hugetlb_hierarchy(&self) -> Option<&'static str> {
         if self.controllers.iter().any(|(name, _)| name == CONTROLLER) {
             return Some(CONTROLLER);
@@ -88,7 +88,7 @@ impl Cgroup {
         }
         let controller = self.layout.hugetlb_hierarchy().unwrap_or(CONTROLLER);
         if let (true, Some(root)) = (controller.is_empty(), &self.layout.unified) {
-            // Enabled only where it is needed, because it adds a dozen files to each cgroup.
+            // Enable the controller only where it is needed, because it adds a dozen files to each cgroup.
             let mut at = root.clone();
             for part in Path::new(&self.path) {
                 enable_controllers(&at, &[CONTROLLER]);

@@ -35,7 +35,7 @@ fn supervise_child(program: i32, signals: &libc::sigset_t) -> ! {
     // SAFETY: calls on this process and its children only; the status is valid for writing.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"rswarm-init".as_ptr());
-        // Open copies in this process would keep the pipes and the report to the shim from closing.
+        // Close all inherited descriptors, or the pipes and the status socket to the shim would never reach EOF.
         libc::syscall(libc::SYS_close_range, 0_u32, u32::MAX, 0);
         loop {
             let signal = libc::sigwaitinfo(signals, ptr::null_mut());

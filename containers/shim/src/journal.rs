@@ -29,7 +29,7 @@ impl JournaldWriter {
         self.dropped_bytes
     }
 
-    /// Sends a line, or with `partial` a part of one that continues in the next entry.
+    /// Sends a line as one journal entry. `partial` means that the line continues in the next entry.
     pub fn write(&mut self, stream: Stream, text: &[u8], partial: bool) {
         let entry = encode_entry(&self.common_fields, stream, text, partial);
         let sent = self.socket.as_ref().is_some_and(|socket| socket.send_to(&entry, JOURNAL_SOCKET).is_ok());

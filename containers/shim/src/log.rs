@@ -9,7 +9,7 @@ use rswarm_shim::protocol::{LogDriver, LogOptions};
 use crate::journal::JournaldWriter;
 use crate::log_file::LogFile;
 
-/// The longest part of a line, in bytes.
+/// The maximum length of a line fragment, in bytes. Longer lines are split.
 pub const LINE_MAX: usize = 16 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl LogWriter {
         pending.drain(..pending.len() - rest);
     }
 
-    /// Flushes incomplete lines as complete ones.
+    /// Writes out any buffered partial lines as if they were complete.
     pub fn finish(&mut self) {
         for stream in [Stream::Stdout, Stream::Stderr] {
             if !self.partial_lines[stream as usize].is_empty() {
@@ -104,8 +104,8 @@ fn next_fragment(text: &[u8], at: usize) -> Option<(u8, &[u8], usize)> {
     }
 }
 
-/// The complete lines of `text` in the CRI text format (`2026-01-31T12:00:00.000000000Z stdout F text`), and
-/// the number of bytes after them.
+/// Formats the complete lines of `text` in the CRI log format (`2026-01-31T12:00:00.000000000Z stdout F text`). Also
+/// returns the number of leftover bytes.
 fn format(stream: Stream, text: &[u8], time: &str) -> (Vec<u8>, usize) {
     let mut lines = Vec::new();
     let mut at = 0;

@@ -76,7 +76,7 @@ impl LogFile {
         }
     }
 
-    /// Replaces a file by its compressed form, if that is complete.
+    /// Replaces a log file with its compressed version, if the compressor succeeded.
     pub fn handle_compressor_exit(&mut self, pid: i32, status: i32) {
         let Some(Compressor { index, .. }) = self.compressor.take_if(|compressor| compressor.pid == pid)
         else {
@@ -106,7 +106,7 @@ impl LogFile {
             let _ = fs::remove_file(&self.path);
         }
         match &mut self.compressor {
-            // One at a time: if a container writes faster than files are compressed, some stay uncompressed.
+            // Only one compressor runs at a time. If the log rotates faster than that, some files stay uncompressed.
             Some(compressor) => compressor.index += 1,
             None if self.options.compress && self.options.files_max > 1 => {
                 self.compressor = self.compress().ok();
@@ -119,8 +119,8 @@ impl LogFile {
     fn compress(&self) -> io::Result<Compressor> {
         let mut from = File::open(rotated_path(&self.path, 1))?;
         let to = OpenOptions::new().create(true).write(true).truncate(true).open(self.temp_archive_path())?;
-        // A reader that follows the log identifies files by inode. The gzip comment records the original's inode,
-        // so that the reader recognizes the compressed file, and its mtime, in case the inode is reused.
+        // Log followers identify files by inode, so the gzip comment records the original file's inode. It also
+        // records the mtime, in case the inode is reused.
         let data = from.metadata()?;
         let made_of = format!("{} {} {}", data.ino(), data.mtime(), data.mtime_nsec());
         // SAFETY: the shim is single-threaded, so the child may keep using the allocator; the calls affect only

@@ -1,8 +1,8 @@
 //! The process between rswarm and one container: it starts the container, reaps it, keeps its log and its
 //! exit record, and serves a socket. It has one thread and outlives the daemon.
 //!
-//! `rswarm-shim CONTAINER_DIR RUN_DIR`: standard input is the run directory's lock; standard output is a pipe
-//! for one line, a `Ready`.
+//! Usage: `rswarm-shim CONTAINER_DIR RUN_DIR`. Standard input is the run directory's lock file. Standard output is a
+//! pipe to which the shim writes one line, a `StartOutcome`.
 
 mod attach;
 mod bundle;
@@ -88,7 +88,7 @@ fn main() -> ExitCode {
         // The shim must not keep the daemon's working directory in use.
         libc::chdir(c"/".as_ptr());
     }
-    // The daemon excludes memory from its core dumps. Without `/proc`, there is no such setting to reset.
+    // Undo the daemon's setting that excludes memory from core dumps. Without `/proc`, there is nothing to undo.
     let _ = rswarm_shim::dump_own_memory(true);
     match bundle.and_then(|bundle| run(&bundle, &run_directory)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -181,7 +181,7 @@ fn run(bundle: &Bundle, run_directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes the `Ready` line to stdout, then redirects stdout to `/dev/null`.
+/// Writes the `StartOutcome` line to stdout, then redirects stdout to `/dev/null`.
 fn report_ready(ready: &StartOutcome) {
     let mut line = serde_json::to_vec(ready).unwrap_or_default();
     line.push(b'\n');

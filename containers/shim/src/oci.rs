@@ -28,8 +28,8 @@ pub struct HostFacts<'a> {
 pub fn adapt_spec(mut spec: Value, facts: &HostFacts<'_>) -> Value {
     spec["root"]["path"] = json!(facts.root);
     adapt_process(&mut spec["process"], facts);
-    // The shim sets resource limits itself, at the start and on each change. The list of devices never
-    // changes.
+    // The shim applies resource limits itself, at startup and on each update. The device list is left to the runtime,
+    // because it never changes.
     if let Value::Object(resources) = &mut spec["linux"]["resources"] {
         resources.retain(|name, _| name == "devices");
     }

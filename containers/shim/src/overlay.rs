@@ -45,7 +45,7 @@ fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     sys::move_mount(&overlay.mount(0)?, &target)
 }
 
-/// Mounts with all layers in one option string. That is limited to one page, so layers are referenced by descriptor.
+/// Mounts the overlay with a single option string. That is limited to one page, so layers are passed as descriptors.
 fn mount_overlay_in_one(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let launch = &bundle.launch_options;
     let directories = launch.lower.iter().chain([&launch.upper, &launch.work]);
@@ -62,7 +62,7 @@ fn mount_overlay_in_one(bundle: &Bundle, mount_point: &Path) -> Result<()> {
 }
 
 /// Replaces symlinks with regular files at the mount targets of generated files, such as `/etc/resolv.conf`. In full
-/// OS images, they point to the files of a service that is not running, or into a directory that a later mount hides.
+/// OS images, such symlinks point to files of a service that is not running, or into a directory hidden by a mount.
 fn replace_links(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let root = sys::open(mount_point, libc::O_PATH | libc::O_DIRECTORY)?;
     let is_ours = |mount: &&Mount| {

@@ -40,7 +40,7 @@ pub struct ProcessLaunch<'a> {
     pub tty_size: Option<WindowSize>,
 }
 
-/// Runs `work` in a forked child. It either calls `execve` or fails, which is reported to the shim.
+/// Runs `work` in an already forked child. `work` either calls `execve` or returns an error, which is sent to the shim.
 pub fn report_and_exit(report: &OwnedFd, work: impl FnOnce() -> Result<()>) -> ! {
     if let Err(failure) = work() {
         let mut message = vec![b'E'];
@@ -171,7 +171,7 @@ fn confine_on_exec(profile: &str) -> Result<()> {
             let mut system: libc::statfs = mem::zeroed();
             libc::fstatfs(file.as_raw_fd(), &raw mut system) == 0 && system.f_type == libc::PROC_SUPER_MAGIC
         };
-        // Otherwise an image could escape its profile with a file of that name (CVE-2019-16884).
+        // Without this check, an image could escape its profile by faking the `/proc` file (CVE-2019-16884).
         if !is_proc {
             return Err(io::Error::other("/proc is not a procfs mount"));
         }
@@ -305,7 +305,7 @@ fn switch_user(user: &User, users: Option<&UserNamespace>, capabilities: u64) ->
         let kept = if user.uid == 0 { capabilities } else { 0 };
         let (low, high) = (kept as u32, (kept >> 32) as u32);
         let header: [u32; 2] = [CAPABILITY_VERSION_3, 0];
-        // effective, permitted, inheritable; the low words first
+        // The effective, permitted and inheritable sets: first their low 32 bits, then their high 32 bits.
         let data: [u32; 6] = [low, low, 0, high, high, 0];
         check(libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()), "capset").map(drop)
     }
@@ -409,8 +409,8 @@ impl User {
         Ok(user)
     }
 
-    /// Rejects a user, or `added` groups, that cannot exist in a user namespace that maps only root. The groups that
-    /// an image lists for root, as Alpine does, are dropped: all files belong to root there.
+    /// For a user namespace that maps only root: rejects any other user, and any other group in `added`. Root's
+    /// supplementary groups from the image (Alpine lists some) are dropped, since root owns all files anyway.
     fn restrict_to_root(&mut self, added: &[String]) -> Result<()> {
         let (what, fix) = if (self.uid, self.gid) != (0, 0) {
             (format!("as user {}:{}", self.uid, self.gid), "run the container as root with --user 0:0")

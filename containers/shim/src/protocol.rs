@@ -10,7 +10,7 @@ use crate::cgroup::{Cgroup, Limits, Usage};
 
 /// The OCI runtime specification, in the container's directory.
 pub const CONFIG_FILE: &str = "config.json";
-/// A [`LaunchOptions`], in the same directory.
+/// The serialized [`LaunchOptions`], in the container's directory.
 pub const LAUNCH_FILE: &str = "shim.json";
 /// Compiled seccomp filters in load order, written by the daemon; absent if the container runs unconfined.
 pub const SECCOMP_FILE: &str = "seccomp.bpf";
@@ -32,7 +32,7 @@ pub const RUNTIME_DIR: &str = "runtime";
 pub const STATE_FILE: &str = "state.json";
 /// The shim's socket, in the run directory.
 pub const SOCKET_FILE: &str = "shim.sock";
-/// Locked for as long as the shim lives, in the run directory.
+/// The lock file in the run directory. The shim holds the lock for its whole lifetime.
 pub const LOCK_FILE: &str = "lock";
 /// The error in the exit record of a container whose lease expired. Older daemons match on it.
 pub const LEASE_EXPIRED_ERROR: &str = "its lease ran out: its node could not reach the managers";
@@ -64,9 +64,9 @@ pub struct LaunchOptions {
     pub upper: PathBuf,
     /// Overlayfs's scratch directory, on the same file system as `upper`.
     pub work: PathBuf,
-    /// `""`, `uid[:gid]` or `name[:group]`, resolved in the container's own files.
+    /// `""`, `uid[:gid]` or `name[:group]`, resolved in the container's `/etc/passwd` and `/etc/group`.
     pub user: String,
-    /// Supplementary groups, by name or number, resolved in the same files.
+    /// Supplementary groups, by name or number, resolved in the container's `/etc/group`.
     #[serde(default)]
     pub groups: Vec<String>,
     /// Run rswarm's init as PID 1, with the main process as its child.
@@ -121,7 +121,7 @@ impl Default for StopOptions {
 /// Settings of a container's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogOptions {
-    /// The size in bytes beyond which a file is rotated instead of growing.
+    /// The size in bytes at which a log file is rotated.
     pub file_bytes_max: u64,
     /// The number of files kept, the current one included; at least one.
     pub files_max: u32,
@@ -181,7 +181,7 @@ pub struct ExitRecord {
     pub signal: Option<i32>,
     /// Whether one of the container's processes was OOM-killed and the container did not exit successfully.
     pub oom_killed: bool,
-    /// The container's PID limit, if it has hit that and then failed.
+    /// The container's PID limit; set only if the container hit the limit and then failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pid_limit_hit: Option<u64>,
     /// The reason why the container never started, or why its exit was not observed.
@@ -204,7 +204,7 @@ impl ExitRecord {
     }
 }
 
-/// The cause of an exit that is not the container's own doing.
+/// The external cause of a container's exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExitReason {
@@ -219,7 +219,7 @@ pub enum ExitReason {
     Unknown,
 }
 
-/// The reason in the error of a shim or daemon up to feature level 6, which records only text.
+/// Parses the reason from an error message. Shims and daemons up to feature level 6 record no reason code.
 fn parse_legacy_reason(error: &str) -> Option<ExitReason> {
     match error {
         LEASE_EXPIRED_ERROR => Some(ExitReason::LeaseExpired),
@@ -291,7 +291,7 @@ pub struct ExecOptions {
     pub workdir: Option<String>,
     /// The process and its descendants are killed after this many milliseconds.
     pub timeout_ms: Option<u64>,
-    /// Kill the process's descendants when it exits, and kill both it and them when the client disconnects.
+    /// Whether to kill the process's descendants when it exits, and the whole process tree when the client disconnects.
     #[serde(default)]
     pub contained: bool,
     /// If set, the process gets a terminal of this size for its standard streams. The master side is passed with

@@ -22,7 +22,7 @@ pub fn split() {
         libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1);
         let program = libc::fork();
         if program > 0 {
-            // Both sides set the group, so that it exists whichever runs first.
+            // Both parent and child set the process group, so that it exists no matter which runs first.
             libc::setpgid(program, program);
             supervise(program, &all);
         }
@@ -37,7 +37,7 @@ fn supervise(program: i32, signals: &libc::sigset_t) -> ! {
     // SAFETY: calls on this process and its children only; the status is valid for writing.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"rswarm-reaper".as_ptr());
-        // Open copies in this process would keep the pipes and the report to the shim from closing.
+        // Close all inherited descriptors, or the pipes and the status socket to the shim would never reach EOF.
         libc::syscall(libc::SYS_close_range, 0_u32, u32::MAX, 0);
         let mut has_children = true;
         while has_children && deadline.is_none_or(|deadline| Instant::now() < deadline) {

@@ -15,14 +15,14 @@ const TEMPORARY_FILE: &str = ".exit.json.tmp";
 /// The longest record, in bytes.
 const MAX_RECORD_BYTES: usize = 8192;
 
-/// Reserves disk space. The file is written and not only allocated, because file systems with delayed
-/// allocation then need not choose blocks for a short-lived container at all.
+/// Reserves disk space for the record. Uses a write instead of `fallocate`, so that file systems with delayed
+/// allocation never have to allocate blocks for a short-lived container.
 pub fn preallocate(directory: &Path) -> io::Result<()> {
     fs::write(directory.join(TEMPORARY_FILE), [b' '; MAX_RECORD_BYTES])
 }
 
-/// Writes the record atomically. The caller must still sync the file for it to survive a power failure, which can
-/// take longer than a short-lived container ran. On journaling file systems, that sync also persists the rename.
+/// Writes the record atomically. To survive a power failure, the file must still be synced. That is left to the caller
+/// because it can take longer than a short-lived container ran. On journaling file systems it also persists the rename.
 pub fn write(directory: &Path, exit: &ExitRecord) -> io::Result<File> {
     let temporary = directory.join(TEMPORARY_FILE);
     let mut file = OpenOptions::new().create(true).write(true).truncate(false).open(&temporary)?;

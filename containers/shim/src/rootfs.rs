@@ -186,7 +186,7 @@ fn create_detached_mount(
     }
 }
 
-/// The mount attributes among `options`, and the options for the file system itself.
+/// Splits `options` into mount attribute flags and file-system-specific options.
 fn split(options: &[String]) -> (u64, Vec<(&str, Option<&str>)>) {
     let mut attributes = 0;
     let mut rest = Vec::new();
@@ -207,9 +207,9 @@ fn split(options: &[String]) -> (u64, Vec<(&str, Option<&str>)>) {
     (attributes, rest)
 }
 
-/// The container's own cgroup, read-only unless it is privileged, for applications that size themselves by their
-/// limits: one mount, or a directory with a mount for each v1 hierarchy. Those are bind mounts, because a new mount of
-/// a hierarchy takes the kernel milliseconds.
+/// Mounts for the container's own cgroup, so that applications can read their limits. They are read-only unless the
+/// container is privileged. The result is a single mount, or a directory with one mount per v1 hierarchy. The v1 mounts
+/// are bind mounts, because mounting a hierarchy anew takes milliseconds.
 fn cgroup_mounts(mount: &Mount, bundle: &Bundle) -> Result<Vec<(String, OwnedFd)>> {
     let Some(cgroup) = &bundle.launch_options.cgroup else {
         return Ok(Vec::new());
@@ -387,7 +387,7 @@ fn set_sysctls(bundle: &Bundle, root: &OwnedFd) -> Result<()> {
             let written = libc::write(file.as_raw_fd(), value.as_ptr().cast(), value.len());
             let rejected = io::Error::last_os_error().raw_os_error() == Some(libc::EINVAL);
             if written < 0 && rejected && sys::in_user_namespace() {
-                // The value refers to unmapped group IDs.
+                // Skip the sysctl: its value refers to group IDs that are not mapped in this user namespace.
                 continue;
             }
             check(written as i64, format_args!("set {name}={value}"))?;

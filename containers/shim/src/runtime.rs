@@ -91,7 +91,7 @@ impl<'a> OciRuntime<'a> {
         let go = || -> Result<(Option<OwnedFd>, KillGuard)> {
             let terminal = console.map(|(listener, size)| receive_terminal(&listener, size)).transpose()?;
             if let Some(cgroup) = cgroup {
-                // The runtime may not know this hierarchy.
+                // Add the process ourselves, because the runtime may have skipped some cgroup hierarchies.
                 cgroup.add(child.pid).map_err(failed)?;
             }
             let guard = KillGuard::begin(&child, cgroup)?;
@@ -129,8 +129,8 @@ impl<'a> OciRuntime<'a> {
         }
         arguments.push(&self.bundle.launch_options.id);
         let prepare = || {
-            // This hierarchy has no controllers. The container sees it as its own cgroup, because the runtime
-            // gives it a cgroup namespace, but moves it only in hierarchies that it knows.
+            // Join the unified hierarchy, which has no controllers on a hybrid host. The runtime may skip it, and the
+            // container's cgroup namespace would then be rooted in the wrong cgroup.
             if let Some(cgroup) = &self.bundle.launch_options.cgroup {
                 cgroup
                     .add_uncontrolled(std::process::id() as i32)

@@ -1,5 +1,5 @@
-//! The shim's poll loop after the container's start: it writes the log, reaps, serves requests, and exits with
-//! the exit record on disk.
+//! The shim's poll loop, which runs once the container has started. It writes the log, reaps children, serves
+//! requests, and writes the exit record before the shim exits.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -30,8 +30,8 @@ use crate::users::UserNamespace;
 /// How long the shim reads output after the container has exited. A process outside the container may keep the
 /// pipes open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a container with [`awaits_listener`](rswarm_shim::protocol::Launch::awaits_listener) waits for a client
-/// to attach.
+/// How long a container with [`awaits_listener`](rswarm_shim::protocol::LaunchOptions::awaits_listener) waits for a
+/// client to attach.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS_MAX: usize = 64;
 /// Connections reserved for the daemon's wait, signal and lease requests, since other clients can be long-lived.
@@ -42,7 +42,7 @@ pub struct ContainerStreams {
     pub outputs: Vec<(Stream, OwnedFd)>,
     /// The container's standard input, or its terminal.
     pub input: Option<OwnedFd>,
-    /// Replaces standard streams that a client has not sent.
+    /// `/dev/null`, used for any standard stream that a client does not provide.
     pub dev_null: File,
 }
 
@@ -74,7 +74,7 @@ pub struct Shim<'a> {
     stop_signal_sent: bool,
     /// Whether the shim has received SIGTERM, which init systems send to all processes at shutdown.
     received_sigterm: bool,
-    /// The end of the grace period that started with that SIGTERM.
+    /// When to kill the container: the end of the grace period that began when the shim received SIGTERM.
     kill_at: Option<Instant>,
 }
 
@@ -170,8 +170,8 @@ impl<'a> Shim<'a> {
                 }
             }
             self.run_cgroup_queue(&[]);
-            // Accepting comes last: a new client may get the descriptor number of one that has just
-            // disconnected, and `ready` refers to the old one.
+            // Accept last: a new client could reuse the descriptor number of a client that just disconnected, and
+            // `ready` would still refer to the old client.
             if can_accept {
                 self.accept(listener);
             }
@@ -257,7 +257,7 @@ impl<'a> Shim<'a> {
     }
 
     /// Stops the container with its stop signal and grace period. The signal is sent only once, because many
-    /// applications skip their cleanup on a second one.
+    /// applications skip their cleanup on a second signal.
     fn stop_container(&mut self) {
         if self.received_sigterm || self.pending_exit.is_some() {
             return;
@@ -511,7 +511,7 @@ impl<'a> Shim<'a> {
     }
 }
 
-/// The descriptors that can be read or written; none once the deadline has passed.
+/// Waits for descriptors to become readable or writable, and returns them. Returns none if the deadline passes.
 fn poll(to_read: &[RawFd], to_write: &[RawFd], deadline: Option<Instant>) -> Vec<RawFd> {
     let entry = |fd: &RawFd, events| libc::pollfd { fd: *fd, events, revents: 0 };
     let to_read = to_read.iter().map(|fd| entry(fd, libc::POLLIN));

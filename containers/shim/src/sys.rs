@@ -1,5 +1,5 @@
-//! System calls that libc has no function for, and the error type of the shim, which carries the exit code
-//! for the exit record.
+//! Wrappers for system calls that libc lacks, and the shim's error type, which carries the exit code for the exit
+//! record.
 
 use std::ffi::{CStr, CString};
 use std::fmt;
@@ -126,7 +126,7 @@ struct CloneArgs {
 
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
-/// The side of a clone on which the code runs.
+/// Whether the code is running in the parent or the child after a clone.
 pub enum ForkResult {
     Child,
     Parent(Child),

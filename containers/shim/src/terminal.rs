@@ -30,7 +30,7 @@ pub fn open(size: WindowSize) -> Result<(OwnedFd, OwnedFd)> {
         }
         let locked: libc::c_int = 0;
         check(libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const locked), "unlock the terminal")?;
-        // Opened through the master and not by path, because the container decides what the path leads to.
+        // Open the slave through the master, not by path, because the container controls where the path leads.
         let slave = libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags | libc::O_CLOEXEC);
         let slave = OwnedFd::from_raw_fd(check(slave, "open the terminal")? as i32);
         let window = libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };

@@ -89,7 +89,7 @@ impl UserNamespace {
     pub fn make_as_root(&self) -> Result<()> {
         const VERSION_3: u32 = 0x2008_0522;
         let header: [u32; 2] = [VERSION_3, 0];
-        // effective, permitted, inheritable; the low words first
+        // The effective, permitted and inheritable sets: first their low 32 bits, then their high 32 bits.
         let mut data = [0_u32; 6];
         // SAFETY: calls on this process only; header and data have the layout of the version they name, and
         // outlive the calls.

@@ -62,12 +62,12 @@ pub struct ContainerEdits {
     pub groups: Vec<u32>,
     /// The names of fields that are not supported.
     pub unknown: Vec<String>,
-    /// The device nodes of a single device, without those that all devices of the file share.
+    /// The device nodes specific to this device, excluding nodes shared by all devices in the file.
     pub own_nodes: Vec<PathBuf>,
 }
 
 impl ContainerEdits {
-    /// Combines the edits for all devices with those for one.
+    /// Merges the file's shared edits with a single device's `own` edits.
     pub fn merged_with(mut self, own: Self) -> Self {
         self.own_nodes = own.device_nodes.iter().map(|node| (&node.path).into()).collect();
         self.env.extend(own.env);

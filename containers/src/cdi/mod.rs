@@ -40,7 +40,7 @@ struct DeviceDefinition {
     path: PathBuf,
     /// The index of the file's directory.
     directory_index: usize,
-    /// Another file in the same directory that defines the same device.
+    /// The path of a conflicting file, if another file in the same directory defines this device.
     duplicate_file: Option<PathBuf>,
     edits: ContainerEdits,
 }
@@ -56,7 +56,7 @@ impl DeviceRegistry {
     pub async fn load_or_cached(directories: &[PathBuf]) -> Self {
         static PREVIOUS: Mutex<Option<DeviceRegistry>> = Mutex::new(None);
         let previous = || PREVIOUS.lock().unwrap_or_else(PoisonError::into_inner);
-        // This must not delay the node's session with a new leader.
+        // Time out sooner if there is a cached result, so as not to delay the node's session with a new leader.
         let timeout = host_path::STALL_TIMEOUT / if previous().is_some() { 4 } else { 1 };
         if let Ok(Ok(devices)) = tokio::time::timeout(timeout, Self::load(directories)).await {
             return previous().insert(devices).clone();
@@ -118,13 +118,13 @@ impl DeviceRegistry {
         self.definitions.keys().cloned().collect()
     }
 
-    /// The devices that can be allocated exclusively to a task, by kind. Files may also define names for several
-    /// devices at once, or several names for one device. A name is included only if it shares no device node with
-    /// one that is already included.
+    /// The devices that can be allocated exclusively to a task, by kind. CDI names can overlap: one name can cover
+    /// several devices, and one device can have several names. A name is skipped if it shares a device node with a name
+    /// that is already included.
     pub fn allocatable_resources(&self) -> GenericResources {
         let mut stocks: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let mut taken: BTreeSet<(&str, &Path)> = BTreeSet::new();
-        // Names with the fewest nodes come first: `0` before `all`.
+        // Names with the fewest device nodes come first: `0` before `all`.
         let own_nodes = |known: &DeviceDefinition| known.edits.own_nodes.len();
         let mut names: Vec<(&String, &DeviceDefinition)> = self.definitions.iter().collect();
         names.sort_by_key(|(name, known)| (own_nodes(known), name.len(), name.as_str()));

@@ -24,7 +24,7 @@ pub(super) struct AppArmor {
 }
 
 impl AppArmor {
-    /// Loads the default profile, replacing that of an earlier version.
+    /// Loads the default profile, replacing the profile loaded by an earlier rswarm version.
     pub(super) fn open() -> Self {
         let is_enabled = fs::read("/sys/module/apparmor/parameters/enabled")
             .is_ok_and(|text| text.starts_with(b"Y"))

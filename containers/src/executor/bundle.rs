@@ -28,8 +28,8 @@ use super::seccomp;
 const DEFAULT_TERMINAL_SIZE: WindowSize = WindowSize { rows: 24, columns: 80 };
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The default capabilities of a container, which are Docker's. The kernel does not execute a binary with a file
-/// capability that its container lacks, so fewer would keep `ping` from starting.
+/// The default capabilities of a container, the same as Docker's. A smaller set would break `ping`, because the kernel
+/// does not execute a binary whose file capabilities the container lacks.
 const DEFAULT_CAPABILITIES: [&str; 14] = [
     "AUDIT_WRITE",
     "CHOWN",
@@ -72,9 +72,9 @@ pub(super) const OVERLAY_DIRS: [&str; 2] = ["upper", "work"];
 /// Files that each container gets in `/etc`.
 const ETC_FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
 
-/// Creates the bottom layer of all containers, with the mount points that every container needs, and two files that
-/// applications expect in Docker containers. If an image lacked a mount point, it would have to be created in the
-/// container's writable layer, together with its parent directories.
+/// Creates the bottom layer shared by all containers. It holds the standard mount points, and two files that
+/// applications expect in Docker containers. Without it, mount points missing from an image, and their parent
+/// directories, would have to be created in each container's writable layer.
 pub(super) fn create_base_layer(directory: &Path) -> io::Result<()> {
     // Independent of the daemon's umask, because containers see these files.
     let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
@@ -297,7 +297,7 @@ fn oci_rlimits(request: &ContainerRequest) -> Vec<Value> {
     limits.iter().map(json).collect()
 }
 
-/// The node's devices, for a privileged container, except those whose path in the container is taken.
+/// The host's devices, for a privileged container. Skips devices whose path in the container is already in use.
 fn host_devices(request: &ContainerRequest) -> Vec<Device> {
     const RESERVED_DEV_PATHS: [&str; 6] =
         ["/dev/console", "/dev/fd", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
@@ -330,7 +330,7 @@ fn device_node(device: &Device) -> Option<Value> {
     Some(json!({"path": device.target, "type": kind, "major": major, "minor": minor, "fileMode": 0o666}))
 }
 
-/// The groups that are given by number, for runtimes that do not look up names.
+/// The numeric entries of `groups`, for runtimes that do not resolve group names.
 fn numeric_gids(groups: &[String]) -> Vec<u32> {
     groups.iter().filter_map(|group| group.parse().ok()).collect()
 }
@@ -345,7 +345,7 @@ fn shares_our_network(request: &ContainerRequest) -> bool {
     request.netns.as_deref().is_some_and(|path| inode(path) == own)
 }
 
-/// The ids of a user that is given by number, for runtimes that do not look up names.
+/// The UID and GID of a numeric user, for runtimes that do not resolve usernames.
 fn parse_numeric_user(user: &str) -> (u32, u32) {
     let (uid, gid) = user.split_once(':').unwrap_or((user, "0"));
     (uid.parse().unwrap_or(0), gid.parse().unwrap_or(0))

@@ -1,5 +1,5 @@
-//! Marks containers that are stopped because the machine shuts down. The mark is a file, so that the daemon can tell
-//! such an exit from a failure or a completion after the next boot, whichever version started the container.
+//! Marks containers that are stopped by a machine shutdown. After the next boot, the marker file lets the daemon
+//! distinguish such an exit from a failure or completion, regardless of which version started the container.
 
 use std::fs::File;
 use std::sync::atomic::Ordering;

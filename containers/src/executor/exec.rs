@@ -31,8 +31,8 @@ impl Executor {
         self.begin(id, exec, stdio.into()).await?.wait().await
     }
 
-    /// Starts a command in a running container, with `stdio` as its standard input, output and error. Missing ones
-    /// are replaced by `/dev/null`; a process with a terminal uses that for all three.
+    /// Starts a command in a running container, with `stdio` as its standard input, output and error. Missing streams
+    /// default to `/dev/null`. A process with a terminal uses the terminal for all three.
     pub async fn begin(&self, id: &str, exec: ExecOptions, stdio: Vec<OwnedFd>) -> Result<ExecHandle> {
         let entry = self.running_entry(id)?;
         let failed = |error: io::Error| Error::Shim { id: id.into(), message: error.to_string() };

@@ -50,7 +50,7 @@ pub(super) fn open_root_with_mounts(directory: &Path) -> io::Result<OwnedFd> {
     if bound.is_empty() {
         return Ok(root);
     }
-    // Mounts can only be stacked in a mount namespace. This one belongs to a thread, and is destroyed when it exits.
+    // Stacking mounts requires a mount namespace. Use a temporary thread's, which is destroyed when the thread exits.
     std::thread::scope(|scope| {
         let thread =
             std::thread::Builder::new().spawn_scoped(scope, || assemble_mounts(&root, directory, &bound))?;

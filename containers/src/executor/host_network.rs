@@ -14,7 +14,7 @@ pub(super) fn read_host_file(name: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// The container's own entries, which take precedence, followed by the node's.
+/// Builds `/etc/hosts` from the container's own entries, which take precedence, followed by the node's entries.
 pub(super) fn merge_hosts(own: &[(String, IpAddr)], node: &str) -> String {
     let mut text = String::new();
     for (name, address) in own {

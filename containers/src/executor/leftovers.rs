@@ -1,5 +1,5 @@
-//! Deletes the directories of removed containers in the background: deleting one can take a disk
-//! milliseconds, and each container has several.
+//! Deletes the directories of removed containers in the background. Each deletion can take milliseconds of disk I/O,
+//! and each container has several directories.
 
 use std::fs;
 use std::io;
@@ -50,7 +50,7 @@ impl TrashDirectory {
     pub(super) async fn reserve_path(&self) -> DeletionPath {
         let acquire_permit = self.acquire_permit().await;
         let number = self.next_serial.fetch_add(1, Ordering::Relaxed);
-        // The time distinguishes the path from those of an earlier daemon.
+        // The timestamp avoids collisions with paths created by an earlier daemon.
         DeletionPath {
             path: self.directory.join(format!("{:x}-{number}", now_unix_ns())),
             _permit: acquire_permit,

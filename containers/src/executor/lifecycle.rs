@@ -206,8 +206,8 @@ impl Executor {
         let partial = partial_path(&home);
         let what = || io_error(format!("cannot create container {}", request.id));
         let cgroup = |path: String| inner.cgroup_layout.clone().map(|layout| Cgroup { layout, path });
-        // The path is never reused, so that the dying processes of one container are not found in the cgroup
-        // of the next.
+        // Never reuse a cgroup path, so that an old container's dying processes cannot appear in a new container's
+        // cgroup.
         let path = format!("{}/{}-{:x}", inner.config.cgroup_parent, request.id, now_unix_ns());
         let meta = ContainerMeta {
             labels: request.labels.clone(),

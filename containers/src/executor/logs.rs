@@ -1,4 +1,4 @@
-//! Reads a container's log across rotated files, from the end, and as it grows.
+//! Reads a container's log across rotated files, with support for tailing and following.
 
 use std::collections::VecDeque;
 use std::fs::{File, Metadata};
@@ -34,7 +34,7 @@ pub enum LogStream {
 /// A line, or a part of a very long one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// RFC 3339 with nanoseconds, in UTC; these sort as text.
+    /// RFC 3339 with nanoseconds, in UTC, so that timestamps sort lexicographically.
     pub timestamp: String,
     /// The stream to which the line was written.
     pub stream: LogStream,
@@ -49,7 +49,7 @@ pub struct LogEntry {
 pub struct LogQuery {
     /// Continue with new entries until the container exits.
     pub follow: bool,
-    /// Only this many of the existing lines, counted from the end.
+    /// If set, return only the last N existing lines.
     pub tail: Option<usize>,
     /// No entries before this timestamp, as in [`LogEntry::timestamp`].
     pub since: Option<String>,
@@ -89,7 +89,7 @@ impl LogReceiver {
     }
 }
 
-/// Starts reading in a new thread, which ends with the log or when the reader is dropped.
+/// Starts reading in a new thread, which exits at the end of the log or when the receiver is dropped.
 pub(super) fn open(directory: &Path, query: LogQuery) -> io::Result<LogReceiver> {
     let watch = if query.follow { Some(watch(directory)?) } else { None };
     let (sender, receiver) = mpsc::channel(READ_AHEAD_MAX);
@@ -174,7 +174,7 @@ impl LogReader {
         }
     }
 
-    /// Sends the entries written since the last call, across all rotations meanwhile.
+    /// Sends the entries written since the last call, following any rotations in between.
     fn drain(
         &self,
         current: &mut Option<OpenLogFile>,
@@ -190,8 +190,8 @@ impl LogReader {
                     }
                 }
             }
-            // The files were listed before the old one was read to its end, so all of the old one has been
-            // read. The file after it is next, or the oldest if the old one has been deleted.
+            // The files were listed before the current file was drained, so none of its entries were missed. Continue
+            // with the next file, or with the oldest if the current file has been deleted.
             let next = known.map_or(0, |position| position + 1);
             let Some(file) = files.into_iter().nth(next) else {
                 return Ok(Ok(()));
@@ -217,7 +217,7 @@ impl LogReader {
     }
 }
 
-/// The log's files, oldest first, already open, so that a rotation cannot delete them before they are read.
+/// Opens all of the log's files, oldest first, so that they stay readable even if a rotation deletes them.
 fn open_log_files(path: &Path) -> Vec<OpenLogFile> {
     let mut files = Vec::new();
     // The current file is opened first: a file that is rotated or compressed meanwhile is then seen twice
@@ -296,7 +296,7 @@ impl OpenLogFile {
         Ok(Self { source_file: source_file.unwrap_or(own), reader })
     }
 
-    /// Whether both have the same original.
+    /// Whether both refer to the same log file, compressed or not.
     fn is_same_file(&self, other: &Self) -> bool {
         match (&self.reader, &other.reader) {
             // Both files are open, so their inodes cannot have been reused. Modification times may differ,
@@ -332,7 +332,7 @@ impl OpenLogFile {
                 }
             };
             if line.pop_if(|last| *last == b'\n').is_none() {
-                // An unfinished line is read again once it is finished; one that is too long is damaged.
+                // Rewind to reread a partial line once it is complete. An overlong line is corrupt and is not reread.
                 if let FileReader::Plain(reader) = &mut self.reader
                     && count > 0
                     && count < LINE_MAX as usize

@@ -1,5 +1,5 @@
-//! A container's secrets and configs: bind mounts of files that are only in memory. The socket at which a container
-//! reaches the daemon is mounted in the same way.
+//! A container's secrets and configs, which are bind mounts of in-memory files. The container's socket to the daemon
+//! is mounted in the same way.
 //!
 //! Their targets can be anywhere in the container, and a bind mount always refers to the same inode. If that file were
 //! updated in place, a reader could see a partial write. So an update creates a new file, whose mount replaces the old
@@ -51,7 +51,7 @@ pub(super) struct MemoryFiles(MemoryDirectory);
 
 impl MemoryFiles {
     pub(super) fn new(run_dir: &Path) -> Self {
-        // No container has this name.
+        // `.memory` cannot collide with a container ID.
         Self(MemoryDirectory::new(run_dir.join(".memory")))
     }
 
@@ -101,7 +101,7 @@ impl MemoryFiles {
     }
 
     /// Writes the files whose content has changed, and mounts them in the container if it is running. Returns their
-    /// numbers, for [`Self::accept`].
+    /// indexes, for [`Self::accept`].
     fn update_files(
         &self,
         container: &str,
@@ -131,8 +131,8 @@ impl MemoryFiles {
         Ok(changed)
     }
 
-    /// Renames a file, if it exists, to keep it until its container exits. If its replacement is mounted over it in the
-    /// container, deleting the file would make the kernel unmount the replacement too.
+    /// Renames an old file, if it exists, and keeps it until the container exits. It cannot be deleted: if its
+    /// replacement is mounted on top of it, the kernel would unmount the replacement too.
     fn set_aside(&self, name: &str) -> io::Result<()> {
         let path = self.0.path(name);
         match fs::symlink_metadata(&path) {
@@ -180,8 +180,8 @@ fn new_name(container: &str, number: usize) -> String {
 }
 
 impl Executor {
-    /// Updates the content of a container's files, which are those of its request, in the same order. Each is replaced
-    /// atomically. The container's main process then gets the signals of those that have changed.
+    /// Updates a container's secret and config files. `all` must list them in the order of the original request. Each
+    /// file is replaced atomically. The main process then receives the configured signal of each changed file.
     pub async fn change_files(&self, id: &str, all: Vec<MemoryFile>) -> Result<()> {
         let (executor, entry) = (self.clone(), self.entry(id)?);
         run_to_completion(async move {
@@ -211,7 +211,7 @@ impl Executor {
             };
             let done: Result<()> = done.await;
             if matches!(entry.state(), State::Exited(_)) {
-                // Its files were removed when it exited, and some may have been written after that.
+                // The container's files were removed when it exited, but this update may have written some since.
                 executor.inner.memory_files.remove(&entry.id);
                 return Ok(());
             }
@@ -220,8 +220,8 @@ impl Executor {
         .await
     }
 
-    /// Listens on the socket that a container finds at the paths `targets`, which are those of its request. A running
-    /// container gets the new socket in place of the old one, whose listener may be gone.
+    /// Listens on a container's API socket, mounted at `targets` (the paths in the container's request). In a running
+    /// container, the new socket replaces the old socket, whose listener may be gone.
     pub async fn listen(&self, id: &str, targets: Vec<String>) -> Result<UnixListener> {
         let (executor, entry) = (self.clone(), self.entry(id)?);
         run_to_completion(async move {
@@ -246,8 +246,8 @@ impl Executor {
     }
 }
 
-/// Mounts files of the directory `memory` at their targets in a running container, replacing the existing mounts.
-/// Returns whether they were stacked on top of them instead.
+/// Mounts files from the directory `memory` at their targets in a running container, replacing the existing mounts.
+/// Returns `true` if the new mounts had to be stacked on top of the existing mounts instead.
 fn mount_into_container(
     running: &RunningRecord,
     memory: &Path,
@@ -278,7 +278,7 @@ fn replace_mounts(container: &File, memory: &Path, mounts: &[(PathBuf, &str)]) -
     for (source, target) in mounts {
         trees.push((open_tree(CWD, source, clone)?, *target));
     }
-    // In the container, a mount is unmounted by its descriptor, since the path may lead elsewhere by then.
+    // Unmount by descriptor, because the container could redirect the path in the meantime.
     let descriptors = files::open_directory(Path::new("/proc/self/fd"))?;
     move_into_link_name_space(container.as_fd(), Some(LinkNameSpaceType::Mount))?;
     rustix::process::fchdir(&descriptors)?;

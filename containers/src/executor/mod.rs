@@ -102,7 +102,7 @@ pub enum Error {
     Invalid { id: String, reason: String },
     #[error("no such container: {0}")]
     Unknown(String),
-    /// The container has exited. A container is started only once; create another one.
+    /// The container has exited and cannot be restarted; a new container must be created.
     #[error("container {0} has exited and cannot be restarted")]
     Ended(String),
     #[error("container {0} is not running")]
@@ -133,8 +133,8 @@ pub enum Error {
     #[error("{what}: {error}")]
     Io {
         what: String,
-        /// The system's error. It is part of the message, and therefore not given as its source, which would
-        /// repeat it.
+        /// The underlying OS error. It is not exposed as the error's source, because the message already includes it
+        /// and it would be printed twice.
         error: io::Error,
     },
 }
@@ -235,8 +235,8 @@ struct Inner {
     unenforced_limits_reason: Option<String>,
     runtime: Option<OciRuntime>,
     apparmor: apparmor::AppArmor,
-    /// Locks for creating containers, chosen by the container's id, so that two requests for one container do
-    /// not write the same files.
+    /// Striped locks for container creation, selected by container ID, so that two requests for the same container
+    /// do not write the same files.
     creation_locks: [tokio::sync::Mutex<()>; CREATION_LOCK_COUNT],
     /// Held while a container with a user namespace is created.
     id_allocation: tokio::sync::Mutex<()>,
@@ -257,8 +257,8 @@ impl Inner {
 }
 
 impl Executor {
-    /// Opens the executor and adopts every container it finds: running ones are watched again, exited ones
-    /// keep their exit record, and those without a shim are killed and marked as lost.
+    /// Opens the executor and adopts all existing containers. Running containers are watched again, exited containers
+    /// keep their exit record, and containers without a shim are killed and marked as lost.
     pub fn open(config: Config) -> LocalBoxFuture<'static, Result<Self>> {
         // Boxed, so that the future is compiled once here instead of in every crate that awaits it.
         Box::pin(Self::open_and_adopt(config))
@@ -274,7 +274,7 @@ impl Executor {
         self.inner.apparmor.load_error()
     }
 
-    /// The limits whose cgroup controllers are missing. Empty also if no cgroups can be used at all.
+    /// The missing cgroup controllers. Also empty if cgroups cannot be used at all.
     pub fn missing_controllers(&self) -> &[MissingController] {
         &self.inner.missing_controllers
     }
@@ -286,8 +286,8 @@ impl Executor {
 
     /// Creates a container, ready to start. An existing container with the same id stays as it is.
     ///
-    /// [Probe](crate::host_path::probe) the request's [`host_paths`](ContainerRequest::host_paths) first: a hung one
-    /// would occupy a thread of the blocking pool here.
+    /// [Probe](crate::host_path::probe) the request's [`host_paths`](ContainerRequest::host_paths) first: a path on a
+    /// hung file system would tie up a thread of the blocking pool here.
     pub async fn create(&self, request: ContainerRequest) -> Result<()> {
         let executor = self.clone();
         run_to_completion(async move {
@@ -327,8 +327,8 @@ impl Executor {
 
     /// Sends a container its stop signal, and kills it after `grace`. Returns `None` if it was never started.
     ///
-    /// A later call can shorten the wait. It does not repeat the signal, because many applications exit without
-    /// cleaning up on a second one; `grace` runs from the first.
+    /// A later call can shorten the wait. It does not resend the signal, because many applications skip their cleanup
+    /// on a second signal. `grace` is measured from the first signal.
     pub async fn stop(&self, id: &str, grace: Duration) -> Result<Option<ExitRecord>> {
         let entry = self.entry(id)?;
         match entry.state() {
@@ -416,8 +416,8 @@ impl Executor {
         .await
     }
 
-    /// Extends the lease of a running container until `until_boot_ms` of
-    /// [`boot_ms`](rswarm_shim::protocol::boot_ms).
+    /// Extends the lease of a running container until `until_boot_ms`, measured on the clock of
+    /// [`boot_time_ms`](rswarm_shim::protocol::boot_time_ms).
     pub async fn extend_lease(&self, id: &str, until_boot_ms: u64) -> Result<()> {
         self.running_entry(id)?.call(&Request::Lease { until_boot_ms }).await.map(drop)
     }
@@ -495,8 +495,8 @@ impl Executor {
         .map_err(io_error("cannot purge"))
     }
 
-    /// The reason why limits of huge pages cannot be enforced here. Unlike other limits they are never
-    /// ignored, because an application with such a limit needs huge pages.
+    /// Why huge page limits cannot be enforced on this host, if so. Unlike other limits they are never ignored,
+    /// because an application that sets one needs huge pages.
     fn lacks_huge_pages(&self, limits: &Limits) -> Option<String> {
         let lacks = |size: &u64| match &self.inner.cgroup_layout {
             Some(layout) => layout.lacks_huge_pages(*size),

@@ -14,7 +14,7 @@ use super::entry::containers;
 use super::exited_mounts::{self, BindMount};
 use super::{Error, Executor, Result, State, dial, io_error, run_blocking};
 
-/// The kernel reports CPU times in hundredths of a second, whatever its internal unit.
+/// The unit of the kernel's CPU times (`USER_HZ`): a hundredth of a second, regardless of its internal tick rate.
 const CLOCK_TICK_NS: u64 = 10_000_000;
 /// The maximum length of a command line, in bytes; longer ones are truncated.
 const COMMAND_MAX: usize = 4096;
@@ -48,7 +48,7 @@ impl Executor {
     pub async fn processes(&self, id: &str) -> Result<Vec<Process>> {
         let running = self.main_process(id)?;
         let what = || io_error(format!("cannot list the processes of container {id}"));
-        // Reading a command line waits for the process's memory lock, which a page fault on a hung mount holds.
+        // Reading a command line takes the process's mmap lock, which a page fault on a hung mount can hold forever.
         crate::host_path::run(id, move || list_processes(&running)).await.flatten().map_err(what())
     }
 
@@ -59,8 +59,8 @@ impl Executor {
         dial::connect(&running, port).await.map_err(what)
     }
 
-    /// The root directory of a container, as a base for resolving paths. For a running container, it is the
-    /// root that its processes see; for an exited one, its files with its volumes, read-only.
+    /// The root directory of a container, as a base for resolving paths. For a running container, this is the root
+    /// that its processes see. For an exited container, it is a read-only view of its files and volumes.
     pub async fn root(&self, id: &str, to_write: bool) -> Result<Root> {
         let what = io_error(format!("cannot open the root of container {id}"));
         let entry = self.entry(id)?;

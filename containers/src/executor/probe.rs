@@ -54,8 +54,8 @@ pub struct ProbeOutcome {
 }
 
 impl Executor {
-    /// Probes a container once. A probe that takes longer than `limit` has failed. Its process is then killed
-    /// with all descendants, as it also is when the future is dropped.
+    /// Probes a container once. The probe fails if it takes longer than `limit`. On timeout, or if the future is
+    /// dropped, the probe's process and all its descendants are killed.
     pub async fn probe(&self, id: &str, probe: &Probe, limit: Duration) -> ProbeOutcome {
         let found = match probe {
             Probe::Exec { args } => self.probe_by_exec(id, args, limit).await,

@@ -47,8 +47,8 @@ pub fn set_project_quota(directories: &[PathBuf], bytes: u64) -> io::Result<()> 
     (quota.dqb_bhardlimit, quota.dqb_valid) = (bytes.div_ceil(QUOTA_BLOCK_BYTES), libc::QIF_BLIMITS);
     call(first, libc::Q_SETQUOTA, project, &mut quota).map_err(explain_error)?;
     opened.iter().try_for_each(|directory| join(directory, project)).map_err(explain_error)?;
-    // File systems that only do accounting accept a limit too. If limits are enforced, `statvfs` on the directory
-    // reports the limit as its size.
+    // Verify that the limit is enforced, since accounting-only file systems accept limits too. With enforcement,
+    // `statvfs` on the directory reports the limit as the file system's size.
     let stats = rustix::fs::fstatvfs(first)?;
     let is_enforced = stats.f_blocks.saturating_mul(stats.f_frsize) <= bytes.saturating_add(stats.f_frsize);
     if is_enforced { Ok(()) } else { Err(explain_error(io::Error::from_raw_os_error(libc::ESRCH))) }

@@ -42,8 +42,8 @@ pub struct ContainerRequest {
     pub api_socket_paths: Vec<String>,
     /// The propagation mode of bind mounts, by target; private for those not listed.
     pub propagation: BTreeMap<String, Propagation>,
-    /// The path of a network namespace to join. None: a new one whose only device is a loopback device that
-    /// is down, or the daemon's if the container uses the host network.
+    /// The path of a network namespace to join. If `None`, the container gets a new namespace with only a loopback
+    /// device, which is down, or shares the daemon's namespace if it uses the host network.
     pub netns: Option<PathBuf>,
     /// Resource limits.
     pub limits: Limits,
@@ -57,7 +57,7 @@ pub struct ContainerRequest {
     pub labels: BTreeMap<String, String>,
     /// Annotations in the container's OCI specification.
     pub annotations: BTreeMap<String, String>,
-    /// Log settings. They take precedence over the log driver in `profile`.
+    /// Log settings. They take precedence over the log driver in `options`.
     pub log_options: LogOptions,
     /// Fields of every journal entry, for a log that is kept in the journal.
     pub journal_fields: Vec<(String, String)>,
@@ -71,8 +71,8 @@ pub struct ContainerRequest {
     pub tty: bool,
     /// OCI hooks, which an external runtime runs on the host. Shims do not support them.
     pub hooks: Vec<Hook>,
-    /// The container is killed this long after its start, unless [`Executor::lease`](super::Executor::lease)
-    /// extends the time. This works even when the daemon is dead.
+    /// The container is killed this long after its start, unless [`extend_lease`](super::Executor::extend_lease) is
+    /// called. This works even when the daemon is dead.
     pub lease_duration: Option<Duration>,
 }
 

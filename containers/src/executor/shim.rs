@@ -23,7 +23,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// example during memory compaction.
 const SEAL_ATTEMPTS: usize = 10;
 
-/// The shim binary in a sealed memfd: shared by all shims, and not writable through any of them.
+/// The shim binary in a sealed memfd. All shims share it, and none of them can modify it.
 pub(super) struct ShimBinary(OwnedFd);
 
 impl ShimBinary {

@@ -15,11 +15,11 @@ use super::entry::ContainerEntry;
 use super::{Cgroup, Executor, Result, State, Usage, run_blocking};
 
 /// The maximum number of containers whose files stay open, since each file takes more than a page of kernel memory.
-/// The files of the others are opened for each measurement.
+/// For any further containers, the files are reopened for each measurement.
 const CACHED_CONTAINERS_MAX: usize = 250;
 /// The maximum number of open files per container.
 const FILES_PER_CONTAINER: usize = 16;
-/// At most `RLIMIT_NOFILE` divided by this many files stay open.
+/// The number of files kept open is limited to `RLIMIT_NOFILE` divided by this value.
 const NOFILE_DIVISOR: usize = 4;
 
 /// The traffic of a container's network interfaces, excluding loopback. It is zero for a container on the host network,
@@ -58,7 +58,7 @@ enum NetworkDevices {
     Unknown,
     /// The container uses the host network.
     HostNetwork,
-    /// Its open `/proc/<pid>/net/dev`, which keeps the network namespace alive.
+    /// The container's open `/proc/<pid>/net/dev`, which keeps the network namespace alive.
     Own(File),
 }
 
@@ -67,7 +67,7 @@ impl StatFiles {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Closes the files of an exited container. `end` records the exit, so that they are not opened again.
+    /// Closes the files of an exited container. `end` records the exit under the lock, so that they are not reopened.
     pub(super) fn close<T>(&self, end: impl FnOnce() -> T) -> T {
         let mut files = self.lock();
         *files = UsageFiles::default();
@@ -197,7 +197,7 @@ impl NetworkDevices {
     }
 }
 
-/// The traffic of all devices in the kernel's table but the loopback device.
+/// Sums the traffic of all devices in `/proc/net/dev`, except loopback.
 fn parse_net_dev(table: &str) -> NetworkTraffic {
     let devices =
         table.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");

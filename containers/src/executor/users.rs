@@ -1,4 +1,4 @@
-//! User namespaces: each container with one holds a separate range of host IDs while it exists.
+//! Host ID ranges for user namespaces. Each container with a user namespace holds its own range while it exists.
 
 use crate::files::IdRange;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ pub struct UserIds {
     count: u32,
 }
 
-/// A range that is unused by convention: beyond those of `/etc/subuid` and of systemd's containers.
+/// A range that is conventionally unused: above the ranges of `/etc/subuid` and of systemd's containers.
 impl Default for UserIds {
     fn default() -> Self {
         Self { first_host_id: 0x7000_0000, count: 0x0ffe_0000 }
@@ -50,7 +50,7 @@ impl UserIds {
         let firsts =
             (0..self.count / IDS_PER_CONTAINER).map(|index| self.first_host_id + index * IDS_PER_CONTAINER);
         let free = |first: &u32| {
-            // If the configured first ID has changed, an older range may overlap two of the current ones.
+            // If the configured first ID has changed, a previously allocated range may overlap two current ranges.
             let (below, above) =
                 (first.saturating_sub(IDS_PER_CONTAINER - 1), first.saturating_add(IDS_PER_CONTAINER - 1));
             taken.range(below..=above).next().is_none()

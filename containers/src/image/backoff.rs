@@ -8,7 +8,7 @@ use super::registry::RequestError;
 /// registry 3 s to restart.
 const MAX_ATTEMPTS: u32 = 5;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
-/// The longest `Retry-After` that is honored. A response with a longer one is not retried.
+/// The longest `Retry-After` that is honored. If the server asks for a longer delay, the request is not retried.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// The attempts left for a request.

@@ -25,7 +25,7 @@ const EPOCH: &str = "1970-01-01T00:00:00Z";
 /// Directories, most of them mount points.
 const DIRECTORIES: [(&str, u32); 5] =
     [("dev", 0o755), ("etc", 0o755), ("proc", 0o755), ("sys", 0o755), ("tmp", 0o1777)];
-/// Files. The executor mounts its own over the empty ones, which must exist in case the root is read-only.
+/// The image's files. The empty files are mount points for the executor, needed if the root file system is read-only.
 const FILES: [(&str, &str); 6] = [
     ("etc/group", "root:x:0:\nnogroup:x:65534:\n"),
     ("etc/hostname", ""),

@@ -35,10 +35,10 @@ pub struct PruneResult {
 }
 
 impl Store {
-    /// Removes a name of an image, and the image with its last name. A digest or id removes all names.
+    /// Untags an image, and deletes it if that was its last name. Given a digest or ID, removes all of its names.
     ///
-    /// An image that containers use or services reference is removed only with `force`. Its names are then removed
-    /// immediately, and the image itself with the last container.
+    /// An image that is used by containers or referenced by services is removed only with `force`. Its names are then
+    /// removed immediately, and the image is deleted when its last container is removed.
     ///
     /// # Errors
     /// [`Error::InUse`], [`Error::NotFound`], or [`Error::Ambiguous`] if several ids begin with `name`.
@@ -50,7 +50,7 @@ impl Store {
                 Some(digest) => digest,
                 None => index.find_by_id(name)?.ok_or_else(|| Error::NotFound(name.into()))?,
             };
-            // A service may have given the image the same name as a user of this machine.
+            // A service and a local user may both have given the image this name.
             let matches_name = |given: &Reference| match &reference {
                 Some(requested) => {
                     given == requested || given.is_tag_and_digest() && given.without_digest() == *requested
@@ -118,8 +118,8 @@ impl Store {
         Ok(PruneResult { images, retained: kept, sweep_result: self.sweep_unreferenced()? })
     }
 
-    /// Keeps `image` until [`Store::release`]. The lease of `holder`, a container's id, survives a restart of
-    /// this process. It may be lost on power failure, but then the container has exited too.
+    /// Protects `image` from removal until [`Store::release`]. `holder` is a container ID. The lease survives a restart
+    /// of this process. It may be lost on power failure, but then the container has exited too.
     ///
     /// # Errors
     /// [`Error::NotFound`] if the image has been removed meanwhile; [`Error::Refused`] if `holder` contains
@@ -185,7 +185,7 @@ impl Store {
         let (mut blobs, mut layers) = (BTreeSet::new(), BTreeSet::new());
         for (digest, record) in &index.images {
             blobs.extend([digest.hex(), record.config.hex()]);
-            // The manifest list that names this image's manifest; other nodes identify the image by its
+            // Keep the manifest list that references this image, because other nodes identify the image by the list's
             // digest.
             blobs.extend(record.repo_digests.iter().filter_map(|pinned| pinned.digest()).map(Digest::hex));
             blobs.extend(record.layers.iter().filter_map(|layer| layer.blob.as_ref()).map(Digest::hex));

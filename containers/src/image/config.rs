@@ -13,7 +13,7 @@ use super::{Digest, Result, rejected_error};
 pub struct ImageConfig {
     /// The executable and its fixed arguments.
     pub entrypoint: Vec<String>,
-    /// The default arguments, which a service's own replace.
+    /// The default arguments, used unless the service sets its own.
     pub cmd: Vec<String>,
     /// Variables as `NAME=value`, in order.
     pub env: Vec<String>,

@@ -1,5 +1,5 @@
-//! Registry credentials, in order of precedence: those sent with the request, those from `rswarm login`, those in
-//! Docker's `config.json` and its credential helpers, and those that the cluster stores for all nodes.
+//! Registry credentials. In order of precedence, they come from the request, `rswarm login`, Docker's `config.json`
+//! and its credential helpers, or the cluster.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -80,7 +80,7 @@ pub fn find(registries: &RegistrySettings, registry: &str) -> Credentials {
     find_all(registries, registry).into_iter().next().unwrap_or_default()
 }
 
-/// All credentials for `registry`, in the order in which they are tried. Those sent with a request exclude all others.
+/// All credentials for `registry`, in the order to try them. If the request has credentials, only those are used.
 ///
 /// Blocks while a helper runs.
 pub fn find_all(registries: &RegistrySettings, registry: &str) -> Vec<Credentials> {
@@ -248,7 +248,7 @@ fn query_helper(name: &str, server: &str) -> Option<Credentials> {
         return None;
     }
     let (program, server) = (format!("docker-credential-{name}"), server.to_owned());
-    // On a thread of its own, as for all code that starts processes.
+    // Spawn the helper from a dedicated thread, like all other subprocesses.
     let thread = std::thread::spawn(move || run(&program, &server).map_err(|error| (program, error)));
     let response = match thread.join() {
         Ok(Ok(response)) => response?,

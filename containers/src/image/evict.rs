@@ -11,21 +11,21 @@ use super::{Digest, Image, Reference, Result, Store, SweepResult, is_builtin};
 pub struct EvictableImage {
     /// The image.
     pub image: Image,
-    /// The names that a local user has given it with `pull`, `tag` or `load`. It can only be fetched again if a
-    /// registry has it under each of them.
+    /// The names that a local user gave the image with `pull`, `tag` or `load`. The image can be fetched again only
+    /// if a registry has it under all of these names.
     pub user_names: Vec<Reference>,
     /// When the image was added to the store.
     pub added_at: SystemTime,
 }
 
 impl Store {
-    /// The last image that could not be fetched because the disk was full, if there was one since the previous call.
+    /// Takes the most recent image whose fetch failed on a full disk; `None` if there was none since the previous call.
     pub fn take_disk_full_image(&self) -> Option<Reference> {
         self.inner.last_disk_full.swap(None).map(|reference| (*reference).clone())
     }
 
-    /// The images that no container uses and that are not `needed`, oldest first. Images that were only ever loaded are
-    /// never among them.
+    /// The images that no container uses and that are not `needed`, oldest first. Excludes images that came only from
+    /// `load`.
     pub fn evictable_images(&self, needed: &[Reference]) -> Result<Vec<EvictableImage>> {
         let index = self.read_index()?;
         let leased: BTreeSet<Digest> = self.leases()?.into_values().collect();

@@ -1,6 +1,6 @@
-//! Blobs that are being received. They are unpacked and sent to other nodes as they arrive. Those nodes check
-//! the digest themselves. They, and the unpacking thread, are told that the blob is complete only after its
-//! digest has been checked here.
+//! Blobs that are still downloading. They are unpacked and relayed to other nodes while they arrive. The unpacking
+//! thread and those nodes see a blob as complete only after its digest has been verified here. Other nodes also verify
+//! the digest themselves.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -31,7 +31,7 @@ pub struct IncomingBlob {
     pub so_far: watch::Receiver<BlobProgress>,
 }
 
-/// The blobs that a store is receiving. If the same blob arrives twice at once, only the first is visible.
+/// The blobs that a store is receiving. Of two concurrent downloads of the same blob, only the first is listed.
 #[derive(Default)]
 pub(super) struct IncomingBlobs {
     downloads: Mutex<BTreeMap<Digest, Download>>,
@@ -107,8 +107,8 @@ impl Store {
     }
 }
 
-/// A reader that follows a blob while it is being received, for a thread that may block. It reaches the end
-/// only if the digest is right.
+/// A blocking reader that follows a blob while it is being received. It reaches EOF only if the blob's digest
+/// matches.
 pub(super) struct IncomingBlobReader {
     blob: IncomingBlob,
     offset: u64,

@@ -24,8 +24,8 @@ pub(super) struct ImageRecord {
     /// The image was removed by force while in use, and is deleted with its last lease.
     #[serde(default)]
     pub condemned: bool,
-    /// The image was loaded on this machine, so this may be the only copy. In records of earlier versions, only empty
-    /// `repo_digests` show that.
+    /// The image was loaded from an archive on this machine, so this may be the only copy. Records from earlier
+    /// versions lack this flag, and indicate a loaded image only by an empty `repo_digests`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_loaded: bool,
 }
@@ -55,8 +55,8 @@ impl Index {
         }
     }
 
-    /// The image for a tag that no user of this machine has assigned: the one that a service last used under
-    /// it. Services name images by tag and digest, and the index lists them under both.
+    /// Finds the image that a service last used under this tag. It applies if no local user has assigned the tag.
+    /// Services reference images by tag and digest, and the index lists them under both.
     fn find_by_service_tag(&self, name: &Reference) -> Option<&Digest> {
         let matches_tag = |pinned: &Reference| pinned.is_tag_and_digest() && pinned.without_digest() == *name;
         let images = self.references.iter().filter(|(pinned, _)| matches_tag(pinned)).map(|(_, image)| image);

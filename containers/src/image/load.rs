@@ -220,7 +220,7 @@ impl Store {
         Ok(contents)
     }
 
-    /// Adds the names in Docker's format to the images of an archive that has both formats.
+    /// For an archive in both OCI and Docker format, adds the image names found in the Docker metadata.
     fn named_by_docker(
         &self,
         mut images: Vec<(Digest, Vec<Reference>)>,
@@ -278,8 +278,8 @@ impl Store {
         Ok(images)
     }
 
-    /// Generates and stores a manifest for an image without one, as in Docker's archive format. The manifest depends
-    /// only on the image's content.
+    /// Generates and stores a manifest for an image that lacks one, such as an image in Docker's archive format. The
+    /// manifest depends only on the image's content.
     pub(super) fn put_manifest(&self, (config, size): (&Digest, u64), layers: &[Value]) -> Result<Digest> {
         let manifest = json!({
             "schemaVersion": 2,
@@ -422,7 +422,7 @@ impl Store {
     }
 }
 
-/// The name that an index gives an image. `ref.name` is often only a tag, which names no image by itself.
+/// The image name in an index entry's annotations. `ref.name` is often a bare tag, which is not a usable name.
 fn name(annotations: &BTreeMap<String, String>) -> Option<Reference> {
     let full = annotations.get("io.containerd.image.name");
     let or_tag = annotations.get("org.opencontainers.image.ref.name");

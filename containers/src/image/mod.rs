@@ -76,7 +76,7 @@ pub enum Error {
     /// The registry could not be reached, or rejected the request.
     #[error("cannot {act} {registry}: {why}")]
     Registry {
-        /// The attempted operation, for example: pull `nginx` from.
+        /// The attempted operation, as a message fragment such as "pull `nginx` from".
         act: String,
         registry: String,
         why: String,

@@ -21,13 +21,13 @@ use super::{Digest, IoContext, Result, Store};
 const BAD_PEER_BACKOFF: Duration = Duration::from_secs(600);
 /// The maximum number of avoided nodes that are tracked.
 const AVOIDED_MAX: usize = 1000;
-/// How long to wait for a download permit while other nodes fetch a blob: the base timeout, plus the time that the
-/// blob takes at this rate.
+/// The base timeout for acquiring a download permit while other nodes fetch a blob. The time to download the blob at
+/// [`DOWNLOAD_RATE_MIN`] is added to it.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(20);
 const DOWNLOAD_RATE_MIN: u64 = 1 << 20;
 /// A transfer is aborted if the peer sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many permits are requested while none of the suggested peers can send the blob.
+/// The maximum number of permit requests for a blob that none of the suggested peers can send.
 const MAX_PERMIT_ATTEMPTS: usize = 4;
 
 /// The connections to other nodes.
@@ -62,8 +62,8 @@ pub struct DownloadPermit {
 }
 
 impl DownloadPermit {
-    /// `fetched` reports that this node has the complete blob; it receives `held`, which is retained until then.
-    /// `coming` reports that the download has started, so this node can relay the blob as it arrives.
+    /// `coming` is called when the download starts, so that this node can relay the blob as it arrives. `fetched` is
+    /// called with `held` once this node has the complete blob; `held` is kept alive until then.
     pub fn new<H: Send + Sync + 'static>(
         holders: Vec<NodeAddress>,
         held: H,
@@ -94,7 +94,7 @@ impl DownloadPermit {
 pub(super) enum PeerFetch {
     /// The blob is in the store.
     Here,
-    /// No peer has the blob. If there is a permit, other nodes are waiting for this one to fetch it.
+    /// No peer has the blob. If this holds a permit, other nodes are waiting for this node to fetch the blob.
     Not(Option<DownloadPermit>),
 }
 

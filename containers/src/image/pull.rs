@@ -1,5 +1,5 @@
-//! Pulls images from registries: resolves a name, and fetches its blobs in parallel. They are checked,
-//! resumed after interruptions, and unpacked while they arrive.
+//! Pulls images from registries: resolves a name, then downloads its blobs in parallel. Blobs are verified, resumed
+//! after interruptions, and unpacked while they arrive.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write;
@@ -31,8 +31,8 @@ use super::{
 /// The number of concurrent blob downloads, which matches Docker's default.
 pub(super) const MAX_CONCURRENT_DOWNLOADS: usize = 3;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
-/// How long a node waits for peers to fetch the image when the registry denies it access or is unreachable: from the
-/// start of the pull, and since a peer last sent it a blob.
+/// How long to wait for peers to fetch the image when this node cannot access the registry. The first timeout runs from
+/// the start of the pull, and the second from the last blob that a peer sent.
 const PEER_START_TIMEOUT: Duration = Duration::from_secs(5);
 const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
@@ -255,8 +255,8 @@ impl Store {
                 (layer.digest.clone(), diff_id.clone())
             });
         if source.peer_fetcher.is_some() {
-            // In a different order on each node, so that nodes that pull the same image at once can copy from
-            // each other.
+            // Download blobs in a different order on each node, so that nodes pulling the same image concurrently can
+            // copy from each other.
             let random_state = RandomState::new();
             layers.sort_by_cached_key(|(layer, _)| random_state.hash_one(layer.digest.as_str()));
         }
@@ -277,8 +277,8 @@ impl Store {
 }
 
 impl Store {
-    /// Fetches a layer and unpacks it while it arrives, so that little is left to do at the end. Returns
-    /// whether it is unpacked: the transfer may have restarted, or have ended before unpacking began.
+    /// Fetches a layer and unpacks it while it arrives, to save time. Returns `false` if it still needs unpacking,
+    /// for example because the transfer restarted, or finished before unpacking began.
     async fn fetch_and_unpack(
         &self,
         source: &PullSource<'_>,
@@ -338,7 +338,7 @@ impl BlockingWorkers {
         self.run_boxed(Box::new(work)).await
     }
 
-    /// This is compiled once for each type of result, and not for each piece of work.
+    /// Takes boxed work, so that it is compiled once per result type rather than once per closure.
     async fn run_boxed<T: Send + 'static>(&self, work: Box<dyn FnOnce() -> Result<T> + Send>) -> Result<T> {
         let adding = self.add_lock.clone();
         let work = move || {
@@ -430,8 +430,8 @@ impl<'a> PullSource<'a> {
         error
     }
 
-    /// Whether another node, which may have credentials or a route to the registry, could be fetching the
-    /// blobs that this one needs.
+    /// Whether a peer could be fetching the blobs that this node needs. A peer may have credentials or a route to the
+    /// registry that this node lacks.
     fn peers_may_fetch(&self) -> bool {
         let last_peer_blob = *self.last_peer_blob.lock().unwrap_or_else(PoisonError::into_inner);
         self.peer_fetcher.is_some()

@@ -13,7 +13,7 @@ const TAG_MAX: usize = 128;
 
 /// The full name of an image: `nginx` is `docker.io/library/nginx:latest`.
 ///
-/// [`fmt::Display`] writes the full name; [`Reference::familiar_string`] the short one people type.
+/// [`fmt::Display`] writes the full name; [`Reference::familiar_string`] returns the short form that users type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Reference {
@@ -57,7 +57,7 @@ impl Reference {
         format!("{}/{}", self.registry, self.repository)
     }
 
-    /// The same name with `digest`; the tag stays for users to read.
+    /// This reference, pinned to `digest`. The tag is kept for readability.
     pub fn pinned_to(&self, digest: Digest) -> Self {
         Self { digest: Some(digest), ..self.clone() }
     }

@@ -19,19 +19,18 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The settings of all registries.
 #[derive(Clone, Debug)]
 pub struct RegistrySettings {
-    /// Hosts (with the port, if not the default) and CIDR ranges that are accessed over plain HTTP. So are `localhost`
-    /// and 127.0.0.0/8, unless `roots` has a certificate for them.
+    /// Hosts (with the port, if not the default) and CIDR ranges that are accessed over plain HTTP. `localhost` and
+    /// 127.0.0.0/8 also use plain HTTP, unless `ca_files` has a certificate for them.
     pub insecure_hosts: Vec<String>,
     /// Hosts that are always accessed over TLS, whatever their address.
     pub tls_only_hosts: BTreeSet<String>,
-    /// Mirrors to try, in this order, before the registry that is the key: `docker.io` →
-    /// `["mirror.lan:5000"]`.
+    /// For each registry, the mirrors to try first, in order: `docker.io` → `["mirror.lan:5000"]`.
     pub mirrors: BTreeMap<String, Vec<String>>,
     /// Per-host CA certificates (PEM), in addition to the system's trust store.
     pub ca_files: BTreeMap<String, PathBuf>,
-    /// The file with the credentials of `rswarm login`; `None` for none.
+    /// The file in which `rswarm login` stores credentials, if any.
     pub login_file: Option<PathBuf>,
-    /// Docker's `config.json` with credentials; `None` for none.
+    /// Docker's `config.json` to read credentials from, if any.
     pub docker_config_file: Option<PathBuf>,
     /// The cluster's credentials, by registry. They are used where this machine has none of its own.
     pub cluster_credentials: BTreeMap<String, Credentials>,
@@ -195,8 +194,8 @@ fn normalize_host(registry: &str) -> Result<String> {
     if matches!(host, "" | "docker.io" | "index.docker.io" | "registry-1.docker.io") {
         return Ok("docker.io".into());
     }
-    // Parsed like an image name, so that the credentials are found again for images. `localhost` alone is a
-    // host too.
+    // Parse it as part of an image name, so that the stored credentials match the registry of image references. A bare
+    // `localhost` also counts as a host.
     let reference: Reference = format!("{host}/x").parse()?;
     match reference.registry() == host {
         true => Ok(host.to_owned()),

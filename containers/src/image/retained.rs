@@ -1,4 +1,4 @@
-//! Images that services reference. A manager retains them during a prune, and resolves them by those references.
+//! Images that services reference. A manager protects them from pruning, and can look them up by those references.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ pub struct ServiceImage {
 pub(super) struct ServiceImageSource(Box<dyn Fn() -> Vec<ServiceImage> + Send + Sync>);
 
 impl Store {
-    /// Retains the images that `services` returns from now on, unless their removal is forced.
+    /// Sets the callback that lists the images of services. Those images can then be removed only by force.
     pub fn retain_for_services(&self, services: Option<Box<dyn Fn() -> Vec<ServiceImage> + Send + Sync>>) {
         self.inner.services.store(services.map(|services| std::sync::Arc::new(ServiceImageSource(services))));
     }
@@ -28,8 +28,8 @@ impl Store {
         self.inner.services.load_full().map_or_else(Vec::new, |services| (services.0)())
     }
 
-    /// Returns the wanted images that are not in the store. The others become resolvable by name, unless a user has
-    /// assigned that name to another image.
+    /// Returns the wanted images that are not in the store. Wanted images that are present become resolvable by name,
+    /// unless a user has assigned that name to another image.
     pub fn find_missing_images(&self, wanted: &[(Reference, bool)]) -> Result<Vec<Reference>> {
         let index = self.read_index()?;
         let here =

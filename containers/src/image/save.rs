@@ -53,7 +53,7 @@ impl Store {
         Ok(ImageDetails { image, config, layers })
     }
 
-    /// Writes images to one archive, each under the names in `names`; an image given by its id gets none.
+    /// Writes the images in `names` to one archive under those names. An image given by ID is saved without a name.
     ///
     /// # Errors
     /// As for [`Store::resolve`]; [`Error::Refused`] if a blob is damaged, and then the archive is

@@ -18,8 +18,8 @@ const SYNCED_ONE_BY_ONE_MAX: usize = 64;
 /// Held while something is added to the store, which prevents a sweep.
 pub(super) type AddLock = FileLock;
 
-/// A held `flock`. It is released explicitly, because a process that is being started may share the
-/// descriptor for a moment.
+/// A held `flock`. It is unlocked explicitly rather than by closing, because a child process that is being spawned can
+/// briefly share the descriptor.
 pub(super) struct FileLock(File);
 
 impl FileLock {
@@ -46,7 +46,7 @@ impl Drop for FileLock {
 
 /// A blob that is being written. It is hashed meanwhile, and removed unless it is committed.
 pub(super) struct BlobWriter {
-    /// The first field, so that it is dropped before the file is removed: a visible blob must have a path.
+    /// Declared first, so that the blob is unpublished before its file is removed.
     publisher: Option<ProgressPublisher>,
     store: Store,
     temp_path: TempPath,
@@ -140,7 +140,7 @@ impl Write for BlobWriter {
     }
 }
 
-/// A path in `tmp` that is removed with all beneath it, unless it has been renamed away.
+/// A path in `tmp` that is removed recursively on drop, unless it has been renamed.
 pub(super) struct TempPath(pub PathBuf);
 
 impl Drop for TempPath {
@@ -170,8 +170,8 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Makes a tree durable. If it is small, its files are synced one by one, since the rest of the file system
-/// may have much to write.
+/// Syncs a directory tree to disk. A small tree is synced file by file, because syncing the whole file system can be
+/// slow.
 pub(super) fn sync_tree(root: &Path) -> io::Result<()> {
     match sync_small_tree(root) {
         Ok(true) => Ok(()),
@@ -231,19 +231,19 @@ pub(super) fn list_file_names(directory: &Path) -> Result<Vec<String>> {
     list().io_context(|| format!("list {}", directory.display()))
 }
 
-/// A unique name, also among several processes.
+/// A name that is unique across processes.
 pub(super) fn unique_name() -> String {
     static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
     let mut random = [0; 8];
-    // If there were no random bytes, the process id and the serial number would still be unique. Kernels that
-    // we support never fail here.
+    // Even without random bytes, the PID and serial number keep the name unique. The call never fails on supported
+    // kernels.
     let _ = rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty());
     let serial = NEXT_SERIAL.fetch_add(1, Ordering::Relaxed);
     format!("{:016x}-{}-{serial}", u64::from_ne_bytes(random), std::process::id())
 }
 
-/// Removes a directory tree without following links. Directories found inside are first moved to the top, so
-/// that no more than two are open, however deep the tree is.
+/// Removes a directory tree without following symlinks. Subdirectories are first moved to the top level, so that at
+/// most two directories are open at once, regardless of depth.
 fn remove_tree(path: &Path) -> io::Result<()> {
     let parent = path.parent().ok_or_else(|| io::Error::other("cannot remove the root directory"))?;
     let (unique, mut serial) = (unique_name(), 0_u64);

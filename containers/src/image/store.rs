@@ -22,7 +22,7 @@ use super::{Digest, Error, ImageConfig, IoContext, Reference, Result, builtin, c
 /// The largest configuration, manifest or index, in bytes.
 pub(super) const DOCUMENT_MAX: u64 = 4 << 20;
 const FORMAT_VERSION: u32 = 1;
-/// The shortest image ID prefix for a service; anything shorter is a name. Docker shows this many characters.
+/// The shortest ID prefix that a service can use as its image; shorter strings are names. Matches Docker's short IDs.
 const ID_MIN: usize = 12;
 
 /// Size limits for images. Disk space is usually the tighter limit; these reject archives that declare or unpack to
@@ -31,7 +31,7 @@ const ID_MIN: usize = 12;
 pub struct SizeLimits {
     /// The size of one compressed blob in bytes.
     pub blob_bytes: u64,
-    /// The unpacked size of one layer in bytes. A large blob may unpack to 20 times its own size.
+    /// The maximum unpacked size of one layer, in bytes. A large blob can exceed this, up to 20 times its own size.
     pub layer_bytes: u64,
     /// The number of files and directories in one layer.
     pub layer_entries: u64,
@@ -62,9 +62,9 @@ pub struct Image {
     pub digest: Digest,
     /// The digest of the image's configuration, which Docker calls the image's id.
     pub id: Digest,
-    /// The image's names, sorted. Empty once its last name has been given to another image.
+    /// The image's names, sorted. Empty for a dangling image, whose last name has moved to another image.
     pub references: Vec<Reference>,
-    /// The names with digests under which registries have the image.
+    /// The `name@digest` references under which registries have the image.
     pub repo_digests: Vec<Reference>,
     /// The size of the image's compressed blobs in bytes.
     pub size: u64,
@@ -82,7 +82,7 @@ pub struct Image {
 /// layers/<hex>/fs       layers by diff id, unpacked once, shared by all images
 /// leases/<holder>       the digest of an image in use
 /// tmp/                  unfinished files; emptied when no process uses it
-/// lock, index.lock      flock: the first is shared by all that add to the store, and exclusive for a sweep
+/// lock, index.lock      flock files; `lock` is shared while adding to the store, and exclusive during a sweep
 /// ```
 ///
 /// Clones share the store. Methods block on the disk unless they are `async`: call them from a blocking
@@ -96,7 +96,7 @@ pub(super) struct Inner {
     pub(super) directory: PathBuf,
     pub(super) limits: SizeLimits,
     pub(super) xattr_namespace: XattrNamespace,
-    /// One pull for each name at a time; a second one then finds the image in the store.
+    /// Allows one pull per name at a time. A second pull waits, and then finds the image in the store.
     pub(super) pull_locks: Mutex<BTreeMap<Reference, std::sync::Weak<tokio::sync::Mutex<()>>>>,
     builtin_lock: Mutex<()>,
     pub(super) peer_fetcher: ArcSwapOption<PeerFetcher>,
@@ -111,7 +111,7 @@ pub(super) struct Inner {
 pub struct StoredImage {
     /// The digest under which all nodes find the image: the registry's, or else that of its manifest.
     pub digest: Digest,
-    /// The operating system; this and the architecture are empty if the image may be for several platforms.
+    /// The operating system. It is empty, like the architecture, if the image might be multi-platform.
     pub os: String,
     /// The architecture: `amd64`, `arm64`, …
     pub architecture: String,
@@ -201,7 +201,7 @@ impl Store {
         Err(Error::NotFound(name.into()))
     }
 
-    /// The digest by which other nodes can find the image that this store has under `name`, or under this id.
+    /// Looks up a local image by name or ID, and returns the digest by which other nodes can find it.
     pub fn find_stored_image(&self, name: &str) -> Option<StoredImage> {
         let reference = name.parse::<Reference>().ok()?;
         let index = self.read_index().ok()?;
@@ -259,7 +259,7 @@ impl Store {
 
     /// The image's directories for overlayfs's `lowerdir`, the topmost first. Never empty.
     ///
-    /// Hold a [lease](Store::lease) while they are mounted.
+    /// Hold a [lease](Store::acquire_lease) while they are mounted.
     ///
     /// # Errors
     /// [`Error::Refused`] if a layer is missing from the disk.
@@ -267,8 +267,7 @@ impl Store {
         let mut seen = BTreeSet::new();
         let mut directories = Vec::new();
         for diff_id in image.layers.iter().rev() {
-            // Overlayfs does not accept a directory twice. Of a repeated layer, only the topmost occurrence
-            // matters.
+            // Overlayfs rejects duplicate directories. If a layer is repeated, only its topmost occurrence matters.
             if !seen.insert(diff_id) {
                 continue;
             }
@@ -361,9 +360,9 @@ impl Store {
         Ok(result)
     }
 
-    /// Replaces a file of the store. The caller holds the index lock, so the temporary name is not in use. It
-    /// is outside of `tmp`, where a concurrent sweep would remove it. Unless `durably` is set, the file may
-    /// be lost on power failure, and the call does not sync.
+    /// Atomically replaces a file in the store. The caller must hold the index lock, which protects the temporary file.
+    /// That file is kept outside `tmp`, so that a concurrent sweep cannot remove it. Unless `durably` is set, nothing
+    /// is synced and the write can be lost on power failure.
     pub(super) fn write_atomically(&self, path: &Path, bytes: &[u8], durably: bool) -> Result<()> {
         let write = || {
             let new = self.inner.directory.join("index.new");

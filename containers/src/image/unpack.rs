@@ -24,7 +24,7 @@ use super::{Digest, SizeLimits};
 
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
 const OPAQUE_WHITEOUT: &[u8] = b".wh..wh..opq";
-/// How many directories get their original modification time. It is cosmetic, and the list takes memory.
+/// The maximum number of directories whose modification time is restored. This is cosmetic, and costs memory.
 const DATED_DIRECTORIES_MAX: usize = 100_000;
 /// The buffer size for copying a file, in bytes.
 const COPY_BUFFER_BYTES: u64 = 1 << 17;
@@ -90,7 +90,7 @@ impl Compression {
     pub fn detect(magic: &[u8]) -> Self {
         match magic {
             [0x1f, 0x8b, ..] => Self::Gzip,
-            // The second is a skippable frame, with which parallel compressors begin.
+            // The second pattern is a zstd skippable frame, which parallel compressors emit first.
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
             [0xfd, b'7', b'z', b'X', b'Z', ..] | [b'B', b'Z', b'h', ..] => Self::Unsupported,
             _ => Self::None,
@@ -133,7 +133,7 @@ struct Unpacker<'a> {
     entries: u64,
     bytes: u64,
     directory_mtimes: Vec<(PathBuf, i64)>,
-    /// The directory of the last entry, because entries are usually sorted.
+    /// The cached parent directory of the previous entry. Entries are usually sorted, so it is often reused.
     last_directory: Option<(Vec<u8>, OwnedFd)>,
 }
 
@@ -197,7 +197,7 @@ impl<'a> Unpacker<'a> {
         Ok(fchmod(&self.root, Mode::from_raw_mode(entry.mode))?)
     }
 
-    /// Opens a directory beneath the root, and creates missing ones.
+    /// Opens a directory beneath the root, creating it and its parents if missing.
     fn open_or_create_dir(&mut self, parts: &[&[u8]]) -> io::Result<OwnedFd> {
         let path = parts.join(&b'/');
         if let Some((last, directory)) = &self.last_directory
@@ -259,7 +259,7 @@ impl<'a> Unpacker<'a> {
         )?)
     }
 
-    /// Hides `name` in the layers below. A file or directory of that name in this layer stays.
+    /// Hides `name` in lower layers. If this layer has a file or directory of that name, it is kept.
     fn create_whiteout(&self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         if matches!(name, b"" | b"." | b"..") {
             return Err(invalid_layer_error("invalid whiteout name"));
@@ -397,8 +397,8 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    /// Creates a device that every container has, for processes that chroot. Other devices are skipped, because a
-    /// container may not open them.
+    /// Creates the device node if it is a standard device such as `null`, for processes that chroot. Other devices are
+    /// skipped, because containers are not allowed to open them.
     fn create_device(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         let Some((major, minor)) = entry.character_device.filter(|numbers| COMMON_DEVICES.contains(numbers))
         else {
@@ -463,7 +463,7 @@ fn split_components(path: &[u8]) -> io::Result<Vec<&[u8]>> {
 
 enum ExistingKind {
     Directory,
-    /// The 0:0 device of overlayfs. No image's device has these numbers.
+    /// An overlayfs whiteout: a character device 0:0. No real device in an image has these numbers.
     Whiteout,
     Other,
 }

@@ -4,7 +4,7 @@
 //! base      the manifest of the last merge
 //! last      the upload that was merged last; absent during a merge
 //! journal   the manifest of a merge that has begun to change files
-//! staging/  the new files, which are on disk before the first is renamed into the volume
+//! staging/  the new files, all synced to disk before any is renamed into the volume
 //! ```
 
 use super::manifest::{Content, Entry, MANIFEST_BYTES_MAX, Manifest};
@@ -97,8 +97,8 @@ impl MergeTarget {
         Ok(found)
     }
 
-    /// Merges an upload that `store` has, and returns the conflicts. With [`OnConflict::Reject`], nothing changes if
-    /// there are any. `snapshot` is called before a conflict is replaced. Only one merge may run at a time.
+    /// Merges an upload from `store`, and returns the conflicts. With [`OnConflict::Reject`], any conflict leaves the
+    /// volume unchanged. `snapshot` is called before a conflicting file is overwritten. Run only one merge at a time.
     pub fn merge(
         &self,
         store: &Store,

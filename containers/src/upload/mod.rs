@@ -1,7 +1,7 @@
 //! The files of relative bind mounts, which a deployment copies into the cluster.
 //!
-//! A [`Manifest`] lists a tree, and the [`Store`] has manifests and file contents by their SHA-256. A read-only mount
-//! gets an immutable tree from the store. A writable one is [merged](MergeTarget) into its volume.
+//! A [`Manifest`] describes a directory tree. The [`Store`] holds manifests and file contents, keyed by SHA-256. A
+//! read-only mount gets an immutable tree from the store. A writable mount is [merged](MergeTarget) into its volume.
 
 mod merge;
 mod plan;

@@ -8,10 +8,10 @@ use super::tree::Tree;
 use std::collections::BTreeSet;
 use std::io;
 
-/// Files that mark the directory of a database. Its files only make sense together, so it is merged as a whole.
+/// Files that identify a database directory. A database's files must stay consistent, so it is merged as a unit.
 const DATABASE_MARKERS: [&str; 4] = ["PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger"];
 
-/// The same holds for an SQLite database and its journals, which may have commits that the main file lacks.
+/// Suffixes of SQLite journals. They can hold commits that the main file lacks, so they are merged with it as a unit.
 const SQLITE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 /// The steps of a merge, in the order in which they are applied.
@@ -23,7 +23,7 @@ pub(super) struct MergePlan {
     pub(super) removals: Vec<(String, bool)>,
     /// Entries to write. Directories come before their contents.
     pub(super) writes: Vec<(String, Entry)>,
-    /// The new files that the container has written already. A rollback must not delete them.
+    /// Files that are new in the upload but that the container had already created. A rollback must not delete them.
     pub(super) preexisting_files: Vec<String>,
     /// The paths that both sides have changed differently.
     pub(super) conflicts: Vec<String>,
@@ -44,7 +44,7 @@ struct Planner<'a> {
 }
 
 impl MergePlan {
-    /// With `replaces`, the new upload wins conflicts. Otherwise the plan leaves them alone.
+    /// Plans a merge. With `replaces`, the new upload wins conflicts; otherwise conflicting files are left unchanged.
     pub(super) fn new(tree: &Tree, base: &Manifest, new: &Manifest, replaces: bool) -> io::Result<Self> {
         let (plan, created, cleared, kept) = Default::default();
         let mut planner = Planner {
@@ -129,7 +129,7 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Whether the files at these paths are neither those of the previous upload nor those of the new one.
+    /// Whether the files at these paths differ from both the previous upload and the new upload.
     fn has_diverged(&self, paths: &[String]) -> io::Result<bool> {
         for manifest in [self.base, self.new] {
             let mut differs = false;
@@ -250,7 +250,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// The wanted entry, with the mode and the owner that the container has set.
+/// Returns `wanted`, but preserves any changes that the container made to the mode or owner.
 fn merge_metadata(before: Option<&Entry>, present: Option<&Entry>, wanted: &Entry) -> Entry {
     let is_alike =
         |entry: &Entry| std::mem::discriminant(&entry.content) == std::mem::discriminant(&wanted.content);

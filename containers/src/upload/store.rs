@@ -1,7 +1,7 @@
 //! The uploads on this machine, readable only by root. Methods block on the disk.
 //!
 //! ```text
-//! manifests/<digest>  stored before its blobs, which it protects from garbage collection
+//! manifests/<digest>  stored first, to protect the manifest's blobs from garbage collection
 //! blobs/<digest>      the contents of files; renamed into place once they are on disk
 //! trees/<digest>/     the files of a read-only mount
 //! tmp/                unfinished blobs and trees
@@ -39,7 +39,7 @@ pub struct Store {
     build_lock: Mutex<()>,
 }
 
-/// Stores a stream of blobs. Those that are incomplete or not committed are discarded when it is dropped.
+/// Stores a stream of blobs. Dropping the receiver discards any incomplete or uncommitted blobs.
 pub struct BlobReceiver {
     store: Arc<Store>,
     directory: PathBuf,
@@ -70,7 +70,7 @@ impl Store {
     /// Stores a manifest, or restarts its garbage collection grace period, and returns its digest.
     pub fn add_manifest(&self, bytes: &[u8]) -> io::Result<String> {
         let (manifest, digest) = (Manifest::decode(bytes)?, digest(bytes));
-        // Mount points come in addition to the user's files.
+        // The limit is doubled, because a manifest holds mount points as well as the user's files.
         if manifest.entries.len() > 2 * FILES_MAX || manifest.bytes() > BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the upload is too large"));
         }
@@ -210,7 +210,7 @@ impl Store {
 }
 
 impl BlobReceiver {
-    /// Adds the next bytes of a blob. The last ones complete it, if it matches its digest.
+    /// Appends a chunk to a blob. If `is_last` is set, verifies the digest and completes the blob.
     pub fn add(&mut self, digest: &str, bytes: &[u8], is_last: bool) -> io::Result<()> {
         let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("blob {digest} {why}"));
         self.store.path(BLOBS_DIR, digest)?;

@@ -1,5 +1,5 @@
-//! Anonymous volumes: those that an image declares, and mounts without a source. Each belongs to one container and is
-//! removed with it. Its name is derived from the container and the target.
+//! Anonymous volumes: an image's `VOLUME` paths, and mounts without a source. Each belongs to one container and is
+//! removed with it. The volume's name is derived from the container ID and the mount target.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -29,7 +29,7 @@ fn name(container: &str, target: &str) -> String {
     slot_volume_name(&volume_name_prefix(container), target)
 }
 
-/// The name of the anonymous volume at `target` that passes from one task of a slot to the next.
+/// The name of a slot's anonymous volume at `target`, which persists across the slot's tasks.
 pub fn slot_volume_name(prefix: &str, target: &str) -> String {
     prefix.to_owned() + &Digest::compute(target.trim_end_matches('/').as_bytes()).hex()[CONTAINER_DIGITS..]
 }
@@ -48,7 +48,7 @@ pub fn image_volume_paths<'a>(image: &'a [String], mounts: &[&str]) -> Result<Ve
 }
 
 impl VolumeStore {
-    /// Like [`ready`](Self::ready), for a volume that belongs to this container alone. Also returns its name.
+    /// Like [`prepare_volume`](Self::prepare_volume), for a volume private to this container. Also returns its name.
     ///
     /// # Errors
     /// [`Error::Options`], or an I/O error, after which no part of the volume is left.
@@ -93,8 +93,8 @@ impl VolumeStore {
         Ok((name, path, hold))
     }
 
-    /// Removes the anonymous volumes of a container, or of all containers, that no container has any longer.
-    /// `in_use` returns the volumes that containers have now.
+    /// Removes the unused anonymous volumes of one container, or of all containers. `in_use` returns the volumes that
+    /// containers currently use.
     pub fn remove_anonymous(
         &self,
         container: Option<&str>,
@@ -113,7 +113,7 @@ impl VolumeStore {
             if found.is_empty() {
                 return Ok(());
             }
-            // Check in this order, because a hold is released only after its task's container exists.
+            // Check pins before containers, because a pin is released only after its task's container exists.
             let held = self.pin_counts.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let in_use = in_use();
             for name in found.into_iter().filter(|name| !held.contains_key(name) && !in_use.contains(name)) {

@@ -1,5 +1,5 @@
-//! The copies of a volume on this machine: the active one, stale ones, and those that a move or an import is writing.
-//! Each is a whole volume directory, so that one rename changes its role.
+//! The copies of a volume on this machine: active, stale, or incoming (being written by a move or an import). Each
+//! copy is a complete volume directory, so a single rename changes its role.
 
 use super::{
     DATA_DIR, Error, RECORD_FILE, Result, VolumeRecord, VolumeStore, check, io_context, list_file_names,
@@ -79,7 +79,7 @@ impl VolumeStore {
         }
     }
 
-    /// Applies a step. Returns `false` if it must wait for the containers that `users` returns.
+    /// Applies a step. Returns `false` if the step must wait because containers (`users`) still use the volume.
     pub fn apply(
         &self,
         name: &str,
@@ -136,14 +136,14 @@ impl VolumeStore {
         }
         self.retained_changed.send_replace(());
         drop(changing);
-        // Deleting many files takes long, and the next start finishes it.
+        // Deleting many files is slow. If it is interrupted, the next daemon start finishes it.
         garbage
             .into_iter()
             .for_each(|trash| drop(std::thread::Builder::new().spawn(move || fs::remove_dir_all(trash))));
         Ok(true)
     }
 
-    /// The directory for an incoming copy. A new one begins as the stale copy `base`, if that exists.
+    /// The directory for an incoming copy. A new directory is seeded from the stale copy `base`, if that exists.
     pub fn begin_incoming(&self, name: &str, generation: u64, base: u64) -> Result<PathBuf> {
         check(name)?;
         let _changing = self.lock_changes();
@@ -193,7 +193,7 @@ impl VolumeStore {
         io_context(name, "complete its copy", completed)
     }
 
-    /// The directory that receives an import. With `resumes`, it keeps the files of an interrupted one.
+    /// The directory that receives an import. With `resumes`, files from an interrupted import are kept.
     pub fn begin_import(&self, name: &str, resumes: bool) -> Result<PathBuf> {
         check(name)?;
         let path = self.directory.join(IMPORT_DIR).join(name).join(DATA_DIR);
@@ -241,7 +241,7 @@ impl VolumeStore {
             .unwrap_or_default()
     }
 
-    /// Records that a user has removed the copy of this generation, as opposed to its being lost.
+    /// Records that a user removed the copy of this generation, so that it is not mistaken for a lost copy.
     pub(super) fn note_removal(&self, name: &str, generation: u64) -> io::Result<()> {
         let marker = self.copy_path(name, CopyLocation::Removed, generation);
         fs::create_dir_all(&marker)?;

@@ -49,7 +49,7 @@ const TMP_DIR: &str = ".tmp";
 /// The prefix of a container's labels for its volumes; the value of each is the volume's name.
 pub const LABEL_PREFIX: &str = "rswarm.volume.";
 
-/// The former name of [`TMP_DIR`], from when no volume could have that name.
+/// The former name of [`TMP_DIR`], from versions in which `tmp` was not a valid volume name.
 const LEGACY_TMP_DIR: &str = "tmp";
 
 /// The reasons why an operation on a volume failed.
@@ -125,7 +125,7 @@ struct VolumeRecord {
     /// The volume belongs to one container and is removed with it.
     #[serde(default)]
     anonymous: bool,
-    /// The generation that the managers have given this copy; 0 if they have not.
+    /// The generation that the managers assigned to this copy; 0 if none has been assigned.
     #[serde(default)]
     generation: u64,
     /// The move for which the copy is sealed, so that no container can use it; 0 if it is not sealed.
@@ -150,19 +150,18 @@ pub struct VolumeStore {
     directory: PathBuf,
     /// The directory for mounts of other file systems, laid out as `<container>/<volume>`.
     mounts: PathBuf,
-    /// Held while volumes are created, removed or filled, so that no operation sees a partial result of
-    /// another.
+    /// Held while volumes are created, removed or populated, so that no operation sees another's partial result.
     change_lock: Mutex<()>,
     /// Held while an upload is merged into a volume.
     merge_lock: Mutex<()>,
-    /// Volumes of tasks in preparation, whose containers do not exist yet.
+    /// Pin counts by volume. A task pins its volumes while it is being prepared, before its container exists.
     pin_counts: Mutex<BTreeMap<String, usize>>,
     observer: OnceLock<Observer>,
     /// Notified when the result of [`Self::retained_names`] may have changed.
     retained_changed: watch::Sender<()>,
 }
 
-/// Prevents the removal of a volume until it is dropped.
+/// A guard that prevents a volume from being removed while it is held.
 pub struct VolumePin {
     volumes: Arc<VolumeStore>,
     name: String,
@@ -219,7 +218,7 @@ impl VolumeStore {
         self.observer.get().inspect(|observer| observer.0(name, exists));
     }
 
-    /// Opens the volumes in `directory`. Cleans up unfinished volumes, and mounts in `mounts`, left by a crash.
+    /// Opens the volumes in `directory`. Cleans up after a crash: unfinished volumes, and leftover mounts in `mounts`.
     pub fn open(directory: PathBuf, mounts: PathBuf) -> io::Result<Self> {
         let old = directory.join(LEGACY_TMP_DIR);
         if old.exists() && !old.join(RECORD_FILE).exists() {
@@ -260,10 +259,11 @@ impl VolumeStore {
         self.get(name)
     }
 
-    /// Returns a volume's directory for a container, and a [`VolumePin`] to keep until the container exists. A missing
-    /// volume is created from `spec` with `generation`, and populated with the image's files at `target`, unless
-    /// `image` is `None`. A volume on another file system is not populated, and must be [mounted](Self::mount) before
-    /// the container starts; it adopts the options of `spec`, since it has no local files.
+    /// Returns a volume's directory for a container, and a [`VolumePin`] to keep until the container exists.
+    ///
+    /// A missing volume is created from `spec` with `generation`. If `image` is given, the new volume is populated with
+    /// the image's files at `target`. A volume on another file system is never populated, and must be
+    /// [mounted](Self::mount) before the container starts. Having no local files, it takes on the options of `spec`.
     ///
     /// # Errors
     /// [`Error::Name`], [`Error::Options`], [`Error::Differs`] if `spec` has options and the volume
@@ -307,7 +307,7 @@ impl VolumeStore {
         Ok((path, self.pin_volume(name)))
     }
 
-    /// Keeps a volume from being removed, sealed or set aside.
+    /// Prevents a volume from being removed, sealed or marked stale until the pin is dropped.
     pub fn pin_volume(self: &Arc<Self>, name: &str) -> VolumePin {
         *self.pin_counts.lock().unwrap_or_else(PoisonError::into_inner).entry(name.into()).or_default() += 1;
         VolumePin { volumes: self.clone(), name: name.into() }
@@ -365,8 +365,8 @@ impl VolumeStore {
         Ok(())
     }
 
-    /// The names of volumes with files that a service may need again: volumes that a user has named, that
-    /// exist on this node only, and that were created by a user or used by a container.
+    /// The names of volumes whose data a service might need again: named, node-local volumes that a user created or a
+    /// container has used.
     pub fn retained_names(&self) -> Result<BTreeSet<String>> {
         let is_kept = |name: &String| match self.record(name) {
             Ok(record) => record.is_some_and(|record| !record.untried && !record.spec().is_anywhere()),
@@ -428,7 +428,7 @@ impl VolumeStore {
         let changing = self.lock_changes();
         self.get(name)?;
         self.ensure_unused(name, users)?;
-        // The removal would delete the files of that file system, or hang with it.
+        // Check for mounts inside the volume: removal would delete their files, or hang if they are unresponsive.
         let path = io_context(name, "remove it", self.path(name).canonicalize())?;
         if let Some(mount) = MountTable::read().find_mount_below(&path) {
             let reason = format!("a file system is mounted on {}; unmount it first", mount.display());
@@ -452,7 +452,7 @@ impl VolumeStore {
     /// which no partial copy is left.
     pub fn snapshot(self: &Arc<Self>, name: &str, snapshot: &str) -> Result<()> {
         check(snapshot)?;
-        // Other volumes need not wait for the copy.
+        // Pin the volume and release the lock, so that the copy does not block operations on other volumes.
         let (volume, _hold) = {
             let _changing = self.lock_changes();
             (self.get_unsealed(name)?, self.pin_volume(name))
@@ -518,7 +518,7 @@ impl VolumeStore {
     }
 
     fn ensure_unused(&self, name: &str, users: impl FnOnce() -> Vec<String>) -> Result<()> {
-        // Check in this order, because a hold is released only after its task's container exists.
+        // Check pins before containers, because a pin is released only after its task's container exists.
         let held = self.pin_counts.lock().unwrap_or_else(PoisonError::into_inner).contains_key(name);
         let mut users = users();
         if held {

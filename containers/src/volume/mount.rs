@@ -1,4 +1,4 @@
-//! Mounts the file system of a volume that has no directory of its own.
+//! Mounts volumes that are backed by another file system, such as NFS, instead of a local directory.
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rswarm_control::model::FileSystem;
@@ -50,7 +50,7 @@ pub fn mount_file_system(files: &FileSystem<'_>, at: &Path) -> io::Result<()> {
     // Otherwise, unmounting this would also unmount file systems below the original directory.
     mount(none, at, none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none).map_err(detached)?;
     if !flags.is_empty() {
-        // The first call ignores the flags.
+        // The initial bind mount ignores the flags, so they are applied by a remount.
         mount(none, at, none, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | flags, none).map_err(detached)?;
     }
     Ok(())

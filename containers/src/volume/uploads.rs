@@ -35,7 +35,7 @@ impl VolumeStore {
         io_context(name, "take a snapshot before its files are replaced", check(&self.data_path(name)?))
     }
 
-    /// Merges an upload that `store` has, unless it was merged last.
+    /// Merges an upload from `store` into a volume. Does nothing if it is the most recently merged upload.
     ///
     /// # Errors
     /// [`Error::Conflict`], after which nothing has changed.

@@ -7,7 +7,7 @@ use crate::model::{API_LABEL, ApiSocket, ContainerSpec, Mount, ServiceSpec};
 use crate::state::State;
 use std::sync::Arc;
 
-/// Chooses the API socket for each of a service's containers. `before` is the spec that this one replaces.
+/// Chooses the API socket for each of a service's containers. `before` is the service's previous spec.
 ///
 /// A service that mounted its node's Docker socket before API roles existed keeps that socket, because it may depend
 /// on it.
@@ -19,8 +19,8 @@ pub(super) fn assign_api_sockets(
     let has_api_sockets = state.feature_level() >= level::API_SOCKETS && !before.is_some_and(has_node_socket);
     let default = if has_api_sockets { ApiSocket::Viewer } else { ApiSocket::Node };
     let is_upgraded = state.feature_level() >= level::DOCKER_CLIENTS;
-    // During an upgrade, only a service that already has unrestricted access may keep it. Restricting the socket needs
-    // the new feature level, so the request of any other service is rejected until then.
+    // During an upgrade, only a service that already has unrestricted access can keep it. Other services need a
+    // restricted socket, which requires the new feature level, so their requests are rejected until the upgrade ends.
     let is_restricted = is_upgraded || !before.is_some_and(has_unrestricted_socket);
     let sockets = spec
         .task
@@ -57,7 +57,7 @@ fn is_read_only_rswarm_socket(mount: &Mount) -> bool {
     mount.is_rswarm_socket() && matches!(mount, Mount::Bind { read_only: true, .. })
 }
 
-/// A container's socket, and whether it replaces any `docker.sock`.
+/// Chooses a container's socket. Also returns whether it replaces mounts of any file named `docker.sock`.
 fn select_socket(
     spec: &ServiceSpec,
     container: &ContainerSpec,
@@ -80,7 +80,7 @@ fn select_socket(
     let has_rswarm = mounts.iter().any(Mount::is_rswarm_socket);
     let is_read_only = mounts.iter().any(is_read_only_rswarm_socket);
     let replaces_any = match role {
-        // The daemon's directory can be configured, so any such file may be its socket.
+        // The daemon's directory is configurable, so any `docker.sock` could be the daemon's socket.
         Some(ApiSocket::Viewer) => mounts.iter().any(|it| it.is_any_socket() && !it.is_docker_socket()),
         Some(ApiSocket::Admin) => has_rswarm && (is_read_only || is_upgraded),
         Some(ApiSocket::Node) | None => is_read_only && is_restricted,

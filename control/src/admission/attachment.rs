@@ -1,7 +1,7 @@
 //! Resolves network names and attaches services to networks.
 //!
-//! Admission does this for the names in a request. Front ends call the same functions for what a request to a single
-//! service cannot express by name: aliases, static addresses and networks to leave.
+//! Admission uses these functions for the network names in a request. Front ends also call them directly for settings
+//! that a single-service request cannot express by network name: aliases, static addresses and networks to leave.
 
 use super::Rejection;
 use super::validate::invalid;

@@ -84,7 +84,7 @@ pub(super) fn update(
     let labels = labels.unwrap_or(&content.labels);
     validate::labels(labels.keys())?;
     let (number, current) = content.current_version();
-    // The same bytes can have been added twice.
+    // Compare the bytes, because identical data can be stored under two payload IDs.
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
     let payload = payload.filter(|payload| bytes(*payload) != bytes(current.payload));
     if let Some(payload) = payload {
@@ -115,8 +115,8 @@ pub(super) fn update(
     Ok((changes, response))
 }
 
-/// Whether a service keeps the versions that it was created with. A new spec would rerun a job, and would replace a
-/// standalone container.
+/// Whether a service keeps the secret and config versions that it was created with. Updating the spec would rerun a
+/// job, or replace a standalone container.
 fn pins_content_versions(spec: &ServiceSpec) -> bool {
     let is_standalone = spec.task.containers.iter().any(|container| container.options.standalone);
     spec.mode.is_job() || is_standalone

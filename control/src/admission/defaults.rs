@@ -22,8 +22,8 @@ pub fn generate_name(random: u64) -> String {
 
 /// Gives a job its default restart condition in place of `any`. Other services are unchanged.
 ///
-/// Admission rejects a job with `any`. So a front end that applies the user's options after this call rejects an
-/// explicit `any`, and one that applies them before it treats `any` as omitted, as Docker does.
+/// Admission rejects a job with `any`, so the call order matters. If a front end applies the user's options after this
+/// call, an explicit `any` is rejected. If it applies them before, `any` is treated as omitted, as in Docker.
 pub fn apply_job_defaults(spec: &mut ServiceSpec) {
     if spec.mode.is_job() {
         downgrade_to_on_failure(&mut Arc::make_mut(&mut spec.task).restart);

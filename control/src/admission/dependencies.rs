@@ -6,10 +6,10 @@ use crate::model::{Dependencies, ServiceSpec, dependency_order, find_cycle_throu
 use crate::state::State;
 use std::collections::BTreeMap;
 
-/// The name of the field in a set.
+/// The name of the dependencies field in an apply set.
 const FIELD_NAME: &str = "depends-on";
 
-/// Checks the dependencies that a spec adds to those of `before`, the spec that it replaces.
+/// Checks the dependencies that `spec` adds compared with the previous spec, `before`.
 pub(super) fn check(
     state: &State,
     spec: &ServiceSpec,
@@ -30,7 +30,7 @@ pub(super) fn check(
         true => Some(&spec.depends_on),
         false => state.service_by_name(name).map(|service| &service.spec.depends_on),
     };
-    // A new service can be on a cycle only if another one still references it.
+    // A new service can be part of a cycle only if an existing service already depends on its name.
     let is_named = || state.services().any(|other| other.spec.depends_on.contains_key(&spec.name));
     let cycle = if added.is_empty() || !is_named() { None } else { find_cycle_through(&spec.name, of) };
     cycle.map_or(Ok(()), reject_cycle)

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 /// Maximum number of routes of a service.
 const ROUTES_MAX: usize = 128;
-/// Maximum number of options of a route, and of names in the settings for labels.
+/// Maximum number of options per route. Also limits the number of names in the cluster's Traefik label settings.
 const OPTIONS_MAX: usize = 256;
 /// Maximum length of an option, in bytes.
 const OPTION_BYTES_MAX: usize = 4_096;
@@ -117,8 +117,8 @@ fn check_label_settings(settings: &LabelSettings) -> Result<(), Rejection> {
     evaluated.map(drop).or_else(|error| invalid(format!("the constraints are invalid: {error}")))
 }
 
-/// The routes that no other service may claim. Among Traefik routers, only those that release b9d63a4a served are
-/// exclusive, so that deployments valid in that release stay valid. `status` reports conflicts between the others.
+/// The routes that no other service can claim. Traefik routers are exclusive only if release b9d63a4a served them, so
+/// that deployments valid in that release stay valid. `status` reports conflicts between other routers.
 fn exclusive_routes(settings: &Settings, spec: &ServiceSpec) -> Vec<Route> {
     let mut routes: Vec<Route> =
         spec.endpoint.http.iter().filter_map(|route| route.to_gateway_route().ok()).collect();

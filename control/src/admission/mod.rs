@@ -65,8 +65,8 @@ use std::time::Duration;
 
 type AdmissionResult = Result<(Vec<Change>, RequestResult), Rejection>;
 
-/// A request to the cluster. Objects are identified by id, id prefix or name. A `version` is the one that the change
-/// is based on; `None` overwrites any version.
+/// A request to the cluster. Objects are identified by ID, ID prefix or name. `version` is the object version that the
+/// change is based on (optimistic concurrency); `None` overwrites any version.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum Request {
@@ -99,7 +99,7 @@ pub enum Request {
     RemoveServiceWithin { service: String, stop_grace: Duration },
     /// Create, update and remove the objects of an apply set atomically.
     ApplySet(DeclaredSet),
-    /// Apply the set of an earlier release again; by default the one before the current.
+    /// Roll an apply set back to an earlier release; by default the previous one.
     RollbackSet { owner: String, to: Option<u64> },
     /// Remove all objects of an owner, with their releases. Volumes stay.
     RemoveSet { owner: String },
@@ -130,7 +130,7 @@ pub enum Request {
     UpdateNode(NodeUpdate),
     /// Remove a node from the cluster, with `force` even if it is still running.
     RemoveNode { node: String, force: bool },
-    /// Replace the join token that gives a role. The secret is random.
+    /// Replace the join token for a role. The secret is random.
     RotateToken { role: Role, secret: SecretString },
     /// Replace the root certificate.
     RotateRoot(NextRoot),

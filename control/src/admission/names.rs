@@ -67,7 +67,7 @@ fn discovery_names(spec: &ServiceSpec, network: NetworkId) -> impl Iterator<Item
     own.into_iter().chain(aliases.map(|alias| DiscoveryName { text: alias, is_alias: true }))
 }
 
-/// The reason why one service cannot have a name while another one has `held`. Services may share aliases.
+/// Why a service cannot claim `name` while another service has `held`; `None` if it can. Services can share aliases.
 fn conflict_reason(name: DiscoveryName<'_>, held: DiscoveryName<'_>) -> Option<&'static str> {
     let same = name.text.eq_ignore_ascii_case(held.text);
     match (name.is_alias, held.is_alias) {

@@ -11,9 +11,9 @@ use crate::support;
 use crate::time::Timestamp;
 use crate::{allocator, conditions, level};
 
-/// A network's MTU in bytes if neither the user nor any node gives one.
+/// A network's MTU in bytes if the user sets none and no node reports one.
 const DEFAULT_MTU: u32 = 1_400;
-/// The overlay MTU of the smallest path that QUIC can use, in bytes. Smaller values reported by nodes are ignored.
+/// The overlay MTU that results from QUIC's minimum path MTU, in bytes. Smaller values reported by nodes are ignored.
 const REPORTED_MTU_MIN: u32 = 1_158;
 /// The overlay MTU of a node on Ethernet, in bytes.
 const ETHERNET_MTU: u32 = 1_430;
@@ -161,7 +161,7 @@ pub(super) fn replace_default(
     Ok((vec![Change::ReplaceDefaultNetwork(Box::new(replacement))], response))
 }
 
-/// The change that moves the default network into new pools, if it is outside of them and unused.
+/// If the default network is unused and outside the new pools, returns the change that moves it into them.
 pub(super) fn follow_pools(
     state: &State,
     settings: &Settings,
@@ -179,8 +179,8 @@ pub(super) fn follow_pools(
     Ok(Some(Change::ReplaceDefaultNetwork(Box::new(replacement_network(state, network, subnet, now)?))))
 }
 
-/// The change that moves the default network away from the address and the routes of a joining node, if it overlaps
-/// them and is still unused. The first node of a cluster cannot know the routes of the others.
+/// If the default network is still unused and overlaps a joining node's address or routes, returns the change that
+/// moves it. This is needed because the first node cannot know the routes of later nodes.
 pub(super) fn relocate_default_network(
     state: &State,
     addr: &str,
@@ -218,7 +218,7 @@ fn free_default_subnet(
     })
 }
 
-/// A network like `current` with another subnet. It has a new id, so that no node confuses the two.
+/// A copy of `current` with a different subnet. It gets a new ID, so that nodes do not confuse the two networks.
 fn replacement_network(
     state: &State,
     current: &Network,
@@ -246,7 +246,7 @@ pub(super) fn is_reserved(block: Subnet) -> bool {
     reserved.any(|reserved| reserved.overlaps(block))
 }
 
-/// Checks the subnet of a new network, which may replace another.
+/// Checks the subnet of a new network. `replaced` is the network that it replaces, if any.
 fn check_subnet(state: &State, subnet: Subnet, replaced: Option<NetworkId>) -> Result<Subnet, Rejection> {
     if !(8..=29).contains(&subnet.prefix_len()) {
         return validate::invalid(format!("subnet {subnet}: the prefix length must be between 8 and 29"));

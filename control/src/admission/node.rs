@@ -121,7 +121,7 @@ pub(super) fn build(
         status: NodeStatus::Unknown,
         status_since: now,
         message: String::new(),
-        // The node's first session adds what depends on the feature level.
+        // Fields that need a higher feature level are added when the node opens its first session.
         description: truncate_description(&join.description).downgrade_to_level(crate::level::OLDEST),
         session: 0,
         conditions: Vec::new(),
@@ -138,7 +138,7 @@ pub(super) fn open_session(state: &State, session: &SessionRequest) -> Admission
         .ok_or_else(|| Rejection::Denied(format!("node {id} is not a member of this cluster")))?;
     check_hostname(&session.hostname)?;
     check_addr(&session.addr)?;
-    // A node may keep an old address that lies in a network.
+    // Check only a changed address: a node can keep its existing address even if it is inside a container network.
     if node.addr != session.addr {
         check_outside_networks(state, &session.addr, None)?;
     }
@@ -154,7 +154,7 @@ pub(super) fn open_session(state: &State, session: &SessionRequest) -> Admission
     ))
 }
 
-/// Truncates the routes and shared paths of a description to the limits of the state.
+/// Truncates the routes and shared paths in a node's description to the maximum that the cluster state stores.
 fn truncate_description(description: &Description) -> Description {
     const SHARED_PATHS_MAX: usize = 64;
     let is_path = |path: &&String| path.starts_with('/') && path.len() <= 1024;
@@ -334,7 +334,7 @@ fn check_addr(addr: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Rejects a node address inside a container network, because packets for one would reach the other.
+/// Rejects a node address inside a container network, because node and container traffic would be misrouted.
 fn check_outside_networks(state: &State, addr: &str, replaced: Option<NetworkId>) -> Result<(), Rejection> {
     let Some(host) = allocator::host_subnet(addr) else { return Ok(()) };
     let mut networks = state.networks().filter(|network| Some(network.id) != replaced);

@@ -10,7 +10,7 @@ use crate::time::Timestamp;
 
 const NOW: Timestamp = Timestamp(1);
 
-/// A cluster of this version that has nothing but the objects that a set expects.
+/// An in-memory cluster of the current version. It holds only the existing objects that an apply set expects.
 #[derive(Debug)]
 pub struct EmptyCluster(State);
 
@@ -75,7 +75,7 @@ impl EmptyCluster {
     /// # Errors
     /// If every cluster would reject the set.
     pub fn check(&self, mut set: DeclaredSet) -> Result<(), Rejection> {
-        // The subnet of a real cluster's default network is unknown, so this one must not cause a conflict.
+        // A real cluster's default network has an unknown subnet, so the simulated one must not cause a conflict.
         let overlaps = |spec: &NetworkSpec| {
             spec.subnet.is_some_and(|own| self.0.networks().any(|it| it.subnet.overlaps(own)))
         };

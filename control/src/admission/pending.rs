@@ -42,7 +42,7 @@ pub(super) fn update_pending_specs(
     if let Some(Change::UpdateService { service, spec, .. }) = changes.first()
         && let Some(old) = state.service(*service)
     {
-        // Dependents can no longer get the migration they wait for if it is stopped, or replaced after a rollback.
+        // Cancel dependents that wait for this service (a migration) if it is stopped, or replaced after a rollback.
         let is_stopped = spec.mode.replicas() == Some(0);
         let is_lost = |waiting: &Service| is_stopped || is_undone(old, waiting) && spec.task != old.spec.task;
         changes.extend(cancel_dependents(state, [old.spec.name.as_str()].into(), is_lost));
@@ -65,7 +65,7 @@ pub(super) fn update_pending_specs(
     (changes, response)
 }
 
-/// Cancels the `chosen` pending specs that depend on the `changed` services, directly or not.
+/// Cancels the pending specs selected by `chosen` that depend, directly or transitively, on the `changed` services.
 pub(super) fn cancel_dependents<'a>(
     state: &'a State,
     mut changed: BTreeSet<&'a str>,
@@ -89,7 +89,7 @@ pub(super) fn cancel_dependents<'a>(
     changes
 }
 
-/// Rolls a service back. If its latest change is still pending, canceling that is the whole rollback.
+/// Rolls a service back. If its latest change is still pending, the rollback only cancels that change.
 pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionResult {
     let service = find_service(state, text)?;
     if service.pending.is_none() {

@@ -169,8 +169,8 @@ pub fn log_options(driver: &str) -> &'static [&'static str] {
     }
 }
 
-/// Smallest size of a log file. Together with [`LOG_FILES_MAX`] it limits the cost of rotation: a full log
-/// renames every file while the container's writes wait.
+/// Minimum size of a log file. Together with [`LOG_FILES_MAX`] it limits the cost of rotation, which renames every file
+/// while the container's writes are blocked.
 pub const LOG_BYTES_MIN: u64 = 64 << 10;
 /// Maximum number of files per log; see [`LOG_BYTES_MIN`].
 pub const LOG_FILES_MAX: u32 = 100;
@@ -188,7 +188,7 @@ pub fn log_bytes(text: &str) -> Option<u64> {
     digits.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
-/// Sizes of huge pages that some machine supports.
+/// The range of huge page sizes across all supported machines.
 const HUGE_PAGE_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=16 << 30;
 
 pub(super) fn validate_limits(bounds: &Bounds) -> Result<(), Rejection> {

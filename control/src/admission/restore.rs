@@ -8,11 +8,11 @@ use crate::model::{Availability, Description, NodeStatus, Role};
 use crate::state::{Change, Proposal, State};
 use crate::time::Timestamp;
 
-/// The offset added to the log index and to the next object number. Objects created after the backup are not in it,
-/// but some may still exist on nodes, so their ids and versions must not be reused.
+/// The offset added to the log index and to the next object number. Objects created after the backup can still exist
+/// on nodes, so their IDs and versions must not be reused.
 pub const RESTORE_INDEX_OFFSET: u64 = 1 << 30;
 
-/// The offset added to the next Raft member ID, for the same reason.
+/// The offset added to the next Raft member ID, so that IDs assigned after the backup are not reused.
 const RAFT_ID_OFFSET: u64 = 1000;
 
 /// The offset added to the next object number. It grows with time, faster than a cluster creates objects, because
@@ -86,8 +86,8 @@ pub fn restore(
     Ok(RestoredCluster { state, node, member_id: raft_id })
 }
 
-/// Marks the former nodes as suspect, because none of them knows the new manager. New connections then go to nodes
-/// that have rejoined, even before the others are declared lost.
+/// Marks the former nodes as suspect, because none of them knows the new manager. New connections then prefer nodes
+/// that have rejoined, even before the remaining nodes are declared lost.
 fn mark_former_nodes_suspect(state: &State) -> impl Iterator<Item = Change> {
     let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready);
     ready.map(|node| Change::SetNodeStatus {

@@ -193,7 +193,7 @@ fn complete_spec(
     let cluster = state.cluster().ok_or_else(no_cluster_error)?;
     let mut spec = spec.clone();
     hidden::restore_redacted(&mut spec, before)?;
-    // Docker's clients must keep working while managers are being upgraded.
+    // Drop the field if older managers cannot store it, so that Docker clients keep working during an upgrade.
     spec.spelling.take_if(|_| state.feature_level() < crate::level::DOCKER_CLIENTS);
     if spec.spelling.as_ref().is_some_and(|it| it.differences.len() > Spelling::DIFFERENCES_BYTES_MAX) {
         return validate::invalid(

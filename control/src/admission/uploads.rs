@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The set's upload for a volume. The first match wins, because a release also lists older uploads from services that
-/// its deployment omitted.
+/// The apply set's upload for a volume. The first match wins, because a release also lists older uploads from services
+/// that were not part of its deployment.
 fn upload_for_volume<'a>(set: &'a DeclaredSet, volume: &str) -> Option<&'a Upload> {
     let mut all = set.services.iter().flat_map(|service| spec_uploads(&service.spec.task));
     all.find(|(name, _)| *name == volume).map(|(_, upload)| upload)
@@ -55,8 +55,8 @@ pub(super) fn rollback_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
     set
 }
 
-/// Whether `inner` is the volume of a path inside `outer`, mounted at that path. A rollback keeps such a mount, because
-/// the outer volume does not have the files that were written to it.
+/// Whether `inner` is a volume for a subpath of `outer`, mounted at that subpath. A rollback keeps such a mount,
+/// because the files written to `inner` are not in `outer`.
 fn is_nested(outer: &Mount, inner: &Mount) -> bool {
     let (Some(around), Some(name)) = (outer.local_volume_name(), inner.local_volume_name()) else {
         return false;
@@ -82,7 +82,7 @@ fn uploads_mut(spec: &mut ServiceSpec) -> impl Iterator<Item = (&str, &mut Uploa
     })
 }
 
-/// The uploads that a request would mount and that no service has yet, each with its volume.
+/// The uploads that a request introduces (no service mounts them yet), each with its volume.
 pub fn introduced(state: &State, request: &Request) -> Vec<(String, Upload)> {
     let of_service = |spec: &ServiceSpec| {
         let new = spec_uploads(&spec.task).filter(|own| !mounted_uploads(state).any(|other| other == *own));

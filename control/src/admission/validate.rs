@@ -77,7 +77,7 @@ pub(super) fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
     check_aliases(spec)
 }
 
-/// An alias may contain dots, so that containers find a service under a name that it has elsewhere.
+/// Checks a service's aliases. Dots are allowed, so that an alias can match a service's external domain name.
 fn check_aliases(spec: &ServiceSpec) -> Result<(), Rejection> {
     for (network, names) in &spec.endpoint.aliases {
         if !spec.task.networks.contains(network) {

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// An operation on a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeAction {
-    /// Move it, with its placement group.
+    /// Move the volume, together with its placement group.
     Move {
         /// The target; by default the node with the fewest tasks that can run the group.
         to: Option<String>,
@@ -32,11 +32,11 @@ pub enum VolumeAction {
         /// The copy's generation, if the node has several.
         generation: Option<u64>,
     },
-    /// Let its next task start with an empty copy.
+    /// Let the next task start with an empty copy of the volume.
     Reset,
-    /// Clear its problems, and keep its stale copies.
+    /// Clear the volume's problems, and keep its stale copies.
     Dismiss,
-    /// Delete its stale copies.
+    /// Delete the volume's stale copies.
     RemoveStale,
 }
 

@@ -11,13 +11,13 @@ use std::sync::Arc;
 /// The information that a node needs to set up a task's mounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskStorage {
-    /// The volumes of which the task must have the current copy, even if it only reads.
+    /// The volumes for which the task needs the up-to-date copy, even if it only reads.
     pub needs_current_copy: BTreeSet<String>,
     /// The sources of bind mounts that are created if they are missing.
     pub create_paths: BTreeSet<String>,
     /// The name prefix of the slot's anonymous volumes; empty if they are removed with the task.
     pub anonymous_prefix: String,
-    /// The volumes for which a later upload than the task's has been deployed.
+    /// The volumes that have received a newer upload than the one in the task's spec.
     pub superseded_uploads: BTreeSet<String>,
 }
 
@@ -36,7 +36,7 @@ impl TaskStorage {
             volume_use::task_uses(state, task).into_iter().filter(volume_use::VolumeUse::needs_current)
         {
             let is_new = state.volume(&used.name).is_some_and(|volume| {
-                // A directory that disappears later may be a disk that is not mounted.
+                // Create a directory only the first time. If it is missing later, its disk may just be unmounted.
                 volume.scope != VolumeScope::Shared && volume.origin != VolumeOrigin::Stored
             });
             if used.kind.is_managed() {

@@ -54,8 +54,8 @@ pub fn find_solver(state: &State, host: &str) -> Option<DnsSolver> {
     first.map(|(_, writer)| writer)
 }
 
-/// The task in which a service's command runs, and its node. The node must be ready, because the last report of an
-/// unresponsive node may still list its tasks as running.
+/// The task (and its node) in which to run a solver service's command. The node must be ready, because an unresponsive
+/// node's last report can still list its tasks as running.
 pub fn solver_task(state: &State, service: ServiceId) -> Option<(&Task, &Node)> {
     let running = state.tasks_of(service).filter(|task| task.observed == Observed::Running);
     let mut places = running.filter_map(|task| Some((&**task, &**state.node(task.node?)?)));

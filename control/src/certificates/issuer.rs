@@ -5,10 +5,10 @@ use crate::state::{Change, State};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The secret with the root certificate of the cluster's own CA, and its key. It also has a label of this name.
+/// The name of the secret that holds the internal CA's root certificate and key. Also a label on that secret.
 pub const INTERNAL_CA_SECRET: &str = "rswarm.internal-ca";
-/// The domains that are not in public DNS: those of RFC 6761, RFC 6762 and RFC 8375, and customary ones that ICANN does
-/// not delegate. The cluster's CA is name-constrained to them.
+/// Domains that are not in public DNS: the special-use domains of RFC 6761, RFC 6762 and RFC 8375, and common private
+/// domains that ICANN does not delegate. The cluster's CA is name-constrained to them.
 pub const PRIVATE_DOMAINS: [&str; 11] = [
     "corp",
     "example",
@@ -82,7 +82,7 @@ pub fn select_issuer<'a>(state: &State, settings: &'a Settings, host: &str) -> R
 }
 
 impl Issuer<'_> {
-    /// The value of [`HostCertificate::issuer`] for its certificates.
+    /// The value of [`HostCertificate::issuer`] for certificates from this issuer.
     pub fn id(self, state: &State) -> String {
         match self {
             Self::Acme(acme) => acme.server.clone(),
@@ -93,8 +93,8 @@ impl Issuer<'_> {
     }
 }
 
-/// The internal CA setting after `rswarm http enable`. Unless the user chooses, the first `enable` makes the CA a
-/// fallback, and later ones keep the setting.
+/// The internal CA setting after `rswarm http enable`. If the user gives no value, the first `enable` makes the
+/// internal CA the fallback, and later runs keep the current setting.
 pub fn internal_ca_after_enable(
     current: Option<InternalCa>,
     requested: Option<bool>,
@@ -114,7 +114,7 @@ pub fn internal_ca(state: &State) -> Option<&Arc<Content>> {
 }
 
 /// Updates certificate records when the settings change. Orders, failures and rate limits do not carry over to another
-/// CA or account. Certificates without a recorded CA are attributed to the previous one, so that they are reissued.
+/// CA or account. Certificates with no recorded CA are attributed to the previous CA, so that they are reissued.
 pub(crate) fn follow_settings(state: &State, before: &Settings, after: &Settings) -> Vec<Change> {
     let changed = state.certificates().filter_map(|record| {
         let (was, is) =

@@ -35,7 +35,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum number of orders for one host in a day.
 pub const HOST_ORDERS_MAX: usize = 10;
-/// The same limit for orders that an administrator requests.
+/// Like [`HOST_ORDERS_MAX`], for orders that an administrator requests.
 const REQUESTED_ORDERS_MAX: usize = 30;
 /// Maximum number of orders in three hours. Let's Encrypt allows 300.
 pub const ORDERS_MAX: usize = 250;
@@ -51,8 +51,8 @@ const MAX_HOST_CHARS: usize = 50;
 /// The work on certificates that is due.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DueWork {
-    /// The hosts whose orders start or continue now. Those with the fewest failures come first, so that misconfigured
-    /// hosts do not exhaust the rate limit, and then those without a certificate.
+    /// The hosts whose orders start or continue now. Hosts with the fewest failures come first, so that misconfigured
+    /// hosts do not exhaust the rate limit. Among those, hosts without a certificate come first.
     pub hosts_to_order: Vec<String>,
     /// The hosts that have had no route for a long time, and whose certificate is deleted.
     pub hosts_to_delete: Vec<String>,
@@ -60,8 +60,8 @@ pub struct DueWork {
     pub next: Option<Timestamp>,
 }
 
-/// The work that is due now. `covered` has the names in user-provided certificates, such as `a.test` and
-/// `*.a.test`. `lag` is how far the cluster's time is behind the wall clock, by which certificates expire.
+/// The work that is due now. `covered` lists the names in user-provided certificates, such as `a.test` and `*.a.test`.
+/// `lag` is how far cluster time is behind the wall clock, which determines when certificates expire.
 pub fn due_work(state: &State, covered: &BTreeSet<String>, now: Timestamp, lag: Duration) -> DueWork {
     let wanted = tls_hosts(state, covered);
     let next_order_at = next_order_at(state);
@@ -151,7 +151,7 @@ fn tls_hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
     hosts
 }
 
-/// The host of a route with TLS, or `*.` and its domain.
+/// The name to request a certificate for: a TLS route's host, or a wildcard for its domain.
 pub fn certificate_name(route: &Route) -> Option<String> {
     match &route.rule.host {
         _ if !is_published_with_tls(route) => None,
@@ -183,7 +183,7 @@ fn is_current(state: &State, record: &HostCertificate) -> bool {
         && issuer_for_host(state, &record.host).is_none_or(is_from)
 }
 
-/// The rate limit that delays the order for a host that has not failed itself, if any.
+/// The rate limit, if any, that delays a host's order even though that host has not failed.
 pub fn blocking_rate_limit(state: &State, host: &str, now: Timestamp) -> Option<String> {
     let failures = state.certificates().filter_map(|record| record.failure.as_ref());
     let closing = failures.filter(|it| it.for_all && it.retry_at > now).max_by_key(|it| it.retry_at);
@@ -225,7 +225,7 @@ pub fn certificates_in_changes<'a>(
     stored.collect()
 }
 
-/// Whether a wildcard certificate suffices for all its hosts: it exists, or its order has not failed yet.
+/// Whether a domain's hosts can rely on its wildcard certificate, because it exists or its order has not failed yet.
 fn covers_all_hosts(state: &State, domain: &str) -> bool {
     state.certificate(domain).is_none_or(|record| {
         record.failure.as_ref().is_none_or(|failure| is_there(state, record) && !failure.is_persistent())
@@ -239,7 +239,7 @@ pub fn secret_name(host: &str) -> String {
     format!("acme-{}", host.chars().skip(surplus).collect::<String>())
 }
 
-/// Whether an imported certificate for this host is adopted: the cluster has not ordered one, or has failed to.
+/// Whether to accept an imported certificate for this host: only if the cluster has no order for it, or one failed.
 pub fn accepts_import(state: &State, host: &str) -> bool {
     state.certificate(host).is_none_or(|record| record.failure.is_some() && !is_there(state, record))
 }

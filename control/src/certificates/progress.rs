@@ -9,7 +9,7 @@ use crate::time::Timestamp;
 use std::ops::Range;
 use std::time::Duration;
 
-/// The backoff after the first failure. Each further failure doubles it, so that a host has at most five in an hour.
+/// The backoff after the first failure. It doubles with each failure, which limits a host to five failures an hour.
 const BACKOFF_MIN: Duration = Duration::from_secs(120);
 /// The maximum backoff, unless the CA requests a longer one.
 const BACKOFF_MAX: Duration = Duration::from_secs(6 * 3600);
@@ -65,7 +65,7 @@ impl HostCertificate {
         self
     }
 
-    /// The CA has accepted the order, and will validate these challenge responses.
+    /// Records that the CA has accepted the order, and will validate these challenge responses.
     pub fn accept(mut self, url: &str, challenge_responses: Vec<ChallengeResponse>) -> Self {
         if let Some(order) = &mut self.order {
             order.url = url.to_owned();
@@ -74,7 +74,7 @@ impl HostCertificate {
         self
     }
 
-    /// The order has failed.
+    /// Records that the order has failed.
     pub fn with_failure(mut self, error: &OrderError, now: Timestamp) -> Self {
         let (since, count) = self.failure.as_ref().map_or((now, 0), |last| (last.since, last.count));
         let count = count.saturating_add(u32::from(!error.is_transient));
@@ -109,7 +109,7 @@ impl HostCertificate {
         self
     }
 
-    /// The CA has issued the certificate, which is in this secret.
+    /// Records that the CA has issued the certificate, which is stored in this secret.
     pub fn issue(
         mut self,
         secret: ContentId,
@@ -133,7 +133,7 @@ impl HostCertificate {
         self
     }
 
-    /// Until when the certificate is not renewed, even if that is due.
+    /// The end of the cooldown, before which the certificate is not renewed even if renewal is due.
     pub(super) fn cooldown_until(&self) -> Timestamp {
         let repeats = self.ordered.iter().filter(|at| **at <= self.issued_at).count().checked_sub(2);
         let cooldown = repeats.map_or(Duration::ZERO, |repeats| COOLDOWN_MIN * (1 << (2 * repeats.min(4))));
@@ -156,9 +156,9 @@ impl OrderFailure {
     }
 }
 
-/// When to renew a certificate with this validity (in Unix seconds): within the window that the CA suggests (ARI), or
-/// else after two thirds of its lifetime, or half of a short one. A hash of the host picks the moment in the window, so
-/// that the certificates of a cluster are not all renewed at once.
+/// When to renew a certificate with this validity period (in Unix seconds). Uses the CA's suggested window (ARI) if
+/// there is one. Otherwise renews after two thirds of the lifetime, or half for a short-lived certificate. A hash of
+/// the host picks the time within the window, so that a cluster's certificates are not all renewed at once.
 pub fn renewal_time(host: &str, valid: &Range<u64>, advised: Option<&Range<u64>>) -> Timestamp {
     let life = valid.end.saturating_sub(valid.start);
     let share = host.bytes().fold(7, |sum, byte| (sum * 31 + u64::from(byte)) % 1000);

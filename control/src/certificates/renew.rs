@@ -10,8 +10,8 @@ use crate::time::Timestamp;
 use crate::{level, support};
 use std::collections::BTreeSet;
 
-/// The certificates to renew: that of `host`, or all that are missing, outdated or have failed. `covered` is as for
-/// [`due`](super::due).
+/// The certificates to renew: the certificate for `host`, or else all missing, outdated or failed certificates.
+/// `covered` is as for [`due_work`](super::due_work).
 ///
 /// # Errors
 /// If the cluster does not manage the certificate of the host.

@@ -34,7 +34,7 @@ pub struct ValueChange {
     pub key: String,
     /// The kind of the change.
     pub action: ChangeKind,
-    /// The old value. It is the same as the new one if the change is to something that is not shown.
+    /// The old value. It equals the new value if only a hidden detail changed.
     pub before: String,
     /// The new value.
     pub after: String,

@@ -9,7 +9,7 @@ use crate::state::State;
 use std::fmt::{Debug, Display};
 use std::time::Duration;
 
-/// Shorter secrets are too likely to appear in other strings by chance.
+/// The minimum length of a secret to redact. Shorter secrets are too likely to appear in other strings by chance.
 const SECRET_CHARS_MIN: usize = 4;
 
 /// One value, or one item of a list.
@@ -407,7 +407,7 @@ fn port(PortSpec { protocol, target, published, mode, proxy_protocol, host_ip }:
     format!("{}{target}{options}", from.replace(' ', ":"))
 }
 
-/// `[SOURCE:]TARGET[:ro]`; other options are only compared.
+/// Shows a mount as `[SOURCE:]TARGET[:ro]`. Its other options are compared but not shown.
 fn mount(mount: &Mount) -> SettingEntry {
     let (key, source, read_only) = match mount {
         Mount::Volume { upload: Some(upload), read_only, .. } => {

@@ -39,8 +39,8 @@ pub(super) fn content_differences(before: &State, requested: &State) -> Vec<Diff
     all
 }
 
-/// Whether a path in a service's spec is a payload id. The version next to it conveys the same to users, and the same
-/// data may get another id before a plan is applied.
+/// Whether a field path in a service's spec is a payload ID. Plans omit these: the version field tells users as much,
+/// and the same data can get a different ID by the time the plan is applied.
 pub(super) fn is_payload(path: &str) -> bool {
     path.starts_with("task.containers[") && path.ends_with("].payload")
 }

@@ -1,7 +1,6 @@
-//! Dry runs: shows the result of a request without changing anything. The request is admitted and carried out
-//! on a copy of the state, by the same control loop that the leader runs, with simulated nodes that do
-//! everything at once and never fail. So the real request has the same result as long as nothing else
-//! happens.
+//! Dry runs: show the result of a request without changing anything. The leader's control loop applies the request to
+//! a copy of the state, with simulated nodes that act instantly and never fail. The real request therefore has the
+//! same result, unless the cluster changes in the meantime.
 
 pub mod changes;
 mod compose_keys;
@@ -76,13 +75,13 @@ pub enum SlotChange {
 pub struct PeakReservation {
     pub node: String,
     pub before: Resources,
-    /// The maximum of each resource, not necessarily at the same time.
+    /// The peak of each resource. Different resources can peak at different times.
     pub peak: Resources,
     pub after: Resources,
     pub capacity: Resources,
 }
 
-/// The result of a request.
+/// Simulates a request and returns its outcome.
 pub fn simulate(
     state: &State,
     request: &Request,
@@ -123,8 +122,8 @@ pub fn simulate(
 }
 
 impl DryRunOutcome {
-    /// Describes how a new outcome of the same request differs from this one; `None` if there is no relevant
-    /// difference. Reservations and durations are ignored.
+    /// Describes how `now`, a later dry run of the same request, differs from this outcome; `None` if there is no
+    /// relevant difference. Reservations and durations are ignored.
     pub fn describe_drift(&self, now: &Self) -> Option<String> {
         if let Some(other) = describe_mismatch(&self.differences, &now.differences) {
             return Some(format!("its changes are no longer the same: {other}"));

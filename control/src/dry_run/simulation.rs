@@ -16,8 +16,8 @@ use std::time::Duration;
 /// Maximum number of reconcile passes in a dry run. For a service with thousands of tasks that are updated one by one,
 /// only the beginning is simulated.
 const RECONCILE_PASSES_MAX: usize = 20_000;
-/// The longest chain of dependencies that is simulated in order. Each link takes reconcile passes over all services, so
-/// the rest of a longer chain proceeds at once.
+/// The longest dependency chain that is simulated in order. Each step costs reconcile passes over all services, so the
+/// rest of a longer chain is started all at once.
 const WAVES_MAX: usize = 16;
 /// Maximum simulated time.
 const SIMULATED_TIME_MAX: Duration = Duration::from_secs(12 * 3600);
@@ -74,7 +74,7 @@ impl Simulation {
     }
 
     pub(super) fn commit(&mut self, mut changes: Vec<Change>) -> Result<(), StaleProposal> {
-        // The outcome of a release would be examined in each reconcile pass, and is not shown.
+        // Drop release records: tracking their outcome would slow down every pass, and a dry run does not show it.
         changes.retain(|change| !matches!(change, Change::AddRelease(_)));
         let opens =
             |change: &Change| matches!(change, Change::StartService { .. } | Change::SetPending { .. });

@@ -118,8 +118,8 @@ impl Section {
     }
 }
 
-/// The parts that a node with these `networks` needs: the networks, published ports if there are any, and,
-/// with either of them, the nodes. [`is_published`] gives the same result for all nodes.
+/// The directory parts that a node on `networks` needs: one per network, the published ports if there are any, and the
+/// node list if it needs any other part. The caller computes [`is_published`] once, since it is the same for all nodes.
 pub fn required_parts(
     networks: impl IntoIterator<Item = NetworkId>,
     is_published: bool,
@@ -139,7 +139,7 @@ pub fn is_published(state: &State) -> bool {
     state.services().any(|service| has_clients(state, service))
 }
 
-/// Whether identical services have identical HTTP routes in both states.
+/// Whether the cluster-wide inputs to routing are unchanged, so that unchanged services keep the same HTTP routes.
 fn has_same_routing(before: &State, after: &State) -> bool {
     let same_settings = before.cluster().zip(after.cluster()).is_some_and(|(before, after)| {
         let (before, after) = (&before.settings, &after.settings);
@@ -310,8 +310,8 @@ fn changed_gateway_addresses(before: &State, after: &State) -> Vec<(NetworkId, I
     addresses
 }
 
-/// Whether a node, endpoint or task that could get new connections before may no longer get them. Nodes
-/// should learn of that without delay.
+/// Whether any node, endpoint or task has stopped being eligible for new connections. Nodes should be told of such a
+/// change immediately.
 pub fn removes_backends(before: &State, after: &State) -> bool {
     let is_ready = |node: &Arc<Node>| node.status == NodeStatus::Ready;
     let lost = before.node_map().diff(after.node_map()).any(|change| {
@@ -393,7 +393,7 @@ impl AddressOwner {
     }
 }
 
-/// The task or the gateway at an address. Only live tasks have one.
+/// The task or gateway that owns an address. Only live tasks own addresses.
 fn address_owner(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<AddressOwner> {
     let task = match state.address_owner(network, address)? {
         Owner::Task(task) => state.task(task)?,
@@ -448,7 +448,7 @@ fn fails_startup_probe(task: &Task) -> bool {
     is_probed && task.is_wanted() && matches!(task.observed, Observed::Starting | Observed::Running)
 }
 
-/// The properties of a task that appear in its row, or decide whether it has one.
+/// The task fields that appear in its directory entry, or that determine whether it has an entry.
 fn task_entry_fields(task: &Task) -> impl PartialEq {
     (
         task.node,
@@ -511,7 +511,7 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
         DirectoryPart::Network(network) => {
             service.discoverable_networks().contains(&network).then(|| ServiceAccess {
                 aliases: spec.aliases.get(&network).cloned().unwrap_or_default(),
-                // The name of a service with a static address resolves to that.
+                // If a service has a static address, its name resolves to that address.
                 vip: endpoint
                     .vips
                     .get(&network)

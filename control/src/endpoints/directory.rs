@@ -1,6 +1,5 @@
-//! The directory: the information about endpoints that is the same for all nodes, in parts. Each node
-//! subscribes to the parts that it needs and derives its own [`EndpointTable`] from them. So a change is computed and
-//! encoded once for all nodes.
+//! The endpoint directory: endpoint data that is identical for all nodes, split into parts. Each node subscribes to the
+//! parts that it needs and derives its own [`EndpointTable`] from them, so a change is computed and encoded only once.
 
 use super::names::{self, DiscoverySettings};
 use super::{Backend, EndpointTable, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry};
@@ -56,14 +55,14 @@ pub struct Section {
     pub network: Option<Arc<Network>>,
     /// How each service is reached.
     pub services: BTreeMap<ServiceId, ServiceAccess>,
-    /// Live tasks, by network and address. In a network's part also the gateways, as if they were tasks of
+    /// Live tasks, by network and address. A network's part also lists gateways here, as pseudo-tasks of
     /// [`GATEWAY_SERVICE_ID`].
     pub tasks: BTreeMap<NetworkAddress, TaskEntry>,
     /// The ACME HTTP-01 challenge responses, by token; only in the part for published ports.
     pub challenge_responses: BTreeMap<String, ChallengeResponse>,
 }
 
-/// How a service is reached, as far as one part is concerned.
+/// How a service is reached. Which fields are set depends on the directory part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceAccess {
     /// The service's name.
@@ -86,9 +85,9 @@ pub struct ServiceAccess {
     pub allow_list: Vec<Allow>,
     /// Its HTTP routes, in the form for nodes below feature level 7; only in [`DirectoryPart::Published`].
     pub legacy_http_routes: Vec<HttpRoute>,
-    /// Its routing labels, in the same form.
+    /// Its routing labels, in the form for nodes below feature level 7.
     pub http_labels: Labels,
-    /// The source of its routes, which supersedes `http` and `http_labels`. Leaders below feature level 7 omit it.
+    /// The source of its routes. Supersedes `legacy_http_routes` and `http_labels`. Leaders below level 7 omit it.
     pub http_source: Option<HttpSource>,
 }
 
@@ -111,7 +110,7 @@ struct ExposedService<'a> {
     /// The network of all backends; 0 if there are none.
     vni: u32,
     backends: Vec<Backend>,
-    /// The port that the image of each backend exposes, where that is needed.
+    /// The exposed port of each backend's image; present only where routing needs it.
     exposed_ports: BTreeMap<Ipv4Addr, u16>,
 }
 
@@ -240,8 +239,8 @@ impl EndpointDirectory {
         section.services.iter().map(entry).collect()
     }
 
-    /// The tasks to which `me` may send new connections. A node's own tasks stay usable when the managers lose contact
-    /// with it. If all tasks are on suspect nodes, trying one is better than refusing the connection.
+    /// The tasks to which `me` can send new connections. A node's own tasks stay usable when the managers lose contact
+    /// with the node. If all tasks are on suspect nodes, they are used anyway rather than refusing the connection.
     fn usable_backends(
         &self,
         rows: &[(NetworkAddress, TaskEntry)],
@@ -301,9 +300,8 @@ impl EndpointDirectory {
         section.services.iter().map(reached).collect()
     }
 
-    /// Whether other nodes may forward clients to tasks of `me`. Every node accepts clients for a route or a port
-    /// published in ingress mode and forwards them to a task's node, which takes connections only from its
-    /// peers.
+    /// Whether other nodes can forward clients to tasks on `me`. Any node accepts clients for a route or an ingress
+    /// port and forwards them to a task's node, and that node accepts connections only from known peers.
     fn is_called(&self, me: NodeId) -> bool {
         let Some(section) = self.sections.get(&DirectoryPart::Published) else { return false };
         let number = self.nodes.iter().find(|(_, node_entry)| node_entry.id == me).map(|(number, _)| *number);

@@ -36,7 +36,7 @@ use std::sync::Arc;
 pub struct EndpointTable {
     /// Whether this node has no gateway.
     pub without_http: bool,
-    /// Addresses of the other nodes named below, `ip:port`.
+    /// The `ip:port` addresses of the other nodes that this table refers to.
     pub peers: BTreeMap<NodeId, String>,
     /// The networks that live tasks of this node join, and those on which its gateway has an address.
     pub networks: BTreeMap<NetworkId, NetworkTable>,
@@ -140,11 +140,11 @@ pub struct RoutedService {
     pub service: ServiceId,
     /// Its name.
     pub name: String,
-    /// Its routes, in the format that release b9d63a4a uses.
+    /// Its routes, in the legacy format that release b9d63a4a uses.
     pub legacy_http_routes: Vec<HttpRoute>,
-    /// Its routing labels, in the same format.
+    /// Its routing labels, in the legacy format that release b9d63a4a uses.
     pub labels: Labels,
-    /// The source of its routes, which supersedes `http` and `labels`.
+    /// The source of its routes, which supersedes `legacy_http_routes` and `labels`.
     pub source: Option<HttpSource>,
     /// The lowest port that the image of its newest backend exposes; 0 without one.
     pub exposed_port: u16,
@@ -181,9 +181,9 @@ pub fn table_for_node(state: &State, node: NodeId) -> EndpointTable {
     directory.table_for_node(node)
 }
 
-/// The tasks of a service to which node `from` may send new connections, sorted by ID. A node's own tasks stay usable
-/// when the managers lose contact with it. If all tasks are on suspect nodes, trying one is better than refusing the
-/// connection.
+/// The tasks of a service to which node `from` can send new connections, sorted by ID. A node's own tasks stay usable
+/// when the managers lose contact with the node. If all tasks are on suspect nodes, they are used anyway rather than
+/// refusing the connection.
 pub fn routable_tasks<'a>(state: &'a State, service: &Service, from: NodeId) -> Vec<&'a Arc<Task>> {
     let (mut seen, mut suspect) = (Vec::new(), Vec::new());
     for task in state.tasks_of(service.id) {

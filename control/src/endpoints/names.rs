@@ -1,5 +1,5 @@
-//! The DNS names of individual tasks: their slot names and hostnames. Unlike a service's name they are not used
-//! for load balancing, so they resolve before a task is healthy. Peers of a clustered application need that to start.
+//! The DNS names of individual tasks: their slot names and hostnames. These names are not load-balanced, so they
+//! resolve even before a task is healthy. Clustered applications need this to find their peers at startup.
 
 use super::Route;
 use super::directory::{NodeEntry, Section, ServiceAccess, TaskEntry, TrafficState};
@@ -9,8 +9,8 @@ use crate::template::Placeholders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// The highest replica number whose default hostname resolves. A task ID is twice as large as the rest of the task's
-/// entry, which every member of the network receives.
+/// The highest replica number whose default hostname is published in DNS. Publishing requires the task ID, which
+/// triples the size of the task entry that every member of the network receives.
 const NAMED_REPLICAS_MAX: u32 = 256;
 /// The length of a default hostname, which is a prefix of the task's id.
 const DEFAULT_HOSTNAME_CHARS: usize = 12;
@@ -22,7 +22,7 @@ pub struct DiscoverySettings {
     pub stack: String,
     /// The hostname of its containers, with placeholders; empty for the default.
     pub hostname: String,
-    /// Their domain; may be empty.
+    /// The domain name of its containers; may be empty.
     pub domainname: String,
 }
 
@@ -37,7 +37,7 @@ impl DiscoverySettings {
     }
 }
 
-/// The id in a task's row; zero if its hostname is not published.
+/// The task ID to store in a directory entry; zero if the task's hostname is not published.
 pub(super) fn id(task: &Task) -> TaskId {
     match task.slot {
         Slot::Replica(number) if number > NAMED_REPLICAS_MAX => TaskId(0),
@@ -54,7 +54,7 @@ pub(super) fn add(
 ) {
     let home = |row: &TaskEntry| nodes.get(&row.node).filter(|node| node.id == me || !node.status.is_lost());
     let serves = |row: &TaskEntry| row.traffic_state == TrafficState::Serving && home(row).is_some();
-    // While one task replaces another, the slot's names stay with the one that serves.
+    // While a task is being replaced, the slot's names resolve to whichever task is serving.
     let ailing: BTreeSet<_> =
         section.tasks.values().filter(|it| it.fails_startup_probe).map(|it| (it.service, it.slot)).collect();
     let served = section.tasks.values().filter(|row| serves(row)).map(|row| (row.service, row.slot));
@@ -88,7 +88,7 @@ fn slot_dns_names(service: &ServiceAccess, slot: Slot) -> Vec<String> {
     all.flat_map(|name| [format!("{name}.{slot}"), format!("{slot}.{name}")]).chain(container).collect()
 }
 
-/// A task's hostname. If it equals its node's, the name still resolves to the machine.
+/// A task's hostname for DNS. `None` if it equals the node's hostname, which must keep resolving to the machine.
 fn hostname(service: &ServiceAccess, row: &TaskEntry, node: &NodeEntry) -> Option<String> {
     let name = match service.discovery.hostname.as_str() {
         "" if row.task == TaskId(0) => return None,

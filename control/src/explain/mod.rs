@@ -33,7 +33,7 @@ pub struct Explanation {
     pub waits: Vec<Wait>,
     /// The reasons why nodes cannot take the task, each with the number of nodes.
     pub node_rejections: Vec<(String, u32)>,
-    /// The node that comes closest to taking the task, and what it lacks; may be empty.
+    /// The node that comes closest to fitting the task, and what that node lacks; may be empty.
     pub closest_node: String,
     /// Why the task is on its node.
     pub placement: Option<PlacementRank>,
@@ -71,7 +71,7 @@ pub struct HistoryEntry {
     pub reason: String,
 }
 
-/// Maximum number of waits listed; a last line gives the number of the others.
+/// Maximum number of waits listed. A final line says how many more there are.
 const WAITS_MAX: usize = 20;
 
 /// Explains an object's state; `None` if it does not exist. `heartbeats` are those that the leader has received.

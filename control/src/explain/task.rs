@@ -52,7 +52,7 @@ impl Explainer<'_> {
         self.state.tasks_of(task.service).filter(|other| other.slot == task.slot && other.id != task.id)
     }
 
-    /// Whether a task on a lost node has a successor, so that nothing waits for it.
+    /// Whether a task on a lost node has already been replaced, so that it no longer blocks anything.
     pub(super) fn is_replaced(&self, task: &Task) -> bool {
         task.is_live()
             && self.state.is_lost(task)

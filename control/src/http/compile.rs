@@ -90,8 +90,9 @@ fn passes_requests_on(route: &Route) -> bool {
     route.reaches_tasks() && !route.middlewares.iter().any(|it| matches!(it, Middleware::Rewrite(_)))
 }
 
-/// Resolves a forward auth URL to a service. The host may be a service in the stack of `user` or in the cluster, a name
-/// on the networks of `user` or of the service that defines the middleware, or the host of a route.
+/// Resolves a forward auth URL to a service. `user` is the service that uses the middleware. The URL's host can be:
+/// a service in the stack of `user` or in the cluster; a DNS name on a network of `user` or of the service that defines
+/// the middleware; or the host of a route.
 fn resolve<'a>(
     auth: &ForwardAuth,
     user: &RouteCandidate<'a>,

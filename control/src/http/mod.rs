@@ -1,4 +1,4 @@
-//! The HTTP routes of services: native ones, and, once an administrator has enabled them, those in Traefik's labels.
+//! The HTTP routes of services: native routes, plus routes from Traefik labels if an administrator has enabled them.
 //!
 //! The leader sends each node the [`HttpSource`] of every routed service. Nodes and managers then derive the same
 //! routes from these with [`compile_routes`].

@@ -15,11 +15,11 @@ pub struct HttpSource {
     pub routes: Vec<HttpRoute>,
     /// Its labels for Traefik, if they apply.
     pub labels: Labels,
-    /// The cluster's settings. They are sent with each service, so that a node never combines old ones with new labels.
+    /// The cluster's HTTP settings. Sent with each service, so that a node never combines old settings with new labels.
     pub settings: HttpSettings,
     /// The lowest port that it exposes or publishes; 0 without one.
     pub port: u16,
-    /// The networks that it joins, with the names under which forward authentication refers to it there.
+    /// The service's DNS names on each of its networks, used to resolve forward auth URLs.
     pub names_by_network: BTreeMap<NetworkId, BTreeSet<String>>,
 }
 
@@ -52,8 +52,8 @@ impl HttpSource {
         Self { routes: routes.to_vec(), labels: labels.clone(), ..Self::default() }
     }
 
-    /// The routes and labels that are safe to send to a node running release b9d63a4a, which would serve the others
-    /// unprotected.
+    /// The routes and labels that are safe to send to a node running release b9d63a4a. The rest are omitted, because
+    /// such a node would serve them without their protection.
     pub fn for_released(&self) -> (Vec<HttpRoute>, Labels) {
         match self.routes.iter().all(|route| route.options.is_empty()) {
             true if self.settings.labels.is_none() => (self.routes.clone(), self.labels.clone()),

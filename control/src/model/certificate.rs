@@ -17,7 +17,7 @@ declare! {
         pub server: String,
         /// The key id for external account binding (RFC 8555, section 7.3.4); empty without one.
         pub eab_kid: String [level 7],
-        /// The name of the secret with its HMAC key.
+        /// The name of the secret that holds the HMAC key for external account binding.
         pub eab_secret: String [level 7],
     }
 }
@@ -98,9 +98,9 @@ declare! {
         pub count: u32,
         /// The error message of the last failure.
         pub message: String,
-        /// No attempt is made before this time. The next one may be [later](Self::next_at).
+        /// No attempt is made before this time. The actual next attempt can be [later](Self::next_at).
         pub retry_at: Timestamp [wire retry_at_ms],
-        /// Whether the CA rejects orders for all hosts until that time.
+        /// Whether the CA rejects orders for all hosts until `retry_at`.
         pub for_all: bool,
         /// Whether the CA imposed the wait, so that not even an administrator may skip it.
         pub is_rate_limit: bool [level 7],

@@ -24,8 +24,8 @@ declare! {
         pub id_seed: u64,
         /// The root certificate that every node trusts and that join tokens pin.
         pub ca_cert_pem: String,
-        /// The key of the root certificate. It signs nodes' certificates until a rotation hands that over to the
-        /// next root. Only on managers.
+        /// The private key of the root certificate, stored only on managers. It signs node certificates until the next
+        /// root takes over in a rotation.
         pub ca_key_pem: SecretString,
         /// The join tokens.
         pub tokens: JoinTokens,
@@ -38,7 +38,7 @@ declare! {
         pub epoch: u64,
         /// The feature level that all managers support. See [`crate::level`].
         pub level: u32,
-        /// The rotation to the next root certificate, while it is in progress. See [`crate::authority`].
+        /// The root certificate rotation in progress, if any. See [`crate::root_ca`].
         pub rotation: Option<Box<Rotation>> [level 5],
     }
 }
@@ -59,9 +59,9 @@ declare! {
         pub cross_pem: String,
         /// The join tokens that take effect when the rotation ends.
         pub tokens: JoinTokens,
-        /// The roots of rotations that this one superseded; some nodes may still have certificates from them.
+        /// Root certificates from earlier, superseded rotations. Some nodes may still have certificates issued by them.
         pub former: Vec<String>,
-        /// Whether the next root signs certificates. It does once the nodes trust it.
+        /// Whether the next root already signs certificates. This is set once the nodes trust it.
         pub signs: bool,
         /// The nodes that have confirmed that they trust the next root.
         pub trusted_by: BTreeSet<NodeId>,
@@ -95,8 +95,8 @@ declare! {
         pub address_pool_prefix: u8 [max 32],
         /// The placement strategy for services that do not specify one.
         pub placement: PlacementStrategy,
-        /// `None` if automatic rebalancing is off. Otherwise services are rebalanced when a node returns after this
-        /// time; earlier returns have been handled.
+        /// `None` if automatic rebalancing is off. Otherwise, a node that comes back after this time triggers a
+        /// rebalance; nodes that came back earlier have already been handled.
         pub rebalance_since: Option<Timestamp> [level 3] [wire rebalance_since_ms],
         /// Whether Traefik labels on services define [routes](crate::http).
         pub http_labels: bool [level 6],

@@ -14,29 +14,29 @@ declare! {
         pub version: u64,
         /// The kind of storage.
         pub kind: VolumeKind,
-        /// Whether there is one current copy. Never [`VolumeScope::Auto`].
+        /// Which nodes see the same data. Never [`VolumeScope::Auto`].
         pub scope: VolumeScope,
-        /// Whether the volume has a home, and why not.
+        /// Whether the volume has a home node, and if not, why.
         pub state: VolumeState,
         /// The home node, which has the current copy. For scopes other than `single`, the node that tasks prefer.
         pub home: Option<NodeId>,
-        /// Identifies the current copy. Derived from the time, so that a restored cluster does not reuse one.
+        /// Identifies the current copy. Derived from the time, so that a restored cluster does not reuse a generation.
         pub generation: u64,
-        /// Where the home gets the current copy from.
+        /// Where the home node gets the current copy from.
         pub origin: VolumeOrigin,
         /// The generation of the copy that [`VolumeOrigin::Copy`] refers to.
         pub source_generation: u64,
-        /// Tasks that were assigned before this log index use another copy, and are replaced.
+        /// Tasks assigned before this log index use an outdated copy, and are replaced.
         pub restart_before: u64,
-        /// When the home last changed.
+        /// When the home node last changed.
         pub placed_at: Timestamp [wire placed_at_ms],
-        /// The hostname of the last home, while the volume has none.
+        /// The hostname of the previous home node; set while the volume has no home node.
         pub former_home: String,
         /// Whether several slots are waiting for a home node to be chosen.
         pub has_group: bool,
         /// The move in progress.
         pub transfer: Option<VolumeMove>,
-        /// The generation of the last aborted move. The home node unseals its copy only when it sees this.
+        /// The generation of the last aborted move. The home node unseals its copy only once it sees this value.
         pub aborted: u64,
         /// Why the last move failed; empty if it did not.
         pub failure: String,
@@ -85,7 +85,7 @@ impl Volume {
         self.transfer.as_ref().is_some_and(|transfer| transfer.finalizing)
     }
 
-    /// The home, and the target of a move.
+    /// The home node, and the target node of any move in progress.
     pub fn home_and_target(&self) -> impl Iterator<Item = NodeId> {
         self.home.into_iter().chain(self.transfer.as_ref().map(|transfer| transfer.target))
     }
@@ -122,7 +122,7 @@ impl VolumeKind {
 }
 
 declare! {
-    /// The nodes on which a mount has the same data.
+    /// Which nodes see the same data through a mount.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum VolumeScope [level 7] {
         /// Not declared; inferred from the services that use the mount.
@@ -138,18 +138,18 @@ declare! {
 }
 
 declare! {
-    /// Whether a volume has a home, and why not.
+    /// Whether a volume has a home node, and if not, why.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum VolumeState [level 7] [wire VolumeState] {
-        /// The next task chooses the home.
+        /// No home node yet; the node of the next task becomes the home node.
         Unplaced = "unplaced",
-        /// The home is known.
+        /// The home node is known.
         Placed = "placed",
         /// Several copies exist, and it is not yet known which one is current.
         Undecided = "undecided",
         /// The copies contradict the cluster's record, so only a user can choose one.
         Conflicted = "conflicted",
-        /// The home has left the cluster.
+        /// The home node has left the cluster.
         Lost = "lost",
     }
 }
@@ -158,15 +158,15 @@ declare! {
     /// Where a volume's home node gets the current copy from. Any other copy under that name becomes stale.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum VolumeOrigin [level 7] [wire VolumeOrigin] {
-        /// The copy that the node has, or else an empty one.
+        /// The node's existing copy, or else a new empty copy.
         Existing,
-        /// A copy that has never had a generation, or else an empty one.
+        /// An existing copy that was never assigned a generation, or else a new empty copy.
         Unstamped,
         /// An empty one.
         Empty,
-        /// The node's copy of an earlier generation, or the one that a move has transferred.
+        /// The node's copy of an earlier generation, or the copy that a move has transferred.
         Copy,
-        /// The home has confirmed that it has the copy, so it is never created again.
+        /// The home node has confirmed that it has the copy, so the copy is never recreated.
         Stored,
     }
 }
@@ -224,7 +224,7 @@ declare! {
         pub generation: u64,
         /// Whether a copy without a generation has no files and no container.
         pub empty: bool,
-        /// Whether the files are on a device, in a directory or on a server that the volume's options name.
+        /// Whether the volume has driver options that put its files on a device, in a host directory or on a server.
         pub has_options: bool,
         /// The generation of the move for which the copy was sealed (closed to containers); 0 if it is not sealed.
         pub sealed_for: u64,
@@ -248,9 +248,9 @@ declare! {
         Active,
         /// Retained, but no longer current.
         Stale,
-        /// A move is writing it.
+        /// Being written by a move.
         Incoming,
-        /// A user has removed it, and the managers have not acknowledged that yet.
+        /// Removed by a user; the managers have not acknowledged the removal yet.
         Removed,
     }
 }
@@ -262,9 +262,9 @@ declare! {
         /// The first rounds are running.
         #[default]
         Copying,
-        /// Further rounds would not shorten the last one.
+        /// The copy has caught up: more rounds would not shorten the final round.
         CaughtUp,
-        /// The source is sealed, and the copy equals it and is on disk.
+        /// The source is sealed, and the copy is identical to it and synced to disk.
         Complete,
         /// The transfer failed.
         Failed,

@@ -26,7 +26,7 @@ declare! {
         pub force: u64 [json always "ForceUpdate"],
         /// What happens to the task's slot when its node is lost; for `None`, [`TaskSpec::node_loss_policy`] decides.
         pub on_node_loss: Option<OnNodeLoss> [json "OnNodeLoss"],
-        /// The task's static addresses. On other networks, it gets any free one.
+        /// The task's static addresses, by network. On other networks, it gets any free address.
         pub addresses: BTreeMap<NetworkId, Ipv4Addr> [level 7] [json elsewhere],
     }
 }
@@ -37,8 +37,8 @@ declare! {
     pub enum OnNodeLoss [level 1] [wire OnNodeLoss] {
         /// The task is replaced immediately. If the node was only partitioned, both tasks run for a while.
         Replace,
-        /// The task is replaced once it is guaranteed to have stopped: a node that cannot reach the managers stops
-        /// such tasks itself, and the managers wait for the longest time that this can take.
+        /// The task is replaced only once it is guaranteed to have stopped. A node that cannot reach the managers stops
+        /// its fenced tasks itself, and the managers wait out the worst-case time for that.
         Fence,
         /// The slot waits until the node is back or removed.
         Wait,
@@ -63,8 +63,8 @@ impl TaskSpec {
         self.mounts().filter_map(Mount::local_volume_name)
     }
 
-    /// Whether a new task must run on the node where its predecessor left its data: it has local volumes, and
-    /// waits for its node if that is lost.
+    /// Whether a replacement task must run on the node that holds its predecessor's data. This is true if the task has
+    /// local volumes and its node loss policy is to wait.
     pub fn is_pinned_to_data(&self) -> bool {
         self.node_loss_policy() == OnNodeLoss::Wait && self.volumes().next().is_some()
     }
@@ -233,7 +233,7 @@ declare! {
             spec: VolumeSpec [level 5] [wire labels, options],
             /// Whether each node has its own copy.
             scope: VolumeScope [level 7],
-            /// Uploaded project files. They are merged into a named volume, and are the only content of an unnamed one.
+            /// Uploaded project files. They are merged into a named volume; an unnamed volume holds nothing else.
             upload: Option<super::Upload> [level 7],
         },
         /// A file system in memory.
@@ -277,8 +277,8 @@ impl Propagation {
         }
     }
 
-    /// Parses a mode name. In Docker, the names without `r` are not recursive; here they are synonyms of the
-    /// recursive ones.
+    /// Parses a mode name. Docker treats the names without the `r` prefix as non-recursive; here they are synonyms for
+    /// the recursive modes.
     pub fn from_name(text: &str) -> Option<Self> {
         let all = [Self::Private, Self::Slave, Self::Shared];
         all.into_iter().find(|mode| mode.name() == text || mode.name()[1..] == *text)
@@ -300,15 +300,15 @@ impl Mount {
         }
     }
 
-    /// The name, as the user wrote it, of a volume whose files exist only on the task's node. The files of an
-    /// anonymous volume outlive the task only if a directory or a disk backs it; its `device` option is returned then.
+    /// The name, as the user wrote it, of a volume whose files exist only on the task's node. For an anonymous volume
+    /// backed by a directory or disk, whose files outlive the task, returns its `device` option instead.
     pub fn local_volume_name(&self) -> Option<&str> {
         let Self::Volume { source, spec, .. } = self else { return None };
         let name = if source.is_empty() { spec.options.get("device")? } else { source };
         (!spec.is_anywhere()).then_some(name.as_str())
     }
 
-    /// The project's files in the mount, with the name of their volume; that is empty for an immutable copy.
+    /// The mount's uploaded project files, with the name of their volume. The name is empty for an immutable copy.
     pub fn upload(&self) -> Option<(&str, &super::Upload)> {
         let Self::Volume { source, upload, .. } = self else { return None };
         Some((source, upload.as_ref()?))
@@ -327,7 +327,7 @@ impl Mount {
         self.application_bind_source(false)
     }
 
-    /// As [`data_path`](Self::writable_data_path), for a read-only bind mount.
+    /// Like [`writable_data_path`](Self::writable_data_path), for a read-only bind mount.
     pub fn read_only_data_path(&self) -> Option<&str> {
         self.application_bind_source(true)
     }
@@ -395,7 +395,7 @@ declare! {
         pub pids: Option<u64> [json "Pids" by render_pids_limit],
         /// Swap space that the task may use in addition to its memory limit.
         pub swap: Swap [wire swap_bytes] [json "SwapBytes"],
-        /// Share of a contended disk, from 10 to 1000; the default of other tasks is 100. Zero leaves it unset.
+        /// The relative block I/O weight, from 10 to 1000. Zero leaves it unset, which gives the default weight of 100.
         pub io_weight: u16 [max 1000] [json "BlkioWeight"],
         /// Read and write bandwidth limits, by device.
         pub io: Vec<IoBound> [json "BlkioDevices"],
@@ -409,7 +409,7 @@ declare! {
 }
 
 declare! {
-    /// The swap space that a task with a memory limit may use. A task without one may use any amount.
+    /// The swap space that a task with a memory limit can use. Tasks without a memory limit have unlimited swap.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum Swap [level 3] {
         /// None.

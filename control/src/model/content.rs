@@ -14,18 +14,18 @@ declare! {
     /// The kind of a content. Names are unique within a kind.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub enum ContentKind [level 6] [wire ContentKind] {
-        /// Clients may read it.
+        /// A config, which clients can read back.
         #[default]
         Config = "config",
-        /// Clients cannot read it back, and nodes keep it in memory.
+        /// A secret. Clients cannot read it back, and nodes keep it only in memory.
         Secret = "secret",
-        /// The credentials for a registry, named by the registry's host. Nodes that pull from it get them.
+        /// The credentials for a registry, named after the registry's host. Sent to nodes that pull from that registry.
         Credential = "credential",
     }
 }
 
 impl ContentKind {
-    /// Maximum number of bytes. The limits are those of Docker Swarm, which are exclusive.
+    /// The maximum size of the data, in bytes. It matches Docker Swarm, whose limits are exclusive bounds.
     pub fn max_bytes(self) -> usize {
         match self {
             Self::Config => 1_000 * 1_024 - 1,
@@ -53,7 +53,7 @@ declare! {
         pub template: bool,
         /// The retained versions, numbered from 1. There is at least one; the last is the current.
         pub versions: BTreeMap<u64, ContentVersion>,
-        /// The set to which the content belongs, if it belongs to one.
+        /// The apply set that the content belongs to, if any.
         pub declaration: Option<Declaration>,
     }
 }
@@ -118,12 +118,12 @@ declare! {
         pub content: ContentId,
         /// The content's name.
         pub name: String,
-        /// The version's number. In a request, zero is the current one.
+        /// The version number. In a request, zero means the current version.
         pub version: u64,
-        /// The version's bytes. In a request, zero.
+        /// The ID of the payload that holds this version's data. Zero in a request.
         pub payload: PayloadId,
-        /// Path in the container: absolute, or a name in the [default directory](ContentFile::path) of the kind. Empty:
-        /// the content's name.
+        /// The path in the container: absolute, or relative to the kind's [default directory](ContentFile::path). If
+        /// empty, the content's name is used.
         pub target: String,
         pub uid: u32,
         pub gid: u32,
@@ -153,7 +153,7 @@ impl ContentFile {
     /// The default file mode: world-readable.
     pub const DEFAULT_MODE: u32 = 0o444;
 
-    /// The target as a user would write it: the content's name if there is no other.
+    /// The target as a user would write it. Defaults to the content's name.
     pub fn display_target(&self) -> &str {
         if self.target.is_empty() { &self.name } else { &self.target }
     }

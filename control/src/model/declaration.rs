@@ -16,7 +16,7 @@ declare! {
         pub origin: String,
         /// The service fields that the set declares. All others are unmanaged, and stay as users set them.
         pub fields: BTreeSet<String>,
-        /// Whether the set no longer names the object, which is removed as soon as nothing uses it.
+        /// Whether the apply set no longer declares the object. Such an object is removed once nothing uses it.
         pub abandoned: bool,
         /// Set for a service that `rswarm up` has deployed.
         pub compose: Option<ComposeProject> [level 7],
@@ -24,15 +24,15 @@ declare! {
 }
 
 declare! {
-    /// Marks services that follow Docker Compose: replicas share their volumes, and anonymous volumes pass from one
-    /// task to the next.
+    /// Marks services that use Docker Compose semantics: replicas share their volumes, and anonymous volumes persist
+    /// when a task is replaced.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct ComposeProject [level 7] [wire ComposeProject] {
         /// The node on which the project was deployed, where `~` and `${PWD}` were expanded.
         pub node: Option<NodeId>,
-        /// The host paths that are created at their first placement.
+        /// The host paths to create, if missing, when a task that mounts them is first placed.
         pub create_paths: BTreeSet<String>,
-        /// Incremented to give a service new anonymous volumes. In a set, any nonzero value requests that.
+        /// Incremented to give a service new anonymous volumes. In an apply set, any nonzero value requests new ones.
         pub anonymous_generation: u32,
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 pub type Dependencies = BTreeMap<String, Condition>;
 
 declare! {
-    /// The state of a service that another one waits for.
+    /// The state that a dependency must reach before the dependent service proceeds.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Condition [level 6] [wire dependency::Condition] {
         /// All its tasks run.
@@ -25,7 +25,7 @@ pub fn find_cycle_through<'a>(
     start: &str,
     dependencies: impl Fn(&str) -> Option<&'a Dependencies>,
 ) -> Option<String> {
-    // Each reached service, and the one that depends on it.
+    // Maps each visited service to the dependent service from which it was reached.
     let mut reached: BTreeMap<&str, &str> = BTreeMap::new();
     let mut next = VecDeque::from([start]);
     while let Some(name) = next.pop_front() {

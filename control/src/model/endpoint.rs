@@ -9,13 +9,13 @@ declare! {
     /// How a service is reached.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct EndpointSpec [level 1] [wire EndpointSpec, or default] [json "EndpointSpec"] {
-        /// The result of resolving the service's name.
+        /// What the service's name resolves to.
         pub mode: EndpointMode [json always "Mode"],
         /// The ports to publish.
         pub ports: Vec<PortSpec> [json "Ports"],
-        /// Whether all connections of a client to the virtual IPs go to the same task, as long as it accepts any.
+        /// Whether a client's connections to the virtual IPs all go to the same task, while that task accepts them.
         pub client_affinity: bool [level 4] [json "ClientAffinity"],
-        /// The services whose tasks may connect to tasks of this one. If empty, all on the same network may,
+        /// The services allowed to connect to this service. If empty, any service on the same network can connect,
         /// unless the network is isolated.
         pub allow: Vec<Allow> [level 4] [json "AllowFrom"],
         /// Additional names of the service on networks that it joins. Services may share an alias, which then
@@ -27,7 +27,7 @@ declare! {
 }
 
 declare! {
-    /// The result of resolving a service's name.
+    /// What a service's name resolves to.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum EndpointMode [level 1] [wire EndpointMode] {
         /// One virtual IP for each network.
@@ -71,9 +71,9 @@ declare! {
     /// The nodes that listen on a published port.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum PortMode [level 1] [wire PortMode] {
-        /// Every node, for any of the service's tasks.
+        /// Every node listens, and forwards to any of the service's tasks.
         Ingress,
-        /// The node of each task, for that task.
+        /// Only nodes that run a task listen, and each serves its own task.
         Host,
     }
 }

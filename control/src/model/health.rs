@@ -69,15 +69,15 @@ declare! {
     pub struct HealthSpec [level 1] [wire HealthSpec, or default] [json "HealthConfig"] {
         /// The check.
         pub test: HealthTest [wire probe, disabled] [json "Test"],
-        /// Time from the end of one probe to the next; 30 s.
+        /// Time from the end of one probe to the next. Default: 30 s.
         pub interval: Option<Duration> [wire interval_ns] [json "Interval" by or_zero],
-        /// Time after which a probe counts as failed; 30 s.
+        /// Time after which a probe counts as failed. Default: 30 s.
         pub timeout: Option<Duration> [wire timeout_ns] [json "Timeout" by or_zero],
-        /// Time after the start in which failures do not count until a probe has succeeded; 0 s.
+        /// Startup time during which failures are ignored, until a probe succeeds. Default: 0 s.
         pub start_period: Option<Duration> [wire start_period_ns] [json "StartPeriod" by or_zero],
-        /// As `interval`, but during the start period; 5 s.
+        /// Like `interval`, but during the start period. Default: 5 s.
         pub start_interval: Option<Duration> [wire start_interval_ns] [json "StartInterval" by or_zero],
-        /// Consecutive failures after which the container is unhealthy; 3.
+        /// Consecutive failures after which the container is unhealthy. Default: 3.
         pub retries: Option<u32> [json "Retries" by or_zero],
     }
 }
@@ -108,7 +108,7 @@ declare! {
         pub timeout: Duration [wire timeout_ns],
         /// Consecutive failures after which the container is unhealthy; at least 1.
         pub retries: u32,
-        /// Time after the start in which failures do not count until a probe has succeeded.
+        /// Startup time during which failures are ignored, until a probe succeeds.
         pub start_period: Duration [wire start_period_ns],
         /// As `interval`, but during the start period.
         pub start_interval: Duration [wire start_interval_ns],
@@ -134,7 +134,7 @@ impl HealthCheck {
 }
 
 impl HealthSpec {
-    /// The health check of a container whose image specifies `image`; `None` without a check.
+    /// Merges this spec with the image's health check (`image`). `None` if the result has no check.
     pub fn merge_with_image(&self, image: &Self) -> Option<HealthCheck> {
         let test = if self.test == HealthTest::Image { &image.test } else { &self.test };
         let HealthTest::Probe(probe) = test else { return None };
@@ -170,7 +170,7 @@ declare! {
 }
 
 impl Readiness {
-    /// Default timings, shorter than those of a health check, since a wrong result costs less.
+    /// A readiness probe with default timings. They are shorter than a health check's, as a wrong result costs less.
     pub fn new(probe: Probe) -> Self {
         Self { probe, interval: Duration::from_secs(2), timeout: Duration::from_secs(2), retries: 2 }
     }
@@ -183,7 +183,7 @@ declare! {
         /// The task has no health check.
         #[default]
         Unchecked = "none",
-        /// The check has not succeeded yet, and has not failed often enough.
+        /// The check has not succeeded yet, and has not reached the failure threshold.
         Starting = "starting",
         /// The check succeeds.
         Healthy = "healthy",

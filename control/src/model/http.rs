@@ -13,13 +13,13 @@ use std::time::Duration;
 /// The service label that holds the lowest port in Compose's `expose`. Used if Traefik labels specify no port.
 pub const EXPOSE_LABEL: &str = "rswarm.expose";
 
-/// The scheme of addresses that require TLS. Other clients are redirected.
+/// The scheme of addresses that require TLS. Plain HTTP requests to them are redirected.
 const HTTPS_SCHEME: &str = "https://";
 /// The scheme of addresses at which tasks speak HTTP/2 without TLS.
 const GRPC_SCHEME: &str = "grpc://";
 
 declare! {
-    /// Requests that a service handles: `example.com`, `example.com/api=8080`, `grpc://example.com=50051`,
+    /// An HTTP route to a service: `example.com`, `example.com/api=8080`, `grpc://example.com=50051`,
     /// `https://example.com/admin,basic-auth=users`.
     #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub struct HttpRoute [level 6] [wire HttpRoute] {
@@ -36,7 +36,7 @@ declare! {
     /// The cluster's settings for all routes.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct HttpSettings [level 7] [wire HttpSettings, unless default] {
-        /// How Traefik's labels are read. `None` until `rswarm http enable` has run at this level.
+        /// How Traefik's labels are read. `None` until `rswarm http enable` has run at feature level 7 or later.
         pub labels: Option<LabelSettings>,
         /// Whether every route redirects HTTP to HTTPS.
         pub redirect_https: bool,
@@ -53,9 +53,9 @@ declare! {
     /// When private hostnames, such as `app.internal`, get certificates from the cluster's own CA.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum InternalCa [level 7] [wire InternalCa] {
-        /// Unless the ACME server may be a private one.
+        /// Only if no private ACME server is configured that could issue the certificate.
         Fallback,
-        /// Regardless of the ACME server.
+        /// Always, even if a private ACME server is configured.
         Always,
     }
 }
@@ -96,7 +96,7 @@ impl HttpRoute {
         Ok(route)
     }
 
-    /// The route for gateways. It is blocked if it has options that only a later version supports.
+    /// Like [`Self::to_gateway_route`], but blocks the route if it has options that only a later version supports.
     pub fn route_or_blocked(&self) -> Option<Route> {
         self.to_gateway_route().map_or_else(
             |error| {
@@ -209,7 +209,7 @@ fn is_number(text: &str) -> bool {
 impl fmt::Display for HttpRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.address)?;
-        // Without a port, the end of a path such as `/x=1` would be read as one.
+        // Write the port explicitly, or the end of a path such as `/x=1` would be parsed as the port.
         if self.port != Self::DEFAULT_PORT || self.address.contains('=') {
             write!(f, "={}", self.port)?;
         }

@@ -1,4 +1,4 @@
-//! The objects of a cluster: plain data, whose methods need no other object.
+//! The cluster's objects. They are plain data, and their methods never look up other objects.
 
 mod access;
 mod api_socket;
@@ -115,7 +115,7 @@ macro_rules! each_declared {
     ($use:ident: $($type:ident)+) => { $($crate::$type!($use);)+ };
 }
 
-// Protobuf messages store most of these as one string, which a daemon rejects unless it can parse all of it.
+// Protobuf stores most of these types as a single string, which a daemon either parses fully or rejects.
 values!(
     Affinity,
     Constraint,

@@ -34,7 +34,7 @@ declare! {
         pub internal: bool,
         /// Whether tasks accept connections only from services on their service's allow list.
         pub isolated: bool [level 4],
-        /// The set to which the network belongs, if it belongs to one.
+        /// The apply set that the network belongs to, if any.
         pub declaration: Option<Declaration> [level 6],
         /// The part of the subnet from which addresses are allocated; `None` is all of it.
         pub ip_range: Option<Subnet> [level 7],

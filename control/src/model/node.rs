@@ -53,14 +53,14 @@ declare! {
         pub message: String,
         /// The remedy, with the command if there is one.
         pub fix: String,
-        /// The other node, if the problem is that this one cannot reach it.
+        /// The unreachable node, if the problem is that this node cannot reach a peer.
         pub peer: Option<NodeId>,
         /// When the leader first recorded the condition.
         pub since: Timestamp [wire since_ms],
     }
 }
 
-/// The node label that controls whether it serves HTTP: it does unless the value is `false`.
+/// The node label that controls whether a node serves HTTP. Nodes do unless its value is `false`.
 pub const HTTP_LABEL: &str = "rswarm.http";
 
 impl Node {
@@ -119,7 +119,7 @@ declare! {
 }
 
 impl NodeStatus {
-    /// Whether the node's tasks are to be replaced.
+    /// Whether the node is considered lost, so that its tasks should be replaced.
     pub fn is_lost(self) -> bool {
         match self {
             Self::Down | Self::Left => true,
@@ -167,7 +167,7 @@ declare! {
         /// The directories that hold the same files on several nodes. This requires no feature level: only managers
         /// that pin tasks to host paths read it.
         pub shared_paths: Vec<String> [level 0],
-        /// The one of `warnings` that describes the daemon's last panic. Read [`Description::last_panic`] instead.
+        /// The entry in `warnings` that describes the daemon's last panic. Use [`Description::last_panic`] to read it.
         pub panic_warning: String [level 7],
     }
 }

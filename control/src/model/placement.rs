@@ -143,8 +143,8 @@ impl fmt::Display for PlacementPreference {
     }
 }
 
-/// A rule that places a task near the tasks of a service, or far from them. The service may be the task's
-/// own.
+/// An affinity or anti-affinity rule, which places a task near or away from the tasks of a service. That can be the
+/// task's own service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Affinity {
     /// The service's name. It need not exist yet.
@@ -164,7 +164,7 @@ declare! {
         /// Affinity: near one of the service's tasks. The first task of a service with affinity to itself may run
         /// anywhere.
         Together,
-        /// Anti-affinity: away from all of the service's tasks. Those placed later also avoid this task.
+        /// Anti-affinity: away from all of the service's tasks. Its later tasks also avoid this task.
         Apart,
     }
 }
@@ -227,7 +227,7 @@ message! {
         PreferNoSchedule = "prefer-no-schedule",
         /// The tasks are not placed on the node.
         NoSchedule = "no-schedule",
-        /// The tasks are not placed on the node, and those that run there move away.
+        /// The tasks are not placed on the node, and any that already run there are evicted.
         NoExecute = "no-execute",
     }
 }

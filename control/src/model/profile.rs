@@ -4,7 +4,7 @@ use super::{ApiSocket, ContentFile, ContentKind};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// In a line of `/etc/hosts`, the address of the container's own node, which Docker calls `host-gateway`. No
+/// A placeholder for the address of the container's own node in `/etc/hosts` entries (Docker's `host-gateway`). No real
 /// machine has this address.
 pub const HOST_GATEWAY_ADDR: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
@@ -67,7 +67,7 @@ declare! {
         /// The socket that the container gets when it mounts the Docker socket. `inspect` shows the label that
         /// requests it.
         pub api: ApiSocket [level 6] [wire api_admin] [json elsewhere],
-        /// Whether that socket also replaces other mounts of a file named `docker.sock`, such as that of rswarm.
+        /// Whether the `api` socket also replaces any other mounted file named `docker.sock`, such as rswarm's own.
         pub replaces_any_socket: bool [level 7] [json elsewhere],
     }
 }
@@ -109,7 +109,7 @@ declare! {
     /// The user namespace of a container.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum Userns [level 3] {
-        /// The host's: the container's root is the node's root, with fewer privileges.
+        /// The host's user namespace: the container's root is the node's root, with fewer privileges.
         #[default]
         Host [level 0],
         /// A separate user namespace, with an ID range that the node chooses. The container's root is unprivileged on
@@ -263,7 +263,7 @@ impl LogDriver {
     /// The options with lists of variables and labels to attach to each log line.
     pub const ATTRIBUTE_OPTIONS: [&str; 2] = ["env", "labels"];
 
-    /// Whether one of those options is set.
+    /// Whether any of [`Self::ATTRIBUTE_OPTIONS`] is set.
     pub fn has_attributes(&self) -> bool {
         Self::ATTRIBUTE_OPTIONS.iter().any(|option| self.options.contains_key(*option))
     }

@@ -4,8 +4,8 @@ use super::ServiceSpec;
 use crate::time::Timestamp;
 
 declare! {
-    /// The log entry that last changed which tasks a service should have. A command has been superseded if this is
-    /// later than its own entry.
+    /// Identifies a rollout by the log entry that last changed a service's desired tasks. A command has been superseded
+    /// if this entry is later than the command's own entry.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Rollout [level 7] [wire Rollout, unless default] {
         /// The index of the entry; 0 if it was written at a lower feature level.
@@ -24,7 +24,7 @@ declare! {
         pub spec: ServiceSpec,
         /// The author of the deployment, as reported by the client.
         pub author: String,
-        /// Whether tasks may start without data that the spec's constraints leave behind.
+        /// Whether tasks can start without their volume data if the spec's constraints exclude the node that holds it.
         pub abandons_data: bool,
         /// Why the spec cannot take effect although its dependencies are met; usually empty.
         pub rejection: String,

@@ -22,12 +22,12 @@ declare! {
         pub author: String,
         /// When the current spec was set.
         pub spec_since: Timestamp [wire spec_since_ms],
-        /// Number of specs that the service has had, from 1.
+        /// The revision number of the current spec, starting at 1.
         pub revision: u64,
         /// The last [`Service::PREVIOUS_MAX`] earlier specs, oldest first.
         pub previous: Vec<Revision>,
-        /// Number of task specs that the service has had, from 1. With the service's id it identifies one, so
-        /// that tasks of equal `spec_version` share it in memory and on disk.
+        /// The version of the task spec, starting at 1. Together with the service ID it identifies a task spec, so
+        /// tasks with the same `spec_version` share one copy in memory and on disk.
         pub spec_version: u64,
         /// When the current task spec was set, or when the service's dependencies were met if that was later. A job's
         /// run starts at this time.
@@ -40,7 +40,7 @@ declare! {
         pub update_status: Option<UpdateStatus>,
         /// The rebalance of the service, while one is in progress.
         pub rebalance: Option<Rebalance> [level 3],
-        /// The set to which the service belongs, if it belongs to one.
+        /// The apply set that the service belongs to, if any.
         pub declaration: Option<Declaration> [level 6],
         /// Whether the service is new and has no tasks yet, because it [waits](ServiceSpec::depends_on) for others.
         pub held: bool [level 6],
@@ -84,7 +84,7 @@ impl Service {
         self.held || self.pending.is_some()
     }
 
-    /// Whether a task that exits with 0 has done its work, although the service is not a job.
+    /// Whether a task that exits with 0 counts as completed, even though the service is not a job.
     pub fn may_complete(&self) -> bool {
         !self.spec.mode.is_job() && self.spec.task.restart.condition != RestartCondition::Any
     }
@@ -112,7 +112,7 @@ impl Service {
     /// Number of earlier specs that are kept.
     pub const PREVIOUS_MAX: usize = 10;
 
-    /// The current settings for replacing tasks: those for updates, or for rollbacks during one.
+    /// The update config in effect: the rollback config during a rollback, and the update config otherwise.
     pub fn active_update_config(&self) -> &UpdateConfig {
         match &self.update_status {
             Some(status) if status.state.is_rollback() => &self.spec.rollback,
@@ -159,7 +159,7 @@ declare! {
         pub since: Timestamp [wire since_ms],
         /// When it was replaced by its successor.
         pub replaced_at: Timestamp [wire replaced_at_ms],
-        /// Whether the spec had been rolled out completely by then.
+        /// Whether the spec had been fully rolled out when it was replaced.
         pub settled: bool,
         /// The spec.
         pub spec: ServiceSpec,
@@ -211,7 +211,7 @@ impl ServiceSpec {
         self.spelling.as_ref().is_some_and(|it| it.omits_digest && !it.omits_platforms)
     }
 
-    /// A replicated service whose tasks have this one container, with every default.
+    /// A replicated service with a single container and default settings.
     pub fn new(name: impl Into<String>, replicas: u32, container: ContainerSpec) -> Self {
         Self {
             name: name.into(),

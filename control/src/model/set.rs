@@ -20,7 +20,7 @@ declare! {
         pub contents: Vec<ContentSpec>,
         /// The services.
         pub services: Vec<DeclaredService>,
-        /// Whether the owner's objects that the set does not name are removed. Volumes stay.
+        /// Whether to remove the owner's objects that the set does not declare. Volumes are never removed.
         pub prune: bool,
         /// Set if the services follow Docker Compose instead of Swarm.
         pub compose: Option<ComposeProject> [level 7],
@@ -69,8 +69,8 @@ declare! {
         pub labels: Labels,
         /// `None` takes the next free subnet of the cluster's address pools.
         pub subnet: Option<Subnet>,
-        /// The length of the prefix of a subnet from the pools, in bits; `None` takes the cluster's. A network cannot
-        /// grow later.
+        /// The prefix length of the subnet to allocate from the pools; `None` uses the cluster's setting. A network
+        /// cannot grow later.
         pub prefix: Option<u8> [level 6],
         /// `None` takes the first address of the subnet.
         pub gateway: Option<Ipv4Addr>,

@@ -6,7 +6,7 @@ const NAMES: [&str; 31] = [
     "ALRM", "TERM", "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ",
     "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
 ];
-/// Other names of some of them.
+/// Alternative signal names, with their numbers.
 const ALIASES: [(&str, i32); 4] = [("IOT", 6), ("CLD", 17), ("POLL", 29), ("UNUSED", 31)];
 /// The first and the last real-time signal. The C library reserves 32 and 33.
 const REAL_TIME_RANGE: (i32, i32) = (34, 64);

@@ -1,5 +1,5 @@
 //! The form in which a Docker API client submitted a service. Tools such as Terraform and Ansible compare what they
-//! read with what they sent, so the API returns their form wherever it is equivalent. It has no effect on tasks.
+//! read with what they sent, so the API echoes the client's form wherever it is equivalent. It has no effect on tasks.
 
 declare! {
     /// The differences between a request to Docker's API and the service's spec.

@@ -25,20 +25,20 @@ declare! {
         pub slot: Slot,
         /// The task's spec; shared by all tasks of the service with the same `spec_version`.
         pub spec: Arc<TaskSpec>,
-        /// The number of that spec among the service's task specs.
+        /// The service's `spec_version` that `spec` corresponds to.
         pub spec_version: u64,
         pub node: Option<NodeId>,
         pub desired: Desired,
         pub observed: Observed,
         pub status: TaskStatus,
         pub addresses: Vec<(NetworkId, Ipv4Addr)>,
-        /// The named generic resources of its node that the task was given.
+        /// The named generic resources allocated to the task on its node.
         pub claims: ResourceClaims,
         /// Why the task is waiting; empty if nothing blocks it.
         pub note: String,
         /// The earliest time at which a task held at [`Desired::Ready`] may run.
         pub start_at: Timestamp,
-        /// Number of restarts of the slot with this `spec_version` before this task; counted against
+        /// How many times the slot was restarted with this `spec_version` before this task. Counts toward
         /// [`RestartPolicy::max_attempts`](super::RestartPolicy::max_attempts).
         pub restarts: u32,
         /// Number of consecutive tasks of the slot that exited on their own before this one; lengthens the
@@ -64,7 +64,7 @@ impl Task {
         }
     }
 
-    /// The cause behind the task's error or, if it has none, behind its message.
+    /// The reason code for the task's error, or for its message if there is no error.
     pub fn reason(&self) -> Option<TaskReason> {
         self.status.reason.or_else(|| legacy::parse_task_reason(self.status.error_or_message()))
     }
@@ -206,8 +206,8 @@ declare! {
     pub struct TaskStatus [level 1] [wire TaskStatus, or default] {
         /// When the observed state was reached.
         pub at: Timestamp [wire at_ms],
-        /// When the task started to run, if it did. With a health check, that is when it became healthy; with a
-        /// readiness probe, when it was ready as well.
+        /// When the task started running, if it did. With a health check, this is when it became healthy. With a
+        /// readiness probe, it must also have been ready.
         pub running_at: Option<Timestamp> [wire running_at_ms],
         /// A human-readable description of the current activity.
         pub message: String,

@@ -1,7 +1,7 @@
 //! Reason codes of task statuses. As in Kubernetes, code acts on the reason, and the message is for people.
 
 declare! {
-    /// The cause behind a task's error or, if it has none, behind its message. The task's node reports it.
+    /// The reason code for a task's error, or for its message if there is no error. Reported by the task's node.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum TaskReason [level 7] {
         /// The task's preparation or start is waiting for a file system, a volume or an upload.
@@ -37,8 +37,8 @@ impl TaskReason {
 }
 
 declare! {
-    /// What a task lacks to be placed. The names are the values of a metric label. If nodes are excluded for different
-    /// reasons, the first in this list applies, because such a node came closest to fitting.
+    /// What a pending task needs in order to be placed. The names are metric label values. If nodes are excluded
+    /// for different reasons, the earliest variant wins, because that node came closest to fitting.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum PendingReason [level 7] {
         /// A node that has the task's volumes.

@@ -4,7 +4,7 @@ use super::{Desired, Observed};
 use crate::time::Timestamp;
 
 declare! {
-    /// One change of a task's state. A task only moves forward, so it has few; see [`Transition::MAX_PER_TASK`].
+    /// One change of a task's state. States only move forward, so a task has few; see [`Transition::MAX_PER_TASK`].
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Transition [level 1] [wire Transition] {
         /// The new state.

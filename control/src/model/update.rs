@@ -17,7 +17,7 @@ declare! {
         /// A new task that exits within this time counts as failed. An update monitors its first slots for this long
         /// before it replaces any others, and its last slots before it completes.
         pub monitor: Duration [wire monitor_ns] [json always "Monitor"],
-        /// Share of the replaced slots, in thousandths, that may fail before the failure action.
+        /// The share of replaced slots, in thousandths, that can fail before the failure action is triggered.
         pub max_failure_permille: u16 [max 1000] [json always "MaxFailureRatio" by render_ratio],
         /// Whether the old or the new task comes first.
         pub order: UpdateOrder [json always "Order"],

@@ -14,7 +14,7 @@ declare! {
         pub is_file: bool,
         /// What happens to files that have changed both in the project and in the volume.
         pub on_conflict: OnConflict,
-        /// Orders the uploads that services have for one volume; the highest is merged. Assigned by the leader.
+        /// Orders the uploads for one volume across services; the highest sequence is merged. Assigned by the leader.
         pub sequence: u64,
     }
 }
@@ -43,7 +43,7 @@ declare! {
         Reject,
         /// The volume's file stays.
         Keep,
-        /// The project's file replaces it, after a snapshot of the volume.
+        /// The volume is snapshotted, and then its file is replaced with the project's file.
         Replace,
     }
 }

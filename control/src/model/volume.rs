@@ -3,7 +3,7 @@
 use super::Labels;
 use std::collections::BTreeMap;
 
-/// The kernel accepts one page of options for a file system.
+/// The maximum length of the mount options, in bytes. The kernel accepts at most one page.
 const OPTIONS_MAX: usize = 4095;
 /// `PATH_MAX` of Linux.
 const DEVICE_MAX: usize = 4095;
@@ -11,7 +11,7 @@ const DEVICE_MAX: usize = 4095;
 /// The longest name of a volume, in bytes.
 const NAME_MAX: usize = 128;
 
-/// Maximum number of volumes recorded for a node. Those that sort first by name are kept.
+/// Maximum number of volumes recorded for a node. If there are more, the first ones in name order are kept.
 pub const VOLUMES_MAX: usize = 2000;
 
 /// Whether a text is a valid volume name, by Docker's rule.
@@ -34,7 +34,7 @@ declare! {
     }
 }
 
-/// The file system of a volume that has no directory of its own.
+/// The file system to mount for a volume that is not stored in its own local directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileSystem<'a> {
     /// `nfs`, `cifs`, `ext4`, or another type that the node's kernel supports; `none` for a directory.
@@ -93,8 +93,8 @@ impl VolumeSpec {
         Ok(Some(files))
     }
 
-    /// Whether later tasks may run on any node: the files are the same on each node, or are lost with the
-    /// task anyway.
+    /// Whether replacement tasks can run on any node, because the files are the same on every node or are lost with
+    /// the task anyway.
     pub fn is_anywhere(&self) -> bool {
         let files = self.file_system();
         let is_anywhere =

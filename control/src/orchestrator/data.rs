@@ -8,8 +8,8 @@ use crate::time::Timestamp;
 use crate::{volume_use, writers};
 use std::sync::Arc;
 
-/// Whether a task keeps running although it must be replaced, because its successor could not start yet: one of its
-/// volumes is being copied to another node. With `until_moved`, it also waits for a move that has yet to begin.
+/// Whether a task that must be replaced keeps running for now, because one of its volumes is still being copied to
+/// another node and its successor could not start. With `until_moved`, a move that has not begun yet also counts.
 pub(super) fn awaits_volume_move(state: &State, task: &Task, until_moved: bool) -> bool {
     let Some(service) = state.service(task.service) else { return false };
     let is_stranded = |volume: &Volume| {

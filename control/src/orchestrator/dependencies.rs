@@ -35,7 +35,7 @@ pub(crate) fn describe_unmet(state: &State, service: &Service) -> Vec<String> {
     unmet_dependencies(state, service).map(describe).collect()
 }
 
-/// The services for which a gated service waits, directly or through others that are gated, each with its condition.
+/// The services that a gated service waits for, directly or through other gated services, each with its condition.
 pub(crate) fn blocking_services<'a>(state: &'a State, service: &'a Service) -> Vec<(&'a Service, Condition)> {
     let (mut next, mut seen, mut found) = (vec![service], BTreeSet::from([service.id]), Vec::new());
     while let Some(waiting) = next.pop() {
@@ -50,14 +50,14 @@ pub(crate) fn blocking_services<'a>(state: &'a State, service: &'a Service) -> V
     found
 }
 
-/// Whether a dependency has been rolled back since `waiting` was deployed. Whatever it runs now is not what
-/// the deployment waits for.
+/// Whether a dependency has been rolled back since `waiting` was deployed. If so, it no longer runs the spec that the
+/// deployment is waiting for.
 pub(crate) fn is_undone(dependency: &Service, waiting: &Service) -> bool {
     dependency.rollout.index > waiting.rollout.index
         && dependency.update_status.as_ref().is_some_and(|status| status.state.is_rollback())
 }
 
-/// Whether a gated service would proceed if each task that it waits for completed successfully.
+/// Whether a gated service is waiting only for tasks to complete successfully.
 pub(crate) fn waits_only_for_jobs(state: &State, service: &Service) -> bool {
     let has_begun =
         |name| state.service_by_name(name).is_some_and(|it| is_met(state, it, Condition::Started));
@@ -78,8 +78,8 @@ pub(crate) fn are_dependencies_met(state: &State, service: &Service) -> bool {
     unmet_for_spec(state, service, &service.spec).is_empty()
 }
 
-/// The unmet dependencies of one of a service's specs. If all direct dependencies are met, returns the unmet transitive
-/// ones that the same deployment changed, because the unchanged services in between do not wait for them.
+/// The unmet dependencies of a service's spec. If all direct dependencies are met, returns the unmet transitive
+/// dependencies that the same deployment changed, because the unchanged services in between do not wait for them.
 fn unmet_for_spec<'a>(
     state: &'a State,
     service: &'a Service,
@@ -145,7 +145,7 @@ fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
     }
 }
 
-/// Whether a slot satisfies `condition`. One that has completed and stays empty has also started.
+/// Whether a slot satisfies `condition`. A slot that has completed and stays empty also counts as started.
 fn slot_satisfies(state: &State, service: &Service, tasks: &[Arc<Task>], condition: Condition) -> bool {
     let is_job = service.spec.mode.is_job();
     let is_done = || {

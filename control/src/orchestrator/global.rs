@@ -8,8 +8,8 @@ use crate::model::{Availability, Desired, Effect, Mode, Node, NodeStatus, Servic
 use crate::plan::{PlanBuilder, StartSchedule};
 use crate::state::State;
 
-/// Creates a slot on each eligible node that has none, and removes the slots of nodes that left the cluster. A task on
-/// a drained node, or on one that the placement rules now exclude, is stopped: its slot cannot move to another node.
+/// Creates a slot on each eligible node that lacks one, and removes the slots of nodes that left the cluster. If a node
+/// is drained or the placement rules now exclude it, its task is stopped, because the slot cannot move to another node.
 pub(super) fn scale(builder: &mut PlanBuilder, service: &Service) {
     let slots = open_slots(builder.state(), service.id);
     for (slot, tasks) in &slots {
@@ -60,8 +60,8 @@ fn is_eligible_node(node: &Node, spec: &TaskSpec) -> bool {
         && matching::is_built_for(placement, node)
 }
 
-/// Number of nodes that have a task of a global service, or may get one. For a job, nodes on which it has
-/// completed count as well. Tasks on lost nodes do not count unless they have completed.
+/// The number of nodes that have a task of a global service, or are eligible for one. For a job, this includes nodes
+/// on which it has completed. Tasks on lost nodes count only if they have completed.
 pub(crate) fn eligible_node_count(state: &State, service: &Service) -> u32 {
     let slots = open_slots(state, service.id);
     let late = job::is_late(service, state.cluster_time());

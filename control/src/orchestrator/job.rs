@@ -40,7 +40,7 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
     true
 }
 
-/// Creates slots, lowest free number first, up to the concurrency limit, and removes those that the spec no longer
+/// Creates slots, lowest free number first, up to the concurrency limit. Removes slots that the spec no longer
 /// requires.
 fn open(builder: &mut PlanBuilder, service: &Service) {
     let (completions, concurrency) =
@@ -87,7 +87,7 @@ pub(crate) fn completed_slot_count(state: &State, service: &Service) -> u32 {
     u32::try_from(done.collect::<std::collections::BTreeSet<_>>().len()).unwrap_or(u32::MAX)
 }
 
-/// Whether a run has passed its deadline, which is recorded when it happens. A run that has completed by then
+/// Whether a job's run has passed its deadline; if so, the expiry is recorded. A run that completed before its deadline
 /// is not affected.
 fn is_over_time(builder: &mut PlanBuilder, service: &Service) -> bool {
     if service.expired_at.is_some() {

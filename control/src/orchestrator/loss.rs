@@ -9,10 +9,12 @@ use crate::volume_use;
 use std::sync::Arc;
 
 impl State {
-    /// Whether a live task on a lost node keeps its slot, which blocks any replacement. A fenced task keeps it until
-    /// it is guaranteed to have stopped, and is then marked orphaned. If fencing was enabled only after the task was
-    /// created, the node does not stop the task on its own, so the task keeps the slot until the node returns. A task
-    /// with the `wait` policy keeps it until the service's constraints exclude its node.
+    /// Whether a live task on a lost node keeps its slot, which blocks any replacement.
+    ///
+    /// - A fenced task keeps its slot until it is guaranteed to have stopped, and is then marked orphaned.
+    /// - If fencing was enabled after the task was created, the node does not stop the task on its own, so the task
+    ///   keeps its slot until the node returns.
+    /// - A task with the `wait` policy keeps its slot until the service's constraints exclude its node.
     pub(crate) fn keeps_slot(&self, task: &Task) -> bool {
         let keeps_it = |node: &Arc<Node>| node.status == NodeStatus::Down && !self.is_sent_away(task, node);
         task.has_begun()

@@ -33,7 +33,7 @@ use crate::model::Mode;
 use crate::plan::PlanBuilder;
 
 pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
-    // A failed update changes the service: it is paused or rolled back, and the rollback can fail once more.
+    // Loop, because a failed update changes the service (pause or rollback), and the rollback can fail in turn.
     for _ in 0..3 {
         let Some(service) = builder.state().service(id).cloned() else { return };
         if service.held {

@@ -1,5 +1,5 @@
-//! Divides the number of slots that one reconcile pass may add or remove among the services. A plan is one log entry,
-//! whose size should be bounded, and client requests wait for the pass to finish. The next pass handles the rest.
+//! Limits how many slots one reconcile pass can add or remove, and divides that budget among the services. This bounds
+//! the size of the plan's log entry, and how long client requests wait for the pass. The next pass handles the rest.
 
 use crate::ids::ServiceId;
 use crate::model::{Mode, Service};
@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 /// Maximum number of slots added or removed in one pass.
 pub(crate) const SLOTS_PER_PASS_MAX: usize = 500;
-/// A service within this many slots of its replica count is scaled in one pass, whatever others need.
+/// A service within this many slots of its replica count is always scaled in one pass, regardless of the budget.
 const SMALL_SCALE_MAX: usize = 20;
-/// Divisor of the budget left to other services in such a pass: a user may be waiting for it to finish.
+/// If a pass includes a small scale-up or scale-down, the budget is divided by this, so that the pass finishes quickly.
 const LARGE_SCALE_DIVISOR: usize = 8;
 
 /// The number of slots that each service may add or remove in this pass. Services that are not listed are
@@ -20,7 +20,7 @@ const LARGE_SCALE_DIVISOR: usize = 8;
 pub(crate) struct PassBudget(BTreeMap<ServiceId, usize>);
 
 impl PassBudget {
-    /// Distributes `slots` slots. The service that needs the fewest comes first; ties go to the older one.
+    /// Distributes a budget of `slots`. Services that need the fewest slots come first; ties go to the older service.
     pub(crate) fn distribute(builder: &mut PlanBuilder, services: &[Arc<Service>], slots: usize) -> Self {
         let lacking = services.iter().filter_map(|service| {
             let lacks = replica_gap(builder, service);

@@ -15,7 +15,7 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32)
     let share = builder.cache_and_state::<PassBudget>().0.slots_for(service.id);
     let open = u32::try_from(slots.len()).unwrap_or(u32::MAX);
     let missing = (replicas.saturating_sub(open) as usize).min(share);
-    // If the numbers have no gap, the next ones are free.
+    // If the slot numbers are contiguous, skip straight to the first number after them.
     let first = if slots.contains_key(&Slot::Replica(open)) { open + 1 } else { 1 };
     let free: Vec<Slot> =
         (first..).map(Slot::Replica).filter(|slot| !slots.contains_key(slot)).take(missing).collect();
@@ -52,7 +52,7 @@ fn surplus_slots(builder: &PlanBuilder, slots: &Slots, count: usize) -> Vec<Slot
     if count == 0 {
         return Vec::new();
     }
-    // Within a group of equal slots, the highest number goes first, so only that one is compared.
+    // Among equivalent slots, the highest number is removed first, so only that slot needs to be compared.
     let mut kinds: BTreeMap<(bool, Option<NodeId>), Vec<Slot>> = BTreeMap::new();
     let mut on_node: BTreeMap<Option<NodeId>, usize> = BTreeMap::new();
     for (slot, tasks) in slots {

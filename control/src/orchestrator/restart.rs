@@ -21,8 +21,8 @@ const HEALTHY_MAX: Duration = Duration::from_secs(600);
 pub(super) enum RestartDecision {
     /// Create a task now. If it may only start later, it is prepared in the meantime.
     At(StartSchedule),
-    /// Create no task before this time: the last one could not be prepared or started, and another would fail just as
-    /// quickly.
+    /// Create no task before this time. The last task could not be prepared or started, and a new task would fail just
+    /// as quickly.
     Wait(Timestamp),
     /// Create no further task.
     Never,
@@ -80,8 +80,8 @@ fn was_healthy(policy: &RestartPolicy, task: &Task) -> bool {
     task.status.running_at.is_some_and(|began| task.status.at.since(began) >= enough)
 }
 
-/// Whether the last task was the first of the slot to run, while the one before could not even be prepared,
-/// for example because its image was missing. That was not a failure of the application.
+/// Whether the last task was the first in its slot to run, because its predecessor could not even be prepared (for
+/// example, its image was missing). Such a failure is not the application's fault.
 fn was_first_to_run(tasks: &[Arc<Task>]) -> bool {
     matches!(tasks, [.., before, last] if before.observed == Observed::Rejected && last.status.running_at.is_some())
 }
@@ -105,7 +105,7 @@ fn attempt_free_at(
     if max == 0 {
         return None;
     }
-    // The `max`th most recent attempt must have left the window.
+    // Another attempt is allowed once the `max`th most recent attempt has dropped out of the window.
     let attempts: Vec<_> =
         tasks.iter().filter(|t| t.spec_version == spec_version && t.restarts > 0).collect();
     let nth_last = attempts.len().checked_sub(max as usize).map(|nth| attempts[nth]);

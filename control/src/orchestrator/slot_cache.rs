@@ -19,8 +19,8 @@ const FILTER_SLOTS_MIN: usize = if cfg!(debug_assertions) { 1 } else { 64 };
 
 /// The cached slots of services, updated from the changes since the last access.
 ///
-/// **Invariant:** leaving out slots never changes a plan. Unit tests compare each of their plans with one
-/// made from all slots.
+/// **Invariant:** skipping slots never changes a plan. Unit tests compare every plan with the plan computed from all
+/// slots.
 #[derive(Debug, Default)]
 pub(crate) struct SlotCache {
     services: BTreeMap<ServiceId, CachedService>,
@@ -114,7 +114,7 @@ impl SlotCache {
             ineligible_nodes: Vec::new(),
         });
         rest.checked_at = now;
-        // A slot with a single task only becomes settled through a change, not with time.
+        // A slot with a single task can become settled only through a change, not through the passage of time.
         let comes_to_rest =
             |tasks: &Vec<Arc<Task>>| tasks.len() > 1 && is_settled(service, history, tasks, now);
         if !rest.changed_slots.is_empty() || rest.unsettled.values().any(comes_to_rest) {
@@ -200,8 +200,8 @@ impl CachedService {
     }
 }
 
-/// Whether a slot can be skipped until it, its service, the cluster's settings or its node changes: it has one task
-/// that has run the current spec for long enough, and its terminated tasks are within the history limit.
+/// Whether a slot is settled: it has one task that has run the current spec for long enough, and its terminated tasks
+/// are within the history limit. It is skipped until the slot, its service, its node or the cluster settings change.
 fn is_settled(service: &Service, history: usize, tasks: &[Arc<Task>], now: Timestamp) -> bool {
     let mut live = tasks.iter().filter(|task| task.is_live());
     let (Some(task), None) = (live.next(), live.next()) else { return false };

@@ -28,9 +28,9 @@ pub(crate) fn open_slots(state: &State, service: ServiceId) -> Slots {
     slots
 }
 
-/// Stops all but one of the wanted tasks in a slot. A slot has two if a task's node appeared lost; if the node returns
-/// before the replacement runs, the original task is kept. It also has two while a new task is being prepared
-/// alongside the one that it replaces.
+/// Stops all but one of the wanted tasks in a slot. A slot can have two tasks if a task's node appeared lost; if that
+/// node returns before the replacement runs, the original task is kept. A slot also has two tasks while a replacement
+/// is being prepared alongside the old task.
 pub(super) fn keep_one(builder: &mut PlanBuilder, service: &Arc<Service>) {
     for tasks in builder.unsettled_slots(service).values().filter(|tasks| tasks.len() > 1) {
         let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
@@ -52,7 +52,7 @@ pub(super) fn keep_one(builder: &mut PlanBuilder, service: &Arc<Service>) {
     }
 }
 
-/// The newest running task, since clients may already be connected to it; without one, the task that has
+/// The task to keep: the newest running task, since clients may already be connected to it, or else the task that has
 /// progressed furthest.
 fn preferred_task(tasks: &[Arc<Task>]) -> Option<&Arc<Task>> {
     let running = tasks.iter().filter(|task| task.observed == Observed::Running);
@@ -60,9 +60,9 @@ fn preferred_task(tasks: &[Arc<Task>]) -> Option<&Arc<Task>> {
     running.max_by_key(|task| task.meta.number).or_else(furthest)
 }
 
-/// The old and the new task of a slot if both should exist for now: the update order is start-first, and the
-/// new task has not run for long enough. If both would write to the same volume, the new task is only
-/// prepared, and the old one then stops first.
+/// A slot's old and new task, if both should exist for now: the update order is start-first, and the new task has not
+/// run for long enough. If both would write to the same volume, the new task is only prepared, and the old task stops
+/// before it starts.
 fn start_first_pair(
     builder: &mut PlanBuilder,
     service: &Service,
@@ -151,8 +151,8 @@ pub(crate) fn has_finished(state: &State, service: &Service, tasks: &[Arc<Task>]
         )
 }
 
-/// Whether a task exited with 0 immediately, although it replaced a long-running one. Unless another service waits
-/// for it to complete, it is a broken server, for example one that has daemonized itself.
+/// Whether a task that replaced a long-running task exited immediately with 0. Unless another service waits for it to
+/// complete, this indicates a broken server, such as a process that has daemonized itself.
 pub(crate) fn has_quit_early(state: &State, service: &Service, task: &Task) -> bool {
     let ran = |task: &Task| task.status.running_at.map(|since| task.status.at.since(since));
     let is_early = task.observed == Observed::Completed
@@ -170,8 +170,8 @@ pub(crate) fn has_quit_early(state: &State, service: &Service, task: &Task) -> b
         && !state.services().any(is_awaited)
 }
 
-/// Starts prepared tasks once their start time has passed and their slot is free, or holds only a task with which they
-/// may overlap. A task on a lost node waits until the node returns or the slot has another task.
+/// Starts prepared tasks whose start time has passed, if their slot is free or its current task is allowed to overlap
+/// with them. A task on a lost node waits until the node returns or the slot gets another task.
 pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
     let Some(service) = builder.state().service(id).cloned() else { return };
     let mut held: Vec<_> = builder.unsettled_slots(&service).values().flatten().cloned().collect();
@@ -199,8 +199,8 @@ pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
     }
 }
 
-/// Whether the task's node is still permitted after changes of labels or taints, and at its shutdown. Drained
-/// nodes are permitted here: their tasks move according to the service's update config.
+/// Whether a task can stay on its node, given the node's current labels and taints and whether it is shutting down.
+/// Draining is ignored here, because tasks on drained nodes move according to the service's update config.
 fn may_stay_on_node(state: &State, task: &Task) -> bool {
     let Some(node) = state.node_of_task(task) else { return true };
     let is_permitted = matching::may_stay_on_node(&task.spec.placement, node)

@@ -1,6 +1,6 @@
-//! Replaces tasks slot by slot: those with an earlier spec during an update, and those on drained nodes at
-//! any time. The service's settings decide how many are replaced at once, whether the old or the new task
-//! comes first, and what happens on failures.
+//! Replaces tasks slot by slot: tasks with an outdated spec during an update, and tasks on drained nodes at any time.
+//! The service's settings decide how many are replaced at once, whether the order is stop-first or start-first, and
+//! what happens on failures.
 
 use super::restart::{self, RestartDecision};
 use super::slots::{Slots, has_quit_early, inherit_restart_counters};
@@ -41,7 +41,7 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     }
     let busy: Vec<Slot> =
         all.iter().filter(|(_, t)| is_busy(builder, &service, t)).map(|(slot, _)| *slot).collect();
-    // Unschedulable slots also count against the tasks that leave a drained node, which might be unschedulable too.
+    // Unschedulable slots reduce how many tasks can leave a drained node, since those could be unschedulable too.
     let waiting = busy.iter().filter(|slot| stalled.contains(slot)).count();
     let busy = busy.len() - waiting;
     let mut leaving: Vec<OutdatedSlot> = all
@@ -76,7 +76,7 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
         let budget_left = if slot.must_move { budget.saturating_sub(waiting) } else { budget };
         if budget_left > 0 || !counts {
             let holds_up = replace(builder, &service, &slot, &all[&slot.slot]);
-            // After a release that never became healthy, the next one is tried in that slot before it reaches others.
+            // If the previous release never became healthy, try the new release in this slot before any other slot.
             let has_run = all[&slot.slot].iter().any(|task| task.status.running_at.is_some());
             let is_trial = has_run && slot.tasks.iter().any(|task| task.observed == Observed::Starting);
             budget = budget.saturating_sub(usize::from(holds_up && (counts || is_trial)));
@@ -87,14 +87,13 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     false
 }
 
-/// Updates running tasks in place with new limits, and new versions of files that need no restart, if nothing else in
-/// their spec has changed. All are updated at once, as no task has to restart. A task is replaced as usual if its
-/// node lacks the capacity.
+/// Updates running tasks in place if only their limits, or files that need no restart, have changed. All such tasks are
+/// updated at once, since none has to restart. If a task's node lacks the capacity, the task is replaced as usual.
 fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
     if builder.state().feature_level() < level::RUNTIME_OPTIONS || !replaces_outdated(service) {
         return;
     }
-    // A node may still be writing the files of a task that does not run yet, so such a task is replaced.
+    // A task that is not running yet is replaced instead, because its node may still be writing its files.
     let has_files = |task: &Task| {
         task.observed == Observed::Running || task.spec.payload_ids().eq(service.spec.task.payload_ids())
     };
@@ -139,7 +138,7 @@ fn is_updating(service: &Service) -> bool {
     service.update_status.as_ref().is_some_and(|status| status.state.is_moving())
 }
 
-/// Whether tasks with an earlier spec are to be replaced. This also holds after an update, for tasks that
+/// Whether tasks with an outdated spec should be replaced. This stays true after an update completes, for tasks that
 /// could not be replaced because their node was paused or lost.
 fn replaces_outdated(service: &Service) -> bool {
     service.update_status.as_ref().is_none_or(|status| !status.state.is_paused())
@@ -188,15 +187,15 @@ fn must_leave_node(state: &State, service: &Service, task: &Task) -> bool {
     is_drained(state, task) || service.move_reason(task.id).is_some()
 }
 
-/// Whether a task will be replaced sooner or later, though not while an update is paused.
+/// Whether a task is due to be replaced. If its update is paused, the replacement waits until the update resumes.
 pub(super) fn is_outgoing(state: &State, service: &Service, task: &Task) -> bool {
     must_leave_node(state, service, task) || !is_current(state, service, task)
 }
 
-/// Whether a task runs the service's current spec. Differences in the placement rules that do not exclude the
-/// task's node, and in the restart and node-loss policies, are no reason to replace it.
+/// Whether a task runs the service's current spec. Two kinds of difference are ignored: placement rules that still
+/// allow the task's node, and the restart and node-loss policies.
 pub(super) fn is_current(state: &State, service: &Service, task: &Task) -> bool {
-    // Most tasks need no search for their node.
+    // Compare the versions first, which avoids the node lookup for most tasks.
     task.spec_version == service.spec_version
         || runs_spec_of(service, task, state.node_of_task(task).map(|node| &**node))
 }
@@ -223,9 +222,9 @@ pub(crate) fn is_settled_on(state: &State, service: &Service, task: &Task) -> bo
     is_current(state, service, task) || !global::is_open(state, service, task.slot)
 }
 
-/// Gives a slot its next task, and stops the old one: now, or once the new one runs. If the new spec has
-/// failed in this slot before, the restart policy decides on another attempt. Returns whether other slots
-/// must wait for this one; they need not wait for one that failed.
+/// Creates a slot's next task, and stops the old task either now or once the new task runs. If the new spec has already
+/// failed in this slot, the restart policy decides whether to try again. Returns whether other slots must wait for this
+/// slot; they do not wait for a slot that failed.
 fn replace(
     builder: &mut PlanBuilder,
     service: &Service,
@@ -306,7 +305,7 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
     due > builder.now
 }
 
-/// Whether a task that must be replaced is on a lost node: it is replaced when the node is back.
+/// Whether a task that must be replaced is on a lost node. Such a task is replaced when its node returns.
 fn is_away(state: &State, service: &Service, all: &Slots) -> bool {
     let mut kept = all.values().flatten().filter(|task| task.is_live() && task.is_wanted());
     kept.any(|task| state.keeps_slot(task) && !is_current(state, service, task))
@@ -431,8 +430,8 @@ fn progress_deadline(
     Some(last.after(update_config.progress_deadline))
 }
 
-/// The time since which a task has had an available node; before that, it could neither start nor be replaced. A retry
-/// in the same slot does not reset this time.
+/// When a node became available for the task. Before that, the task could neither start nor be replaced. A retry in the
+/// same slot does not reset this time.
 fn node_available_since(state: &State, task: &Task) -> Option<Timestamp> {
     let node = state.node_of_task(task).filter(|node| !node.status.is_lost())?;
     let assigned = |step: &&Transition| step.to == Step::Observed(Observed::Assigned);
@@ -599,7 +598,7 @@ fn put(builder: &mut PlanBuilder, service: &Service, status: UpdateStatus) {
     builder.propose(Change::SetUpdateStatus { service: service_id, spec_version, was, status });
 }
 
-/// Resolves deadlocks in start-first updates: if a new task is unschedulable because the old one holds what it needs
+/// Resolves deadlocks in start-first updates. If a new task is unschedulable because the old task holds what it needs
 /// (a host port, or the last free memory), the old task is stopped first. Returns the affected services.
 pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
     let mut unblocked = BTreeSet::new();
@@ -632,15 +631,15 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
             builder.stop_or_remove_task(&old);
             unblocked.insert(old.service);
         } else if for_others.is_none() {
-            // The freed capacity may also go to another slot of the service that has waited longer because its node
-            // is offline.
+            // The freed capacity could instead go to another slot of this service, which has been waiting longer
+            // because its node is offline.
             let gets_it = |task: &Arc<Task>| task.service == old.service && waits(&task);
             let mut waiting = builder.state().unscheduled_tasks().filter(|task| gets_it(task));
             let is_placed = |task: &Arc<Task>| trial.state().task(task.id).is_some_and(|t| t.node.is_some());
             for_others = waiting.any(is_placed).then_some(old);
         }
     }
-    // At most one such task is stopped per pass, since the capacity that it frees changes the situation.
+    // Stop at most one task per pass for the benefit of another slot, since the freed capacity changes the outcome.
     if let Some(old) = for_others.filter(|_| unblocked.is_empty()) {
         builder.stop_or_remove_task(&old);
         unblocked.insert(old.service);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// A certificate is reported when less than this percentage of its lifetime remains. Nodes renew theirs much earlier.
 const EXPIRY_WARNING_PERCENT: u64 = 15;
-/// How long before expiry a long-lived certificate is reported at the earliest, in seconds.
+/// The maximum advance warning before a certificate expires, in seconds. It matters for long-lived certificates.
 const EXPIRY_WARNING_SECS_MAX: u64 = 90 * 24 * 3600;
 
 /// Reports the root certificate or a node certificate if it is about to expire. `valid` is in seconds since the epoch.
@@ -43,10 +43,10 @@ pub fn expiry_problem(subject: Subject, valid: &Range<u64>, now: Timestamp) -> O
     })
 }
 
-/// How long before expiry a user-provided TLS certificate is reported at the earliest, in seconds.
+/// The maximum advance warning before a user-provided TLS certificate expires, in seconds.
 const USER_CERT_WARNING_SECS_MAX: u64 = 30 * 24 * 3600;
 
-/// Reports certificates that users must renew themselves, unless a later-expiring one covers each of their hosts.
+/// Reports expiring user-provided certificates, unless all their hosts are covered by certificates that expire later.
 pub fn user_certificate_problems(all: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
     let seconds = now.0 / 1000;
     let problem = |own: &HostsCertificate| {

@@ -7,8 +7,8 @@ use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
 
-/// The problems of routes, given the usable certificates and the wall-clock time. Routes of a service that share a
-/// problem are listed once.
+/// The problems of routes, given the usable certificates and the wall-clock time. If several routes of a service have
+/// the same problem, it is listed once.
 pub fn route_problems(state: &State, certificates: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
     let Some(settings) = state.cluster().map(|cluster| &cluster.settings) else { return Vec::new() };
     let all = http::routed_services(state);

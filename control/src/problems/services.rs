@@ -86,7 +86,7 @@ fn missing_tasks_problem(
     Some(SlotProblem { kind: Kind::Slow, since: Some(since), message: text, is_down: true })
 }
 
-/// Reports a service whose dependencies have failed or, if it has no deadline, take longer than the default one.
+/// Reports a service whose dependencies have failed or are overdue. A service without a deadline gets the default.
 fn dependency_problem(
     inspector: &SlotInspector<'_>,
     service: &Service,

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// Uptime after which a task no longer belongs to a failure streak.
 const STABLE_UPTIME: Duration = Duration::from_secs(300);
-/// This many exits, the last of them within this period, count as a crash loop even if each task ran for a while.
+/// A crash loop is this many consecutive exits, the last of them within this period, even if each task ran for a while.
 const CRASH_LOOP_THRESHOLD: (usize, Duration) = (3, Duration::from_secs(600));
 /// Startup time after which a task is reported as slow.
 const SLOW_START_THRESHOLD: Duration = Duration::from_secs(60);
@@ -77,7 +77,7 @@ impl<'a> SlotInspector<'a> {
         let serving = present().rfind(|task| task.is_serving());
         let streak = self.failure_streak(service, tasks);
         if let Some(serving) = serving {
-            // A task that failed after the working one started was meant to replace it.
+            // A failed task that is newer than the working task was an attempt to replace it.
             let newer = |streak: &FailureStreak<'_>| streak.last_task.meta.number > serving.meta.number;
             return streak
                 .filter(|streak| newer(streak) || self.is_crash_loop(streak, serving))
@@ -174,7 +174,7 @@ impl<'a> SlotInspector<'a> {
         })
     }
 
-    /// Whether the running task is probably just the next one in a crash loop.
+    /// Whether the running task is part of a crash loop, and so will probably fail too.
     fn is_crash_loop(&self, streak: &FailureStreak<'_>, serving: &Task) -> bool {
         let ran = serving.status.running_at.map_or(Duration::ZERO, |at| self.now.since(at));
         let lately = streak.last_task.status.at.after(CRASH_LOOP_THRESHOLD.1) > self.now;
@@ -279,7 +279,7 @@ impl<'a> SlotInspector<'a> {
                 why if why == task.observed.to_string() => format!("{name} is running but not ready"),
                 why => format!("{name} is running but not ready: {why}"),
             };
-            // The status of a task that was ready before does not say when it ceased to be.
+            // If the task was ready before, its status does not record when it stopped being ready.
             let since = Some(status.at).filter(|_| status.running_at.is_none());
             return Some(SlotProblem {
                 kind: Kind::Unhealthy,

@@ -25,13 +25,13 @@ const ATTEMPTS_MAX: u32 = 3;
 pub enum RequestCommit {
     /// Its index.
     Index(u64),
-    /// Its timestamp, which is all that the state retains for a retried request.
+    /// The entry's timestamp. For a retried request, the state retains only this.
     At(Timestamp),
 }
 
 impl RequestCommit {
-    /// The version of a service for which the request's client waits. If another change has arrived since, this is
-    /// older than its rollout.
+    /// The service version that the request's client should wait for. If another change has arrived since the request,
+    /// the result is older than the service's rollout, which marks the request as superseded.
     pub fn version(self, service: &Service) -> u64 {
         let is_superseded = match self {
             Self::Index(index) => service.rollout.index > index,
@@ -58,7 +58,7 @@ pub struct AwaitedChange {
     pub revision: u64,
     /// When the wait began.
     pub started_at: Timestamp,
-    /// Whether the change is to the current spec, so that a pending one does not matter.
+    /// Whether the change applies to the current spec, so that any pending spec is ignored.
     pub ignores_pending: bool,
 }
 
@@ -94,7 +94,7 @@ pub struct Status {
     pub progress: ServiceProgress,
     /// Why it has failed, or what it waits for; may be empty.
     pub reason: String,
-    /// When the stage may change although the state does not.
+    /// When the stage can next change through the passage of time alone.
     pub next: Option<Timestamp>,
 }
 
@@ -234,7 +234,7 @@ fn automatic_rollback(service: &Service, awaited: AwaitedChange) -> Option<&Upda
     service.update_status.as_ref().filter(|status| status.automatic && is_later)
 }
 
-/// Whether a later change has modified the tasks. A scale-only change is also superseded by another replica count.
+/// Whether a later change has modified the tasks. A change that only scales is also superseded by later scaling.
 fn is_superseded(service: &Service, awaited: AwaitedChange) -> bool {
     let revision = |number: u64| service.previous.iter().find(|it| it.number == number).map(|it| &it.spec);
     let own = revision(awaited.revision).zip(revision(awaited.revision.saturating_sub(1)));
@@ -244,7 +244,7 @@ fn is_superseded(service: &Service, awaited: AwaitedChange) -> bool {
     awaited.version != 0 && service.rollout.index > awaited.version || is_rescaled
 }
 
-/// The change that has superseded another one: `release 3 of ci@build`.
+/// Describes the later change that superseded a rollout: `release 3 of ci@build`.
 fn describe_superseding_change(state: &State, service: &Service) -> String {
     let releases = service.declaration.as_ref().map(|it| state.releases_of(&it.owner)).unwrap_or_default();
     let (change, author) =

@@ -97,7 +97,7 @@ impl<'a> RouteInspector<'a> {
         })
     }
 
-    /// A route that also works without TLS needs a certificate only if one is expected.
+    /// The route's certificate problem. A route that also works without TLS has one only if a certificate is expected.
     pub(super) fn certificate_problem(&self, route: &Route) -> Option<String> {
         // A load balancer in front of the cluster may terminate TLS.
         let may_be_offloaded =

@@ -7,7 +7,7 @@ use rswarm_routes::labels::{self, Context};
 use rswarm_routes::{HostRule, Middleware, Request, Route, Router};
 use std::collections::BTreeSet;
 
-/// The protections that a service's latest change has removed from requests that are still served.
+/// The protections that a service's latest change removed from routes that are still served.
 pub(super) fn removed_protections(
     settings: &Settings,
     service: &Service,
@@ -43,9 +43,9 @@ pub(super) fn removed_protections(
     warnings.collect()
 }
 
-/// Finds protected routes that an overlapping unprotected route overrides. Returns the affected services and a warning
-/// for each. A longer native path on the same host is a deliberate exception, and routers from labels rank among
-/// themselves as in Traefik.
+/// Finds protected routes that are overridden by an overlapping unprotected route. Returns the affected services, each
+/// with a warning. A native route with a longer path on the same host is treated as a deliberate exception. Routers
+/// from labels are ranked among themselves as in Traefik.
 pub(super) fn protection_gaps<'a>(
     all: &'a [ServiceRoutes<'_>],
     router: &Router<(&Service, &Route)>,
@@ -110,7 +110,7 @@ fn describe_route(route: &Route) -> String {
     router_name(route).map_or(route.rule.to_string(), |name| format!("{} (router {name})", route.rule))
 }
 
-/// The effects of new settings on the routes that there were before, each with the name of its service.
+/// Describes how new settings affect the existing routes. Each effect comes with the name of its service.
 pub fn of_settings(before: &[ServiceRoutes<'_>], after: &[ServiceRoutes<'_>]) -> Vec<(String, String)> {
     let (former, router) = (http::build_router(before), http::build_router(after));
     let routes = before.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));

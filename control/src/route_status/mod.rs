@@ -95,7 +95,7 @@ pub struct RouteInspector<'a> {
 }
 
 impl<'a> RouteInspector<'a> {
-    /// Inspects the routes that [`http::all_with`] has returned for these settings. `now` is the wall clock's time.
+    /// Inspects the routes that [`http::routed_services_with`] returned for these settings. `now` is wall-clock time.
     pub fn new(
         state: &'a State,
         settings: &'a Settings,
@@ -181,14 +181,14 @@ impl<'a> RouteInspector<'a> {
             .then_some(RouteProblem::Maintenance)
     }
 
-    /// The problem of a route that loses even its simplest requests to another, on all of its ports.
+    /// Reports a route that is shadowed: on all of its ports, another route wins even its simplest requests.
     fn shadowing_problem(&self, service: &Service, route: &Route) -> Option<RouteProblem> {
         let (host, path) = sample_request(route)?;
         let priority =
             |it: &Route| it.router.as_ref().filter(|it| !it.is_legacy).map(|it| it.effective_priority());
         let problems = [false, true].into_iter().filter(|tls| route.entry_points.accept(*tls)).map(|tls| {
             let (owner, winner) = *self.router.find(&Request::get(tls, &host, &path))?;
-            // The sample may not meet the route's own condition, or may just happen to meet the winner's.
+            // The sample request could miss this route's condition, or match the winning route's condition by chance.
             let is_certain = winner.condition().is_none()
                 && (route.condition().is_none()
                     || priority(winner).zip(priority(route)).is_some_and(|(it, own)| it > own));
@@ -284,7 +284,7 @@ impl<'a> RouteInspector<'a> {
     }
 }
 
-/// The host and the path of a request that a route's rule matches, and that no narrower rule is likely to.
+/// A sample host and path that match a route's rule and are unlikely to match any narrower rule.
 fn sample_request(route: &Route) -> Option<(String, String)> {
     let host = match &route.rule.host {
         HostRule::Name(name) => name.clone(),

@@ -39,7 +39,7 @@ pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
     warnings
 }
 
-/// The warnings about all labels under these settings. With `on_enable`, also those about what becomes public.
+/// Warnings about all Traefik labels under these settings. With `on_enable`, also warns about what becomes public.
 pub fn cluster_warnings(
     state: &State,
     settings: &Settings,

@@ -8,7 +8,7 @@ use crate::model::{Service, Task};
 use crate::state::State;
 use std::sync::Arc;
 
-/// A node that suits a task better than its own.
+/// A node that suits a task better than its current node.
 pub(crate) struct BetterNode {
     pub(crate) node: NodeId,
     /// The reason, for display.
@@ -54,7 +54,7 @@ impl NodeSet {
         let (node, name) = (other.node.id, &other.node.hostname);
         let Some(score) = group.score_of(mine, here) else {
             let refusal = group.filter_failure(mine, here)?;
-            // Any other reason arose after the task was placed, and does not justify moving it.
+            // Only these failures justify a move. Any other arose after the task was placed.
             return match refusal {
                 FilterFailure::Affinity(_)
                 | FilterFailure::MaxPerNode(_)

@@ -1,5 +1,5 @@
-//! Tasks that are bound to nodes: those of global services to their node, and those with local volumes to the
-//! nodes that have the files.
+//! Tasks that are bound to specific nodes. A global service's task is bound to its own node, and a task with local
+//! volumes is bound to the nodes that have the files.
 
 use super::filter::FilterFailure;
 use super::placement_group;
@@ -26,7 +26,7 @@ pub(crate) struct BoundNodes {
     pub(super) is_only: bool,
 }
 
-/// Whether a task with these rules may run on a node that has its files: constraints take precedence.
+/// Whether a node that has a task's files also satisfies its constraints, which take precedence over data locality.
 pub(crate) fn satisfies_constraints(placement: &Placement, node: &Node) -> bool {
     placement.constraints.iter().all(|constraint| matching::meets_constraint(constraint, node))
 }
@@ -110,8 +110,8 @@ fn bind_to_shared_paths(state: &State, volumes: &[(&VolumeUse, &Arc<Volume>)]) -
     Some(BoundNodes::restricted_to(nodes, reason, String::new()))
 }
 
-/// The nodes for volumes of which each node has its own copy. A task continues with the files of its slot's earlier
-/// tasks. The first task of a slot uses files that other tasks have left under the same names.
+/// Binds a task whose volumes have a separate copy on each node. It follows the files of its slot's earlier tasks.
+/// The first task of a slot uses any files that other tasks left under the same volume names.
 fn bind_by_volume_name(
     state: &State,
     task: &Task,
@@ -119,7 +119,7 @@ fn bind_by_volume_name(
     volumes: &[(&VolumeUse, &Arc<Volume>)],
 ) -> Option<BoundNodes> {
     sources.first()?;
-    // The service's current policy, since a waiting task is not replaced when it changes.
+    // Use the service's current policy, because a pending task is not replaced when the policy changes.
     let spec = state.service(task.service).map_or(&task.spec, |service| &service.spec.task);
     let waits = spec.node_loss_policy() == OnNodeLoss::Wait;
     let on = |node: &Node, volume: &str| {
@@ -130,7 +130,7 @@ fn bind_by_volume_name(
         )
     };
     let Some(last) = last_task_with_volumes(state, task, sources) else {
-        // The copy that was the only current one before other nodes got theirs.
+        // Prefer the former home node, whose copy was the only current copy before other nodes got their own.
         let is_heir =
             |used: &VolumeUse| used.in_placement_group || used.is_writable && task.slot == Slot::Replica(1);
         let mut homes =
@@ -192,8 +192,8 @@ pub(crate) enum VolumeAffinity {
     Owns,
 }
 
-/// The nodes that already have volumes with the task's volume names. Selects those with the most volumes of the highest
-/// [`VolumeAffinity`].
+/// Binds a task to nodes that already have volumes with the same names. Prefers the nodes with the most volumes of the
+/// highest [`VolumeAffinity`].
 fn bind_to_existing_copies(state: &State, task: &Task, sources: &[&str], waits: bool) -> Option<BoundNodes> {
     let mut best: BTreeMap<(VolumeAffinity, usize), (BTreeSet<NodeId>, String)> = BTreeMap::new();
     for (node, names) in state.volumes() {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// The free capacity of all nodes, updated from the changes since the last access.
 ///
-/// **Invariant:** it equals newly computed capacity.
+/// **Invariant:** the cached capacity always equals the capacity computed from scratch.
 #[derive(Debug, Default)]
 pub(crate) struct CapacityCache {
     capacities: BTreeMap<NodeId, NodeCapacity>,

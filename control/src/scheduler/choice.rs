@@ -17,7 +17,7 @@ pub struct PlacementRank {
     pub eligible_nodes: u32,
     /// The best of the other nodes, if there is one.
     pub best_alternative: Option<String>,
-    /// The criteria by which the two are compared, in order: the first that differs decides.
+    /// The criteria that compare the task's node with that alternative, in order. The first that differs decides.
     pub criteria: Vec<Criterion>,
     /// Why the node could not take the task now; empty if it could.
     pub rejection_reason: String,

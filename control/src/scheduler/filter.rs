@@ -1,5 +1,5 @@
-//! The reasons why a node cannot run a task. They are counted for the user, together with the node that came
-//! closest.
+//! The reasons why a node cannot run a task. Users see the number of nodes excluded for each reason, and the node that
+//! came closest to fitting.
 
 use super::node_capacity::{HostPorts, NodeCapacity};
 use crate::level;
@@ -229,7 +229,7 @@ pub(crate) struct DisplayBytes(pub(crate) u64);
 impl fmt::Display for DisplayBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let units = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40)];
-        // The largest unit of which there are at least ten, so that at least two digits are exact.
+        // Use the largest unit that gives a value of at least ten, so that there are two significant digits.
         let (unit, bits) =
             units.into_iter().rev().find(|(_, bits)| self.0 >= 10 << bits).unwrap_or(("KiB", 10));
         write!(f, "{} {unit}", self.0.div_ceil(1 << bits))
@@ -286,7 +286,7 @@ pub(super) fn describe_with_count(refusal: &FilterFailure, count: u32) -> String
     }
 }
 
-/// Says why `nodes`, which is a hostname or a number of nodes, `are` excluded.
+/// Describes why nodes are excluded. `nodes` is a hostname or a node count, and `are` is the matching verb form.
 pub(super) fn describe_failure(refusal: &FilterFailure, nodes: &str, are: &str) -> String {
     match refusal {
         FilterFailure::Unseen => format!("{nodes} not ready"),

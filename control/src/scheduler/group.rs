@@ -20,7 +20,7 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-/// Penalty of a node that should only be used as a last resort: more than all weights together.
+/// The penalty for a node that should be used only as a last resort. It exceeds the sum of all weights.
 const LAST_RESORT_PENALTY: i64 = 1_000_000;
 
 /// The part of a node's score that depends on the node alone; lower is better.
@@ -40,7 +40,7 @@ struct NodeScore {
 pub(super) struct Score {
     pub(super) is_faulty: bool,
     pub(super) preference_weight: Reverse<i64>,
-    /// Tasks of the service on the node's branch, for each level of spreading.
+    /// The number of the service's tasks in the node's branch, for each spread preference level.
     pub(super) spread_counts: Vec<u32>,
     pub(super) tie_breaker: [u64; 3],
     pub(super) node: NodeId,
@@ -103,7 +103,7 @@ pub(super) struct CandidateGroup {
     leaf_of: Vec<u32>,
     static_scores: Vec<StaticScore>,
     node_versions: Vec<u32>,
-    /// Number of the node set's changes that are already counted here.
+    /// The number of changes to the node set that this group has already applied.
     applied_changes: usize,
 }
 
@@ -394,9 +394,9 @@ impl CandidateGroup {
         best.map(|(_, index, _)| index)
     }
 
-    /// Compares two nodes, each given with its leaf. This is the whole policy, in order: nodes on which the
-    /// service does not keep failing, then the highest weights, then the branches with the fewest of its
-    /// tasks, then the placement strategy.
+    /// Compares two nodes, each given with its leaf. This is the whole scheduling policy. In order, it prefers nodes on
+    /// which the service does not keep failing, the highest weights, the branches with the fewest of the service's
+    /// tasks, and finally the placement strategy's choice.
     fn compare(&self, (one, its): (&NodeScore, usize), (other, others): (&NodeScore, usize)) -> Ordering {
         let spread_counts = |leaf: usize| {
             let branches = self.leaves[leaf].branches.iter();

@@ -1,8 +1,8 @@
 //! The scheduler: chooses a node for each waiting task.
 //!
-//! All nodes are filtered and scored, never a sample. The lowest score wins, and of equal scores the lowest
-//! node id, so the same state always gives the same plan. To save work, scores are cached: for further tasks
-//! of a group, only the nodes that have changed since are scored again ([`group`]).
+//! All nodes are filtered and scored, never just a sample. The lowest score wins, with ties going to the lowest node
+//! ID, so the same state always gives the same plan. Scores are cached: for later tasks of a group, only the nodes that
+//! have changed are rescored ([`group`]).
 
 mod better;
 mod bound_nodes;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of failures of a service's current spec within [`FAULTY_WINDOW`] that makes a node its last choice.
+/// A node becomes a service's last choice after this many failures of the current spec within [`FAULTY_WINDOW`].
 const FAULTY_THRESHOLD: u32 = 5;
 /// The period over which failures on a node are counted.
 const FAULTY_WINDOW: Duration = Duration::from_secs(300);
@@ -47,15 +47,15 @@ pub(super) struct NodeCapacity {
     pub(super) task_count: u32,
     pub(super) by_service: BTreeMap<ServiceId, u32>,
     pub(super) host_ports: BTreeSet<(u16, Protocol)>,
-    /// Number of these tasks, by service, that are about to be replaced: see [`outlook`](super::outlook).
+    /// By service, how many of the counted tasks are about to be replaced; see [`outlook`](super::outlook).
     pub(super) pending_replacements: BTreeMap<ServiceId, u32>,
-    /// Whether the leader has had no heartbeat from the node yet, although it has from others.
+    /// Whether the leader has received heartbeats from other nodes, but none from this node yet.
     pub(super) no_heartbeat: bool,
     recent_failures: BTreeMap<(ServiceId, u64), u32>,
 }
 
 impl NodeCapacity {
-    /// The node's current state, `without` one of its tasks. `ports` are [`all_host_ports`].
+    /// Computes a node's current capacity, excluding the task `without`. `ports` comes from [`all_host_ports`].
     pub(super) fn new(
         state: &State,
         node: &Arc<Node>,
@@ -167,7 +167,7 @@ impl NodeCapacity {
         }
     }
 
-    /// Counts a task for spreading. Tasks that are being stopped do not count there.
+    /// Counts a task for spreading. Tasks that are being stopped are not counted.
     pub(super) fn count(&mut self, service: ServiceId) {
         self.task_count += 1;
         *self.by_service.entry(service).or_default() += 1;
@@ -185,7 +185,7 @@ impl NodeCapacity {
         spec.resources.generic.iter().filter_map(claim).collect()
     }
 
-    /// Number of tasks of a service, and of all services, that remain here after the pending replacements.
+    /// The tasks left on this node after the pending replacements: the service's count, and the total count.
     pub(super) fn remaining_task_counts(&self, service: ServiceId) -> (u32, u32) {
         let leaving = self.pending_replacements.get(&service).copied().unwrap_or(0);
         let all: u32 = self.pending_replacements.values().sum();
@@ -204,7 +204,7 @@ impl NodeCapacity {
             .is_some_and(|failures| *failures >= FAULTY_THRESHOLD)
     }
 
-    /// The reserved share of the node with a task of this spec added, in millionths: the sum for CPU and memory.
+    /// The node's reserved CPU share plus its reserved memory share, in millionths, after adding a task with this spec.
     pub(super) fn reserved_share_with(&self, spec: &TaskSpec) -> u64 {
         let (capacity, wanted) = (self.node.description.capacity, spec.resources.reservations);
         let share = |capacity: u64, free: u64, wanted: u64| {

@@ -1,4 +1,4 @@
-//! The node set: all nodes of the cluster, with the tasks that are placed on them one after another.
+//! The node set: the scheduler's view of all nodes, updated as tasks are placed one after another.
 
 use super::bound_nodes;
 use super::capacity_cache::CapacityCache;
@@ -15,8 +15,8 @@ use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum number of groups whose scores are cached. Tasks are placed in the order of their age, in which
-/// tasks of one service are mostly adjacent.
+/// Maximum number of groups whose scores are cached. A few suffice, because tasks are placed in creation order, in
+/// which a service's tasks are mostly adjacent.
 const GROUPS_MAX: usize = 8;
 
 /// The nodes, including the effect of the placements so far.
@@ -61,7 +61,7 @@ pub(super) struct TopologyColumn {
 }
 
 impl NodeSet {
-    /// The current nodes, `without` one of the tasks.
+    /// Builds the set from the current nodes, excluding the task `without`.
     pub(crate) fn new(state: &State, now: Timestamp, without: Option<TaskId>) -> Self {
         let ports = all_host_ports(state);
         Self::from_capacities(
@@ -115,7 +115,7 @@ impl NodeSet {
         }
     }
 
-    /// Places a task on the best node, or on the nodes to which it is bound if one of them can take it.
+    /// Places a task on the best node. If the task is bound to nodes and one of them can take it, uses that node.
     pub(crate) fn place_task(&mut self, state: &State, task: &Task) -> Option<(NodeId, ResourceClaims)> {
         self.refresh_group(state, task);
         let group = self.candidate_groups.last_mut()?;
@@ -171,7 +171,7 @@ impl NodeSet {
         self.put(state, task, to, &claims);
     }
 
-    /// The scores for tasks of one service and spec, the nodes, and those that tasks are about to leave.
+    /// Returns the candidate group for a task's service and spec, all nodes, and the nodes being vacated.
     pub(super) fn candidate_group(
         &mut self,
         state: &State,
@@ -274,8 +274,7 @@ impl NodeSet {
         self.keep_apart.get(service).cloned().unwrap_or_default()
     }
 
-    /// The positions of nodes with tasks of a service that are not being stopped, and the number of tasks on
-    /// each.
+    /// The index and task count of each node that has tasks of a service. Tasks that are being stopped are not counted.
     pub(super) fn task_counts_of(&self, state: &State, service: ServiceId) -> Vec<(u32, u32)> {
         if state.task_map(service).len() > self.capacities.len() {
             let counted = (0u32..)
@@ -292,7 +291,7 @@ impl NodeSet {
     }
 }
 
-/// The refusal of a node that does not have the volume for which a task waits.
+/// The filter failure for a node that lacks the volume that a task is waiting for.
 fn volume_filter_failure(
     home: Option<&bound_nodes::BoundNodes>,
     capacity: &NodeCapacity,

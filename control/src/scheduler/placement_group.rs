@@ -39,8 +39,8 @@ pub(crate) fn rejection_reason(state: &State, units: &[&VolumeSlot], node: &Arc<
     })
 }
 
-/// The candidate home nodes for a task's volumes, none of which is placed yet, and why other nodes are excluded.
-/// `None` if the volumes do not constrain the task.
+/// For a task whose volumes have no home node yet: the candidate home nodes, and why other nodes are excluded. `None`
+/// if the volumes do not constrain the task.
 pub(super) fn initial_home_candidates(state: &State, task: &Task) -> Option<(BTreeSet<NodeId>, String)> {
     let volumes = volume_use::required_volumes(state, task);
     let first = volumes.first()?;
@@ -71,7 +71,7 @@ pub(super) fn initial_home_candidates(state: &State, task: &Task) -> Option<(BTr
     Some((nodes, format!("{services} share {} and must fit on one node", first.describe())))
 }
 
-/// The node most likely to have a host path: that of the slot's last task, or else the one it was deployed from.
+/// The node most likely to have a host path: the node of the slot's last task, or else the node that deployed it.
 fn likely_host_path_node<'a>(state: &'a State, task: &Task, has_host_path: bool) -> Option<&'a Arc<Node>> {
     let service = state.service(task.service).filter(|_| has_host_path)?;
     let earlier =
@@ -82,7 +82,7 @@ fn likely_host_path_node<'a>(state: &'a State, task: &Task, has_host_path: bool)
     }
 }
 
-/// Makes a task's node the home of those of its volumes that have none.
+/// Makes a task's node the home node of each of the task's volumes that has no home node yet.
 pub(super) fn assign_volume_homes(builder: &mut PlanBuilder, task: &Task, node: NodeId) {
     let state = builder.state();
     let unplaced =

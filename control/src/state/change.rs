@@ -30,10 +30,12 @@ pub struct Proposal {
 }
 
 declare! {
-    /// One state change. `version` is the object version that the change is based on, and `spec_version` is the version
-    /// of the service's task spec; if either has changed since, the proposal is stale. Other preconditions are
-    /// documented on the variants. `was` and `lost` must match the current value. Labels and taints are complete lists,
-    /// and messages are human-readable.
+    /// One state change.
+    ///
+    /// `version` is the object version that the change is based on, and `spec_version` is the version of the service's
+    /// task spec. If either has changed since, the proposal is stale and is not applied. `was` and `lost` must match
+    /// the current value. Other preconditions are documented on the variants. Labels and taints are complete lists, and
+    /// messages are human-readable.
     #[derive(Clone, Debug, PartialEq)]
     #[allow(missing_docs, reason = "the names and types are self-explanatory")]
     pub enum Change [level 1] [wire store::Change, what: change::What] {
@@ -50,9 +52,9 @@ declare! {
         TurnRotation { version: u64 } [level 5],
         /// Ends the rotation: the next root becomes the cluster's, and the former one is no longer trusted.
         EndRotation { version: u64 } [level 5],
-        /// Records a node's progress in a rotation, as it reports: whether it trusts the next root, whose certificate
-        /// has this digest, and whether that root has issued the node's own certificate. Never stale: ignored if that
-        /// rotation is over.
+        /// Records a node's reported progress in a rotation. `digest` identifies the next root, `trusts` is whether the
+        /// node trusts that root, and `moved` is whether that root issued the node's certificate. Never stale: ignored
+        /// if the rotation is over.
         NotePapers { node: NodeId, digest: String, trusts: bool, moved: bool } [level 5],
 
         /// Records the names of volumes that a node has created or removed. Never stale: ignored if it is already
@@ -70,15 +72,15 @@ declare! {
         /// Raises the cluster's feature level to one that all managers support. From then on no manager may report a
         /// lower one.
         SetLevel { version: u64, level: u32 },
-        /// Sets the cluster's time back to that of the proposal, because it came from a clock that was ahead. Later
-        /// timestamps in the state become that time, and pending deadlines keep their remaining time. Never stale.
+        /// Sets the cluster time back to the proposal's time, because it came from a clock that was ahead. Later
+        /// timestamps in the state are clamped to that time, and deadlines keep their remaining time. Never stale.
         SetClockBack [level 6],
         /// Records an idempotency key, so that a retry of the request gets the same response. Stale if the request was
         /// already applied.
         Once { request: RequestId, answer: RequestResult } [level 2],
 
-        /// Adds a machine that joined. Its number must be the next, and its id must be derived from that. `apply`
-        /// sets a manager's `raft` and the metadata except for the number, whatever their values here.
+        /// Adds a machine that joined. Its number must be the next object number, and its ID must be derived from that.
+        /// `apply` overwrites a manager's `raft`, and all metadata except the number.
         CreateNode(node: Box<Node>),
         /// Changes a node on an administrator's request. A promoted worker gets a Raft member ID, and a demoted
         /// manager loses it.
@@ -97,15 +99,15 @@ declare! {
         /// Removes a node from the cluster. Its certificate is no longer accepted, and its tasks are orphaned.
         RemoveNode { node: NodeId, version: u64 },
 
-        /// Forces a new cluster with one manager, at its current address, after quorum loss. The epoch `incarnation`
-        /// must be greater than the cluster's. The other managers keep their role and lose their Raft membership, until
-        /// they rejoin without their old log.
+        /// Forces a new cluster with one manager, at its current address, after quorum loss. `epoch` must be greater
+        /// than the cluster's. The other managers keep their role, but lose their Raft membership until they rejoin
+        /// without their old log.
         StartAnew { epoch: u64, node: NodeId, addr: String },
         /// Gives a new Raft member ID to a manager that has none, or whose log is lost: under the old ID it may have
         /// cast votes that are no longer recorded.
         Reseat { node: NodeId, lost: Option<RaftId> },
 
-        /// Creates a service. Its number must be the next, and its name, addresses and ports must be free.
+        /// Creates a service. It must have the next object number, and its name, addresses and ports must be free.
         CreateService(service: Box<Service>),
         /// Changes a service's spec. `spec_version` is raised if the task spec differs.
         UpdateService {
@@ -118,7 +120,7 @@ declare! {
             /// The reason, if this is a rollback to an earlier spec.
             rollback: Option<Rollback>,
         },
-        /// Changes the status of a service's update. One that resumes after a pause counts failures from now on.
+        /// Changes the status of a service's update. Resuming after a pause restarts the failure count.
         SetUpdateStatus { service: ServiceId, spec_version: u64, was: UpdateState, status: UpdateStatus },
         /// Begins, advances or ends the rebalance of a service. Stale if it moves tasks after the rebalance has
         /// ended, or begins an automatic rebalance while another is in progress.
@@ -132,34 +134,34 @@ declare! {
         } [level 3],
         /// Allows a new service to create tasks, because its dependencies are met. Stale if it has already started.
         StartService { service: ServiceId } [level 6],
-        /// Sets or drops the spec that waits for a service's dependencies. There is no version if the same proposal has
-        /// changed the service before.
+        /// Sets or drops a service's pending spec. `version` is `None` if an earlier change in the same proposal
+        /// modified the service.
         SetPending { service: ServiceId, version: Option<u64>, pending: Option<Box<PendingSpec>> } [level 7],
         /// Stops the run of a job at its deadline.
         ExpireJob { service: ServiceId, spec_version: u64 },
         /// Removes a service, with its name, addresses and ports, at once; its tasks are marked for removal.
         RemoveService { service: ServiceId, version: u64 },
 
-        /// Shortens the grace period of a service's tasks that are stopping. Never stale: the service may be gone, and
-        /// so may its tasks.
+        /// Shortens the grace period of a service's stopping tasks. Never stale, even if the service or its tasks are
+        /// gone.
         ShortenStop { service: ServiceId, stop_grace: Duration [wire stop_grace_ns] } [level 6],
 
-        /// Creates a network. Its number must be the next, and its name, VNI and subnet must be free.
+        /// Creates a network. It must have the next object number, and its name, VNI and subnet must be free.
         CreateNetwork(network: Box<Network>),
         /// Changes whether tasks on a network accept connections only from services on their allow list.
         UpdateNetwork { network: NetworkId, version: u64, isolated: bool } [level 4],
         /// Removes a network that nothing uses.
         RemoveNetwork { network: NetworkId },
-        /// Removes the default network, which nothing may use, and creates this one in its place.
+        /// Replaces the default network, which must be unused, with this network.
         ReplaceDefaultNetwork(network: Box<Network>) [level 7],
         /// Sets or releases the address of a node's gateway on a network. The address must be free. A service or a
         /// task may preempt it later.
         SetGateway { node: NodeId, network: NetworkId, address: Option<Ipv4Addr> } [level 6],
 
-        /// Adds a payload for a version of a secret, config or credential. Its number must be the next.
+        /// Adds a payload for a version of a secret, config or credential. It must have the next object number.
         AddPayload(payload: Box<Payload>) [level 6],
-        /// Creates a secret, config or credential. Its number must be the next, its name must be free, and its payload
-        /// must have been added.
+        /// Creates a secret, config or credential. It must have the next object number, its name must be free, and its
+        /// payload must already exist.
         CreateContent(content: Box<Content>) [level 6],
         /// Updates the labels of a secret, config or credential, and adds a version if there is a new payload.
         UpdateContent { content: ContentId, version: u64, labels: Labels, payload: Option<PayloadId> } [level 6],
@@ -171,11 +173,11 @@ declare! {
         /// the version is 0 if there was none.
         SetCertificate { host: String, version: u64, certificate: Option<Box<HostCertificate>> } [level 6],
 
-        /// Records the set to which a service or a network belongs. Follows the change that the set makes to it.
+        /// Records which apply set a service or network belongs to. Comes after the set's own change to that object.
         Declare { object: Object, declaration: Declaration } [level 6],
-        /// Replaces the labels of a network, as the set to which it belongs declares them.
+        /// Replaces a network's labels with the labels that its apply set declares.
         LabelNetwork { network: NetworkId, labels: Labels } [level 6],
-        /// Records a set that the same proposal applies. The release's number must be the next of its owner.
+        /// Records the release of an apply set in the same proposal. It must have its owner's next release number.
         AddRelease(release: Box<Release>) [level 6],
         /// Records the outcome of the release that the entry `index` has applied. Never stale: ignored if that release
         /// is gone.
@@ -196,8 +198,8 @@ declare! {
         SetDesired { task: TaskId, desired: Desired },
         /// Updates a running task in place to its service's current spec, which differs only in resource amounts.
         UpdateInPlace { task: TaskId, spec_version: u64 } [level 3],
-        /// Records a node's report about a task. Never stale: ignored if it contains nothing new, or comes from
-        /// another node than the task's.
+        /// Records a node's report about a task. Never stale: ignored if it contains nothing new, or does not come from
+        /// the task's node.
         Report(report: Report),
         /// Terminates a task that has no node, or whose node will never report its exit. The state must be terminal.
         EndTask { task: TaskId, observed: Observed, message: String },
@@ -209,7 +211,7 @@ declare! {
 values!(Object, RequestId);
 
 impl Change {
-    /// Whether the change creates an object, whose number must be the next.
+    /// Whether the change creates an object, and so consumes the next object number.
     pub fn creates_object(&self) -> bool {
         matches!(
             self,
@@ -223,8 +225,8 @@ impl Change {
         )
     }
 
-    /// The object whose version the change contains, identified by the number in its id; 0 is the cluster
-    /// itself. Of two such changes decided at the same time, one is stale.
+    /// The numeric ID of the object whose version this change checks; 0 for the cluster itself. If two concurrent
+    /// changes check the same object, one of them is stale.
     pub fn versioned_object(&self) -> Option<u64> {
         match self {
             Self::UpdateNode { node, .. } | Self::RemoveNode { node, .. } => Some(node.0),
@@ -264,11 +266,11 @@ declare! {
     pub struct NewTask [level 1] [wire store::change::CreateTask] {
         /// The task's id, derived from `number`.
         pub id: TaskId,
-        /// The object number; must be the next.
+        /// The object number, which must be the cluster's next unused number.
         pub number: u64,
         pub service: ServiceId,
         pub slot: Slot,
-        /// The task spec's version; must still be the service's.
+        /// The task spec's version, which must still be the service's current version.
         pub spec_version: u64,
         /// [`Desired::Ready`] or [`Desired::Running`].
         pub desired: Desired,
@@ -302,7 +304,7 @@ declare! {
         pub ready: Option<bool>,
         pub exposed_port: u16 [level 7],
         pub closed_ports: Vec<u16> [level 7],
-        /// The cause behind the error or, if there is none, behind the message.
+        /// The reason code for the error, or for the message if there is no error.
         pub reason: Option<TaskReason> [level 7],
     }
 }

@@ -76,8 +76,8 @@ impl State {
         self.contents.ptr_eq(&other.contents)
     }
 
-    /// Whether the two states are known to have the same contents, payloads, orders, releases, services and tasks, and
-    /// so need the same payloads. It only compares pointers, so false negatives are possible.
+    /// Whether the two states are known to need the same payloads, because they share their contents, payloads, orders,
+    /// releases, services and tasks. It only compares pointers, so false negatives are possible.
     pub(crate) fn needs_the_same_payloads(&self, other: &Self) -> bool {
         self.contents.ptr_eq(&other.contents)
             && self.payloads.ptr_eq(&other.payloads)
@@ -92,8 +92,8 @@ impl State {
         self.needed_payloads().contains(&id)
     }
 
-    /// The versions and payloads that no service, revision or live task needs. Current versions are always needed. Of
-    /// several versions with the same payload, only the last is.
+    /// The versions and payloads that no service, revision or live task needs. Current versions are always needed. If
+    /// several versions share a payload, only the latest of them is needed.
     pub(crate) fn unused_payloads(&self, now: Timestamp) -> UnusedPayloads {
         let mut unused = UnusedPayloads::default();
         let mut retained: BTreeSet<PayloadId> =

@@ -1,7 +1,7 @@
 //! Events, named as in Docker: `service create`, `node update`, `container die`.
 //!
-//! Each manager derives the same events from the entries that it applies, and keeps the last of them in the
-//! replicated state. They are part of snapshots, and a change of leader loses none.
+//! Each manager derives the same events from the log entries that it applies, and keeps the most recent events in the
+//! replicated state. They are included in snapshots, and survive leader changes.
 
 use crate::ids::{ContentId, NetworkId, NodeId, ServiceId, TaskId};
 use crate::level;
@@ -26,7 +26,7 @@ pub struct Event {
     pub action: Action,
     /// The object's name: `web`, `n1`, `web.1`.
     pub name: Box<str>,
-    /// Further details, under Docker's names if it has one: `replicas.new`, `exitCode`.
+    /// Further details, using Docker's attribute names where they exist: `replicas.new`, `exitCode`.
     pub attributes: Vec<(String, String)>,
 }
 
@@ -84,8 +84,7 @@ message! {
 }
 
 impl Event {
-    /// Docker's name for the kind of object. An event of a task belongs to its `container` or to the `task`,
-    /// depending on the action.
+    /// Docker's name for the kind of object. For a task, this is `container` or `task`, depending on the action.
     pub fn kind(&self) -> &'static str {
         match (self.subject, self.action) {
             (Subject::Swarm, _) => "swarm",

@@ -5,15 +5,15 @@ use crate::field::Field;
 use crate::level;
 
 impl Change {
-    /// The feature level that a change requires: its own, or that of the newest field that is set in it.
+    /// The feature level that a change requires: the highest of its own level and the levels of its set fields.
     pub fn required_level(&self) -> u32 {
         self.needs()
     }
 }
 
 impl State {
-    /// The level that these changes need, if the cluster has not reached it. An older manager would skip such
-    /// changes, and its state would diverge from that of the others.
+    /// The feature level that these changes need, if the cluster has not reached it. An older manager would skip such
+    /// changes, and its state would diverge from the other managers'.
     pub fn unmet_feature_level(&self, changes: &[Change]) -> Option<u32> {
         let needed = changes.iter().map(Change::required_level).max().unwrap_or(level::OLDEST);
         let is_init = matches!(changes.first(), Some(Change::Init(_)));

@@ -136,8 +136,8 @@ pub enum EventKind {
     Removed,
 }
 
-/// The error for a proposal that is out of date, because the state has changed since it was decided. Nothing
-/// was applied, and the proposer decides again.
+/// The error for a proposal that is out of date, because the state has changed since it was made. Nothing was applied,
+/// and the proposer retries with the new state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the proposal is stale: {0}")]
 pub struct StaleProposal(pub String);

@@ -42,8 +42,8 @@ impl FromStr for RequestId {
     }
 }
 
-/// The most recently applied requests, with their responses. Depends only on the calls of
-/// [`RequestCache::note`] and their order.
+/// The most recently applied requests, with their responses. It is deterministic: its contents depend only on the
+/// sequence of [`RequestCache::record`] calls.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RequestCache<A: Clone> {
     responses: OrdMap<RequestId, A>,

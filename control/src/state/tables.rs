@@ -3,10 +3,10 @@
 
 /// Lists the kinds for the macro `$use`, in the order in which a snapshot is written and restored.
 ///
-/// A row has the table's name, the type of its keys, the [declared](crate::each_declared) type of its objects, and
+/// Each row has the table's name, its key type, its [declared](crate::each_declared) object type, and annotations:
 ///
 /// - `record`: its `oneof` variant of `Record` in `store.proto`, unless it has a custom encoding;
-/// - `key`: the field of an object that is its key, or `put`: the method that stores an object and indexes it.
+/// - either `key`, the field that is the object's key, or `put`, the method that stores and indexes an object.
 #[macro_export]
 macro_rules! each_table {
     ($use:ident) => {

@@ -24,7 +24,7 @@ pub(crate) struct VolumeSlot {
     pub(crate) slot: Slot,
     /// The slot's tasks, oldest first.
     pub(crate) tasks: Vec<Arc<Task>>,
-    /// The uses of the service's current spec.
+    /// The volumes that the slot uses under the service's current spec.
     pub(crate) volume_uses: Vec<VolumeUse>,
 }
 
@@ -77,7 +77,7 @@ impl VolumeSlot {
 #[derive(Default)]
 pub(crate) struct VolumeIndex {
     pub(crate) slots: Vec<VolumeSlot>,
-    /// For each volume, the positions of its units and of their uses.
+    /// For each volume, its users as (slot index, index into that slot's `volume_uses`).
     users_by_volume: BTreeMap<String, Vec<(usize, usize)>>,
     copies: BTreeMap<String, Vec<(NodeId, VolumeCopy)>>,
 }
@@ -135,8 +135,8 @@ impl VolumeIndex {
         self.copies.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// The placement group of a volume: its active members, their other single-copy volumes, the members of those,
-    /// and so on transitively.
+    /// The placement group of a volume: the transitive closure of the active slots that use it, the other single-copy
+    /// volumes of those slots, the slots that use those volumes, and so on.
     pub(crate) fn placement_group(&self, state: &State, name: &str) -> (Vec<&VolumeSlot>, BTreeSet<String>) {
         self.placement_group_by(name, |used| {
             state.volume(&used.name).is_some_and(|it| it.scope == VolumeScope::Single)
@@ -239,7 +239,7 @@ pub(crate) fn colocation_conflict(state: &State, units: &[&VolumeSlot]) -> Optio
     None
 }
 
-/// `a, b and c`, with a count in place of too many names.
+/// Formats names as `a, b and c`. If there are too many, the rest are replaced by a count.
 pub(crate) fn list<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
     let mut names: Vec<String> = names.into_iter().map(|name| name.to_string()).collect();
     if names.len() > NAMES_MAX {

@@ -24,20 +24,20 @@ pub(crate) struct VolumeUse {
     pub(crate) source: String,
     pub(crate) kind: VolumeKind,
     pub(crate) is_writable: bool,
-    /// Whether the slot belongs to the volume's placement group, and so runs on its home.
+    /// Whether the slot belongs to the volume's placement group, and so runs on the volume's home node.
     pub(crate) in_placement_group: bool,
     /// Whether the slot needs every node to have its own copy.
     pub(crate) per_node: bool,
 }
 
 impl VolumeUse {
-    /// Whether the slot must have the current copy, as long as there is only one.
+    /// Whether the slot needs the current copy, if the volume has a single current copy.
     pub(crate) fn needs_current(&self) -> bool {
         self.in_placement_group || self.is_writable
     }
 }
 
-/// The uses of a slot whose task has this spec. Names that depend on the node or on the task's id are left out,
+/// The volumes that a slot uses with this task spec. Volumes whose names depend on the node or task ID are omitted,
 /// because no other task can find them.
 pub(crate) fn slot_uses(state: &State, service: &Service, spec: &TaskSpec, slot: Slot) -> Vec<VolumeUse> {
     if state.feature_level() < level::VOLUME_OBJECTS {
@@ -74,22 +74,22 @@ pub(crate) fn slot_uses(state: &State, service: &Service, spec: &TaskSpec, slot:
     uses
 }
 
-/// The uses of a task. Those of a removed service are unknown.
+/// The volumes that a task uses. If its service has been removed, they are unknown.
 pub(crate) fn task_uses(state: &State, task: &Task) -> Vec<VolumeUse> {
     state
         .service(task.service)
         .map_or_else(Vec::new, |service| slot_uses(state, service, &task.spec, task.slot))
 }
 
-/// The volumes of which a task must have the one current copy.
+/// The single-copy volumes whose current copy a task needs.
 pub(crate) fn required_volumes<'a>(state: &'a State, task: &Task) -> Vec<&'a Arc<Volume>> {
     let needed = task_uses(state, task).into_iter().filter(VolumeUse::needs_current);
     let volumes = needed.filter_map(|used| state.volume(&used.name));
     volumes.filter(|volume| volume.scope == VolumeScope::Single).collect()
 }
 
-/// The first half of the names of a slot's anonymous volumes, if they pass from one task to the next. The node
-/// derives the second half from the mount's target.
+/// The name prefix of a slot's anonymous volumes, if they persist across its tasks. The node derives the rest of each
+/// name from the mount target.
 pub(crate) fn anonymous_prefix(service: &Service, slot: Slot) -> Option<String> {
     let generation = service.declaration.as_ref()?.compose.as_ref()?.anonymous_generation;
     let slot = match slot {
@@ -108,7 +108,7 @@ pub(crate) fn has_anonymous(state: &State, task: &Task) -> bool {
     })
 }
 
-/// Whether a task's slot waits for its node when that is lost, because it has data there.
+/// Whether a task's slot has data on its node, and so waits for that node if it is lost.
 pub(crate) fn is_pinned(state: &State, task: &Task) -> bool {
     let is_local =
         |used: &VolumeUse| state.volume(&used.name).is_none_or(|it| it.scope != VolumeScope::Shared);
@@ -151,7 +151,7 @@ impl Node {
 }
 
 impl Volume {
-    /// The change that stores this value. With `restart`, the tasks that have a node are replaced.
+    /// The change that stores this volume record. With `restart`, tasks already assigned to a node are replaced.
     pub(crate) fn into_change(self, restart: bool) -> Change {
         Change::SetVolume {
             name: self.name.clone(),
@@ -185,7 +185,7 @@ impl Volume {
         }
     }
 
-    /// A generation above all that the volume and its copies have had.
+    /// A generation higher than any that the volume or its copies have had.
     pub(crate) fn next_generation(&self, copies: &NodeCopies, now: Timestamp) -> u64 {
         let reported = copies.iter().flat_map(|(_, copy)| [copy.generation, copy.sealed_for]);
         reported.chain([self.generation, self.aborted]).max().unwrap_or(0).saturating_add(1).max(now.0)
@@ -279,7 +279,7 @@ pub(crate) fn runs_on_one_node(service: &Service) -> bool {
     }
 }
 
-/// Whether all replicas see the same files, as under Compose. That does not hold if the spec keeps them apart.
+/// Whether all replicas share the same files, as under Compose. False if the spec keeps replicas on separate nodes.
 fn shares_between_replicas(service: &Service) -> bool {
     let is_compose = service.declaration.as_ref().is_some_and(|declaration| declaration.compose.is_some());
     let placement = &service.spec.task.placement;

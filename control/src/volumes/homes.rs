@@ -26,7 +26,7 @@ struct VolumeContext<'a> {
     now: Timestamp,
 }
 
-/// The next value of a volume, and whether its tasks restart.
+/// The updated volume record, and whether the volume's tasks must restart.
 type VolumeTransition = (Volume, bool);
 
 pub(super) fn reconcile(builder: &mut PlanBuilder, index: &VolumeIndex, name: &str) {
@@ -60,7 +60,7 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, index: &VolumeIndex, name: &s
 }
 
 impl Volume {
-    /// The volume without a home, so that its next task starts with an empty copy.
+    /// Clears the volume's home node, so that its next task starts with an empty copy.
     pub(crate) fn into_abandoned(self, state: &State) -> Self {
         let former_home = self.home.and_then(|home| state.node(home)).map(|node| node.hostname.clone());
         let former_home = former_home.unwrap_or_else(|| self.former_home.clone());
@@ -71,7 +71,7 @@ impl Volume {
         Self { state, origin, home: None, former_home, failure, stale, ..moves::abort_move(self) }
     }
 
-    /// The volume without a home, so that its tasks wait until its disk is back.
+    /// Clears the volume's home node and marks it lost, so that its tasks wait until its disk is back.
     pub(crate) fn into_lost(self, state: &State) -> Self {
         Self { state: VolumeState::Lost, origin: self.origin, ..self.into_abandoned(state) }
     }
@@ -149,7 +149,7 @@ impl VolumeContext<'_> {
             VolumeState::Unplaced | VolumeState::Undecided => true,
             VolumeState::Conflicted | VolumeState::Lost => false,
         };
-        // A new service may reuse a name on another node. A stack or an update that would do so is rejected.
+        // A new service is allowed to reuse a volume name on another node. Stacks and updates that do so are rejected.
         let is_new = |unit: &VolumeSlot| {
             let is_checked = unit.service.declaration.is_some() || unit.service.revision > 1;
             (!is_checked || volume.kind == VolumeKind::HostPath)
@@ -167,7 +167,7 @@ impl VolumeContext<'_> {
         has_options || self.index.users(self.name).any(|(_, used)| used.per_node)
     }
 
-    /// Whether the members cannot run on one node. A standalone container never moves a service's volume.
+    /// Whether the volume's slots cannot all run on one node. A standalone container never moves a service's volume.
     fn is_split(&self, volume: &Volume) -> bool {
         let home = volume.home.and_then(|home| self.state.node(home));
         let is_away = |unit: &VolumeSlot| {
@@ -229,7 +229,7 @@ impl VolumeContext<'_> {
         is_unused.then_some((Volume { state: VolumeState::Unplaced, home: None, ..volume }, false))
     }
 
-    /// Whether the nodes know of a later move or copy than the state does, as after a restore from a backup.
+    /// Whether nodes report a later move or copy than the state records, as happens after a restore from a backup.
     fn is_contradicted(&self, volume: &Volume, at_home: Option<&VolumeCopy>) -> bool {
         let moving = volume.transfer.as_ref().map_or(0, |transfer| transfer.generation);
         let is_sealed = |copy: &VolumeCopy| copy.sealed_for > volume.aborted && copy.sealed_for != moving;
@@ -380,7 +380,7 @@ impl VolumeContext<'_> {
             .map(|(unit, _)| unit)
     }
 
-    /// The members that write. Standalone containers are included only if no service writes.
+    /// The slots that write to the volume. Standalone containers are included only if no service writes to it.
     fn writer_slots(&self) -> Vec<&VolumeSlot> {
         let all = self
             .index

@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub struct VolumeListing {
     /// The volume's name.
     pub name: String,
-    /// Its record. There is none until a service that runs on one node writes to it.
+    /// The cluster's record of the volume; `None` until a service that runs on one node writes to it.
     pub volume: Option<Arc<Volume>>,
     /// The copies that nodes have reported.
     pub copies: Vec<(NodeId, VolumeCopy)>,
@@ -108,13 +108,13 @@ pub fn data_loss_warnings(before: &State, after: &State, node: NodeId) -> Vec<St
     list_volumes(before).into_iter().filter_map(describe).collect()
 }
 
-/// The volumes of this one's placement group that are being moved.
+/// The volumes in the placement group of the volume `name` that are being moved.
 pub fn moving_group_volumes<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<Volume>> {
     let (_, names) = VolumeIndex::new(state).placement_group(state, name);
     names.iter().filter_map(|name| state.volume(name)).filter(|volume| volume.transfer.is_some()).collect()
 }
 
-/// The node with a volume's current copy, or with its only one.
+/// The node with a volume's current copy, or with its only copy.
 ///
 /// # Errors
 /// If there is no such node.

@@ -1,8 +1,8 @@
 //! Volumes as objects of the cluster. Each has one current copy, on its home node; tasks start there or wait.
 //!
-//! Nodes [report](record_reported_volumes) their copies. From these reports and from the services' specs, the leader decides on each
-//! volume's home (`homes`), moves it when its services must leave (`moves`), and replaces tasks that have another
-//! copy. See `docs/design/volumes.md`.
+//! Nodes [report](record_reported_volumes) their copies. From these reports and the services' specs, the leader chooses
+//! each volume's home node (`homes`), moves the volume when its services must leave that node (`moves`), and replaces
+//! tasks that use an outdated copy. See `docs/design/volumes.md`.
 
 mod homes;
 mod inventory;
@@ -60,7 +60,7 @@ pub fn note_copies(state: &State, node: NodeId, mut copies: Vec<VolumeCopy>) -> 
         return None;
     }
     copies.retain(|copy| is_volume_name(&copy.name));
-    // If there are too many, those without a generation matter least.
+    // If there are too many copies, drop the copies without a generation first.
     copies.sort_by_key(|copy| copy.generation == 0);
     copies.truncate(COPIES_MAX);
     for copy in &mut copies {
@@ -87,7 +87,7 @@ pub(crate) fn reconcile_volumes(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
     moves::begin(builder, &index);
     for name in names.into_iter().filter(|name| before.get(*name) != builder.state().volume(name)) {
         affected.extend(index.users(name).map(|(unit, _)| unit.service.id));
-        // A task of an earlier spec may have waited for a lost home.
+        // A task with an earlier spec may have been waiting for a lost home node.
         let (state, home) = (builder.state(), before.get(name).and_then(|volume| volume.home));
         let lost = home.into_iter().flat_map(|home| state.tasks_on(home)).filter(|task| state.is_lost(task));
         affected.extend(lost.map(|task| task.service));
@@ -111,7 +111,7 @@ fn tasks_to_evict(state: &State, index: &VolumeIndex) -> BTreeSet<(ServiceId, Ta
         let at_home = volume.home_and_target().filter(|_| is_swapped).flat_map(|node| state.tasks_on(node));
         let existing = index.users(&volume.name).flat_map(|(unit, _)| &unit.tasks);
         for task in at_home.chain(existing.filter_map(|task| state.task(task.id))).filter(|task| runs(task)) {
-            // A reader on the target would keep the empty placeholder that it has mounted.
+            // A reader on the target node must stop too, or it would keep using the empty placeholder that it mounted.
             let blocks_move = volume.is_finalizing()
                 && volume.home_and_target().any(|node| task.node == Some(node))
                 && volume_use::task_uses(state, task).iter().any(|used| used.name == volume.name);

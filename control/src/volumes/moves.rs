@@ -1,6 +1,6 @@
-//! Moves of placement groups. The target copies while the tasks run; then the tasks stop, the source seals its
-//! copies, and the target copies what has changed. One log entry then switches all homes. Any failure before that
-//! entry aborts the move, and the tasks restart on the source.
+//! Moves the volumes of a placement group to another node. The target copies the data while the tasks run. Then the
+//! tasks stop, the source seals its copies, and the target copies the remaining changes. A single log entry then
+//! switches all home nodes. Any failure before that entry aborts the move, and the tasks restart on the source.
 
 use crate::ids::NodeId;
 use crate::level;
@@ -141,7 +141,7 @@ pub(crate) fn abort_move(volume: Volume) -> Volume {
     Volume { transfer: None, aborted, ..volume }
 }
 
-/// Whether these members cannot stay on a node. Those that fail over also leave a drained node by themselves.
+/// Whether these slots cannot stay on a node. Slots that fail over also leave a drained node on their own.
 pub(super) fn must_leave_node(units: &[&VolumeSlot], node: &Node) -> bool {
     let is_drained = node.availability == Availability::Drain && !units.is_empty();
     units.iter().any(|unit| !unit.allows_node(node))
@@ -256,7 +256,7 @@ fn move_failure_reason(
     if let Some(unit) = units.iter().find(|unit| !unit.allows_node(target)) {
         return Some(format!("the constraints of {} exclude {host}", unit.service.spec.name));
     }
-    // The source is no longer needed for a complete copy.
+    // Once a copy is complete, the source node is no longer needed.
     let is_pending = |volume: &&Arc<Volume>| {
         incoming_copy(index, volume).is_none_or(|copy| copy.stage != MoveStage::Complete)
     };

@@ -13,13 +13,12 @@ use crate::volume_use::{self, VolumeIndex, VolumeSlot, VolumeUse, colocation_con
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Limits for warnings: the slots whose volumes are checked, and the volumes that are named.
+/// Limits for warnings: the maximum number of slots to check, and of volumes to name.
 const SLOTS_MAX: u32 = 100;
 const WARNINGS_MAX: usize = 5;
 
-/// Warnings for the user of a service: volumes with files that its tasks will not find, or not soon, because
-/// the files are on nodes that the service may not use, or that are down. Warnings that also applied to the
-/// spec `before` are left out.
+/// Warns about volume data that a service's tasks cannot reach, now or at all, because it is on nodes that are down or
+/// that the service cannot use. Warnings that already applied to the previous spec, `before`, are omitted.
 pub fn missing_data_warnings(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Vec<String> {
     if state.feature_level() >= level::VOLUME_OBJECTS && follows_one_copy(spec) {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! The node's part of a [graceful shutdown](crate::shutdown).
+//! The node side of a [graceful shutdown](crate::shutdown).
 
 use super::{Action, ActionQueue, LocalTask, PendingRequest, SequencedAction, Worker};
 use crate::ids::{NodeId, TaskId};

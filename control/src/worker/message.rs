@@ -9,12 +9,12 @@ pub(super) struct StatusMessage {
 }
 
 impl StatusMessage {
-    /// The message for a reason. `detail` continues its text.
+    /// Builds the message for a reason code, with `detail` appended to the standard text.
     pub(super) fn new(reason: TaskReason, detail: &str) -> Self {
         Self { reason: Some(reason), text: format!("{}{detail}", reason.message_prefix()) }
     }
 
-    /// A message that no code acts on.
+    /// Builds a message without a reason code, for display only.
     pub(super) fn without_reason(text: impl Into<String>) -> Self {
         Self { reason: None, text: text.into() }
     }

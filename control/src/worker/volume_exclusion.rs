@@ -8,7 +8,7 @@ use crate::model::{Mount, Observed, Slot};
 use crate::template::Placeholders;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The slot of a task, and what it writes to. A service that was removed and created again has the same slots.
+/// A task's slot and writable storage. A service that is removed and recreated keeps the same slots.
 #[derive(Clone, Debug)]
 pub(super) struct SlotSpec {
     service_name: String,
@@ -47,8 +47,8 @@ impl SlotSpec {
     }
 }
 
-/// Whether another task may still write to the files of `task`: any task that is stopping, or another one of the
-/// same slot. A running task that the managers no longer know is stopping, and its files are unknown.
+/// Whether another task might still write to the files of `task`: any stopping task, or any other task in the same
+/// slot. A running task that the managers have deleted counts as stopping, with unknown files.
 pub(super) fn must_wait_for_writer(
     task: &AssignedTask,
     assigned: &BTreeMap<TaskId, AssignedTask>,
@@ -63,7 +63,7 @@ pub(super) fn must_wait_for_writer(
         let is_stopping = !assigned.get(id).is_some_and(AssignedTask::is_wanted)
             || other.pending_request == PendingRequest::Stop;
         let is_same_slot = (&slot_spec.service_name, slot_spec.slot) == (&own.service_name, own.slot);
-        // Its anonymous volumes did not exist yet when it was assigned.
+        // The task's anonymous volumes did not exist yet when the task was assigned.
         let shares_volume = !slot_spec.volumes.is_disjoint(&own.volumes)
             || is_same_slot
                 && !task.storage.anonymous_prefix.is_empty()
@@ -76,7 +76,7 @@ pub(super) fn must_wait_for_writer(
     writes && held.iter().any(|(id, other)| *id != task.id && runs(other) && in_the_way(id, other))
 }
 
-/// Starts tasks that were waiting for another to exit.
+/// Starts tasks that were waiting for another task to exit.
 pub(super) fn next(
     node: NodeId,
     lease: Lease,

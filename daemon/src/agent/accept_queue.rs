@@ -9,8 +9,8 @@ use std::time::Duration;
 /// How long a process on a busy host may take to accept its queued connections. After that it is stopped
 /// anyway.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The delay for in-flight connections through published ports, which do not arrive as overlay packets. An ingress
-/// retries a failed connection on another task, unless the connection was just being established.
+/// How long to wait for in-flight connections to published ports, which bypass the overlay. The ingress retries a
+/// failed connection on another task, but not a connection that was in mid-handshake.
 const IN_FLIGHT_DELAY: Duration = Duration::from_millis(50);
 /// The kernel sends no event when a connection is accepted, so the queues are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

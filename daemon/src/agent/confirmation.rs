@@ -1,8 +1,8 @@
-//! Acknowledges the applied table. The leader asks the ACME server to validate a hostname once all nodes have
-//! acknowledged its challenge responses, so a node acknowledges them only when its gateway has them.
+//! Acknowledges the applied table to the leader. The leader starts ACME validation of a hostname once all nodes have
+//! acknowledged the challenge responses, so a node acknowledges only after its gateway has received them.
 //!
-//! A gateway that has outlived its daemon reconnects to the next one at the first assignment, which arrives after the
-//! first table. The agent therefore must not block while it waits.
+//! After a daemon restart, a running gateway reconnects at the first assignment, which arrives after the first table.
+//! The agent therefore must not block while it waits for the gateway.
 
 use super::session::Outbox;
 use crate::gateway::RouteSender;
@@ -17,7 +17,7 @@ pub(super) struct PendingTableAck {
     outbox: Outbox,
     /// The generation of the applied table, until it is confirmed.
     open: Option<u64>,
-    /// The deadline for a gateway that lacks challenge responses. A lagging gateway does not delay later tables.
+    /// When to stop waiting for the gateway to receive the challenge responses. Later tables are not delayed further.
     deadline: Option<Instant>,
 }
 
@@ -27,7 +27,8 @@ impl PendingTableAck {
         Self { outbox, open: None, deadline: None }
     }
 
-    /// Confirms an applied table: immediately if the gateway has its challenge responses, else when [due](Self::wait_until_due).
+    /// Acknowledges an applied table: immediately if the gateway already has the table's challenge responses, otherwise
+    /// when [due](Self::wait_until_due).
     pub(super) fn begin(&mut self, generation: u64, gateway: &RouteSender) {
         self.open = Some(generation);
         if gateway.has_answers() {
@@ -37,7 +38,7 @@ impl PendingTableAck {
         }
     }
 
-    /// Resolves when the last table should be confirmed. Never resolves if it already is.
+    /// Resolves when the latest table should be acknowledged. Never resolves if no acknowledgment is pending.
     pub(super) fn wait_until_due(&self, gateway: &RouteSender) -> impl Future<Output = ()> + use<> {
         let open = self.open.and(self.deadline).map(|until| timeout_at(until, gateway.wait_for_challenges()));
         async move {
@@ -50,7 +51,7 @@ impl PendingTableAck {
         }
     }
 
-    /// Confirms the last table.
+    /// Acknowledges the latest table.
     pub(super) fn finish(&mut self, gateway: &RouteSender) {
         if gateway.has_answers() {
             self.deadline = None;

@@ -56,7 +56,7 @@ pub fn to_cluster_event(executor: &Executor, agent: &Agent, event: Event) -> Opt
     Some(event)
 }
 
-/// Adds to an event of a container what the node knows about its task.
+/// Adds task details to a container event.
 pub fn describe_event(agent: &Agent, event: &mut pb::Event) {
     let Some(task) = task_runner::parse_task_id(&event.id).filter(|_| event.r#type == "container") else {
         return;

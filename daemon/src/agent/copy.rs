@@ -21,7 +21,7 @@ use tonic::{Status, Streaming};
 const QUEUE_CAPACITY: usize = 16;
 /// The maximum chunk size, in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// Concurrent copies on a node. Each occupies a thread for as long as the client takes.
+/// The maximum number of concurrent copies on a node. Each copy occupies a thread until the client finishes.
 const COPIES_MAX: usize = 32;
 /// The timeout for remounting the volumes of an exited container.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -85,7 +85,7 @@ async fn open(
     path: &Path,
     to_write: bool,
 ) -> Result<Root> {
-    /// Two copies from one container would unmount each other's volumes.
+    /// Serializes copies: two concurrent copies from one container would unmount each other's volumes.
     static MOUNT_LOCK: Mutex<()> = Mutex::const_new(());
     let runs = matches!(executor.inspect(id)?.state, State::Running(_));
     let remote = if runs || to_write {
@@ -103,8 +103,8 @@ async fn open(
     Ok(root?)
 }
 
-/// The names of volumes on other file systems that lie on the path or beneath it. Their mount points are in a
-/// directory named after the container.
+/// The names of the volumes on other file systems that contain `path` or are mounted below it. Their mount points are
+/// in a directory named after the container.
 fn remote_volume_names(bound: Vec<BindMount>, container: &str, path: &Path) -> BTreeSet<String> {
     let is_near = |bound: &BindMount| bound.target.starts_with(path) || path.starts_with(&bound.target);
     let name = |bound: BindMount| {

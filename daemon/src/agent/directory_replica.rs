@@ -14,12 +14,11 @@ pub struct DirectoryReplica {
     generation: u64,
 }
 
-/// Why a delta cannot be applied to this node's replica, whose generation was `had`.
+/// Why a delta cannot be applied. `had` is the replica's generation at the time.
 #[derive(Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum DeltaError {
-    /// The delta is based on another generation. It and all later ones are ignored until the full directory
-    /// is resent.
+    /// The delta is based on a different generation. Deltas are ignored until the full directory is resent.
     Missed { had: u64 },
     /// The delta cannot be decoded, and is ignored.
     Unreadable { had: u64, error: Invalid },

@@ -141,7 +141,7 @@ pub async fn attach(
         let mut sinks = create_stdio_pipes(false, &mut streams).map_err(failed)?;
         sinks.remove(0);
         for sink in &sinks {
-            // If the kernel refuses the size, a smaller pipe will do.
+            // Ignore errors: a smaller pipe buffer also works.
             let _ = rustix::pipe::fcntl_setpipe_size(sink, UNREAD_BYTES_MAX);
         }
         let mut attached = executor.attach(&id, sinks).await?;

@@ -114,8 +114,8 @@ impl AgentLoop {
         }
     }
 
-    /// Immediately notifies all nodes that a container has exited, so that their overlays send it no more
-    /// connections. The leader does the same later, when it has the report.
+    /// Immediately tells all nodes that a container has exited, so that they stop routing connections to it. The leader
+    /// also tells them later, after it receives the status report.
     pub(super) fn broadcast_exit(&self, container: &str) {
         let Ok(ended) = self.runner.executor.inspect(container) else { return };
         self.release_container_resources(&ended);
@@ -144,7 +144,7 @@ impl AgentLoop {
         });
     }
 
-    /// Handles this message and those queued behind it. Of several tables only the last is applied.
+    /// Handles a message and all messages queued behind it. If several tables are queued, only the last is applied.
     pub(super) async fn handle_queued(
         &mut self,
         first: SessionMessage,
@@ -333,7 +333,7 @@ impl AgentLoop {
 }
 
 impl AgentLoop {
-    /// A function that shows in a task's status what a step is waiting for.
+    /// Returns a callback that writes a step's current wait reason to the task's status.
     pub(super) fn progress_reporter(&self, task: TaskId) -> impl Fn(String) + Send + Sync + use<> {
         let found = self.observation_tx.clone();
         move |message| {

@@ -28,8 +28,7 @@ const STARTING_PROBES_MAX: usize = 16;
 const PROBE_START_WINDOW: Duration = Duration::from_secs(1);
 /// How much of a probe's output is reported to the managers, in characters.
 const MESSAGE_CHARS_MAX: usize = 200;
-/// Labels with a container's checks, so that a restarted daemon can continue them before it reaches the
-/// managers.
+/// Labels that store a container's checks, so that a restarted daemon can resume checking without the managers.
 const HEALTH_LABEL: &str = "rswarm.health";
 const READINESS_LABEL: &str = "rswarm.readiness";
 /// The shell for `CMD-SHELL` checks, if the image specifies none.
@@ -140,7 +139,7 @@ impl HealthCheckers {
             self.logs.retain(|container| self.executor.inspect(container).is_ok());
             checkers.spawn(watch().run_health_checks(check, started_at));
         } else if is_checked(labels) {
-            // A task without a check is better than one that never counts as healthy.
+            // Running without the check is better than never becoming healthy.
             tracing::error!(%task, "cannot decode the container's health check; treating the task as healthy");
             let (found, healthy) = (self.observation_tx.clone(), Observation::Healthy);
             checkers.spawn(async move { drop(found.send((task, healthy)).await) });

@@ -4,7 +4,7 @@ use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The same limit as in Docker.
+/// How many health check results are kept per container, as in Docker.
 const RESULTS_MAX: usize = 5;
 
 /// The health logs of this node, by container. They are lost when the daemon restarts.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Receives what a task is waiting for, and an empty string when the wait is over.
+/// A callback that receives a task's wait reason, or an empty string when the wait is over.
 pub type ProgressCallback<'a> = &'a (dyn Fn(String) + Sync);
 
 /// Waits until the file systems of these paths respond. A missing path is reported where it is used.
@@ -47,7 +47,7 @@ pub struct MountedVolumes {
 }
 
 impl MountedVolumes {
-    /// Mounts those of the named volumes that are on other file systems.
+    /// Mounts the named volumes that are on other file systems, and skips the rest.
     pub async fn mount(
         volumes: &Arc<VolumeStore>,
         container: &str,
@@ -65,7 +65,7 @@ impl MountedVolumes {
                 await_paths(vec![files.device.into()], progress).await;
             }
             let new = || Arc::new(Self { volumes: volumes.clone(), container: Some(container.into()) });
-            // The thread has its own reference, so a mount that succeeds after its task was removed is undone.
+            // The thread holds its own reference, so a mount that completes after the task's removal is unmounted.
             let this = mounted.get_or_insert_with(new).clone();
             let (container, name) = (container.to_owned(), volume.name.clone());
             let mount = move || this.volumes.mount(&container, &[name].into());

@@ -396,7 +396,7 @@ impl Agent {
         self.outbox.queue_certificate_report(papers);
     }
 
-    /// Whether no manager known to this node has a certificate that it trusts.
+    /// Whether this node distrusts the certificates of all known managers.
     pub fn is_left_behind(&self) -> bool {
         self.managers.lock().unwrap_or_else(PoisonError::into_inner).are_all_untrusted(&self.node)
     }
@@ -412,8 +412,7 @@ impl Agent {
         move || managers.lock().unwrap_or_else(PoisonError::into_inner).addresses.clone()
     }
 
-    /// From now on, looks for managers at these addresses, `ip[:port]`, until one of them sends the list of
-    /// managers.
+    /// Uses these `ip[:port]` addresses for manager discovery until a manager sends the full manager list.
     pub fn set_manager_addresses(&self, addrs: &[String]) -> Result<()> {
         let known = addrs.iter().map(|addr| {
             let addr = parse_manager_addr(addr)?.to_string();
@@ -434,8 +433,7 @@ impl Agent {
         managers.unreachable_since.get(node).copied().flatten().map(|since| since.elapsed())
     }
 
-    /// The time since which a manager has accepted no log entries, in milliseconds since the epoch, as the
-    /// leader last reported.
+    /// When a manager stopped accepting log entries, in Unix milliseconds, as last reported by the leader.
     pub fn lagging_since(&self, node: &str) -> Option<u64> {
         self.managers.lock().unwrap_or_else(PoisonError::into_inner).lagging_since.get(node).copied()
     }

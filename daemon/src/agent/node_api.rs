@@ -35,8 +35,8 @@ pub struct NodeApi {
     event_log: Arc<EventLog>,
 }
 
-/// Probes of each overlay peer: how many per round, how many rounds, and how long to wait for a reply. One
-/// reply satisfies all pending probes. QUIC counts the packets lost meanwhile.
+/// Overlay peer probing: probes per round, number of rounds, and reply timeout. A single reply completes all pending
+/// probes; packet loss is taken from QUIC's counters.
 const PROBES_PER_ROUND: u32 = 5;
 const PROBE_ROUNDS: u32 = 10;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -214,7 +214,7 @@ impl pb::agent_server::Agent for NodeApi {
             (peer.node.clone(), counts)
         });
         let requested: BTreeMap<_, _> = futures_util::future::join_all(requested).await.into_iter().collect();
-        // QUIC notices the loss of the last packets when later ones are acknowledged.
+        // QUIC detects a lost packet only when a later packet is acknowledged.
         tokio::time::sleep(PROBE_TIMEOUT).await;
         // Read again, because the status now includes this measurement.
         let status = self.overlay.status().await.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -297,8 +297,7 @@ impl pb::agent_server::Agent for NodeApi {
 /// Probe counts for a peer.
 #[derive(Clone, Copy, Default)]
 struct ProbeCounts {
-    /// Packets sent to the peer before this measurement, and how many of them were lost. Those losses may date from
-    /// an old outage.
+    /// The sent and lost packet counts before this measurement, as a baseline: they may include an old outage.
     previously_sent: u64,
     previously_lost: u64,
     probes_sent: u32,
@@ -349,7 +348,7 @@ fn process_to_proto(process: rswarm_containers::executor::Process) -> pb::TaskPr
 }
 
 async fn kill(executor: &Executor, id: &str, signal: i32) -> Result<(), Status> {
-    // An older leader forwards the request without its signal.
+    // An older leader drops the signal field when it forwards the request.
     if signal == 0 {
         return Err(Status::unimplemented("the leader runs a different version that cannot forward signals"));
     }

@@ -44,7 +44,7 @@ impl PayloadStore {
             false => self.directory.write(&new, &chunk.bytes, FileOwnership::ROOT_ONLY),
         };
         written.context("cannot store a payload in memory")?;
-        // Track even a partial payload, so that `keep` removes it.
+        // Track even a partial payload, so that `retain` can remove it.
         held.insert(id);
         if !chunk.more {
             std::fs::rename(self.directory.path(new), self.directory.path(id.to_string()))?;

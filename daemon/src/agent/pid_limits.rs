@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Sends a warning for new hits, and withdraws it when the limit changes. Returns when the agent has stopped.
+/// Warns when a task hits its PID limit, and clears the warning when the limit changes. Runs until the agent stops.
 pub(super) async fn watch(executor: Arc<Executor>, observations: mpsc::Sender<(TaskId, Observation)>) {
     // The counters never reset, and earlier hits may have been against another limit.
     let mut previous = executor.pid_limit_hits().await;

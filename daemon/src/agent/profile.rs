@@ -48,7 +48,7 @@ fn inherit_dns(dns: &mut DnsConfig, resolv_conf: &str) {
         let mut tokens =
             line.split_whitespace().take_while(|word| !word.starts_with(['#', ';'])).map(str::to_owned);
         match tokens.next().as_deref() {
-            // The last of these lines applies (`resolv.conf(5)`).
+            // The last `search` or `domain` line wins (`resolv.conf(5)`).
             Some("search" | "domain") => node.search = tokens.collect(),
             Some("options") => node.options.extend(tokens),
             _ => {}
@@ -115,7 +115,7 @@ pub fn journal_fields(task: &AssignedTask, spec: &ContainerSpec, id: &str) -> Ve
 /// A task's resource limits on this node.
 ///
 /// # Errors
-/// If a device that the limits name is not on this node.
+/// If the limits refer to a device that does not exist on this node.
 pub fn resource_limits(resources: &TaskResources) -> Result<Limits> {
     let (limits, bounds) = (&resources.limits, &resources.bounds);
     let some = |amount: u64| Some(amount).filter(|amount| *amount > 0);

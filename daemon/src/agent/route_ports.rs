@@ -1,5 +1,5 @@
-//! Container ports for HTTP routes: finds the port that the image exposes, and route target ports that have no
-//! listener. Sockets are read from `/proc`, so applications see no connections from this check.
+//! Container ports for HTTP routes: finds the image's exposed port, and detects target ports that nothing listens on.
+//! The check reads `/proc`, so it opens no connections to applications.
 
 use super::session::Outbox;
 use super::task_runner::{TaskRunner, container_id, image_lease_holder};

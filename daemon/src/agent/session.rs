@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest interval that a leader may request.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// A node that sends other messages still sends a heartbeat after this time, to get a response.
+/// The longest that other outgoing messages can postpone a heartbeat, which is needed to get a response.
 const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of unacknowledged heartbeats tracked: several seconds' worth.
 const UNCONFIRMED_MAX: usize = 64;
@@ -36,10 +36,10 @@ const UNCONFIRMED_MAX: usize = 64;
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The timeout for opening a session: initially, and after several managers have failed to respond.
 const CONNECT_TIMEOUT: std::ops::Range<Duration> = Duration::from_millis(500)..Duration::from_millis(2000);
-/// How long a manager is avoided after a failure, if there are others. The others may still report it as the leader
-/// during that time.
+/// How long a failed manager is skipped if other managers exist. They might still report it as the leader during
+/// that time.
 const FAILED_MANAGER_COOLDOWN: Duration = Duration::from_millis(1500);
-/// If sessions are superseded this often within this time, another daemon has this node's identity.
+/// A count and a time window: this many superseded sessions mean that another daemon has this node's identity.
 const SUPERSEDED_LIMIT: (usize, Duration) = (5, Duration::from_secs(60));
 /// The bounds of the exponential backoff between attempts.
 const RECONNECT_BACKOFF: std::ops::Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
@@ -60,11 +60,11 @@ struct OutboxState {
     /// The closed ports to include in each task's report.
     closed_ports: BTreeMap<TaskId, Vec<u32>>,
     unsent: BTreeSet<TaskId>,
-    /// The generation of the applied table, until it is sent.
+    /// The generation of the applied table, waiting to be acknowledged to the leader.
     pending_table_ack: Option<u64>,
-    /// The generation to which a delta could not be applied, until it is sent.
+    /// A queued resync request, with the local generation to which a delta could not be applied.
     pending_resync: Option<u64>,
-    /// The node's certificate and trusted roots, until they are sent.
+    /// A queued report of the node's certificate and trusted roots.
     certificate_report: Option<pb::Papers>,
     /// The node's volumes, once they are known, and whether they have been sent.
     volumes: Option<(pb::VolumeNames, bool)>,
@@ -78,7 +78,7 @@ impl Outbox {
         self.queue_report(&mut self.reports.lock().unwrap_or_else(PoisonError::into_inner), task, report);
     }
 
-    /// Replaces the closed ports of all tasks, and queues the reports that this changes.
+    /// Replaces the closed ports of all tasks, and queues a report for each affected task.
     pub fn set_closed_ports(&self, closed: BTreeMap<TaskId, Vec<u32>>) {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         let former = std::mem::replace(&mut reports.closed_ports, closed.clone());
@@ -188,10 +188,9 @@ pub struct KnownManagers {
     pub addresses: Vec<ManagerAddr>,
     /// The leader's node id, if it is known.
     pub leader_id: Option<String>,
-    /// The time since which a manager has accepted no log entries, in milliseconds since the epoch, as the
-    /// leader reports.
+    /// When each lagging manager stopped accepting log entries, in Unix milliseconds, as reported by the leader.
     pub lagging_since: BTreeMap<String, u64>,
-    /// Since when each manager has been unreachable; `None` if it responded to the last attempt.
+    /// When each manager became unreachable; `None` for a manager that responded to the last attempt.
     pub unreachable_since: BTreeMap<String, Option<Instant>>,
     /// Managers whose certificate was not signed by a trusted root CA when this node last connected to them.
     pub untrusted: BTreeSet<String>,
@@ -206,8 +205,8 @@ impl KnownManagers {
         others.peek().is_some() && others.all(|manager| self.untrusted.contains(&manager.node))
     }
 
-    /// The manager to connect to: the leader if it is known, otherwise each in turn. A manager that has just
-    /// `failed` comes last, even if others call it the leader, because they may not have noticed yet.
+    /// Picks the manager to connect to: the leader if known, otherwise round robin. The manager that just `failed` is
+    /// tried last, even if other managers still report it as the leader.
     fn select_manager(&self, attempt: usize, failed: Option<&str>) -> Option<&ManagerAddr> {
         let has_failed = |manager: &&ManagerAddr| Some(manager.node.as_str()) == failed;
         let is_leader = |manager: &&ManagerAddr| Some(&manager.node) == self.leader_id.as_ref();
@@ -241,14 +240,14 @@ pub struct Session {
     pub reconnect_signal: Arc<Notify>,
 }
 
-/// A node's Raft membership status, which it sends so that the leader does not rely on an outdated one.
+/// A node's Raft membership status, sent to the leader so that the leader does not act on stale state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
     /// The last cluster epoch in which the node took part.
     pub epoch: ClusterEpoch,
     /// The node's Raft member ID; 0 for none.
     pub member_id: u64,
-    /// That member's log is lost or corrupt.
+    /// Whether the node's Raft log is lost or corrupt.
     pub is_log_lost: bool,
 }
 
@@ -296,8 +295,8 @@ impl Session {
                 },
                 Ok(SessionOutcome::NotLeader) => {
                     tracing::debug!(manager = %manager.addr, "manager is not the leader");
-                    // This manager responded in time, so a short timeout is enough for managers that can be
-                    // reached. A new leader should not be kept waiting by the others.
+                    // This manager responded in time, so the short timeout is enough for reachable managers.
+                    // Unreachable managers should not delay connecting to a new leader.
                     if self.lock_managers().leader_id.is_none() {
                         connect_timeout = CONNECT_TIMEOUT.start;
                     }
@@ -375,7 +374,7 @@ impl Session {
         let mut unconfirmed: VecDeque<(u64, Timestamp)> = VecDeque::new();
         let (mut last, mut last_heartbeat) = (Instant::now(), Instant::now());
         loop {
-            // Incoming messages first, so that the replies to several of them are sent together.
+            // Handle incoming messages first, so that replies are batched.
             tokio::select! {
                 biased;
                 _ = beat.tick() => {
@@ -418,7 +417,7 @@ impl Session {
                             }
                         }
                         Some(what) => {
-                            // Followers also send the list of managers, and nothing else.
+                            // A follower sends only the manager list, so any other message comes from the leader.
                             if !matches!(what, Down::Managers(_)) {
                                 self.last_leader_contact.send_replace(Some(last));
                             }
@@ -516,16 +515,16 @@ impl Session {
     }
 }
 
-/// The times at which this node's session was superseded by a newer one.
+/// The times at which this node's session was superseded by a newer session.
 ///
-/// The newer one may be an attempt that this daemon abandoned long ago, whose first message was delayed by a
-/// broken link. Then it is enough to open another session. Two daemons with the same identity replace each
-/// other's sessions repeatedly; the one that started first notices first, and gives up.
+/// The newer session can be an abandoned attempt by this same daemon, delayed by a broken link; reconnecting fixes
+/// that. Two daemons with the same identity supersede each other repeatedly, and the daemon that started first detects
+/// this first and gives up.
 #[derive(Default)]
 struct SupersededHistory(VecDeque<Instant>);
 
 impl SupersededHistory {
-    /// Records a replaced session. Returns whether another daemon must be the cause.
+    /// Records a superseded session. Returns `true` if the frequency shows that another daemon has this identity.
     fn record_and_detect_duplicate(&mut self, now: Instant) -> bool {
         let (max_count, window) = SUPERSEDED_LIMIT;
         self.0.retain(|at| now.saturating_duration_since(*at) < window);

@@ -18,10 +18,10 @@ use tokio::time::timeout;
 
 /// The stop plan, in the run directory.
 const PLAN_FILE: &str = "stop-plan.json";
-/// How long the node waits for the leader to accept the announcement, and later to record the exits. That is enough
-/// for an election among slow machines.
+/// How long the node waits for the leader to accept the shutdown announcement, and later to record the task exits.
+/// Long enough for a leader election on slow machines.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the announcement of a restart may delay it.
+/// How long a daemon restart waits for the leader to accept the restart announcement.
 const RESTART_ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that a task may take to exit beyond its grace period.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,7 +73,7 @@ impl Agent {
         }
     }
 
-    /// Tells the leader that the daemon stops, so that it waits longer before it replaces this node's tasks.
+    /// Tells the leader that the daemon is restarting, so that the leader waits longer before rescheduling its tasks.
     pub async fn announce_restart(&self) {
         self.announce(&self.announcements.is_restarting, RESTART_ANNOUNCEMENT_TIMEOUT).await;
     }

@@ -47,7 +47,7 @@ pub async fn forward_input(
         while let Ok(Some(message)) = input.message().await {
             match message.what {
                 Some(Input::Data(bytes)) => {
-                    // A client that respects its credit never waits here.
+                    // A client that stays within its flow-control window never blocks here.
                     let size = u32::try_from(bytes.len().clamp(1, WINDOW_BYTES)).unwrap_or(u32::MAX);
                     let Ok(consumed) = credit.clone().acquire_many_owned(size).await else { return };
                     let _ = queue.send(InputChunk::Data(bytes, consumed));

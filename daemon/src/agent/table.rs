@@ -75,7 +75,7 @@ pub fn to_overlay_table(
         for (address, route) in entry.routes.iter().filter(|(_, route)| is_routable(&route.node)) {
             let owner = |id| match id {
                 told::GATEWAY_SERVICE_ID => overlay::GATEWAY_SERVICE.into(),
-                // A service that no longer exists gets a name that no service can have.
+                // A deleted service gets a placeholder name that cannot collide with a real service name.
                 _ => service_names.entry(id).or_insert_with(|| format!("gone.{id}").into()).clone(),
             };
             endpoints.push(overlay::Endpoint {
@@ -136,7 +136,7 @@ fn gateway_target_ports(
     targets.get(&service.service).into_iter().flatten().copied().map(port).collect()
 }
 
-/// The clients that a service's tasks accept. A route counts as a published port: gateways may always connect there.
+/// Which clients may connect to a service's tasks. A route's port counts as published: gateways are always allowed.
 fn access_policy(isolated: bool, service: &told::ServiceEntry, targets: &TargetPorts) -> overlay::Access {
     let allow = &service.allow_list;
     if !policy::is_closed(isolated, allow) {

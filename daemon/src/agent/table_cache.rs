@@ -56,7 +56,7 @@ impl TableCache {
         tokio::time::sleep_until(self.next_write_at).await;
     }
 
-    /// Starts writing the new table. Call it when that is [due](Self::wait_until_due).
+    /// Starts writing the queued table. Call this after [`Self::wait_until_due`] resolves.
     pub(super) fn write(&mut self) {
         let Some((table, generation)) = self.unsaved_table.take() else { return };
         let path = self.path.clone();

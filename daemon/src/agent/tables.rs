@@ -35,7 +35,7 @@ impl TableSink for Overlay {
 /// A table that is waiting to be applied.
 struct PendingTable {
     generation: u64,
-    /// The whole table as received; none for the table derived from the directory.
+    /// The full table as received; `None` if the table is derived from the directory.
     full_table: Option<EndpointTable>,
 }
 
@@ -136,7 +136,7 @@ impl TableManager {
         }
     }
 
-    /// Resolves when the applied table should be [confirmed](Self::acknowledge), if that waits for the gateway.
+    /// Resolves when an [acknowledgment](Self::acknowledge) that was waiting for the gateway is due.
     pub(super) fn wait_until_ack_due(&self) -> impl Future<Output = ()> + use<> {
         self.pending_ack.wait_until_due(&self.route_sender)
     }

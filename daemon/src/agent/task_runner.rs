@@ -55,7 +55,7 @@ pub struct TaskRunner {
     pub api_sockets: Arc<TaskSockets>,
 }
 
-/// Networks, with an address in each. The first one has the default route.
+/// A task's networks and its address in each. The first network provides the default route.
 pub type NetworkAddresses = Vec<(NetworkId, Ipv4Addr)>;
 
 const NETWORK_LABEL: &str = "rswarm.network.";
@@ -178,7 +178,7 @@ impl TaskRunner {
             self.executor.start(&id).await?;
             return Ok(());
         }
-        // A volume may have moved, or got another copy, since the container was prepared.
+        // Since the container was prepared, a volume may have moved or been replaced by another copy.
         let mut permits = Vec::new();
         for name in &names {
             let needs_current = assigned.is_some_and(|task| task.storage.needs_current_copy.contains(name));
@@ -211,8 +211,8 @@ impl TaskRunner {
         changed
     }
 
-    /// Signals the container to stop, and kills it after `grace`. Its exit is reported as an event; if there is
-    /// no running container, the return value reports it instead.
+    /// Signals the container to stop, and kills it after `grace`. The exit is reported as an event. If no container is
+    /// running, returns the observation directly.
     pub async fn stop(&self, task: TaskId, grace: Duration) -> Option<Observation> {
         let nothing = Some(Observation::Ended { exit_code: None, error: String::new() });
         let container = self.executor.inspect(&container_id(task));
@@ -360,8 +360,8 @@ impl TaskRunner {
         devices.inject_devices(task, spec, self.executor.runtime_version().is_some(), request)
     }
 
-    /// Creates the volumes that the task and its image need, and adds their mounts to the request. The volumes
-    /// cannot be removed until the result is dropped; by then the container uses them.
+    /// Creates the volumes for the task and its image, and adds their mounts to the request. The returned guard keeps
+    /// the volumes from being removed until the container uses them.
     async fn volumes(
         &self,
         task: &AssignedTask,

@@ -32,8 +32,8 @@ impl TaskRunner {
             .await
     }
 
-    /// Fetches an upload for the volume whose files are at `data`, and returns the mount source. The merge is deferred
-    /// to the start, when the slot's previous task has stopped; only a single-file upload must exist before then.
+    /// Fetches an upload for the volume at `data`, and returns the mount source. The merge waits until the task starts,
+    /// after the slot's previous task has stopped. Only a single-file upload must exist earlier.
     pub(super) async fn prepare_merge(
         &self,
         task: &AssignedTask,

@@ -5,7 +5,7 @@ use rswarm_containers::volume::{LABEL_PREFIX, VolumeStore};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The prefix of the container labels for volumes that the container reads although their data is on another node.
+/// The prefix of container labels that mark placeholder volumes, whose real data is on another node.
 pub(super) const PLACEHOLDER_LABEL: &str = "rswarm.placeholder.";
 
 /// The volumes of a container, by name.
@@ -14,7 +14,7 @@ pub(super) fn container_volumes(container: &Container) -> BTreeSet<String> {
     labels.map(|(_, name)| name.clone()).collect()
 }
 
-/// The volumes of a container that may hold a user's files once it has started.
+/// The container's volumes that might contain user data once the container has started.
 pub(super) fn data_volumes(container: &Container) -> BTreeSet<String> {
     let is_placeholder = |name: &String| container.labels.contains_key(&format!("{PLACEHOLDER_LABEL}{name}"));
     container_volumes(container).into_iter().filter(|name| !is_placeholder(name)).collect()

@@ -123,7 +123,7 @@ async fn receive_backup(
     });
     let feeding = async move {
         while let Some(chunk) = stream.message().await? {
-            // The reader has stopped early, and its result gives the reason.
+            // The reader stopped early; its result reports the error.
             if sender.send(chunk.data).await.is_err() {
                 break;
             }
@@ -131,7 +131,7 @@ async fn receive_backup(
         Ok::<_, Status>(())
     };
     let (fed, read) = tokio::join!(feeding, reading);
-    // If the client has disconnected, that is the error to report, and not the incomplete backup.
+    // Report a client disconnect in preference to the incomplete backup that it causes.
     fed.map_err(|status| anyhow!("cannot receive the backup: {}", status.message()))?;
     read.context("the backup reader task failed")?
 }

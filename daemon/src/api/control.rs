@@ -86,8 +86,8 @@ impl Control {
         Ok(self.manager()?.cluster().clone())
     }
 
-    /// Waits until the node is a Raft voter, or no longer one, as its new role requires. Returns false on timeout.
-    /// A user who stops another manager immediately afterward relies on this wait.
+    /// Waits until the node's Raft voter status matches its new role. Returns `false` on timeout.
+    /// The wait makes it safe to stop another manager right after a promotion or demotion.
     async fn wait_for_voter_change(&self, node: &str, role: Role) -> Result<bool, Status> {
         let mut status = self.cluster()?.log().watch();
         let votes = status.wait_for(|status| {
@@ -164,7 +164,7 @@ pub(super) fn request_id<T>(request: &Request<T>) -> Result<Option<RequestId>, S
     id.map(Some).ok_or_else(wrong)
 }
 
-/// Whether the request has already been applied. The objects that it names may have changed or been removed since.
+/// Whether the request was already applied. If so, its objects might have changed or been removed since.
 pub(super) fn is_repeated(state: &State, request_id: Option<RequestId>) -> bool {
     request_id.is_some_and(|id| state.stored_response(id).is_some())
 }

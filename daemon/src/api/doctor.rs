@@ -17,7 +17,7 @@ use tonic::Status;
 const CLOCK_SKEW_MAX_MS: u64 = 2000;
 /// Packet loss above this rate is reported, in parts per thousand.
 const LOSS_PER_MILLE: u64 = 5;
-/// Fewer lost packets are ignored: a check sends only about a hundred, and a busy machine may drop one.
+/// The fewest lost packets that are reported: a check sends only about a hundred, and a busy machine can drop one.
 const LOST_MIN: u64 = 3;
 
 /// A node and its response to the leader.
@@ -36,7 +36,7 @@ impl Control {
             state.nodes().filter(|node| node.status != NodeStatus::Left).cloned().collect();
         let polled = fan_out::call_each(&dialer, nodes, |mut agent| async move {
             let response = agent.peers(pb::PeersRequest {}).await?;
-            // The node reads its clock last, so the times are comparable.
+            // The node reads its clock just before it responds, so the two timestamps are comparable.
             let now = clock::now().0;
             Ok(response.map(|response| (response, now)))
         });
@@ -78,8 +78,7 @@ async fn measure_throughput(dialer: &Dialer, polled: &[NodeResult], report: &mut
     }
 }
 
-/// Groups the connections into rounds. In each round, a node sends to at most one other, and receives from at
-/// most one.
+/// Groups the connections into rounds, so that each node has at most one outgoing and one incoming transfer per round.
 fn schedule_rounds(report: &pb::DoctorReport) -> Vec<Vec<(String, String)>> {
     let nodes = &report.nodes;
     let connected = |from: &pb::NodeReport, to: &pb::NodeReport| {

@@ -135,8 +135,7 @@ impl Control {
                 warnings.extend(volumes::missing_data_warnings(&state, &spec, Some(&before.spec)));
                 update.spec = Some((&spec).into());
                 update.service = before.id.to_string();
-                // The version is not compared: when the plan is applied, a different outcome shows that the
-                // service has changed.
+                // Skip the version check: applying the plan detects a changed service by its different outcome.
                 update.version = 0;
                 Ok(warnings)
             }

@@ -1,5 +1,4 @@
-//! The cluster's events. Any manager serves them from the state that it has applied itself, even if it has
-//! lost contact with the others.
+//! Cluster events. Any manager serves them from its locally applied state, even when cut off from other managers.
 
 use super::control::Control;
 use crate::manager::cluster::StateView;

@@ -1,4 +1,4 @@
-//! Hides secrets from viewers.
+//! Redacts secrets from responses to clients with the viewer role.
 
 use rswarm_control::hidden::{REDACTED, contains_secret, is_secret, is_secret_option};
 use rswarm_proto::v1 as pb;

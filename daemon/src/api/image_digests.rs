@@ -23,9 +23,9 @@ use tonic::Request;
 
 /// How long a manager may take to find an image in its own store.
 const LOCAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a manager may take to query the registry. This is longer than its own registry timeout.
+/// How long to wait for a manager's registry lookup. Longer than the manager's own registry timeout.
 const REGISTRY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
-/// After this delay, or a response without the image, the other managers query the registry too.
+/// The other managers also query the registry after this delay, or as soon as the first manager finds no image.
 const FAN_OUT_DELAY: Duration = Duration::from_secs(1);
 
 /// The result of resolving the images of a spec.
@@ -38,7 +38,7 @@ pub(super) struct ResolvedImages {
 }
 
 impl Control {
-    /// The manager where a request originated: this one, or the one that forwarded it.
+    /// The manager where a request originated: this manager, or the manager that forwarded the request.
     pub(super) fn origin_node<T>(&self, request: &Request<T>) -> String {
         match access::peer(request) {
             Ok(Peer::Remote { node: Some(node), .. }) => node.to_string(),
@@ -50,7 +50,7 @@ impl Control {
     /// name stays unresolved, with a warning, because a node may still have the image.
     ///
     /// # Errors
-    /// If a name is malformed, or if its registry has no such image and no manager has one.
+    /// If an image name is malformed, or if the image exists neither in its registry nor on any manager.
     pub(super) async fn pin_digests(
         &self,
         origin_node: &str,
@@ -72,7 +72,7 @@ impl Control {
                 continue;
             }
             container.image_digest = None;
-            // A name that could not be resolved before must not prevent other changes.
+            // An image name that was already unresolved must not block other changes to the service.
             let was_unknown = same.is_some_and(|same| same.image_digest.is_none());
             let reference: Reference = match container.image.parse() {
                 Ok(reference) => reference,
@@ -156,8 +156,8 @@ impl Control {
         resolve_image(&container.image, response, held.into_iter().flatten().collect())
     }
 
-    /// Queries the registry from the originating manager. If that does not find the image, queries it from the other
-    /// managers, which may have credentials or a route that the first one lacks.
+    /// Queries the registry from the originating manager. If the image is not found, retries from the other managers,
+    /// which might have different credentials or network access.
     async fn answer(
         &self,
         origin_node: &str,

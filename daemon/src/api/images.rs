@@ -325,7 +325,7 @@ pub async fn load(
         .collect())
 }
 
-/// Removes a name, and the image if it has no other.
+/// Removes an image name, and deletes the image if that was its last name.
 pub async fn remove(
     host_services: &HostServices,
     name: String,

@@ -50,7 +50,7 @@ impl pb::join_server::Join for Join {
         }
         let node = match (request.secret.is_empty(), authenticated) {
             (false, _) => admit(&manager, request_id, &request, caller).await?,
-            // The certificate of a forwarded call is that of the manager that forwarded it.
+            // A forwarded call carries the forwarding manager's certificate, not the client's.
             (true, Some(_)) if is_forwarded => return Err(Status::failed_precondition(NOT_LEADER)),
             (true, Some(node)) => {
                 let state = manager.cluster().read_linearizable().await?;
@@ -108,8 +108,8 @@ async fn admit(
     state.node(id).cloned().ok_or_else(|| Status::internal("the node was removed right after it joined"))
 }
 
-/// The address at which other nodes reach the new one: its advertise address, or the request's source address if
-/// that is unspecified.
+/// The address at which other nodes reach the joining node: its advertise address, or the request's source address
+/// if the advertise address is unspecified.
 fn advertise_addr(value: &str, caller: Option<IpAddr>) -> Result<SocketAddr, Status> {
     let addr: SocketAddr = value
         .parse()

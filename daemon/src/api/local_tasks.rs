@@ -10,7 +10,7 @@ use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A copy of the state with the reports of this node that no leader has recorded yet.
+/// A copy of the state, updated with this node's task reports that no leader has recorded yet.
 pub(super) fn with_local_reports(state: Arc<State>, member: &Member) -> Arc<State> {
     let is_change = |report: &Report| state.task(report.task).is_some_and(|task| report.is_change(task));
     let changes: Vec<Change> = task_reports(member).filter(is_change).map(Change::Report).collect();
@@ -24,7 +24,7 @@ pub(super) fn with_local_reports(state: Arc<State>, member: &Member) -> Arc<Stat
     }
 }
 
-/// The running containers of this node, and the tasks that should run here and do not. The latter are unknown on a
+/// This node's running containers, and its assigned tasks that are not running. Assigned tasks are unknown on a
 /// worker that has not heard from a leader since its daemon started.
 pub(super) fn summarize_local_tasks(member: &Member) -> pb::LocalTasks {
     let containers = member.host_services().executor.list().into_iter();

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use tonic::Status;
 use tower::Layer as _;
 
-/// Stores this machine's credentials for the registries of these images in the cluster. Returns the registries for
-/// which there are any.
+/// Stores this machine's credentials for the registries of these images in the cluster. Returns the registries that
+/// had credentials.
 pub(super) async fn share_credentials(
     daemon: &Arc<Daemon>,
     images: &[String],
@@ -36,7 +36,7 @@ pub(super) async fn share_credentials(
 async fn store(daemon: &Arc<Daemon>, registry: &str, credentials: Vec<u8>) -> Result<(), Status> {
     let owner = daemon.clone();
     let control = ControlServer::new(Control::new(Arc::new(move || owner.member().ok())));
-    // These calls are forwarded to the leader like those of the CLI.
+    // Forward these calls to the leader, like CLI calls.
     let mut cluster = ControlClient::new(forward::layer(daemon.clone()).layer(control));
     let kind = pb::ContentKind::Credential.into();
     let added = cluster.add_payload(pb::AddPayloadRequest { bytes: credentials.into() }).await?;

@@ -38,7 +38,7 @@ pub struct LogSelection {
 }
 
 impl LogSelection {
-    /// The logs to read, and a note if others are omitted.
+    /// The logs to read, and a note for the client if logs on other nodes are omitted.
     fn sources(self, state: &State) -> (Vec<LogSource>, Option<pb::LogLine>) {
         let all = log_sources(state, self.target);
         let Some(worker) = self.worker else { return (all, None) };
@@ -71,7 +71,7 @@ struct LogSource {
 }
 
 impl LogSource {
-    /// A line of this task, without its text.
+    /// A log line with this task's metadata and no text.
     fn empty_line(&self) -> pb::LogLine {
         pb::LogLine {
             task_id: self.task.id.to_string(),
@@ -184,7 +184,7 @@ async fn follow_logs(
     }
 }
 
-/// Merges the streams by time: always sends the oldest of their next lines. Notes are sent at once.
+/// Merges the log streams in timestamp order. Notes for the client are sent immediately.
 async fn merge(mut streams: Vec<mpsc::Receiver<Result<pb::LogLine, Status>>>, sink: Sink<pb::LogLine>) {
     let mut heads: Vec<Option<Result<pb::LogLine, Status>>> = Vec::new();
     for stream in &mut streams {

@@ -1,5 +1,5 @@
-//! The handlers of the gRPC services: they parse, propose and respond, in that order. Access is checked before
-//! them (`rpc::access`), and rules are in `control::admission`, where they can be tested without a server.
+//! The gRPC handlers. Each parses the request, proposes a change and responds. Access is checked earlier, in
+//! `rpc::access`. Validation rules are in `control::admission`, where they can be tested without a server.
 
 mod backup;
 mod certificates;

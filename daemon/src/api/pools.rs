@@ -4,7 +4,7 @@ use rswarm_control::model::{Settings, Subnet};
 use rswarm_proto::v1 as pb;
 use tonic::Status;
 
-/// The settings with the pools and the prefix length that the request names.
+/// Applies the request's address pools and prefix length to the settings.
 pub(super) fn apply(
     mut settings: Settings,
     requested: Option<&pb::AddressPools>,

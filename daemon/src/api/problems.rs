@@ -1,5 +1,5 @@
-//! All problems that this node knows of: those in the replicated state, and those that only this node can
-//! see, such as its own certificate and panics in its daemon.
+//! Collects all problems known to this node: problems in the replicated state, and local problems such as an issue
+//! with the node's certificate or a daemon panic.
 
 use crate::clock;
 use crate::identity::ca;
@@ -11,8 +11,8 @@ use rswarm_control::problems::{self, Kind, Problem, Problems, Severity, Subject}
 use rswarm_control::time::Timestamp;
 use rswarm_proto::v1 as pb;
 
-/// All problems, worst first. `messages` describe this node's own membership, worst first; `leaderless` is the time
-/// at which it lost the leader.
+/// All problems, worst first. `messages` are this node's membership problems, worst first; `leaderless` is when the
+/// node lost the leader.
 pub(super) fn collect_problems(
     member: &Member,
     messages: &[String],

@@ -1,4 +1,4 @@
-//! Recovery from quorum loss: one manager continues alone, and those that come back rejoin it.
+//! Recovery from quorum loss: one manager continues alone, and the other managers rejoin it when they return.
 
 use super::local::{Local, READY_TIMEOUT, root_tokens};
 use crate::address_change;
@@ -63,8 +63,8 @@ impl Local {
 /// The delay before managers that did not respond are probed again.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Looks for the cluster at other addresses. A manager's log is discarded only if the manager that responds there is
-/// in a later cluster epoch.
+/// Looks for the cluster at new addresses. This manager's Raft log is discarded only if the responding manager is in
+/// a later cluster epoch.
 async fn rejoin_at(member: &Member, addrs: &[String]) -> Result<()> {
     if member.denial().is_some() {
         member.agent().set_manager_addresses(addrs)?;
@@ -89,8 +89,8 @@ async fn rejoin_at(member: &Member, addrs: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Probes these addresses for as long as it is polled, and points Raft at the managers found there. When most managers
-/// have changed addresses, there is no leader to announce the new ones.
+/// Probes these addresses until the future is dropped, and gives Raft the addresses of the managers found. This is
+/// needed when most managers have changed address, because then no leader can announce the new addresses.
 async fn probe_managers(member: &Member, addrs: &[String]) -> Result<Infallible> {
     let addrs = addrs.iter().map(|addr| parse_manager_addr(addr)).collect::<Result<Vec<_>>>()?;
     loop {

@@ -17,7 +17,7 @@ use rswarm_routes::{Middleware, Redirect, Request, Route};
 use std::collections::BTreeSet;
 use tonic::Status;
 
-/// Applies the parts of a request that are about HTTP.
+/// Applies the HTTP settings in a cluster update request.
 pub(super) fn apply(settings: &mut Settings, request: &pb::UpdateClusterRequest) -> Result<(), Status> {
     let invalid = |error: Invalid| Status::invalid_argument(error.to_string());
     settings.http_labels = request.http_labels.unwrap_or(settings.http_labels);

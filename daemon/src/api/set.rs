@@ -161,7 +161,7 @@ pub(super) fn apply_set_response(
 pub(super) fn list(state: &State, wanted: &[String]) -> Result<pb::ListSetsResponse, Status> {
     let mut all = objects_by_owner(state);
     for release in state.releases() {
-        // An owner whose last release was empty has no objects, but can still roll back to earlier releases.
+        // Include an owner whose last release was empty: it has no objects, but can still be rolled back.
         all.entry(release.set.owner.clone()).or_default();
     }
     if let Some(unknown) = wanted.iter().find(|owner| !all.contains_key(*owner)) {

@@ -19,7 +19,7 @@ pub(super) fn keep_existing_digests(state: &State, set: &mut DeclaredSet, resolv
     resolve != ResolveImage::Never
 }
 
-/// Takes the digests from an earlier spec for containers whose image still has the same name.
+/// Copies image digests from the previous spec for containers whose image name is unchanged.
 fn keep_digests(spec: &mut ServiceSpec, before: &ServiceSpec) {
     let task = Arc::make_mut(&mut spec.task);
     for (container, same) in task.containers.iter_mut().zip(&before.task.containers) {

@@ -203,7 +203,7 @@ fn manager_status(
         Some(_) => manager.cluster().state(),
         None => local_tasks::with_local_reports(manager.cluster().state(), member),
     };
-    // Full disks come first: if they have cost the quorum, freeing space is the fix.
+    // List full disks first: if they caused the quorum loss, freeing space is the fix.
     disk_problems(manager, &state, response);
     response.role = pb::Role::Manager.into();
     response.leader_id = leader_hint(&raft).map(|leader| leader.node).unwrap_or_default();
@@ -220,8 +220,8 @@ fn manager_status(
     let missing = |member_id: rswarm_raft::RaftId| -> Option<Duration> {
         let heard = manager.cluster().log().last_contact(member_id);
         let stale_for = heard.map_or(up, |at| Instant::now().saturating_duration_since(at));
-        // Followers exchange messages only while there is no leader. Before that, contact with the leader
-        // counts as contact with all of them.
+        // Followers talk to each other only during elections, so contact with the leader counts as contact
+        // with every manager.
         (member_id != raft.id && stale_for >= UNRESPONSIVE_AFTER).then(|| stale_for.min(leaderless))
     };
     response.managers = state
@@ -238,7 +238,7 @@ fn manager_status(
                 hostname: node.hostname.clone(),
                 addr: node.addr.clone(),
                 leader: id == response.leader_id,
-                // With a quorum, what the leader last recorded; otherwise what this node sees.
+                // With a quorum, use the reachability recorded by the leader; otherwise use this node's view.
                 reachable: if response.quorum { as_written } else { voter.is_some() && missing.is_none() },
                 voter: voter.is_some(),
                 missing_since_ms: missing.map_or(0, unix_millis_ago),

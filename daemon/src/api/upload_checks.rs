@@ -1,5 +1,5 @@
 //! Pre-commit checks for a request with uploads: a majority of the managers must have the files, and the files must not
-//! conflict with those written by containers.
+//! conflict with files written by containers.
 
 use crate::member::Member;
 use crate::uploads::{blocking, client, error_status, remote_error};
@@ -79,8 +79,8 @@ pub(super) async fn replicate_to_quorum(member: &Arc<Member>, state: &State, dig
     Ok(())
 }
 
-/// Queries the nodes that have the volume until one reports written files. When comparing a manifest, an unreachable
-/// node is skipped, because it repeats the check before it merges.
+/// Queries each node that has the volume until a node reports files written by containers. A manifest comparison
+/// skips unreachable nodes, because each node repeats the check before merging.
 pub(super) async fn compare(
     member: &Member,
     state: &State,

@@ -155,7 +155,7 @@ impl UploadTransfer for Uploads {
     }
 }
 
-/// Sends the manifest, or the requested blobs if they belong to it.
+/// Sends the upload's manifest, or the requested blobs if the manifest lists them.
 fn send(
     store: &Store,
     request: &pb::FetchUploadRequest,

@@ -62,7 +62,7 @@ pub async fn import(
     Ok(stream_from_channel(responses))
 }
 
-/// Copies what `target` does not have yet.
+/// Copies the files from `source` that are missing in `target`.
 fn copy(source: &Path, target: &Path, progress: &mut Progress) -> Result<()> {
     let unreadable = || format!("cannot read {}", source.display());
     let source = source.canonicalize().with_context(unreadable)?;

@@ -32,7 +32,7 @@ fn message(host_services: &HostServices, volume: Volume) -> pb::Volume {
     }
 }
 
-/// Creates a volume. Without a name it gets a random one.
+/// Creates a volume, with a random name if none is given.
 pub async fn create(host_services: &HostServices, request: pb::CreateVolumeRequest) -> Result<pb::Volume> {
     blocking(host_services, move |host_services| {
         let name = match request.name.is_empty() {
@@ -48,7 +48,7 @@ pub async fn create(host_services: &HostServices, request: pb::CreateVolumeReque
     .await
 }
 
-/// The named volumes, or all.
+/// Lists the named volumes, or all volumes if `names` is empty.
 pub async fn list(host_services: &HostServices, names: Vec<String>) -> Result<Vec<pb::Volume>> {
     blocking(host_services, move |host_services| {
         let volumes = match names.is_empty() {
@@ -70,7 +70,7 @@ pub async fn add_sizes(volumes: &mut [pb::Volume]) {
     }
 }
 
-/// Runs a function that walks a file tree. Only one runs at a time, however many clients ask.
+/// Runs a file tree walk. Walks are serialized across all clients.
 pub async fn walk_tree(walk: impl FnOnce() -> Option<u64> + Send + 'static) -> Option<u64> {
     static RUNNING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
     let permit = RUNNING.acquire().await.ok()?;

@@ -61,7 +61,8 @@ pub async fn stream_progress(
     }
 }
 
-/// The progress of a removed service. Only a wait for its `removal` continues while it still has tasks.
+/// The progress of a removed service. If the client is waiting for the `removal`, the stream continues until the
+/// service's tasks are gone.
 fn removal_progress(state: &State, service: ServiceId, removal: bool) -> pb::ServiceProgress {
     let is_over = !removal || convergence::is_removed(state, service);
     let stage = if is_over { Reported::Removed } else { Reported::Converging };

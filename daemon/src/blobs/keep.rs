@@ -1,6 +1,5 @@
-//! Replicates to each manager all images that services use or can be rolled back to, so that no image is lost with the
-//! only machine that had it. Images are copied one at a time in the background, mostly from nodes that already have
-//! them.
+//! Replicates the current and rollback images of all services to every manager, so that losing one machine loses no
+//! image. Images are copied one at a time in the background, mostly from other nodes.
 
 use crate::manager::Manager;
 use crate::registry_credentials;
@@ -26,7 +25,7 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The disk space that an image needs, as a multiple of its download size. It covers both the compressed and the
 /// unpacked layers.
 const DISK_SPACE_FACTOR: u64 = 4;
-/// The free disk space to leave: the disk size divided by this, or `FREE_BYTES` if that is less.
+/// The disk space to keep free is the disk size divided by this value, capped at `FREE_BYTES`.
 const FREE_SPACE_DIVISOR: u64 = 10;
 const FREE_BYTES: u64 = 2 << 30;
 
@@ -41,9 +40,9 @@ pub struct ImageReplicator {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct WantedImage {
     reference: Reference,
-    /// Services refer to this image by its tag.
+    /// Whether services refer to this image by its tag.
     has_name: bool,
-    /// A service uses the image now, so it may be pulled from the registry.
+    /// Whether a service currently uses the image, which permits pulling it from the registry.
     is_current: bool,
     platform: Platform,
 }
@@ -72,9 +71,9 @@ impl ImageReplicator {
     }
 
     async fn keep(&self) {
-        // Images that could not be copied, with the time of the next attempt and the backoff after it.
+        // Images that could not be copied, with each image's next retry time and backoff.
         let mut failed: BTreeMap<Reference, (Instant, Duration)> = BTreeMap::new();
-        // The services for which all images were present: tasks change much more often than services do.
+        // The services version at which all images were last present. Avoids rechecking when only tasks change.
         let mut complete = None;
         loop {
             let Some(view) = (self.manager)().map(|manager| manager.cluster().view().clone()) else {
@@ -155,7 +154,7 @@ impl ImageReplicator {
                 too_large.notify_one();
             }
         };
-        // The tag stays with the image that services use now.
+        // The tag must keep pointing to the image that services currently use.
         let digest = wanted.reference.digest().cloned();
         let reference = match digest {
             Some(digest) if !wanted.has_name => wanted.reference.with_digest_only(digest),

@@ -43,7 +43,7 @@ pub struct PeerNodes {
 }
 
 impl PeerNodes {
-    /// The nodes that `me` reaches with this dialer.
+    /// Creates a blob source for node `me`, which reaches its peers through this dialer.
     pub fn new(
         me: NodeId,
         dialer: Arc<Dialer>,
@@ -56,7 +56,7 @@ impl PeerNodes {
         self.dialer.channel(node, addr, Purpose::Blobs).ok().map(BlobsClient::new)
     }
 
-    /// Queries these nodes for the blob, and returns those that have it.
+    /// Queries these nodes for the blob, and returns the nodes that have it.
     async fn find_holders(&self, digest: &Digest, sources: Vec<pb::BlobPlace>) -> Vec<(String, String)> {
         let requested = sources.into_iter().map(|source| async move {
             let mut client = self.client(&source.node, &source.addr)?;
@@ -103,7 +103,7 @@ impl PeerNodes {
         Ok(DownloadPermit::new(sources, (requests, responses), coming, |(requests, mut responses)| {
             crate::background::spawn(async move {
                 let _ = requests.send(pb::BlobTurn { what: Some(What::Fetched(true)) }).await;
-                // If the call were dropped now, the last message might be lost.
+                // Wait for the response, because dropping the call now could lose the last message.
                 let _ = tokio::time::timeout(RESPONSE_TIMEOUT, responses.message()).await;
             });
         }))

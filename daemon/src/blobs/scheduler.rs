@@ -1,5 +1,5 @@
-//! Schedules blob downloads: one node fetches a blob first, and then several more for each node that has it. They are
-//! told which nodes to copy from, so a blob is pulled from its registry only once and no node is overloaded.
+//! Schedules blob downloads. One node fetches a blob first; each node that has the blob then serves several more.
+//! As a result, a blob is pulled from its registry only once and no node is overloaded.
 
 use rswarm_containers::image::Digest;
 use rswarm_control::ids::NodeId;
@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
-/// How many nodes may fetch a blob at the same time for each node that has it.
+/// The maximum number of concurrent downloads of a blob per node that has the blob.
 const DOWNLOADS_PER_HOLDER: usize = 4;
 /// The maximum number of holders tracked per blob, and suggested to a fetching node.
 const HOLDERS_MAX: usize = 64;
 const SUGGESTED_MAX: usize = 3;
-/// The maximum number of blobs tracked, and of nodes waiting for one.
+/// The maximum number of blobs tracked, and of nodes waiting for a single blob.
 const BLOBS_MAX: usize = 4096;
 const WAITING_MAX: usize = 4096;
 
@@ -24,7 +24,7 @@ pub struct DownloadScheduler {
 
 #[derive(Default)]
 struct BlobDownloads {
-    /// The nodes that have the blob; the next one to ask comes first.
+    /// The nodes that have the blob, in the order in which to try them.
     holders: VecDeque<NodeId>,
     /// The number of nodes that are fetching the blob.
     active_downloads: usize,
@@ -67,7 +67,7 @@ impl DownloadScheduler {
         let mut blobs = self.lock();
         if blobs.len() >= BLOBS_MAX && !blobs.contains_key(digest) {
             let idle = |blob: &BlobDownloads| blob.active_downloads == 0 && blob.waiting.is_empty();
-            // The blob's holders are forgotten, and can be found again by asking the nodes.
+            // Evict an idle blob's entry. Its holders can be rediscovered by querying the nodes.
             let idle = blobs.iter().find(|(_, blob)| idle(blob)).map(|(digest, _)| digest.clone());
             blobs.remove(&idle.ok_or(TooManyDownloads)?);
         }
@@ -83,8 +83,8 @@ impl DownloadScheduler {
         Ok(turn)
     }
 
-    /// Grants permits to the nodes that may fetch now. Returns the permits of nodes that have stopped waiting, so that
-    /// the caller can drop them after releasing the lock.
+    /// Grants permits to the nodes that can start fetching now. Returns the permits of nodes that stopped waiting,
+    /// so that the caller can drop them after releasing the lock.
     fn grant_permits(self: &Arc<Self>, digest: &Digest, blob: &mut BlobDownloads) -> Vec<DownloadPermit> {
         let mut undelivered = Vec::new();
         let mut at = 0;
@@ -94,7 +94,7 @@ impl DownloadScheduler {
                 |holder: &&NodeId| **holder != waiting.node && !waiting.excluded_nodes.contains(*holder);
             let holders: Vec<NodeId> =
                 blob.holders.iter().filter(useful).take(SUGGESTED_MAX).copied().collect();
-            // A node that none of the holders could serve does not wait for them.
+            // If every holder has already failed for this node, do not make the node wait for a holder.
             let in_vain = holders.is_empty() && !blob.holders.is_empty();
             if !in_vain && blob.active_downloads >= (DOWNLOADS_PER_HOLDER * blob.holders.len()).max(1) {
                 at += 1;

@@ -30,8 +30,7 @@ const QUEUE_CAPACITY: usize = 4;
 /// keepalive.
 const BATCH_WINDOW: Duration = Duration::from_millis(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
-/// The maximum number of digests per call, of excluded nodes, and of nodes to suggest when none is known to have the
-/// blob.
+/// Limits on digests per call, on excluded nodes, and on the nodes suggested for a blob with no known holder.
 const DIGESTS_MAX: usize = 1024;
 const EXCEPT_MAX: usize = 1024;
 const CANDIDATES_MAX: usize = 64;
@@ -235,7 +234,7 @@ async fn wait_for_more(so_far: &mut watch::Receiver<BlobProgress>, sent: u64) ->
     }
 }
 
-/// The nodes to ask for a blob: those known to have it, or otherwise some that may.
+/// The nodes to ask for a blob: its known holders, or else a sample of other nodes.
 fn blob_sources(
     state: &State,
     turn: &DownloadPermit,

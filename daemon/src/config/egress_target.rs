@@ -32,7 +32,7 @@ impl FromStr for EgressTarget {
 }
 
 impl EgressTarget {
-    /// The target in a request, or this one if the request has none.
+    /// The `requested` target, or `self` if none is requested.
     pub fn or_requested(&self, requested: &str) -> Result<Self> {
         if requested.is_empty() { Ok(self.clone()) } else { requested.parse() }
     }

@@ -1,5 +1,5 @@
-//! The keys of `rswarm.toml`. Each is declared with its description and default, from which `rswarm reference` generates
-//! the manual.
+//! The keys of `rswarm.toml`. Each is declared with its description and default, from which `rswarm reference`
+//! generates the manual.
 
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -78,18 +78,18 @@ table! {
         /// Absolute path of an OCI runtime that creates the containers: runc 1.1, crun 1.0, youki 0.3 or later. Some
         /// container options need the built-in runtime. The daemon does not start if the runtime is unusable.
         runtime: Option<PathBuf> = "the built-in runtime",
-        /// Directories of Container Device Interface (CDI) files, which describe devices such as GPUs. A later directory
-        /// overrides an earlier one.
+        /// Directories of Container Device Interface (CDI) files, which describe devices such as GPUs. A later
+        /// directory overrides an earlier one.
         cdi_spec_dirs: Option<Vec<PathBuf>> = r#"`["/etc/cdi", "/var/run/cdi"]`"#,
         /// Disk usage, in percent, at which the node removes unused images. 100 turns this off.
         image_gc_threshold: Option<u8> = "85 percent",
         /// Disk usage, in percent, at which the node gets no new tasks. 100 turns this off.
         disk_pressure_threshold: Option<u8> = "95 percent, unless 5 GiB are still free",
-        /// Target of the probe that checks outbound connections from containers: `HOST:PORT`, or `none` to send nothing.
-        /// `RSWARM_EGRESS_TARGET` overrides it.
+        /// Target of the probe that checks outbound connections from containers: `HOST:PORT`, or `none` to send
+        /// nothing. `RSWARM_EGRESS_TARGET` overrides it.
         egress_target: Option<String> = "the host's DNS server, or else another node",
-        /// Registries that are reached over plain HTTP, by host or CIDR block: `["old.lan:5000", "10.0.0.0/8"]`. Unlike in
-        /// Docker, this does not allow unverified TLS; set the registry's `ca` for that.
+        /// Registries that are reached over plain HTTP, by host or CIDR block: `["old.lan:5000", "10.0.0.0/8"]`. Unlike
+        /// in Docker, this does not allow unverified TLS; set the registry's `ca` for that.
         #[serde(default)]
         insecure_registries: Vec<String> = "`[]`",
         /// Settings of individual registries, each in a table such as `[registry."docker.io"]`.

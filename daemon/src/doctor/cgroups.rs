@@ -11,7 +11,7 @@ const CHECK_NAME: &str = "cgroups";
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
 
-/// Without a daemon's executor, only the root of the hierarchy is checked.
+/// Checks the cgroup controllers. Without an `executor`, only the root cgroup is checked.
 pub(super) fn check(executor: Option<&Executor>) -> Check {
     match executor.map_or_else(
         || missing_controllers_condition(&missing_controllers_at(Path::new(CGROUP_MOUNT))),

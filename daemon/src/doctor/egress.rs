@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const CHECK_NAME: &str = "egress";
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The second file lists the upstream servers when the first only points to the systemd-resolved stub.
+/// DNS configuration files. The second lists the upstream servers when the first points to the systemd-resolved stub.
 const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 
 /// The result of a probe.
@@ -60,7 +60,7 @@ pub(crate) async fn probe(target: &EgressTarget, peers: &[SocketAddr]) -> ProbeR
     }
 }
 
-/// A target that a user has chosen is expected to be reachable from the host.
+/// Probes an address. `is_chosen` means that the user configured it, so it is expected to be reachable from the host.
 async fn probe_address(addr: SocketAddr, is_chosen: bool) -> ProbeResult {
     // Spawned, so that the probe removes its network even if the caller is canceled.
     let Ok(result) = crate::background::spawn(host::probe_egress(addr, TIMEOUT)).await else {

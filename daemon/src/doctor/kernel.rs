@@ -25,7 +25,7 @@ pub(super) async fn run_checks() -> Vec<Check> {
     missing.into_iter().map(check).collect()
 }
 
-/// The missing features, and for each whether a node cannot work without it.
+/// The missing kernel features, each with a flag that is `true` if the feature is required.
 pub(crate) async fn missing_features() -> Vec<(NodeCondition, bool)> {
     let condition = |message, fix| NodeCondition::new(Kind::Kernel, message, fix);
     match host::missing_features().await {

@@ -37,7 +37,7 @@ pub(crate) struct NodeFacts {
     /// The addresses of the other managers.
     pub managers: Vec<SocketAddr>,
     pub gateway: PortStatus,
-    /// The networks that the node knows: on a worker, those of its tasks.
+    /// The networks known to the node. A worker knows only its own tasks' networks.
     pub networks: Vec<Arc<Network>>,
     /// The problems that the node has found by itself.
     pub conditions: Vec<NodeCondition>,
@@ -132,10 +132,10 @@ async fn pre_join_checks(listen: SocketAddr, target: &EgressTarget, peers: &[Soc
     checks
 }
 
-/// The node's conditions that no check has found itself, such as those of the overlay.
+/// The node's conditions that no check covers, such as overlay conditions.
 fn unchecked_conditions(member: &NodeFacts, found: &[Check]) -> Vec<Check> {
     let is_new = |condition: &&NodeCondition| {
-        // Conditions of these kinds may be a few seconds old, and have just been rechecked.
+        // Skip the kinds that were just rechecked: the stored conditions can be a few seconds old.
         let is_checked = matches!(condition.kind(), Kind::Disk | Kind::Cgroup | Kind::Kernel | Kind::Clock);
         !is_checked && found.iter().all(|check| check.message != condition.message)
     };

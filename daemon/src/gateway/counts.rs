@@ -1,5 +1,4 @@
-//! Request metrics of this node's gateway. It serves them on a separate socket, so that queries never wait behind a
-//! table update.
+//! Request metrics of this node's gateway, served on a separate socket so that queries never wait for a table update.
 
 use super::{frames, socket_directory};
 use rswarm_gateway::{Gateway, LATENCIES_MS, RequestCounts};
@@ -45,7 +44,7 @@ pub(super) async fn serve(gateway: Arc<Gateway>, listener: UnixListener) {
     }
 }
 
-/// The counts of the gateway with its sockets in this run directory. Without a gateway there are none.
+/// Reads the request counts from the gateway in this run directory. Returns empty counts if no gateway is running.
 pub async fn read_counts(run_dir: &Path) -> pb::HttpCounts {
     let query = async {
         let mut stream = UnixStream::connect(socket_directory(run_dir).join(SOCKET)).await?;

@@ -18,7 +18,7 @@ pub async fn send(stream: &mut UnixStream, message: &impl Serialize) -> Result<(
     Ok(())
 }
 
-/// The next message; `None` for an empty one.
+/// Receives the next message. Returns `None` for an empty message.
 pub async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> Result<Option<T>> {
     let length = stream.read_u32().await? as usize;
     ensure!(length <= BYTES_MAX, "a message of {length} bytes is too long");

@@ -1,5 +1,5 @@
-//! This node's gateway: a separate process that serves HTTP. The daemon opens its ports, sends it the routing table,
-//! and opens its connections to tasks.
+//! This node's gateway: a separate process that serves HTTP. The daemon opens the listening ports for the gateway,
+//! sends it the routing table, and connects to tasks on its behalf.
 //!
 //! The gateway outlives the daemon. The next daemon finds it by its socket, and replaces it if its version differs. The
 //! listeners are handed over, so no connection is refused.
@@ -118,12 +118,12 @@ impl GatewayReconciler {
         }
     }
 
-    /// The ports that the gateway needs, and those that another process is using.
+    /// Watches which ports the gateway needs, and which of them another process is using.
     pub fn port_status(&self) -> watch::Receiver<PortStatus> {
         self.port_status.subscribe()
     }
 
-    /// Sends each change to the gateway and serves its connections to tasks, until `stop`. The gateway keeps running.
+    /// Sends each change to the gateway and connects it to tasks until `stop` is canceled. The gateway keeps running.
     pub async fn run(self, overlay: Overlay, inputs: TableInputs, stop: CancellationToken) {
         // The unprivileged gateway can access only this directory.
         let readable = std::fs::Permissions::from_mode(0o755);
@@ -142,7 +142,7 @@ impl GatewayReconciler {
         let mut unreachable = unreachable::UnreachableNodes::default();
         self.running = self.find().await;
         let (mut first, mut files) = (inputs.assignment.clone(), route_files::FileCache::default());
-        // A running gateway has certificates, which this daemon does not know before its first assignment.
+        // Wait for the first assignment before updating a running gateway, or it would lose its certificates.
         let mut is_assigned = self.running.is_some() && first.changed().await.is_ok();
         loop {
             let wanted = inputs.table.routes.borrow_and_update().clone();
@@ -214,7 +214,7 @@ impl GatewayReconciler {
             running.hello == Hello::new(&open) && is_wanted && new.is_empty()
         };
         if !self.running.as_ref().is_some_and(is_current) || wanted.ports.is_empty() {
-            // Requests queued in the old gateway need the current tasks. Another version may not understand the table.
+            // The old gateway's queued requests need the current tasks, but another version might reject the table.
             if let Some(former) = &mut self.running
                 && former.send_table(&table).await.is_err()
             {
@@ -271,7 +271,7 @@ impl GatewayReconciler {
         let names = names.collect::<Vec<_>>().join("\n");
         let sockets: Vec<BorrowedFd<'_>> =
             ports.values().rev().map(|port| port.as_fd()).chain([control.as_fd()]).collect();
-        // The message stays in the receiving end, which becomes the process's standard input.
+        // The message waits in the socket's receiving end, which becomes the gateway's standard input.
         let (sender, input) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         handover::send(sender.as_fd(), names.as_bytes(), &sockets)?;

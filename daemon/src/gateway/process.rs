@@ -43,9 +43,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
 pub struct Hello {
     /// Identifies the binary: its version, and the file that it was started from, since builds may share a version.
     pub program: String,
-    /// The ports on which it listens for IPv4.
+    /// The ports on which the gateway listens for IPv4.
     pub ports: BTreeSet<u16>,
-    /// The ports on which it listens for IPv6.
+    /// The ports on which the gateway listens for IPv6.
     #[serde(default)]
     pub ipv6_ports: BTreeSet<u16>,
 }
@@ -110,8 +110,8 @@ fn run(directory: &Path, group: &str) -> Result<()> {
     runtime.block_on(serve(sockets, counts))
 }
 
-/// The user that gateways run as. `None` without root, where there are no privileges to drop, and in a user namespace
-/// that does not map this user, where root has no privileges on the host.
+/// The UID that gateways run as. `None` if there are no privileges to drop: the process is not root, or is root only
+/// in a user namespace that does not map this UID.
 pub fn gateway_uid() -> Option<u32> {
     let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     (rustix::process::geteuid().is_root() && is_mapped(&map, GATEWAY_UID)).then_some(GATEWAY_UID)
@@ -126,8 +126,8 @@ fn is_mapped(map: &str, user: u32) -> bool {
     })
 }
 
-/// Resets the OOM score inherited from the daemon, which the kernel kills last, because clients control how much memory
-/// a gateway needs. Also disables core dumps, which would contain private keys.
+/// Resets the protective OOM score inherited from the daemon, because clients control how much memory a gateway uses.
+/// Also disables core dumps, which would contain private keys.
 fn reset_oom_and_core_limits() {
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "0") {
         tracing::debug!(%error, "cannot reset the gateway's OOM score adjustment");
@@ -214,7 +214,7 @@ async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::Unix
     Ok(())
 }
 
-/// Applies a daemon's tables until it asks for the listeners back. `configured` is canceled on the first table.
+/// Applies tables from the daemon until the daemon reclaims the listeners. Cancels `configured` on the first table.
 async fn apply_tables(
     gateway: &Arc<Gateway>,
     stream: &mut UnixStream,

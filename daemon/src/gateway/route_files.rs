@@ -1,5 +1,5 @@
-//! Puts the passwords and maintenance pages of routes into the gateway's table. They arrive with the assignment, so that
-//! they are never written to the node's disk with its table.
+//! Adds the passwords and maintenance pages of routes to the gateway's table. They arrive with the assignment rather
+//! than the overlay table, because that table is cached on the node's disk.
 
 use rswarm_control::assignment::RouteFiles;
 use rswarm_control::ids::PayloadId;
@@ -7,7 +7,7 @@ use rswarm_gateway::table::Service;
 use rswarm_routes::{Middleware, htpasswd};
 use std::collections::BTreeMap;
 
-/// The last known text of each file. An assignment may drop a file before the table drops its route.
+/// The last known content of each file, kept because the assignment can drop a file before the table drops its route.
 #[derive(Default)]
 pub(super) struct FileCache {
     passwords: BTreeMap<String, String>,

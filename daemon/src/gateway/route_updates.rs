@@ -1,7 +1,7 @@
 //! The channel that carries routes from the agent to the gateway reconciler, and acknowledgments back.
 //!
-//! The leader stops a task once all nodes have confirmed a table without it. So a node confirms a table only when its
-//! gateway sends no more requests to that task.
+//! The leader stops a task once all nodes have acknowledged a table that omits the task. A node therefore acknowledges
+//! a table only after its gateway has stopped sending requests to that task.
 
 use super::Routes;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ impl RouteSender {
         self.applied.borrow().has_challenges_of(&self.routes.borrow())
     }
 
-    /// Returns when the gateway has those challenge responses.
+    /// Resolves when the gateway has the ACME challenge responses of the latest routes.
     pub fn wait_for_challenges(&self) -> impl Future<Output = ()> + use<> {
         let (latest, mut followed) = (self.routes.borrow().clone(), self.applied.clone());
         async move {

@@ -18,7 +18,7 @@ use std::net::Ipv4Addr;
 pub struct Routes {
     /// The services.
     pub services: Vec<Service>,
-    /// The gateway's ports. A service that publishes one of them takes precedence.
+    /// The gateway's ports. If a service publishes the same port, the service takes precedence.
     pub ports: BTreeSet<u16>,
     /// The responses to pending ACME challenges.
     pub challenge_responses: Vec<ChallengeResponse>,
@@ -66,7 +66,7 @@ impl Routes {
             .collect()
     }
 
-    /// These routes without the tasks on `unreachable` nodes, except in services that have no others.
+    /// Returns these routes without the tasks on `unreachable` nodes, unless that would leave a service with no tasks.
     pub(super) fn without_nodes(&self, unreachable: &BTreeSet<overlay::NodeId>) -> Self {
         let mut routes = self.clone();
         let node_of = |(task, _): &(Task, u64)| Some(overlay::NodeId::new(self.nodes.get(task)?.to_string()));

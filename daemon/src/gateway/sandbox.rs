@@ -1,5 +1,5 @@
-//! Sandboxes the gateway process. Clients control how much memory it needs, and it may be compromised. Even then it
-//! cannot open files, execute binaries, or connect to anything but its daemon.
+//! Sandboxes the gateway process, which untrusted clients could compromise or make use excessive memory. Even a
+//! compromised gateway cannot open files, execute binaries, or connect to anything but the daemon.
 
 use crate::machine_load;
 use anyhow::{Context as _, Result};
@@ -17,12 +17,12 @@ use std::time::Duration;
 
 /// The thread limit for all gateways of a node.
 const THREADS_MAX: u64 = 4_096;
-/// Gateways may use the machine's memory divided by this number.
+/// The gateways' memory limit is the machine's memory divided by this number.
 const MEMORY_DIVISOR: u64 = 2;
 /// How long a cgroup may stay busy after its processes were killed.
 const CGROUP_REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// System calls that are allowed with any arguments: those on open sockets, and those of threads and memory.
+/// System calls that are allowed with any arguments: I/O on open sockets, threading, and memory management.
 const ALLOWED_SYSCALLS: &str = "accept4 brk clock_getres clock_gettime clock_nanosleep close connect dup epoll_create1 epoll_ctl \
     epoll_pwait epoll_pwait2 epoll_wait eventfd2 exit exit_group fcntl fstat futex getcpu getpeername getpid getrandom \
     getrusage getsockname getsockopt gettid gettimeofday lseek madvise membarrier mremap munmap nanosleep poll ppoll read \
@@ -85,7 +85,7 @@ pub(super) fn forbid_connect(socket: BorrowedFd<'_>) {
     }
 }
 
-/// Applies the gateway's seccomp filter to the whole process, or only to this thread and those that it starts.
+/// Applies the gateway's seccomp filter to the whole process, or only to this thread and the threads it spawns.
 pub(super) fn apply_seccomp(all_threads: bool) -> Result<()> {
     let filter = seccomp_filter(&seccomp_policy().to_string()).map_err(anyhow::Error::msg)?;
     call_filter::load(&filter, all_threads).context("the kernel rejected the seccomp filter")
@@ -103,7 +103,7 @@ fn seccomp_policy() -> Value {
             allow(ALLOWED_SYSCALLS, json!([])),
             allow("mmap mprotect", argument_lacks_bits(2, PROT_EXEC)),
             allow("clone", argument_lacks_bits(0, CLONE_NAMESPACES)),
-            // Its flags are in memory, where seccomp cannot read them. On ENOSYS, libc falls back to `clone`.
+            // Seccomp cannot read the flags of `clone3`, which are in memory. On ENOSYS, libc falls back to `clone`.
             { "names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS },
             allow("socket", argument_equals(0, AF_UNIX)),
             allow("ioctl", argument_equals(1, FIONBIO)),

@@ -1,5 +1,5 @@
-//! The gateway's connections to tasks. It has no access to the cluster's networks, so it requests a stream to a task
-//! here. It also gets spare sockets in those networks, so that it can connect while the daemon is down.
+//! Connects the gateway to tasks. The gateway has no access to the cluster's networks, so it requests each connection
+//! from the daemon. It also gets spare sockets in those networks, so that it can connect while the daemon is down.
 
 use super::process::{TASKS_SOCKET, gateway_uid};
 use super::sandbox::forbid_connect;

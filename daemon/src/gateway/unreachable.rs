@@ -1,5 +1,5 @@
-//! The nodes that this node cannot reach, although the leader may. The gateway does not use their tasks while a service
-//! has others.
+//! Tracks the nodes that this node cannot reach, even if the leader can. The gateway avoids tasks on these nodes as
+//! long as the service has other tasks.
 
 use rswarm_netoverlay::Overlay;
 use rswarm_netoverlay::table::NodeId;
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 /// sessions.
 const SUSPECT_FOR: Duration = Duration::from_secs(2);
 
-/// The nodes that the overlay suspects, each with the time at which it counts as unreachable.
+/// The nodes that the overlay suspects are down, each with the time at which it will count as unreachable.
 #[derive(Default)]
 pub(super) struct UnreachableNodes(BTreeMap<NodeId, Instant>);
 

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 /// How often to retry ports that another process is using.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns when the gateway at the other end of this stream has exited. It never sends unsolicited data.
+/// Resolves when the gateway on this stream exits. A gateway never sends unsolicited data, so a read means EOF.
 pub(super) async fn wait_for_exit(gateway: Option<&UnixStream>) {
     let Some(gateway) = gateway else { return std::future::pending().await };
     while gateway.readable().await.is_ok() {

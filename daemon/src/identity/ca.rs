@@ -31,8 +31,8 @@ impl RootCa {
         Self::with_common_name("rswarm root", cluster, now)
     }
 
-    /// Generates the next root CA, and a copy of it cross-signed by this root. Nodes that know only this root trust the
-    /// next one's certificates through that copy.
+    /// Generates the next root CA and a cross-signed certificate for it. The cross-signed certificate lets nodes that
+    /// know only the current root trust certificates issued by the next root.
     pub fn next(&self, cluster: &str, now: SystemTime) -> Result<(Self, String)> {
         // The name distinguishes this root from earlier ones.
         let number = u32::from_le_bytes(rswarm_proto::secret::random_bytes());
@@ -51,7 +51,7 @@ impl RootCa {
         Ok(Self { cert_pem: cert.pem(), key_pem: key.serialize_pem() })
     }
 
-    /// Signs a certificate request. Only its public key is used; the certificate's names are those of `node`.
+    /// Signs a CSR. Only the CSR's public key is used; the subject names are derived from `node`.
     pub fn sign(
         &self,
         csr_pem: &str,

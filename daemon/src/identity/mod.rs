@@ -47,13 +47,12 @@ pub struct Identity {
     /// Other trusted roots, during a rotation of the root certificate (PEM).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also_trusted: Vec<String>,
-    /// The cross-signed certificate that links the node's to `ca_pem`, if `ca_pem` is not the issuer (PEM).
+    /// The cross-signed certificate (PEM) that chains the node's certificate to `ca_pem`, if another root issued it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cross_pem: Option<String>,
     /// The "ip:port" at which other nodes reach this one.
     pub advertise_addr: String,
-    /// Whether `advertise_addr` is, or was, an address of this machine itself, and not one that is forwarded
-    /// to it.
+    /// Whether `advertise_addr` is or was a local address of this machine, rather than a NAT or forwarded address.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub advertises_own: bool,
     /// The "ip:port" on which this node listens.

@@ -89,8 +89,8 @@ impl ResolvesClientCert for Credentials {
     }
 }
 
-/// A certificate with its key and its whole chain. The root is included, so that a joining node can compare
-/// it with its token.
+/// A certificate with its key and full chain. The chain includes the root, so that a joining node can check the root
+/// against the digest in its join token.
 fn certified(cert_pem: &str, key_pem: &str, above: &[&str]) -> Result<Arc<CertifiedKey>> {
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
         .map_err(|error| anyhow!("the node's key cannot be read: {error}"))?;
@@ -106,8 +106,8 @@ pub fn mutual_tls_server(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<A
     server_config(credentials, false, ExpiryPolicy::Rejected, alpn)
 }
 
-/// The configuration for the control port. Clients without a certificate may connect, but only to join; those
-/// with an expired one, only to renew it and for Raft ([`crate::rpc::access`]).
+/// The TLS configuration for the control port. A client without a certificate can only join. A client with an expired
+/// certificate can only renew it and use Raft ([`crate::rpc::access`]).
 pub fn control_server(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ServerConfig>> {
     server_config(credentials, true, ExpiryPolicy::Ignored, alpn)
 }
@@ -134,8 +134,7 @@ pub fn client(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ClientCo
     client_config(credentials, ExpiryPolicy::Rejected, alpn)
 }
 
-/// A configuration for connecting to a manager whose certificate may have expired: to renew a certificate,
-/// and for Raft.
+/// The TLS configuration for certificate renewal and Raft connections, which accepts a manager's expired certificate.
 pub fn client_of_managers(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
     client_config(credentials, ExpiryPolicy::Ignored, alpn)
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub enum ExpiryPolicy {
     /// They are rejected.
     Rejected,
-    /// They still prove the identity of a node. The listener must restrict what such a node may do.
+    /// An expired certificate still identifies a node. The listener must restrict that node's permissions.
     Ignored,
 }
 
@@ -74,7 +74,7 @@ impl TrustStore {
         Arc::new(ClientVerifier { trust: self.clone(), allows_anonymous, expiry })
     }
 
-    /// A verifier for nodes to which this one connects.
+    /// A verifier for the server certificates of other nodes.
     pub fn server_verifier(self: &Arc<Self>, expiry: ExpiryPolicy) -> Arc<dyn ServerCertVerifier> {
         Arc::new(ServerVerifier { trust: self.clone(), expiry })
     }

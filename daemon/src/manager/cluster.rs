@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tonic::Status;
 
-/// How often a request is retried after a concurrent change of the state.
+/// How many times a request is retried after a concurrent state change.
 const RETRIES_MAX: usize = 16;
 /// The number of lock stripes for requests about a single object. Two objects rarely share a lock.
 const OBJECT_LOCKS: usize = 64;
@@ -45,7 +45,7 @@ impl StateView {
         self.state.load_full()
     }
 
-    /// Changes with each applied batch; its value is the index of the last applied entry.
+    /// Watches the index of the last applied entry, which changes after each applied batch.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.index.clone()
     }
@@ -53,7 +53,7 @@ impl StateView {
     /// Waits until an entry has been applied here.
     pub async fn wait_for_index(&self, index: u64) {
         let mut watch = self.index.clone();
-        // An error means that the state machine has stopped, and with it all callers.
+        // An error means that the state machine has stopped, so all callers are stopping too.
         let _ = watch.wait_for(|applied| *applied >= index).await;
     }
 }
@@ -152,8 +152,8 @@ impl Cluster {
         Self { log, view, id_allocation_lock: Arc::default(), object_locks }
     }
 
-    /// Acquires the lock for creating objects. Their IDs are sequential, so only one of several requests evaluated
-    /// against the same state could be applied. The lock is granted in FIFO order.
+    /// Acquires the FIFO lock for creating objects. Object IDs are sequential, so concurrent requests would pick the
+    /// same ID and all but one would conflict.
     pub async fn lock_id_allocation(&self) -> MutexGuard<'_, ()> {
         self.id_allocation_lock.lock().await
     }
@@ -193,8 +193,8 @@ impl Cluster {
         Ok(self.state())
     }
 
-    /// Executes a request. It is evaluated against the latest state, and again if the state has changed
-    /// meanwhile. Returns the response and the index of the entry, which has been applied here.
+    /// Executes a request against the latest state, and retries if the state changes concurrently. Returns the response
+    /// and the log index of the entry, which has been applied locally.
     pub async fn admit(&self, request: &Request) -> Result<(RequestResult, u64), WriteError> {
         self.admit_once(None, request).await
     }
@@ -250,7 +250,7 @@ impl Cluster {
     /// Proposes changes without admission checks. Returns `None` if they are stale, and otherwise the index of the
     /// entry, which has been applied locally.
     ///
-    /// The future is boxed, so that openraft's future is not inlined into that of every write call.
+    /// The future is boxed, so that openraft's future is not inlined into every caller.
     pub fn commit(
         &self,
         changes: Vec<Change>,

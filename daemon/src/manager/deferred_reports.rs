@@ -1,11 +1,11 @@
-//! During an upgrade, the log cannot store all fields of a report. Nodes do not repeat reports, so the leader retains
-//! them until the cluster's feature level has been raised. A new leader receives all reports again.
+//! During an upgrade, the Raft log cannot yet store a report's newer fields. Nodes do not resend reports, so the leader
+//! keeps each report until the cluster's feature level is raised. A new leader receives all reports again.
 
 use rswarm_control::ids::TaskId;
 use rswarm_control::state::Report;
 use std::collections::BTreeMap;
 
-/// The latest report of each task, if it was recorded only in part.
+/// The latest report of each task whose report was only partially recorded.
 #[derive(Default)]
 pub(super) struct DeferredReports(BTreeMap<TaskId, Report>);
 
@@ -24,7 +24,7 @@ impl DeferredReports {
         reduced
     }
 
-    /// Takes the reports that can now be recorded whole, and forgets those of tasks that no longer exist.
+    /// Takes the reports that can now be recorded in full, and drops the reports of deleted tasks.
     pub(super) fn release(&mut self, level: u32, exists: impl Fn(TaskId) -> bool) -> Vec<Report> {
         self.0.retain(|task, _| exists(*task));
         let whole = self.0.extract_if(.., |_, report| report.clone().downgrade_to_level(level) == *report);

@@ -7,28 +7,28 @@ use tokio::time::Instant;
 
 /// The maximum bytes per second sent to all sessions combined.
 const BYTES_PER_SECOND: u64 = 100_000_000;
-/// The fixed cost of a message, in bytes. It corresponds to one millisecond: half for the message and the node's
-/// response, and half reserved for other work.
+/// The fixed cost of a message, expressed in bytes. It equals one millisecond of the send budget: half for the message
+/// and the node's response, and half reserved for other work.
 const MESSAGE_OVERHEAD_BYTES: u64 = 100_000;
 /// The maximum delay of a delta.
 const DELAY_MAX: Duration = Duration::from_millis(1500);
-/// The maximum delay of an urgent delta: one that a session is waiting for, or that stops connections to a task.
+/// The maximum delay of an urgent delta. A delta is urgent if a session waits for it or it stops traffic to a task.
 const URGENT_DELAY_MAX: Duration = Duration::from_millis(50);
-/// The delay between deltas that only a few nodes get immediately.
+/// The delay between targeted deltas, which are sent immediately to only a few nodes.
 const TARGETED_DELAY: Duration = Duration::from_millis(20);
-/// How long a non-urgent delta waits at most for nodes to apply the previous one.
+/// The longest that a non-urgent delta waits for nodes to apply the previous delta.
 const ACK_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How many nodes may lag behind without delaying the next delta. Clusters up to this size never wait.
 const LAGGING_NODES_ALLOWED: usize = 16;
-/// The same allowance as a fraction: the number of nodes divided by this. The larger of the two applies.
+/// The node count divided by this value is also allowed to lag, if that exceeds `LAGGING_NODES_ALLOWED`.
 const LAGGING_NODES_DIVISOR: usize = 8;
 
 /// The maximum heartbeats per second from all nodes combined, unless the interval would exceed [`HEARTBEAT_MAX`].
 const HEARTBEATS_PER_SECOND_MAX: u32 = 2_000;
-/// The maximum heartbeat interval. Node failures are detected just as quickly as with a shorter one.
+/// The maximum heartbeat interval. Intervals up to this value do not slow down failure detection.
 const HEARTBEAT_MAX: Duration = Duration::from_millis(500);
 
-/// The heartbeat interval for this many nodes, unless the default one is longer.
+/// The heartbeat interval for this many nodes. A node uses its default interval if that is longer.
 pub(super) fn heartbeat_interval(sessions: usize) -> Duration {
     let sessions = u32::try_from(sessions).unwrap_or(u32::MAX);
     (Duration::from_secs(1) / HEARTBEATS_PER_SECOND_MAX).saturating_mul(sessions).min(HEARTBEAT_MAX)
@@ -36,13 +36,13 @@ pub(super) fn heartbeat_interval(sessions: usize) -> Duration {
 
 /// The times at which the next delta may be published.
 pub(super) struct DeltaRate {
-    /// For a delta that only a few nodes get immediately.
+    /// The earliest time for a targeted delta, which is sent immediately to only a few nodes.
     pub(super) next_targeted: Instant,
-    /// For an urgent delta.
+    /// The earliest time for an urgent delta.
     next_urgent: Instant,
-    /// For any other delta, if the nodes have applied the previous one.
+    /// The earliest time for a regular delta, once the nodes have applied the previous delta.
     next_regular: Instant,
-    /// For any other delta, even if they have not.
+    /// When a regular delta is published even if nodes have not applied the previous delta.
     next_forced: Instant,
     /// How many nodes may still be applying the previous delta.
     pub(super) lagging_max: usize,

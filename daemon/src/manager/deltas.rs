@@ -1,7 +1,6 @@
-//! Batched table deltas for the nodes' sessions: the changes since the previous delta are computed and
-//! encoded once for all sessions. The more there is to send, the less often deltas are published. Changes that
-//! remove a task from load balancing are sent sooner. So are a service's last few missing tasks, but only to the
-//! nodes that they are assigned to.
+//! Batched table deltas for node sessions. Each delta is computed and encoded once for all sessions. The more data
+//! there is to send, the less often deltas are published. Two kinds of change are sent sooner: a task's removal from
+//! load balancing, and the assignment of a service's last few missing tasks (only to the nodes that run them).
 
 use super::cluster::StateView;
 use super::delta_rate::DeltaRate;
@@ -18,8 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit};
 use tokio::task::JoinError;
 
-/// How many deltas are retained for lagging sessions. A session that needs older ones sends everything
-/// again.
+/// How many deltas are retained for lagging sessions. A session that falls further behind does a full resync.
 const RETAINED_MAX: usize = 32;
 /// The maximum number of nodes that receive a large message concurrently.
 const LARGE_SENDS_MAX: usize = 16;
@@ -27,14 +25,14 @@ const LARGE_SENDS_MAX: usize = 16;
 /// has to wait.
 const CONCURRENT_PREPARES_MAX: usize = 8;
 
-/// The changes for nodes since all sessions were last woken.
+/// The changes accumulated since all sessions were last woken.
 #[derive(Default)]
 pub(super) struct PendingChanges {
     /// The log index at which all sessions were last woken.
     all_woken: u64,
     /// Whether there are sessions to wake.
     is_owed: bool,
-    /// Whether they must be woken soon.
+    /// Whether the sessions must be woken soon.
     is_urgent: bool,
     /// Nodes that are woken immediately, ahead of the others.
     urgent_nodes: BTreeSet<NodeId>,
@@ -57,7 +55,7 @@ pub struct DeltaPublisher {
 struct DeltaLog {
     /// The latest deltas, oldest first; at least one.
     retained: VecDeque<Arc<TableDelta>>,
-    /// The last dropped delta that changed tables.
+    /// The sequence number of the last discarded delta that changed tables.
     last_dropped: u64,
     latest: LatestState,
     /// A log index for which a session waits.
@@ -71,7 +69,7 @@ pub struct TableDelta {
     pub sequence: u64,
     /// The nodes whose assignment may differ.
     pub affected: AffectedNodes,
-    /// The encoded changes of tables, by the parts that have changed.
+    /// The encoded table changes, keyed by directory part.
     pub parts: BTreeMap<DirectoryPart, Bytes>,
 }
 
@@ -220,8 +218,7 @@ impl DeltaPublisher {
         self.commit_delta(made.await, state, session_progress, due);
     }
 
-    /// Publishes the changes in `made`. If they could not be computed, all nodes get everything again, so
-    /// that no change is lost.
+    /// Publishes the changes in `made`. If computing them failed, all nodes get a full resync, so no change is lost.
     fn commit_delta(
         &self,
         made: Result<(AffectedNodes, BTreeMap<DirectoryPart, Bytes>), JoinError>,
@@ -263,8 +260,8 @@ impl DeltaPublisher {
 }
 
 impl DeltaLog {
-    /// Drops the oldest deltas. Nodes affected by a dropped one are added to the next. So a session that
-    /// has missed only deltas without table changes can still follow.
+    /// Drops the oldest deltas, merging their affected nodes into the next delta. A session therefore needs no full
+    /// resync unless a dropped delta changed tables.
     fn drop_oldest(&mut self) {
         while self.retained.len() > RETAINED_MAX {
             let (Some(old), Some(next)) = (self.retained.pop_front(), self.retained.pop_front()) else {

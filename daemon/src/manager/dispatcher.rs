@@ -27,7 +27,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How long a manager without a known leader keeps a node's request open in the hope that one is elected. A longer wait
+/// How long a manager without a known leader holds a node's request open while waiting for an election. A longer wait
 /// would keep the node from trying the other managers.
 const ELECTION_WAIT: Duration = Duration::from_secs(1);
 /// The minimum and maximum time for which reports are batched before they are proposed. Each log entry has a fixed cost
@@ -39,14 +39,13 @@ const BATCH_WINDOW_PER_REPORT: Duration = Duration::from_micros(200);
 const BATCH_MAX: usize = 2_000;
 /// The maximum number of unconfirmed heartbeats tracked per session: several seconds' worth.
 const UNCONFIRMED_HEARTBEATS_MAX: usize = 64;
-/// Table messages above this size count as large. Only a few are in flight at once, each until its node has applied the
-/// table. This bounds the memory of a leader that sends full tables to a thousand nodes, and keeps urgent messages from
-/// queuing behind large ones.
+/// Table messages above this size count as large. Only a few large messages can be unacknowledged at once. This bounds
+/// the leader's memory when it sends full tables to a thousand nodes, and keeps urgent messages from queuing.
 const LARGE_MESSAGE_BYTES: usize = 32 << 10;
-/// How long a large message to an unresponsive node delays the next ones.
+/// The longest that an unacknowledged large message can block other large messages.
 const LARGE_ACK_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long further deltas are withheld from a node that has not acknowledged the last one. They would only queue up;
-/// instead, later changes are sent together.
+/// How long to hold back deltas from a node that has not acknowledged the previous delta. The held-back changes are
+/// later sent as one batch instead of queuing up.
 const DELTA_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of reports in a message.
 const REPORTS_MAX: usize = 10_000;
@@ -252,8 +251,8 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
     }
 }
 
-/// Records a session. Returns its number and the index of the log entry. The inner error is a message to send
-/// to the node instead of serving it.
+/// Records a session. Returns the session number and the index of its log entry. The inner error is a rejection
+/// message to send to the node.
 async fn open(
     manager: &Manager,
     node: NodeId,
@@ -294,8 +293,8 @@ async fn open(
     }
 }
 
-/// The rejection for a manager that belongs to an earlier cluster epoch; workers simply continue.
-/// The error is for nodes that have taken part in a later epoch than this manager's.
+/// Returns a rejection message for a manager from an earlier cluster epoch; workers from an earlier epoch are accepted.
+/// Fails if the node has been in a later epoch than this manager.
 fn check_epoch(now: ClusterEpoch, hello: &pb::Hello) -> Result<Option<Down>, Status> {
     let theirs = ClusterEpoch(hello.epoch.max(ClusterEpoch::FIRST.0));
     if now.precedes(theirs) {
@@ -343,8 +342,8 @@ fn is_large(table: &Down) -> bool {
     }
 }
 
-/// Whether this leader can still reach a quorum. Without one it must close its sessions; otherwise the nodes would
-/// neither look for its successor nor report the problem to their users.
+/// Whether this leader can still reach a quorum. If not, it must close its sessions, so that the nodes look for a new
+/// leader and report the problem to users.
 fn reaches_quorum(manager: &Manager) -> bool {
     leader_hint(&manager.cluster().log().status()).is_some()
 }
@@ -362,8 +361,8 @@ fn finite_stream(messages: Vec<Down>) -> Response<Stream> {
     Response::new(Box::pin(tokio_stream::iter(messages.collect::<Vec<_>>())))
 }
 
-/// Sends a node the list of managers, and again once there is a leader. The node must find a new leader
-/// quickly, because the leader soon marks nodes without a session as down.
+/// Sends a node the manager list, and resends the list once a leader is elected. The node must find the new leader
+/// quickly, because a leader soon marks nodes without a session as down.
 fn redirect_to_leader(
     manager: Arc<Manager>,
     node: NodeId,
@@ -413,7 +412,7 @@ struct Session {
     epoch: u64,
     /// The index of the log entry that recorded the session.
     start_index: u64,
-    /// Whether the node receives deltas, or full tables.
+    /// `true` if the node receives deltas, `false` if it receives full tables.
     follows_updates: bool,
     /// The node could not apply a delta, and needs the full directory.
     missed_delta: AtomicBool,

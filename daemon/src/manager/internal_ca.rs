@@ -1,5 +1,5 @@
-//! The cluster's own CA for private hostnames. Its root is constrained to private domains, so trusting it does not let the
-//! cluster impersonate public sites.
+//! The cluster's own CA for private hostnames. Its root certificate is constrained to private domains, so trusting the
+//! root does not let the cluster impersonate public sites.
 
 use super::cluster::Cluster;
 use crate::clock;

@@ -1,5 +1,4 @@
-//! Keeps the connections to the other managers open, so that a new leader, and managers that forward calls to
-//! it, need not connect and authenticate first.
+//! Keeps connections to the other managers open, so that no handshake is needed after a leader change.
 
 use crate::rpc::dial::{Dialer, Purpose};
 use futures_util::future::join_all;
@@ -9,15 +8,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The check interval while a manager is unreachable. One that recovers is reconnected within this time.
+/// The check interval while a manager is unreachable, and so the longest delay before reconnecting to it.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How often they are checked while all managers respond. Each check is a request to every other manager, which
-/// wakes threads on both sides.
+/// The check interval while all managers respond. Each check sends a request to every other manager, which wakes
+/// threads on both sides.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The connect timeout. The next check retries.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps the connections of one kind open until `stop`.
+/// Keeps the connections for one `purpose` open until `stop` is canceled.
 pub async fn keep_alive(log: Arc<Log>, dialer: Arc<Dialer>, purpose: Purpose, stop: CancellationToken) {
     let mut status = log.watch();
     loop {

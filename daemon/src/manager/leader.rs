@@ -1,5 +1,5 @@
 //! The leader's loop: read the state, decide (`control::tick`), propose, and sleep until something changes.
-//! It keeps no state that a successor would miss.
+//! All state that the next leader needs is in the Raft log.
 
 use super::cluster::{Cluster, WriteError};
 use super::leader_hint;
@@ -22,18 +22,18 @@ use tokio_util::sync::CancellationToken;
 const BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum sleep, which limits the effect of a clock jump.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
-/// After a long reconcile pass that changed nothing, the leader backs off for this multiple of its duration. Only
-/// changes other than task progress end the backoff early: in large clusters tasks change all the time,
-/// and the CPUs have other work, too.
+/// After a slow reconcile pass that changed nothing, the leader backs off for this multiple of the pass's duration.
+/// Any change except task progress ends the backoff early. Task progress is constant in a large cluster, and reacting
+/// to all of it would starve other work.
 const IDLE_BACKOFF_FACTOR: u32 = 2;
 /// The maximum idle backoff.
 const IDLE_BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// Passes up to this duration are not followed by a backoff.
 const FAST_PASS_MAX: Duration = Duration::from_millis(5);
-/// The maximum time until a node that is searching for the leader tries this one again: an attempt with an
-/// unresponsive manager, and the backoff after it.
+/// The longest that a node searching for the leader takes to retry this manager: one timed-out attempt at an
+/// unresponsive manager, plus the backoff.
 const RECONNECT_GRACE: Duration = Duration::from_secs(3);
-/// After this time without a leader, nodes also try unresponsive managers. An election takes less.
+/// After this time without a leader, nodes also try unresponsive managers. Longer than a normal election.
 const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(2);
 /// How long a new manager may take to catch up before another attempt.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -76,7 +76,7 @@ impl HeartbeatMonitor {
         self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).set_leader_node(node);
     }
 
-    /// This manager could not receive heartbeats until `now`, so earlier missed ones do not count.
+    /// Records that this manager could not receive heartbeats until `now`, so earlier missed heartbeats are ignored.
     fn record_resume(&self, now: Timestamp) {
         self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).record_leader_resume(now);
     }
@@ -86,8 +86,8 @@ impl HeartbeatMonitor {
         self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).set_back(now);
     }
 
-    /// Records that a node was told to look for another leader, because this one has no quorum. If it regains a
-    /// quorum, the node gets time to reconnect.
+    /// Records that a node was redirected because this leader has no quorum. If the quorum returns, the node gets time
+    /// to reconnect.
     pub fn record_redirect(&self) {
         self.sent_away.store(true, Ordering::Relaxed);
     }
@@ -201,7 +201,7 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
     }
 }
 
-/// Waits until the state differs in more than the progress of tasks.
+/// Waits for any state change other than task progress.
 pub(super) async fn wait_for_change(cluster: &Cluster, previous: &State) {
     let mut watch = cluster.view().watch();
     while !cluster.state().differs_outside_tasks(previous) && watch.changed().await.is_ok() {}

@@ -35,8 +35,8 @@ pub fn claim_directory(state_dir: &Path, member_id: u64) -> Result<()> {
     Ok(())
 }
 
-/// Call before opening the log of member ID `member_id`. Completes an interrupted [`claim_directory`], and fails if the log existed
-/// before and is now missing.
+/// Call before opening the log of `member_id`. Completes an interrupted [`claim_directory`], and fails if the log
+/// existed before and is now missing.
 pub fn check_before_open(state_dir: &Path, member_id: u64) -> Result<()> {
     let dir = raft_dir(state_dir);
     let noted = read_marker(state_dir);
@@ -50,7 +50,7 @@ pub fn check_before_open(state_dir: &Path, member_id: u64) -> Result<()> {
     Ok(())
 }
 
-/// Call after opening the log of member ID `member_id`, and before it sends anything.
+/// Call after opening the log of `member_id`, and before the member sends any Raft message.
 pub(super) fn mark_opened(state_dir: &Path, member_id: u64) -> Result<()> {
     if read_marker(state_dir) != Some((member_id, true)) {
         write_atomically(&state_dir.join(MARKER_FILE), format!("{member_id} {OPENED_MARKER}").as_bytes())?;
@@ -69,8 +69,7 @@ pub fn discard_log(state_dir: &Path) -> Result<()> {
     }
 }
 
-/// If the error means that the log is missing or damaged, describes how. Nothing on this machine can repair
-/// that.
+/// Describes the damage if the error means that the log is missing or corrupt, which cannot be repaired locally.
 pub fn describe_log_loss(error: &anyhow::Error) -> Option<String> {
     if let Some(gone) = error.downcast_ref::<LogMissing>() {
         return Some(gone.to_string());

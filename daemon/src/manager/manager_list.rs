@@ -24,7 +24,7 @@ pub struct ManagerList {
     voters: BTreeMap<String, u64>,
     leader: String,
     epoch: u64,
-    /// The managers that accept no log entries, each with the wall-clock time at which it fell behind, in milliseconds.
+    /// The managers that accept no log entries, each with the Unix time in milliseconds at which it fell behind.
     lagging_since: BTreeMap<u64, u64>,
     /// The trusted root certificates, in a cluster that supports rotation.
     pub roots: Option<pb::Roots>,
@@ -56,8 +56,8 @@ impl ManagerList {
         }
     }
 
-    /// The list for a node, with its role. A voter stays a manager until it has been removed from the Raft group;
-    /// otherwise the others might lack the quorum to remove it.
+    /// The manager list for a node, including the node's role. A demoted voter stays a manager until it is removed from
+    /// the Raft group, because the removal might need its vote.
     pub fn for_node(&self, name: &str, node: Option<&Node>) -> pb::ManagerList {
         let (role, member_id) = match self.voters.get(name) {
             Some(member_id) => (Role::Manager, *member_id),
@@ -108,7 +108,7 @@ pub async fn keep_updated(cluster: Cluster, manager_list: watch::Sender<Arc<Mana
     loop {
         let state = cluster.state();
         let now = status.borrow_and_update().clone();
-        // State and status change with every entry, but these parts of them rarely do.
+        // Compare only these fields, which rarely change; the full state and status change with every entry.
         let key = (now.term, now.leader, now.voters, now.epoch);
         let version = |state: &State| state.cluster().map(|cluster| cluster.meta.version);
         let same = before

@@ -97,10 +97,10 @@ pub struct Leadership {
 }
 
 impl Manager {
-    /// Opens the log and joins the Raft group. `bootstrap_member` is passed once, by the node that bootstraps the cluster.
+    /// Opens the log and joins the Raft group. `bootstrap_member` is set only when this node creates the cluster.
     ///
     /// # Errors
-    /// If the log cannot be opened; [`log_identity::lost`] tells whether it is lost for good.
+    /// If the log cannot be opened. [`log_identity::describe_log_loss`] tells whether the log is permanently lost.
     pub async fn start(
         location: LogLocation,
         dialer: Arc<Dialer>,
@@ -294,7 +294,7 @@ async fn begin_leadership(
     }))
 }
 
-/// The first change of a new cluster epoch, committed before any node is served.
+/// Commits the first change of a new cluster epoch, before any node is served.
 async fn start_anew(cluster: &Cluster) -> Result<(), cluster::WriteError> {
     let status = cluster.log().status();
     let Some(me) = status.member(status.id) else { return Ok(()) };

@@ -1,5 +1,5 @@
-//! Delivers the payloads of secrets, configs and credentials to the nodes. A session sends them ahead of the assignment
-//! that references them, and only to nodes that support them.
+//! Delivers the payloads of secrets, configs and credentials to nodes whose version supports payloads. A session sends
+//! each payload before the assignment that references it.
 
 use bytes::Bytes;
 use rswarm_control::ids::NodeId;

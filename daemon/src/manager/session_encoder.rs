@@ -1,6 +1,6 @@
-//! Encodes the messages of the nodes' sessions. A thousand nodes get the same data, so its large parts are
-//! shared and sent without copying. tonic's own encoder would copy them for each session, and keep a buffer
-//! there for the largest message ever sent.
+//! Encodes session messages. Up to a thousand nodes get the same data, so large buffers are shared and sent without
+//! copying. tonic's encoder would copy the data for each session, and keep a per-session buffer as large as the largest
+//! message ever sent.
 
 use super::dispatcher::{Dispatcher, Stream};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -29,7 +29,7 @@ const SESSION_METHOD: &str = "/rswarm.v1.Dispatcher/Session";
 /// Field numbers: `ToNode.news` and `TableUpdate.parts`.
 const UPDATE_FIELD: u32 = 7;
 const PARTS_FIELD: u32 = 3;
-/// Parts with fewer bytes are copied, which costs less than a buffer of their own.
+/// Directory parts smaller than this are copied, which is cheaper than sending them as separate buffers.
 const COPY_THRESHOLD_BYTES: usize = 1 << 10;
 /// The initial buffer of each session for messages from its node, in bytes. Most of these are heartbeats; the
 /// buffer grows for others.

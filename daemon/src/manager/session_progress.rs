@@ -1,4 +1,4 @@
-//! Tracks the progress of the nodes' sessions: which must recheck the state, and which tables each node has applied.
+//! Tracks node sessions: which sessions must recheck the state, and which table each node has applied.
 //! A task is told to stop only once no node routes new connections to it.
 
 use rswarm_control::affected_nodes::AffectedNodes;
@@ -12,19 +12,19 @@ use tokio::time::Instant;
 
 /// How long a stopping task waits for nodes that are unresponsive, or have not found this leader yet.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it waits for nodes that are alive but busy: about as long as a client with a generous timeout would.
+/// How long a stopping task waits for nodes that are alive but busy: about the length of a generous client timeout.
 const LIVE_NODE_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long non-urgent work waits for live nodes to find a new leader.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How often to check whether these nodes are still alive.
+/// How often to check whether the nodes being waited for are still alive.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The progress of all sessions during a term as leader.
 pub struct SessionProgress {
     sessions: Mutex<Sessions>,
-    /// The log index that every node's routes reflect.
+    /// The log index up to which every node's routes are current.
     settled_index: watch::Sender<u64>,
-    /// The number of nodes that have yet to apply changes for which they were woken.
+    /// The number of nodes that have been notified of changes but have not applied them yet.
     lagging_count: watch::Sender<usize>,
 }
 
@@ -33,12 +33,12 @@ struct Sessions {
     by_node: BTreeMap<NodeId, NodeProgress>,
     /// Sessions without pending changes, by the last index they have checked.
     idle: BTreeSet<(u64, NodeId)>,
-    /// The other sessions, by the log index that their nodes' routes reflect.
+    /// Sessions with pending changes, ordered by the log index up to which the node's routes are current.
     busy: BTreeSet<(u64, NodeId)>,
-    /// The number of nodes among these that have yet to apply changes for which they were woken.
+    /// The number of `busy` nodes that have been notified of changes but have not applied them yet.
     lagging_count: usize,
-    /// Nodes without a session that are expected to open one soon, with their deadlines. Until then, they keep the
-    /// routes that this leader or an earlier one sent them.
+    /// Nodes that are expected to open a session soon, with a deadline for each. Until they connect, they keep using
+    /// the routes that they last received.
     expected: BTreeMap<NodeId, Instant>,
     /// The last index for which the affected nodes are known.
     announced_index: u64,
@@ -102,12 +102,12 @@ impl NodeProgress {
         self.checked_index >= self.affected_index && self.confirmed_generation >= self.sent_generation
     }
 
-    /// Whether the node has yet to apply changes for which its session was woken.
+    /// Whether the node has been notified of changes that it has not applied yet.
     fn is_behind(&self) -> bool {
         self.checked_index < self.woken_index || self.confirmed_generation < self.sent_generation
     }
 
-    /// The lowest log index that the node's routes are known to reflect.
+    /// The log index up to which the node's routes are known to be current.
     fn settled_index(&self) -> u64 {
         if self.confirmed_generation >= self.sent_generation {
             self.checked_index
@@ -118,7 +118,7 @@ impl NodeProgress {
 }
 
 impl Sessions {
-    /// Changes a node's progress, and sorts it into the right list.
+    /// Updates a node's progress, and moves the node to the `idle` or `busy` set.
     fn update(&mut self, node: NodeId, with: impl FnOnce(&mut NodeProgress)) {
         let Some(mut progress) = self.take(node) else { return };
         with(&mut progress);
@@ -152,8 +152,7 @@ impl Sessions {
         if progress.is_idle() { &mut self.idle } else { &mut self.busy }
     }
 
-    /// The log index that every node's routes reflect. A node that a change does not affect counts as up to
-    /// date.
+    /// The log index up to which every node's routes are current. A node unaffected by a change counts as current.
     fn settled_index(&self) -> u64 {
         if !self.expected.is_empty() {
             return 0;
@@ -176,8 +175,8 @@ impl SessionProgress {
         }
     }
 
-    /// Opens a session, which replaces an earlier one of the same node. It must check the state at once, and
-    /// whenever it is woken. `None` if the node has a newer session already, which stays.
+    /// Opens a session, replacing any older session of the node. The caller must check the state immediately and on
+    /// every wakeup. Returns `None` if the node already has a newer session.
     pub fn open(&self, node: NodeId, session: u64) -> Option<Arc<SessionWaker>> {
         let mut wake = None;
         self.update_sessions(|sessions| {
@@ -210,8 +209,8 @@ impl SessionProgress {
         self.lock().by_node.len()
     }
 
-    /// Announces a delta that reflects the state at `index`. The nodes that it affects must check it, or
-    /// all nodes if it changes tables. Only `hurried` nodes are woken now, the others by [`Self::wake`].
+    /// Announces a delta for the state at `index`. Affected nodes must check it; a table change affects all nodes.
+    /// Only `hurried` nodes are woken now; [`Self::wake`] wakes the rest.
     pub fn announce_delta(
         &self,
         index: u64,
@@ -245,7 +244,7 @@ impl SessionProgress {
         });
     }
 
-    /// Records that a node's table has been checked for this index. `sent` is whether it had changed and was sent.
+    /// Records that a node's table was checked at this index. `sent` is whether a changed table was sent.
     pub fn record_checked(&self, node: NodeId, session: u64, index: u64, sent: bool) {
         self.update(node, session, |progress| {
             progress.checked_index = index;
@@ -262,8 +261,8 @@ impl SessionProgress {
         });
     }
 
-    /// Waits until all `ready` nodes have a session. [`Self::settled_index`] alone soon stops waiting for nodes that have not
-    /// found this leader yet.
+    /// Waits until all `ready` nodes have a session. [`Self::settled_index`] is not enough for this, because it soon
+    /// stops counting nodes that have not found this leader.
     pub async fn wait_for_sessions(&self, ready: impl Fn() -> Vec<NodeId>) {
         let until = Instant::now() + RECONNECT_TIMEOUT;
         while Instant::now() < until && !ready().iter().all(|node| self.lock().by_node.contains_key(node)) {
@@ -271,8 +270,8 @@ impl SessionProgress {
         }
     }
 
-    /// Waits until every node's routes reflect `index`. The wait after `since` is limited, with a longer
-    /// limit for nodes that are alive.
+    /// Waits until every node's routes are current up to `index`. The timeout runs from `since`, and is longer for
+    /// nodes that are alive.
     pub async fn wait_until_settled(&self, index: u64, since: Instant, is_heard: impl Fn(NodeId) -> bool) {
         let mut settled = self.settled_index.subscribe();
         let wait = async {
@@ -314,7 +313,7 @@ impl SessionProgress {
         self.lock().busy.range(..(index, NodeId(0))).map(|(_, node)| *node).collect()
     }
 
-    /// Waits until at most `lagging_max` nodes have yet to apply the changes for which they were woken.
+    /// Waits until at most `lagging_max` nodes have unapplied changes that they were notified of.
     pub async fn await_caught_up(&self, lagging_max: usize) {
         let mut behind = self.lagging_count.subscribe();
         // An error means that the term has ended.

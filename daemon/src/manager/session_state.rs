@@ -27,21 +27,21 @@ pub struct SessionState {
     table: Option<endpoints::EndpointTable>,
     /// The node's assignment.
     assignment: Option<Assignment>,
-    /// Changes of the assignment that have yet to be sent: tasks that are to stop.
+    /// Task stops that have not been sent to the node yet.
     deferred_stops: VecDeque<DeferredStops>,
     /// The list of managers sent to the node.
     pub managers: Option<pb::ManagerList>,
     /// The trusted root certificates sent to the node.
     pub roots: Option<pb::Roots>,
-    /// The records from which both were derived.
+    /// The manager list and node record from which `managers` and `roots` were derived.
     pub as_of: Option<(Arc<ManagerList>, Arc<Node>)>,
 }
 
 /// Tasks that will be told to stop once no node routes new connections to them.
 struct DeferredStops {
-    /// The log index since which the tasks are to stop. The routes of all nodes must reflect it first.
+    /// The log index at which the stop was requested. All nodes' routes must be current up to this index first.
     index: u64,
-    /// When that wait began.
+    /// When the wait for the nodes' routes began.
     since: Instant,
     tasks: Vec<TaskId>,
 }
@@ -59,8 +59,8 @@ impl SessionState {
         self.assignment.is_some()
     }
 
-    /// The message with the changes to the node's assignment, if any, and whether it tells a task to stop. Only the
-    /// first message can do so; later stops are deferred, see [`Self::deferred_stops`].
+    /// Returns the assignment update for the node, if any, and whether the update stops a task. Only a session's first
+    /// update can stop tasks; later stops are deferred, see [`Self::deferred_stops`].
     pub fn assignment_update(&mut self, state: &State, node: NodeId) -> (Option<Down>, bool) {
         let (is_first, generation) = (self.assignment.is_none(), state.applied_index());
         let mut changes = self.assignment.get_or_insert_default().update(state, node);
@@ -101,8 +101,8 @@ impl SessionState {
         (!changes.is_empty()).then(message)
     }
 
-    /// The directory changes for a node that supports deltas, according to its current
-    /// [assignment](Self::assignment_update). Without the `deltas` since the last one sent, returns the full directory.
+    /// The directory changes for a node that supports deltas, based on its current
+    /// [assignment](Self::assignment_update). Returns the full directory if the missed `deltas` are not available.
     pub async fn update(
         &mut self,
         latest: &LatestState,

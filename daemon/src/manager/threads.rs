@@ -1,7 +1,7 @@
-//! Separate threads for urgent work: two for the replicated log, so that other work never delays a leader's
-//! heartbeats, and one for the leader's decisions. [`run_with_priority`] gives priority to work that all nodes wait for.
-//! Where that is permitted, these threads also have priority over other processes. A further pool serves other
-//! nodes, so that requests on this machine do not queue behind a thousand of them.
+//! Dedicated threads for urgent work: two for the Raft log, so that nothing delays a leader's heartbeats, and one for
+//! the leader's decisions. [`run_with_priority`] prioritizes work that all nodes wait for. If the daemon is privileged
+//! enough, these threads also get a higher OS priority. A separate pool serves other nodes, so that local requests do
+//! not queue behind requests from a thousand nodes.
 
 use crate::idle_memory;
 use std::io;
@@ -27,7 +27,7 @@ fn start(name: &str, threads: usize) -> io::Result<Runtime> {
         .worker_threads(threads)
         .thread_name(name)
         .on_thread_start(move || {
-            // Threads beyond these wait for the disk or write snapshots, which is not urgent.
+            // Later threads are blocking threads for disk I/O and snapshots, which are not urgent.
             if started.fetch_add(1, Ordering::Relaxed) < threads {
                 // Fails without the privilege, which is harmless.
                 let _ = rustix::process::nice(NICE);
@@ -48,7 +48,7 @@ pub async fn run_with_priority<T: Send + 'static>(
     .await
 }
 
-/// Gives its thread priority until it is dropped, if that is permitted.
+/// Raises the current thread's priority, if permitted, until dropped.
 struct PriorityGuard(bool);
 
 impl PriorityGuard {

@@ -1,6 +1,6 @@
-//! Watches this node's machine for problems, and reports them to the leader, which lists them in `rswarm status`.
+//! Watches this node's machine for problems, and reports them to the leader for `rswarm status`.
 //!
-//! Each source has a loop of its own, so that a slow one does not delay the others.
+//! Each source of conditions has its own loop, so that a slow check does not delay the others.
 
 use super::Member;
 use crate::clock;
@@ -99,7 +99,7 @@ impl Conditions {
 /// Runs all checks until the member stops.
 pub(super) async fn monitor_conditions(member: Arc<Member>) {
     let member = &*member;
-    // The first report also clears the conditions of an earlier daemon, so it has to know of a full disk already.
+    // The first report replaces the previous daemon's conditions, so it must already include any disk pressure.
     let routes = routes::read().await.unwrap_or_default();
     member.conditions.findings().routes = routes;
     check_disks(member).await;
@@ -123,7 +123,7 @@ pub(super) async fn monitor_conditions(member: Arc<Member>) {
 
 async fn check_disks(member: &Member) {
     let config = &member.host_services().config;
-    // After a restart of the daemon, only the cluster's state remembers the pressure.
+    // After a daemon restart, only the cluster state records that the node was under disk pressure.
     let state = member.manager().map(|manager| manager.cluster().state());
     let recorded = state.as_ref().and_then(|state| state.node(member.identity().node.parse().ok()?));
     let was_full = recorded.is_some_and(|node| node.has_disk_pressure())
@@ -171,7 +171,7 @@ async fn watch_host(member: &Member) {
     }
 }
 
-/// Probes only while containers run that could need egress.
+/// Probes egress periodically, but only while containers that might need it are running.
 async fn watch_egress(member: &Member) {
     let target = &member.host_services().config.egress_target;
     let mut has_failed = false;

@@ -1,5 +1,5 @@
-//! Image garbage collection: removes unused images when the disk fills up. Only images that can be pulled again are
-//! removed, and none that a service or a rollback needs. If no manager can list those, nothing is removed.
+//! Image garbage collection: removes unused images when the disk fills up. An image is removed only if it can be pulled
+//! again and no service or rollback needs it. If no manager can list the needed images, nothing is removed.
 
 use super::Member;
 use crate::agent::image_lease_holder;
@@ -98,7 +98,7 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
                 "removed an unused image to free disk space"
             );
         }
-        // During a pull no files are deleted, so the usage does not show whether this was enough.
+        // File deletion is deferred during a pull, so disk usage cannot show yet whether enough was freed.
         if swept.is_deferred && !is_out_of_space {
             break;
         }
@@ -118,8 +118,8 @@ async fn needed_images(member: &Member) -> Result<Vec<Reference>> {
     Ok(images.into_iter().filter_map(reference).collect())
 }
 
-/// An image that was fetched for a service can be fetched again from the same source. An image that a user named is
-/// removed only if the registry still has the same digest.
+/// Whether an image could be pulled again after removal. Always true for an image fetched for a service. For an image
+/// that a user pulled or tagged, the registry must still have the same digest.
 async fn can_be_pulled_again(member: &Member, candidate: &EvictableImage) -> bool {
     let host = member.host_services();
     if !candidate.user_names.is_empty()

@@ -153,7 +153,7 @@ impl Member {
             .send_if_modified(|before| std::mem::replace(before, member_status) != member_status);
     }
 
-    /// The reason why this manager's log was lost, while it waits for a new Raft member ID.
+    /// Why this manager's Raft log was lost. Set while the node waits for a new Raft member ID.
     pub fn log_loss_reason(&self) -> Option<String> {
         self.log_loss_reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -224,8 +224,8 @@ impl Member {
         Ok(())
     }
 
-    /// Handles the cluster having moved to a later epoch. Stops this manager, and keeps its log until an operator
-    /// decides.
+    /// Stops this manager because the cluster has moved to a later epoch. The Raft log is kept until an operator
+    /// decides whether to rejoin.
     async fn handle_newer_epoch(&self, by: ClusterEpoch) {
         let _changing = self.role_change_lock.lock().await;
         if self.identity().raft_id.is_none() {
@@ -265,8 +265,8 @@ impl Member {
         Ok(())
     }
 
-    /// Makes this manager the only one, with its current state, in a new cluster epoch. Containers on this node keep
-    /// running.
+    /// Starts a new cluster epoch from the local state, with this node as the only manager. Containers on this node
+    /// keep running.
     ///
     /// # Errors
     /// If this node does not have the cluster's state, if the cluster has a leader, or if the log cannot be

@@ -30,7 +30,7 @@ impl Member {
         let mut pause = RETRY_DELAY_MIN;
         loop {
             let wait = match time_until_renewal(&self.identity()) {
-                // Soon, but not before a leader is known.
+                // Renew soon, but leave time for a leader to be known.
                 Ok(_) if failpoint::forces_renewal() => Duration::from_secs(2),
                 Ok(wait) => wait,
                 Err(error) => {
@@ -45,8 +45,8 @@ impl Member {
             if wait > POLL_INTERVAL {
                 continue;
             }
-            // A daemon that has just started does not know the leader yet, so it waits. With an expired
-            // certificate it would wait in vain, because it gets no session before the renewal.
+            // After startup, wait until the leader is known. Skip the wait if the certificate has expired, because
+            // the node then gets no session until it renews.
             let mut contact = self.agent.last_leader_contact();
             if !self.credentials.is_expired() {
                 tokio::select! {

@@ -1,4 +1,4 @@
-//! Keeps all retained uploads on every manager, and removes those that a node no longer needs.
+//! Replicates all retained uploads to every manager, and removes uploads that a node no longer needs.
 
 use super::Member;
 use crate::uploads::{LABEL, blocking, remote_error};
@@ -41,7 +41,7 @@ pub async fn replicate_uploads(member: Arc<Member>) {
 struct FetchResults(BTreeMap<String, Option<(Instant, String)>>);
 
 impl FetchResults {
-    /// Fetches the uploads that are new, and returns a condition for each that a service needs and this manager lacks.
+    /// Fetches new uploads. Returns a condition for each upload that a service needs but this manager still lacks.
     async fn fetch_missing(&mut self, member: &Member) -> Vec<NodeCondition> {
         let Some(state) = member.manager().map(|manager| manager.cluster().state()) else {
             self.0.clear();

@@ -21,8 +21,7 @@ use tower::layer::{Layer, layer_fn};
 pub enum Peer {
     /// A client on the unix socket, whose permissions control access to it.
     Local,
-    /// A client in a container, on the socket that the daemon has made for it. The kind of socket decides what the client
-    /// may do.
+    /// A client in a container, on the container's own API socket. The kind of socket determines its permissions.
     Container { task: TaskId, socket: ApiSocket },
     /// A client on the network. `node` is the identity in its certificate, if it has one; `expired` is whether the
     /// certificate had expired when the client connected.
@@ -63,11 +62,11 @@ const ACCESS_RULES: [(&str, AllowedClients); 17] = [
     ("/rswarm.v1.Registries/*", AllowedClients::Operator),
     ("/rswarm.v1.Tasks/*", AllowedClients::Operator),
     ("/rswarm.v1.UploadTransfer/Compare", AllowedClients::Manager),
-    // Its handler serves only managers, and nodes with a task that mounts the files.
+    // The handler further restricts this to managers, and to nodes with a task that mounts the files.
     ("/rswarm.v1.UploadTransfer/Fetch", AllowedClients::Node),
     ("/rswarm.v1.UploadTransfer/Pull", AllowedClients::Manager),
     ("/rswarm.v1.Uploads/*", AllowedClients::Local),
-    // Its handler serves only the node to which the managers move a volume.
+    // The handler further restricts this to the target node of the volume move.
     ("/rswarm.v1.VolumeTransfer/*", AllowedClients::Node),
 ];
 
@@ -79,16 +78,16 @@ fn rule_for_path(path: &str) -> Option<AllowedClients> {
     ACCESS_RULES.iter().find(|(pattern, _)| covers(pattern)).map(|(_, allow)| *allow)
 }
 
-/// Whether only operators may make the call, which concerns the cluster.
+/// Whether this is a cluster-level call that only operators are allowed to make.
 pub fn is_for_operators(path: &str) -> bool {
     rule_for_path(path) == Some(AllowedClients::Operator)
 }
 
-/// The roles of other nodes, as far as this node knows them: from the replicated state if it has one.
+/// This node's view of other nodes' roles. On a manager, the view comes from the replicated state.
 pub trait Roles: Send + Sync + 'static {
     /// Whether the node is a member of the cluster now.
     fn is_member(&self, node: NodeId) -> bool;
-    /// Whether the node was removed from the cluster, as far as this one knows.
+    /// Whether the node is known to have been removed from the cluster.
     fn is_removed(&self, node: NodeId) -> bool;
     /// Whether the node is a manager now.
     fn is_manager(&self, node: NodeId) -> bool;
@@ -98,8 +97,8 @@ pub trait Roles: Send + Sync + 'static {
     fn socket(&self, node: NodeId, task: TaskId) -> ApiSocket;
 }
 
-/// Decides whether a client may make a call. Clients in containers, and workers that read the state, are
-/// [admitted](container_access::admit) elsewhere.
+/// Checks whether a client is allowed to make a call. [`container_access::admit`] handles clients in containers and
+/// workers that read the state.
 pub fn check(path: &str, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
     let allow = rule_for_path(path).ok_or_else(|| Status::unimplemented(format!("no such call: {path}")))?;
     let (node, expired) = match peer {

@@ -1,5 +1,5 @@
-//! Tracks nodes whose address differs from the one in the cluster state: this node, and managers that have reported a
-//! new address themselves. Without a leader, the cluster state cannot be updated.
+//! Tracks nodes whose real address differs from the address in the cluster state, which cannot be updated without a
+//! leader. Covers this node, and managers that have reported a new address directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 /// A node's list of former addresses is cleared when it reaches this size.
 const FORMER_MAX: usize = 16;
 
-/// The current addresses of nodes, where they differ from those that other nodes may refer to.
+/// Address overrides for nodes whose recorded address is out of date.
 #[derive(Debug, Default)]
 pub struct Addresses {
     own: Option<(String, String)>,
@@ -67,8 +67,8 @@ impl Addresses {
         nodes.entry(node.to_owned()).or_default().write(addr);
     }
 
-    /// Notes that a node is at `now`, although the cluster state has `written`. This applies until the cluster state
-    /// records another address.
+    /// Records that a node has moved to `now` from `written`, its address in the cluster state. The override lasts
+    /// until the cluster state records another address.
     pub fn record_move(&self, node: &str, written: &str, now: &str) {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         let record = nodes.entry(node.to_owned()).or_default();
@@ -76,7 +76,7 @@ impl Addresses {
         record.move_to(now);
     }
 
-    /// The address to dial for a node that is referred to as `named`, which may be outdated.
+    /// The address to dial for a node, given the possibly outdated address `named`.
     pub fn current_address(&self, node: &str, named: &str) -> String {
         if let Some((_, addr)) = self.own.as_ref().filter(|(own, _)| own == node) {
             return addr.clone();

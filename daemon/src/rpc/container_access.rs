@@ -1,12 +1,12 @@
 //! The calls that a container may make through its [socket](rswarm_control::model::ApiSocket).
 //!
-//! The container's own node knows its role from the container itself. A worker forwards cluster calls to a manager,
-//! along with the task ID. The manager accepts that only if the task runs on that same node, and looks up its role in
-//! the state.
+//! A node reads a local container's role from the container itself. A worker forwards cluster calls to a manager, along
+//! with the task ID. The manager checks that the task runs on the calling worker, and looks up the task's role in the
+//! cluster state.
 //!
-//! Without a task, a worker may read the state and events as a viewer, on behalf of Docker API clients on its machine,
-//! and the logs of its own tasks. The manager that receives such a call handles it locally, because another manager
-//! would not know which worker it is for.
+//! A call without a task ID comes from a Docker API client on the worker's host. It can read the state and events as a
+//! viewer, and the logs of the worker's own tasks. The receiving manager handles such a call locally, because
+//! forwarding it would lose the worker's identity.
 
 use super::access::{self, Peer, Roles, check, is_for_operators};
 use http::{HeaderValue, Request};
@@ -21,13 +21,13 @@ pub const TASK_HEADER: &str = "rswarm-task";
 /// Marks a request from a read-only client. Values that look like secrets are masked in the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Viewer {
-    /// A container whose service has that role.
+    /// A container whose service has the viewer role.
     Container,
-    /// A worker. Nobody has given it a role, so the contents of configs are hidden from it, too.
+    /// A worker. It was never explicitly granted a role, so config contents are also hidden from it.
     Worker,
 }
 
-/// The calls that read-only clients may make, besides those that read the state.
+/// Calls that read-only clients are allowed to make in addition to state reads.
 const READ_ONLY_CALLS: [&str; 11] = [
     // Its handler allows only some queries.
     "/rswarm.v1.Containers/Ask",
@@ -58,7 +58,7 @@ pub fn forwarding_worker<T>(request: &tonic::Request<T>) -> Result<Option<NodeId
     if is_worker(request) { access::calling_node(request).map(Some) } else { Ok(None) }
 }
 
-/// As [`is_worker`], for a request that is not decoded yet.
+/// Like [`is_worker`], for a request that is not decoded yet.
 pub fn is_marked_as_worker(extensions: &http::Extensions) -> bool {
     extensions.get::<Viewer>() == Some(&Viewer::Worker)
 }
@@ -80,7 +80,7 @@ pub fn admit<B>(request: &mut Request<B>, peer: &Peer, roles: &dyn Roles) -> Res
     Ok(())
 }
 
-/// Returns a marker if the client is read-only.
+/// Authorizes a call. Returns a `Viewer` marker if the client is read-only.
 fn authorize_call(
     path: &str,
     peer: &Peer,
@@ -120,7 +120,7 @@ fn is_worker_now(node: NodeId, roles: &dyn Roles) -> bool {
     roles.is_member(node) && !roles.is_removed(node) && !roles.is_manager(node)
 }
 
-/// The socket of a task that a node has named.
+/// The API socket kind of the task named in a forwarded call's header.
 fn task_socket(node: NodeId, task: &HeaderValue, roles: &dyn Roles) -> ApiSocket {
     let task: Option<TaskId> = task.to_str().ok().and_then(|text| text.parse().ok());
     match task {

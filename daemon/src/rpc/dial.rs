@@ -49,16 +49,16 @@ impl Purpose {
     }
 }
 
-/// Connections to other nodes, made when first needed and again when they break.
+/// Connections to other nodes, opened on first use and reopened after a failure.
 pub struct Dialer {
     credentials: Arc<Credentials>,
     config: Arc<ClientConfig>,
-    /// For the purposes that accept expired certificates.
+    /// The TLS configuration for connection purposes that accept expired certificates.
     expiry_tolerant: Arc<ClientConfig>,
     cluster: String,
     channels: Mutex<BTreeMap<(String, String, Purpose), Channel>>,
     addresses: Addresses,
-    /// Where this node reaches itself, if not at its advertised address.
+    /// The address at which this node connects to itself, if that differs from its advertise address.
     local: Option<SocketAddr>,
 }
 
@@ -66,7 +66,7 @@ impl Dialer {
     /// Creates a dialer that uses the current certificate and roots in `credentials` for each handshake.
     ///
     /// # Errors
-    /// If no TLS configuration can be built from them.
+    /// If the credentials do not yield a valid TLS configuration.
     pub fn new(credentials: Arc<Credentials>, cluster: String) -> Result<Self> {
         let config = tls::client(credentials.clone(), ALPN)?;
         let expiry_tolerant = tls::client_of_managers(credentials.clone(), ALPN)?;
@@ -131,7 +131,7 @@ impl Dialer {
     /// Returns the ID of the cluster node that listens at an address.
     ///
     /// # Errors
-    /// If none does.
+    /// If no node of this cluster listens there.
     pub async fn node_at(&self, addr: SocketAddr) -> Result<String> {
         let name = ServerName::try_from(ca::any_node_name(&self.cluster))
             .context("the cluster ID is not a valid server name")?;
@@ -148,8 +148,8 @@ impl Dialer {
         Ok(node)
     }
 
-    /// Returns a connection that has just been probed. One that broke unnoticed, as when its node lost power and
-    /// rebooted, would fail the next call, which may not be retryable.
+    /// Returns a connection after checking that it is alive. A silently broken connection, such as after the peer lost
+    /// power, would fail the next call, which might not be retryable.
     pub async fn probed_channel(&self, node: &str, addr: &str, purpose: Purpose) -> Result<Channel> {
         let channel = self.channel(node, addr, purpose)?;
         for _ in 0..2 {
@@ -174,7 +174,7 @@ impl Dialer {
 
 const CERTIFICATE_EXPIRED: &str = "this node's certificate has expired; requesting a new one from a manager";
 
-/// A connection for joining: any node of the cluster whose root has this digest.
+/// Opens a connection for joining. Accepts any node whose root certificate has this digest.
 pub async fn join_channel(addr: &str, digest: &str) -> Result<Channel> {
     let config = tls::join_client_config(digest, ALPN)?;
     let name = ServerName::try_from("join.rswarm").context("invalid server name")?;

@@ -1,6 +1,6 @@
-//! Forwards calls that only the leader can handle to the leader. A call is forwarded at most once.
+//! Forwards leader-only calls to the leader. A call is forwarded at most once.
 //!
-//! So handlers need not know whether they run on the leader, and commands work on every manager.
+//! Handlers therefore need not know whether they run on the leader, and commands work on every manager.
 
 mod from_worker;
 mod options;
@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::layer::{Layer, layer_fn};
 
-/// Header of a forwarded call, which is not forwarded again.
+/// Header that marks a call as forwarded, so that it is not forwarded again.
 pub const HOP_HEADER: &str = "rswarm-hop";
 /// Header with the client's address, as the first manager saw it. Trusted only together with [`HOP_HEADER`] from a
 /// manager.
@@ -76,7 +76,7 @@ pub trait FindLeader: Send + Sync + 'static {
     fn replaced<'a>(&'a self, node: &'a str) -> BoxFuture<'a, ()>;
 }
 
-/// How long to wait for the former leader's response after another has taken over.
+/// How long to wait for the former leader's response after a new leader has taken over.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(300);
 /// The time between two searches for a leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -133,7 +133,7 @@ where
         let read = is_read(request.uri().path());
         let may_be_stale = request.headers().contains_key(STALE);
         if let Some(why) = match (read, self.finder.reads(), may_be_stale) {
-            // The leader confirms the index of the newest entry; the state is read here.
+            // Serve the read locally; the leader only confirms the read index.
             (true, true, _) => return Box::pin(self.inner.call(request)),
             (true, false, true) => Some(NO_STATE),
             (false, _, true) => Some(
@@ -240,8 +240,8 @@ enum ForwardResult {
     BecameLeader,
 }
 
-/// Forwards a call to the leader. If that fails, it is sent to the next leader, provided that no part of it
-/// was sent before, or that the cluster deduplicates retries.
+/// Forwards a call to the leader. On failure, retries with the next leader if nothing was sent yet or the cluster
+/// deduplicates requests.
 async fn forward_to_leader(
     finder: &dyn FindLeader,
     call: &RetryableRequest,
@@ -303,8 +303,8 @@ async fn send_request(
     channel.call(request).await
 }
 
-/// A request that can be resent as long as its body has not been read, because no server executes a call without a
-/// message. If it has a request ID, which the cluster deduplicates, it can always be resent.
+/// A request that can be resent. Resending is safe if the body was never read, because no server executes a call
+/// without a message, or if the request has an ID that the cluster deduplicates.
 struct RetryableRequest {
     head: http::request::Parts,
     body: Arc<Mutex<BufferedRequest>>,

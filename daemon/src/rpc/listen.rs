@@ -26,8 +26,7 @@ const HANDSHAKES_MAX: usize = 256;
 /// Connections that have completed their handshake.
 pub type Incoming<IO> = ReceiverStream<std::io::Result<IdentifiedConnection<IO>>>;
 
-/// Binds the control port. The overlay's UDP port of the same number is tried as well, so that a conflict is
-/// noticed before anything else is done.
+/// Binds the control port. Also tests the overlay's UDP port with the same number, to detect a conflict early.
 pub async fn bind(addr: SocketAddr) -> Result<TcpListener> {
     let listener = sockets::listen_dual_stack(addr).and_then(TcpListener::from_std);
     let listener = listener.with_context(|| bind_error(addr, "TCP"))?;
@@ -42,7 +41,7 @@ fn bind_error(addr: SocketAddr, kind: &str) -> String {
     )
 }
 
-/// Accepts TLS connections until `stop`.
+/// Accepts TLS connections until `stop` is canceled.
 pub fn accept_tls(
     listener: TcpListener,
     config: Arc<ServerConfig>,

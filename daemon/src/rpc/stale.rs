@@ -1,5 +1,4 @@
-//! Stale reads, which need no quorum: a manager responds from the state that it has applied, and reports how stale
-//! that may be.
+//! Stale reads, which need no quorum: a manager responds from its locally applied state, and reports the state's age.
 
 use crate::rpc::Reply;
 use rswarm_control::state::State;
@@ -23,7 +22,7 @@ pub fn state_age(state: &State, log: &LogStatus) -> Age {
 pub struct ReadView {
     /// The state as of the last entry applied.
     pub state: Arc<State>,
-    /// Set if newer entries may have been acknowledged.
+    /// The age of the state; set if the cluster might have committed newer entries.
     pub age: Option<Age>,
 }
 

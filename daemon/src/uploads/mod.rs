@@ -1,5 +1,5 @@
 //! Moves the files of relative bind mounts from clients to managers, and from managers to the nodes that mount them.
-//! `rswarm_control::uploads` decides who needs which.
+//! `rswarm_control::uploads` decides which node needs which upload.
 
 mod fetch;
 
@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Status, Streaming};
 
-/// The prefix of a container's labels for the immutable trees that it mounts; the rest is the digest.
+/// The prefix of the container labels for mounted immutable uploads. The upload's digest follows the prefix.
 pub const LABEL: &str = "rswarm.upload.";
 /// The largest message, in bytes.
 pub const MESSAGE_MAX: usize = MANIFEST_BYTES_MAX + (1 << 20);
 /// The idle timeout of a blob transfer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Stores the blobs of a stream that `is_wanted` accepts.
+/// Stores the blobs from a stream, keeping only blobs for which `is_wanted` returns `true`.
 pub async fn receive(
     store: Arc<Store>,
     mut batches: Streaming<pb::UploadBatch>,

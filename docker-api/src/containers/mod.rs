@@ -197,7 +197,7 @@ pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
 
-/// Rejects the removal of a container. Terraform removes those of a deleted service, and expects 404.
+/// Rejects the removal of a container. Terraform removes the containers of a deleted service, and expects 404.
 pub(crate) async fn remove(api: &Api, name: &str) -> Result<Reply, Failure> {
     Containers::fetch(&mut api.client().await?).await?.find(name)?;
     reject_standalone()

@@ -1,4 +1,4 @@
-//! A container's ports: those that its image exposes, and those that its service publishes.
+//! A container's ports: exposed by its image or published by its service.
 
 use super::{Container, Image};
 use rswarm_proto::v1 as pb;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// A container's ports and protocols, each with its host port bindings.
 ///
-/// An ingress port routes to any container of the service, so, as in Docker, it is listed for none of them.
+/// As in Docker, ingress ports are omitted, because they route to the service rather than to one container.
 pub(super) struct Ports(BTreeMap<(u32, String), Vec<Binding>>);
 
 /// A host address and port.

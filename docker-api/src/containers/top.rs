@@ -82,7 +82,7 @@ struct Row<'a> {
 }
 
 impl Row<'_> {
-    /// `None` if there is no such column.
+    /// The process's value for a column; `None` if the column is unknown.
     fn cell(&self, column: &str) -> Option<String> {
         let process = self.process;
         let status = |key: &str| {
@@ -108,7 +108,7 @@ impl Row<'_> {
             "tty" => process.tty.map_or("?".to_owned(), |number| format!("pts/{number}")),
             "start" | "stime" => {
                 let started = format_rfc3339(process.started_at_ms.saturating_mul(1_000_000));
-                // The time for processes of the last 24 hours, and the date for older ones.
+                // Show the time of day if the process started in the last 24 hours, otherwise the date.
                 let range = if age_ms < 24 * 60 * 60 * 1000 { 11..16 } else { 5..10 };
                 started.get(range).unwrap_or_default().into()
             }

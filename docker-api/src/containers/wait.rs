@@ -51,7 +51,7 @@ pub(crate) async fn wait(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     Ok(Reply::stream("application/json", receiver))
 }
 
-/// `None` if the container is gone, and otherwise its exit code if it has exited.
+/// Returns `None` if the container is gone, `Some(None)` if it has not exited, and otherwise its exit code.
 async fn poll(client: &mut Client, task: &str) -> Result<Option<Option<i32>>, Failure> {
     let containers = Containers::fetch(client).await?;
     let container = containers.all.iter().map(|it| &it.state).find(|it| it.task == task);

@@ -16,7 +16,7 @@ const FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since",
 /// The error message for requests to build or import images.
 const NO_BUILDS_MESSAGE: &str = "rswarm does not build images: build them elsewhere, then push them or load them with `rswarm image load`";
 
-/// The images with these names. If one is missing, that is an error.
+/// Fetches the details of the named images. Fails if any image is missing.
 async fn fetch_details(client: &mut Client, names: Vec<String>) -> Result<Vec<Image>, Failure> {
     let named = names.join(", ");
     let response = client.local.inspect_images(pb::InspectImagesRequest { names }).await;
@@ -139,8 +139,8 @@ pub(crate) fn prune_builds() -> Reply {
     Reply::json(&json!({ "CachesDeleted": [], "SpaceReclaimed": 0 }))
 }
 
-/// Resolves an image name to its digest and platforms, which the Docker CLI requests when it creates a service. The CLI
-/// does not pin a name to an empty digest, so each node runs its own built-in image.
+/// Resolves an image name to its digest and platforms, which the Docker CLI requests when it creates a service. An
+/// empty digest keeps the CLI from pinning the name, so each node can run its own copy of a built-in image.
 pub(crate) async fn distribution(api: &Api, name: &str) -> Result<Reply, Failure> {
     let request = pb::LookUpRequest { name: name.to_owned() };
     let mut client = api.client().await?;

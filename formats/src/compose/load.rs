@@ -60,7 +60,7 @@ struct Loader<'a> {
     scope_count: usize,
 }
 
-/// The context of a file: that of the main project, or of an included one.
+/// The context in which a file is loaded: the main project or an included project.
 struct FileScope {
     number: usize,
     /// The folder to which the paths in the file are relative.
@@ -112,7 +112,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Merges files. `including` are the files that include them.
+    /// Loads and merges files. `including` is the chain of files whose `include` led here.
     fn merge_files(
         &mut self,
         names: &[String],
@@ -290,7 +290,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Merges two values of a path, if that is possible.
+    /// Merges `over` into `base` at a field path. Returns `None` if the values cannot be merged.
     fn merge_values(&mut self, base: Node, over: Node, path: &[&str]) -> Option<Node> {
         match merge::merge(base, over, path, &self.merge_tags) {
             Ok(merged) => Some(merged),

@@ -1,4 +1,4 @@
-//! How Docker's users find the containers of services: by their labels and names.
+//! The labels and name filters that Docker clients use to find a service's containers.
 
 use regex::{RegexSet, RegexSetBuilder};
 
@@ -25,10 +25,10 @@ impl NameFilter {
     /// The size limit of the compiled expressions.
     const BYTES_MAX: usize = 1 << 20;
 
-    /// Compiles the values of the filter. Without any, all names pass.
+    /// Compiles the filter's patterns. With no patterns, all names match.
     ///
     /// # Errors
-    /// If a value is not a regular expression, or they are too large.
+    /// If a pattern is not a valid regular expression, or the compiled patterns are too large.
     pub fn new(patterns: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, String> {
         let set = RegexSetBuilder::new(patterns).size_limit(Self::BYTES_MAX).build();
         set.map(Self).map_err(|error| format!("invalid filter 'name': {error}"))

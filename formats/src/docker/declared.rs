@@ -1,5 +1,5 @@
-//! The JSON keys generated from the declarations of stored types (`control/src/declare.rs`), and the rendering of
-//! common field types. The functions that declarations refer to are in the module for each object type.
+//! Docker JSON keys generated from the type declarations in `control/src/declare.rs`, and rendering for common field
+//! types. Custom render functions are in each object type's module.
 
 use super::health::render_readiness;
 use super::profile::*;
@@ -12,15 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// A type whose declaration has keys.
+/// A stored type whose declaration assigns JSON keys to its fields.
 pub trait Keys {
-    /// The name of its structure in errors.
+    /// The struct name shown in errors.
     const KIND: &'static str;
 
-    /// Adds its keys to a structure.
+    /// Adds this value's JSON keys to `rendered`.
     fn add_to(&self, rendered: Struct) -> Struct;
 
-    /// The structure with all its keys.
+    /// Renders this value as a struct with all its keys.
     fn keys(&self) -> Struct {
         self.add_to(Struct::new(Self::KIND))
     }
@@ -135,7 +135,7 @@ impl<T: ToValue> ToValue for BTreeMap<String, T> {
     }
 }
 
-/// For a template, Docker's unset numbers are zero.
+/// Renders an unset number as zero, which is what Docker's format templates see.
 fn or_zero<T: ToValue + Copy + Default>(number: &Option<T>) -> Value {
     number.unwrap_or_default().shown()
 }

@@ -22,7 +22,7 @@ pub(super) struct Fields<'a> {
     diagnostics: &'a Diagnostics,
 }
 
-/// Further diagnostics of a kind are dropped, so that a bad request cannot cause a much longer response.
+/// The maximum number of diagnostics per kind, so that a bad request cannot cause a huge response.
 const NOTES_MAX: usize = 100;
 
 /// The diagnostics from parsing one object.
@@ -90,7 +90,7 @@ impl<'a> Fields<'a> {
         let lower = key.to_ascii_lowercase();
         match self.values.get(&lower) {
             Some(_) if value.is_null() => {}
-            // Docker would take the last one, but the order of keys is not known here.
+            // Docker would use the last duplicate key, but the key order is not known here.
             Some((other, known)) if !known.is_null() && *known != value => {
                 self.reject(key, format!("specified twice, also as `{other}`"));
             }
@@ -108,7 +108,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Rejects the remaining keys even if they are empty, where the mere presence of a key selects something.
+    /// Rejects all remaining keys, even empty ones. For objects in which a key's presence alone selects an option.
     pub(super) fn reject_rest(&mut self, reason: &str) {
         for (key, _) in std::mem::take(&mut self.values).into_values().filter(|(_, value)| !value.is_null()) {
             self.reject(key, reason);
@@ -134,7 +134,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Whether values that the model lacks are stored as the [spelling](super::spelling) of the request.
+    /// Whether values that the model cannot represent are preserved in the request's [spelling](super::spelling).
     pub(super) fn keeps_spelling(&self) -> bool {
         self.diagnostics.keeps_spelling
     }
@@ -255,7 +255,7 @@ impl<'a> Fields<'a> {
         list.into_iter().flatten().enumerate().filter_map(one).collect()
     }
 
-    /// Whether a list of mount options turns something on. Each option is a list with its name.
+    /// Whether the mount options contain `on` rather than `off`. Each option is a list that holds the option's name.
     pub(super) fn toggle_option(&mut self, key: &str, [off, on]: [&str; 2]) -> bool {
         let list = self.take(key, "a list", Json::as_array);
         let names = list.into_iter().flatten().map(|option| option.get(0).and_then(Json::as_str));

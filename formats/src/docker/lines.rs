@@ -14,18 +14,18 @@ impl<'a> Lines<'a> {
         Self { text, breaks: breaks.collect() }
     }
 
-    /// The line of a byte, from 1.
+    /// The 1-based line number of a byte offset.
     pub(super) fn line_number(&self, at: usize) -> usize {
         1 + self.breaks.partition_point(|line_break| *line_break < at)
     }
 
-    /// The first byte of the value that begins at `at` or after spaces.
+    /// The offset of the first non-whitespace byte at or after `at`.
     pub(super) fn start(&self, at: usize) -> usize {
         let rest = self.text.get(at..).unwrap_or_default();
         at + rest.iter().take_while(|byte| byte.is_ascii_whitespace()).count()
     }
 
-    /// The first bytes of the items of a list.
+    /// The byte offset of each item in the list that starts at offset `list`.
     pub(super) fn item_offsets(&self, list: usize) -> Vec<usize> {
         let mut at = self.start(list + 1);
         let mut items = Vec::new();
@@ -68,7 +68,7 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// The byte after the value at `at` and its spaces: a comma, or the end of what contains the value.
+    /// The offset of the comma or closing bracket that follows the value at `at`.
     fn value_end(&self, mut at: usize) -> usize {
         let mut depth = 0_usize;
         while let Some(byte) = self.text.get(at) {

@@ -56,18 +56,18 @@ pub fn parse_inspect_files(files: &Files) -> Declared {
 struct Source<'a> {
     file: &'a str,
     lines: &'a Lines<'a>,
-    /// The object's first byte.
+    /// The byte offset at which the object starts.
     start: usize,
     field_path: FieldPath,
 }
 
 impl Source<'_> {
-    /// Adds the object to those that are declared. `names` are the names of networks, by id.
+    /// Adds the object to `declared`. `names` maps network IDs to network names.
     fn declare(&self, object: &Json, declared: &mut Declared, names: &mut BTreeMap<String, String>) {
         let text = |key: &str| object.get(key).and_then(Json::as_str).unwrap_or_default();
         let is_service = |json: &&Json| json.get("TaskTemplate").is_some();
         if let Some(spec) = object.get("Spec").filter(is_service) {
-            // Docker has no revisions.
+            // Only rswarm's output has a `Revision` key.
             let is_ours = object.get("Revision").is_some();
             let absent = if is_ours { AbsentKeys::Empty } else { AbsentKeys::Default };
             self.declare_service(spec, absent, &FieldPath::default().key("Spec"), declared);

@@ -1,6 +1,5 @@
-//! Objects in the JSON of Docker's API, written and read. `inspect` and `--format json` print the same. The names
-//! of the fields are those that tools for Docker expect, and are stable: fields may be added, but not renamed or
-//! removed.
+//! Renders and parses objects in the Docker API's JSON format, which `inspect` and `--format json` also print. Field
+//! names match what Docker tools expect, and are stable: fields can be added, but not renamed or removed.
 
 pub mod container;
 pub mod container_id;

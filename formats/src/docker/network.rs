@@ -10,7 +10,7 @@ pub fn address(at: Ipv4Addr, network: Option<&Network>) -> String {
     format!("{at}/{}", network.map_or(32, |network| network.subnet.prefix_len()))
 }
 
-/// A network, as its tasks show it.
+/// Renders a network as it appears in a task's network attachments.
 pub fn render_attached(network: &Network) -> Struct {
     let driver = Struct::new("Driver").with("Name", "overlay");
     let block = Struct::new("IPAMConfig")

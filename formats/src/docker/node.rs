@@ -6,7 +6,7 @@ use crate::named::Named as _;
 use rswarm_control::model::NodeStatus;
 use rswarm_control::model::{GenericResource, GenericResources, Node};
 
-/// A manager's status, as seen by the manager that responds.
+/// A manager's status, as seen by the manager that handles the request.
 #[derive(Clone, Copy, Debug)]
 pub struct Manager {
     /// Whether the manager is the leader.
@@ -15,8 +15,8 @@ pub struct Manager {
     pub reachable: bool,
 }
 
-/// Renders a node. `state` is the name of its status, since Docker clients know fewer statuses than rswarm has. `root`
-/// is the root certificate that it trusts, or empty.
+/// Renders a node. `state` is the status name to show, since Docker has fewer statuses than rswarm. `root` is the root
+/// certificate that the node trusts, or empty.
 pub fn render_node(node: &Node, manager: Option<Manager>, state: &str, root: &str) -> Struct {
     let spec = Struct::new("NodeSpec")
         .with("Labels", &node.labels)

@@ -105,7 +105,7 @@ pub(super) fn render_privileges(profile: &RuntimeOptions) -> Struct {
         .with_nonempty("AppArmor", apparmor)
 }
 
-/// Docker's services have no key for a named profile.
+/// Renders an AppArmor profile. Docker's service spec has no key for a named profile.
 pub(super) fn apparmor_profile(name: &str) -> &str {
     if name == RuntimeOptions::UNCONFINED { "" } else { name }
 }

@@ -40,8 +40,8 @@ pub fn render_service_with(
         .with_nonempty("UpdateStatus", service.update_status.shown())
 }
 
-/// A service as its user specified it, without settings that have their default value anyway. Some clients compare
-/// what they get with what they sent.
+/// Renders a service spec without the settings that have their default value, because some clients compare the
+/// response with their request.
 pub fn sparse_spec(of: &ServiceSpec) -> Struct {
     let usual = UpdateConfig::default();
     let stop_grace = of.task.containers.first().map(|container| container.stop_grace);
@@ -68,7 +68,7 @@ pub(super) fn task_template(spec: &ServiceSpec) -> Struct {
     render_task_spec(&spec.task, &spec.endpoint)
 }
 
-/// The spec of a task, with what Docker keeps there and rswarm elsewhere: aliases and the log driver.
+/// Renders a task spec, including the network aliases and log driver, which rswarm stores elsewhere.
 pub(super) fn render_task_spec(task: &TaskSpec, endpoint: &EndpointSpec) -> Struct {
     let mut rendered = task.keys();
     if !endpoint.aliases.is_empty() {

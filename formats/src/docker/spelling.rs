@@ -1,9 +1,9 @@
-//! Returns a service to Docker's clients as they wrote it.
+//! Preserves a service's "spelling": the exact JSON that a Docker client sent, so that reads return the same JSON.
 //!
-//! A request is compared with the canonical JSON of the spec that it parses to, and each difference is stored with both
-//! values. A difference applies while the spec still has the value that it was recorded for, so changes by other
-//! clients stay visible. What the cluster adds after the request (the default network, a digest, platforms and secret
-//! versions) cannot be compared in advance, and has its own flags in [`Spelling`].
+//! The request is compared with the canonical JSON of the parsed spec, and each difference is stored with both values.
+//! A difference is applied only while the spec still has the recorded value, so other clients' changes stay visible.
+//! Values that the cluster adds later (the default network, digest, platforms and secret versions) cannot be compared
+//! in advance, and have their own flags in [`Spelling`].
 
 use super::read::{self, AbsentKeys};
 use super::service::{render_service_with, sparse_spec, spec as full_spec};
@@ -41,7 +41,7 @@ const SERVER_SET_KEYS: [&str; 18] = [
     "Runtime",
     "TotalCompletions",
     "Type",
-    // This one is not Docker's, and is removed by `omits_versions`.
+    // `Version` is an rswarm-only key; `omits_versions` removes it.
     "Version",
 ];
 
@@ -53,11 +53,11 @@ const DEFAULTS: [&str; 4] = [
     "/TaskTemplate/ContainerSpec/StopGracePeriod",
 ];
 
-/// A JSON pointer, the spec's value there, and the client's. Null means absent.
+/// A JSON pointer, the canonical value at that pointer, and the value that the client sent. Null means absent.
 type Difference = (String, Json, Json);
 
-/// Records in `spec` how it was written. `sent` comes from [`read::submitted_service`], `before` is the spec that is
-/// being replaced, and `network_id` resolves the names of networks.
+/// Records the client's spelling in `spec`. `sent` comes from [`super::read::parse_submitted_service`], `before` is the
+/// spec being replaced, and `network_id` resolves network names.
 pub fn record(
     spec: &mut ServiceSpec,
     mut sent: Json,
@@ -84,7 +84,7 @@ pub fn record(
     if let Some(before) = before {
         keep_resolved_image(spec, &spelling, before);
     }
-    // Settings that only other clients know are not compared, so they stay visible.
+    // Settings that this client does not know are not compared, so they stay visible.
     let mut differences = Vec::new();
     if let Some(meant) = parse_to_spec(&sent, AbsentKeys::Default) {
         compare("", &to_json(sparse_spec(&meant)), &sent, &mut differences);
@@ -95,7 +95,7 @@ pub fn record(
     spec.spelling = Some(spelling);
 }
 
-/// What a client's view of a service depends on.
+/// The options that affect how a service is rendered for a client.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClientView {
     /// The client asks for the defaults of settings that were omitted.
@@ -119,7 +119,7 @@ pub fn render_service(
     };
     let mut rendered = render_service_with(service, render, address);
     if !view.with_defaults {
-        // In JSON with this key, an absent setting means none, and not the default one.
+        // Remove `Revision`, which would make the parser treat absent settings as empty instead of default.
         rendered.remove(&["Revision"]);
     }
     if let (Some(spelling), Some(Value::Struct(endpoint))) =
@@ -184,8 +184,8 @@ fn render(spec: &ServiceSpec, spelling: &Spelling, view: ClientView) -> Json {
     json
 }
 
-/// A client that was not shown the digest and the platforms cannot send them back. They stay, so that scaling a service
-/// does not deploy a tag that has moved. A forced update resolves the tag again, as it does in Docker.
+/// Keeps the resolved digest and platforms when a client never saw them and so cannot send them back. Otherwise scaling
+/// a service could deploy a tag that has moved. As in Docker, a forced update resolves the tag again.
 fn keep_resolved_image(spec: &mut ServiceSpec, spelling: &Spelling, before: &ServiceSpec) {
     let (Some(hidden), Some(old)) = (&before.spelling, before.task.containers.first()) else { return };
     let task = Arc::make_mut(&mut spec.task);
@@ -234,13 +234,13 @@ fn compare(path: &str, model: &Json, sent: &Json, differences: &mut Vec<Differen
                 compare(&format!("{path}/{index}"), model, sent, differences);
             }
         }
-        // An empty list of platforms is the same as none, which has a flag.
+        // An empty platform list means no platforms, which `Spelling` records with a flag.
         _ if path == PLATFORMS_POINTER => {}
         _ => differences.push((path.to_owned(), model.clone(), sent.clone())),
     }
 }
 
-/// The JSON of a spec with the differences that still apply.
+/// Renders a spec as JSON, applying the recorded differences that are still valid.
 fn apply_spelling(spec: &ServiceSpec, differences: &str) -> Json {
     let canonical = to_json(sparse_spec(spec));
     let mut differences: Vec<Difference> = serde_json::from_str(differences).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Renders task lists. Thousands of tasks share a few specs and networks, so each of those is serialized only once.
+//! Renders task lists. Thousands of tasks share a few specs and networks, so each spec and network is serialized once.
 
 use super::network::render_attached;
 use super::task::{render_spec, render_task_with};
@@ -8,12 +8,12 @@ use rswarm_control::{NetworkId, ServiceId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Shows the tasks of one list. Their JSON is that of [`task`](super::task::task).
+/// Renders the tasks of one list, with the same JSON as [`render_task`](super::task::render_task).
 #[derive(Debug)]
 pub struct TaskList {
     networks: BTreeMap<NetworkId, Network>,
     rendered_networks: BTreeMap<NetworkId, Struct>,
-    /// The last spec of each service and version. Tasks that have both in common share it.
+    /// The last rendered spec for each service and version, shared by all tasks of that service and version.
     specs: BTreeMap<(ServiceId, u64), (Arc<TaskSpec>, Struct)>,
 }
 

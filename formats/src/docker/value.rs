@@ -1,5 +1,5 @@
-//! Values with named fields, which templates and `--format json` print. A structure contains its empty fields
-//! too, so that a template can refer to them, and a misspelled field is an error.
+//! Values with named fields, printed by templates and `--format json`. A struct also contains its empty fields, so that
+//! a template can refer to an empty field while a misspelled field name is an error.
 
 use crate::short::{format_duration, format_go_time, format_rfc3339};
 use serde_json::json;
@@ -113,8 +113,7 @@ impl Struct {
         self.fields.iter().find(|field| field.name == name).map(|field| &field.value)
     }
 
-    /// The value that a template names. In Docker's templates every name begins with a capital letter, also where
-    /// the key in JSON does not.
+    /// Looks up a field for a template. In Docker's templates, field names are capitalized even if the JSON key is not.
     pub fn template_field(&self, name: &str) -> Option<&Value> {
         let is_key = |field: &&Field| {
             field.name.starts_with(char::is_lowercase) && field.name.eq_ignore_ascii_case(name)
@@ -132,7 +131,7 @@ impl Struct {
         self.fields.iter().any(|field| field.name == name && field.is_always_shown)
     }
 
-    /// Whether every field is empty, and JSON always shows none of them.
+    /// Whether every field is empty and would be omitted from JSON.
     fn is_empty(&self) -> bool {
         self.serialized.is_none()
             && self.fields.iter().all(|field| !field.is_always_shown && field.value.is_empty())

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// A duration such as `1h2m3s`, `1m30s`, `1.5s`, `250ms` or `0s`. Hours are the largest unit. Units of zero
-/// are left out, except between others.
+/// Formats a duration such as `1h2m3s`, `1m30s`, `1.5s`, `250ms` or `0s`. Hours are the largest unit. Leading and
+/// trailing units that are zero are omitted.
 pub fn format_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     if nanos == 0 {

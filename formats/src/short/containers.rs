@@ -29,7 +29,7 @@ pub fn parse_host_address(text: &str) -> Option<IpAddr> {
     if text == HOST_GATEWAY { Some(HOST_GATEWAY_ADDR) } else { text.parse().ok() }
 }
 
-/// The text that [`parse_host_address`] reads.
+/// Formats an address; the inverse of [`parse_host_address`].
 pub fn host_address_text(address: IpAddr) -> String {
     if address == HOST_GATEWAY_ADDR { HOST_GATEWAY.into() } else { address.to_string() }
 }

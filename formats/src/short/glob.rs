@@ -1,7 +1,7 @@
 //! Patterns for names of images: `nginx:*`.
 
-/// Whether the whole text matches the pattern. `*` matches any characters and `?` matches one, except for `/`.
-/// `[a-z]` matches one character in the set, and `[^a-z]` one that is not.
+/// Whether the whole text matches the pattern. `*` matches any run of characters and `?` a single character; neither
+/// matches `/`. `[a-z]` matches a character in the set, and `[^a-z]` a character outside the set.
 pub fn matches(pattern: &str, text: &str) -> bool {
     let mut rest = pattern.chars();
     let Some(first) = rest.next() else { return text.is_empty() };

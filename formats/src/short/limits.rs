@@ -11,7 +11,7 @@ pub fn parse_device_rate(text: &str) -> Result<(String, u64), String> {
     Ok((device.into(), parse_bytes(rate)?))
 }
 
-/// An amount of memory in huge pages of a size, both in bytes: `2MB=64m`, or `2MB=-1` for no limit.
+/// Parses a huge page limit, `2MB=64m` or `2MB=-1` for unlimited, into the page size and the limit in bytes.
 pub fn parse_huge_pages(text: &str) -> Result<(u64, Option<u64>), String> {
     let (size, most) =
         text.split_once('=').ok_or_else(|| format!("`{text}` is not PAGESIZE=BYTES, for example 2MB=64m"))?;

@@ -42,7 +42,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
                 let mode = Propagation::from_name(value);
                 propagation = Some(mode.ok_or("bind-propagation= must be rprivate, rslave or rshared")?);
             }
-            // The first only applies to non-Linux hosts, and the second is always in effect.
+            // `consistency` only applies to non-Linux hosts, and `bind-recursive=enabled` is always in effect.
             ("consistency", Some(_)) | ("bind-recursive", Some("enabled")) => {}
             ("tmpfs-size", Some(value)) => size_bytes = Some(parse_bytes(value)?),
             ("tmpfs-mode", Some(value)) => mode = Some(parse_permission_bits(value)?),

@@ -21,8 +21,8 @@ pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
     parse_moment_in(text, now_ms, |_| 0)
 }
 
-/// As [`parse_moment`]. For a time without a zone, `offset` gets it as if it were in UTC, and returns how many seconds
-/// the local zone is ahead of UTC at that time.
+/// Like [`parse_moment`], but a time without a zone is local. `offset` receives that time read as UTC, and returns the
+/// local zone's offset from UTC in seconds.
 pub fn parse_moment_in(text: &str, now_ms: u64, offset: impl Fn(u64) -> i32) -> Result<u64, String> {
     let error =
         || format!("`{text}` is not a time; use for example 10m, 2026-11-20T23:07:07+01:00 or 1795215600");
@@ -55,7 +55,7 @@ fn split_zone(text: &str) -> Option<(&str, Option<i32>)> {
     (hours < 24 && minutes < 60).then_some((text[..at].trim_end(), Some(signed)))
 }
 
-/// More lenient than RFC 3339: padding is optional, and a day past the end of its month counts into the next.
+/// Parses a date and time more leniently than RFC 3339: padding is optional, and excess days roll into the next month.
 fn parse_wall_time(text: &str) -> Option<u64> {
     let (day, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "0"));
     let mut parts = day.split('-');

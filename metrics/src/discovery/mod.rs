@@ -72,7 +72,7 @@ impl ScrapeTargets {
         let mut services = lists::fetch_task_services(client.clone(), &[], false).await?;
         services.retain(|_, service| scrape::port(service).is_some());
         if services.is_empty() {
-            // Without names, the list would have the tasks of all services.
+            // Return early: an empty name filter would list the tasks of all services.
             return Ok(Self::default());
         }
         let names: Vec<String> = services.keys().map(ToString::to_string).collect();

@@ -1,4 +1,4 @@
-//! The events of the cluster as logs.
+//! Converts cluster events to OTLP log records.
 
 use super::messages::{Attribute, LogRecord, Logs, Resource, Text, attributes};
 use rswarm_proto::v1 as pb;

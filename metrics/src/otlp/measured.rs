@@ -45,7 +45,7 @@ pub(super) fn metrics(facts: &MetricsSnapshot) -> Metrics {
     let (containers, at_ns) = (&facts.containers, facts.now_ms.saturating_mul(1_000_000));
     let host = [("host.id", containers.node.as_str()), ("host.name", containers.hostname.as_str())];
     let mut machine = usage_metrics("system", &facts.machine.usage(), 0, at_ns);
-    // The traffic of a machine is not measured in this way.
+    // Drop this metric: the machine's usage record does not include network traffic.
     machine.retain(|metric| metric.name != "system.network.io");
     metrics.add(Resource { attributes: attributes(host) }, machine);
     for container in containers.all.iter().filter(|container| container.is_running_or_paused()) {

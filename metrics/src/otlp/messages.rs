@@ -24,7 +24,7 @@ pub(super) struct Resource {
     pub(super) attributes: Vec<Attribute>,
 }
 
-/// The instrumentation scope that produced them.
+/// The instrumentation scope that produced the metrics, logs or spans.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Scope {
     #[prost(string, tag = "1")]
@@ -33,7 +33,7 @@ pub(super) struct Scope {
     pub(super) version: String,
 }
 
-/// The three kinds of requests have the same form, with different items.
+/// Defines the request messages for metrics, logs and traces, which differ only in their item type.
 macro_rules! requests {
     ($($(#[$doc:meta])* $request:ident, $of_resource:ident, $of_scope:ident, $item:ident;)*) => {$(
         $(#[$doc])*
@@ -171,7 +171,7 @@ pub(super) struct Status {
     pub(super) code: i32,
 }
 
-/// Attributes with a value. Empty ones are left out.
+/// Builds attributes from key-value pairs, omitting empty values.
 pub(super) fn attributes<const N: usize>(all: [(&str, &str); N]) -> Vec<Attribute> {
     let all = all.into_iter().filter(|(_, value)| !value.is_empty());
     all.map(|(key, value)| Attribute { key: key.to_owned(), value: Some(Text { text: value.to_owned() }) })

@@ -53,7 +53,7 @@ async fn export(endpoint: OtlpEndpoint, daemon: PathBuf) {
     }
 }
 
-/// The time since which events and rollouts are to be sent, and whether the last round has failed.
+/// The start time of the events and rollouts not yet exported, and whether the last export failed.
 struct ExportProgress {
     since_ms: u64,
     is_failing: bool,
@@ -67,7 +67,7 @@ enum ExportChange {
 }
 
 impl ExportProgress {
-    /// Records the result of a round, which is the start time for the next one. A failure keeps the previous time.
+    /// Records an export's result. On success, `round` is the next export's start time; a failure keeps the old time.
     fn record_result(&mut self, round: Result<u64>) -> Option<ExportChange> {
         let was_failing = std::mem::replace(&mut self.is_failing, round.is_err());
         match round {
@@ -80,8 +80,8 @@ impl ExportProgress {
     }
 }
 
-/// Sends the metrics, and on the leader the events and rollouts since `since_ms`. Returns the time at which the next
-/// round begins.
+/// Sends the metrics, and on the leader also the events and rollouts since `since_ms`. Returns the `since_ms` for the
+/// next export.
 async fn export_once(metrics: &Metrics, endpoint: &OtlpEndpoint, since_ms: u64) -> Result<u64> {
     let facts = MetricsSnapshot::collect(metrics).await?;
     endpoint.send("metrics", measured::metrics(&facts).encode_to_vec()).await?;
@@ -105,7 +105,7 @@ async fn export_once(metrics: &Metrics, endpoint: &OtlpEndpoint, since_ms: u64) 
     Ok(until_ms)
 }
 
-/// The tasks of these services with their histories, which the list for metrics leaves out.
+/// Fetches these services' tasks with their histories, which the task list used for metrics omits.
 async fn fetch_tasks(metrics: &Metrics, services: &[&pb::Service]) -> Result<Vec<pb::Task>> {
     let mut client = metrics.client().await?;
     let services = services.iter().map(|service| service.id.clone()).collect();

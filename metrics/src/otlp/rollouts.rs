@@ -25,7 +25,7 @@ pub(super) fn traces(resource: Resource, services: &[&pb::Service], tasks: &[pb:
     traces
 }
 
-/// The span of a whole rollout, and those of the tasks that it has created.
+/// The span for a whole rollout, and the spans for the tasks that the rollout created.
 fn rollout_spans(
     service: &pb::Service,
     update: &pb::UpdateStatus,
@@ -49,7 +49,7 @@ fn rollout_spans(
     std::iter::once(root).chain(created.flat_map(|task| task_spans(&trace, id, task, end_ms))).collect()
 }
 
-/// The span of a task until it runs, and one for each state on the way.
+/// A span from a task's creation until it is running, plus a span for each intermediate state.
 fn task_spans(trace: &[u8], parent: u64, task: &pb::Task, end_ms: u64) -> Vec<Span> {
     let id = task.id.parse().unwrap_or(TaskId(0)).0;
     let states: Vec<(Observed, u64)> = task

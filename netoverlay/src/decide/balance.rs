@@ -20,8 +20,8 @@ pub fn usable_backends<B: Clone>(
     if trusted.is_empty() { backends.to_vec() } else { trusted }
 }
 
-/// The draining backends that in-progress connection attempts may still reach: those on nodes that are not suspect.
-/// An attempt to any other would get no response, and is redirected when its first packet is retransmitted.
+/// The draining backends that pending connection attempts can still use: the backends whose nodes are not suspect.
+/// An attempt to a suspect node would get no response, so it is redirected when its first packet is retransmitted.
 pub fn responsive_backends<B: Clone>(
     draining: &[B],
     suspects: &BTreeSet<NodeId>,
@@ -48,9 +48,8 @@ pub fn round_robin_order<B: Clone>(
     order
 }
 
-/// The order in which a client's connection to a published port tries the tasks. With client affinity it
-/// follows from the client's address and the tasks' addresses, so that all nodes agree and store nothing;
-/// otherwise it is round robin.
+/// The order in which a connection to a published port tries the tasks. With client affinity, the order is derived
+/// from the client and task addresses, so all nodes agree without storing state. Otherwise it is round robin.
 pub fn backend_order(
     port: &PublishedPort,
     client: IpAddr,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// If a task has not responded by then, another one is tried in parallel; if its node is unresponsive, the task is
-/// abandoned.
+/// How long to wait for a task before trying a second task in parallel. If the first task's node is unresponsive, the
+/// first attempt is abandoned.
 pub const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 /// The minimum time that a node gets to respond, however short the round trip is.
 const PING_TIMEOUT_MIN: Duration = Duration::from_millis(100);
@@ -17,8 +17,8 @@ pub struct RetryTimes {
     pub ping_timeout: Duration,
 }
 
-/// The timeouts for a node with this round-trip time. It gets twice that to respond, within the overall limit. `None`
-/// if no response could arrive in time, so that a timeout would be meaningless.
+/// The timeouts for a node with this round-trip time. The node gets two round trips to respond, within the overall
+/// limit. Returns `None` if the round trip is too long for any response to arrive in time.
 pub fn retry_times(round_trip: Duration) -> Option<RetryTimes> {
     if round_trip >= ATTEMPT_DELAY {
         return None;

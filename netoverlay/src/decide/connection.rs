@@ -1,9 +1,9 @@
 //! The connection to one peer, as a sans-IO state machine: when to dial, which connection carries traffic, when to
 //! ping, and when the peer is suspect.
 //!
-//! [`PeerState`] is the only record of which connections belong to a peer. A connection leaves the record in the
-//! same step that closes it, and later events for it change nothing, so the order of events does not matter.
-//! Only the node with the lower id dials.
+//! [`PeerState`] is the only record of which connections belong to a peer. A connection is removed from the record as
+//! it is closed, and later events for that connection are ignored, so the order of events does not matter.
+//! Of two nodes, only the node with the lower ID dials.
 
 use std::{
     fmt, mem,
@@ -17,7 +17,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// A dial is abandoned after this long, because QUIC's own retransmissions back off exponentially.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The maximum number of connections for a peer that redials without closing its earlier ones.
+/// The maximum number of connections kept for a peer that redials without closing its earlier connections.
 const ESTABLISHED_MAX: usize = 4;
 
 /// Something that happened to a peer or to one of its connections, which are identified by `C`.
@@ -27,13 +27,13 @@ pub enum Input<C> {
     Dialed(Result<C, Fault>),
     /// The handshake of a connection that this node dialed is complete, and the peer is authenticated.
     Connected(C),
-    /// The same for a connection that the peer dialed.
+    /// The handshake of a connection that the peer dialed is complete, and the peer is authenticated.
     Accepted(C),
-    /// An authentic packet has arrived.
+    /// An authenticated packet has arrived.
     Received {
         /// The connection.
         on: C,
-        /// Whether it acknowledges a packet of ours, which proves that the path works in both directions.
+        /// Whether the packet acknowledges one of our packets, which proves that the path works in both directions.
         acknowledges: bool,
     },
     /// A connection or handshake has ended.
@@ -86,7 +86,7 @@ impl fmt::Display for Fault {
 pub struct PeerState<C> {
     is_dialer: bool,
     liveness: Liveness,
-    /// Oldest first; the last one carries traffic.
+    /// The established connections, oldest first. The newest carries traffic.
     established: Vec<C>,
     /// The handshake in progress, and its deadline.
     dialing: Option<(C, Instant)>,
@@ -118,7 +118,7 @@ impl<C: Copy + Eq> PeerState<C> {
             Input::Dialed(Ok(connection)) => self.dialing = Some((connection, now + DIAL_TIMEOUT)),
             Input::Dialed(Err(fault)) => self.fault = Some(fault),
             Input::Connected(connection) if self.take_dial(connection) => {
-                // Only the dialer closes older connections, so both ends agree on the one that stays.
+                // Only the dialer closes older connections, so both ends agree on which connection remains.
                 actions.extend(self.established.drain(..).map(Action::Close));
                 self.adopt_connection(connection, now, &mut actions);
             }
@@ -128,7 +128,7 @@ impl<C: Copy + Eq> PeerState<C> {
             Input::Received { on, acknowledges } if self.established.contains(&on) => {
                 if let Some(change) = self.liveness.record_packet(now, acknowledges) {
                     actions.push(Action::Report(change));
-                    // A new connection would replace this one and reset all its streams.
+                    // Cancel our own dial: once complete, it would replace this connection and reset all its streams.
                     actions.extend(self.dialing.take().map(|(dial, _)| Action::Close(dial)));
                 }
             }
@@ -145,7 +145,7 @@ impl<C: Copy + Eq> PeerState<C> {
         actions
     }
 
-    /// When the next [`Input::Tick`] is due. After a tick it lies in the future, so a caller never spins.
+    /// When the next [`Input::Tick`] is due. After a tick the deadline is in the future, so callers never spin.
     pub fn deadline(&self) -> Option<Instant> {
         let dial = match self.dialing {
             Some((_, deadline)) => Some(deadline),
@@ -159,7 +159,7 @@ impl<C: Copy + Eq> PeerState<C> {
         self.established.last().copied()
     }
 
-    /// The connection for packets: none while the peer is suspect.
+    /// The connection to send packets on; `None` while the peer is suspect.
     pub fn usable_connection(&self) -> Option<C> {
         self.current_connection().filter(|_| !self.liveness.is_suspect())
     }
@@ -227,7 +227,7 @@ impl<C: Copy + Eq> PeerState<C> {
             (self.dial_at, self.fault) = (now, Some(Fault::Timeout));
         }
         if self.needs_dial() && self.dial_at <= now {
-            // Applies if the handshake cannot even be started.
+            // This delay applies if the handshake cannot even be started.
             self.dial_at = now + BACKOFF_MAX;
             actions.push(Action::Dial);
         }

@@ -7,14 +7,14 @@ use crate::table::NetworkId;
 pub const HEADER_LEN: usize = 4;
 /// A reserved network ID: the datagram carries a control message instead of a packet.
 const NO_NETWORK: u32 = 0;
-/// Control message flag: the payload is an [`KeyOffer`] of an AEGIS-128L key. Versions that do not know the flag treat
-/// the datagram as padding. This version does the same with flag 2, which offered a key for another cipher.
+/// Control message flag: the payload is a [`KeyOffer`] for an AEGIS-128L key. Older versions treat such a datagram as
+/// padding. This version likewise ignores the obsolete flag 2, which offered a key for another cipher.
 const FLAG_KEY_OFFER: u8 = 16;
 /// The control message flags of a [`Barrier`] and of its acknowledgment.
 const FLAG_BARRIER: u8 = 4;
 const FLAG_BARRIER_ACK: u8 = 8;
-// Flags 32 and 64 are reserved: older nodes with `trunk-port` send 32 to request a TCP transport. It is read as
-// padding, and without a response they keep using UDP.
+// Flags 32 and 64 are reserved: older nodes with `trunk-port` send 32 to request a TCP transport. This version treats
+// the request as padding, so those nodes keep using UDP.
 
 /// A key offer for packets that are encrypted outside of QUIC: the receiving node may use the key for packets to the
 /// sender. The key itself is not transmitted; both ends derive it from the offer and their session secret.
@@ -33,11 +33,11 @@ impl KeyOffer {
     }
 }
 
-/// A barrier, sent after packets. The receiving node echoes it once it has delivered the preceding packets and sent
-/// the immediate replies to them, so the acknowledgment proves that all of these have arrived.
+/// A marker sent after a run of packets. The receiver echoes the barrier once it has delivered those packets and sent
+/// any immediate replies, so the echo proves that both the packets and the replies have arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Barrier {
-    /// Its number, chosen by the node that sent it first.
+    /// The barrier's number, chosen by its original sender.
     pub number: u64,
     /// Whether this is the acknowledgment.
     pub is_ack: bool,
@@ -79,7 +79,7 @@ pub fn encode_header(flags: u8, network: NetworkId) -> [u8; HEADER_LEN] {
 /// Reads a datagram.
 ///
 /// # Errors
-/// If it is shorter than its header, or has flags that this version does not know.
+/// If the datagram is shorter than its header, or has unknown flags.
 pub fn read(datagram: &[u8]) -> Result<Datagram<'_>, DropReason> {
     let (&[flags, a, b, c], packet) =
         datagram.split_first_chunk::<HEADER_LEN>().ok_or(DropReason::Malformed)?;
@@ -91,7 +91,7 @@ pub fn read(datagram: &[u8]) -> Result<Datagram<'_>, DropReason> {
     }
 }
 
-/// Decodes a message between nodes; `None` if this version does not know it.
+/// Decodes a control message; `None` if its type is unknown to this version.
 fn read_message<'a>(flags: u8, message: &[u8]) -> Option<Datagram<'a>> {
     match flags {
         FLAG_KEY_OFFER => Some(Datagram::Offer(read_offer(message)?)),

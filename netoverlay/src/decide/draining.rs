@@ -1,6 +1,6 @@
-//! Connection draining for tasks that are leaving a service or have just left it. A task's last packets may still be
-//! in flight when its exit is reported, so its connections are retained briefly and the replies are still routed. It
-//! gets no new connections, and soon no retransmitted first packets either, since it may no longer accept them.
+//! Connection draining for tasks that are leaving a service or have just left. A task's last packets can still be in
+//! flight when its exit is reported, so its connections and reply routes are kept briefly. The task gets no new
+//! connections. Shortly afterward it stops getting retransmitted first packets, such as SYNs, too.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,8 +11,8 @@ use std::{
 use crate::table::{NetworkId, NodeId};
 
 pub use super::released_addresses::LINGER_PERIOD;
-/// The time for a first packet to reach a leaving task, and for the response to return, if no barrier confirms their
-/// arrival. It is shorter than the retransmission timeout.
+/// How long to wait for a connection's first packet to reach a leaving task and for the reply to return, unless a
+/// barrier confirms their arrival earlier. Shorter than the retransmission timeout.
 pub const IN_FLIGHT_TIMEOUT: Duration = Duration::from_millis(900);
 /// Tasks that expire within this time of each other are removed together, because scanning all connections is slow.
 const BATCH_WINDOW: Duration = Duration::from_millis(500);
@@ -30,7 +30,7 @@ pub struct DrainingTasks {
     tasks: BTreeMap<VipAddress, Tasks>,
     /// The tasks that are draining or have left, each with the deadline for the packets in flight to it.
     leaving: BTreeMap<DrainingTask, Instant>,
-    /// The tasks among them that have just begun to leave, and for which no barrier has been sent yet.
+    /// Tasks in `leaving` for which no barrier has been sent yet.
     newly_draining: Vec<(DrainingTask, Option<NodeId>)>,
     removed: BTreeMap<DrainingTask, (Option<NodeId>, Instant)>,
     updated_at: Option<Instant>,
@@ -79,13 +79,13 @@ impl DrainingTasks {
         self.tasks = tasks;
     }
 
-    /// The tasks that have begun to leave since the last call, and their nodes where known. The caller
-    /// reports to [`DrainingTasks::record_flushed`] when the packets in flight to them have arrived.
+    /// Takes the tasks that started leaving since the last call, with their nodes if known. The caller must call
+    /// [`DrainingTasks::record_flushed`] once the packets in flight to a task have arrived.
     pub fn take_newly_draining(&mut self) -> Vec<(DrainingTask, Option<NodeId>)> {
         std::mem::take(&mut self.newly_draining)
     }
 
-    /// Notes that the packets in flight to this task when it began to leave have arrived.
+    /// Records that all packets sent to this task before it started leaving have arrived.
     pub fn record_flushed(&mut self, key: &DrainingTask, now: Instant) {
         if let Some(arrives) = self.leaving.get_mut(key) {
             *arrives = now.min(*arrives);
@@ -100,9 +100,9 @@ impl DrainingTasks {
         self.removed.iter().filter_map(of)
     }
 
-    /// The tasks of this virtual IP that are leaving or have left, and to which no packet is in flight anymore. Their
-    /// unanswered connection attempts are redirected to another task. If that were done earlier, the reset from a
-    /// killed task would not be routed back, and the client would wait a second before retrying.
+    /// The leaving or removed tasks of this virtual IP that have no packets in flight. Their unanswered connection
+    /// attempts are redirected to another task. Redirecting earlier would drop the reset from a killed task, and the
+    /// client would wait a second before retrying.
     pub fn closed_backends(&self, network: NetworkId, vip: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
         let closed = move |((address, task), arrived): (&(VipAddress, Ipv4Addr), &Instant)| {
             let is_due = self.updated_at.is_some_and(|seen| *arrived <= seen);

@@ -1,6 +1,5 @@
-//! Tasks that are known to have exited before the managers report it. Their node has seen the exit and notified its
-//! peers; until the next table confirms it, these tasks get no connections. The managers are authoritative: an address
-//! that they keep listing is used again.
+//! Tasks whose exit was announced by their own node before the managers reported it. These tasks get no new connections
+//! while the next table is pending. The managers are authoritative: if they keep listing the address, it is used again.
 
 use std::{
     collections::BTreeMap,
@@ -36,8 +35,8 @@ impl ExitedTasks {
             && self.0.insert((network, address), now + CONFIRMATION_TIMEOUT).is_none()
     }
 
-    /// Forgets addresses that `table` no longer uses, so that another task may have them, and reports older
-    /// than [`CONFIRMATION_TIMEOUT`].
+    /// Drops exit reports that are older than [`CONFIRMATION_TIMEOUT`], or whose address is no longer in `table` and so
+    /// can be reused by another task.
     pub fn prune(&mut self, table: &Table, now: Instant) {
         self.0.retain(|(network, address), until| *until > now && is_used(table, *network, *address));
     }

@@ -1,4 +1,4 @@
-//! Hash maps for per-packet lookups. Their keys come from the managers, so an attacker cannot choose colliding ones.
+//! Fast hash maps for per-packet lookups. Keys come from the managers, so an attacker cannot choose colliding keys.
 
 use std::{
     collections::HashMap,
@@ -8,7 +8,7 @@ use std::{
 /// A map whose keys are numbers or addresses.
 pub type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<FastHasher>>;
 
-/// A multiplicative hash, at a fraction of the cost of one that resists hash flooding.
+/// A multiplicative hash, much cheaper than a hash that resists hash flooding.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct FastHasher(u64);
 

@@ -1,5 +1,5 @@
-//! The flow table of a published UDP port, and its eviction policy. Source addresses can be spoofed, so only flows
-//! with traffic in both directions are protected, and a source never evicts a flow of a source that has fewer.
+//! The flow table of a published UDP port, and its eviction policy. Source addresses can be spoofed, so only flows with
+//! traffic in both directions are protected from eviction. A source never evicts flows of a source with fewer flows.
 
 use std::{
     cmp::Reverse,
@@ -10,19 +10,19 @@ use std::{
 /// The limits on the number of flows.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// For all clients together.
+    /// The maximum number of flows across all clients.
     pub flows: usize,
     /// Per source address.
     pub per_source: usize,
 }
 
-/// The flows of a port, each with a value `T`, and the addresses they come from, each with a value `S`.
+/// A port's flows, each with a value `T`, and their source addresses, each with a value `S`.
 #[derive(Debug)]
 pub struct Flows<T, S> {
     limits: Limits,
     flows: HashMap<SocketAddr, Flow<T>>,
     sources: HashMap<IpAddr, Source<S>>,
-    /// The sources with evictable flows. The source with the most is last; among equals, the one with the oldest.
+    /// Sources with evictable flows, sorted so that the last has the most flows. Ties go to the oldest flow.
     ranks: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
     /// The number of flows created so far.
     count: u64,
@@ -70,8 +70,8 @@ impl<T, S: Default> Flows<T, S> {
         self.flows.is_empty()
     }
 
-    /// Creates a flow, replacing any that the client has. At a limit, it evicts a flow that is not yet bidirectional,
-    /// either from the client's own address or from one that has more of them. Returns `false` if there is none.
+    /// Creates a flow, replacing the client's existing flow. At a limit, evicts an unprotected flow of the same source
+    /// or of a source with more unprotected flows. Returns `false` if no flow can be evicted.
     pub fn begin(&mut self, client: SocketAddr, make: impl FnOnce(u64, &S) -> T) -> bool {
         self.remove(client);
         if !self.ensure_capacity(source_of(client)) {
@@ -152,7 +152,7 @@ impl<T, S: Default> Flows<T, S> {
     }
 }
 
-/// The source that a client counts against: its address, or for IPv6 its /64, which one machine may own.
+/// The source that a client counts against: its IPv4 address, or its IPv6 /64, since one machine can own a whole /64.
 fn source_of(client: SocketAddr) -> IpAddr {
     match client.ip() {
         IpAddr::V6(address) => IpAddr::V6((u128::from(address) >> 64 << 64).into()),

@@ -1,6 +1,6 @@
-//! The routing of packets. An outgoing packet goes to the node that owns its destination. An incoming one is
-//! delivered if its source belongs to the node that sent it and its destination lives here. All others are
-//! dropped, with a reason that is counted.
+//! Packet routing. An outgoing packet goes to the node that owns its destination address. An incoming packet is
+//! delivered only if the sending node owns its source address and this node owns its destination. All other packets
+//! are dropped, and counted by reason.
 
 use std::{
     collections::BTreeSet,
@@ -25,7 +25,7 @@ enum Owner {
 struct NetworkRoutes {
     gateway: Ipv4Addr,
     owners: FastMap<Ipv4Addr, Owner>,
-    /// The peers that run a task on it.
+    /// The peers that run a task on this network.
     members: BTreeSet<Slot>,
 }
 
@@ -61,7 +61,7 @@ pub enum DropReason {
     NotHere,
     /// Too many packets are queued for a peer that is disconnected or unresponsive.
     PeerDown,
-    /// A sealed packet that fails authentication, is a replay, or uses a key from before a restart.
+    /// An encrypted packet that fails authentication, is a replay, or uses a key from before a restart.
     Forged,
     /// Larger than the path MTU to the peer.
     TooBig,
@@ -154,7 +154,7 @@ impl Routes {
         self.outgoing_by_headers(network, packet, packet.len())
     }
 
-    /// As [`Routes::route_outgoing`], for a packet of `length` bytes of which `packet` has at least the headers.
+    /// Like [`Routes::route_outgoing`], but `packet` need only contain the headers. `length` is the full packet length.
     pub fn outgoing_by_headers(
         &self,
         network: NetworkId,
@@ -176,8 +176,8 @@ impl Routes {
 
     /// Whether a packet from `peer` may enter `network` here.
     ///
-    /// The gateway's address is the same on all nodes, so a peer with a task on the network may use it, but
-    /// only to report errors.
+    /// The network's gateway address is the same on all nodes. Any peer with a task on the network can use it as a
+    /// source, but only for ICMP errors.
     pub fn check_incoming(&self, network: NetworkId, peer: Slot, packet: &[u8]) -> Result<(), DropReason> {
         let (source, destination) = parse_addresses(packet, packet.len())?;
         let net = self.nets.get(&network).ok_or(DropReason::UnknownNetwork)?;
@@ -193,7 +193,7 @@ impl Routes {
     }
 }
 
-/// The source and destination of a packet of `whole` bytes, which may be truncated after its headers.
+/// Parses the source and destination addresses. `packet` can end after its headers; `whole` is its full length.
 fn parse_addresses(packet: &[u8], whole: usize) -> Result<(Ipv4Addr, Ipv4Addr), DropReason> {
     let header: &[u8; 20] = packet.first_chunk().ok_or(DropReason::Malformed)?;
     let header_length = usize::from(header[0] & 15) * 4;

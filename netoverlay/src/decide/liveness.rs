@@ -41,8 +41,7 @@ impl Liveness {
         Self { received_at: now, acknowledged_at: now, pinged_at: None, has_responded: false, suspect: false }
     }
 
-    /// Records an authenticated packet from the peer. Only one that acknowledges a packet of ours proves that the
-    /// peer receives them.
+    /// Records an authenticated packet from the peer. Only an acknowledgment proves that the peer receives our packets.
     pub fn record_packet(&mut self, now: Instant, acknowledges: bool) -> Option<Change> {
         self.received_at = now;
         if !acknowledges {
@@ -85,17 +84,17 @@ impl Liveness {
         next_ping.into_iter().chain(suspect).min()
     }
 
-    /// Whether it is suspect.
+    /// Whether the peer is suspect.
     pub fn is_suspect(&self) -> bool {
         self.suspect
     }
 
-    /// The time since its last packet.
+    /// The time since the peer's last packet.
     pub fn idle_time(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.received_at)
     }
 
-    /// For how long it has acknowledged nothing.
+    /// The time since the peer last acknowledged a packet.
     pub fn unacknowledged_for(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.acknowledged_at)
     }

@@ -25,7 +25,7 @@ pub const TTL: u32 = 3;
 const UDP_BYTES_DEFAULT: usize = 512;
 /// The maximum UDP response size with EDNS, in bytes. It avoids fragmentation on any path.
 const UDP_BYTES_MAX: usize = 1232;
-/// The size of an A record in a response, in bytes. Its name is a compression pointer to the query's.
+/// The size of an A record in a response, in bytes, with its name compressed to a pointer to the question.
 const RECORD_BYTES: usize = 16;
 
 /// The transport of a query. UDP limits the size of the response.
@@ -53,7 +53,7 @@ struct NetworkNames {
     network: Network,
     addresses: HashMap<String, Vec<NameEntry>>,
     names: HashMap<Ipv4Addr, String>,
-    /// The stacks of tasks that belong to one.
+    /// The stack of each task that belongs to a stack, by task address.
     stacks: HashMap<Ipv4Addr, Arc<str>>,
 }
 
@@ -258,8 +258,8 @@ fn finish(request: &Message, code: ResponseCode, records: Vec<Record>, transport
     response.metadata.recursion_available = true;
     response.metadata.authoritative = !records.is_empty();
     response.metadata.response_code = code;
-    // Only a single query is copied: several can share a compressed name that the response would expand each time,
-    // without a bound on its length.
+    // Echo the question only if there is exactly one. Several questions can share a compressed name, and expanding each
+    // would make the response arbitrarily long.
     if let [query] = request.queries.as_slice() {
         response.add_query(query.clone());
     }
@@ -276,8 +276,8 @@ fn finish(request: &Message, code: ResponseCode, records: Vec<Record>, transport
         edns.set_max_payload(u16::try_from(UDP_BYTES_MAX).expect("1232 fits"));
         response.set_edns(edns);
     }
-    // A client that does not retry over TCP must make do with the records that fit. Truncating to the upper bound
-    // first leaves only a few to be dropped one by one.
+    // Keep as many records as fit, for clients that do not retry over TCP. Truncating to an upper bound first leaves
+    // only a few records to drop one by one.
     let records_max = limit / RECORD_BYTES;
     response.metadata.truncation = response.answers.len() > records_max;
     response.answers.truncate(records_max);

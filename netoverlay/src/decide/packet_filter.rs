@@ -1,8 +1,8 @@
 //! Predicts whether the host's nftables rules stop a packet, by interpreting them as the kernel would.
 //!
-//! A chain's policy alone does not tell: firewalld accepts by policy and ends in a reject rule. Whatever cannot be
-//! decided (an unknown address, a rate limit, an unfamiliar expression) is followed both ways, so a packet is only
-//! reported as blocked if no path accepts it.
+//! A chain's policy alone is not enough: firewalld has an accept policy but ends in a reject rule. For any condition
+//! that cannot be evaluated (an unknown address, a rate limit, an unfamiliar expression), both outcomes are explored.
+//! A packet is reported as blocked only if no path accepts it.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub struct Table {
     pub name: String,
     /// Its chains by name.
     pub chains: BTreeMap<String, Chain>,
-    /// Its sets and maps by name. One that is missing here may contain anything.
+    /// The table's sets and maps by name. A set that is missing here is treated as having unknown contents.
     pub sets: BTreeMap<String, Set>,
 }
 

@@ -14,11 +14,11 @@ const SMALL_MTU_MIN: Duration = Duration::from_secs(75);
 /// The counters of a working connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
-    /// Packets sent since it was established.
+    /// Packets sent since the connection was established.
     pub sent: u64,
-    /// How many of them were lost.
+    /// How many of the sent packets were lost.
     pub lost: u64,
-    /// Whether the path carries smaller packets than a network allows.
+    /// Whether the path MTU is below the MTU of an overlay network.
     pub is_mtu_too_small: bool,
 }
 

@@ -1,5 +1,5 @@
-//! The access rules of a network. An address belongs to the service that the table assigns it to, whatever a packet
-//! claims. Source addresses can be trusted, because no task can send from another's.
+//! The access rules of a network. The table maps each address to a service. Source addresses can be trusted, because a
+//! task cannot spoof another task's address.
 //!
 //! The kernel filters packets by the rules compiled here. The same rules, evaluated for one connection at a time,
 //! find the existing connections that are no longer allowed.
@@ -15,18 +15,17 @@ use crate::table::{Access, AllowRule, Endpoint, GATEWAY_SERVICE, Network, Networ
 /// The rules of one network. Without rules, every task may connect to every other.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// The task addresses and virtual IPs that accept connections only by the rules of their service, each with that
-    /// service.
+    /// The task addresses and virtual IPs that are protected by access rules, each mapped to its service.
     pub protected_addresses: BTreeMap<Ipv4Addr, Arc<str>>,
-    /// The guarded addresses that belong to tasks.
+    /// The protected addresses that belong to tasks.
     pub tasks: BTreeSet<Ipv4Addr>,
-    /// The permitted clients of each service. Every service of a guarded address is listed.
+    /// The permitted clients of each service. Every service with a protected address has an entry.
     pub rules: BTreeMap<Arc<str>, BTreeSet<AllowRule>>,
     /// The tasks of each service that a rule permits as a client.
     pub members: BTreeMap<Arc<str>, BTreeSet<Ipv4Addr>>,
     /// Tasks of services that are gone, or have left the network, so that their rules are no longer known.
     pub orphaned_tasks: BTreeSet<Ipv4Addr>,
-    /// Whether addresses without rules accept no connections either.
+    /// Whether the network denies by default, so that addresses without rules accept no connections.
     pub isolated: bool,
 }
 

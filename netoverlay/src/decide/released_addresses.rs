@@ -19,13 +19,13 @@ type NetworkAddress = (NetworkId, Ipv4Addr);
 /// The former owner of an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Owner {
-    /// The node its task ran on.
+    /// The node on which the address's task ran.
     pub node: NodeId,
-    /// The gateway of its network, which this node's table may no longer list.
+    /// The gateway address of the task's network, kept because the network might no longer be in this node's table.
     pub gateway: Ipv4Addr,
 }
 
-/// The addresses of the latest table, and those that have left it.
+/// The addresses in the latest table, and the addresses recently removed from the table.
 #[derive(Debug, Default)]
 pub struct ReleasedAddresses {
     current: BTreeMap<NetworkAddress, Owner>,

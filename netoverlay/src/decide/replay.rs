@@ -24,7 +24,7 @@ fn bit_position(number: u32) -> (usize, u64) {
 }
 
 impl ReplayWindow {
-    /// The count of numbers used so far, those of lost packets included.
+    /// How many packet numbers the sender has used so far, including the numbers of lost packets.
     pub fn next(&self) -> u32 {
         self.next
     }
@@ -41,7 +41,7 @@ impl ReplayWindow {
             return false;
         }
         if number >= self.next {
-            // The words in between still hold bits from a whole window ago.
+            // Clear the skipped bitmap words, which still hold bits from the previous lap of the window.
             let (first, last) = (self.next.div_ceil(64), number / 64);
             let stale = if last < first { 0 } else { (last - first + 1).min(BITMAP_WORDS as u32) };
             for word in 0..stale {

@@ -70,9 +70,9 @@ pub struct Headers<'p> {
 /// The lengths in a super-packet, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentSizes {
-    /// Of the IP and transport headers.
+    /// The length of the IP and transport headers.
     pub headers: usize,
-    /// Of each segment's payload; the last one may be shorter.
+    /// The payload length of each segment; the last segment can be shorter.
     pub size: usize,
 }
 
@@ -129,8 +129,8 @@ impl<'p> Headers<'p> {
     }
 }
 
-/// Segments one read from the device, a virtio header and a packet, to the size that the header specifies.
-/// `emit` gets the flags ([`FLAG_PARTIAL_CHECKSUM`] or 0), the headers and the payload of each.
+/// Splits one read from the device (a virtio header and a packet) into segments of the size in that header.
+/// `emit` receives each segment's flags ([`FLAG_PARTIAL_CHECKSUM`] or 0), headers and payload.
 pub fn split(read: &[u8], mut emit: impl FnMut(u8, &[u8], &[u8])) -> Result<(), Malformed> {
     let (virtio, packet) = read.split_first_chunk().ok_or(Malformed)?;
     let Some(headers) = Headers::parse(virtio, packet)? else {
@@ -256,8 +256,8 @@ impl<'p> Coalescer<'p> {
             && first[12..24] == head[12..24];
         let fits =
             payload.len() <= self.size && self.headers + self.total + payload.len() <= usize::from(u16::MAX);
-        // Compared last, because only then both headers are known to be TCP's: a container may send packets
-        // of both kinds alternately.
+        // Compare sequence numbers last, once both packets are known to be TCP: a container can interleave TCP and
+        // UDP packets.
         let in_sequence = || {
             !tcp || head[24..28] == self.sequence.to_be_bytes()
                 && first[28..32] == head[28..32]
@@ -268,8 +268,8 @@ impl<'p> Coalescer<'p> {
     }
 }
 
-/// Length of the headers, and whether it is TCP, of a packet that may be coalesced with its neighbors: IPv4
-/// without options or fragments, UDP or plain TCP data, with a partial checksum.
+/// Returns the header length and whether the protocol is TCP, or `None` if the packet cannot be coalesced. Coalescing
+/// needs unfragmented IPv4 without options, UDP or plain TCP data, and a partial checksum.
 fn coalescable_header(flags: u8, packet: &[u8]) -> Option<(usize, bool)> {
     let plain = flags & FLAG_PARTIAL_CHECKSUM != 0
         && packet.len() > 28

@@ -12,8 +12,8 @@ const FRAGMENTATION_NEEDED: u8 = 4;
 /// The number of bytes quoted after the packet's IP header: enough to identify its connection.
 const QUOTED_BYTES: usize = 8;
 
-/// The ICMP error for the sender of `packet`. `None` if the packet is itself an ICMP error, a later fragment, or
-/// malformed. A packet without the DF flag also gets one: nodes never fragment, so its sender has to.
+/// Builds the ICMP error for the sender of `packet`. `None` if the packet is itself an ICMP error, a later fragment, or
+/// malformed. Packets without the DF flag also get the error, because nodes never fragment.
 pub fn build_icmp_error(packet: &[u8], gateway: Ipv4Addr, mtu: u16) -> Option<Vec<u8>> {
     let header: &[u8; IP_HEADER_LEN] = packet.first_chunk()?;
     let length = usize::from(header[0] & 15) * 4;

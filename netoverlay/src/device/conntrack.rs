@@ -86,12 +86,11 @@ impl Conntrack {
         Ok(connections)
     }
 
-    /// Deletes the connections that `wanted` selects, and returns their number. Their next packet is treated as if it
-    /// were the first.
+    /// Deletes the connections that `wanted` selects, and returns how many. The next packet of a deleted connection is
+    /// treated as a new connection.
     ///
-    /// Listing takes a while, and a connection may get a reply meanwhile. If it were deleted then, the next reply
-    /// would come from an address that the client does not know. So unreplied connections are looked up again before
-    /// they are deleted.
+    /// Unreplied connections are looked up again before deletion, because a reply can arrive during the listing. If a
+    /// replied connection were deleted, its next reply would come from an address that the client does not know.
     pub fn delete(&self, mut wanted: impl FnMut(&Connection) -> bool) -> Result<usize> {
         let mut deleted = 0;
         for listed in self.list()? {
@@ -121,9 +120,9 @@ impl Conntrack {
 
     /// Deletes one connection; `false` if it was already gone.
     ///
-    /// The request identifies it by its reply tuple, which has the real destination. A client that reuses its port
-    /// immediately may since have made another connection, to the same virtual IP but to another task. That one has
-    /// the same original tuple, and often the same ID, which the kernel derives from the tuple and a memory address.
+    /// The connection is identified by its reply tuple, which holds the real destination. The original tuple is
+    /// ambiguous: a client that reuses its port can reach another task through the same virtual IP. That new connection
+    /// often has the same ID too, which the kernel derives from the tuple and a memory address.
     pub fn forget(&self, connection: &Connection) -> Result<bool> {
         match self.socket.transact(&connection.request(DELETE, "delete")) {
             Ok(()) => Ok(true),

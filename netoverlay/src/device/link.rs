@@ -55,7 +55,7 @@ pub struct Link {
     pub up: bool,
     /// `veth`, `bridge`, `tun`; empty for real hardware and the loopback.
     pub kind: String,
-    /// The index of the bridge that it is a port of.
+    /// The index of the bridge to which this link is attached.
     pub controller: Option<u32>,
     /// The index of its veth peer, valid in the peer's namespace.
     pub peer: Option<u32>,
@@ -311,7 +311,7 @@ impl Links {
         Ok(addresses)
     }
 
-    /// Sets a route, replacing the one to the same destination in the same table.
+    /// Sets a route, replacing any existing route to the same destination in the same table.
     pub async fn ensure_route(&self, route: &Route) -> Result<()> {
         let message = self.route_message(route).await?;
         let done = self.handle.route().add(message).replace().execute().await;

@@ -203,8 +203,8 @@ impl Socket {
         }
     }
 
-    /// Lets another thread close the socket when this handle is dropped. After a change of the packet filter,
-    /// closing waits for an RCU grace period, until no packet uses the replaced rules, which takes some milliseconds.
+    /// Makes a background thread close the socket when this handle is dropped. After a packet filter change, closing
+    /// blocks for an RCU grace period of several milliseconds.
     pub(super) fn close_in_background(&self) {
         // If no thread can be started, the socket is closed here.
         if let Ok(last) = self.fd.try_clone() {
@@ -255,7 +255,7 @@ pub(super) fn parse_string(value: &[u8]) -> String {
     String::from_utf8_lossy(value.strip_suffix(&[0]).unwrap_or(value)).into_owned()
 }
 
-/// Parses a four-byte big-endian number; 0 if the value is not one.
+/// Parses a four-byte big-endian number; 0 if the value has another length.
 pub(super) fn parse_u32(value: &[u8]) -> u32 {
     value.try_into().map(u32::from_be_bytes).unwrap_or_default()
 }
@@ -268,7 +268,7 @@ struct Message<'a> {
 }
 
 impl Message<'_> {
-    /// The error in an error message, with the kernel's own description; `None` if it is an acknowledgment.
+    /// Parses a netlink error message into the error and the kernel's description; `None` for an acknowledgment.
     fn error(&self) -> Option<(io::Error, String)> {
         let code = self.body.get(..4).and_then(|code| code.try_into().ok()).map_or(0, i32::from_ne_bytes);
         if code == 0 {

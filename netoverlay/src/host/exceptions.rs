@@ -50,7 +50,7 @@ pub(super) fn sync_iptables(program: &str, wanted: bool) -> io::Result<bool> {
     Ok(changed)
 }
 
-/// Puts the uplinks into firewalld's zone `trusted`, in its runtime configuration only; or takes them out.
+/// Adds the uplinks to firewalld's `trusted` zone, or removes them. Only the runtime configuration is changed.
 pub(super) fn sync_firewalld(table: &Table, interfaces: &[Interface]) -> io::Result<()> {
     let wildcard = format!("{HOST_PREFIX}+");
     let names = interfaces.iter().map(|interface| interface.link.name.clone());
@@ -82,8 +82,8 @@ pub(super) fn sync_firewalld(table: &Table, interfaces: &[Interface]) -> io::Res
 
 /// The iptables commands that bring a chain, as listed by `iptables -S`, into the wanted state.
 ///
-/// In `FORWARD` the exceptions go right before the rules that catch everything else. They override the default, but
-/// not what an administrator or Docker has decided about specific traffic.
+/// In `FORWARD`, the exceptions go right before the catch-all rules. They override the default policy, but not specific
+/// rules from an administrator or Docker.
 fn plan_commands(chain: &str, listing: &str, wanted: bool) -> Vec<String> {
     let prefix = format!("-A {chain} ");
     let rules: Vec<&str> = listing.lines().filter_map(|line| line.strip_prefix(&prefix)).collect();
@@ -114,7 +114,7 @@ fn plan_commands(chain: &str, listing: &str, wanted: bool) -> Vec<String> {
     deletions.chain(insertions).collect()
 }
 
-/// Whether a rule rejects, or logs as rejected, whatever reaches it.
+/// Whether a rule unconditionally rejects packets, or logs them as rejected.
 fn is_catch_all(rule: &str) -> bool {
     let rule = match rule.strip_prefix("-m comment ") {
         Some(commented) => commented.rfind("-j ").map_or(rule, |at| &commented[at..]),

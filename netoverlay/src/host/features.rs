@@ -1,5 +1,5 @@
-//! Finds the kernel features that are missing, by using each one in a scratch namespace. That also works where they
-//! are built in, and loads them where they are modules.
+//! Detects missing kernel features by trying each in a scratch namespace. This works for built-in features, and also
+//! loads any required modules.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -22,7 +22,7 @@ use crate::device::{
 pub struct MissingFeature {
     /// The module that provides it.
     pub module: &'static str,
-    /// Its use in rswarm.
+    /// What rswarm uses the feature for.
     pub purpose: &'static str,
     /// Whether container networks cannot work without it.
     pub required: bool,

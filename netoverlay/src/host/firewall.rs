@@ -27,7 +27,7 @@ pub enum FirewallKind {
     Ufw,
     Docker,
     Iptables,
-    /// Its rules are not visible through nftables, so they are not evaluated.
+    /// `iptables-legacy`, whose rules are not visible through nftables and so are not evaluated.
     IptablesLegacy,
     Nftables,
 }
@@ -48,7 +48,7 @@ impl fmt::Display for FirewallKind {
 /// Traffic that the host's firewall certainly stops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockedTraffic {
-    /// The firewall, or the chain.
+    /// The name of the firewall or chain that blocks the traffic.
     pub blocked_by: String,
     /// The shell command that allows the traffic.
     pub fix: String,
@@ -105,9 +105,9 @@ impl Firewall {
         kinds
     }
 
-    /// Whether new connections to a port of the host are blocked. `local` is the address that clients connect to; if
-    /// it is `None` or on no interface (as behind NAT), the port must be blocked on every external interface. `from`
-    /// is the client; if it is `None`, the port must be blocked for every client.
+    /// Whether new connections to a host port are blocked. `local` is the address that clients connect to; if it is
+    /// `None` or not local (as behind NAT), the port counts as blocked only if every external interface blocks it.
+    /// `from` is the client address; if it is `None`, the port counts as blocked only if it is blocked for all clients.
     pub fn blocks_port(
         &self,
         protocol: Protocol,
@@ -161,8 +161,8 @@ impl Firewall {
         Some(BlockedTraffic { blocked_by: describe(table, chain), fix })
     }
 
-    /// Whether containers' connections to `destination` (`None`: to anywhere), or the replies, are blocked on every
-    /// external interface. `None` also while the host has no uplink.
+    /// Checks whether containers' connections to `destination` (`None` for any), or their replies, are blocked on every
+    /// external interface. Returns `None` if they are not, or if the host has no uplink.
     pub fn blocks_egress(
         &self,
         protocol: Protocol,
@@ -242,7 +242,7 @@ impl Firewall {
 
 /// The commands that accept containers' traffic ahead of all other iptables rules.
 pub(super) fn iptables_egress_fix(program: &str) -> String {
-    // Without the comment, which marks the rules that the daemon may move.
+    // Omit the comment tag, so that the daemon does not treat these rules as its own and move them.
     iptables_rules().map(|rule| format!("{program} -I FORWARD {rule} -j ACCEPT")).join(" && ")
 }
 

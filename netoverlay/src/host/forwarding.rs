@@ -1,9 +1,9 @@
 //! IP forwarding and masquerading for the uplinks, without making the host a router.
 //!
-//! The host-wide `net.ipv4.ip_forward` belongs to the administrator and to other programs. While it is off,
-//! forwarding is enabled per interface, and a filter lets only replies to the uplinks be forwarded from those
-//! interfaces. They are marked by the value 2, which the kernel treats like 1. When Docker, libvirt or a VPN turns
-//! the host-wide setting on, the kernel overwrites all marks with 1, and so the filter covers nothing any more.
+//! The host-wide `net.ipv4.ip_forward` is left to the administrator and other programs. While it is off, rswarm enables
+//! forwarding per interface, and a filter forwards only replies to the uplinks from those interfaces. rswarm marks the
+//! interfaces with the sysctl value 2, which the kernel treats like 1. When Docker, libvirt or a VPN turns on the
+//! host-wide setting, the kernel overwrites all marks with 1, and the filter stops applying.
 //!
 //! All functions block.
 
@@ -22,13 +22,13 @@ use crate::{
 };
 
 const TABLE: &str = "rswarm";
-/// An empty table by which older versions recorded that they had turned the host-wide setting on.
+/// An empty nftables table that older versions created to record that they had enabled host-wide forwarding.
 const INHERITED_TABLE: &str = "rswarm_forward_was_off";
 const IP_FORWARD_SYSCTL: &str = "net/ipv4/ip_forward";
 const OWN_FORWARDING_VALUE: &str = "2";
 
-/// Enables forwarding while there are uplinks, and undoes that when there are none. `inherited` remembers across a
-/// flush of the ruleset that an older version has turned the host-wide setting on.
+/// Enables forwarding while there are uplinks, and undoes that when there are none. `inherited` records that an older
+/// version enabled host-wide forwarding, and survives a ruleset flush.
 pub(super) fn sync(
     host: &Netns,
     nft: &Nft,
@@ -61,7 +61,7 @@ pub(super) fn sync(
         let is_needed = is_wanted && is_off && (interface.is_external() || interface.is_uplink());
         match ignore_missing(host.sysctl(&forwarding_sysctl(interface)))?.as_deref() {
             Some(OWN_FORWARDING_VALUE) if is_off => marked.push(interface),
-            // It was marked just when another program turned the host-wide setting on.
+            // A race: the interface was marked just as another program enabled host-wide forwarding.
             Some(OWN_FORWARDING_VALUE) => {
                 ignore_missing(host.set_sysctls(&[(&forwarding_sysctl(interface), "1")]))?;
             }
@@ -90,7 +90,7 @@ fn forwarding_sysctl(interface: &Interface) -> String {
     format!("net/ipv4/conf/{}/forwarding", interface.link.name)
 }
 
-/// An interface may disappear at any time.
+/// Converts a not-found error to `None`, because an interface can disappear at any time.
 fn ignore_missing<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if error.is_missing() => Ok(None),
@@ -109,7 +109,7 @@ fn has_foreign_nat(tables: &[packet_filter::Table]) -> bool {
     foreign.flat_map(|table| table.chains.values()).any(|chain| chain.is_nat && !chain.rules.is_empty())
 }
 
-/// Drops what arrives on the interfaces that forward only for the sake of the uplinks.
+/// Rules that drop other forwarded traffic from the interfaces that rswarm marked for forwarding.
 fn guard_marked(marked: &[&Interface]) -> Vec<Rule> {
     let rule = |interface: &&Interface| {
         let name = || Value::Link(interface.link.name.clone());
@@ -122,8 +122,8 @@ fn guard_marked(marked: &[&Interface]) -> Vec<Rule> {
     marked.iter().filter(|interface| !interface.is_uplink()).map(rule).collect()
 }
 
-/// Drops what would pass from one physical interface to another. An older version has turned forwarding on for the
-/// whole host, and it has to stay on for the programs that have come to rely on it.
+/// Rules that drop traffic between physical interfaces. Needed when an older version enabled host-wide forwarding,
+/// which must stay on because other programs might rely on it by now.
 fn guard_physical(interfaces: &[Interface]) -> Vec<Rule> {
     let physical = interfaces.iter().filter(|interface| interface.is_external() && is_physical(interface));
     let names: Vec<Value> = physical.map(|interface| Value::Link(interface.link.name.clone())).collect();

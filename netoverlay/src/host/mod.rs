@@ -1,5 +1,5 @@
-//! The host around the overlay: its routes, kernel features and firewall, and the rules that give containers
-//! egress. Everything works without a running overlay; functions that take no namespace use the calling thread's.
+//! The host's networking: its routes, kernel features and firewall, and the rules that give containers egress. Nothing
+//! here needs a running overlay. Functions without a namespace argument use the calling thread's namespace.
 
 mod exceptions;
 mod features;

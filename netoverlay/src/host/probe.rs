@@ -39,16 +39,16 @@ pub enum Egress {
         /// A shell command if `by` is known, otherwise advice.
         fix: String,
     },
-    /// Packets to this target would not take the path of egress.
+    /// Packets to this target would not take the normal egress path.
     Untestable {
         /// Why not.
         reason: &'static str,
     },
 }
 
-/// Probes `target` with a DNS query if its port is 53, and otherwise with a TCP handshake. A target that refuses is
-/// reachable. The host's forwarding and firewall are set up as a daemon would, and restored afterwards, so the future
-/// should be run to completion.
+/// Probes `target` with a DNS query if its port is 53, and otherwise with a TCP handshake. A refused connection counts
+/// as reachable. Do not cancel the future: it changes the host's forwarding and firewall as a daemon would, and
+/// restores them at the end.
 pub async fn probe_egress(target: SocketAddr, timeout: Duration) -> Result<Egress> {
     let target = SocketAddr::new(target.ip().to_canonical(), target.port());
     if target.is_ipv6() {
@@ -90,7 +90,7 @@ async fn compare(host: &Netns, scratch: &Netns, target: SocketAddr, timeout: Dur
     }
     let firewall = Firewall::read(host).await?;
     let protocol = if target.port() == DNS_PORT { Protocol::Udp } else { Protocol::Tcp };
-    // A firewall's reject looks like a refusal by the target, unless the host gets through or the rule is found.
+    // A firewall reject looks like a refused connection. The host's result or a matching rule tells them apart.
     let (by, fix) = match firewall.blocks_egress(protocol, target.port(), Some(target.ip())) {
         Some(BlockedTraffic { blocked_by: by, fix }) => (Some(by), fix),
         None if is_rejection(&error) && from_host.is_err() => return Ok(Egress::Reachable),

@@ -1,5 +1,5 @@
-//! Everything that uplinks need in the host's namespace. It is derived from the uplinks that exist, so a daemon and a
-//! probe can both maintain it, and whoever removes the last uplink removes the rest.
+//! The host rules that uplinks need. They are derived from the existing uplinks, so both a daemon and a probe can
+//! maintain them. Whoever removes the last uplink also removes the rules.
 
 use std::io;
 
@@ -18,7 +18,7 @@ pub struct HostRules {
     host: Netns,
     inherited_forwarding: bool,
     had_uplinks: bool,
-    /// The iptables chains when they last needed no change. Unrelated changes then start no process.
+    /// The iptables chains as of the last sync that changed nothing. Avoids running `iptables` for unrelated changes.
     last_synced: Option<(bool, [Option<Chain>; 2])>,
 }
 
@@ -36,7 +36,7 @@ impl HostRules {
         .await
     }
 
-    /// The same for the exceptions in the host's firewall. This may take seconds.
+    /// Installs, repairs or removes the exceptions in the host's firewall. This can take seconds.
     pub async fn sync_exceptions(&mut self) -> Result<()> {
         self.run_step(|rules, _, tables, interfaces| {
             let synced = rules.exceptions(tables, interfaces);
@@ -45,7 +45,7 @@ impl HostRules {
         .await
     }
 
-    /// Both of the above.
+    /// Syncs both forwarding and the firewall exceptions.
     pub async fn sync(&mut self) -> Result<()> {
         let forwarding = self.sync_forwarding().await;
         forwarding.and(self.sync_exceptions().await)
@@ -88,7 +88,7 @@ impl HostRules {
         if (wanted || had_uplinks) && exceptions::has_legacy_filter() {
             result = result.and(exceptions::sync_iptables("iptables-legacy", wanted).map(drop));
         }
-        // A binding that an administrator has made is left alone while there have been no uplinks.
+        // Leave an administrator's zone binding alone as long as there have been no uplinks.
         if let Some(table) = find("inet", "firewalld").filter(|_| wanted || had_uplinks) {
             result = result.and(exceptions::sync_firewalld(table, interfaces));
         }

@@ -43,7 +43,7 @@ enum Part {
 }
 
 impl HostWatch {
-    /// Starts the tasks, which run until `stop` and leave the rules in place.
+    /// Starts the background tasks. They run until `stop` is canceled, and leave the rules in place.
     pub fn start(
         host: &Netns,
         state: &watch::Sender<HostState>,

@@ -1,6 +1,6 @@
 //! The listening sockets of published ports.
 //!
-//! IPv4 and IPv6 have a socket each. An IPv4 socket that the previous daemon has handed over then keeps its waiting
+//! IPv4 and IPv6 use separate sockets. This way an IPv4 socket inherited from the previous daemon keeps its queued
 //! clients, and a host without IPv6 needs no special case.
 
 use std::{
@@ -21,7 +21,7 @@ pub(super) fn bind_addresses(listen: IpAddr) -> impl Iterator<Item = IpAddr> {
     [listen].into_iter().chain(is_wildcard.then_some(Ipv6Addr::UNSPECIFIED.into()))
 }
 
-/// A nonblocking socket for `address`: `inherited`, or a new one. `None` if the kernel has no IPv6.
+/// Returns the `inherited` socket, or opens a nonblocking socket for `address`. `None` if the kernel has no IPv6.
 pub(super) fn open(
     address: SocketAddr,
     port: &PublishedPort,
@@ -47,7 +47,7 @@ fn bind(address: SocketAddr, port: &PublishedPort) -> io::Result<Socket> {
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
     }
-    // Only some nodes have the address, and perhaps only later, when a VPN is up.
+    // The bind address exists only on some nodes, and might appear later, such as when a VPN comes up.
     match port.host_ip {
         Some(IpAddr::V4(_)) => socket.set_freebind_v4(true)?,
         Some(IpAddr::V6(_)) => socket.set_freebind_v6(true)?,

@@ -17,7 +17,7 @@ use crate::{
 
 /// How long a measurement lasts, from the first byte on.
 const DURATION: Duration = Duration::from_millis(400);
-/// On a link that carries this many bytes sooner, the measurement ends early.
+/// The measurement ends early once this many bytes have arrived.
 const BYTES_MAX: u64 = 1 << 30;
 /// How long a peer may take to start, and then to respond.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -106,7 +106,7 @@ pub(super) async fn serve(stream: Stream, limit: &Semaphore) {
     let Ok(Ok(Some(_first))) = timeout(PEER_TIMEOUT, receiver.receive()).await else { return };
     let started = Instant::now();
     let mut bytes = 0;
-    // The first chunk is not counted, because the time before it is not either.
+    // Do not count the first chunk, because the timer starts when it arrives.
     while bytes < BYTES_MAX - CHUNK.len() as u64
         && let Ok(Ok(Some(chunk))) = timeout_at((started + DURATION).into(), receiver.receive()).await
     {

@@ -25,8 +25,8 @@ use crate::{
     table::{NetworkId, NodeId, Protocol, RoutedPort, Table},
 };
 
-/// The timeout for a connection from the gateway's own address. After that, the connection is made without that
-/// address, because the task's node may not know it yet.
+/// The timeout for connecting from the gateway's own address. On timeout, the connection is retried without that
+/// source address, which the task's node might not know yet.
 const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A connection of a gateway to a task.
@@ -61,7 +61,7 @@ pub enum ReachError {
 }
 
 impl ReachError {
-    /// Whether the task refused the connection. Otherwise it is currently unreachable.
+    /// `true` if the task refused the connection, `false` if the task is currently unreachable.
     pub fn is_rejection(&self) -> bool {
         match self {
             Self::Here(error) => error.kind() == io::ErrorKind::ConnectionRefused,
@@ -113,7 +113,7 @@ impl Ingress {
         task: SocketAddrV4,
     ) -> Result<TaskConnection, ReachError> {
         let mut view = self.view.clone();
-        // A daemon that has just started has no routes yet, although its gateway still has them.
+        // Wait for routes: a restarted daemon has none yet, but the running gateway still sends requests.
         let has_routes =
             view.wait_for(|view| routed_ports(&view.table, network, task.port()).next().is_some());
         let _ = timeout(CONNECT_TIMEOUT, has_routes).await;

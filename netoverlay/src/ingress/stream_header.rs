@@ -15,9 +15,9 @@ const VERSION: u8 = 1;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-/// In place of a protocol: the task has exited.
+/// A special value of the protocol field: a task has exited.
 const TASK_EXITED: u8 = 0;
-/// In place of a protocol: the peer wants to measure its throughput to this node.
+/// A special value of the protocol field: the peer requests a throughput measurement.
 const MEASURE: u8 = 1;
 
 /// The first message on a stream.
@@ -57,7 +57,7 @@ impl StreamHeader {
     }
 }
 
-/// Notifies a peer that this node's task at `address` has exited.
+/// The message that tells a peer that this node's task at `address` has exited.
 pub(crate) fn exit_notice(network: NetworkId, address: Ipv4Addr) -> Bytes {
     let mut bytes = BytesMut::zeroed(Request::LENGTH);
     bytes[0] = VERSION;
@@ -85,7 +85,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Version, protocol, network, target, client; all clients as IPv6, IPv4 ones mapped.
+    /// The encoded length: version, protocol, network, target and client. IPv4 clients are encoded as IPv4-mapped IPv6.
     const LENGTH: usize = 1 + 1 + 4 + 4 + 2 + 16 + 2;
 
     pub fn encode(&self) -> Bytes {

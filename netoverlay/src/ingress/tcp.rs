@@ -1,6 +1,6 @@
-//! Published TCP ports: a client's connection is relayed to one that a task's node opens from the client's own
-//! address. A task that refuses or does not respond is skipped; one that is lost before either side has sent a byte is
-//! replaced by another.
+//! Published TCP ports. A client's connection is relayed to the task's node, which connects to the task from the
+//! client's address. A task that refuses or does not respond is skipped. If a task is lost before either side has sent
+//! a byte, the connection fails over to another task.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -37,13 +37,13 @@ use crate::{
 
 /// Bytes read at once.
 const READ_BUFFER_BYTES: usize = 64 << 10;
-/// How long a client waits for disconnected nodes, if no other node has a task that accepts.
+/// How long a client waits for disconnected nodes to reconnect, if no connected node has a task that accepts.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of failovers to another task for one client.
 const FAILOVERS_MAX: usize = 8;
 
-/// The daemon acknowledges the task's own keepalive probes, so it has to detect a vanished client itself. These times
-/// do so within two minutes, and keep NAT mappings alive.
+/// TCP keepalive for client connections. The task's own probes end at the daemon, so the daemon must detect a vanished
+/// client. These settings detect it within two minutes, and keep NAT mappings alive.
 const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
     .with_time(Duration::from_secs(60))
     .with_interval(Duration::from_secs(15))
@@ -67,7 +67,7 @@ struct FailedAttempt {
     was_disconnected: bool,
 }
 
-/// The other end of a client's connection.
+/// The task side of a relayed connection.
 enum Upstream {
     Here(TcpStream),
     There(Stream),
@@ -149,7 +149,7 @@ impl Ingress {
         let Ok(to) = client.local_addr() else { return reset(&client) };
         let call = ClientAddresses { from, to };
         let mut excluded = Excluded::default();
-        // The fallback if no other task is found: its node may only be far away, or busy.
+        // Keep the slow connection as a fallback: its node might just be distant or busy.
         let mut last = None;
         let upstream = loop {
             let (backend, mut upstream) = match self.find(call, port, &excluded).await {
@@ -182,7 +182,7 @@ impl Ingress {
         upstream.join(client).await;
     }
 
-    /// Whether there is a task other than `backend` and the excluded ones. If not, the client stays with its task.
+    /// Whether any task other than `backend` is not excluded. If there is none, the client stays with `backend`.
     fn has_other(&self, port: Binding, backend: &Backend, excluded: &Excluded) -> bool {
         let view = self.view.borrow();
         let mut others = view.port(Protocol::Tcp, port).into_iter().flat_map(|port| &port.backends);
@@ -245,7 +245,7 @@ impl Ingress {
     async fn wait_until_suspect(&self, node: &NodeId) {
         let mut view = self.view.clone();
         if view.wait_for(|view| view.suspects.contains(node)).await.is_err() {
-            // The overlay stops, and this future is dropped with it.
+            // The overlay is stopping, and will drop this future.
             std::future::pending::<()>().await;
         }
     }
@@ -341,9 +341,9 @@ impl Ingress {
         Ok((backend, upstream))
     }
 
-    /// Whether a node with a task of this port is disconnected, as during a restart, and the view changes
-    /// before `by`. It may have reconnected since the attempt: then `was_disconnected` is set, or the view has
-    /// already changed.
+    /// Waits for a disconnected node with a task for this port to come back, as after a restart. Returns `true` if the
+    /// view changes before the deadline `by`. If the node has already reconnected, `was_disconnected` is set or the
+    /// view has already changed.
     async fn wait_for_reconnect(
         &self,
         port: &PublishedPort,
@@ -351,7 +351,7 @@ impl Ingress {
         updates: &mut watch::Receiver<View>,
         by: Instant,
     ) -> bool {
-        // The data thread is not queried for clients that no other node could serve.
+        // If all backends are local, there is no need to query the data thread.
         if port.backends.iter().all(|backend| backend.node == self.node) {
             return false;
         }

@@ -1,7 +1,6 @@
-//! Published UDP ports: each client has a flow, served by a tokio task until it is idle or its container is no
-//! longer to be used. Between nodes a flow is a stream of length-prefixed datagrams, so none is lost or
-//! reordered on the way. The container sees the client's address, or the gateway's if the client reaches it by
-//! another flow already.
+//! Published UDP ports. Each client has a flow, which lasts until it is idle or its container becomes unusable. Between
+//! nodes, a flow is a stream of length-prefixed datagrams, so nothing is lost or reordered. The container sees the
+//! client's address, or the network's gateway address if another flow already uses the client's address.
 //!
 //! Responses are sent from the address that the client used last.
 
@@ -60,7 +59,7 @@ enum Upstream {
     Remote(Stream),
 }
 
-/// The flow of a client, as its port sees it.
+/// The port's handle to a client's flow.
 struct Flow {
     queue: mpsc::Sender<Bytes>,
     state: Arc<FlowState>,
@@ -143,7 +142,7 @@ impl Ingress {
                 }
                 received = port_socket.receive(&mut buffer) => received,
             };
-            // An error refers to an earlier response, to a client that is gone.
+            // Ignore errors: they report that an earlier response could not be delivered.
             let Ok((length, from, local_address)) = received else { continue };
             if flows.get(from).is_none_or(|flow| flow.queue.is_closed()) {
                 let (waiting, queue) = mpsc::channel(QUEUE_MAX);
@@ -191,7 +190,7 @@ impl Ingress {
             tracing::debug!(port = port.port, client = %client.address, "no task is available for the UDP flow");
             return;
         };
-        // If the task's node was already suspect, it has responded nevertheless.
+        // Note whether the node is already suspect: it has just responded, so the flow stays usable.
         let suspect = self.view.borrow().suspects.contains(&task.node);
         let left =
             |tasks: &PortBackends| !(if suspect { &tasks.listed } else { &tasks.usable }).contains(&task);
@@ -350,13 +349,12 @@ impl Client<'_> {
     async fn send_reply(&self, data: &[u8]) {
         self.state.has_reply.store(true, Ordering::Relaxed);
         let local_address = *self.state.local_address.lock().unwrap_or_else(PoisonError::into_inner);
-        // A client that is gone makes the flow idle.
+        // Ignore errors: if the client is gone, the flow expires as idle.
         let _ = self.port_socket.send_reply(data, self.address, local_address).await;
     }
 }
 
-/// The next datagram that a task sends, with its length before it. All flows share one buffer, so that waiting
-/// flows need none.
+/// Receives a task's next datagram and adds a length prefix. All flows share one buffer, so idle flows need none.
 async fn next_frame(task: &UdpSocket) -> io::Result<Bytes> {
     thread_local! {
         static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; DATAGRAM_MAX]);

@@ -29,8 +29,7 @@ pub struct Vip {
     pub backends: BTreeSet<Ipv4Addr>,
     /// Tasks that keep their connections and get no new ones.
     pub draining: BTreeSet<Ipv4Addr>,
-    /// The draining tasks that cannot even complete a connection whose first packet was lost: the retransmission goes
-    /// to another task. So do UDP packets, whose connections never close.
+    /// Draining tasks that no longer get retransmitted first packets or UDP packets. That traffic goes to another task.
     pub closed: BTreeSet<Ipv4Addr>,
     /// Whether a client's connections go to the same task as long as that task accepts any.
     pub affinity: bool,
@@ -54,7 +53,7 @@ pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
         key: vec![Field::IpDestination],
         elements: Elements::Keys(empty.iter().map(|vip| vec![Value::Address(vip.address.into())]).collect()),
     });
-    // After the translation, only a task that connects to itself has the same address at both ends.
+    // Hairpin NAT: after DNAT, source and destination are equal only if a task connects to itself.
     let tasks: BTreeSet<Ipv4Addr> = served.iter().flat_map(|vip| &vip.backends).copied().collect();
     let own = |task: &Ipv4Addr| vec![Value::Address((*task).into()), Value::Address((*task).into())];
     table.sets.push(Set {
@@ -103,10 +102,9 @@ pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
         Base::new(ChainKind::Nat, Hook::Prerouting, priority::DSTNAT),
         vec![Rule(vec![Statement::VerdictOf(vec![Field::IpDestination], "vips".to_owned())])],
     ));
-    // While a table is being replaced, a packet may meet the old table's rules and find its maps empty. Its
-    // destination is then still a virtual IP, which no task has: it would be tracked as a connection to that,
-    // and so would each retransmission. A packet dropped before it leaves is not tracked, and the next attempt is
-    // translated.
+    // During a table replacement, a packet can hit the old rules with empty maps and keep its virtual IP as the
+    // destination. Conntrack would then pin the connection, including retransmissions, to that dead address. Drop such
+    // packets instead: they are not tracked, so the retransmission is translated normally.
     table.chains.push(Chain::base(
         "untranslated",
         Base::new(ChainKind::Filter, Hook::Forward, priority::FILTER),
@@ -141,7 +139,7 @@ pub(super) fn reject_chain(name: &str, otherwise: RejectWith) -> Chain {
     Chain::regular(name, rules)
 }
 
-/// Whether there may be connections that were allowed before and are not any more.
+/// Whether the change from `before` to `now` might forbid connections that were allowed.
 pub(super) fn revokes_connections(before: &Backends, now: &Backends) -> bool {
     let vips: BTreeMap<Ipv4Addr, &Vip> = now.vips.iter().map(|vip| (vip.address, vip)).collect();
     let ends = |old: &Vip| {

@@ -63,8 +63,8 @@ pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> 
         table.chains.push(Chain::regular(to(service), rules));
     }
     table.chains.push(reject_chain("forbid", RejectWith::Prohibited));
-    // Mid-stream packets of an untracked connection. The kernel would treat such a packet as the start of a connection
-    // in the other direction, and a forbidden connection would continue as the replies to it.
+    // Block mid-stream packets of untracked connections. Otherwise conntrack would treat such a packet as opening a
+    // connection in the reverse direction, and a forbidden connection could continue as its replies.
     table.chains.push(Chain::regular(
         "middle",
         vec![

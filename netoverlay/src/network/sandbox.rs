@@ -84,10 +84,9 @@ impl Sandbox {
         &self.links
     }
 
-    /// Opens sockets inside the namespace and redirects to them the container's packets to port 53 of
-    /// [`NAME_SERVER`]. Port 53 itself stays free for the container's own DNS server. If this is called
-    /// again, for instance by a new daemon, the new sockets replace the old ones, unless the old ones are
-    /// handed over as `left`.
+    /// Opens DNS sockets inside the namespace, and redirects packets for port 53 of [`NAME_SERVER`] to them. Port 53
+    /// itself stays free for the container's own DNS server. A repeated call, such as by a new daemon, replaces the
+    /// sockets unless the old sockets are passed in `left`.
     pub fn open_dns(&self, left: Option<DnsSockets>) -> Result<DnsSockets> {
         let are_left = left.is_some();
         let open = || -> io::Result<DnsSockets> {
@@ -112,7 +111,7 @@ impl Sandbox {
         let nft = Nft::open(&self.netns)?;
         let had_others = nft.tables()?.contains(&(Family::Ip, DNS_TABLE.to_owned()));
         nft.replace(&Ruleset { tables: vec![table] })?;
-        // For this the kernel scans the connections of all namespaces. In a new namespace there are none yet.
+        // Deleting conntrack entries scans all namespaces, so skip it for a new namespace, which has no entries.
         if had_others && !are_left {
             forget_connections_to(&self.netns, NAME_SERVER)?;
         }

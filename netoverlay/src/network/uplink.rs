@@ -1,6 +1,6 @@
 //! Egress for a network's containers: a veth to the host, and masquerading.
 //!
-//! What the host needs for it is in [`HostRules`](crate::host::HostRules), to be synced after each change.
+//! The matching host rules are in [`HostRules`](crate::host::HostRules), which must be synced after each change.
 
 use std::{
     collections::BTreeSet,
@@ -17,7 +17,7 @@ use crate::device::{
 
 /// The network's end of the veth.
 const NETWORK_SIDE_LINK: &str = "up0";
-/// The prefix of the host's ends.
+/// The name prefix for the host's end of each veth.
 pub(crate) const HOST_PREFIX: &str = "ru";
 /// The network's table.
 const NETWORK_SIDE_TABLE: &str = "rswarm_uplink";
@@ -40,8 +40,7 @@ impl Uplink {
         self.connect(near, mtu, false).await
     }
 
-    /// Creates an uplink for a probe. Its addresses come from the end of the pool, so that it does not race with a
-    /// daemon for the same ones.
+    /// Creates an uplink for a probe. Its addresses come from the end of the pool, to avoid racing with a daemon.
     pub(crate) async fn ensure_transient(&self, near: &Links) -> Result<()> {
         self.connect(near, 1280, true).await
     }
@@ -120,7 +119,7 @@ async fn link_addresses(host: &Links, name: &str) -> Result<Option<(Ipv4Addr, Ip
 pub(crate) fn masquerade_table(name: &str, which: Statement) -> Table {
     let mut table = Table::new(Family::Ip, name);
     let base = Base::new(ChainKind::Nat, Hook::Postrouting, priority::SRCNAT);
-    // Not a keyword of nft, or a saved ruleset could not be loaded again.
+    // The chain name must not be an nft keyword, or a saved ruleset could not be loaded again.
     table.chains.push(Chain::base("outbound", base, vec![Rule(vec![which, Statement::Masquerade])]));
     table
 }

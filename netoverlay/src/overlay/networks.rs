@@ -51,8 +51,8 @@ impl Networks {
         }
     }
 
-    /// The network, source and destination by which a client reaches a container. Replies to a client's own address
-    /// follow the container's default route, so such a connection has to come through that network.
+    /// Chooses the network, source and destination for a client's connection to a container. A connection that keeps
+    /// the client's address must use the network of the container's default route, because replies follow that route.
     fn path(
         &self,
         id: NetworkId,

@@ -20,7 +20,7 @@ use crate::{
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// For how long a restart of the data thread is reported.
 const RESTART_REPORTED_FOR: Duration = Duration::from_secs(3600);
-/// The port for which egress is predicted.
+/// The port used to check whether the firewall blocks egress.
 const HTTPS: u16 = 443;
 
 /// A current problem of this node's overlay.
@@ -97,7 +97,7 @@ type PortVerdicts = BTreeMap<(Protocol, u16), Option<BlockedTraffic>>;
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
     paths: BTreeMap<NodeId, PathHealth>,
-    /// The verdicts of one snapshot of the firewall, because a service may publish thousands of ports.
+    /// Cached port verdicts for one firewall snapshot, because a service can publish thousands of ports.
     verdicts: (Arc<Firewall>, PortVerdicts),
     /// The count of restarts, and when it last grew.
     restarts: Option<(u64, Instant)>,
@@ -200,7 +200,7 @@ fn port_problems(seen: &Observation, verdicts: &mut PortVerdicts) -> impl Iterat
                 ),
                 kind: ProblemKind::PortUnavailable { protocol, port, service },
             },
-            // Such a port is often meant for one interface, for which the firewall has other rules.
+            // Skip a port bound to one address: the firewall often has different rules for that interface.
             PortState::Open if published.host_ip.is_some() => return None,
             PortState::Open => {
                 let evaluate = || seen.host.firewall.blocks_port(protocol, port, None, None);

@@ -55,13 +55,13 @@ type AddressNodes<'a> = BTreeMap<(NetworkId, Ipv4Addr), &'a NodeId>;
 
 pub(super) struct AttachedSandbox {
     networks: Vec<(NetworkId, Ipv4Addr)>,
-    /// Stops its DNS server.
+    /// Stops the sandbox's DNS server.
     dns: CancellationToken,
-    /// The task that starts its DNS server.
+    /// The task that starts the sandbox's DNS server.
     dns_startup: JoinHandle<()>,
 }
 
-/// The owner of all parts.
+/// Owns all parts of the overlay, and reconciles the kernel state with the table.
 pub(super) struct Reconciler {
     pub node: NodeId,
     pub mesh: Mesh,
@@ -101,7 +101,7 @@ pub(super) struct Inbox {
     pub ports: mpsc::UnboundedReceiver<PortEvent>,
     /// Reports from nodes that one of their tasks has exited.
     pub exit_reports: mpsc::Receiver<(NodeId, NetworkId, Ipv4Addr)>,
-    /// Tasks that are leaving, once the packets then in flight to them have arrived.
+    /// Leaving tasks whose in-flight packets have all arrived.
     pub flushed: mpsc::Receiver<Vec<draining::DrainingTask>>,
 }
 
@@ -233,7 +233,7 @@ impl Reconciler {
         self.render().await;
     }
 
-    /// Removes the retired sandboxes whose addresses are no longer this node's, nor still routed.
+    /// Removes retired sandboxes once their addresses are neither assigned to this node nor still routed.
     async fn remove_retired(&mut self) {
         if self.retired.is_empty() {
             return;
@@ -253,7 +253,7 @@ impl Reconciler {
         }
     }
 
-    /// Handles a report from `node` that these tasks of its own have exited.
+    /// Handles a report from `node` that its tasks at these addresses have exited.
     async fn record_exits(&mut self, node: &NodeId, addresses: &[(NetworkId, Ipv4Addr)]) {
         let now = std::time::Instant::now();
         let mut changed = false;
@@ -428,7 +428,7 @@ impl Reconciler {
         }
         self.send_barriers();
         self.reported_problems.send_replace(self.problems.clone());
-        // Never later than planned, or frequent changes would postpone the repair forever.
+        // Only move the retry earlier, or frequent changes would postpone the repair forever.
         if !self.problems.is_empty() {
             self.reconcile_at = self.reconcile_at.min(Instant::now() + RETRY_AFTER);
         }
@@ -462,8 +462,7 @@ impl Reconciler {
         }
     }
 
-    /// Tasks that start to leave get no more new packets. Sends a barrier after those already sent, and records when
-    /// they have arrived.
+    /// Sends a barrier for each task that has just started leaving, to learn when its in-flight packets have arrived.
     fn send_barriers(&mut self) {
         let mut by_node: BTreeMap<NodeId, Vec<draining::DrainingTask>> = BTreeMap::new();
         for (entry, node) in self.draining_tasks.take_newly_draining() {
@@ -476,7 +475,7 @@ impl Reconciler {
             let is_here = node == self.node;
             self.tracker.spawn(async move {
                 let settled = async {
-                    // On this node, a packet is delivered before its sender continues.
+                    // Local packets are delivered synchronously, so a local task needs no barrier.
                     is_here || mesh.flush_barrier(&node).await
                 };
                 tokio::select! {

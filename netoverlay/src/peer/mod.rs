@@ -54,8 +54,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The server-side TLS configuration: TLS 1.3, requires a client certificate and verifies it.
     pub server: Arc<rustls::ServerConfig>,
-    /// The client-side TLS configuration: TLS 1.3, presents this node's certificate, verifies the peer's chain. Which
-    /// node the chain names is left to `identity`, so the verifier has to accept `server_name` for every node.
+    /// The client-side TLS configuration: TLS 1.3, presents this node's certificate, verifies the peer's chain.
+    /// `identity` checks the peer's node ID, so the verifier must accept `server_name` for every node.
     pub client: Arc<rustls::ClientConfig>,
     /// The server name (SNI) in the handshake.
     pub server_name: String,
@@ -119,9 +119,9 @@ pub struct PeerStatus {
     pub rtt: Option<Duration>,
     /// The largest packet of a network that the path carries, in bytes, while connected.
     pub packet_max: Option<u16>,
-    /// QUIC packets sent on the connection in use; packets sealed without QUIC are not acknowledged.
+    /// QUIC packets sent on the current connection. Excludes packets encrypted outside QUIC, which get no ACKs.
     pub packets_sent: u64,
-    /// How many of them were lost.
+    /// How many of the sent QUIC packets were lost.
     pub packets_lost: u64,
     /// Why the last connection or attempt ended.
     pub error: Option<Fault>,
@@ -200,7 +200,7 @@ pub enum OpenError {
 enum PingKind {
     /// A liveness check.
     Alive,
-    /// The same, along with a maximum-size packet.
+    /// A ping with a maximum-size packet, to test the path MTU.
     Path,
 }
 
@@ -220,7 +220,7 @@ enum Command {
 /// Streams that peers have opened.
 pub type IncomingStreams = mpsc::Receiver<(NodeId, Stream)>;
 
-/// Handle of the data thread. Dropping the last one stops the thread and tells the peers.
+/// A handle to the data thread. Dropping the last handle stops the thread and notifies the peers.
 #[derive(Debug, Clone)]
 pub struct Mesh(Arc<Inner>);
 
@@ -288,8 +288,8 @@ impl Mesh {
         self.send_ping(node, PingKind::Alive).await
     }
 
-    /// As [`Mesh::ping`], along with a packet of the size of the assumed path MTU. The loss of a few of these shows
-    /// that the path MTU has shrunk.
+    /// Like [`Mesh::ping`], but also sends a packet as large as the assumed path MTU. Repeated loss of such packets
+    /// shows that the path MTU has shrunk.
     pub async fn probe(&self, node: NodeId) -> bool {
         self.send_ping(node, PingKind::Path).await
     }
@@ -300,9 +300,8 @@ impl Mesh {
         response.await.is_ok()
     }
 
-    /// Waits until the packets that this node's containers have sent to `node` have arrived there, and the
-    /// immediate replies have arrived here; `false` if there is no connection to the node, or it ends. Has no
-    /// timeout of its own: a version that does not support barriers never responds.
+    /// Waits until all packets already sent to `node` have arrived, along with their immediate replies. Returns `false`
+    /// if there is no connection or it closes. The caller must apply a timeout, because older versions never respond.
     pub async fn flush_barrier(&self, node: &NodeId) -> bool {
         let (reply, mut back) = mpsc::channel(1);
         loop {

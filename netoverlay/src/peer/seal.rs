@@ -1,10 +1,9 @@
 //! Packets that are sealed (AEAD-encrypted) outside of QUIC: no acknowledgments, no record of sent packets, half the
 //! cost. QUIC still derives the keys, authenticates the peers, measures the path and detects when a peer is gone.
 //!
-//! The receiving side offers a key in a QUIC datagram: a number and random bytes, from which both ends derive
-//! the key with the session's exported secret. Until an offer arrives, after the last use that it allows, and
-//! whenever the other side has lost the key, packets are QUIC datagrams again, which makes the receiver offer
-//! another key.
+//! The receiver offers a key in a QUIC datagram. The offer holds a key number and random bytes, from which both ends
+//! derive the key with the session's exported secret. Without a usable key (not yet offered, used up, or lost by the
+//! receiver), packets fall back to QUIC datagrams, which prompts the receiver to offer a new key.
 
 use std::time::{Duration, Instant};
 
@@ -18,11 +17,11 @@ use crate::decide::{
 
 /// The header length before the ciphertext: kind, key number and packet number.
 pub const SEALED_HEADER_LEN: usize = 9;
-/// The length of the authentication tag after it.
+/// The length of the authentication tag after the ciphertext.
 pub const TAG_LEN: usize = 16;
 /// The bytes that sealing adds to a packet of a network.
 pub const OVERHEAD: usize = SEALED_HEADER_LEN + HEADER_LEN + TAG_LEN;
-/// The kinds, in the first byte. QUIC's packets have one of its two highest bits set.
+/// Packet kinds, in the first byte. They cannot collide with QUIC packets, which set one of the two highest bits.
 const KIND_SEALED: u8 = 1;
 const KIND_UNKNOWN_KEY: u8 = 2;
 
@@ -45,7 +44,7 @@ const OLD_KEY_GRACE: Duration = Duration::from_secs(3);
 /// An unaccepted offer is resent after this long, with exponential backoff.
 const OFFER_RETRY_DELAY: Duration = Duration::from_millis(100);
 const OFFER_BACKOFF_STEPS: u32 = 7;
-/// After this many attempts, a new key is offered: the peer may have accepted this one and lost it since, and never
+/// After this many attempts, a new key is offered: the peer might have accepted and then lost the old key, and never
 /// accepts the same offer twice.
 const OFFERED_MAX: u32 = 3;
 
@@ -85,7 +84,7 @@ pub fn read(datagram: &[u8]) -> OuterPacket {
     }
 }
 
-/// The response to a packet whose key is unknown here; it is shorter than any such packet.
+/// Builds the response to a packet with an unknown key. It is shorter than any sealed packet, to avoid amplification.
 pub fn unknown_key_response(index: u32) -> [u8; 5] {
     let [a, b, c, d] = index.to_be_bytes();
     [KIND_UNKNOWN_KEY, a, b, c, d]
@@ -190,10 +189,10 @@ impl PacketKeys {
         self.add(key, offer, now)
     }
 
-    /// Like [`PacketKeys::offer`], with the key already derived.
+    /// Like [`PacketKeys::add_opening_key`], with the key already derived.
     pub fn add(&mut self, key: Key, offer: KeyOffer, now: Instant) -> Option<u32> {
         let unused = self.opening_keys.last().is_some_and(|newest| newest.window.next() == 0);
-        // A key in use stays.
+        // Never evict the key that is in use.
         let over = if unused { self.opening_keys.len() - 1 } else { 0 };
         let dropped =
             if self.opening_keys.len() > 1 { Some(self.opening_keys.remove(over).offer.index) } else { None };
@@ -210,9 +209,8 @@ impl PacketKeys {
         dropped
     }
 
-    /// Accepts a key that the other side offers. An offer older than the last accepted one is rejected: it may have
-    /// been sent twice, and no packet number may be used twice with a key. Returns whether the key replaces
-    /// another.
+    /// Accepts a key offer from the peer. Stale offers are rejected, because accepting a duplicate would reuse packet
+    /// numbers with the same key. Returns whether the new key replaces an earlier key.
     pub fn take_offer(&mut self, connection: &Connection, offer: &KeyOffer, now: Instant) -> bool {
         self.take(offer, now, || Key::derive(connection, !connection.side(), offer))
     }
@@ -260,8 +258,8 @@ impl PacketKeys {
         is_sealed
     }
 
-    /// Seals the content of `frame`, which has space for [`SEALED_HEADER_LEN`] bytes before and [`TAG_LEN`] bytes after. `false`, with
-    /// the content as it was, if there is no key.
+    /// Seals `frame` in place. It must have space for [`SEALED_HEADER_LEN`] bytes before the content and [`TAG_LEN`]
+    /// bytes after. Returns `false` and leaves the content unchanged if there is no key.
     pub fn seal_in_place(&mut self, frame: &mut [u8]) -> bool {
         let sealing = self.sealing_key.as_mut().filter(|sealing| sealing.next < PACKETS_MAX);
         let (Some(sealing), Some((head, rest))) =
@@ -279,8 +277,8 @@ impl PacketKeys {
         true
     }
 
-    /// Decrypts a sealed packet in place; its content follows [`SEALED_HEADER_LEN`] bytes. `None` if it fails authentication, or
-    /// is a replay.
+    /// Decrypts a sealed packet in place, leaving the content after the first [`SEALED_HEADER_LEN`] bytes. Returns
+    /// `None` if the packet fails authentication or is a replay.
     pub fn open(
         &mut self,
         index: u32,
@@ -367,9 +365,9 @@ impl PacketKeys {
 /// A decrypted packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DecryptedPacket {
-    /// Its length, in bytes.
+    /// The decrypted content's length, in bytes.
     pub length: usize,
-    /// Whether it is the first one with a key that replaces another.
+    /// Whether this is the first packet received with a replacement key.
     pub replaces_key: bool,
 }
 

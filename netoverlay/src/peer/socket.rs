@@ -46,8 +46,8 @@ pub struct Received {
 pub struct Path {
     /// The peer.
     pub remote: SocketAddr,
-    /// This node's address; `None` leaves the choice to the kernel. A node often has several, especially with IPv6,
-    /// and a peer accepts responses only from the one that it has dialed.
+    /// This node's address; `None` lets the kernel choose. A node often has several addresses, especially with IPv6,
+    /// and a peer accepts responses only from the address that it dialed.
     pub local: Option<IpAddr>,
 }
 
@@ -248,7 +248,7 @@ pub(crate) fn ipv4_source(source: Ipv4Addr) -> libc::in_pktinfo {
     libc::in_pktinfo { ipi_ifindex: 0, ipi_spec_dst, ipi_addr: libc::in_addr { s_addr: 0 } }
 }
 
-/// The same for IPv6.
+/// The control message that sets the source address of an IPv6 datagram.
 pub(crate) fn ipv6_source(source: Ipv6Addr) -> libc::in6_pktinfo {
     libc::in6_pktinfo { ipi6_addr: libc::in6_addr { s6_addr: source.octets() }, ipi6_ifindex: 0 }
 }

@@ -173,7 +173,7 @@ pub(super) fn stream_pair(
     (stream, DriverStream { to_app: Some(to_app), from_app: Some(from_app), pending: None, shared })
 }
 
-/// The code for a direction that its owner has dropped.
+/// The QUIC error code for a stream half that was dropped early.
 const ABANDONED: quinn_proto::VarInt = quinn_proto::VarInt::from_u32(0);
 
 impl DriverStream {

@@ -88,7 +88,7 @@ pub(super) struct Driver {
     stop_deadline: Option<Instant>,
     endpoint: Endpoint,
     routes: Routes,
-    /// In the order of `routes.peers`.
+    /// The peers, in the order of `routes.peers`.
     peers: Vec<Peer>,
     links: FastMap<ConnectionHandle, Link>,
     /// The connection of each key that was offered.
@@ -148,7 +148,7 @@ impl Driver {
         events: mpsc::UnboundedSender<Event>,
         accepted: mpsc::Sender<(NodeId, Stream)>,
     ) -> Self {
-        // Key numbers start at a random value, so that a key from before a restart is not mistaken for a new one.
+        // Start key numbers at a random value, so that a key from before a restart is not mistaken for a new key.
         let random = SystemRandom::new();
         let mut next_key = [0; 4];
         // Without randomness, any start value will do, because no keys can be generated either.

@@ -35,7 +35,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// The assumed RTT before the first measurement. A lost handshake packet is retransmitted after three RTTs.
 const INITIAL_RTT: Duration = Duration::from_millis(50);
-/// The congestion window, in bytes. The inner flows have their own congestion control, and a second one beneath them
+/// The fixed congestion window, in bytes. The tunneled flows have their own congestion control, and adding QUIC's
 /// halves the throughput at 0.5% loss. A window above `u32::MAX` also disables pacing.
 const CONGESTION_WINDOW: u64 = 1 << 33;
 
@@ -134,8 +134,8 @@ struct FixedWindow {
     acknowledged: u64,
 }
 
-/// How many packets the peer has acknowledged, each counted once. The number of ACK frames would
-/// not do: they are repeated with other frames, and do not prove that the peer still receives packets.
+/// How many distinct packets the peer has acknowledged. Counting ACK frames would not work: a peer repeats them even
+/// when it no longer receives packets.
 pub fn acked_packets(connection: &Connection) -> u64 {
     let state = connection.congestion_state().clone_box().into_any();
     state.downcast::<FixedWindow>().map_or(0, |window| window.acknowledged)

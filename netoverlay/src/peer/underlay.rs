@@ -29,8 +29,8 @@ pub struct Underlay {
 }
 
 impl Underlay {
-    /// From the link of the calling thread's network namespace that has `address`. If no link has it, it
-    /// belongs to a NAT gateway in front of this machine, and the link with the default route is used.
+    /// Derives the limits from the link that has `address`, in the calling thread's network namespace. If no link has
+    /// the address, the machine is behind NAT, and the link with the default route is used.
     pub async fn for_address(address: IpAddr) -> Self {
         let mut mtu = link_mtu(address).await;
         if let (None, Ok(address)) = (mtu, default_source_address(address.is_ipv4())) {
@@ -39,7 +39,7 @@ impl Underlay {
         Self::with_mtu(mtu.unwrap_or(ETHERNET_MTU), address)
     }
 
-    /// From a link's MTU, in bytes, limited to between QUIC's minimum and jumbo frames.
+    /// Derives the limits from a link's MTU, clamped between QUIC's minimum and the jumbo frame size.
     pub fn with_mtu(mtu: u32, address: IpAddr) -> Self {
         let udp = if address.is_ipv4() { UDP_IPV4_OVERHEAD } else { UDP_IPV6_OVERHEAD };
         let payload = (mtu.min(JUMBO_MTU).saturating_sub(udp)).max(PAYLOAD_MIN);

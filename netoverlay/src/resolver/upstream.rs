@@ -45,8 +45,8 @@ pub(super) async fn query_upstreams(
     refusal
 }
 
-/// Whether the reply has no information about the name: SERVFAIL, NOTIMP or REFUSED. Resolvers on the host then try
-/// their next server; a container knows only this one, which has to do that for it.
+/// Whether the reply is SERVFAIL, NOTIMP or REFUSED. A normal resolver would then try its next server, but a container
+/// knows only the embedded DNS server, which must therefore do the retry.
 fn is_rejection(reply: &[u8]) -> bool {
     reply.get(3).is_some_and(|flags| matches!(flags & 0x0f, 2 | 4 | 5))
 }

@@ -1,4 +1,4 @@
-//! `rswarm reference`: generates the command and configuration reference from the definitions that the binary parses with.
+//! `rswarm reference`: generates the command and configuration reference from the binary's own parser definitions.
 
 mod man;
 mod markdown;

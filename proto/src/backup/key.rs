@@ -15,7 +15,7 @@ const KEY_CHARS: usize = 50;
 /// The Argon2id cost parameters: RFC 9106's second recommended option.
 const ARGON2_COST: pb::Argon2id =
     pb::Argon2id { salt: bytes::Bytes::new(), memory_kib: 64 << 10, passes: 3, lanes: 4 };
-/// The highest cost that is accepted from a file.
+/// The highest Argon2id memory cost accepted from a backup file, in KiB.
 const MEMORY_KIB_MAX: u32 = 1 << 20;
 const PASSES_MAX: u32 = 64;
 const LANES_MAX: u32 = 64;

@@ -39,7 +39,7 @@ pub enum InvalidBackup {
     /// The file does not begin with the magic number.
     #[error("this is not a backup made by `rswarm backup`")]
     Foreign,
-    /// The file was written by a newer version, and may contain data that this one would lose.
+    /// The file was written by a newer version, and might contain data that this version would lose.
     #[error(
         "the backup was written by rswarm {0}, and this is rswarm {VERSION}: restore it with {0} or newer"
     )]
@@ -92,7 +92,7 @@ impl Preamble {
     /// Reads a file up to the first chunk.
     ///
     /// # Errors
-    /// [`InvalidBackup`], or an error of `from`.
+    /// [`InvalidBackup`], or an I/O error from the reader.
     pub fn read(from: &mut dyn Read) -> Result<Self> {
         let mut from = CountingReader { reader: from, offset: 0 };
         let mut bytes = vec![0; MAGIC.len() + 4];
@@ -149,7 +149,7 @@ fn nonce(chunk: u64) -> Nonce {
 /// metadata. Blocks.
 ///
 /// # Errors
-/// Errors of `to`.
+/// If writing to `to` fails.
 pub fn write(state: &State, header: BackupHeader, key: &BackupKey, to: &mut dyn Write) -> io::Result<()> {
     write_with(state, header, key, crate::secret::random_bytes::<16>(), to)
 }
@@ -235,7 +235,7 @@ impl Write for ChunkEncryptor<'_> {
 /// Reads a backup: its header and the state. Blocks.
 ///
 /// # Errors
-/// [`InvalidBackup`], or an error of `from`. Never panics, whatever the bytes.
+/// [`InvalidBackup`], or an I/O error from the reader. Never panics on any input.
 pub fn read(from: &mut dyn Read, key: &BackupKey) -> Result<(BackupHeader, State)> {
     let head = Preamble::read(from)?;
     let header = &head.header;

@@ -1,5 +1,5 @@
-//! Assignments of nodes. Generations belong to the session: the sender sets them on the message, and the
-//! receiver reads them from it.
+//! Conversions for node assignments. The generation is not converted here: the session code sets and reads it directly
+//! on the message.
 
 use super::{Invalid, OnWire, choices, decode_map, field, messages};
 use crate::v1 as pb;

@@ -72,8 +72,8 @@ pub fn service_bytes(service: &pb::Service) -> Vec<u8> {
     service.encode_to_vec()
 }
 
-/// The tasks of a brief list: without their histories, and with a spec only if it differs from that of the previous
-/// task with the same service and version.
+/// Encodes tasks for a brief list. Histories are omitted, and so is a spec that was already sent with the previous task
+/// of the same service and version.
 pub fn brief_tasks<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Vec<pb::Task> {
     let mut sent: BTreeMap<(ServiceId, u64), &'a Arc<TaskSpec>> = BTreeMap::new();
     let brief = |task: &'a Task| {
@@ -85,7 +85,7 @@ pub fn brief_tasks<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Vec<pb::Tas
     tasks.into_iter().map(brief).collect()
 }
 
-/// The tasks of a brief or full list. Tasks with the same spec share it.
+/// The decoded tasks of a brief or full list. Tasks with identical specs share one allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tasks(pub Vec<Task>);
 

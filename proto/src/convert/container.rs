@@ -65,7 +65,7 @@ impl OnWire<Option<u64>> for Swap {
     }
 }
 
-// Decoding them cannot fail.
+// Decoding `Resources` cannot fail.
 nested! { Resources = pb::Resources [or default]; }
 
 impl From<&Resources> for pb::Resources {

@@ -16,7 +16,7 @@ impl OnWire<Bytes> for RedactedBytes {
     }
 }
 
-/// The signal; empty for none. If absent, the task is replaced.
+/// Encoded as a signal name, an empty string for no action, or absent to replace the task.
 impl OnWire<Option<String>> for OnChange {
     fn to_wire(&self) -> Option<String> {
         match self {

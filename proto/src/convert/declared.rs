@@ -7,7 +7,7 @@ use rswarm_control::model::*;
 use rswarm_control::{Change, NewTask, Report, Rollback, each_declared};
 
 macro_rules! convert {
-    // Without a message, the conversion is written by hand.
+    // A type that declares no Protobuf message has a handwritten conversion.
     ($keyword:ident $name:ident $level:tt [] $($rest:tt)+) => {};
     (struct $name:ident $level:tt [$($message:ident)::+ $(, $($absent:ident)+)?] $json:tt {
         $($field:ident $own:tt [$($max:literal)?] $parts:tt $key:tt),+
@@ -20,7 +20,7 @@ macro_rules! convert {
             }
         } }
     };
-    // The alternatives of the `oneof`, and their messages in `module`, have the names of the variants.
+    // The `oneof` alternatives, and their messages in `module`, are named after the enum's variants.
     (enum $name:ident $level:tt [$($message:ident)::+, $kind:ident: $module:ident::$kinds:ident] {$(
         $variant:ident $own:tt ($($content:ident)?) { $($field:ident $field_level:tt [$($part:ident),*]),* }
     ),+}) => {
@@ -58,7 +58,7 @@ macro_rules! convert {
     };
 }
 
-/// The message of a variant: that of its content, or one with its fields.
+/// Converts an enum variant to its message: the wrapped value's message, or a message with the variant's fields.
 macro_rules! alternative {
     ($module:ident::$message:ident ($content:ident)) => { $content.to_wire() };
     ($module:ident::$message:ident ()) => { $module::$message {} };

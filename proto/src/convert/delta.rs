@@ -49,7 +49,7 @@ pub fn encode_part(chunk: &PartDelta) -> Bytes {
 /// Decodes all parts of a message, in order.
 ///
 /// # Errors
-/// If one of them is invalid.
+/// If any part is invalid.
 pub fn decode_parts(delta: &pb::TableUpdate) -> Result<Vec<PartDelta>, Invalid> {
     let read = |(index, bytes): (usize, &Bytes)| {
         decode_part(bytes.clone()).map_err(|error| error.within_field(format_args!("parts[{index}]")))
@@ -78,7 +78,7 @@ pub fn decode_part(bytes: Bytes) -> Result<PartDelta, Invalid> {
 /// Rows with the same properties are sent together.
 impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
     fn to_wire(&self) -> Vec<pb::TableRows> {
-        // Each group with the last address and the last slot.
+        // Each group also tracks its last address and last slot, for delta encoding.
         let mut groups: BTreeMap<_, (pb::TableRows, u32, u64)> = BTreeMap::new();
         for ((vni, address), row) in self {
             let TaskEntry {
@@ -181,7 +181,7 @@ fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)
     Ok(())
 }
 
-/// Rows of which only the state has changed are sent as their addresses.
+/// Rows whose only change is their state are encoded as just their addresses.
 impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TrafficState)> {
     fn to_wire(&self) -> Vec<pb::TableRows> {
         let mut groups: BTreeMap<(u32, TrafficState), Vec<Ipv4Addr>> = BTreeMap::new();

@@ -17,7 +17,7 @@ use std::time::Duration;
 pub(crate) trait OnWire<W>: Sized {
     fn to_wire(&self) -> W;
 
-    /// The path of an error begins at this value, and is empty if the value itself is invalid.
+    /// Decodes a value. An error's field path is relative to this value, and is empty if the value itself is invalid.
     fn from_wire(wire: W) -> Result<Self, Invalid>;
 }
 
@@ -211,7 +211,7 @@ impl<K: OnWire<A> + Ord, V: OnWire<B>, A: Ord, B> OnWire<BTreeMap<A, B>> for BTr
     }
 }
 
-/// Reads a list. The path of an error begins with the element's index.
+/// Decodes a list. An error's field path starts with the element's index.
 fn decode_list<M: OnWire<W>, W, C: FromIterator<M>>(wire: Vec<W>) -> Result<C, Invalid> {
     let one =
         |(index, wire)| M::from_wire(wire).map_err(|error| error.within_field(format_args!("[{index}]")));

@@ -52,7 +52,7 @@ impl OnWire<(Option<pb::Probe>, bool)> for HealthTest {
     }
 }
 
-/// Tasks stored before health checks existed have none.
+/// Tasks stored before health checks were introduced have no health value.
 impl OnWire<i32> for Health {
     fn to_wire(&self) -> i32 {
         let known = match self {

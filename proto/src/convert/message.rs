@@ -41,7 +41,7 @@ macro_rules! messages {
 }
 pub(crate) use messages;
 
-/// Puts a field into a message: under its own name, another one, or several.
+/// Writes a model field to the message field of the same name, to a renamed field, or to several fields.
 macro_rules! put {
     ($wire:ident, $field:ident) => {
         $crate::convert::put!($wire, $field $field)
@@ -55,7 +55,7 @@ macro_rules! put {
 }
 pub(crate) use put;
 
-/// Takes a field out of a message. If it spans several fields, its type names the invalid one.
+/// Reads a model field from a message. If it spans several message fields, its `OnWire` impl names the invalid field.
 macro_rules! take {
     ($wire:ident, $field:ident) => {
         $crate::convert::take!($wire, $field $field)

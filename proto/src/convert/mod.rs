@@ -76,7 +76,7 @@ impl Invalid {
     }
 }
 
-/// The value itself is invalid; the caller knows its name.
+/// Creates an error with an empty field path; the caller adds the field's name.
 impl From<Problem> for Invalid {
     fn from(problem: Problem) -> Self {
         Self::new("", problem)

@@ -1,5 +1,5 @@
-//! Complete endpoint tables. Nodes store them on disk, and those that do not support
-//! [deltas](super::delta) receive them. Generations are handled as for assignments.
+//! Complete endpoint tables, which nodes cache on disk and which are sent to nodes that do not support
+//! [deltas](super::delta). The generation is set and read by the session code.
 
 use super::{Invalid, OnWire, decode_map, field, messages, nested, pair};
 use crate::v1 as pb;
@@ -13,7 +13,7 @@ use std::net::Ipv4Addr;
 
 messages! {
     Route = pb::Route { node, service, dns_names [names] }
-    // Services without a virtual IP are listed separately, and their zero is ignored.
+    // Services without a virtual IP are listed separately, and their zero address is ignored.
     ServiceEntry = pb::ServiceEntry {
         service, name, aliases, vip, client_affinity, backends, draining, allow_list [allow], stack
     }

@@ -1,4 +1,4 @@
-//! Tasks, and the reports of nodes about them.
+//! Tasks, and the task status reports that nodes send.
 
 use super::{Invalid, OnWire, field, nested, pair, required};
 use crate::v1 as pb;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 pair!((NetworkId, Ipv4Addr) = pb::Attachment { network, address });
 
-/// Reason codes are sent by name. One that a later version has added counts as absent, so that its status is accepted.
+/// Reason codes are sent by name. An unknown code from a newer version is treated as absent, so the status is accepted.
 macro_rules! reason_codes {
     ($($type:ty),+) => {$(
         impl OnWire<String> for Option<$type> {
@@ -90,7 +90,7 @@ impl TryFrom<pb::Task> for Task {
     }
 }
 
-/// A task with the given spec; the message's own is ignored.
+/// Decodes a task with the given spec, ignoring any spec in the message.
 pub(crate) fn decode_task(wire: pb::Task, spec: Arc<TaskSpec>) -> Result<Task, Invalid> {
     Ok(Task {
         id: field("id", wire.id)?,
@@ -154,7 +154,7 @@ impl OnWire<Vec<pb::Claim>> for ResourceClaims {
     }
 }
 
-/// The observed and the desired state, of which one is set.
+/// Encoded as an observed state and a desired state, of which exactly one is set.
 impl OnWire<(i32, i32)> for Step {
     fn to_wire(&self) -> (i32, i32) {
         match self {
@@ -214,8 +214,7 @@ impl From<&Report> for pb::TaskReport {
     }
 }
 
-/// Decodes the report that `node` sent in its session. The leader assigns timestamps, so those in the message are
-/// ignored.
+/// Decodes the report that `node` sent in its session. Timestamps in the message are ignored; the leader assigns them.
 ///
 /// # Errors
 /// If the message names no task, or has an invalid state.

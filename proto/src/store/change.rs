@@ -33,7 +33,7 @@ impl OnWire<Bytes> for RequestId {
     }
 }
 
-/// Only services, networks, secrets, configs and credentials are declared.
+/// Only services, networks, secrets, configs and credentials can appear in an apply set.
 impl OnWire<Option<wire::declare::Object>> for Object {
     fn to_wire(&self) -> Option<wire::declare::Object> {
         match self {

@@ -18,8 +18,8 @@ use crate::types::{Entry, LogId, Types, Vote};
 
 /// Maximum payload of a message to a follower, unless a single entry is larger.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// Delay before the committed index is written. It only makes the next start faster, and writing it each time
-/// would wake the writer once more for every proposal.
+/// Delay before the commit index is written. Storing the index only speeds up the next start, and writing it at once
+/// would wake the writer an extra time for every proposal.
 const COMMIT_MARK_DELAY: Duration = Duration::from_millis(100);
 
 /// A handle to the log; clones share it.
@@ -32,12 +32,12 @@ struct Shared {
     gauge: DiskGauge,
 }
 
-/// The part of the log in memory. **Invariant:** `entries` are consecutive, and the first follows `purged`.
-/// (The very first has index 0, except in openraft's test suite.)
+/// The in-memory part of the log. **Invariant:** `entries` are consecutive, and start right after `purged`.
+/// A log's first entry has index 0, except in openraft's test suite.
 struct Memory {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// Whether `committed` still has to be written, which is already scheduled.
+    /// Whether a write of `committed` is scheduled but not done yet.
     commit_pending: bool,
     purged: Option<LogId>,
     entries: VecDeque<Entry>,
@@ -104,7 +104,7 @@ impl LogStore {
         later.map(|entry| payload_len(entry) as u64).sum()
     }
 
-    /// The last entry before the newest ones whose total size is at most `bytes`; 0 if all entries fit.
+    /// The index up to which to purge so that at most `bytes` of entries remain; 0 if all entries fit.
     pub(crate) fn last_before_newest(&self, bytes: u64) -> u64 {
         let memory = self.read();
         let mut remaining = bytes;

@@ -1,4 +1,4 @@
-//! The files to which segments are written: real ones, or in a simulation files that may lose unsynced data.
+//! The files that hold log segments: real files, or simulated files that can lose unsynced data.
 
 use std::fs::File;
 use std::io;

@@ -26,7 +26,7 @@ const FORMAT: u32 = 1;
 
 const LOCK: &str = "lock";
 
-/// The owner of the files, stored in each of them.
+/// The identity of the manager that owns the files, stored in every file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) cluster: ClusterTag,

@@ -32,7 +32,7 @@ impl MasterKey {
     #[cfg(any(test, feature = "fuzz"))]
     pub(crate) const FUZZ: Self = Self([7; 32]);
 
-    /// Reads the key in `dir`, or creates one if there is none and no file has been sealed yet (`fresh`).
+    /// Reads the key in `dir`. A missing key is created only if `fresh` is set, meaning no encrypted file exists yet.
     pub(crate) fn load_or_create(dir: &Path, fresh: bool) -> Result<Self, OpenError> {
         let path = dir.join(KEY_FILE);
         match File::open(&path) {

@@ -29,7 +29,7 @@ pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 const RETAINED_MAX: usize = 2;
 const META_BYTES_MAX: usize = 1 << 20;
 
-/// A complete snapshot file, or a received one that is not installed yet.
+/// A complete snapshot file, either installed or received and awaiting installation.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotFile {
     pub(crate) path: PathBuf,
@@ -49,7 +49,7 @@ struct State {
 }
 
 impl Snapshots {
-    /// Examines the existing files. Unreadable ones are skipped in favor of older ones.
+    /// Scans the existing snapshot files. If the newest is unreadable, falls back to an older file.
     pub(crate) fn open(dir: Arc<Dir>) -> Result<Self, OpenError> {
         let io = |error| OpenError::io(&dir.path, error);
         for file in std::fs::read_dir(&dir.path).map_err(io)? {
@@ -89,8 +89,7 @@ impl Snapshots {
         size.map_or(0, |file| file.len())
     }
 
-    /// Checks that the newest readable snapshot covers all entries that are no longer in the log. The only
-    /// one that does may be among the unreadable ones.
+    /// Checks that the newest readable snapshot covers all purged entries. Can fail if a newer snapshot is corrupt.
     pub(crate) fn check_covers(&self, purged: Option<LogId>) -> Result<(), OpenError> {
         let newest = self.newest();
         if newest.as_ref().and_then(|file| file.meta.last_log_id) >= purged {
@@ -113,7 +112,7 @@ impl Snapshots {
 
     fn create_file(&self, meta: SnapshotMeta, until: Option<Arc<Mutex<State>>>) -> io::Result<Writer> {
         check_failpoint("snapshot.create")?;
-        // The name is random, because a writer that outlives its log must not touch a file of the next one.
+        // Use a random name, so that a writer that outlives its log cannot touch a file of the reopened log.
         let name = format!("snapshot-{:016x}.tmp", u64::from_le_bytes(random_bytes()));
         Writer::create(&self.dir, self.dir.path.join(name), meta, until)
     }
@@ -166,7 +165,7 @@ impl Snapshots {
     }
 }
 
-/// Names sort by what the snapshot covers.
+/// A snapshot's file name. Names sort in log order, oldest first.
 fn file_name(meta: &SnapshotMeta) -> String {
     let (index, term) = meta.last_log_id.map_or((0, 0), |id| (id.index, id.leader_id.term));
     format!("{index:016x}-{term:016x}.snapshot")
@@ -376,7 +375,7 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Reads the whole file and returns what it covers.
+    /// Verifies the whole file, and returns the snapshot's metadata.
     fn verify(dir: &Dir, path: &Path) -> Result<SnapshotMeta, OpenError> {
         let mut reader = Self::open(dir, path)?;
         while !reader.ended {

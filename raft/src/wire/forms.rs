@@ -1,5 +1,5 @@
-//! Messages of earlier versions remain readable. `tests/forms/VERSION` contains a message of each kind as
-//! that version encoded it; `ADD_FORMS=1 cargo test -p rswarm-raft forms` adds missing ones under the current
+//! Tests that messages from earlier versions remain readable. `tests/forms/VERSION` holds one message of each kind as
+//! encoded by that version. `ADD_FORMS=1 cargo test -p rswarm-raft forms` adds missing messages for the current
 //! version. Existing files never change.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,7 +98,7 @@ fn bodies() -> Vec<Body> {
     ]
 }
 
-/// The message after a conversion to openraft's types and back, if those contain all of it.
+/// Round-trips a message through openraft's types, if the conversion is lossless.
 fn understood(body: Body) -> Body {
     match body {
         Body::Append(append) => {

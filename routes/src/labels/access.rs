@@ -1,5 +1,5 @@
-//! The middlewares among Traefik's labels that control access. An option that is not understood is an error here,
-//! because the middleware might be weaker without it.
+//! Parses access-control middlewares from Traefik labels. An unknown option is an error, because ignoring it might
+//! weaken the middleware.
 
 use super::options::Options;
 use crate::{BasicAuth, ClientKey, ForwardAuth, IpAllowList, IpStrategy, Limit, Middleware, Pattern};

@@ -6,7 +6,7 @@ use crate::{Middleware, PathRewrite, Pattern, Redirect};
 
 /// The kinds that are safe to ignore, because they do not affect whether a request is allowed.
 const IGNORED_KINDS: [&str; 5] = ["circuitbreaker", "contenttype", "errors", "grpcweb", "retry"];
-/// The kinds that release b9d63a4a applied. It blocked routers with others.
+/// The middleware kinds that release b9d63a4a supported. That release blocked routers that used any other kind.
 const LEGACY_KINDS: [&str; 10] = [
     "addprefix",
     "basicauth",
@@ -35,7 +35,7 @@ pub struct MiddlewareDefinition {
 #[derive(Default)]
 pub(super) struct ResolvedMiddlewares {
     pub(super) middlewares: Vec<Middleware>,
-    /// Whether release b9d63a4a blocked one of them.
+    /// Whether any of these middlewares was unsupported in release b9d63a4a.
     pub(super) is_new: bool,
 }
 

@@ -1,7 +1,7 @@
-//! Parses Traefik labels into routes. An ignored label causes a warning. Security-relevant labels fail closed: if one
-//! cannot be applied, the requests that it might have protected are blocked.
+//! Parses Traefik labels into routes. An ignored label causes a warning. Security-relevant labels fail closed: if such
+//! a label cannot be applied, the requests that it might have protected are blocked.
 //!
-//! Middlewares belong to the whole cluster: those in the labels of one service may be used by others.
+//! Middlewares are cluster-wide: any service can use a middleware defined in another service's labels.
 
 mod access;
 mod constraints;
@@ -34,7 +34,7 @@ const NO_OP_LABELS: [&str; 5] =
 /// The maximum number of routes from the labels of one service.
 const ROUTES_MAX: usize = 4_096;
 
-/// Everything besides its labels that a service's routes depend on.
+/// The inputs, other than labels, that a service's routes depend on.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Context<'a> {
     /// The service's name.
@@ -69,13 +69,13 @@ pub fn has_any(labels: &Labels) -> bool {
     labels.keys().any(|label| is_traefik(label))
 }
 
-/// Traefik's labels, without the others of a service.
+/// Returns only the Traefik labels among a service's labels.
 pub fn traefik_labels(labels: &Labels) -> Labels {
     let ours = labels.iter().filter(|(label, _)| is_traefik(label));
     ours.map(|(label, value)| (label.clone(), value.clone())).collect()
 }
 
-/// The value of `traefik.enable`. One that is not a boolean disables the service, as in Traefik.
+/// The value of `traefik.enable`. As in Traefik, a non-boolean value disables the service.
 pub fn is_enabled(labels: &Labels) -> Option<bool> {
     let (_, value) = labels.iter().find(|(label, _)| label.eq_ignore_ascii_case("traefik.enable"))?;
     Some(parse_bool(value).unwrap_or_default())

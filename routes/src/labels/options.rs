@@ -1,4 +1,4 @@
-//! The options of one router, service or middleware. Each is removed when it is read, so the rest had no effect.
+//! The options of one router, service or middleware. Reading an option removes it, so leftover options had no effect.
 
 use super::Warning;
 use std::collections::BTreeMap;
@@ -44,7 +44,7 @@ impl<'a> Options<'a> {
         self.parse_with(name, |text| text.parse().ok(), "a valid number")
     }
 
-    /// Removes the options below a prefix, and returns them without it.
+    /// Removes the options that start with a prefix, and returns them with the prefix stripped.
     pub(super) fn take_prefixed(&mut self, prefix: &str) -> Vec<(String, &'a str)> {
         let found = self.0.extract_if(.., |name, _| name.starts_with(prefix));
         found.map(|(name, (_, value))| (name[prefix.len()..].to_owned(), value.trim())).collect()

@@ -1,5 +1,5 @@
-//! The routers among Traefik's labels, `traefik.http.routers.NAME.OPTION`. A router that cannot be applied is not
-//! dropped, since another would then serve the requests that it protects: it becomes a route that blocks them.
+//! Parses routers from Traefik labels, `traefik.http.routers.NAME.OPTION`. A router that cannot be applied becomes a
+//! blocking route. Dropping it instead would let another router serve its requests unprotected.
 
 use super::middlewares::{self, MiddlewareDefinition};
 use super::options::Options;
@@ -9,7 +9,7 @@ use crate::{EntryPoints, HostRule, LabelRouter, LabelSettings, Middleware, PathR
 
 /// Traefik's service that responds with 418 to every request.
 const NOOP: &str = "noop@internal";
-/// The reason shown for a held router, which an upgrade must not start serving on its own.
+/// The reason shown for a held router: a router that an older release ignored, and that an upgrade must not enable.
 const HELD: &str =
     "earlier versions did not serve it; run `rswarm http enable --dry-run`, and then `rswarm http enable`";
 
@@ -18,9 +18,9 @@ pub(super) struct Router {
     /// The route that all alternatives share, apart from the rule.
     template: Route,
     alternatives: Vec<Rule>,
-    /// Whether its rule is invalid, and so matches a superset of the intended requests.
+    /// Whether the router's rule is invalid, and so matches a superset of the intended requests.
     is_approximate: bool,
-    /// Whether it is blocked only because it is held, and not by an error.
+    /// Whether the router is blocked only until `rswarm http enable` runs again, rather than by an error.
     is_only_held: bool,
 }
 
@@ -128,7 +128,7 @@ impl Router {
     }
 }
 
-/// Enables held routers that only restrict access to requests that the same port of the service already receives.
+/// Enables held routers that merely add access restrictions to requests already routed to the same service port.
 pub(super) fn release_restrictions(routes: &mut [Route], routers: &[Router]) {
     let only_held = routers.iter().filter(|router| router.is_only_held);
     let names: Vec<&String> =
@@ -161,8 +161,8 @@ pub(super) fn is_option(name: &str) -> bool {
         || name.starts_with("observability.")
 }
 
-/// Sets the backend and the middlewares of a route. Returns whether the backend is unsupported by release b9d63a4a (or
-/// the error if there is no backend), and whether any middleware is unsupported by that release.
+/// Sets a route's backend and middlewares. Returns two flags: whether release b9d63a4a lacked support for the backend
+/// (an error if there is no backend), and whether it lacked support for any middleware.
 fn connect(
     name: &str,
     options: &mut Options<'_>,

@@ -10,11 +10,11 @@ const ALTERNATIVES_MAX: usize = 256;
 
 /// A router's rule.
 pub(super) struct ParsedRule {
-    /// Every matching request matches one of these.
+    /// The host and path combinations to index. Every request that matches the rule matches at least one of them.
     pub(super) alternatives: Vec<Rule>,
-    /// The whole rule, unless the alternatives express it.
+    /// The full rule as a matcher; `None` if `alternatives` already express it exactly.
     pub(super) condition: Option<Matcher>,
-    /// Why the rule cannot be applied. It then matches everything that it might have matched.
+    /// Why the rule is invalid. An invalid rule matches every request that it might have been meant to match.
     pub(super) error: Option<String>,
 }
 
@@ -131,7 +131,7 @@ fn mentioned_hosts(text: &str) -> Matcher {
     if hosts.is_empty() { Matcher::All(hosts) } else { Matcher::Any(hosts) }
 }
 
-/// Rules that together match every request that the matcher does, and whether they match no others.
+/// Expands a matcher into host and path rules that cover all its requests. The flag is `true` if the cover is exact.
 fn expand_alternatives(matcher: &Matcher) -> (Vec<Rule>, bool) {
     let everything = Rule { host: HostRule::Any, path: PathRule::default() };
     match matcher {

@@ -60,7 +60,7 @@ fn parse_sticky_cookie(options: &mut Options<'_>) -> Option<String> {
     is_on.then(|| name.to_owned())
 }
 
-/// The backend that a router names, or the only one. Without any, it is the image's port.
+/// Selects the backend that a router names, or the only backend. With no backends, uses the image's exposed port.
 pub(super) fn select(name: &str, backends: &Backends, context: &Context<'_>) -> Result<Backend, String> {
     let lowercase = name.to_ascii_lowercase();
     let (short, provider) = lowercase.split_once('@').unwrap_or((&lowercase, "swarm"));

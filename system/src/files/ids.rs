@@ -5,7 +5,7 @@ use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
 use serde::{Deserialize, Serialize};
 use std::io;
 
-/// The owner that is shown for files of ids outside the range, as in the kernel.
+/// The ID shown for a file whose owner is outside the mapped range, as in the kernel.
 const NOBODY: u32 = 65534;
 
 /// A range of host IDs.

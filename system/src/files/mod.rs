@@ -1,5 +1,5 @@
-//! Copies files out of a root directory and into one as a tar stream, as for `cp`. Every path is resolved
-//! beneath the root by descriptor, so that neither links in it nor concurrent changes can lead elsewhere.
+//! Copies files into and out of a root directory as a tar stream, for `cp`. Every path is resolved beneath the root's
+//! file descriptor, so that neither symlinks nor concurrent changes can escape the root.
 
 mod ids;
 mod pack;
@@ -49,8 +49,7 @@ pub fn open_directory(path: &Path) -> io::Result<OwnedFd> {
     Ok(rustix::fs::open(path, flags, Mode::empty())?)
 }
 
-/// Opens the file or directory at `path` beneath the root. `flags` decide whether a link at its end is
-/// followed.
+/// Opens the file or directory at `path` beneath the root. `flags` decide whether a final symlink is followed.
 fn find(root: &OwnedFd, path: &Path, flags: OFlags) -> rustix::io::Result<OwnedFd> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     openat2(root, path, OFlags::PATH | OFlags::CLOEXEC | flags, Mode::empty(), resolve)

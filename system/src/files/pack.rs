@@ -73,8 +73,7 @@ fn pack_entry(
             header.set_entry_type(EntryType::Regular);
             header.set_size(size);
             let file = File::from(reopen(found, OFlags::empty())?);
-            // The header contains the size: bytes added meanwhile are left out, and missing ones are filled
-            // with zeros.
+            // The size is already in the header, so truncate a file that has grown and zero-pad a file that has shrunk.
             builder.append_data(&mut header, name, file.chain(io::repeat(0)).take(size))
         }
         FileType::Symlink => {

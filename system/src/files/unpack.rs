@@ -17,8 +17,8 @@ use std::path::Path;
 /// Where an archive is unpacked, relative to a path.
 #[derive(Clone, Debug, Default)]
 pub struct Target {
-    /// The archive contains a single file or directory, which gets this name if the path is a directory.
-    /// If `None`, the archive is unpacked into the directory at the path.
+    /// For an archive of a single file or directory: the name it gets when the destination is a directory.
+    /// If `None`, the whole archive is unpacked into the destination directory.
     pub name: Option<OsString>,
     /// Only the contents of the archive's directory are unpacked, without the directory itself.
     pub contents_only: bool,
@@ -148,7 +148,7 @@ impl Base {
         if names.len() > DEPTH_MAX {
             return Err(invalid_input(format!("it is deeper than {DEPTH_MAX} directories")));
         }
-        // The root of a file system has no name, and neither has a directory that was packed as `.`.
+        // Archives of a file system root, or of a directory packed as `.`, have no top-level name.
         let has_name =
             !self.has_no_prefix && !matches!(path, b"." | b"./" | b"/") && !path.starts_with(b"./");
         match &self.first {

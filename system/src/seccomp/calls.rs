@@ -6,11 +6,11 @@ use std::sync::LazyLock;
 /// An architecture, as a filter sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Architecture {
-    /// Its name in profiles.
+    /// The architecture's name in seccomp profiles.
     pub name: &'static str,
-    /// Its `AUDIT_ARCH_*` value in `seccomp_data`.
+    /// The architecture's `AUDIT_ARCH_*` value in `seccomp_data`.
     pub audit: u32,
-    /// Its column in the system call table.
+    /// The architecture's column in the system call table.
     column: usize,
 }
 

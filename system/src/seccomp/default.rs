@@ -1,4 +1,4 @@
-//! The default policy: the system calls that Docker allows by default, plus those that added capabilities enable.
+//! The default seccomp policy: the system calls that Docker allows by default, plus calls enabled by capabilities.
 //! Calls for namespaces, mounts, keyrings, BPF, `io_uring`, kernel modules, clocks and the like fail with `EPERM`.
 
 use nix::libc;
@@ -15,11 +15,10 @@ const CLONE_NAMESPACES: u64 = (libc::CLONE_NEWNS
     | libc::CLONE_NEWPID
     | libc::CLONE_NEWNET) as u64;
 
-/// Values of `personality` that weaken no protection: Linux, 32-bit Linux, both with the version masked, and
-/// the query.
+/// Harmless arguments of `personality`: Linux, 32-bit Linux, each of these with `UNAME26`, and the read-only query.
 const PERSONALITIES: [u64; 5] = [0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
-/// The allowed socket families: those below `AF_ALG`, and the listed ones above it. This excludes `AF_ALG` and
+/// Socket families below `AF_ALG` are allowed, plus an explicit list of higher families. This excludes `AF_ALG` and
 /// `AF_VSOCK`, which have been used for container escapes. (A 32-bit process can also use `socketcall`, which passes
 /// the family in memory, where a filter cannot read it.)
 const FAMILIES_BELOW: u64 = libc::AF_ALG as u64;

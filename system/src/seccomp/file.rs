@@ -1,4 +1,4 @@
-//! Reads policies in the format of Docker's profiles, which is also that of the OCI specification.
+//! Parses seccomp profiles in Docker's format, which the OCI specification also uses.
 
 use serde::Deserialize;
 

@@ -52,7 +52,7 @@ struct Rule {
     conditions: Vec<Condition>,
     /// Capabilities that the container must have, without `CAP_`.
     required_capabilities: Vec<String>,
-    /// Capabilities that it must not have.
+    /// Capabilities that the container must not have.
     excluded_capabilities: Vec<String>,
 }
 
@@ -105,8 +105,8 @@ impl Policy {
                 calls.entry(number).or_default().push(rule);
             }
         }
-        // System calls newer than those in the policy return ENOSYS, so that the C library falls back to older
-        // ones. EPERM would make the process fail.
+        // System calls newer than any in the policy return ENOSYS, so that the C library falls back to older
+        // calls. EPERM would make the process fail.
         let known = self.rules.iter().flat_map(|rule| &rule.names).filter_map(|name| on.syscall_number(name));
         let newest = known.filter(|number| *number < PRIVATE_SYSCALLS_START).max().unwrap_or(0);
         let newer = match self.default_action {
@@ -220,7 +220,7 @@ pub fn encode_filters(
         let filter = default::default_policy().filter(&BTreeSet::new());
         encode(&filter.expect("the default policy compiles"))
     });
-    // Most containers have no capability that matters here.
+    // Fast path: most containers have no capability that changes the default policy.
     if *chosen == Seccomp::Default && !capabilities.iter().any(|name| default::depends_on_capability(name)) {
         return Ok(Some(Cow::Borrowed(DEFAULT_FILTER.as_slice())));
     }

@@ -24,7 +24,7 @@ pub enum Comparison {
     LessOrEqual,
     Greater,
     GreaterOrEqual,
-    /// The argument's bits in `mask` are those of the value.
+    /// The argument, masked with `mask`, equals the value.
     Masked {
         mask: u64,
     },
@@ -82,9 +82,9 @@ impl Program {
         self.emit_conditional_jump(JUMP_EQUAL, value, yes, no)
     }
 
-    /// Emits a binary search for the last span that starts at or below the loaded number. The first span starts at
-    /// zero. On load, the kernel evaluates a filter for every system call number; with a linear list of 400 calls,
-    /// that would be a fifth of a shim's work.
+    /// Emits a binary search for the span that contains the loaded system call number. The first span starts at zero.
+    /// When a filter is installed, the kernel evaluates it for every system call; with a linear list of 400 calls, that
+    /// would take a fifth of the shim's CPU time.
     pub fn emit_binary_search(&mut self, spans: &[(u32, Target)]) -> Label {
         let middle = spans.len() / 2;
         if middle == 0 {
@@ -146,7 +146,7 @@ impl Program {
         Label(self.reversed.len())
     }
 
-    /// Makes `label` the instruction that follows the next one to be written.
+    /// Makes the next emitted instruction continue at `label`, inserting a jump if necessary.
     fn fall_through_to(&mut self, label: Label) {
         if self.distance(label) > 0 {
             self.emit_jump(label);
@@ -159,7 +159,7 @@ impl Program {
 
     /// Emits a conditional jump. It can skip at most 255 instructions, so farther targets need an unconditional jump.
     fn emit_conditional_jump(&mut self, code: u16, k: u32, yes: Label, no: Label) -> Label {
-        // The second jump moves the first target away by one.
+        // Leave a margin: an extra jump for `yes` would move `no` one instruction further away.
         let no = if self.distance(no) < 255 { no } else { self.emit_jump(no) };
         let yes = if self.distance(yes) < 256 { yes } else { self.emit_jump(yes) };
         let (jt, jf) = (self.distance(yes) as u8, self.distance(no) as u8);
@@ -171,7 +171,7 @@ impl Program {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Target {
     Verdict(u32),
-    /// Rules about the arguments.
+    /// Continue at this label, which checks the system call's arguments.
     Rules(Label),
 }
 

@@ -31,7 +31,7 @@ pub(super) enum Token {
 /// A token and its position, in bytes.
 pub(super) type LocatedToken = (usize, Token);
 
-/// Splits a template into tokens. Comments are removed, as is the space that trim markers refer to.
+/// Splits a template into tokens. Drops comments, and the whitespace next to trim markers (`{{-` and `-}}`).
 pub(super) fn lex(source: &str) -> Result<Vec<LocatedToken>, SyntaxError> {
     let mut tokens = Vec::new();
     let mut at = 0;
@@ -71,7 +71,7 @@ fn is_trim_marker_after(rest: &str) -> bool {
     rest.strip_prefix('-').is_some_and(|rest| rest.starts_with(char::is_whitespace))
 }
 
-/// Skips a comment that begins at `at`. Returns where the text continues, and whether it is trimmed.
+/// Skips the comment at `at`, if any. Returns the offset after it, and whether it ends with a trim marker.
 fn skip_comment(source: &str, at: usize) -> Result<Option<(usize, bool)>, SyntaxError> {
     let body = source[at..].trim_start();
     if !body.starts_with("/*") {
@@ -86,7 +86,7 @@ fn skip_comment(source: &str, at: usize) -> Result<Option<(usize, bool)>, Syntax
     Ok(Some((source.len() - tail.len(), marker)))
 }
 
-/// Reads one action up to its end. Returns where the text continues, and whether it is trimmed.
+/// Tokenizes one `{{ … }}` action. Returns the offset after it, and whether it ends with a trim marker.
 fn lex_action(
     source: &str,
     mut at: usize,

@@ -21,7 +21,7 @@ pub(super) enum Node {
 
 #[derive(Clone, Debug)]
 pub(super) struct Pipeline {
-    /// Variables that the result is assigned to, and whether they are new.
+    /// The variables that the pipeline's result is assigned to.
     pub variables: Vec<String>,
     pub is_declaration: bool,
     /// Commands; each gets the result of the previous one as its last argument.

@@ -131,7 +131,7 @@ fn is_applicable(tip: &str, command: &Command) -> bool {
     named.filter_map(|code| code.split([' ', '=']).next()).all(has)
 }
 
-/// The rows of a table: a command or a group, words after it, and the tip.
+/// Parses a table of tips. Each row has a command or group, the words that can follow it, and the tip.
 fn parse_tip_table(
     table: &'static str,
 ) -> impl Iterator<Item = (&'static str, Vec<&'static str>, &'static str)> {

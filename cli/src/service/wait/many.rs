@@ -1,4 +1,4 @@
-//! Waits until all of several services run as specified, and shows the progress of those that do not yet.
+//! Waits for several services to converge, and shows the progress of those still pending.
 
 use super::stream::progress_stream;
 use super::{
@@ -49,7 +49,7 @@ impl WaitTarget {
         Self { name: name.into(), request }
     }
 
-    /// A service of a deployment, whose new spec may wait for other services.
+    /// A service in a deployment. Its new spec may be pending until other services are ready.
     pub fn for_deployment(name: &str, version: u64, revision: u64) -> Self {
         let mut awaited = Self::for_update(name, version, revision);
         awaited.request.ignores_pending = false;

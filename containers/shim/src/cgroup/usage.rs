@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Cgroup, FREEZER_CONTROLLER, parse_number};
 use crate::reread_file;
 
-/// The unit in which the kernel reports CPU times (`USER_HZ`), whatever its internal one.
+/// The unit in which the kernel reports CPU times (`USER_HZ`), regardless of its internal tick rate.
 const CLOCK_TICK_NS: u64 = 10_000_000;
 
 /// The resources that a container uses.
@@ -19,7 +19,7 @@ pub struct Usage {
     pub cpu_ns: u64,
     /// Periods in which the CPU limit throttled the container.
     pub throttled_periods: u64,
-    /// Memory without the part of the page cache that can be reclaimed at once.
+    /// Memory usage, excluding immediately reclaimable page cache.
     pub memory_bytes: u64,
     /// The memory limit, if there is one.
     pub memory_limit_bytes: Option<u64>,
@@ -79,7 +79,7 @@ pub struct Pressure {
     pub io: u32,
 }
 
-/// The open files of one cgroup. They do not prevent its removal, after which all values read as zero.
+/// A cgroup's open control files. They do not prevent the cgroup's removal, after which all values read as zero.
 #[derive(Debug, Default)]
 pub struct OpenFiles(Vec<OpenFile>);
 
@@ -267,7 +267,7 @@ impl UsageReader<'_> {
     }
 }
 
-/// The numbers in the lines that begin with these names; 0 for a name without a line.
+/// Parses the values of the given keys from `name value` lines. A missing key yields 0.
 fn parse_stat_fields<const N: usize>(text: &str, names: [&str; N]) -> [u64; N] {
     let mut found = [0; N];
     for (name, value) in text.lines().filter_map(|line| line.split_once(' ')) {

@@ -21,14 +21,14 @@ pub fn is_same_host(one: &str, other: &str) -> bool {
     host(one).is_some_and(|one| host(other) == Some(one))
 }
 
-/// The same URL with TLS. Port 80 becomes the standard port, others stay.
+/// Upgrades a URL to HTTPS. Port 80 becomes the default HTTPS port; other ports are kept.
 pub fn with_tls(url: &str) -> String {
     let Some(rest) = url.strip_prefix("http://") else { return url.to_owned() };
     let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     format!("https://{}{path}", host.strip_suffix(":80").unwrap_or(host))
 }
 
-/// The target of a redirect. A relative one refers to the host of the request.
+/// The target of a redirect. A relative target is resolved against the host of the request.
 pub fn redirect_target(response: &Response<Incoming>, from: &str) -> Result<String, RequestError> {
     let to = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
     match to {

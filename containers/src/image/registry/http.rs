@@ -76,8 +76,8 @@ impl HttpClient {
         }
     }
 
-    /// Reads a complete response body. One larger than `max` bytes is rejected immediately if it declares its size,
-    /// and otherwise when it exceeds the limit.
+    /// Reads a complete response body of at most `max` bytes. A larger body is rejected up front if it declares its
+    /// size, and otherwise as soon as it exceeds the limit.
     pub async fn read(&self, mut body: Incoming, max: usize) -> Result<Vec<u8>, RequestError> {
         let too_long = || RequestError::Protocol(format!("the response is larger than {max} bytes"));
         if body.size_hint().lower() > max as u64 {

@@ -39,7 +39,7 @@ use super::{Digest, RegistrySettings, Result};
 
 /// The maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 5;
-/// The largest error or token that is read, in bytes.
+/// The maximum size of an error or token response, in bytes.
 const SMALL_BODY_MAX: usize = 256 << 10;
 /// The minimum upload rate, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 64 << 10;
@@ -119,7 +119,7 @@ impl RepositoryClient {
         }
     }
 
-    /// The bytes of a manifest, up to the limit for documents.
+    /// Fetches a manifest, up to the size limit for manifests and configurations.
     pub async fn fetch_manifest(&self, tag_or_digest: &str) -> Result<Vec<u8>, RequestError> {
         let url = self.url("manifests", tag_or_digest);
         let response = self.call(&Method::GET, url, &accept_headers(), None).await?;
@@ -200,7 +200,7 @@ impl RepositoryClient {
         self.credentials.get(self.credential_index.load(Ordering::Relaxed)).unwrap_or(&Credentials::None)
     }
 
-    /// Sends a request. If the registry rejects the credentials, as it does expired ones, the next ones are tried.
+    /// Sends a request. If the registry rejects the credentials (expired, for example), retries with the next ones.
     async fn call(
         &self,
         method: &Method,
@@ -212,7 +212,7 @@ impl RepositoryClient {
             let tried = self.credential_index.load(Ordering::Relaxed);
             match self.send_authenticated(method, url.clone(), headers, body).await {
                 Err(RequestError::Denied { .. }) if tried + 1 < self.credentials.len() => {
-                    // Concurrent requests advance only once.
+                    // Use `fetch_max`, so that concurrent failures advance to the next credentials only once.
                     if self.credential_index.fetch_max(tried + 1, Ordering::Relaxed) == tried {
                         *self.authorization.lock().unwrap_or_else(PoisonError::into_inner) = None;
                     }
@@ -282,7 +282,7 @@ impl RepositoryClient {
         }
     }
 
-    /// Upgrades a URL on the registry's host to HTTPS if the registry uses TLS: behind a proxy, some advertise HTTP.
+    /// Upgrades a URL on the registry's host to HTTPS if the registry uses TLS. Some proxied registries advertise HTTP.
     fn upgrade_to_https(&self, url: String) -> String {
         let needs_tls = self.base_url.starts_with("https:") && is_same_host(&url, &self.base_url);
         if needs_tls { with_tls(&url) } else { url }

@@ -33,7 +33,7 @@ pub enum RequestError {
         error_message: String,
         /// Whether the request had credentials.
         given: bool,
-        /// Whether the repository may not exist: many registries respond the same way for missing and private ones.
+        /// Whether the repository might not exist. Many registries respond alike for missing and private repositories.
         unknown: bool,
     },
     /// The registry returned an error status.
@@ -88,7 +88,7 @@ struct ErrorDetail {
     message: String,
 }
 
-/// The JSON keys in which token servers report errors, the most detailed first. Many use several.
+/// The JSON keys in which token servers report errors, most detailed first. Many servers set several of them.
 const ERROR_MESSAGE_KEYS: [&str; 5] = ["details", "detail", "error_description", "message", "error"];
 
 /// The message in an error response from a registry or a token server.

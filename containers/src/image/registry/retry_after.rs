@@ -19,7 +19,7 @@ pub fn parse_retry_after(headers: &HeaderMap) -> Option<u64> {
     Some(parse_http_date(after)?.saturating_sub(now))
 }
 
-/// The seconds since the epoch of `Sun, 06 Nov 1994 08:49:37 GMT`.
+/// Parses an HTTP date such as `Sun, 06 Nov 1994 08:49:37 GMT` into seconds since the epoch.
 fn parse_http_date(date: &str) -> Option<u64> {
     let (_weekday, date) = date.split_once(' ')?;
     let time = DateTime::strptime("%d %b %Y %H:%M:%S GMT", date).ok()?;

@@ -48,9 +48,8 @@ fn native_roots() -> &'static RootCertStore {
     })
 }
 
-/// Accepts a certificate that a trusted CA has signed, or one that is itself in the trust store. The second case is a
-/// registry with a self-signed certificate that its clients trust directly; the WebPKI verifier rejects that, because
-/// OpenSSL marks it as a CA certificate.
+/// Accepts a certificate that is signed by a trusted CA or is itself in the trust store. The latter supports
+/// self-signed registry certificates, which the WebPKI verifier rejects because OpenSSL marks them as CA certificates.
 #[derive(Debug)]
 struct CertVerifier {
     webpki: Arc<WebPkiServerVerifier>,
@@ -58,8 +57,8 @@ struct CertVerifier {
 }
 
 impl CertVerifier {
-    /// Whether a certificate has the name and the key of a trusted one. The server has to prove that it holds
-    /// the key.
+    /// Whether a certificate has the same name and public key as a trusted certificate. The server must still prove
+    /// that it holds the private key.
     fn is_trusted(&self, certificate: &CertificateDer<'_>) -> bool {
         let mut alone = RootCertStore::empty();
         alone.add(certificate.clone()).is_ok()

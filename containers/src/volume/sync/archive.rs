@@ -29,7 +29,7 @@ pub fn pack(root: &Path, out: impl Write) -> io::Result<()> {
             written = offset + bytes.len() as u64;
             archive.get_mut().write_all(&bytes)
         }
-        // The first round produces neither of these.
+        // A scanner's first round never produces holes or removals.
         Change::Hole { .. } | Change::Remove(_) => Ok(()),
     });
     packed?;

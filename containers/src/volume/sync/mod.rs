@@ -1,9 +1,8 @@
 //! Makes one directory tree equal to another, in rounds that send only what has changed. It keeps owners, modes,
 //! modification times, extended attributes, hard links, holes and device files; sockets are left out.
 //!
-//! A [`Scanner`] reads the source and remembers what the target has. A [`Writer`] applies its changes. Neither follows
-//! a symbolic link, so neither a container that changes the source nor a peer that sends the changes can lead them
-//! out of their trees.
+//! A [`Scanner`] reads the source and tracks what the target already has. A [`Writer`] applies the scanner's changes.
+//! Neither follows symbolic links, so a malicious container or peer cannot make them escape their trees.
 
 pub mod archive;
 mod scanner;
@@ -29,9 +28,9 @@ const XATTR_MAX: usize = 64 << 10;
 pub enum Change {
     /// Create or update a file of any type. A regular file keeps its contents up to its new size.
     Entry(Entry),
-    /// Write to the last entry.
+    /// Write data to the file of the most recent `Entry`.
     Data { offset: u64, bytes: Bytes },
-    /// Deallocate a part of the last entry.
+    /// Punch a hole in the file of the most recent `Entry`.
     Hole { offset: u64, length: u64 },
     /// Remove a file, or a directory with its contents.
     Remove(Vec<u8>),
@@ -62,7 +61,7 @@ impl Entry {
     }
 }
 
-/// Whether an extended attribute is copied. A security label belongs to the policy of its machine.
+/// Whether an extended attribute is copied. Security labels are not, because they depend on the machine's policy.
 fn is_portable(name: &[u8]) -> bool {
     !name.is_empty() && (!name.starts_with(b"security.") || name == b"security.capability")
 }

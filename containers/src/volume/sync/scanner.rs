@@ -48,7 +48,7 @@ pub struct Scanner {
     root: OwnedFd,
     tracked_files: HashMap<Vec<u8>, TrackedFile>,
     round_number: u32,
-    /// Files with a ctime from this second on are read again in the next round.
+    /// Files with a ctime at or after this Unix time, in seconds, are read again in the next round.
     trusted_before: i64,
     /// The first path of each hard-linked inode, in this round.
     hard_links: HashMap<(u64, u64), Vec<u8>>,
@@ -224,7 +224,7 @@ impl Scanner {
         Ok(())
     }
 
-    /// Sends the blocks that differ from those `before`, and returns the hashes of all.
+    /// Sends the blocks whose hashes differ from `before`, and returns the hashes of all blocks.
     fn send_changed_blocks(
         &mut self,
         file: &File,

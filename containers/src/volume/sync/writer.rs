@@ -225,7 +225,7 @@ impl Writer {
     }
 }
 
-/// Errors are reported by the sync at the end of the round.
+/// Starts asynchronous writeback. Errors are ignored here, since the sync at the end of the round reports them.
 fn start_writeback(file: &File, offset: u64) {
     let (offset, length) = (offset.cast_signed(), WRITEBACK_BYTES.cast_signed());
     // SAFETY: the call takes no pointers, and the descriptor is open.

@@ -1,5 +1,5 @@
-//! The defaults in which `rswarm up` follows Docker Compose instead of Swarm. They apply to new services only, so that
-//! a project deployed by an earlier version is unaffected.
+//! The defaults for which `rswarm up` follows Docker Compose instead of Swarm. They apply only to new services, so
+//! projects deployed by earlier versions are unaffected.
 
 use crate::convergence::STABILITY_PERIOD;
 use crate::model::{Declaration, DeclaredSet, Observed, RestartCondition, Service, ServiceSpec, Task};
@@ -28,9 +28,9 @@ pub(super) fn apply_defaults(
     }
 }
 
-/// Whether a deployment reruns a failed service although its spec is unchanged. Under Compose, this applies to all
-/// services that are no longer restarted, and to servers that have shut down. A service whose completion others wait
-/// for is retried until it completes.
+/// Whether a deployment reruns a failed service even though its spec is unchanged. Compose projects rerun services
+/// that are no longer being restarted, and servers that have shut down. If other services wait for a service to
+/// complete, it is rerun until it does.
 pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is_awaited: bool) -> bool {
     if !is_awaited && set.compose.is_none() || service.spec.task.restart.condition == RestartCondition::Any {
         return false;
@@ -55,7 +55,7 @@ fn is_server(service: &Service, task: &Task) -> bool {
     has_run || service.spec.endpoint.has_clients()
 }
 
-/// Whether a change only marks a service deployed by an earlier version as part of a Compose project.
+/// Whether a change does nothing but adopt a service, deployed by an earlier version, into a Compose project.
 pub(super) fn is_takeover(state: &State, change: &Change) -> bool {
     let Change::Declare { object: Object::Service(id), declaration } = change else { return false };
     let former = state.service(*id).and_then(|service| service.declaration.as_ref());

@@ -3,8 +3,8 @@
 use crate::model::{Mount, ServiceSpec};
 use std::collections::BTreeSet;
 
-/// Removes from `create_paths` the read-only paths that exist where the project is deployed from, so that a node
-/// does not mount an empty directory in their place. Returns warnings about read-only paths that are missing there too.
+/// Removes read-only paths from `create_paths` if they exist on the deploying machine, so that a node does not mount an
+/// empty directory in their place. Returns warnings about read-only paths that do not exist on that machine.
 pub fn limit_created_paths<'a>(
     services: impl Iterator<Item = &'a ServiceSpec>,
     create_paths: &mut BTreeSet<String>,

@@ -97,8 +97,8 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     FIELDS.iter().map(|(name, _)| *name)
 }
 
-/// Three-way merge: fields that neither this set nor its owner's previous one declares keep the service's current
-/// values. A field that is no longer declared returns to its default.
+/// Three-way merge. A field declared in neither this apply set nor the owner's previous set keeps the service's current
+/// value. A field that is no longer declared returns to its default.
 pub(super) fn three_way_merge(
     spec: &ServiceSpec,
     declared: &BTreeSet<String>,

@@ -9,7 +9,7 @@ use crate::state::{Change, Object, State, Transaction};
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The services of a set that wait for their dependencies.
+/// Which services in an apply set wait for their dependencies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DependencyGating {
     /// New services and updates. The policy applies to data that the updates would strand.
@@ -97,7 +97,7 @@ fn rewrite_as_pending(
             }
             Change::ShortenStop { service, .. } if waits(&service) => {}
             Change::SetPending { service, .. } if next.contains_key(&service) => {}
-            // A service outside the set got a new secret version. This goes last, as its update may have moved.
+            // A service outside the set got a new secret version. Emit this last, since its update may be reordered.
             Change::SetPending { service, pending, .. } => {
                 last.push(Change::SetPending { service, version: None, pending });
             }
@@ -112,7 +112,7 @@ fn rewrite_as_pending(
             change => rewritten.push(change),
         }
     }
-    // These services keep their current specs, so only their pending ones are dropped.
+    // These services keep their current specs, so only their pending specs are dropped.
     let reverted = next.values().filter(|(old, _)| !updated.contains(&old.id));
     reverted.map(|(old, _)| pending::set(old, &[], None)).chain(rewritten).chain(last).collect()
 }

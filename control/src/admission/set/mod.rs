@@ -44,7 +44,7 @@ pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: T
     if !set.recreates.is_empty() || set.ignores_dependencies || set.prune && !set.keep.is_empty() {
         support::has_level(state, level::ROLLOUTS)?;
     }
-    // Until all managers are upgraded, a project is deployed as they would deploy it.
+    // Until all managers are upgraded, ignore the Compose settings, as older managers would.
     set.compose.take_if(|_| state.feature_level() < level::VOLUME_OBJECTS);
     let gating = match set.ignores_dependencies {
         true => DependencyGating::None,
@@ -54,8 +54,8 @@ pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: T
     plan_release(state, &set, None, gating, now)
 }
 
-/// Applies the set of an earlier release again. Fields that it does not declare stay as they are. Updates do not wait
-/// for dependencies: an older migration often fails on a newer database.
+/// Reapplies the apply set of an earlier release. Fields that it does not declare are unchanged. Updates do not wait
+/// for dependencies, because an older migration often fails on a newer database.
 pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timestamp) -> AdmissionResult {
     let former = find_release(state, owner, to)?;
     let mut set = super::uploads::rollback_set(state, release::for_rollback(state, former));
@@ -100,7 +100,7 @@ fn plan_release(
     };
     let (changes, ungated) = plan_changes(state, set, &owned, now)?;
     let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, now)?;
-    // The pending update of a service that the set omits was meant for other versions of its dependencies.
+    // If the set changes a service's dependencies but omits the service, its pending update is obsolete. Cancel it.
     let named: BTreeSet<&str> = set.services.iter().map(|service| service.spec.name.as_str()).collect();
     let task =
         |state: &State, name: &str| state.service_by_name(name).map(|it| it.desired_spec().task.clone());
@@ -122,13 +122,13 @@ fn plan_changes(
     owned: &OwnedObjects,
     now: Timestamp,
 ) -> Result<(Vec<Change>, State), Rejection> {
-    // All objects get the version of the one entry that will hold these changes.
+    // All changed objects get the same version: the index of the log entry that will hold these changes.
     let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
     let mut changes = Vec::new();
     let mut steps = step::ordered_steps(set, owned);
     let context = step::ApplyContext::new(state, set);
-    // An object may need something that another one releases, such as a port. So a step that fails is retried after
-    // the others.
+    // An object may need something that another object releases, such as a port. So a failed step is retried after
+    // the other steps.
     while !steps.is_empty() {
         let (tried, mut waiting, mut first_error) = (steps.len(), Vec::new(), None);
         for step in steps {
@@ -154,8 +154,8 @@ fn plan_changes(
     Ok((coalesce_updates(state, changes), transaction.state))
 }
 
-/// Keeps only the last update of each service. New config data updates its services, and then the set updates them
-/// again; the intermediate spec would be a revision that never ran.
+/// Keeps only the last update of each service. A service can be updated twice, first for new config data and then by
+/// the set itself, and the intermediate spec would become a revision that never ran.
 fn coalesce_updates(before: &State, changes: Vec<Change>) -> Vec<Change> {
     let mut last = BTreeMap::<ServiceId, usize>::new();
     for (at, change) in changes.iter().enumerate() {

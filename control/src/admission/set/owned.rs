@@ -16,8 +16,8 @@ pub struct OwnedObjects {
     pub contents: Vec<Arc<Content>>,
 }
 
-/// The objects of all owners. As in the Docker CLI, an object that no set declares belongs to the stack in its
-/// label.
+/// The objects of all owners. As in the Docker CLI, an object that no apply set declares belongs to the stack named
+/// in its label.
 pub fn objects_by_owner(state: &State) -> BTreeMap<String, OwnedObjects> {
     let mut owners = BTreeMap::<String, OwnedObjects>::new();
     for service in state.services() {

@@ -47,7 +47,7 @@ pub fn find_release<'a>(
     })
 }
 
-/// The record of a set that turns `before` into `after`.
+/// The release record for an apply set that changes the state from `before` to `after`.
 pub(super) fn record(
     before: &State,
     after: &State,
@@ -78,7 +78,7 @@ pub(super) fn record(
     for service in &mut set.services {
         pin_versions(after, &contents, &mut service.spec);
         if let Some(applied) = after.service_by_name(&service.spec.name) {
-            // A rollback to this release needs the values now in effect. They all exist, since the set was admitted.
+            // Store the values now in effect, for rollbacks to this release. This cannot fail: the set was admitted.
             let _ = hidden::restore_redacted(&mut service.spec, Some(applied.desired_spec()));
         }
     }
@@ -91,8 +91,8 @@ pub(super) fn record(
     Release { number, at: now, author, rollback_to, set, index: 0, outcome, reason, changes, unnamed }
 }
 
-/// Adds the objects of the last release that this one omits but that still exist because nothing was pruned.
-/// Otherwise a rollback to this release would remove them.
+/// Adds objects from the last release that `set` omits but did not prune. Otherwise a rollback to this release would
+/// remove them.
 fn add_unnamed(set: &mut DeclaredSet, last: &DeclaredSet, after: &State) {
     let mut owned = OwnedObjects::for_owner(after, &set.owner);
     let named: BTreeSet<&String> = set.services.iter().map(|service| &service.spec.name).collect();
@@ -118,8 +118,8 @@ fn add_unnamed(set: &mut DeclaredSet, last: &DeclaredSet, after: &State) {
     set.contents.extend(contents.cloned());
 }
 
-/// Reverts services that the `last` release failed to update to their specs from the last good release, so that a
-/// release that omits them can succeed without carrying a failed change.
+/// For services that the `last` release failed to update, substitutes their specs from the last good release. A new
+/// release that omits these services then does not inherit the failed change, and can succeed.
 fn replace_failed(unnamed: &mut [DeclaredService], state: &State, last: &Release) {
     let Ok(good) = find_release(state, &last.set.owner, None) else { return };
     let has_failed = matches!(last.outcome, Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack));
@@ -136,8 +136,8 @@ fn has_changed(release: &Release, service: &str) -> bool {
     release.changes.contains_key(&format!("service {service}"))
 }
 
-/// Builds the apply set for a rollback to `former`. It leaves alone what no later release changed: services that
-/// `former` omitted, and secrets and configs that were updated manually.
+/// Builds the apply set for a rollback to `former`. Anything that no later release changed is left as it is: services
+/// that `former` omitted, and secrets and configs that were updated manually.
 pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
     let releases = state.releases_of(&former.set.owner);
     let later = || releases.iter().filter(|release| release.number > former.number);
@@ -155,7 +155,7 @@ pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
     DeclaredSet { keep, ..set }
 }
 
-/// The value of a secret or config in the last of `releases`, if it has been updated manually since the first.
+/// The payload of a secret or config in the last of `releases`, if it was updated manually after the first release.
 fn rotated_payload(state: &State, releases: &[&Arc<Release>], content: &ContentSpec) -> Option<PayloadId> {
     let ContentSpec { kind, name, .. } = content;
     let of = |release: &Release| {
@@ -164,7 +164,7 @@ fn rotated_payload(state: &State, releases: &[&Arc<Release>], content: &ContentS
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
     let (deployed, current) =
         (of(releases.last()?)?, state.content_by_name(*kind, name)?.current_version().1.payload);
-    // If the project file was edited to match a manual update, a release has a new value but records no change.
+    // If the project file was edited to match a manual update, the next release has a new value but records no change.
     let has_caught_up = releases.windows(2).any(|pair| {
         let differs = of(pair[0]).zip(of(pair[1])).is_some_and(|(old, new)| bytes(old) != bytes(new));
         differs && pair[1].outcome.is_some() && !pair[1].changes.contains_key(&format!("{kind} {name}"))
@@ -172,8 +172,8 @@ fn rotated_payload(state: &State, releases: &[&Arc<Release>], content: &ContentS
     (has_caught_up || bytes(deployed) != bytes(current)).then_some(deployed)
 }
 
-/// Pins the service's secrets and configs to their current versions, except the `declared` ones, whose data is
-/// restored before the service.
+/// Pins the service's secrets and configs to their current versions. Those in `declared` are not pinned, because a
+/// rollback restores their data before it restores the service.
 fn pin_versions(state: &State, declared: &BTreeSet<(ContentKind, String)>, spec: &mut ServiceSpec) {
     if spec.task.payload_ids().next().is_none() {
         return;

@@ -40,8 +40,8 @@ impl ObjectOutcome {
     }
 }
 
-/// The results for all objects of a set: the declared ones in their order, then those that were removed.
-/// `before` is a state before the set was applied, and `after` one after that.
+/// The results for all objects of an apply set: declared objects in declaration order, then removed objects. `before`
+/// and `after` are states from before and after the set was applied.
 pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<ObjectOutcome> {
     let done = |before: Option<Meta>, after: Meta| match before {
         None => Done::Created,

@@ -20,9 +20,9 @@ pub(super) struct ApplyContext<'a> {
     set: &'a DeclaredSet,
     /// The owner's latest release.
     last_release: Option<&'a Arc<Release>>,
-    /// The services that others wait for to complete.
+    /// The services that other services wait on to complete.
     awaited_services: BTreeSet<&'a str>,
-    /// The static addresses of its services, which no virtual IP may take.
+    /// The static addresses of the set's services. They must not be allocated as virtual IPs.
     static_addresses: BTreeSet<std::net::Ipv4Addr>,
 }
 
@@ -157,7 +157,7 @@ fn declare_network(
     }
     let (mut changes, _) = network::update(state, &network.id.to_string(), spec.isolated)?;
     if state.cluster().is_some_and(|cluster| cluster.default_network == network.id) {
-        // All services may join it, so it belongs to no set and is never removed.
+        // Any service can join this network, so it belongs to no apply set and is never removed.
         return Ok(changes);
     }
     if network.labels != spec.labels {
@@ -210,7 +210,7 @@ fn declare_content(
             "templating cannot be turned on or off after creation; use another name for the new one".into(),
         ));
     }
-    // A value that is the same as in the last release does not undo a later manual update.
+    // If the value is unchanged since the last release, keep any manual update made since then.
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
     let is_repeated = last.iter().flat_map(|last| &last.set.contents).any(|former| {
         (former.kind, &former.name) == (spec.kind, &spec.name) && bytes(former.payload) == bytes(spec.payload)
@@ -256,7 +256,7 @@ fn declare_service(
         matches!(changes.first(), Some(Change::UpdateService { spec, .. }) if spec.task != service.spec.task);
     if !is_replaced && !service.is_gated() && spec.optional_dependencies != service.spec.optional_dependencies
     {
-        // They matter only while a service waits, and earlier versions did not record them.
+        // Optional dependencies matter only while a service waits, and earlier versions did not record them.
         spec.optional_dependencies.clone_from(&service.spec.optional_dependencies);
         (changes, _) = update(&spec)?;
     }
@@ -286,7 +286,7 @@ fn declare_service(
     Ok(changes)
 }
 
-/// Reallocates virtual IPs that a service of the set, which may not exist yet, requests as static addresses.
+/// Reallocates any virtual IP that a service in the set (possibly not yet created) requests as a static address.
 fn avoid_static_addresses(
     state: &State,
     context: &ApplyContext<'_>,
@@ -368,8 +368,8 @@ fn check_ownership(owner: Option<&str>, set: &DeclaredSet) -> Result<(), Rejecti
     }
 }
 
-/// Adds the declaration to the changes, unless only its origin is new: an object that stays the same is not
-/// touched.
+/// Adds the declaration to the changes. Skips it if only the origin differs, so that an unchanged object is not
+/// modified.
 fn push_declaration(
     changes: &mut Vec<Change>,
     object: Object,

@@ -1,5 +1,5 @@
-//! Sets the cluster's time back. Clocks are most often ahead at boot, until NTP synchronizes them. Timestamps from
-//! those minutes would be in the future for hours, and delays would expire that much later.
+//! Sets the cluster time back. A clock is most often ahead right after boot, until NTP corrects it. Timestamps written
+//! in those minutes could otherwise stay hours in the future, and delays would expire that much later.
 
 use super::Transaction;
 use crate::state::{Snapshot, State};
@@ -14,8 +14,8 @@ impl Transaction {
     }
 }
 
-/// Moves every timestamp after `now` back. Those up to the snapshot's clock become `now`; later ones are deadlines,
-/// and keep their remaining time.
+/// Moves back every timestamp that is later than `now`. Timestamps up to the snapshot's clock become `now`. Later
+/// timestamps are deadlines, and keep their remaining time.
 fn set_back(mut snapshot: Snapshot, now: Timestamp) -> Snapshot {
     let clock = snapshot.clock;
     let certificates = snapshot.certificates.clone();

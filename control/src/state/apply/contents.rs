@@ -64,7 +64,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Garbage-collects unused versions and payloads. Each manager finds the same ones.
+    /// Garbage-collects unused versions and payloads. The result is deterministic, so all managers agree.
     pub(super) fn drop_payloads(&mut self) {
         let unused = self.state.unused_payloads(self.proposed_at);
         for (id, number) in unused.versions {

@@ -6,7 +6,7 @@ use crate::state::{StaleProposal, stale_error};
 use std::net::Ipv4Addr;
 
 impl Transaction {
-    /// Changes neither the node's version nor the network's, so that no administrator's change becomes stale.
+    /// Sets a gateway's address. Node and network versions stay the same, so administrators' changes do not go stale.
     pub(super) fn set_gateway(
         &mut self,
         node: NodeId,

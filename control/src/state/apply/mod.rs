@@ -26,8 +26,8 @@ impl State {
     /// result.
     ///
     /// # Errors
-    /// If the state has changed since the proposal was decided. Then nothing of it is applied, but the index
-    /// advances, since the entry is in the log.
+    /// If the state has changed since the proposal was made. None of its changes are applied then, but the applied
+    /// index still advances, since the entry is in the log.
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> Result<ApplyResult, StaleProposal> {
         let mut transaction = Transaction::new(self.clone(), index, proposal.proposed_at);
         let result = proposal.changes.iter().try_for_each(|change| transaction.apply(change));

@@ -117,8 +117,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Does not raise the node's version, so that reports about volumes never invalidate an administrator's
-    /// change.
+    /// Records a node's volumes. Does not raise the node's version, so that volume reports never invalidate an
+    /// administrator's change.
     pub(super) fn note_volumes(&mut self, id: NodeId, gained: &[String], lost: &[String]) {
         if self.state.node(id).is_none() {
             return;
@@ -135,7 +135,7 @@ impl Transaction {
         }
     }
 
-    /// Does not raise the node's version either.
+    /// Records a node's routes and conditions. Like [`Self::note_volumes`], it does not raise the node's version.
     pub(super) fn note_host(&mut self, id: NodeId, routes: &[Subnet], conditions: &[NodeCondition]) {
         let Some(node) = self.state.nodes.get_mut(&id) else { return };
         let node = Arc::make_mut(node);

@@ -38,8 +38,8 @@ impl Transaction {
         })
     }
 
-    /// Does not raise the cluster's version, so that reports of nodes never invalidate an administrator's
-    /// change.
+    /// Records a node's rotation progress. Does not raise the cluster's version, so that node reports never invalidate
+    /// an administrator's change.
     pub(super) fn record_rotation_progress(
         &mut self,
         node: NodeId,

@@ -52,7 +52,7 @@ impl Transaction {
     ) -> Result<(), StaleProposal> {
         let old = self.service_at_version(id, version)?;
         self.check_service(id, spec, endpoint)?;
-        // An equivalent form of the same spec is not a revision: a rollback would return to the same spec.
+        // Create no revision for an equivalent form of the same spec, or a rollback would change nothing.
         if spec.is_respelling_of(&old.spec) && *endpoint == old.endpoint && rollback.is_none() {
             self.put_service(Service { spec: spec.clone(), ..Service::clone(&old) });
             return Ok(());

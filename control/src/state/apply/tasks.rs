@@ -240,7 +240,7 @@ impl Transaction {
             task.observed = observed;
             task.status.at = at;
             task.status.message = message.into();
-            // The reason of an error outlasts the message.
+            // Keep the reason code only if it belongs to an error, which outlives the message.
             task.status.reason = task.status.reason.filter(|_| !task.status.error.is_empty());
             task.status.pid = None;
             task.note.clear();
@@ -308,7 +308,7 @@ impl Transaction {
 }
 
 impl State {
-    /// The tasks of a service that are stopping, and may take longer than `grace`. The service may have been
+    /// A service's stopping tasks that could take longer than `grace` to stop. The service may already have been
     /// removed.
     pub(crate) fn slower_to_stop(
         &self,

@@ -37,8 +37,8 @@ impl Transaction {
         }
     }
 
-    /// Forgets the moves of an older state without aborting them: they may have completed since, so their sources
-    /// must stay sealed.
+    /// Drops the volume moves recorded in an older state without aborting them. They may have completed since, so their
+    /// source copies must stay sealed.
     pub(super) fn forget_moves(&mut self) {
         let moving: Vec<_> =
             self.state.cluster_volumes().filter(|it| it.transfer.is_some()).cloned().collect();

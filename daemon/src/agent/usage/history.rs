@@ -100,7 +100,7 @@ impl History {
 }
 
 impl Samples {
-    /// Adds the samples of a step. The first sample of a new daily bucket completes the previous bucket.
+    /// Adds the samples of one sampling interval. The first sample of a new daily bucket completes the previous bucket.
     fn add(&mut self, step: u64, measured: MeasurementsByTask) {
         if let Some(last) = self.last_hour.end_step().checked_sub(1) {
             let part = last / SAMPLES_PER_BUCKET;

@@ -54,7 +54,7 @@ pub(in crate::agent) async fn measure(volumes: &NodeVolumes, moves_only: bool) -
     Ok(measured)
 }
 
-/// The active copy as a tar archive, or else the latest stale one.
+/// Exports a volume as a tar archive: the active copy, or else the latest stale copy.
 pub(in crate::agent) async fn export(
     volumes: &NodeVolumes,
     name: &str,

@@ -111,7 +111,7 @@ impl NodeVolumes {
         }
     }
 
-    /// Whether another node has the current copy, so that the one here is only a placeholder for readers.
+    /// Whether the volume's current copy is on another node, so the local copy is only a placeholder for readers.
     pub fn is_elsewhere(&self, name: &str) -> bool {
         self.assigned_volume(name)
             .is_some_and(|volume| matches!(volume.role, VolumeRole::Away | VolumeRole::Unknown))
@@ -192,7 +192,7 @@ impl NodeVolumes {
         }
     }
 
-    /// Runs the steps that are possible now. Returns the report, and the delay before retrying the others.
+    /// Runs the steps that are possible now. Returns the report, and the delay before retrying the remaining steps.
     fn reconcile(
         &self,
         assigned: Option<&AssignedVolumes>,

@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-/// The copy has caught up after a round that is shorter than this, or after the maximum number of rounds.
+/// The copy counts as caught up once a sync round takes less than this, or after the maximum number of rounds.
 const FINAL_SYNC_THRESHOLD: Duration = Duration::from_secs(2);
-/// The bounds on the number of sync rounds. The first copies everything, so it does not predict the last one's length.
+/// Minimum and maximum sync rounds. The first round copies everything, so it cannot predict the final sync's duration.
 const SYNC_ROUNDS_RANGE: std::ops::RangeInclusive<u32> = 2..=5;
 /// How long the source may be unreachable before the move fails.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,7 +43,7 @@ struct Connection {
 }
 
 impl VolumePull {
-    /// Copies until the copy is complete, or reports why it cannot.
+    /// Copies the volume until it is complete, or reports the failure.
     pub(super) async fn run(self) {
         if let Err(error) = self.run_to_completion().await {
             let error = match error.downcast_ref::<Status>() {
@@ -143,7 +143,7 @@ impl VolumePull {
                 self.volumes.stage_changed.notify_one();
             }
             if has_caught_up {
-                // Other volumes of the group may still take long, and this one must not fall behind meanwhile.
+                // Keep syncing this volume while the other volumes in its group catch up.
                 let finalizing = assignment.wait_for(|it| {
                     it.volumes
                         .get(&self.key.0)
@@ -215,7 +215,7 @@ impl Connection {
     }
 }
 
-/// Checks that the volume fits on the disk, and sends the source a list of existing files. Also returns their size.
+/// Checks that the volume fits on disk, and sends the source a list of the files already here. Also returns their size.
 fn prepare_target(
     root: &Path,
     total_bytes: u64,

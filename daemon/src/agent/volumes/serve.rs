@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How long the target's assignment may be ahead of this node's.
+/// How long to wait for this node's assignment to catch up with the target node's.
 const MAX_ASSIGNMENT_LAG: Duration = Duration::from_secs(5);
 /// The maximum size of a target's file list, in bytes: enough for several million files, or 10 TiB of data.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
@@ -102,7 +102,7 @@ impl TransferSource {
         Ok(())
     }
 
-    /// The generation of this node's copy, if the managers are moving it to the caller.
+    /// The generation of this node's copy, if the managers are moving the volume to the calling node.
     fn is_target_of(&self, volume: Option<&rswarm_control::volume_copies::AssignedVolume>) -> Option<u64> {
         let volume = volume.filter(|volume| volume.role == VolumeRole::Home)?;
         let transfer = volume.active_move.as_ref()?;
@@ -110,7 +110,7 @@ impl TransferSource {
             .then_some(volume.generation)
     }
 
-    /// Waits until the active copy is the current one and, if `sealed` is set, until it is sealed for this move.
+    /// Waits until this node's active copy is up to date and, if `sealed` is set, sealed for this move.
     async fn await_copy(&self, sealed: bool) -> Result<(), Status> {
         let (mut assignment, mut changes) =
             (self.volumes.assignment.clone(), self.volumes.store.watch_retained());

@@ -197,7 +197,7 @@ impl Control {
         let pb::ListTasksRequest { services, nodes, tasks, brief } = request.into_inner();
         let requested = TaskSelection::find(state, &services, &nodes, &tasks).map_err(rejected)?;
         let tasks: Vec<&Task> = requested.select_from(state).map(|task| &**task).collect();
-        // Even thousands of tasks share only a few services and nodes.
+        // Build lookup tables once: thousands of tasks share only a few services and nodes.
         let services_of: BTreeMap<ServiceId, &String> =
             tasks.iter().map(|task| (task.service, &task.service_name)).collect();
         let nodes_of: BTreeSet<NodeId> = tasks.iter().filter_map(|task| task.node).collect();

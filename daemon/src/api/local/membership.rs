@@ -38,8 +38,8 @@ pub(in crate::api) fn root_tokens(ca_pem: &str, tokens: &JoinTokens) -> Result<(
     Ok((whole(&tokens.worker), whole(&tokens.manager)))
 }
 
-/// Removes the files of a membership that could not be completed. A failure here is only logged: the caller
-/// reports the original error, and the next attempt removes the rest.
+/// Removes the files left by a failed `init` or `join`. Errors are only logged: the caller reports the original
+/// error, and the next attempt removes any remaining files.
 pub(in crate::api) fn forget(state_dir: &Path) {
     if let Err(error) = remove_membership_files(state_dir) {
         tracing::warn!(error = format!("{error:#}"), "cannot clean up");
@@ -64,7 +64,7 @@ pub(super) fn remove_membership_files(state_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The addresses at which the first manager of a cluster listens, and at which other nodes reach it.
+/// The listen and advertise addresses of a cluster's first manager.
 pub(in crate::api) fn addresses(
     host_services: &HostServices,
     listen: &str,
@@ -127,7 +127,7 @@ pub async fn request_join(
     node_request: pb::IssueCertificateRequest,
 ) -> Result<pb::IssueCertificateResponse> {
     let mut unreachable = Vec::new();
-    // The same ID for all managers: one that did not respond may still have admitted this machine.
+    // Use one request ID for all managers: a manager that did not respond might still have admitted this machine.
     let id = request_id(random_bytes());
     for addr in addrs {
         let addr = match agent::parse_manager_addr(addr) {
@@ -387,8 +387,8 @@ impl Local {
         let state_dir = host_services.config.state_dir.clone();
         let listen_addr = listen_addr(&request.listen_addr, host_services.config.listen_addr)?;
         let advertise = if request.advertise_addr.is_empty() {
-            // The listen address if it is a specific one; otherwise the manager uses the address that this
-            // node calls from.
+            // Advertise the listen address unless it is a wildcard, in which case the manager uses the request's
+            // source address.
             listen_addr
         } else {
             config::advertise_addr(&request.advertise_addr, listen_addr.port())?
@@ -481,7 +481,7 @@ impl Local {
         Ok(pb::JoinResponse { node_id, cluster_id, role: role.into(), warnings })
     }
 
-    /// Returns warnings about the data that leaves with this node.
+    /// Leaves the cluster. Returns warnings about data on this node that the cluster loses access to.
     pub(super) async fn leave_cluster(&self, request: pb::LeaveRequest) -> Result<Vec<String>> {
         let (force, mut warnings) = (request.force, Vec::new());
         let _changing = self.daemon.membership_lock.lock().await;
@@ -496,8 +496,8 @@ impl Local {
                 let wanted = member.denial().is_none();
                 if wanted {
                     if let Some(manager) = member.manager().filter(|_| !force) {
-                        // A manager that was just promoted may have to catch up first. Without a quorum, its
-                        // current state is used.
+                        // A newly promoted manager might need to catch up first. Without a quorum, use its local
+                        // state.
                         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, manager.cluster().log().read_index())
                             .await;
                         bail!("{}", manager_leave_error(&manager, &member));

@@ -21,7 +21,8 @@ const EAB_LABEL: &str = "rswarm.acme.eab-kid";
 #[error("ACME account registration failed")]
 pub(super) struct RegistrationFailed;
 
-/// An account that is registered but not yet stored. It is retained so that a failed write does not register another.
+/// An account that is registered but not yet stored. Retained so that a failed write does not cause a second
+/// registration.
 pub(super) struct UnstoredAccount {
     acme: Acme,
     credentials: Vec<u8>,
@@ -98,7 +99,7 @@ async fn register(state: &State, acme: &Acme, https: &HttpsClient) -> Result<Vec
     Ok(serde_json::to_vec(&credentials)?)
 }
 
-/// The key for external account binding. CAs hand it out in base64url, and some with padding or in plain base64.
+/// The external account binding (EAB) key. Accepts base64url, with or without padding, and standard base64.
 fn external_account_key(state: &State, acme: &Acme) -> Result<ExternalAccountKey> {
     let name = &acme.eab_secret;
     let secret = state.content_by_name(ContentKind::Secret, name);

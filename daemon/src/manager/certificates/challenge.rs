@@ -16,7 +16,8 @@ const INITIAL_POLL_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a DNS-01 challenge may take.
 const DNS01_TIMEOUT: Duration = Duration::from_secs(210);
-// An order that times out does not clean up its records, and the next attempt may use another challenge type.
+// The challenge must time out before the order does: a timed-out order does not clean up its DNS records, and the next
+// attempt might use another challenge type.
 const _: () = assert!(DNS01_TIMEOUT.as_secs() + RECORD_CHANGE_TIMEOUT.as_secs() < ORDER_TIMEOUT.as_secs());
 
 /// The CA could not validate the challenge.
@@ -40,7 +41,7 @@ pub(super) async fn solve_challenge(orders: &OrderManager, host: &str, order: &m
     }
 }
 
-/// Completes a DNS-01 challenge. A former leader may have left records behind, so they are always removed.
+/// Completes a DNS-01 challenge. Always removes the TXT records, because a former leader might have left some.
 async fn solve_dns01(records: &ChallengeRecords<'_>, order: &mut Order) -> Result<()> {
     let mut texts = Vec::new();
     let mut authorizations = order.authorizations();

@@ -10,8 +10,8 @@ use std::time::Duration;
 /// Substrings that identify account-wide rate limits in Let's Encrypt's messages. RFC 8555 has no field for the scope.
 const ACCOUNT_LIMITS: [&str; 2] = ["new-orders-per-account", "too many new orders"];
 
-/// The failure to record; `None` for an error of the cluster itself, after which the order is simply retried. `pause`
-/// is the `Retry-After` of the CA's last response.
+/// Converts an error to the order failure to record. Returns `None` for an internal cluster error, after which the
+/// order is simply retried. `pause` is the `Retry-After` of the CA's last response.
 pub(super) fn order_error(error: &anyhow::Error, pause: Option<Duration>) -> Option<OrderError> {
     if error.downcast_ref::<WriteError>().is_some_and(|it| !matches!(it, WriteError::Rejected(_))) {
         return None;

@@ -89,7 +89,7 @@ impl OrderManager {
             let state = self.cluster.state();
             let current = state.cluster().map(|it| (it.settings.acme.clone(), it.settings.http.internal_ca));
             if std::mem::replace(&mut issuers, current.clone()) != current {
-                // Orders at the previous CA are abandoned. Others resume from their stored state.
+                // Abandon orders at the previous CA. The remaining orders resume from their stored state.
                 running.clear();
                 busy.clear();
             }
@@ -101,7 +101,7 @@ impl OrderManager {
                 }
             }
             for host in due.hosts_to_order {
-                // A domain and its wildcard have the same DNS record, and some providers keep one value for a name.
+                // A domain and its wildcard share a DNS record name, and some providers store only one value per name.
                 let twin = host.strip_prefix("*.").map_or_else(|| format!("*.{host}"), str::to_owned);
                 if busy.len() < CONCURRENT_ORDERS_MAX && !busy.contains(&twin) && busy.insert(host.clone()) {
                     running.push(self.run_order(host));
@@ -167,7 +167,7 @@ impl OrderManager {
         self.store_certificate(host, pem, valid.end, renew_at, issuer).await
     }
 
-    /// Adopts certificates that an administrator has imported, so that they are renewed like any other.
+    /// Adopts certificates that an administrator has imported, so that the cluster renews them.
     async fn adopt_imported(&self) {
         let state = self.cluster.state();
         let imported = state.contents().filter_map(|content| {

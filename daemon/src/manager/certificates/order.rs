@@ -13,7 +13,7 @@ use rswarm_control::model::{Acme, HostCertificate};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-/// Obtains a certificate for a host, or continues the order that another leader has begun. The error is as for
+/// Obtains a certificate for a host, or resumes an order started by a previous leader. Errors are classified by
 /// [`failure::order_error`].
 pub async fn obtain_certificate(
     orders: &OrderManager,

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How often the certificates and the account are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The bounds of the CA's `Retry-After`. The upper one also applies to a CA without renewal information.
+/// The range to which the CA's `Retry-After` is clamped. The maximum is also used for a CA without ARI support.
 const POLL_INTERVAL: Range<Duration> = Duration::from_secs(60)..Duration::from_secs(6 * 3600);
 /// The retry delay after the CA could not be reached.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
@@ -35,7 +35,7 @@ pub(super) async fn fetch(account: &Account, pem: &str) -> Option<(Range<u64>, D
 }
 
 impl OrderManager {
-    /// Keeps renewal times and the account's contact up to date, as long as it is polled.
+    /// Keeps renewal times and the account's contact address up to date until the future is dropped.
     pub(super) async fn follow_ca(&self) {
         // Keyed by the host and its certificate's issue time.
         let mut next_polls: BTreeMap<(String, Timestamp), Instant> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! One agent's session: sends it what has changed, and handles its messages.
+//! One agent's session: sends changes to the agent, and handles the agent's messages.
 
 use super::super::delta_rate;
 use super::super::deltas::{LatestState, TableDelta};
@@ -47,7 +47,7 @@ impl Session {
     /// Sends the node its assignment and tables, immediately and whenever `wake` signals a change.
     pub(super) async fn push(&self, wake: &SessionWaker) {
         let tables = &self.leadership.tables;
-        // The session is served once the latest delta includes its entry.
+        // Wait until the latest delta includes the log entry that recorded this session.
         tables.request_index(self.start_index);
         let mut manager_list = self.leadership.manager_list.clone();
         let mut session_state = SessionState::default();
@@ -87,7 +87,7 @@ impl Session {
                 let may_follow = is_hurried || in_flight.is_none();
                 let is_change = session_state.table_version < latest.sequence;
                 if missed || (is_change && may_follow) {
-                    // Nor does it queue behind other nodes' changes.
+                    // An urgent change does not queue behind other nodes' changes either.
                     let (permit, is_hurried) = tokio::select! {
                         biased;
                         () = std::future::ready(()), if is_hurried => (None, true),
@@ -107,7 +107,7 @@ impl Session {
                 }
             }
             if session_state.table_version > latest.sequence {
-                // Changes of the node's own record during the wait have yet to be checked.
+                // The node's own record may have changed during the wait, so check it again.
                 continue;
             }
             // Releases the state, which would otherwise stay in memory during the wait.
@@ -172,8 +172,8 @@ impl Session {
         Ok(())
     }
 
-    /// Sends the node's table, or only the changes in `deltas`, and then its assignment in the same way.
-    /// The `permit` is released afterward. Returns the generation of the table if one was sent.
+    /// Sends the node's table and then its assignment, each in full or as the changes in `deltas`. Releases `permit`
+    /// afterward. Returns the table's generation if a table was sent.
     pub(super) async fn send_updates(
         &self,
         session_state: &mut SessionState,
@@ -221,8 +221,8 @@ impl Session {
             self.send(message).await?;
         }
         if permit.is_some() {
-            // Lets the message be sent before the next node gets the permit. Otherwise a thousand connections
-            // would have data to send at once, and delay all others.
+            // Yield so that this message is sent before the next node gets the permit. Otherwise a thousand
+            // connections would send at once and delay all other traffic.
             tokio::task::yield_now().await;
         }
         Ok(sent)
@@ -254,7 +254,7 @@ impl Session {
         }
     }
 
-    /// Sends a table. Large ones need a permit, except for nodes with urgent changes, which are few.
+    /// Sends a table. A large table needs a permit, except for the few nodes with urgent changes.
     pub(super) async fn send_table(
         &self,
         table: Option<Down>,
@@ -292,7 +292,7 @@ impl Session {
         Ok(())
     }
 
-    /// Sends the payloads that the next assignment needs. They never fill the queue, so that heartbeat replies still fit.
+    /// Sends the payloads that the next assignment needs, always leaving room in the queue for heartbeat replies.
     pub(super) async fn send_payloads(&self, all: &[Arc<Payload>]) -> Result<(), ()> {
         for payload in all {
             for index in 0..payloads::count(payload) {
@@ -353,8 +353,7 @@ impl Session {
                         pause_ms: pause.as_millis() as u32,
                         now_ms: clock::cluster_time_after(state.cluster_time()).0,
                     };
-                    // A node that does not read its replies will notice by itself that the session is too
-                    // slow.
+                    // If the queue is full, drop the reply: the node detects a slow session by itself.
                     let _ = self.sender.try_send(Ok(pb::ToNode { what: Some(Down::Heartbeat(reply)) }));
                 }
                 Some(Up::Reports(reports)) => {

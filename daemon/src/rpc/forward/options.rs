@@ -1,5 +1,5 @@
-//! Rejects a request with options that some managers do not support. The leader checks this too, but an older leader
-//! cannot even decode them, and would execute the request without them.
+//! Rejects a request with options that some managers do not support. A current leader checks this too, but an older
+//! leader cannot decode the options and would silently ignore them.
 
 use super::{FindLeader, RetryableRequest};
 use rswarm_control::level;

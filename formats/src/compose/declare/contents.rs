@@ -158,7 +158,7 @@ fn parse_content_mount(from: &Cursor<'_>, kind: ContentKind, into: &mut Draft) -
     if content.is_external {
         into.external.insert((kind.word(), content.name.clone()));
     }
-    // As in Docker, the default path uses the Compose key. An empty target would mean the name in the cluster.
+    // As in Docker, default to the Compose key. An empty target would default to the name in the cluster instead.
     if file.target.is_empty() {
         file.target = key.to_owned();
     }

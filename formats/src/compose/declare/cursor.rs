@@ -25,7 +25,7 @@ pub(super) struct ParseContext<'a> {
     dotenv: BTreeMap<String, String>,
     /// The relative paths that services mount.
     pub(super) mounted_paths: RefCell<MountsByPath>,
-    /// How these paths are stored. This depends on all services, so it is only known in a second pass.
+    /// How the mounted paths are stored. This depends on all services, so it is only known in a second pass.
     pub(super) layout: Layout,
     diagnostics: RefCell<Vec<Diagnostic>>,
     error_count: Cell<usize>,
@@ -36,7 +36,7 @@ pub(super) struct ParseContext<'a> {
 pub(super) enum FileLookup<'a> {
     /// Its bytes.
     Bytes(&'a [u8]),
-    /// The reason why it cannot be read.
+    /// The file cannot be read, for this reason.
     Missing(&'a str),
     /// Not loaded yet: the caller must supply it and read the project again.
     Wanted,
@@ -244,7 +244,7 @@ impl<'a> Cursor<'a> {
         self.parse_one_of(&T::ALL.iter().map(|value| (value.name(), *value)).collect::<Vec<_>>())
     }
 
-    /// One of several values, by its name.
+    /// Parses a name and returns the matching value from `all`.
     pub(super) fn parse_one_of<T: Copy>(&self, all: &[(&str, T)]) -> Option<T> {
         self.parse_with(|text| {
             let found = all.iter().find(|(name, _)| *name == text).map(|(_, value)| *value);
@@ -297,7 +297,7 @@ impl<'a> Cursor<'a> {
         self.entries().into_iter().filter_map(pair).collect()
     }
 
-    /// Labels and options: a name without a value has an empty one.
+    /// Parses labels or options. A name without a value gets an empty value.
     pub(super) fn labels(&self) -> BTreeMap<String, String> {
         self.pairs().into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect()
     }

@@ -1,4 +1,4 @@
-//! Service keys that only apply on a single host, or that are handled before the others.
+//! Service keys that only apply on a single host, or that are handled before the main parsing pass.
 
 use super::api_socket;
 use super::{Applied, Cursor, Draft, Key, Noted, Only, Rejected, handled_elsewhere, no_op};

@@ -66,7 +66,7 @@ fn parse_label_file(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// Adds the variables in a file. Their values may use those that are `known`, and those of earlier files.
+/// Adds the variables from an env file. Values can reference the `known` variables and variables from earlier files.
 fn read(
     from: &Cursor<'_>,
     file: &EnvFile,

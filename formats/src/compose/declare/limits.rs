@@ -1,4 +1,4 @@
-//! Resource limits and reservations set by keys that predate `deploy`. Those in `deploy` take precedence.
+//! Resource limits and reservations from legacy keys outside `deploy`. Settings in `deploy` take precedence.
 
 use super::container::parse_string;
 use super::{Applied, Cursor, Draft, Key, Noted, Rejected, parse_object, sanitize_for_display};

@@ -87,7 +87,7 @@ pub fn read(files: &Files, options: &Options) -> ReadResult {
     ReadResult::Done(Declared { diagnostics, ..declared })
 }
 
-/// The objects of a project, omitting those that have errors.
+/// Parses a project's objects, omitting objects with errors.
 fn parse_project(scope: &ParseContext<'_>) -> Declared {
     let top = scope.root();
     parse_object(&top, &[TOP_LEVEL_KEYS], &mut ());
@@ -181,7 +181,7 @@ fn link_services(drafts: &mut BTreeMap<&str, Draft>) {
     }
 }
 
-/// Adds secrets and configs. Services may share a file that became a config.
+/// Adds secrets and configs. Several services can share a config that was created from a mounted file.
 fn add(
     from: &Cursor<'_>,
     drafts: impl Iterator<Item = ContentDraft>,

@@ -7,7 +7,7 @@ const LABEL_MAX: usize = 63;
 /// The longest name of a secret or a config, in characters.
 pub(super) const CONTENT_MAX: usize = 64;
 
-/// The name in the cluster of the service with this key in the files of a stack.
+/// The cluster-wide name of a stack's service, from its Compose key.
 pub fn service_name(stack: &str, key: &str) -> String {
     as_label(&format!("{stack}_{key}"))
 }
@@ -21,7 +21,7 @@ pub(super) fn as_label(name: &str) -> String {
     }
 }
 
-/// A hash that never changes, because names depend on it (FNV-1a).
+/// The FNV-1a hash. It must never change, because object names depend on it.
 pub(super) fn hash(text: &str) -> u64 {
     text.bytes()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))

@@ -28,7 +28,7 @@ pub(super) enum Storage {
     Content,
     /// An immutable copy on any node.
     Immutable { is_file: bool },
-    /// A volume. Uploads are merged into it unless it was imported.
+    /// A volume. Uploaded files are merged into the volume, unless the volume was imported.
     Volume { name: String, is_file: bool, is_imported: bool },
     /// The path cannot be stored, for this reason.
     Rejected(String),

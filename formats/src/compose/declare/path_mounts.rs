@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// A bind mount of a relative path.
 #[derive(Clone)]
 pub(super) struct RelativeMount {
-    /// Its position in `volumes`.
+    /// The mount's index in the service's `volumes` list.
     pub(super) index: usize,
     pub(super) source: String,
     pub(super) target: String,
@@ -130,7 +130,7 @@ fn volume_mount(path: &[String], storage: &Storage, mount: RelativeMount) -> Opt
         Storage::Content | Storage::Rejected(_) => return None,
     };
     let RelativeMount { target, read_only, scope, .. } = mount;
-    // Without the stack's label, `down --volumes` keeps the volume, as Compose keeps the directory.
+    // Omit the stack label so that `down --volumes` keeps this volume, just as Compose keeps a mounted directory.
     Some(Mount::Volume {
         source,
         target,

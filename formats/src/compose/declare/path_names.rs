@@ -1,4 +1,4 @@
-//! The names in the cluster for relative paths of a project. They identify stored data, so they must never change.
+//! Maps a project's relative paths to object names. The names identify stored data, so the mapping must never change.
 
 use super::names::CONTENT_MAX;
 

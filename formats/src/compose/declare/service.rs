@@ -34,7 +34,7 @@ pub(super) const SERVICE_KEYS: &[&[Key<Draft>]] = &[
     depends_on::KEYS,
 ];
 
-/// The label with the image as the file names it, which Docker's tools look for.
+/// The label that holds the image name as written in the Compose file. Docker tools read it.
 const IMAGE_LABEL: &str = "com.docker.stack.image";
 
 /// A service that is being parsed.
@@ -57,7 +57,7 @@ pub(super) struct Draft {
     pub(super) update: UpdateConfig,
     pub(super) rollback: UpdateConfig,
     pub(super) endpoint: EndpointSpec,
-    /// The services that this one depends on, by Compose key.
+    /// This service's dependencies, by Compose key.
     pub(super) depends_on: BTreeMap<String, Condition>,
     /// The dependencies that are allowed to fail.
     pub(super) optional_dependencies: BTreeSet<String>,
@@ -68,9 +68,9 @@ pub(super) struct Draft {
     pub(super) networks: BTreeMap<String, attachments::Attachment>,
     /// Aliases on all networks.
     pub(super) aliases: BTreeSet<String>,
-    /// Whether other services wait for this one to complete.
+    /// Whether other services wait for this service to complete.
     pub(super) is_awaited: bool,
-    /// Files that became configs.
+    /// Configs and secrets created from bind-mounted files.
     pub(super) contents: Vec<ContentDraft>,
     pub(super) external: BTreeSet<(&'static str, String)>,
     pub(super) create_paths: BTreeSet<String>,
@@ -135,7 +135,7 @@ const FIELDS: &[(&str, &str)] = &[
 const NODE_LOSS_POLICIES: [(&str, OnNodeLoss); 3] =
     [("replace", OnNodeLoss::Replace), ("fence", OnNodeLoss::Fence), ("wait", OnNodeLoss::Wait)];
 
-/// The names of all fields that keys declare.
+/// The names of all spec fields that a Compose key can set.
 #[cfg(test)]
 pub(super) fn declared_fields() -> impl Iterator<Item = &'static str> {
     FIELDS.iter().map(|(field, _)| *field).chain(ALWAYS_DECLARED)

@@ -14,7 +14,7 @@ pub(super) enum KeyHandling<T> {
     Applied(fn(&Cursor<'_>, &mut T)),
     /// The value is ignored, which is harmless.
     Noted,
-    /// These values match the default behavior. Any other is rejected.
+    /// Only these values, which match the default behavior, are accepted.
     Only(&'static [&'static str]),
     /// Any value that is not empty or false is rejected.
     Rejected,
@@ -31,7 +31,7 @@ impl<T> KeyHandling<T> {
     }
 }
 
-/// For keys that are read before the others of their object.
+/// A no-op handler for keys that are read before the main parsing pass.
 pub(super) fn handled_elsewhere<T>(_: &Cursor<'_>, _: &mut T) {}
 
 /// For keys that are accepted but need no action.

@@ -21,8 +21,8 @@ pub fn parse_with_variables(
     parse_reporting_unset(text, known, &mut Vec::new())
 }
 
-/// Like [`parse_with_variables`], and adds the lines that reference unset variables to `unset`. Those references expand to
-/// nothing, and may be unintended, as when a password contains a dollar sign.
+/// Like [`parse_with_variables`], but also adds the lines that reference unset variables to `unset`. Such references
+/// expand to an empty string and are often unintended, as when a password contains a dollar sign.
 pub fn parse_reporting_unset(
     text: &[u8],
     known: &BTreeMap<String, String>,
@@ -32,8 +32,7 @@ pub fn parse_reporting_unset(
     add_variables(text, &|name| known.get(name).cloned(), &mut read, unset).map(|()| read)
 }
 
-/// As [`parse_reporting_unset`], but adds the variables to those that were `read` from earlier files, which values may use
-/// too.
+/// Like [`parse_reporting_unset`], but adds to `read`, the variables from earlier files, which values can reference.
 pub(crate) fn add_variables(
     text: &[u8],
     known: VariableLookup<'_>,
@@ -129,7 +128,7 @@ fn parse_quoted(text: &str, quote: char) -> Result<(String, &str), String> {
     Err(format!("the quote {quote} that opens the value is not closed"))
 }
 
-/// Expands escape sequences: those of a shell's `echo`, and `\$` for a dollar sign.
+/// Expands the escape sequences of a shell's `echo`, plus `\$` for a dollar sign.
 fn unescape(text: &str) -> String {
     let (mut out, mut chars) = (String::new(), text.chars().peekable());
     while let Some(c) = chars.next() {

@@ -1,4 +1,4 @@
-//! `extends`: a service inherits the keys of another one, from the same file or a different one.
+//! `extends`: a service inherits the keys of another service, in the same file or a different file.
 
 use super::{FileScope, Loader, paths, take};
 use crate::compose::tree::{Location, Node, Value};
@@ -11,7 +11,7 @@ const CHAIN_MAX: usize = 32;
 struct Source<'s> {
     file: &'s str,
     tree: &'s Node,
-    /// The files before it, merged.
+    /// The merged contents of all earlier files.
     earlier_files: Option<&'s Node>,
 }
 
@@ -36,8 +36,8 @@ impl Loader<'_> {
         }
     }
 
-    /// A service with all its inherited keys. `from` is the location that references it, and `chain` lists the services
-    /// that extend it.
+    /// Resolves a service with all its inherited keys. `from` is the location of the reference, and `chain` lists the
+    /// services that extend this service.
     fn resolve_extends(
         &mut self,
         source: &Source<'_>,
@@ -48,7 +48,7 @@ impl Loader<'_> {
     ) -> Option<Node> {
         let Some(own) = find_service(source.tree, name) else {
             let earlier = source.earlier_files.and_then(|tree| find_service(tree, name));
-            // It may be in a file that has not been loaded yet.
+            // The base service might be in a file that has not been loaded yet.
             if earlier.is_none() && self.needed_files.is_empty() {
                 let text = format!("`{}` has no service `{name}` that can be extended", source.file);
                 self.reject(from, &[], text);

@@ -12,7 +12,7 @@ const INCLUDES_MAX: usize = 1000;
 const SECTIONS: [&str; 6] = ["services", "networks", "volumes", "secrets", "configs", "models"];
 
 impl Loader<'_> {
-    /// Merges the included files over `whole`. `including` are the files that include them.
+    /// Merges the included files over `whole`. `including` is the chain of files whose `include` led here.
     pub(super) fn include(
         &mut self,
         mut whole: Option<Node>,

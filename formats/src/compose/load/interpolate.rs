@@ -12,9 +12,9 @@ const BYTES_MAX: usize = 16 << 20;
 /// The variables referenced so far.
 #[derive(Debug, Default)]
 pub struct UsedVariables {
-    /// All of them, with their values.
+    /// All referenced variables, with their values.
     pub values: BTreeMap<String, Option<String>>,
-    /// Those that are unset and have no default, and so expanded to an empty string.
+    /// Referenced variables that are unset and have no default, and so expanded to an empty string.
     pub unset: BTreeSet<String>,
 }
 
@@ -117,8 +117,8 @@ fn name_length(text: &str) -> usize {
 }
 
 /// Finds the closing brace of a variable, given the text after its opening brace. As in compose-go
-/// (`template/template.go`), every brace is counted except one right after an opening brace. If the braces are
-/// unbalanced, the last one in the line closes the variable.
+/// (`template/template.go`), a brace directly after an opening brace is not counted. If the braces are unbalanced, the
+/// last closing brace in the line ends the variable.
 fn find_closing_brace(text: &str) -> Option<usize> {
     let (mut bytes, mut open) = (text.bytes().enumerate(), 1);
     while let Some((index, byte)) = bytes.next() {

@@ -1,4 +1,4 @@
-//! Merges two trees. The later one takes precedence.
+//! Merges two YAML trees. The later tree takes precedence.
 
 use super::merge_tags::{MergeTag, MergeTags};
 use super::rules::{MergeRule, merge_rule};
@@ -17,7 +17,7 @@ pub struct MergeConflict {
     pub text: String,
 }
 
-/// Merges the values of a path.
+/// Merges `over` into `base`, using the merge rule for this field path.
 pub fn merge(base: Node, over: Node, path: &[&str], marks: &MergeTags) -> Result<Node, MergeConflict> {
     if marks.get(&over).is_some() || marks.get(&base) == Some(MergeTag::Reset) {
         return Ok(over);

@@ -3,7 +3,7 @@
 
 use crate::compose::tree::{Node, Value};
 
-/// The path without `.` and `..` in its middle: `./a/../b` is `b`.
+/// Resolves `.` and `..` components lexically: `./a/../b` becomes `b`.
 fn normalize_path(path: &str) -> String {
     let (root, mut parts) = (if path.starts_with('/') { "/" } else { "" }, Vec::new());
     for part in path.split('/') {
@@ -51,7 +51,7 @@ fn is_absolute(path: &str) -> bool {
     path.starts_with(['/', '~']) || path.get(1..3) == Some(":\\")
 }
 
-/// Rewrites the paths in the tree of a file from `folder`.
+/// Rewrites the paths in a tree loaded from `folder`, making them relative to the project directory.
 pub fn move_from(folder: &str, root: &mut Node) {
     if matches!(folder, "" | ".") {
         return;

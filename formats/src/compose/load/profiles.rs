@@ -19,7 +19,7 @@ impl Loader<'_> {
         services.retain_mut(|(name, service)| {
             let Some(profiles) = take(service, "profiles") else { return true };
             let names = profile_names(&profiles);
-            // As in Compose, the profile with the empty name is the one that is active when no other is.
+            // As in Compose, the empty profile name is active when no other profile is.
             let is_wanted =
                 |name: &&str| wanted.contains(*name) || name.is_empty() && options.profiles.is_empty();
             if names.is_empty() || wanted.contains("*") || names.iter().any(is_wanted) {
@@ -34,7 +34,7 @@ impl Loader<'_> {
         absent.into_keys().collect()
     }
 
-    /// Removes optional dependencies on disabled services, and rejects required ones.
+    /// Removes optional dependencies on disabled services, and rejects required dependencies on them.
     fn drop_disabled_dependencies(
         &mut self,
         name: &str,

@@ -8,15 +8,15 @@ pub enum MergeRule {
     Plain,
     /// The later value replaces the earlier one.
     Replaced,
-    /// The later value replaces the earlier one unless both are mappings.
+    /// The later value replaces the earlier value, unless both are mappings.
     Either,
-    /// Lists in which later items replace earlier ones with the same identity. A scalar is a list of one.
+    /// A list in which a later item replaces an earlier item with the same identity. A scalar counts as one item.
     Distinct(fn(&Node) -> Option<String>),
     /// Mappings, or lists of `KEY=VALUE`.
     Pairs,
-    /// Mappings, or lists of keys, each of which gets these default values.
+    /// A mapping, or a list of names in which each name gets these default values.
     Names(&'static [(&'static str, &'static str)]),
-    /// Mappings, or a scalar that is shorthand for this key.
+    /// A mapping, or a scalar that is shorthand for a mapping with only this key.
     Long(&'static str),
     /// Mappings that are merged only if this key has the same value.
     SameKind(&'static str),
@@ -136,7 +136,7 @@ fn subnet_identity(item: &Node) -> Option<String> {
     item.get("subnet").and_then(text_identity)
 }
 
-/// The published port with its address and protocol, and the port of the container.
+/// A port's merge identity: its address, published port, protocol and container port.
 fn port(item: &Node) -> Option<String> {
     let Some(short) = item.text() else {
         let part = |key, otherwise: &str| {

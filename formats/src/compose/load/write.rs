@@ -35,8 +35,8 @@ pub fn write_unresolved(root: &Node) -> String {
     out
 }
 
-/// Whether the string can be written as a plain (unquoted) scalar. Numbers and words such as `yes` can, because a
-/// [`Node`] keeps their text.
+/// Whether the string can be written as a plain (unquoted) scalar. Numbers and words such as `yes` need no quotes,
+/// because a [`Node`] keeps their original text.
 pub fn is_plain(text: &str) -> bool {
     let begins_well = match text.as_bytes() {
         [] => false,

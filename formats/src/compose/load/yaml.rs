@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-/// Parses each YAML document into a tree. There is at least one: empty input is null.
+/// Parses each YAML document into a tree. Always returns at least one tree: empty input parses as null.
 pub fn parse(
     file: &Arc<str>,
     text: &str,

@@ -11,7 +11,7 @@ use std::time::Duration;
 pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> ContainerSpec {
     from.accept_only("Isolation", &["default"]);
     let named = from.text("Image").unwrap_or_default();
-    // Clients that change something else send the image as it was shown: with its digest.
+    // A client that is not changing the image sends it back as it was shown, including the digest.
     let (image, image_digest) = match named == before.pinned_image() {
         true => (before.image.clone(), before.image_digest.clone()),
         false => (named, None),

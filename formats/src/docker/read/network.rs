@@ -44,7 +44,7 @@ fn parse_ipam(from: &mut Fields) -> (Option<Subnet>, Option<Ipv4Addr>, Option<Su
 }
 
 fn parse_mtu(from: &mut Fields) -> Option<u32> {
-    // `vni` is what rswarm shows.
+    // `vni` is a read-only field in rswarm's own output.
     from.skip(&["vni"]);
     if from.has(VNI_OPTION) {
         from.warn(VNI_OPTION, "the cluster assigns the ID");

@@ -94,7 +94,7 @@ fn parse_mode(from: &mut Fields, before: &Mode) -> Mode {
         from.object("ReplicatedJob", |from| {
             let most = from.number("MaxConcurrent").unwrap_or(1);
             let completions = from.number("TotalCompletions").unwrap_or(most);
-            // Docker has no value for "all", and shows the total number instead.
+            // Docker has no value for unlimited concurrency, and shows the total number of completions instead.
             let max_concurrent = match before {
                 Mode::ReplicatedJob { max_concurrent, .. } if most == before.max_concurrency() => {
                     *max_concurrent
@@ -111,7 +111,7 @@ fn parse_mode(from: &mut Fields, before: &Mode) -> Mode {
 
 fn update(from: &mut Fields, key: &str, before: &UpdateConfig) -> UpdateConfig {
     let usual = UpdateConfig::default();
-    // In Docker, a configuration without this number replaces all tasks at once.
+    // In Docker, an update config without `Parallelism` replaces all tasks at once.
     let parallelism = if from.has(key) { 0 } else { usual.parallelism };
     from.object(key, |from| UpdateConfig {
         parallelism: from.number("Parallelism").unwrap_or(parallelism),
@@ -152,7 +152,7 @@ fn port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
         proxy_protocol: true,
         host_ip: None,
     };
-    // A client that drops the key must not expose the port on all addresses. Two ports may differ only in address.
+    // Keep the bind address if the client drops that key. Two ports can differ only in their address.
     let is_same = |it: &&PortSpec| {
         (it.published, it.protocol) == (port.published, port.protocol)
             && (it.published.is_some() || it.target == port.target)

@@ -149,7 +149,7 @@ fn parse_affinities(from: &mut Fields, before: &[Affinity]) -> Vec<Affinity> {
             from.parse_each(key, |text| Affinity::parse(rule, text))
         })
     });
-    // The JSON does not record how the two kinds are interleaved, and reordering them would restart all tasks.
+    // Keep the previous order if the rules are unchanged: the JSON loses it, and reordering would restart all tasks.
     if all == rules.map(|(_, rule)| of(rule)) { before.to_vec() } else { all.concat() }
 }
 

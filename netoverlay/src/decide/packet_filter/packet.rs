@@ -19,14 +19,14 @@ pub struct Interface {
     pub name: String,
 }
 
-/// A packet whose fate is to be predicted.
+/// A hypothetical packet to evaluate the rules against.
 #[derive(Debug, Clone)]
 pub struct Packet {
     /// Its address family.
     pub is_ipv6: bool,
     /// Where it arrives.
     pub input: Interface,
-    /// Where it leaves, if it is forwarded.
+    /// The output interface, if the packet is forwarded.
     pub output: Option<Interface>,
     /// Its source address; `None` means any.
     pub source: Option<IpAddr>,
@@ -36,12 +36,12 @@ pub struct Packet {
     pub protocol: Protocol,
     /// Its destination port.
     pub port: u16,
-    /// Whether it belongs to an established connection; otherwise it opens one.
+    /// `true` if the packet belongs to an established connection, `false` if it opens a new connection.
     pub is_reply: bool,
 }
 
 impl Packet {
-    /// The bit of its conntrack state.
+    /// The packet's conntrack state, as a bit mask.
     pub(super) fn state(&self) -> u32 {
         if self.is_reply { 1 << 1 } else { 1 << 3 }
     }

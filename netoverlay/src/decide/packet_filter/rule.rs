@@ -43,7 +43,7 @@ pub enum Expression {
         info: Vec<u8>,
     },
     Verdict(Verdict),
-    /// Anything else: it may match or not, and may overwrite any register.
+    /// Any other expression. Assumed to possibly match, and to overwrite any register.
     Unknown,
 }
 
@@ -114,7 +114,7 @@ impl From<Option<bool>> for Match {
     }
 }
 
-/// Whether the rule matches, and the verdicts that it may then reach.
+/// Evaluates a rule. Returns whether it matches, and its possible verdicts.
 pub(super) fn evaluate<'a>(
     rule: &'a [Expression],
     packet: &Packet,
@@ -182,7 +182,7 @@ impl Comparison {
 }
 
 impl Set {
-    /// The element that matches the register, if there is one; the outer `None` means unknown.
+    /// Looks up a register's value in the set. Returns `None` if the result is unknown, and `Some(None)` if no match.
     fn find(&self, registers: &Registers, register: usize) -> Option<Option<&Element>> {
         let Some(first) = self.elements.first() else { return Some(None) };
         let key = registers.read(register, first.key.len())?;
@@ -208,7 +208,7 @@ impl Registers {
         self.0.get(offset..)?.get(..length)?.iter().copied().collect()
     }
 
-    /// Writes a value, padded to whole registers. An unknown one is taken to be as long as the longest field.
+    /// Writes a value, padded to whole registers. An unknown value is assumed to be as long as the longest field.
     fn write(&mut self, offset: usize, value: Option<Vec<u8>>) {
         let length = value.as_ref().map_or(16, |value| value.len().next_multiple_of(4));
         for (index, slot) in self.0.iter_mut().skip(offset).take(length).enumerate() {

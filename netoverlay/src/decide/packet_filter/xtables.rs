@@ -15,12 +15,12 @@ pub(super) fn matches(name: &str, revision: u32, info: &[u8], packet: &Packet) -
     match (name, revision) {
         ("comment", _) => Some(true),
         ("state", 0) => Some(u32::from_ne_bytes(*info.first_chunk()?) & packet.state() != 0),
-        // Only if it tests nothing but the state.
+        // Supported only if the match tests nothing but the connection state.
         ("conntrack", 2 | 3) if word(146)? & 0x1fff == 1 => {
             Some((u32::from(word(150)?) & packet.state() != 0) != (word(148)? & 1 != 0))
         }
         ("udp", 0) => ports(byte(8)?),
-        // Only if it tests no TCP option.
+        // Supported only if the match tests no TCP option.
         ("tcp", 0) if byte(8)? == 0 => {
             let flags = (packet.tcp_flags() & byte(9)? == byte(10)?) != (byte(11)? & 4 != 0);
             Some(ports(byte(11)?)? && flags)

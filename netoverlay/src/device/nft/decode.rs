@@ -63,7 +63,7 @@ impl Nft {
         Ok(all)
     }
 
-    /// Adds their sets to `tables`, as far as these can be interpreted.
+    /// Reads the sets of each table into `tables`, skipping sets that cannot be interpreted.
     pub fn read_sets(&self, tables: &mut [Table]) -> Result<()> {
         for family in FAMILIES {
             let mut listed = Vec::new();
@@ -112,7 +112,7 @@ fn decode_rule(expressions: &[u8]) -> Vec<Expression> {
 fn decode_expression(name: &str, data: &[u8]) -> Option<Expression> {
     let int = |kind| u32_attribute(data, kind);
     let value = |kind| Some(attribute(attribute(data, kind)?, 1)?.to_vec());
-    // Registers 1 to 4 have 16 bytes, and overlay those from 8 on, which have 4.
+    // Registers 1 to 4 are 16 bytes each, and alias the 4-byte registers numbered from 8.
     let register =
         |kind| int(kind).map(|number| number as usize).map(|n| if n < 8 { n * 16 } else { (n - 4) * 4 });
     Some(match name {
@@ -151,7 +151,7 @@ fn decode_expression(name: &str, data: &[u8]) -> Option<Expression> {
         "immediate" => Expression::Verdict(decode_verdict(attribute(data, 2)?)?),
         "reject" => Expression::Verdict(Verdict::Drop),
         "target" if string_attribute(data, 1) == "REJECT" => Expression::Verdict(Verdict::Drop),
-        // Another program or an unknown extension decides.
+        // Another program or an unknown extension decides the verdict, so assume that it accepts.
         "queue" | "target" | "synproxy" => Expression::Verdict(Verdict::Accept),
         _ => return None,
     })

@@ -353,7 +353,7 @@ impl Verdict {
 }
 
 impl Field {
-    /// The name of its type, as in `nft`'s own syntax.
+    /// The field's type name in `nft` syntax.
     pub(super) fn type_name(self) -> &'static str {
         match self {
             Self::IpSource | Self::IpDestination => "ipv4_addr",
@@ -370,7 +370,7 @@ impl Field {
         }
     }
 
-    /// Its type ID, which the kernel stores only for user-space tools.
+    /// The field's type ID, which the kernel stores only for user-space tools.
     fn type_number(self) -> u32 {
         match self {
             Self::IpSource | Self::IpDestination => 7,
@@ -387,7 +387,7 @@ impl Field {
         }
     }
 
-    /// Its length in a register, in bytes.
+    /// The field's length in a register, in bytes.
     fn len(self) -> usize {
         match self {
             Self::IpSource
@@ -402,7 +402,7 @@ impl Field {
         }
     }
 
-    /// Loads it into the register.
+    /// Loads the field into the register.
     fn load(self, w: &mut Writer, register: u32) {
         let payload = |w: &mut Writer, base, offset| {
             write_expression(w, "payload", |w| {

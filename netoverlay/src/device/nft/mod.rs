@@ -28,7 +28,7 @@ pub enum Family {
 /// Several tables, applied in one transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ruleset {
-    /// The tables; each replaces the one of the same family and name.
+    /// The tables. Each replaces any existing table with the same family and name.
     pub tables: Vec<Table>,
 }
 
@@ -155,7 +155,7 @@ pub enum Field {
     CtState,
     /// Bits: [`ct`].
     CtStatus,
-    /// 0 original, 1 reply.
+    /// The conntrack direction: 0 for original, 1 for reply.
     CtDirection,
     /// 1 if the packet matches a transparent socket in this namespace.
     SocketTransparent,
@@ -255,7 +255,7 @@ pub enum Statement {
     Within(Field, IpAddr, u8),
     /// Matches if the concatenation of the fields is an element of the set.
     In(Vec<Field>, String),
-    /// Matches if it is not.
+    /// Matches if the concatenation of the fields is not an element of the set.
     NotIn(Vec<Field>, String),
     /// Looks up the fields in a verdict map; continues if they are not found.
     VerdictOf(Vec<Field>, String),

@@ -85,8 +85,7 @@ impl Reconciler {
         Some(Uplink { host, id: format!("{}/{id}", self.node) })
     }
 
-    /// Attaches a container. One that `resumes` is running already, so whatever fails now is tried again
-    /// later.
+    /// Attaches a container. If `resumes` is set, the container is already running, so failures are retried later.
     pub(super) async fn join(
         &mut self,
         attach: AttachRequest,
@@ -96,7 +95,7 @@ impl Reconciler {
         if name.is_empty() || name.contains('/') || name.starts_with('.') {
             return Err(Error::Name(name));
         }
-        // An address belongs to one container. The previous one has exited, and must not keep responding for it.
+        // Take the address from any exited container that still has it, so that only the new container responds.
         let attached = self.sandboxes.iter().map(|(other, attached)| (other, &attached.networks));
         let others = attached.chain(&self.retired).filter(|(other, _)| **other != name);
         let former = others.filter(|(_, addresses)| addresses.iter().any(|entry| networks.contains(entry)));
@@ -130,7 +129,7 @@ impl Reconciler {
         let opening = self.tracker.spawn(async move {
             if let Some(before) = before {
                 before.dns.cancel();
-                // Otherwise its sockets would replace the new ones.
+                // Wait for the old DNS server's startup, or its sockets would replace the new sockets.
                 let _ = before.dns_startup.await;
             }
             let open = async {

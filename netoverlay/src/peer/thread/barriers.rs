@@ -75,7 +75,7 @@ impl Barriers {
         !self.due.is_empty()
     }
 
-    /// Notifies the callers whose barriers were acknowledged: the packets before these have been delivered.
+    /// Notifies the callers whose barriers were acknowledged, which means that all earlier packets were delivered.
     pub fn notify_callers(&mut self) {
         for reply in self.acknowledged.drain(..) {
             // The caller may have stopped waiting.

@@ -1,6 +1,6 @@
-//! Zero-copy segmentation: large packets from containers are read from the device directly into the frames from which
-//! their segments are sent. Each frame has space for headers and the authentication tag, so no payload is copied. The
-//! layout is predicted from an earlier packet; a packet with another shape is reassembled, and takes the regular path.
+//! Zero-copy segmentation: a large packet is read from the device directly into per-segment send buffers ("frames").
+//! Each frame has space for headers and the authentication tag, so no payload is copied. The layout ("shape") is
+//! predicted from an earlier packet. A packet with a different shape is reassembled and takes the regular path.
 
 use std::{io::IoSliceMut, os::fd::OwnedFd, sync::atomic::Ordering, time::Instant};
 
@@ -41,7 +41,8 @@ pub(super) struct Frames {
     misses: u8,
     /// The virtio header, and the packet's own headers.
     head: [u8; VIRTIO_HEADER_LEN + HEADERS_MAX],
-    /// For each segment [`SEALED_HEADER_LEN`] bytes, its datagram's header, its own headers, its payload, and [`TAG_LEN`] bytes.
+    /// The frames. Each holds [`SEALED_HEADER_LEN`] bytes, the datagram header, the segment's headers and payload, and
+    /// [`TAG_LEN`] bytes.
     bytes: Vec<u8>,
 }
 
@@ -100,7 +101,7 @@ impl Frames {
         }
     }
 
-    /// Predicts the shape of the next packet from one that took the regular path.
+    /// Predicts the shape of the next packet from a packet that took the regular path.
     fn predict_shape(&mut self, read: &[u8]) {
         let headers =
             read.split_first_chunk().and_then(|(virtio, packet)| Headers::parse(virtio, packet).ok()?);

@@ -31,7 +31,7 @@ const TRANSMITS_MAX: usize = 16;
 const SEGMENTS_MAX: usize = 64;
 /// Packets of at least this length, in bytes, could be too large for a path.
 const LARGE_PACKET_BYTES: usize = 1100;
-/// For this long after a connection is made, its path is being probed, and packets too large now may fit soon.
+/// How long path MTU discovery runs on a new connection. During this time, an oversized packet might fit soon.
 const PROBING_PERIOD: Duration = Duration::from_secs(1);
 /// While large packets are sent, the path is tested this often.
 const PATH_TEST_INTERVAL: Duration = Duration::from_millis(200);
@@ -49,7 +49,7 @@ impl TrackedConnection {
         Self { connection, is_dirty: true }
     }
 
-    /// When the connection is to be driven at the latest.
+    /// The latest time at which the connection must be driven again.
     pub fn next_timeout(&mut self) -> Option<Instant> {
         self.connection.poll_timeout()
     }
@@ -97,7 +97,7 @@ pub(super) struct Link {
     pub peer: Option<Slot>,
     /// The count of authenticated frames and packets at the last check.
     pub last_received_count: u64,
-    /// The count of opened sealed packets at the last check.
+    /// The count of decrypted non-QUIC packets at the last check.
     pub last_decrypted_count: u64,
     /// The count of acknowledged packets at the last check.
     pub last_acked_count: u64,
@@ -105,7 +105,7 @@ pub(super) struct Link {
     pub keys: PacketKeys,
     /// When the path was last tested for large packets.
     pub mtu_probed_at: Instant,
-    /// Whether large sealed packets have been sent since then. They are not acknowledged, so their loss is invisible.
+    /// Whether large non-QUIC packets were sent since the last MTU probe. They get no ACKs, so their loss is invisible.
     pub needs_mtu_probe: bool,
     /// When QUIC's own keys are to be updated.
     pub update_at: Option<Instant>,
@@ -148,14 +148,14 @@ impl Link {
         Path { remote: self.connection.remote_address(), local: self.connection.local_ip() }
     }
 
-    /// Whether the path's size has been probed.
+    /// Whether path MTU discovery has had time to finish.
     pub fn is_probed(&self, now: Instant) -> bool {
         now.duration_since(self.since) >= PROBING_PERIOD
     }
 
-    /// Schedules a QUIC key update after a packet key was replaced. The new key was offered under the current QUIC
-    /// keys, and an attacker who learns later QUIC keys must not be able to recover it. Only one side initiates
-    /// updates: if both did, one could get two updates ahead, and neither could decrypt the other's packets.
+    /// Schedules a QUIC key update after a packet key was replaced, so that an attacker who learns later QUIC keys
+    /// cannot decrypt the offer of the new key. Only one side initiates updates: otherwise a side could get two updates
+    /// ahead, and neither side could decrypt the other's packets.
     pub fn update_soon(&mut self, now: Instant) {
         if self.connection.side().is_client() {
             self.update_at.get_or_insert(now + KEY_UPDATE_DELAY);

@@ -1,4 +1,4 @@
-//! The path of a packet from a device to a peer: sealed if there is a key for it, else as a QUIC datagram.
+//! Sends packets from a device to a peer: encrypted outside QUIC if a key is available, otherwise as QUIC datagrams.
 
 use std::{sync::atomic::Ordering, time::Instant};
 
@@ -64,8 +64,8 @@ impl Batch {
 }
 
 impl Driver {
-    /// Sends one read from a device of `network`, a virtio header and a packet. The packet may have to be segmented,
-    /// but goes to one peer. If it exceeds the path MTU to that peer, that MTU is returned, in bytes.
+    /// Sends one read from the device of `network`: a virtio header and a packet, segmented if necessary. If the packet
+    /// exceeds the path MTU to its peer, returns that MTU in bytes.
     pub(super) fn send(&mut self, network: NetworkId, read: &[u8], now: Instant) -> Option<u16> {
         let packet = read.get(VIRTIO_HEADER_LEN..).unwrap_or_default();
         let peer = match self.routes.route_outgoing(network, packet) {

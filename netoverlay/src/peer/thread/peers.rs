@@ -1,4 +1,4 @@
-//! Connects each peer's [`PeerState`] to QUIC: turns QUIC's events into its inputs, and carries out its actions.
+//! Connects each peer's [`PeerState`] to QUIC: feeds it QUIC events as inputs, and carries out the resulting actions.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -222,7 +222,7 @@ impl Driver {
         }
         let Some(link) = self.links.get_mut(&handle) else { return };
         for datagram in mem::take(&mut peer.waiting) {
-            // The sender can no longer be told that a packet is too large; it learns that from the next one.
+            // It is too late to report an oversized packet; the sender gets the error for its next packet.
             let _ = link.send(datagram, &self.counters);
         }
     }
@@ -293,7 +293,7 @@ impl Driver {
         let Some(link) = self.links.get_mut(&handle) else { return };
         link.peer = None;
         link.streams.clear();
-        // The numbers of its keys are removed together with the connection.
+        // The key numbers are unregistered later, when the connection is removed.
         link.keys.clear().for_each(drop);
         link.connection.close(now, VarInt::from_u32(code), Bytes::from_static(why));
         self.busy = true;

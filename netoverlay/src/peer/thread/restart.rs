@@ -58,7 +58,7 @@ impl Driver {
     fn into_restarted(self, pause: Duration, now: Instant) -> Self {
         let Self { config, quic, socket, wake, counters, events, accepted, .. } = self;
         let Self { pending, routes, peers, devices, endpoint, links, .. } = self;
-        // Their state may be such that even dropping them panics.
+        // The QUIC state might be so corrupt that even dropping it panics.
         if catch_unwind(AssertUnwindSafe(|| drop((endpoint, links)))).is_err() {
             tracing::error!("cannot drop the connections from before the restart; leaking their memory");
         }
@@ -83,7 +83,7 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".to_owned())
 }
 
-/// Packets with these suffixes make the thread panic in tests: one from a container, and one from a peer.
+/// In tests, a packet that ends with one of these suffixes makes the thread panic.
 #[cfg(test)]
 pub(super) const FROM_CONTAINER: &[u8] = b"from a container: panic";
 #[cfg(test)]

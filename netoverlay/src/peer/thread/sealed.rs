@@ -22,9 +22,9 @@ const UNKNOWN_KEY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Driver {
     /// Decrypts a non-QUIC datagram in place. Returns its peer, and the length of the plaintext after the first
-    /// [`HEAD`] bytes.
+    /// [`SEALED_HEADER_LEN`] bytes.
     ///
-    /// [`HEAD`]: seal::HEAD
+    /// [`SEALED_HEADER_LEN`]: seal::SEALED_HEADER_LEN
     pub(super) fn open_sealed(
         &mut self,
         datagram: &mut [u8],
@@ -60,7 +60,7 @@ impl Driver {
         None
     }
 
-    /// Tells a sender that its key is not known: it may be one from before a restart.
+    /// Tells a sender that its key is unknown here, as happens after a restart.
     fn send_unknown_key(&mut self, index: u32, from: Path, now: Instant) {
         self.counters.count(DropReason::Forged);
         if self.unknown_at.is_none_or(|last| now.duration_since(last) >= UNKNOWN_KEY_INTERVAL) {

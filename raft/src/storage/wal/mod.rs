@@ -1,17 +1,17 @@
 //! The write-ahead log: stores votes, entries and bookkeeping in order, and reports when they are durable.
 //!
-//! One thread writes. Everything queued while it waits for the disk is written together, with one
-//! `fdatasync`. Segments are filled with zeros in advance, so that a sync need not wait for the file system's
-//! own journal, and a record never meets a full disk: when there is no space for the next segment, a whole one
-//! is still available. After that the writer waits for space, and so do its callers.
+//! A single writer thread batches queued records, with one `fdatasync` per batch. Segments are zero-filled in advance,
+//! so a sync need not wait for the file system's journal, and a record write never hits a full disk. When preallocating
+//! the next segment fails, a whole segment is still available; once that is used up, the writer and its callers wait
+//! for space.
 //!
 //! A segment is a header of [`HEADER_BYTES`] and then frames: magic, length of the body, number of the frame,
 //! the length of the segment that was durable when the frame was written, checksum, and the sealed body. The
 //! first frame contains the state at that point, so older segments can be deleted whole.
 //!
-//! **Invariant:** a frame that ends before the durable length recorded in a later frame was synced. If it is
-//! unreadable, the file is damaged and must not be used. An unreadable frame without such a later frame was
-//! being written when the machine stopped. It was never acknowledged, and is cut off.
+//! **Invariant:** a frame was synced if a later frame records a durable length beyond it. If a synced frame is
+//! unreadable, the file is corrupt and must not be used. Any other unreadable frame is a torn write from a crash: it
+//! was never acknowledged, and is truncated.
 
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
@@ -293,7 +293,7 @@ impl Writer {
         if let Some(reason) = &self.failed {
             return reject(op, || io::Error::other(reason.clone()));
         }
-        // The caller is only registered once its records are in the buffer, since adding them may flush it.
+        // Register the completion only after buffering the records, because buffering can trigger a flush.
         let (done, taken) = match op {
             Op::Append { entries, done } => (Some(done), self.append(&entries)),
             Op::Vote { vote, done } => {

@@ -59,9 +59,8 @@ pub(super) fn recover(
             Ok(())
         })?;
         if newest && end < bytes.len() {
-            // The unreadable tail is truncated permanently, since this segment will not be the newest again. The
-            // readable part is written again: after a failed sync, the kernel may consider data written that
-            // never reached the disk.
+            // Truncate the unreadable tail now, since only the newest segment is allowed to have a torn tail.
+            // Rewrite the readable part: after a failed sync, the page cache can hold data that is not on disk.
             let cut = || -> io::Result<()> {
                 let kept = std::fs::read(&path)?;
                 let file = OpenOptions::new().write(true).open(&path)?;
@@ -113,7 +112,7 @@ impl Recovered {
                 while self.entries.back().is_some_and(|entry| entry.log_id.index >= self.next) {
                     self.entries.pop_back();
                 }
-                // Without an entry before it, the truncation may end within the part that a snapshot covers.
+                // If no entries remain, the truncation point can lie within the range that a snapshot covers.
                 if self.entries.back().is_some_and(|entry| Some(entry.log_id) != after) {
                     return Err(Malformed("a truncation starts after an entry that was never written"));
                 }

@@ -1,4 +1,4 @@
-//! The layout of a segment: header, frames and the records in them, and how they are read.
+//! The layout of a log segment (header, frames and records), and the code that reads it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ pub(super) const HEADER_BYTES: usize = 64;
 pub(super) const FRAME_MAGIC: [u8; 4] = [0xd7, b'r', b'e', b'c'];
 pub(super) const FRAME_BYTES: usize = 20;
 
-/// The content of a segment's first frame: everything that older segments contain besides entries.
+/// The content of a segment's first frame: all state from older segments except their entries.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(super) struct State {
     #[prost(message, optional, tag = "1")]
@@ -30,7 +30,7 @@ pub(super) struct State {
     pub(super) last: Option<LogIdPb>,
     #[prost(uint64, tag = "5")]
     pub(super) next: u64,
-    /// 0 in logs that predate cluster epochs, which means the first.
+    /// The cluster epoch. Logs that predate epochs store 0, which means the first epoch.
     #[prost(uint64, tag = "6")]
     pub(super) epoch: u64,
 }

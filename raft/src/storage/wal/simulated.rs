@@ -1,4 +1,4 @@
-//! The writer without a thread: it waits by the simulation's clock, so that a run only depends on its seed.
+//! A WAL writer for simulations. It uses the simulated clock instead of a thread, so a run depends only on its seed.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

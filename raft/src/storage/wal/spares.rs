@@ -31,8 +31,8 @@ pub(super) struct SpareSegments {
 }
 
 impl SpareSegments {
-    /// Starts the thread. If there is no space for the first segment, [`SpareSegments::take`] fails at once; for
-    /// later ones it waits.
+    /// Starts the thread. On a full disk, [`SpareSegments::take`] fails at once for the first segment, but waits for
+    /// space for later segments.
     pub(super) fn new(dir: &Path, segment_bytes: u64, gauge: DiskGauge) -> io::Result<Self> {
         let (wanted, requests) = channel();
         let (spares, ready) = channel();
@@ -51,7 +51,7 @@ impl SpareSegments {
         self.closing.clone()
     }
 
-    /// Requests a spare; the last one must have been taken and renamed.
+    /// Requests a new spare segment. The previous spare must have been taken and renamed.
     pub(super) fn prepare(&self) {
         // If the thread has stopped, `take` returns the error.
         let _ = self.requests.as_ref().map(|wanted| wanted.send(()));

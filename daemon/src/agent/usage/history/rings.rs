@@ -39,7 +39,7 @@ impl RingBuffers {
         Self { steps_max, end_step: 0, series: BTreeMap::new() }
     }
 
-    /// Rebuilds the ring buffers from the output of [`messages`](Self::to_proto).
+    /// Rebuilds the ring buffers from the output of [`Self::to_proto`].
     pub(super) fn from_proto(steps_max: usize, end: u64, messages: Vec<pb::UseSeries>) -> Self {
         let series = messages.into_iter().take(TASKS_MAX + 1).filter_map(|message| {
             let values = message.milli_cpus.into_iter().zip(message.memory_kib).take(steps_max);
@@ -76,7 +76,7 @@ impl RingBuffers {
             let excess = series.values.len().saturating_sub(self.steps_max);
             series.values.drain(..excess);
         }
-        // Exited tasks are retained for as long as the others.
+        // Samples of exited tasks are retained as long as samples of running tasks.
         let steps_max = self.steps_max as u64;
         self.series.retain(|_, series| series.end_step + steps_max > end);
         while self.series.len() > TASKS_MAX + 1 {
@@ -97,7 +97,7 @@ impl RingBuffers {
         let message = |(task, series): (&String, &Series)| {
             let behind = usize::try_from(self.end_step - series.end_step).unwrap_or(self.steps_max);
             let values = series.values.iter().copied().chain(std::iter::repeat_n(MISSING_SAMPLE, behind));
-            // Padding the end may exceed the limit.
+            // Padding can make the series longer than the limit, so drop the oldest values.
             let values = values.skip((series.values.len() + behind).saturating_sub(self.steps_max));
             let (milli_cpus, memory_kib) = values.map(|value| (value.milli_cpus, value.memory_kib)).unzip();
             pb::UseSeries { task: task.clone(), milli_cpus, memory_kib }

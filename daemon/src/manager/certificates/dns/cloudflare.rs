@@ -22,7 +22,7 @@ pub(super) struct Cloudflare {
 
 #[derive(Deserialize)]
 struct ApiResponse {
-    /// The response to a deletion may lack this.
+    /// Optional, because responses to deletions can omit it.
     success: Option<bool>,
     #[serde(default)]
     errors: Vec<ApiError>,
@@ -91,7 +91,7 @@ impl Cloudflare {
         Ok(records)
     }
 
-    /// The closest zone that contains `name`. A subdomain may have its own.
+    /// The most specific zone that contains `name`. A subdomain can have its own zone.
     async fn find_zone(&self, name: &str) -> Result<ApiObject> {
         for domain in candidate_zones(name) {
             if let Some(zone) = self.list(&format!("/zones?name={domain}&status=active")).await?.pop() {

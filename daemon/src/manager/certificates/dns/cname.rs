@@ -11,7 +11,7 @@ use tokio::time::timeout;
 const CHAIN_MAX: usize = 8;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The name at the end of a chain of aliases, according to this machine's resolvers; `None` if the name is not an alias.
+/// Follows a CNAME chain to its final name, using this machine's resolvers. `None` if `name` is not an alias.
 pub(super) async fn resolve_cname(name: &str) -> Option<String> {
     let config = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
     let servers =
@@ -37,7 +37,7 @@ async fn follow_cnames(servers: &[SocketAddr], name: &str) -> Option<String> {
     target
 }
 
-/// The CNAME of a name, if it has one; `None` without a response.
+/// Queries a server for a CNAME. Returns `None` if the server does not respond, and `Some(None)` if there is no CNAME.
 async fn query(server: SocketAddr, name: &str) -> Option<Option<String>> {
     let mut message = Message::query();
     message.metadata.recursion_desired = true;
@@ -55,7 +55,7 @@ async fn query(server: SocketAddr, name: &str) -> Option<Option<String>> {
         RData::CNAME(alias) => Some(alias.0.to_ascii().trim_end_matches('.').to_ascii_lowercase()),
         _ => None,
     });
-    // The name becomes part of a URL.
+    // Validate the characters, because the name is later used in a URL.
     Some(alias.filter(|alias| alias.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_.".contains(&c))))
 }
 

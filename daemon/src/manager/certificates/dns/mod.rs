@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 
 /// The timeout for creating or removing a record.
 pub(super) const RECORD_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The propagation delay to assume if the provider's DNS servers do not respond to the cluster. It doubles with each
-/// failure of the order.
+/// The assumed propagation delay when the cluster cannot query the provider's DNS servers. It doubles after each failed
+/// order.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(10);
 /// The maximum time to wait for propagation.
 const PROPAGATION_DELAY_MAX: Duration = Duration::from_secs(80);
@@ -26,7 +26,7 @@ const PROPAGATION_DELAY_MAX: Duration = Duration::from_secs(80);
 /// The records of one host or domain.
 pub(super) struct ChallengeRecords<'a> {
     orders: &'a OrderManager,
-    /// Without `*.`, since a domain and its wildcard use the same records.
+    /// The domain without a leading `*.`, since a domain and its wildcard use the same records.
     domain: &'a str,
     /// The name of the records.
     name: String,
@@ -49,8 +49,9 @@ impl<'a> ChallengeRecords<'a> {
         records
     }
 
-    /// The CNAME target, if the provider hosts its zone. A target elsewhere may come from a wildcard record, which a
-    /// record at the name itself overrides. Commands get the original name, and may follow CNAMEs themselves.
+    /// The CNAME target of the challenge name, if the DNS provider hosts the target's zone. Other targets are ignored:
+    /// they can come from a wildcard record, which a TXT record at the challenge name overrides. User-supplied commands
+    /// get the original name and can follow CNAMEs themselves.
     async fn delegated_name(&self) -> Option<String> {
         let DnsSolver::Provider { name, token, server } = &self.writer else { return None };
         let target = cname::resolve_cname(&self.name).await?;
@@ -69,7 +70,7 @@ impl<'a> ChallengeRecords<'a> {
                 .await
                 .context("cannot create the DNS-01 challenge record")?;
         }
-        // A command returns only after the record has propagated.
+        // A user-supplied command waits for propagation itself, so only a provider needs the wait.
         if let DnsSolver::Provider { name, token, server } = &self.writer {
             let servers =
                 self.cloudflare_client(name, *token, server.as_deref())?.name_servers(&self.name).await?;
