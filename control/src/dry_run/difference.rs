@@ -57,6 +57,18 @@ pub fn diff_values<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T
     differences
 }
 
+/// The name that a field had in release b9d63a4a. Paths appear in JSON output and in saved plans, so they must not
+/// change when a field is renamed.
+fn released_name<'a>(parent_path: &str, field: &'a str) -> &'a str {
+    let parent = parent_path.trim_end_matches(|c: char| c.is_ascii_digit() || c == '[' || c == ']');
+    match (parent, field) {
+        ("task.containers", "options") => "profile",
+        ("task.placement", "strategy") => "filling",
+        ("task.placement.affinities", "topology_key") => "over",
+        _ => field,
+    }
+}
+
 /// An open bracket: the path to its contents, and the number of elements read so far.
 struct OpenBracket {
     path: String,
@@ -83,7 +95,7 @@ fn parse_debug_leaves(text: &str) -> Vec<(String, String)> {
                 outer.count += 1;
                 match key {
                     Some(key) if outer.path.is_empty() => key.to_owned(),
-                    Some(key) => format!("{}.{key}", outer.path),
+                    Some(key) => format!("{}.{}", outer.path, released_name(&outer.path, key)),
                     // The content of a tuple struct with one field has the path of the struct itself.
                     None if outer.is_parenthesis && at == 0 => outer.path.clone(),
                     None => format!("{}[{at}]", outer.path),
@@ -116,5 +128,22 @@ fn split(line: &str) -> (Option<&str>, &str) {
     match key_ends {
         Some(at) => (Some(line[..at].trim_matches('"')), &line[at + 2..]),
         None => (None, line),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renamed_fields_keep_their_released_paths() {
+        for (parent, field, released) in [
+            ("task.containers[12]", "options", "profile"),
+            ("task.placement", "strategy", "filling"),
+            ("task.placement.affinities[0]", "topology_key", "over"),
+            ("labels", "options", "options"),
+        ] {
+            assert_eq!(released_name(parent, field), released);
+        }
     }
 }
