@@ -308,7 +308,7 @@ fn an_error_names_the_path_to_the_wrong_field() {
             let profile = pb::RuntimeOptions { dns_servers, ..Default::default() };
             task(wire).containers[0].options = Some(profile);
         }),
-        "task.containers[0].profile.dns_servers[1]: invalid IP address syntax"
+        "task.containers[0].options.dns_servers[1]: invalid IP address syntax"
     );
     assert_eq!(
         case(|wire| {
