@@ -118,7 +118,8 @@ fn is_license(relative: &Path) -> bool {
     let path = relative.to_string_lossy().to_lowercase();
     let is_named =
         |part: &str| LICENSE_NAMES.iter().any(|name| part.trim_start_matches('.').starts_with(name));
-    path.split('/').any(is_named) && !path.starts_with(".github/") && !path.ends_with(".rs")
+    path.split('/').any(is_named)
+        && ![".rs", ".toml", ".yaml", ".yml"].iter().any(|extension| path.ends_with(extension))
 }
 
 fn files_under(directory: &Path) -> Result<Vec<PathBuf>> {
