@@ -70,7 +70,12 @@ impl MemoryDirectory {
         let path = self.prepare_path(name)?;
         let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?;
         file.write_all(bytes)?;
-        fchown(&file, Some(access.uid), Some(access.gid))?;
+        match fchown(&file, Some(access.uid), Some(access.gid)) {
+            // In a rootless lab, only root is mapped, and it owns all files.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput && rswarm_shim::in_user_namespace() => {
+            }
+            changed => changed?,
+        }
         file.set_permissions(Permissions::from_mode(access.mode))
     }
 

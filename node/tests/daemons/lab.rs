@@ -41,6 +41,12 @@ fn a_rootless_lab_does_the_same_and_explains_that_it_has_only_root() {
             // The image's user is 7:8.
             host.in_lab("rswarm service create -d --name app registry.test:5000/app:1");
             host.wait_for("rswarm service ps --no-trunc app", &["user 7:8", "rootless lab", "sudo"]);
+
+            // The file's owner does not exist in the lab.
+            let compose = "services: {web: {image: rswarm/demo, volumes: ['./node.toml:/local:ro']}}";
+            fs::write(host.sandbox.path("home/compose.yaml"), compose).unwrap();
+            host.in_lab("rswarm up -d");
+            host.wait_for("rswarm service ps --format '{{.CurrentState}}' home_web", &["Running"]);
         });
     });
 }
