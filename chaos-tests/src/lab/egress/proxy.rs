@@ -79,8 +79,6 @@ async fn serve_connections(listener: TcpListener, subnet: Subnet) -> Result<()> 
         tokio::spawn(async move {
             if let Err(error) = relay(&mut client, subnet).await {
                 eprintln!("{}: {error:#}", from.ip());
-                // The handshake is already complete, so only a reset can report the failure.
-                let _ = sockopt::set_socket_linger(&client, Some(Duration::ZERO));
             }
             drop(permit);
         });
@@ -88,6 +86,9 @@ async fn serve_connections(listener: TcpListener, subnet: Subnet) -> Result<()> 
 }
 
 async fn relay(client: &mut TcpStream, subnet: Subnet) -> Result<()> {
+    // Close with a reset unless the relay completes. Only that can report a failure after the handshake, and when
+    // the proxy exits, it leaves no orphaned socket that keeps the switch's namespace alive.
+    sockopt::set_socket_linger(&*client, Some(Duration::ZERO))?;
     let destination = sockopt::ip_original_dst(&*client).context("cannot read the destination")?;
     let addresses = match upstream_of(destination, subnet) {
         Upstream::Original => vec![destination.into()],
@@ -100,7 +101,8 @@ async fn relay(client: &mut TcpStream, subnet: Subnet) -> Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let copied = copy_bidirectional(client, &mut server).await;
-    copied.map(drop).with_context(|| format!("the connection to {destination} failed"))
+    copied.with_context(|| format!("the connection to {destination} failed"))?;
+    Ok(sockopt::set_socket_linger(&*client, None)?)
 }
 
 /// Connects to the first address that accepts.
