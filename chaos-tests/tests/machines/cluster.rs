@@ -33,29 +33,40 @@ const LOOK: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(10
 /// Runs a story on a new cluster of `nodes` nodes, of which the first `managers` are managers. If it fails,
 /// the ends of all daemons' logs are printed.
 pub fn scenario(name: &str, nodes: u8, managers: u8, tell: impl FnOnce(&Cluster) -> Result<()>) {
-    stage(name, nodes, managers, None, |cluster| {
-        for node in cluster.lab.names()? {
-            eventually(&format!("{node} is ready"), 20, || {
-                let reachable = cluster.of_node("n1", &node, "ManagerStatus")?;
-                Ok(cluster.of_node("n1", &node, "Status")? == "Ready" && reachable != "Unreachable")
-            })?;
-        }
-        tell(cluster)
-    });
+    stage(
+        name,
+        nodes,
+        managers,
+        |_| {},
+        |cluster| {
+            for node in cluster.lab.names()? {
+                eventually(&format!("{node} is ready"), 20, || {
+                    let reachable = cluster.of_node("n1", &node, "ManagerStatus")?;
+                    Ok(cluster.of_node("n1", &node, "Status")? == "Ready" && reachable != "Unreachable")
+                })?;
+            }
+            tell(cluster)
+        },
+    );
 }
 
 /// As [`scenario`], on bare machines: `rswarm` is on their path, and nothing runs. No cluster is formed, and the
 /// machines' own daemons write their logs.
 pub fn bare_machines(name: &str, nodes: u8, tell: impl FnOnce(&Cluster) -> Result<()>) {
     let idle = ["sleep", "1000000"].map(String::from).to_vec();
-    stage(name, nodes, 1, Some(idle), tell);
+    stage(name, nodes, 1, |options| options.daemon_command = Some(idle), tell);
+}
+
+/// As [`scenario`], on nodes whose daemons run but have not formed a cluster.
+pub fn unjoined_nodes(name: &str, nodes: u8, tell: impl FnOnce(&Cluster) -> Result<()>) {
+    stage(name, nodes, 1, |options| options.forms_cluster = false, tell);
 }
 
 fn stage(
     name: &str,
     nodes: u8,
     managers: u8,
-    daemon_command: Option<Vec<String>>,
+    configure: impl FnOnce(&mut Options),
     tell: impl FnOnce(&Cluster) -> Result<()>,
 ) {
     if let Err(why) = require_root() {
@@ -65,14 +76,9 @@ fn stage(
     // A story that failed has reported that itself.
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let base = Path::new(env!("CARGO_TARGET_TMPDIR")).join("labs");
-    let options = Options {
-        name: name.to_string(),
-        nodes,
-        managers,
-        base: base.clone(),
-        daemon_command,
-        ..Options::new(program())
-    };
+    let mut options =
+        Options { name: name.to_string(), nodes, managers, base: base.clone(), ..Options::new(program()) };
+    configure(&mut options);
     Lab::down(&base, name).expect("what an earlier run left can be removed");
     let began = Instant::now();
     let lab = Lab::up(&options).unwrap_or_else(|error| panic!("no cluster: {error:#}"));

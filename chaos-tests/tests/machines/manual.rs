@@ -8,7 +8,7 @@ use std::thread;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use crate::cluster::{Cluster, bare_machines, eventually};
+use crate::cluster::{Cluster, eventually, unjoined_nodes};
 
 /// The first lines that mark a block which cannot run on a lab.
 const MARKS: [&str; 3] = ["# Needs a real server", "# Needs a registry", "# Needs Docker"];
@@ -25,7 +25,7 @@ fn the_tutorial_and_the_guides_work_as_written() {
     let (exclusive, concurrent): (Vec<_>, Vec<_>) =
         guides(&summary).into_iter().partition(|page| EXCLUSIVE.contains(page));
     assert!(exclusive.len() == EXCLUSIVE.len() && !concurrent.is_empty(), "{exclusive:?}, {concurrent:?}");
-    bare_machines("manual", 3, |cluster| {
+    unjoined_nodes("manual", 3, |cluster| {
         follow(cluster, "tutorial.md")?;
         thread::scope(|scope| {
             let readers: Vec<_> =
