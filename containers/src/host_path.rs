@@ -40,7 +40,7 @@ pub async fn probe(path: &Path) -> io::Result<()> {
     loop {
         let (mount, mounts) = (mounts.mount_point_of(&walk.next()).to_owned(), mounts.clone());
         let pool = mount.to_string_lossy().into_owned();
-        match run(&pool, move || walk.resolve_within(&mount, &mounts)).await?? {
+        match crate::host_path::run(&pool, move || walk.resolve_within(&mount, &mounts)).await?? {
             Some(rest) => walk = rest,
             None => return Ok(()),
         }

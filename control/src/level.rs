@@ -85,7 +85,7 @@ pub const ROLLOUTS: u32 = 7;
 pub const COMPOSE: u32 = 7;
 /// The level from which routes have options, the cluster has settings for them, and certificates record their CA.
 pub const HTTP_OPTIONS: u32 = 7;
-/// The level from which reason codes are stored. Below it, they are [derived from messages](crate::legacy).
+/// The level from which reason codes are stored. Below it, they are [derived from messages](crate::model::legacy).
 pub const REASON_CODES: u32 = 7;
 
 /// The lowest level at which a daemon supports everything in a task's spec. An older daemon would silently ignore
@@ -103,6 +103,18 @@ pub(crate) fn node_supports(node: &Node, spec: &TaskSpec) -> bool {
 /// The level from which managers can store the whole spec.
 pub fn required_by_service(spec: &ServiceSpec) -> u32 {
     spec.needs().max(OLDEST)
+}
+
+impl Description {
+    /// Strips the fields that managers at a lower feature level cannot store.
+    pub(crate) fn downgrade_to_level(mut self, level: u32) -> Self {
+        self.shutting_down &= level >= NODE_SHUTDOWN;
+        self.restarting &= level >= NODE_SHUTDOWN;
+        if level < REASON_CODES {
+            self.panic_warning.clear();
+        }
+        self
+    }
 }
 
 /// The level that a daemon reports in its description; the oldest if it reports none.

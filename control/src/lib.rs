@@ -58,7 +58,6 @@ pub mod http;
 pub mod huge_pages;
 pub mod ids;
 pub mod images;
-pub mod legacy;
 pub mod level;
 pub mod liveness;
 mod lookup;

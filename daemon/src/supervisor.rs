@@ -4,7 +4,7 @@
 use crate::failpoint;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use rswarm_control::legacy::PANIC_WARNING_PREFIX;
+use rswarm_control::model::legacy::PANIC_WARNING_PREFIX;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;

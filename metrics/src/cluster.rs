@@ -1,8 +1,8 @@
 //! Cluster metrics. Only the leader exports service metrics, so that sums over all nodes count nothing twice.
 
 use super::text::{Kind, Labels, TextEncoder};
-use rswarm_control::legacy;
 use rswarm_control::model::PendingReason;
+use rswarm_control::model::legacy;
 use rswarm_control::problems::Kind as Problem;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::{Desired, Health, NodeStatus, Observed, UpdateState};

@@ -23,7 +23,7 @@ const BLOCKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 const SOCKET_QUEUE: usize = 64;
 
 /// Runs a node until it is asked to stop.
-pub fn run(flags: Flags, socket: PathBuf) -> ExitCode {
+pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
     rswarm::telemetry::init();
     let run = || -> Result<()> {
         // Unblock all signals before any thread starts: a signal mask inherited from the parent process could block

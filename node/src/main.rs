@@ -78,7 +78,7 @@ fn main() -> ExitCode {
         Command::Sim(sim) => run_without_daemon(|out| sim.run(out)),
         Command::Bench(bench) => run_without_daemon(|out| bench.run(out)),
         Command::BenchMember(member) => member.run(),
-        Command::Daemon(flags) => daemon::run(flags, socket),
+        Command::Daemon(flags) => daemon::run_in_foreground(flags, socket),
         Command::PrepareShutdown(command) => run_without_daemon(|out| command.run(socket, out)),
         Command::Demo(demo) => demo.run(),
         Command::Reference(reference) => run_without_daemon(|_| reference.run(Cli::command())),

@@ -86,7 +86,7 @@ impl Store {
         })?;
         drop(adding);
         let _ = self.sweep_unreferenced()?;
-        let index = self.read_index()?;
+        let index = self.load_index()?;
         match index.find(reference) {
             Some(digest) => Ok(index.image(&digest)),
             None => Err(Error::NotFound(format!(

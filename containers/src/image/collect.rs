@@ -137,7 +137,7 @@ impl Store {
     /// The image that `holder` has leased.
     pub fn leased_image(&self, holder: &str) -> Option<Image> {
         let digest: Digest = fs::read_to_string(self.lease_path(holder).ok()?).ok()?.parse().ok()?;
-        let index = self.read_index().ok()?;
+        let index = self.load_index().ok()?;
         index.images.contains_key(&digest).then(|| index.image(&digest))
     }
 
@@ -149,7 +149,7 @@ impl Store {
                 Err(error).io_context(|| format!("remove {}", path.display()))
             }
             _ => {
-                if self.read_index()?.images.values().any(|record| record.condemned) {
+                if self.load_index()?.images.values().any(|record| record.condemned) {
                     self.sweep_unreferenced()?;
                 }
                 Ok(())

@@ -27,7 +27,7 @@ impl Store {
     /// The images that no container uses and that are not `needed`, oldest first. Excludes images that came only from
     /// `load`.
     pub fn evictable_images(&self, needed: &[Reference]) -> Result<Vec<EvictableImage>> {
-        let index = self.read_index()?;
+        let index = self.load_index()?;
         let leased: BTreeSet<Digest> = self.leases()?.into_values().collect();
         let mut found = Vec::new();
         for (digest, record) in &index.images {

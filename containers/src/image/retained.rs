@@ -31,7 +31,7 @@ impl Store {
     /// Returns the wanted images that are not in the store. Wanted images that are present become resolvable by name,
     /// unless a user has assigned that name to another image.
     pub fn find_missing_images(&self, wanted: &[(Reference, bool)]) -> Result<Vec<Reference>> {
-        let index = self.read_index()?;
+        let index = self.load_index()?;
         let here =
             |reference: &Reference| index.images.keys().find(|digest| resolves_to(&index, reference, digest));
         let (mut missing, mut unnamed) = (Vec::new(), Vec::new());

@@ -179,7 +179,7 @@ impl Store {
     /// [`Error::Reference`] if `name` cannot be a name, [`Error::NotFound`] if there is no such image,
     /// [`Error::Ambiguous`] if several ids begin with `name`.
     pub fn resolve(&self, name: &str) -> Result<Image> {
-        let index = self.read_index()?;
+        let index = self.load_index()?;
         let named: Result<Reference> = name.parse().map_err(Error::from);
         if let Ok(reference) = &named
             && let Some(digest) = index.find(reference)
@@ -204,7 +204,7 @@ impl Store {
     /// Looks up a local image by name or ID, and returns the digest by which other nodes can find it.
     pub fn find_stored_image(&self, name: &str) -> Option<StoredImage> {
         let reference = name.parse::<Reference>().ok()?;
-        let index = self.read_index().ok()?;
+        let index = self.load_index().ok()?;
         let named = index.find(&reference);
         let by_service = named.is_some() && !index.references.contains_key(&reference);
         let by_id = || index.find_by_id(name).ok().flatten().filter(|_| name.len() >= ID_MIN);
@@ -226,7 +226,7 @@ impl Store {
 
     /// All images, by name.
     pub fn list(&self) -> Result<Vec<Image>> {
-        let index = self.read_index()?;
+        let index = self.load_index()?;
         let mut images: Vec<Image> = index.images.keys().map(|digest| index.image(digest)).collect();
         images.sort_by(|a, b| {
             (a.references.is_empty(), &a.references).cmp(&(b.references.is_empty(), &b.references))
@@ -320,7 +320,7 @@ impl Store {
         FileLock::take(&self.inner.directory.join(name), how)
     }
 
-    pub(super) fn read_index(&self) -> Result<Index> {
+    pub(super) fn load_index(&self) -> Result<Index> {
         let path = self.inner.directory.join("index.json");
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
@@ -350,7 +350,7 @@ impl Store {
     /// Changes the index durably. If `change` fails, the index stays as it is.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut Index) -> Result<T>) -> Result<T> {
         let _lock = self.lock("index.lock", FlockOperation::LockExclusive)?;
-        let mut index = self.read_index()?;
+        let mut index = self.load_index()?;
         let before = serde_json::to_vec(&index).expect("an index is always JSON");
         let result = change(&mut index)?;
         let after = serde_json::to_vec(&index).expect("an index is always JSON");

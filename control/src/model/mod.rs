@@ -15,6 +15,7 @@ mod generic;
 mod health;
 mod http;
 mod image_volumes;
+pub mod legacy;
 pub(crate) mod matching;
 mod network;
 mod node;

@@ -177,16 +177,6 @@ impl Description {
     pub fn last_panic(&self) -> Option<&str> {
         Some(self.panic_warning.as_str())
             .filter(|warning| !warning.is_empty())
-            .or_else(|| crate::legacy::panic_warning(&self.warnings))
-    }
-
-    /// Strips the fields that managers at a lower feature level cannot store.
-    pub(crate) fn downgrade_to_level(mut self, level: u32) -> Self {
-        self.shutting_down &= level >= crate::level::NODE_SHUTDOWN;
-        self.restarting &= level >= crate::level::NODE_SHUTDOWN;
-        if level < crate::level::REASON_CODES {
-            self.panic_warning.clear();
-        }
-        self
+            .or_else(|| crate::model::legacy::panic_warning(&self.warnings))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Health, Meta, PendingReason, ResourceClaims, TaskReason, TaskSpec, Transition};
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
-use crate::legacy;
+use crate::model::legacy;
 use crate::time::Timestamp;
 use std::fmt;
 use std::net::Ipv4Addr;

@@ -23,7 +23,7 @@ impl TaskReason {
     /// The reasons whose messages end with the output of a probe, which may contain secrets.
     pub const PROBE_FAILURES: [Self; 3] = [Self::StartupProbeFailed, Self::Unhealthy, Self::NotReady];
 
-    /// The beginning of this reason's messages. It cannot change while [feature level 6](crate::legacy) is supported.
+    /// The beginning of this reason's messages. It cannot change while [feature level 6](crate::model::legacy) is supported.
     pub fn message_prefix(self) -> &'static str {
         match self {
             Self::Blocked => "waiting for ",

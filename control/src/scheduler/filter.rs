@@ -324,7 +324,7 @@ impl fmt::Display for FilterFailures {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::legacy;
+    use crate::model::legacy;
     use crate::testing::{Testbed, spec};
 
     #[test]

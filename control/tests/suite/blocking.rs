@@ -26,8 +26,7 @@ const BLOCKING: &str = "fs:: File::open File::create File::create_new File::opti
 /// Functions in `fs` modules that make no system call on a path.
 const HARMLESS: &str = "major minor fstat flock memfd_create fcntl_add_seals";
 /// Functions whose arguments run on another thread.
-const OFFLOADING: &str =
-    "::spawn_blocking .spawn_blocking ::blocking .blocking .run host_path::run ::walk_tree thread::spawn";
+const OFFLOADING: &str = "::spawn_blocking .spawn_blocking ::blocking .blocking ::run_blocking .run_blocking .run host_path::run ::walk_tree thread::spawn";
 
 /// The functions that may block in async code, by file, with the reason why none of their paths can hang.
 const ALLOWED: &[(&str, &[(&str, &str)])] = &[
@@ -67,6 +66,7 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
             ("containers/src/executor/lifecycle.rs", "open_and_adopt adopt_containers recover_state"),
             ("containers/src/image/credentials.rs", "update_auth_file"),
             ("containers/src/image/incoming.rs", "incoming_blob"),
+            ("daemon/src/agent/route_ports.rs", "add_exposed_port"),
             ("daemon/src/api/local/membership.rs", "remove_membership_files"),
             ("daemon/src/blobs/keep.rs", "has_disk_space"),
             ("daemon/src/daemon.rs", "run_parts lock"),

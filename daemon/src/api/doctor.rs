@@ -5,7 +5,7 @@ use super::fan_out;
 use crate::clock;
 use crate::rpc::dial::Dialer;
 use futures_util::future::join_all;
-use rswarm_control::legacy;
+use rswarm_control::model::legacy;
 use rswarm_control::model::{Node, NodeStatus};
 use rswarm_netoverlay::peer::SUSPECT_AFTER;
 use rswarm_proto::v1 as pb;

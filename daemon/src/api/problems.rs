@@ -98,7 +98,7 @@ fn panic_problem(subject: Subject, panic: &supervisor::Panic) -> Problem {
         since: Some(Timestamp(*first_ms)),
         message: format!(
             "{} {times} in `{part}`, which was restarted: {message} ({place})",
-            rswarm_control::legacy::PANIC_WARNING_PREFIX
+            rswarm_control::model::legacy::PANIC_WARNING_PREFIX
         ),
         command: "journalctl -u rswarm".into(),
     }
