@@ -65,7 +65,14 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
     );
     let mut facts = format!("Id\t{}\n", explanation.id);
     for fact in &explanation.facts {
-        writeln!(facts, "{}\t{}", fact.name, fact.text)?;
+        // The names are also JSON keys, which cannot change.
+        let label = match fact.name.as_str() {
+            "Trouble" => "Problem",
+            "Wanted" => "Desired state",
+            "Heard" => "Last heartbeat",
+            name => name,
+        };
+        writeln!(facts, "{label}\t{}", fact.text)?;
     }
     text += &table::align_columns(&facts);
     if !explanation.waits.is_empty() {

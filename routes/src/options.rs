@@ -167,7 +167,7 @@ fn header_name(name: &str) -> Result<String, String> {
         return Err(format!("`{name}` is not a header name"));
     }
     if crate::labels::is_framing_header(&name) {
-        return Err(format!("the gateway sets {name} itself"));
+        return Err(format!("cannot change the header {name}: the gateway sets it"));
     }
     Ok(name)
 }
@@ -238,7 +238,7 @@ mod tests {
             ("basic-auth=ann:secret", "the name of a secret"),
             ("forward-auth=auth:9091", "not a URL"),
             ("forward-auth-header=X-User", "needs forward-auth"),
-            ("header=Content-Length:1", "sets content-length itself"),
+            ("header=Content-Length:1", "cannot change the header content-length"),
             ("header=A:1 header=a:2", "set twice"),
             ("timeout=1s timeout=2s", "given twice"),
             ("redirect=b.test", "not a URL"),

@@ -183,10 +183,7 @@ fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
     }
     let took = format_duration(Duration::from_millis(plan.took_ms));
     match plan.settled {
-        true => writeln!(
-            text,
-            "\nEstimated time: {took}, plus the time that the nodes need. Nothing was changed."
-        )?,
+        true => writeln!(text, "\nEstimated time: {took}, plus pulls and startup. Nothing was changed.")?,
         false => writeln!(text, "\nThe change does NOT converge after {took}. Nothing was changed.")?,
     }
     Ok(text)
@@ -226,7 +223,7 @@ fn placement_outcome(placement: &Place) -> &'static str {
     match placement.fate() {
         Fate::Stays => "stays",
         Fate::Starts => "starts",
-        Fate::Replaced if placement.before == placement.after => "is replaced there",
+        Fate::Replaced if placement.before == placement.after => "is replaced in place",
         Fate::Replaced => "moves",
         Fate::Stops => "stops",
         Fate::Unspecified => "",

@@ -26,7 +26,7 @@ pub(super) struct ScanResult {
 
 /// The error for a path that exceeds the upload limits.
 #[derive(Debug, thiserror::Error)]
-#[error("it exceeds the limit of {} GiB or {FILES_MAX} files", BYTES_MAX >> 30)]
+#[error("the upload exceeds the limit of {} GiB or {FILES_MAX} files", BYTES_MAX >> 30)]
 pub(super) struct TooLarge;
 
 impl ScanResult {

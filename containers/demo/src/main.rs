@@ -29,7 +29,7 @@ fn main() -> ExitCode {
         Command::Demo(demo) => demo.run(),
         Command::Metrics(metrics) => metrics.run(),
         Command::Version => {
-            println!("Client:  {}\nDaemon:  does not answer", env!("CARGO_PKG_VERSION"));
+            println!("Client:  {}\nDaemon:  not responding", env!("CARGO_PKG_VERSION"));
             ExitCode::SUCCESS
         }
     }

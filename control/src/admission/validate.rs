@@ -46,7 +46,7 @@ pub(super) fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
     let overlaps = |config: &UpdateConfig| config.order == UpdateOrder::StartFirst;
     if spec.task.is_fenced() && (overlaps(&spec.update) || overlaps(&spec.rollback)) {
         return invalid(
-            "on node loss: fence forbids overlapping tasks, but start-first requires them; choose one of the two",
+            "--on-node-loss fence forbids overlapping tasks, but the order start-first requires them; choose one",
         );
     }
     if spec.mode.is_job() {

@@ -164,8 +164,22 @@ impl DryRunOutcome {
 }
 
 fn describe_mismatch(then: &[Difference], now: &[Difference]) -> Option<String> {
-    let fresh = now.iter().find(|difference| !then.contains(difference));
+    let fresh = now.iter().find(|difference| !then.contains(difference) && !is_new_field(then, difference));
     fresh.or_else(|| then.iter().find(|difference| !now.contains(difference))).map(ToString::to_string)
+}
+
+/// Whether a difference is only the default of a field that the plan's version did not have. A plan lists every field
+/// of an object that it creates or removes.
+fn is_new_field(plan: &[Difference], difference: &Difference) -> bool {
+    let mut planned = plan.iter().filter(|planned| planned.of == difference.of);
+    let is_whole_object =
+        planned.clone().any(|it| it.path == "name" && (it.before.is_empty() || it.after.is_empty()));
+    let ((value, "") | ("", value)) = (difference.before.as_str(), difference.after.as_str()) else {
+        return false;
+    };
+    // Enum variants are capitalized, and strings are quoted.
+    let is_default = matches!(value, "false" | "0" | "0ns" | "\"\"") || value.starts_with(char::is_uppercase);
+    is_whole_object && is_default && planned.all(|it| it.path != difference.path)
 }
 
 /// Whether a service has converged. For a job it is enough that it has started, since its completion is not

@@ -176,3 +176,25 @@ fn a_plan_names_changes_made_since() {
     let moved = planned.describe_drift(&now).expect("it matters");
     assert!(moved.starts_with("its changes are no longer the same"), "{moved}");
 }
+
+#[test]
+fn a_plan_of_an_earlier_version_lacks_only_the_defaults_of_new_fields() {
+    let added = |path: &str, value: &str| Difference {
+        of: "service web".into(),
+        path: path.into(),
+        before: String::new(),
+        after: value.into(),
+    };
+    let plan = [added("name", "\"web\""), added("init", "true")];
+    for (extra, is_drift) in [
+        (added("keeps_unhealthy", "false"), false),
+        (added("mounts[0].scope", "Auto"), false),
+        (added("image_digest", "\"sha256:1\""), true),
+        (added("init", "false"), true),
+    ] {
+        let now = [plan[0].clone(), plan[1].clone(), extra.clone()];
+        assert_eq!(describe_mismatch(&plan, &now).is_some(), is_drift, "{extra}");
+    }
+    let update = [added("labels.a", "\"b\"")];
+    assert!(describe_mismatch(&update, &[update[0].clone(), added("init", "false")]).is_some());
+}

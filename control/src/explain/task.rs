@@ -151,7 +151,9 @@ impl Explainer<'_> {
                 _ if self.lost_node_advice(task).is_none() => format!("{} to come back", node.hostname),
                 _ => match self.volumes(task).as_str() {
                     "" => format!("{} to come back; the task is not rescheduled", node.hostname),
-                    volumes => format!("{} to come back, which has its volume {volumes}", node.hostname),
+                    volumes => {
+                        format!("{} to come back, because its volume {volumes} is there", node.hostname)
+                    }
                 },
             };
             waits.push(wait(what, node.status_since, held));

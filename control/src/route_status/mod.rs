@@ -52,7 +52,7 @@ pub enum RouteProblem {
     #[error("the image exposes no port; add the label traefik.http.services.NAME.loadbalancer.server.port")]
     NoPort,
     /// The port is closed in every ready task.
-    #[error("no task of {0} listens on port {1}, or only on localhost")]
+    #[error("no task of {0} listens on port {1} (or it is bound only to localhost)")]
     ClosedPort(String, u16),
     /// Its certificate is missing or has expired.
     #[error("{0}")]

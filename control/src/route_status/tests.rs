@@ -89,7 +89,7 @@ fn a_route_needs_a_ready_task_that_listens() {
     report_ports(&mut testbed, "web", 80, &[8080]);
     assert_eq!(
         listed(&testbed, &[])[0],
-        "a.test=8080: no task of web listens on port 8080, or only on localhost"
+        "a.test=8080: no task of web listens on port 8080 (or it is bound only to localhost)"
     );
 }
 

@@ -166,7 +166,7 @@ pub(crate) async fn restart(api: &Api, call: &Call, name: &str) -> Result<Reply,
         container.task.as_ref().is_some_and(|task| task.spec.restart.condition != RestartCondition::Any);
     if may_stay_down && container.spec().is_some_and(|spec| spec.keeps_unhealthy) {
         return Err(Failure::invalid(
-            "the container would stay down if it exits with 0; use `rswarm restart SERVICE`",
+            "cannot restart the container: its restart policy would not replace it; use `rswarm restart SERVICE`",
         ));
     }
     let stopped = stop(api, call, name).await?;
