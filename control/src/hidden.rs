@@ -8,8 +8,18 @@ use std::sync::Arc;
 /// The placeholder for a redacted value.
 pub const REDACTED: &str = "***";
 /// Substrings of variable names that indicate a secret.
-const SECRET_SUBSTRINGS: [&str; 8] =
-    ["AUTH", "CREDENTIAL", "KEY", "PASS", "PRIVATE", "PWD", "SECRET", "TOKEN"];
+const SECRET_SUBSTRINGS: [&str; 10] = [
+    "AUTH",
+    "CREDENTIAL",
+    "ERLANG_COOKIE",
+    "KEY",
+    "PASS",
+    "PRIVATE",
+    "PWD",
+    "RELEASE_COOKIE",
+    "SECRET",
+    "TOKEN",
+];
 /// Abbreviations that indicate a secret only as a whole word in a name.
 const SECRET_WORDS: [&str; 7] = ["PAT", "PEPPER", "PSK", "PSW", "PW", "SALT", "SIG"];
 /// Substrings of variable names that indicate a URL, which may contain a password.

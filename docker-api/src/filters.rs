@@ -24,9 +24,8 @@ impl Filters {
                 return Err(Failure::invalid(format!("invalid filter '{name}'")));
             }
             let values: Vec<String> = match values {
-                Json::Object(values) => {
-                    values.into_iter().filter(|(_, on)| on != false).map(|(value, _)| value).collect()
-                }
+                // Docker also counts a value that is mapped to `false`.
+                Json::Object(values) => values.into_iter().map(|(value, _)| value).collect(),
                 Json::Array(values) => {
                     let text = |value: &Json| value.as_str().map(str::to_owned);
                     values.iter().map(text).collect::<Option<_>>().ok_or_else(wrong)?
@@ -110,7 +109,7 @@ mod tests {
     #[test]
     fn both_forms_mean_the_same() {
         let read = |text| Filters::read(text, &["label", "name"]);
-        let new = read(r#"{"label":{"a=b":true,"c":false}}"#).expect("it is a filter");
+        let new = read(r#"{"label":{"a=b":false}}"#).expect("it is a filter");
         assert_eq!(new, read(r#"{"label":["a=b"]}"#).expect("so is this"));
         assert!(new.labels("label", &[("a".to_owned(), "b".to_owned())].into()));
         assert!(!new.labels("label", &BTreeMap::new()) && new.passes("name", |_| false));

@@ -94,7 +94,8 @@ impl Reply {
     }
 
     pub(crate) fn from_failure(failure: &Failure) -> Self {
-        Self::json(&json!({ "message": failure.message })).status(failure.status)
+        Self::json(&json!({ "message": rswarm_formats::terminal::escape(&failure.message) }))
+            .status(failure.status)
     }
 
     /// Adds the headers common to all responses.
@@ -161,5 +162,13 @@ mod tests {
         }
         assert!(receiver.recv().await.is_some_and(|chunk| chunk.is_ok()));
         assert!(receiver.recv().await.is_some_and(|broken| broken.is_err()), "it does not look complete");
+    }
+
+    #[tokio::test]
+    async fn an_error_cannot_control_the_clients_terminal() {
+        let reply = Reply::from_failure(&Failure::invalid("no image b\x1b[2J"));
+        let body = http_body_util::BodyExt::collect(reply.0.into_body()).await.expect("a body").to_bytes();
+        let json: Json = serde_json::from_slice(&body).expect("JSON");
+        assert_eq!(json["message"], r"no image b\u001b[2J");
     }
 }

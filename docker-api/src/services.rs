@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["id", "label", "mode", "name", "runtime"])?;
+    filters.check("mode", &["replicated", "global", "replicated-job", "global-job"])?;
     let with_status = call.query_flag("status");
     if let Some(state) = api.state().await? {
         return Ok(Reply::list(render_from_state(&state, &filters, with_status).into_iter()));
@@ -114,7 +115,13 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     };
     let created = client.control.create_service(request).await?.into_inner();
     let warnings: Vec<String> = [warnings, created.warnings].concat();
-    Ok(Reply::json(&json!({ "ID": created.id, "Warnings": warnings })).status(StatusCode::CREATED))
+    Ok(Reply::json(&json!({ "ID": created.id, "Warnings": escape_all(&warnings) }))
+        .status(StatusCode::CREATED))
+}
+
+/// Clients print warnings as they are, and warnings quote the spec.
+fn escape_all(warnings: &[String]) -> Vec<String> {
+    warnings.iter().map(|warning| rswarm_formats::terminal::escape(warning)).collect()
 }
 
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
@@ -142,7 +149,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         "previous" => roll_back(&mut client, &before, version).await?,
         other => return Err(Failure::invalid(format!("invalid value of rollback: '{other}'"))),
     };
-    Ok(Reply::json(&json!({ "Warnings": warnings })))
+    Ok(Reply::json(&json!({ "Warnings": escape_all(&warnings) })))
 }
 
 pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure> {

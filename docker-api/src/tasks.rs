@@ -18,8 +18,28 @@ const UP_TO_DATE: &str = "_up-to-date";
 
 const FILTERS: [&str; 8] = [UP_TO_DATE, "desired-state", "id", "label", "name", "node", "runtime", "service"];
 
+/// The task states that Docker knows.
+const STATES: [&str; 15] = [
+    "new",
+    "allocated",
+    "pending",
+    "assigned",
+    "accepted",
+    "preparing",
+    "ready",
+    "starting",
+    "running",
+    "complete",
+    "shutdown",
+    "failed",
+    "rejected",
+    "remove",
+    "orphaned",
+];
+
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
+    filters.check("desired-state", &STATES)?;
     let state = api.state().await?;
     let found = match state.and_then(|state| TaskListing::from_state(&state, &filters).ok()) {
         Some(found) => found,
@@ -78,9 +98,15 @@ impl TaskListing {
         tasks.into_iter().filter_map(move |task| {
             let owner = owners.get(&task.service).map(|owner| &**owner);
             let home = task.node.and_then(|node| homes.get(&node)).map(|home| &**home);
-            let task = shut_down_if_lost(task, home);
-            passes_filters(&filters, &task, owner, home)
-                .then(|| as_in_docker(list.render_task(&task, owner), &task, owner))
+            let mut task = shut_down_if_lost(task, home);
+            if !passes_filters(&filters, &task, owner, home) {
+                return None;
+            }
+            let is_progress = !filters.values(UP_TO_DATE).is_empty();
+            if is_progress && owner.is_some_and(|service| awaits_update(service, &task, home)) {
+                Arc::make_mut(&mut task).desired = Desired::Shutdown;
+            }
+            Some(as_in_docker(list.render_task(&task, owner), &task, owner))
         })
     }
 }
@@ -146,7 +172,9 @@ fn passes_filters(filters: &Filters, task: &Task, owner: Option<&Service>, home:
     };
     labels
         && (filters.values(UP_TO_DATE).is_empty()
-            || owner.is_some_and(|service| is_up_to_date(service, task, home)))
+            || owner.is_some_and(|service| {
+                is_up_to_date(service, task, home) || awaits_update(service, task, home)
+            }))
         && filters.passes("desired-state", |state| desired_state(task) == state)
         && filters.passes("id", |id| task.id.to_string().starts_with(id))
         && filters.passes("name", |name| task.name().starts_with(name))
@@ -162,6 +190,13 @@ fn is_up_to_date(service: &Service, task: &Task, home: Option<&Node>) -> bool {
     }
     task.spec_version == service.spec_version
         || task.is_wanted() && convergence::is_current(service, task, home)
+}
+
+/// Whether a global service's update has yet to replace this task. Clients count only the nodes that have a listed
+/// task, so they would report success between two batches. Listed as shut down, the task keeps them waiting.
+fn awaits_update(service: &Service, task: &Task, home: Option<&Node>) -> bool {
+    let is_updating = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
+    is_updating && task.slot.node().is_some() && task.is_wanted() && !is_up_to_date(service, task, home)
 }
 
 #[cfg(test)]
@@ -262,6 +297,35 @@ mod tests {
                 let listed = found.render(Filters::read(filter, &FILTERS).expect("a filter")).count();
                 assert_eq!(listed, expected, "{status:?}, {filter}");
             }
+        }
+    }
+
+    #[test]
+    fn a_node_that_a_global_update_has_not_reached_keeps_clients_waiting() {
+        use rswarm_control::model::{Mode, UpdateState, UpdateStatus};
+        let outdated = task(ContainerSpec::new("nginx:0"), Desired::Running);
+        let outdated = Arc::new(Task { slot: Slot::Node(NodeId(7)), ..outdated });
+        for (state, is_listed) in [(UpdateState::Updating, true), (UpdateState::Completed, false)] {
+            let mut global = service();
+            global.spec.mode = Mode::Global;
+            global.update_status = Some(UpdateStatus {
+                state,
+                started_at: Timestamp(1),
+                since: Timestamp(1),
+                completed_at: None,
+                message: String::new(),
+                timed_out: false,
+                failed_task: None,
+            });
+            let listing = TaskListing {
+                tasks: vec![outdated.clone()],
+                services: [(global.id, Arc::new(global))].into(),
+                nodes: BTreeMap::new(),
+                networks: BTreeMap::new(),
+            };
+            let filters = Filters::read(r#"{"_up-to-date":{"true":true}}"#, &FILTERS).expect("a filter");
+            let json = Value::List(listing.render(filters).collect()).to_json();
+            assert_eq!(json.contains(r#""DesiredState":"shutdown""#), is_listed, "{json}");
         }
     }
 

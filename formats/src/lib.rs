@@ -10,3 +10,4 @@ pub mod files;
 pub mod named;
 pub mod note;
 pub mod short;
+pub mod terminal;

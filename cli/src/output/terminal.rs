@@ -1,6 +1,8 @@
-//! The one place where text is made safe for a terminal. Specs, labels and containers supply much of what commands
+//! The writer through which all output reaches the terminal. Specs, labels and containers supply much of what commands
 //! print, and an escape sequence in it could rewrite the screen.
 
+pub use rswarm_formats::terminal::escape;
+use rswarm_formats::terminal::push_escaped;
 use std::io::{self, Write};
 
 /// The colors in the output.
@@ -48,21 +50,12 @@ impl<W: Write> Output<W> {
     }
 }
 
-/// Escapes control characters as an [`Output`] without colors does, for screens that bypass [`Output`].
-pub fn escape(text: &str) -> String {
-    escape_with(text, false)
-}
-
 fn escape_with(text: &str, colors: bool) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
-        let is_bidi = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
         match COLOR_MARKERS.iter().find(|(mark, _)| *mark == c).filter(|_| colors) {
             Some((_, sequence)) => safe.push_str(sequence),
-            None if is_bidi || c.is_control() && !matches!(c, '\n' | '\t') => {
-                safe.push_str(&format!("\\u{:04x}", u32::from(c)));
-            }
-            None => safe.push(c),
+            None => push_escaped(&mut safe, c),
         }
     }
     safe

@@ -62,6 +62,9 @@ pub fn tasks(tasks: &mut [pb::Task]) {
 
 /// Hides the secrets of a node's containers.
 pub fn containers(containers: &mut [pb::Container]) {
+    // A health check may print the variables that it uses.
+    let health_logs = containers.iter_mut().filter_map(|container| container.health_log.as_mut());
+    health_logs.flat_map(|log| &mut log.results).for_each(|result| REDACTED.clone_into(&mut result.output));
     let assigned = containers.iter_mut().filter_map(|container| container.assigned.as_mut());
     assigned.filter_map(|task| task.spec.as_mut()).for_each(mask_task_spec);
 }
@@ -93,6 +96,15 @@ mod tests {
         mask_image(&mut details);
         let text = String::from_utf8_lossy(&details.config);
         assert!(!text.contains("hunter2") && text.contains("PATH=/bin") && text.contains("COPY"), "{text}");
+    }
+
+    #[test]
+    fn the_output_of_health_checks_is_hidden() {
+        let result = pb::health_log::Result { output: "hunter2".into(), ..Default::default() };
+        let health_log = Some(pb::HealthLog { results: vec![result], failing_streak: 0 });
+        let mut listed = [pb::Container { health_log, ..Default::default() }];
+        containers(&mut listed);
+        assert!(!format!("{listed:?}").contains("hunter2") && is_secret("RABBITMQ_ERLANG_COOKIE", "x"));
     }
 
     #[test]

@@ -96,8 +96,8 @@ fn status(task: &Task, service: Option<&Service>) -> Struct {
     Struct::new("TaskStatus")
         .with("Timestamp", Value::time_ms(task.status.at.0))
         .with("State", state)
-        .with("Message", message)
-        .with_nonempty("Err", error(task))
+        .with("Message", crate::terminal::escape(message))
+        .with_nonempty("Err", crate::terminal::escape(&error(task)))
         .with_nonempty("ContainerStatus", is_begun.then(container))
         .with(
             "PortStatus",
