@@ -316,6 +316,7 @@ mod tests {
                 message: String::new(),
                 timed_out: false,
                 failed_task: None,
+                automatic: false,
             });
             let listing = TaskListing {
                 tasks: vec![outdated.clone()],
