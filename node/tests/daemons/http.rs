@@ -159,12 +159,18 @@ fn new_connections_are_made_while_no_daemon_runs() {
 }
 
 /// The process of the room's only gateway.
-fn gateway(sandbox: &Sandbox) -> Option<i32> {
+fn gateways(sandbox: &Sandbox) -> Vec<i32> {
     let is_gateway = |pid: &i32| {
         let message = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         message.split(|byte| *byte == 0).any(|word| word == b"serve-http")
     };
-    sandbox.processes().into_iter().find(is_gateway)
+    sandbox.processes().into_iter().filter(is_gateway).collect()
+}
+
+/// The gateway's PID, once the gateways that it has replaced have exited.
+fn current_gateway(sandbox: &Sandbox, node: &Node<'_>) -> i32 {
+    node.until("only one gateway runs", |_| gateways(sandbox).len() == 1);
+    gateways(sandbox)[0]
 }
 
 #[test]
@@ -175,7 +181,7 @@ fn a_gateway_has_nothing_of_its_daemon_and_another_follows_its_end() {
     // The package's unit gives daemons a rank of their own, too.
     std::fs::write(format!("/proc/{daemon}/oom_score_adj"), "321").expect("everybody may raise it");
     serve(&sandbox, &node);
-    let first = gateway(&sandbox).expect("it answers");
+    let first = current_gateway(&sandbox, &node);
     let read = |name: &str| std::fs::read_to_string(format!("/proc/{first}/{name}")).expect("it runs");
     assert_eq!(read("oom_score_adj").trim(), "0");
     assert!(!read("environ").contains("PATH="), "variables may be secrets");
@@ -207,12 +213,12 @@ fn a_gateway_that_hangs_is_replaced() {
     if sandbox.groups().is_empty() {
         return rswarm_testing::skip!("this machine has no cgroups");
     }
-    let first = gateway(&sandbox).expect("it runs");
+    let first = current_gateway(&sandbox, &node);
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(first), nix::sys::signal::Signal::SIGSTOP)
         .expect("it runs");
     node.stop();
     node.start();
-    node.until("another gateway runs", |_| gateway(&sandbox).is_some_and(|pid| pid != first));
+    node.until("another gateway runs", |_| gateways(&sandbox).iter().any(|pid| *pid != first));
     node.until("it serves", |_| ask(&sandbox, "a.test") == "HTTP/1.1 200 OK");
 }
 
@@ -222,7 +228,7 @@ fn a_node_that_has_left_keeps_no_control_group_of_gateways() {
     let node = sandbox.daemon("n1");
     serve(&sandbox, &node);
     node.rswarm(&["service", "rm", "web"]).done();
-    node.until("the gateway has ended", |_| gateway(&sandbox).is_none());
+    node.until("the gateway has ended", |_| gateways(&sandbox).is_empty());
     node.rswarm(&["leave", "--force"]).done();
     let left: Vec<_> = sandbox.groups().into_iter().filter(|group| group.ends_with("gateway")).collect();
     assert!(left.is_empty(), "{left:?}");
