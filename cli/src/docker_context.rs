@@ -35,7 +35,7 @@ impl ContextCommand {
 
 impl Docker {
     pub fn run(self, cx: &mut Context) -> Result<()> {
-        if !is_name(&self.name) {
+        if !is_valid_name(&self.name) {
             let failure = Failure::usage_error(format!("invalid context name `{}`", self.name));
             return Err(failure
                 .with_help("use letters, digits and `_.+-`; the name `default` is reserved")
@@ -57,7 +57,7 @@ impl Docker {
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let is_part = |c: char| c.is_ascii_alphanumeric() || "_.+-".contains(c);
     name.len() > 1
         && name != "default"
@@ -97,9 +97,9 @@ mod tests {
     fn the_context_is_where_docker_looks_for_it() {
         let home = tempfile::tempdir().expect("a directory");
         let file = write(home.path(), "rswarm", Path::new("/run/rswarm/docker.sock")).expect("it is written");
-        let place =
+        let expected_path =
             "contexts/meta/1ed49f3062c9cb4ee4f00ed7e832dca235221a7d67b5ef5c74dd436f404ad8ea/meta.json";
-        assert_eq!(file, home.path().join(place));
+        assert_eq!(file, home.path().join(expected_path));
         let meta = std::fs::read_to_string(&file).expect("it is there");
         let meta: serde_json::Value = serde_json::from_str(&meta).expect("it is JSON");
         assert_eq!(meta["Endpoints"]["docker"]["Host"], "unix:///run/rswarm/docker.sock");
@@ -107,7 +107,13 @@ mod tests {
 
     #[test]
     fn names_are_those_that_docker_accepts() {
-        assert!(is_name("rswarm") && is_name("lab-1.x"));
-        assert!(!is_name("default") && !is_name("a/b") && !is_name("-a") && !is_name("a") && !is_name(""));
+        assert!(is_valid_name("rswarm") && is_valid_name("lab-1.x"));
+        assert!(
+            !is_valid_name("default")
+                && !is_valid_name("a/b")
+                && !is_valid_name("-a")
+                && !is_valid_name("a")
+                && !is_valid_name("")
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! `rswarm events --since 10m -f`
 
 use super::context::{Color, Context};
-use super::output::units::{format_rfc3339, now_ms, parse_moment};
+use super::output::units::{format_rfc3339, now_ms, parse_time_ms};
 use crate::output::{Filter, Struct, Value, filter, inspect};
 use crate::{Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -63,7 +63,7 @@ impl Events {
         check(&self.filters)?;
         let now = now_ms();
         let moment = |text: &Option<String>| {
-            let moment = text.as_deref().map(|text| parse_moment(text, now)).transpose();
+            let moment = text.as_deref().map(|text| parse_time_ms(text, now)).transpose();
             moment.map(Option::unwrap_or_default).map_err(Failure::usage_error)
         };
         let request = pb::EventsRequest {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_that_nothing_fulfils_are_refused() {
+    fn filters_that_cannot_match_are_rejected() {
         let check = |text: &str| check(&[text.parse().expect(text)]);
         for possible in ["type=service", "type=swarm", "type=image", "scope=swarm", "service=web"] {
             check(possible).expect(possible);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_of_one_key_are_alternatives_and_of_several_all_hold() {
+    fn an_event_must_match_one_filter_of_every_key() {
         let holds = |texts: &[&str]| {
             let filters: Vec<Filter> = texts.iter().map(|text| text.parse().expect(text)).collect();
             matches(&event(), &filters)

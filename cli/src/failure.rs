@@ -137,7 +137,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn an_error_is_one_line_and_its_cure_another() {
+    fn an_error_and_its_help_are_on_separate_lines() {
         let status =
             tonic::Status::already_exists("a service named `web` exists\nhelp: choose another --name");
         let error =

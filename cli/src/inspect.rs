@@ -66,7 +66,7 @@ async fn find(client: &mut Client, only: Option<ObjectKind>, name: &str) -> Resu
             Ok(Some(found)) if found.is_exact => return Ok(found.view),
             Ok(found) => prefix_match = prefix_match.or(found),
             // Images and volumes exist even without a cluster.
-            Err(error) if is_about_kind(&error) => first_error = first_error.or(Some(error)),
+            Err(error) if can_try_other_kinds(&error) => first_error = first_error.or(Some(error)),
             Err(error) => return Err(error),
         }
     }
@@ -78,7 +78,7 @@ async fn find(client: &mut Client, only: Option<ObjectKind>, name: &str) -> Resu
 }
 
 /// Whether the search can continue with other object kinds after this error.
-fn is_about_kind(error: &anyhow::Error) -> bool {
+fn can_try_other_kinds(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref::<Error>().map(|error| error.code);
     matches!(code, Some(Code::InvalidArgument | Code::FailedPrecondition | Code::Unimplemented))
 }

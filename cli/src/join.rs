@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_that_were_cut_off_are_caught() {
+    fn truncated_tokens_are_rejected() {
         assert!(check_token("RSWTKN-1-abc-def").is_ok());
         for token in ["", "RSWTKN-1-abc", "RSWTKN-1-abc-", "SWMTKN-1-abc-def", "hello"] {
             let error = check_token(token).expect_err(token);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_port_is_added() {
+    fn the_default_port_is_added() {
         for (addr, with) in [
             ("10.0.0.1", "10.0.0.1:2377"),
             ("10.0.0.1:99", "10.0.0.1:99"),

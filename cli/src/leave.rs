@@ -21,7 +21,7 @@ impl Leave {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let (mut client, Self { force, keep_volumes }) = (cx.client().await?, self);
         if keep_volumes
-            && matches!(cluster::list_if_known(cx).await, Ok(None))
+            && matches!(cluster::list_if_tracked(cx).await, Ok(None))
             && client.brief_status().await?.quorum
         {
             anyhow::bail!("--keep-volumes is not supported by the managers' version; upgrade them first");

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_pipe_is_found_below_every_error() {
+    fn a_broken_pipe_is_detected_anywhere_in_the_error_chain() {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let written = serde_json::to_writer(&writer, &[1]).map_err(anyhow::Error::new);

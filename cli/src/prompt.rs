@@ -13,13 +13,13 @@ const RESPONSE_MAX: u64 = 64 << 10;
 ///
 /// # Errors
 /// If there is no terminal; the error includes `hint` as advice.
-pub fn prompt_user(cx: &mut Context, question: &str, secret: bool, hint: &str) -> Result<String> {
+pub fn prompt_user(cx: &mut Context, prompt: &str, secret: bool, hint: &str) -> Result<String> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
         let failure = Failure::usage_error("cannot prompt for input: standard input is not a terminal");
         return Err(failure.with_help(hint).into());
     }
-    write!(cx.err, "{question}")?;
+    write!(cx.err, "{prompt}")?;
     cx.err.flush()?;
     let quiet = if secret { Some(NoEcho::new(&stdin)?) } else { None };
     let mut line = String::new();

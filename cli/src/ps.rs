@@ -173,12 +173,12 @@ mod tests {
     use expect_test::expect;
     use rswarm_control::model::Desired;
 
-    fn printed(words: &[&str]) -> String {
+    fn printed(argv: &[&str]) -> String {
         let mut failed = samples::sample_task(11, 1, Some(1), Desired::Shutdown, Observed::Failed);
         failed.status.exit_code = Some(3);
         let running = samples::sample_task(12, 1, Some(1), Desired::Running, Observed::Running);
         let ports = HostPorts::from([(running.service, "*:8080->80/tcp".into())]);
-        let ps: Ps = arguments(["ps"].iter().chain(words)).expect("it parses");
+        let ps: Ps = arguments(["ps"].iter().chain(argv)).expect("it parses");
         ps.render(vec![failed, running], &ports, samples::NOW_MS).expect("it renders")
     }
 

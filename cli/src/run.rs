@@ -23,7 +23,7 @@ use std::time::Duration;
 /// The container runs on any node with enough capacity, as a single-task job that is removed when it exits. The command
 /// exits with the container's exit code.
 #[derive(Debug, clap::Args)]
-#[command(mut_args(for_services_only))]
+#[command(mut_args(reject_service_options))]
 pub struct Run {
     /// Run the container in the background and print its ID
     #[arg(short, long)]
@@ -53,7 +53,7 @@ pub struct Run {
 }
 
 /// Adds the `docker run` names of service options as aliases.
-fn as_in_docker(arg: Arg) -> Arg {
+fn with_docker_aliases(arg: Arg) -> Arg {
     match arg.get_long() {
         Some("dns-option") => arg.alias("dns-opt"),
         Some("group") => arg.alias("group-add"),
@@ -68,12 +68,12 @@ fn as_in_docker(arg: Arg) -> Arg {
 }
 
 /// Hides and rejects the `service create` options that control replicas and task replacement.
-fn for_services_only(arg: Arg) -> Arg {
+fn reject_service_options(arg: Arg) -> Arg {
     const SERVICES_ONLY_ERROR: &str = "this option only applies to services; see `rswarm service create`";
     const SERVICE_OPTION_PREFIXES: [&str; 3] = ["update_", "rollback_", "restart_"];
     const SERVICE_ONLY_OPTIONS: [&str; 5] =
         ["replicas", "max_concurrent", "job_deadline", "on_node_loss", "endpoint_mode"];
-    let arg = as_in_docker(arg);
+    let arg = with_docker_aliases(arg);
     let id = arg.get_id().as_str();
     if id == "mode" {
         let default_value =
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn options_for_services_are_refused() {
+    fn options_for_services_are_rejected() {
         for message in [
             &["--replicas", "2", "i"][..],
             &["--restart-condition=any", "i"],

@@ -135,8 +135,8 @@ impl DaemonLog {
 }
 
 fn spawn(socket: &Path, state_dir: &Path, log: &File) -> Result<Child> {
-    let program = std::env::current_exe().context("cannot find the rswarm binary")?;
-    let mut command = Command::new(program);
+    let binary = std::env::current_exe().context("cannot find the rswarm binary")?;
+    let mut command = Command::new(binary);
     command.arg("daemon").arg("--socket").arg(socket).arg("--state-dir").arg(state_dir);
     command.current_dir("/").stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?);
     // SAFETY: setsid is a single system call; it allocates nothing and takes no lock.
@@ -215,7 +215,7 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     #[test]
-    fn a_daemon_that_answers_is_left_alone() {
+    fn a_responsive_daemon_is_left_running() {
         let dir = tempfile::tempdir().expect("a directory");
         let socket = dir.path().join("s");
         let _listener = UnixListener::bind(&socket).expect("a socket");
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_dies_is_quoted() {
+    fn the_log_of_a_daemon_that_exits_is_shown() {
         let dir = tempfile::tempdir().expect("a directory");
         let log = open_log(dir.path()).expect("a log");
         let mut command = Command::new("/bin/sh");

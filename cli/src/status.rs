@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_node_shows_the_commands_to_begin_with() {
+    fn a_node_without_a_cluster_suggests_init_and_join() {
         let alone = pb::StatusResponse { state: State::Inactive.into(), ..Default::default() };
         assert!(render(&alone, 0).expect("it renders").contains("`rswarm init`"));
     }

@@ -79,7 +79,7 @@ fn expected(query: &str, samples: &Json) -> Json {
 }
 
 #[test]
-fn alerts_and_panels_ask_for_metrics_that_exist() {
+fn alerts_and_panels_query_metrics_that_exist() {
     let known = names(METRICS);
     let rules = RULES.replace("group_left", "");
     let absent: Vec<&str> = names(&rules).into_iter().filter(|name| !known.contains(name)).collect();
@@ -116,7 +116,7 @@ fn finds(query: &str, some: bool) -> Json {
 }
 
 #[test]
-fn each_panel_shows_something_of_a_small_cluster() {
+fn each_panel_has_data_for_a_small_cluster() {
     let found = queries().into_iter().map(|(_, query)| finds(&query, true));
     if let Some(verdict) = judged(&small_cluster(), &found.collect()) {
         assert!(verdict.starts_with("true"), "{verdict}");

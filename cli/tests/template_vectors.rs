@@ -18,7 +18,7 @@ fn value(path: &str, json: &Json) -> Value {
             number.as_i64().map_or_else(|| Value::Float(number.as_f64().expect("a number")), Value::Int)
         }
         Json::String(text) if path.ends_with("edAt") => {
-            let millis = units::parse_moment(text, 0).expect("a moment");
+            let millis = units::parse_time_ms(text, 0).expect("a moment");
             let nanos: u64 = text[text.len() - 7..text.len() - 1].parse().expect("six more digits");
             Value::Time(millis * 1_000_000 + nanos)
         }

@@ -3,7 +3,7 @@
 mod unread;
 
 #[tokio::test]
-async fn unread_streams_hold_up_no_other_call() {
+async fn unread_streams_do_not_block_other_calls() {
     let connect = |socket: std::path::PathBuf| async move {
         rswarm_client::connect(&socket, None).await.expect("the daemon is there").events
     };

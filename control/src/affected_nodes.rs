@@ -178,7 +178,7 @@ mod tests {
     use super::*;
     use crate::testing::{Testbed, spec};
 
-    fn places(state: &State, service: ServiceId) -> BTreeSet<NodeId> {
+    fn assigned_nodes(state: &State, service: ServiceId) -> BTreeSet<NodeId> {
         state.tasks_of(service).filter_map(|task| task.node).collect()
     }
 
@@ -193,9 +193,9 @@ mod tests {
         let small = testbed.service(spec("small", 10));
         let before = testbed.state.clone();
         testbed.tick();
-        assert_eq!(places(&testbed.state, small).len(), 10);
+        assert_eq!(assigned_nodes(&testbed.state, small).len(), 10);
         assert!(testbed.state.tasks_of(large).count() < 2_000, "there is more to come");
-        assert_eq!(fully_scheduled_nodes(&before, &testbed.state), places(&testbed.state, small));
+        assert_eq!(fully_scheduled_nodes(&before, &testbed.state), assigned_nodes(&testbed.state, small));
     }
 
     #[test]
@@ -209,7 +209,7 @@ mod tests {
         testbed.tick();
         assert_eq!(testbed.tasks(large).iter().filter(|task| task.node.is_some()).count(), 100);
         assert_eq!(fully_scheduled_nodes(&before, &testbed.state), BTreeSet::new());
-        testbed.all_run();
+        testbed.report_all_running();
         let ended = testbed.tasks(large)[0].id;
         testbed.report(ended, Observed::Failed);
         testbed.tick();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_waits_for_room_is_sent_with_the_others() {
+    fn a_service_that_waits_for_capacity_is_sent_with_the_others() {
         let mut testbed = Testbed::new();
         testbed.node("n1", 64_000);
         let mut wide = spec("wide", 2);

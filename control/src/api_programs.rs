@@ -120,7 +120,7 @@ mod tests {
         );
     }
 
-    fn told(image: &str, read_only: bool, role: Option<&str>) -> Option<String> {
+    fn warning_for(image: &str, read_only: bool, role: Option<&str>) -> Option<String> {
         let socket = "/var/run/docker.sock".to_owned();
         let (source, target, propagation) = (socket.clone(), socket, Propagation::default());
         let mut spec = with_task(spec("tool", 1), |task| {
@@ -141,10 +141,10 @@ mod tests {
     }
 
     #[test]
-    fn users_of_programs_that_change_services_are_told_what_to_add() {
+    fn images_that_need_write_access_get_a_warning_with_the_fix() {
         let (label, mount) = ("add `--label rswarm.api=admin`", "mount the socket without");
         let has = |image: &str, read_only: bool, role: Option<&str>| {
-            let report = told(image, read_only, role).unwrap_or_default();
+            let report = warning_for(image, read_only, role).unwrap_or_default();
             [report.contains(label), report.contains(mount)]
         };
         assert_eq!(has("portainer/agent:2.21", false, None), [true, false]);
@@ -155,7 +155,7 @@ mod tests {
             ("portainer/agent:2.21", false, Some("viewer")),
             ("traefik:v3", true, None),
         ] {
-            assert_eq!(told(image, read_only, role), None, "{image} {role:?}");
+            assert_eq!(warning_for(image, read_only, role), None, "{image} {role:?}");
         }
     }
 }

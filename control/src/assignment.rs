@@ -184,7 +184,7 @@ impl AssignedTask {
     }
 
     /// Whether the task should stop once it no longer receives connections.
-    pub fn is_to_end(&self) -> bool {
+    pub fn should_stop(&self) -> bool {
         !self.is_terminal && (self.is_unhealthy || !self.is_wanted())
     }
 
@@ -366,7 +366,7 @@ mod tests {
     use crate::testing::{Testbed, spec};
 
     #[test]
-    fn following_the_differences_leads_to_the_whole() {
+    fn applying_deltas_yields_the_full_assignment() {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
         let (mut held, mut followed) = (Assignment::default(), Assignment::default());
@@ -395,7 +395,7 @@ mod tests {
         let nodes = [testbed.node("n1", 64), testbed.node("n2", 64)];
         testbed.upgrade();
         let mut secret = |name: &str, label: Option<&str>| {
-            let added = testbed.ask(&Request::AddPayload(RedactedBytes(name.as_bytes().into())));
+            let added = testbed.submit(&Request::AddPayload(RedactedBytes(name.as_bytes().into())));
             let Ok(RequestResult::Payload(payload)) = added else { panic!("{added:?}") };
             let labels = label.map(|label| (label.to_owned(), String::new())).into_iter().collect();
             let spec = ContentSpec {
@@ -406,7 +406,7 @@ mod tests {
                 ..ContentSpec::default()
             };
             let before = testbed.state.clone();
-            testbed.ask(&Request::CreateContent(spec)).expect("a secret");
+            testbed.submit(&Request::CreateContent(spec)).expect("a secret");
             (payload, crate::affected_nodes::affected_between(&before, &testbed.state))
         };
         let (_, few) = secret("password", None);
@@ -444,7 +444,7 @@ mod tests {
         for gateways in [GatewaySettings { trusted, log: true }, GatewaySettings::default()] {
             let before = testbed.state.clone();
             let settings = Settings { gateways: gateways.clone(), ..Settings::default() };
-            testbed.ask(&Request::UpdateSettings { version: None, settings }).expect("a setting");
+            testbed.submit(&Request::UpdateSettings { version: None, settings }).expect("a setting");
             assert!(crate::affected_nodes::affected_between(&before, &testbed.state).contains(node));
             assert_eq!(held.update(&testbed.state, node).gateway, Some(gateways.clone()));
             assert_eq!(held.gateway, gateways);

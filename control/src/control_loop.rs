@@ -52,9 +52,9 @@ impl Default for ControlLoop {
 impl ControlLoop {
     /// A loop that skips nothing, as a reference for tests.
     #[cfg(test)]
-    pub(crate) fn thorough() -> Self {
+    pub(crate) fn without_skipping() -> Self {
         let mut this = Self::default();
-        *this.memory.get_or_default() = SlotCache::thorough();
+        *this.memory.get_or_default() = SlotCache::without_skipping();
         this
     }
 
@@ -219,7 +219,7 @@ mod tests {
     use crate::testing::{Testbed, spec};
 
     #[test]
-    fn a_leader_with_slow_turns_makes_smaller_ones() {
+    fn slow_reconcile_passes_reduce_the_pass_budget() {
         let mut testbed = Testbed::new();
         testbed.node("w1", 64 << 10);
         testbed.service(spec("web", 2_000));
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_a_turn_does_not_change_placements() {
+    fn the_pass_budget_does_not_change_placements() {
         let placed = |compute_time: Duration| {
             let mut testbed = Testbed::new();
             for (at, memory) in [4_000, 1_000, 8_000, 2_000, 3_000].into_iter().enumerate() {
@@ -251,9 +251,10 @@ mod tests {
                 control_loop.record_compute_time(compute_time);
                 let plan = control_loop.reconcile(&testbed.state, &testbed.heartbeats, testbed.now);
                 if plan.changes.is_empty() {
-                    let places = |service| testbed.tasks(service).iter().map(|t| (t.slot, t.node)).collect();
-                    let places: Vec<Vec<_>> = vec![places(web), places(other)];
-                    return (turns, places);
+                    let placements =
+                        |service| testbed.tasks(service).iter().map(|t| (t.slot, t.node)).collect();
+                    let placements: Vec<Vec<_>> = vec![placements(web), placements(other)];
+                    return (turns, placements);
                 }
                 testbed.commit(plan.changes).expect("nobody else writes");
                 turns += 1;

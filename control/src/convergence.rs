@@ -3,7 +3,7 @@
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::{Desired, Node, NodeStatus, Observed, Service, Slot, Task};
 use crate::orchestrator::{
-    self, format_seconds, is_done, is_given_up, is_settled_on, open_slots, runs_spec_of,
+    self, format_seconds, is_done, is_settled_on, open_slots, runs_spec_of, will_not_restart,
 };
 
 use crate::state::State;
@@ -184,10 +184,10 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
     let moved = slots.values().find_map(|tasks| orchestrator::moving_volume(state, service, tasks.first()?));
     let ended = slots
         .values()
-        .filter(|tasks| is_given_up(service, tasks) || orchestrator::has_finished(state, service, tasks))
+        .filter(|tasks| will_not_restart(service, tasks) || orchestrator::has_finished(state, service, tasks))
         .filter_map(|tasks| tasks.last());
     let (done, failed): (Vec<_>, Vec<_>) = ended.partition(|task| {
-        task.observed == Observed::Completed && !orchestrator::has_quit_early(state, service, task)
+        task.observed == Observed::Completed && !orchestrator::has_exited_early(state, service, task)
     });
     let done = done.iter().filter(|task| orchestrator::is_open(state, service, task.slot)).count();
     progress.completed += u32::try_from(done).unwrap_or(0);
@@ -204,7 +204,7 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
     let expired = service.expired_at.is_some() && !reached;
     // A job continues with its other slots after giving up one.
     let given_up = given_up.filter(|_| {
-        let over = |tasks: &Vec<Arc<Task>>| is_done(tasks) || is_given_up(service, tasks);
+        let over = |tasks: &Vec<Arc<Task>>| is_done(tasks) || will_not_restart(service, tasks);
         !progress.is_job || slots.len() >= progress.replicas as usize && slots.values().all(over)
     });
     progress.status = match () {
@@ -256,7 +256,7 @@ pub fn deadline_exceeded_message(state: &State, service: ServiceId, now: Timesta
     let deadline = format_seconds(service.spec.update.progress_deadline);
     progress_deadline(state, service)
         .filter(|due| *due <= now)
-        .map(|_| format!("no task came to run within {deadline}"))
+        .map(|_| format!("no task started within {deadline}"))
 }
 
 /// When a service that was never updated exceeds its progress deadline, unless another task starts first.
@@ -314,7 +314,7 @@ mod tests {
     use crate::testing::{Testbed, spec, testbed};
 
     #[test]
-    fn a_program_that_ends_by_itself_keeps_its_service_from_settling() {
+    fn a_process_that_exits_keeps_its_service_from_converging() {
         let mut testbed = testbed();
         let service = testbed.service(spec("shell", 1));
         while !testbed.tick().changes.is_empty() {}
@@ -333,14 +333,14 @@ mod tests {
         let mut testbed = testbed();
         let web = testbed.service(spec("web", 2));
         testbed.tick();
-        testbed.all_run();
+        testbed.report_all_running();
         let counts = |testbed: &Testbed| {
             task_counts(&testbed.state, testbed.state.service(web).expect("it was just made"))
         };
-        let all_run = TaskCounts { running: 2, desired: 2, completed: 0, total: 2 };
-        assert_eq!(counts(&testbed), all_run);
+        let all_running = TaskCounts { running: 2, desired: 2, completed: 0, total: 2 };
+        assert_eq!(counts(&testbed), all_running);
         let node = testbed.tasks(web)[0].node.expect("it was placed");
         testbed.alter(node, |node| node.status = NodeStatus::Down);
-        assert_eq!(counts(&testbed), TaskCounts { running: 0, ..all_run });
+        assert_eq!(counts(&testbed), TaskCounts { running: 0, ..all_running });
     }
 }

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn every_rule_of_placement_counts() {
+    fn every_placement_rule_applies() {
         let two = [("n1", 8000), ("n2", 1024)];
         let on_ssd = with_task(spec("db", 1), |task| {
             task.placement.constraints.push("node.labels.disk==ssd".parse().expect("a constraint"));

@@ -169,11 +169,11 @@ mod tests {
 
     /// Runs a series of checks, each as soon as it is due (`+` success, `-` failure, `2-` failure after two
     /// seconds), and returns when each ran and the status after it.
-    fn told(times: &str, answers: &str) -> String {
+    fn simulate_probes(times: &str, probe_results: &str) -> String {
         let start = Timestamp(1_000_000);
         let mut monitor = HealthMonitor::new(check(times), start, start);
         let mut out = String::new();
-        for response in answers.split_whitespace() {
+        for response in probe_results.split_whitespace() {
             let (took, passed) = response.split_at(response.len() - 1);
             let probed_at = monitor.next_at();
             let now = probed_at.after(Duration::from_secs(took.parse().unwrap_or(0)));
@@ -190,8 +190,8 @@ mod tests {
 
     #[rustfmt::skip]
     #[test]
-    fn answers_amount_to_health() {
-        for (times, answers, is) in [
+    fn probe_results_determine_health() {
+        for (times, probe_results, is) in [
             ("", "+ + -", "5H 35H 65H"),
             ("", "- - + +", "5s 10s 15H 45H"),
             ("", "- - - - - - - -", "5s 10s 15s 20s 25s 30s 60s 90U"),
@@ -206,7 +206,7 @@ mod tests {
             ("interval=2", "- - - + +", "2s 4s 6U 8U 8U"),
             ("interval=2 retries=2 period=4 start=3", "3- -", "3s 8s"),
         ] {
-            assert_eq!(told(times, answers), is, "{times:?} {answers:?}");
+            assert_eq!(simulate_probes(times, probe_results), is, "{times:?} {probe_results:?}");
         }
     }
 
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn readiness_is_lost_after_failures_in_a_row_and_won_back_at_once() {
+    fn readiness_is_lost_after_consecutive_failures_and_restored_by_one_success() {
         let now = Timestamp(1_000_000);
         let mut gate = ReadinessMonitor::new(Readiness { retries: 2, ..Readiness::new(Probe::Tcp(80)) }, now);
         assert_eq!(gate.next_at(), now);

@@ -156,7 +156,7 @@ mod tests {
     use crate::testing::{Testbed, spec, with_task};
 
     #[test]
-    fn secrets_are_known_by_their_name_or_as_passwords_in_addresses() {
+    fn secrets_are_detected_by_name_or_as_passwords_in_urls() {
         for (name, value) in [
             ("DB_PASSWORD", "x"),
             ("api_key", "x"),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hidden_value_of_another_service_is_refused_by_name() {
+    fn a_hidden_value_of_another_service_is_rejected_by_name() {
         let mut testbed = Testbed::new();
         let create = |env: &[(&str, &str)]| Request::CreateService { spec: web(env), networks: Vec::new() };
         for name in ["DB_PASSWORD", "DATABASE_URL"] {

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_on_their_nodes_own_network_run_without_addresses() {
+    fn host_network_tasks_run_without_addresses() {
         let mut testbed = testbed();
         let mut agent = spec("agent", 1);
         agent.mode = Mode::Global;
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_need_a_network_of_the_cluster_are_refused() {
+    fn options_that_need_a_network_of_the_cluster_are_rejected() {
         let mut testbed = testbed();
         let mut rejected = |networks: &[&str], change: fn(&mut ServiceSpec), why: &str| {
             let mut spec = spec("agent", 1);
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn a_network_of_the_cluster_may_be_called_host() {
         let mut testbed = testbed();
-        testbed.ask(&Request::CreateNetwork(NetworkSpec::new("host"))).expect("a free name");
+        testbed.submit(&Request::CreateNetwork(NetworkSpec::new("host"))).expect("a free name");
         assert_eq!(testbed.message(&create(spec("web", 1), &["host"])), "done");
         let web = named(&testbed, "web");
         assert!(!web.spec.task.is_on_host());
@@ -136,9 +136,9 @@ mod tests {
     }
 
     #[test]
-    fn a_service_moves_between_its_nodes_network_and_the_clusters() {
+    fn a_service_moves_between_host_and_overlay_networks() {
         let mut testbed = testbed();
-        testbed.ask(&create(spec("web", 1), &[])).expect("a free name");
+        testbed.submit(&create(spec("web", 1), &[])).expect("a free name");
         let mut update = |is_on_host: bool| {
             let before = named(&testbed, "web");
             let spec = with_task(before.spec.clone(), |task| {
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_declares_the_nodes_own_network_among_the_networks() {
+    fn a_set_can_declare_the_host_network() {
         let mut testbed = testbed();
         let mut apply = |network: Option<&str>, fields: &[&str]| {
             let join =

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_id_is_refused() {
+    fn an_invalid_id_is_rejected() {
         for text in ["", "abc", "0000000000000x", "A000000000000", "zzzzzzzzzzzzz", "00000000000é"] {
             assert_eq!(text.parse::<NodeId>(), Err(NotAnId), "{text}");
         }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_share_no_prefix_that_a_user_would_trip_over() {
+    fn consecutive_ids_have_distinct_prefixes() {
         let prefixes: BTreeSet<String> =
             (0..100).map(|n| TaskId::mint(7, n).to_string()[..4].to_owned()).collect();
         assert!(prefixes.len() > 95, "{}", prefixes.len());

@@ -223,9 +223,9 @@ mod tests {
 
     fn case(response: RegistryResponse, managers: &[&str], output: &Expect) {
         // The order of the responses must not matter.
-        for turn in 0..managers.len().max(1) {
+        for rotation in 0..managers.len().max(1) {
             let mut local_images: Vec<LocalImage> = managers.iter().map(|text| held(text)).collect();
-            local_images.rotate_left(turn);
+            local_images.rotate_left(rotation);
             output.assert_eq(&match resolve_image("app", response.clone(), local_images) {
                 Ok(ImageChoice { image, source: from, warning }) => {
                     let warning = warning.map(|warning| format!("\n{warning}")).unwrap_or_default();
@@ -237,9 +237,9 @@ mod tests {
     }
 
     #[test]
-    fn the_registry_counts_first_then_the_manager_where_the_command_was_typed() {
+    fn the_registry_takes_precedence_and_then_the_originating_manager() {
         let has = || RegistryResponse::Has { image: image('f'), host: "lan:5000".into() };
-        let lacks = || RegistryResponse::Lacks("it has no such image".into());
+        let not_found = || RegistryResponse::Lacks("it has no such image".into());
         let silent = || RegistryResponse::None("it does not answer".into());
         case(has(), &["n1=a", "n2=b!"], &expect!["sha256:ffffffffffff, from lan:5000"]);
         case(
@@ -249,7 +249,7 @@ mod tests {
                 sha256:bbbbbbbbbbbb, from node n2
                 managers have different images under the name app: n1 has sha256:aaaaaaaaaaaa, and n2 has sha256:bbbbbbbbbbbb, which is used because the command was run there"#]],
         );
-        case(lacks(), &["n1=a~", "n2=b!", "n3=b"], &expect!["sha256:bbbbbbbbbbbb, from node n2"]);
+        case(not_found(), &["n1=a~", "n2=b!", "n3=b"], &expect!["sha256:bbbbbbbbbbbb, from node n2"]);
         case(
             silent(),
             &["n1=a~", "n3=c", "n4=d"],
@@ -257,7 +257,7 @@ mod tests {
                 sha256:cccccccccccc, from node n3
                 managers have different images under the name app: n4 has sha256:dddddddddddd, and n3 has sha256:cccccccccccc, which is used"]],
         );
-        case(lacks(), &[], &expect![[r#"NotFound("it has no such image")"#]]);
+        case(not_found(), &[], &expect![[r#"NotFound("it has no such image")"#]]);
         case(silent(), &[], &expect![[r#"RegistryUnavailable("it does not answer")"#]]);
     }
 

@@ -145,7 +145,7 @@ impl Heartbeats {
     }
 
     /// Whether a node that is down sends heartbeats again.
-    fn is_back(&self, node: &Node, now: Timestamp) -> bool {
+    fn has_recovered(&self, node: &Node, now: Timestamp) -> bool {
         self.last_heartbeat_at(node.id).is_some_and(|last| now.since(last) < self.timeouts(node.id).0)
     }
 
@@ -183,7 +183,7 @@ pub fn rescheduling_pause(
 ) -> Option<ReschedulingPause> {
     rescheduling_pause_if(state, now, |node| match node.status {
         // A node that has come back in this reconcile pass is no longer missing.
-        NodeStatus::Down => !heartbeats.is_back(node, now),
+        NodeStatus::Down => !heartbeats.has_recovered(node, now),
         _ => now.since(heartbeats.last_contact(node, now)) >= heartbeats.timeouts(node.id).0,
     })
 }
@@ -249,8 +249,8 @@ pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
                         format!("not heard from for {silence:.1} s")
                     }
                     Some(ReschedulingPause { unresponsive_nodes: silent, nodes, until: None }) => format!(
-                        "not heard from for {silence:.1} s; {silent} of {nodes} nodes are silent at once, so nothing is \
-                         replaced for {} s",
+                        "not heard from for {silence:.1} s; {silent} of {nodes} nodes are unresponsive, so rescheduling is \
+                         paused for {} s",
                         RESCHEDULING_PAUSE.as_secs()
                     ),
                 },
@@ -281,7 +281,7 @@ fn orphan_fenced_tasks(builder: &mut PlanBuilder, heartbeats: &Heartbeats, id: N
         return builder.wake_at(due);
     }
     for task in fenced {
-        let message = "its node is lost, and has stopped it by itself".to_owned();
+        let message = "its node is lost and has fenced it".to_owned();
         builder.propose(Change::EndTask { task, observed: Observed::Orphaned, message });
     }
 }
@@ -305,7 +305,7 @@ fn evaluate_status(
     match node.status {
         NodeStatus::Unknown | NodeStatus::Left => (node.status, None),
         NodeStatus::Down => {
-            (if heartbeats.is_back(node, now) { NodeStatus::Ready } else { NodeStatus::Down }, None)
+            (if heartbeats.has_recovered(node, now) { NodeStatus::Ready } else { NodeStatus::Down }, None)
         }
         NodeStatus::Ready | NodeStatus::Suspect if now >= down_at => (NodeStatus::Down, None),
         NodeStatus::Ready | NodeStatus::Suspect => match now.since(since) {
@@ -335,14 +335,14 @@ mod tests {
     }
 
     #[test]
-    fn a_regular_node_is_given_the_least_time() {
+    fn regular_heartbeats_get_the_minimum_timeout() {
         let mut heartbeats = Heartbeats::new(Timestamp(0));
         beats(&mut heartbeats, NodeId(1), 0, &[250; 20]);
         assert_eq!(heartbeats.timeouts(NodeId(1)), (SUSPECT_AFTER, DOWN_AFTER));
     }
 
     #[test]
-    fn an_irregular_node_is_given_more_and_loses_it_when_it_becomes_regular() {
+    fn the_timeout_grows_with_heartbeat_jitter_and_shrinks_again() {
         let mut heartbeats = Heartbeats::new(Timestamp(0));
         let at = beats(&mut heartbeats, NodeId(1), 0, &[250, 800, 900, 250]);
         let (suspect, down) = heartbeats.timeouts(NodeId(1));
@@ -355,14 +355,14 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_does_not_count_as_irregularity() {
+    fn an_outage_does_not_count_as_jitter() {
         let mut heartbeats = Heartbeats::new(Timestamp(0));
         beats(&mut heartbeats, NodeId(1), 0, &[250, 60_000, 250]);
         assert_eq!(heartbeats.timeouts(NodeId(1)), (SUSPECT_AFTER, DOWN_AFTER));
     }
 
     #[test]
-    fn silence_is_noticed_after_the_clock_was_set_back() {
+    fn missed_heartbeats_are_detected_after_the_clock_is_set_back() {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
         let late = testbed.now.after(Duration::from_secs(3600));
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_was_paused_blames_nobody() {
+    fn a_paused_leader_does_not_mark_nodes_as_down() {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
         testbed.tick();
@@ -440,7 +440,7 @@ mod tests {
         let (hostname, addr) = ("n1".into(), "192.0.2.9:2377".into());
         let session =
             crate::admission::SessionRequest { node, hostname, addr, description: Default::default() };
-        testbed.ask(&crate::admission::Request::OpenSession(session)).expect("a member");
+        testbed.submit(&crate::admission::Request::OpenSession(session)).expect("a member");
         testbed.tick();
         assert_eq!(testbed.state.node(node).expect("a member").status, NodeStatus::Ready);
         testbed.pass(DOWN_AFTER);
@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_look_is_when_something_is_due() {
+    fn the_next_check_is_scheduled_for_the_next_deadline() {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
         testbed.heartbeats.record_heartbeat(node, testbed.now);
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_long_gone_do_not_pull_the_brake() {
+    fn nodes_that_have_long_been_down_do_not_pause_rescheduling() {
         let mut testbed = Testbed::new();
         let nodes: Vec<NodeId> = (0..9).map(|n| testbed.node(&format!("n{n}"), 64)).collect();
         for gone in &nodes[..6] {

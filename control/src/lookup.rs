@@ -56,13 +56,13 @@ pub fn find_node(state: &State, text: &str) -> Result<Arc<Node>, Rejection> {
 
 /// The task that `text` names. `web.1` is the newest live task of that slot, or else the newest task.
 pub fn find_task(state: &State, text: &str) -> Result<Arc<Task>, Rejection> {
-    find_task_that(state, text, |_| true)
+    find_task_preferring(state, text, |_| true)
 }
 
 /// The task that `text` names, preferring a running one: `exec` and similar commands need a container, and a
 /// newer task of the same slot may still be waiting to replace it.
 pub fn find_running_task(state: &State, text: &str) -> Result<Arc<Task>, Rejection> {
-    find_task_that(state, text, |task| task.observed == Observed::Running)
+    find_task_preferring(state, text, |task| task.observed == Observed::Running)
 }
 
 /// Like [`find_running_task`], but also prefers an exited task, which has files, to a task that has not started.
@@ -70,14 +70,14 @@ pub fn find_started_task(state: &State, text: &str) -> Result<Arc<Task>, Rejecti
     let running = find_running_task(state, text)?;
     match running.observed {
         Observed::Starting | Observed::Running => Ok(running),
-        _ => find_task_that(state, text, |task| {
+        _ => find_task_preferring(state, text, |task| {
             task.status.running_at.is_some() || task.status.exit_code.is_some()
         }),
     }
 }
 
 /// Finds a task by name. Prefers a task for which `fits` is true, then a live task, then the newest.
-fn find_task_that(state: &State, text: &str, fits: fn(&Task) -> bool) -> Result<Arc<Task>, Rejection> {
+fn find_task_preferring(state: &State, text: &str, fits: fn(&Task) -> bool) -> Result<Arc<Task>, Rejection> {
     let named = state.tasks().filter(|task| task.name() == text);
     let named = named.max_by_key(|task| (fits(task), task.is_live(), task.meta.number));
     match named {

@@ -60,7 +60,7 @@ pub fn membership_changes(state: &State, voters: &BTreeMap<RaftId, RaftMember>) 
 
 /// The first change that the leader proposes in a new cluster `epoch`. It records that the leader is the only manager
 /// and that the other Raft members are gone. `None` if it has already been applied.
-pub fn start_anew(state: &State, epoch: u64, node: NodeId, addr: &str) -> Option<Change> {
+pub fn begin_epoch(state: &State, epoch: u64, node: NodeId, addr: &str) -> Option<Change> {
     let cluster = state.cluster()?;
     (cluster.epoch < epoch).then(|| Change::StartAnew { epoch, node, addr: addr.into() })
 }

@@ -251,7 +251,7 @@ impl State {
 
     /// Whether a task may be running, as far as is known.
     pub(crate) fn may_be_running(&self, task: &Task) -> bool {
-        let was_started = task.is_live() && task.has_begun() && task.node.is_some();
+        let was_started = task.is_live() && task.was_ordered_to_run() && task.node.is_some();
         was_started && (!self.is_lost(task) || self.keeps_slot(task))
     }
 
@@ -266,7 +266,7 @@ pub(crate) type OccupiedSlots = BTreeSet<Slot>;
 
 impl Task {
     /// Whether the task was told to run. A task that is only being prepared may coexist with another.
-    pub(crate) fn has_begun(&self) -> bool {
+    pub(crate) fn was_ordered_to_run(&self) -> bool {
         self.desired != Desired::Ready
     }
 }

@@ -101,7 +101,7 @@ mod tests {
         testbed.upgrade();
         for (name, isolated) in [("open", false), ("shut", true)] {
             testbed
-                .ask(&Request::CreateNetwork(NetworkSpec { isolated, ..NetworkSpec::new(name) }))
+                .submit(&Request::CreateNetwork(NetworkSpec { isolated, ..NetworkSpec::new(name) }))
                 .expect("free");
         }
         let mut service = |name: &str, networks: &[&str], allow: &[&str]| {
@@ -109,7 +109,7 @@ mod tests {
             spec.endpoint.allow = allow.iter().map(|text| text.parse().expect("an entry")).collect();
             spec.endpoint.ports.push(port(None, 80, PortMode::Ingress));
             let networks = networks.iter().map(ToString::to_string).collect();
-            testbed.ask(&Request::CreateService { spec, networks }).expect("it may");
+            testbed.submit(&Request::CreateService { spec, networks }).expect("it may");
         };
         service("web", &["open", "shut"], &[]);
         service("mute", &["shut"], &[]);
@@ -121,10 +121,10 @@ mod tests {
             testbed.state.networks().map(|network| (network.id, network.name.clone())).collect();
         let report = |from: &str, to: &str, port, protocol| {
             let find = |name: &str| testbed.state.service_by_name(name).expect("it is there").clone();
-            let ways = compute_reachability(&find(from), &find(to), port, protocol, |id| {
+            let paths = compute_reachability(&find(from), &find(to), port, protocol, |id| {
                 testbed.state.network(id).map(|n| &**n)
             });
-            let words: Vec<String> = ways
+            let descriptions: Vec<String> = paths
                 .networks
                 .iter()
                 .map(|(id, verdict)| {
@@ -137,7 +137,7 @@ mod tests {
                     format!("{}: {verdict}", networks[id])
                 })
                 .collect();
-            (ways.is_allowed(), words.join(", "), ways.published_ports.len())
+            (paths.is_allowed(), descriptions.join(", "), paths.published_ports.len())
         };
         use Protocol::{Tcp, Udp};
         let table = [
@@ -154,8 +154,8 @@ mod tests {
             ("db", "db", 5432, Tcp, false, "open: not listed, shut: isolated", 0),
             ("far", "db", 5432, Tcp, false, "", 0),
         ];
-        for (from, to, port, protocol, yes, words, published) in table {
-            let expected = (yes, words.to_owned(), published);
+        for (from, to, port, protocol, yes, descriptions, published) in table {
+            let expected = (yes, descriptions.to_owned(), published);
             assert_eq!(report(from, to, port, protocol), expected, "{from} to {to}:{port}/{protocol}");
         }
     }

@@ -16,7 +16,7 @@ const WINDOW_HISTORY_MAX: u32 = 100;
 pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) {
     let mut endings = Vec::new();
     for task in builder.state().unscheduled_tasks().filter(|task| !task.is_wanted()) {
-        endings.push((task.id, Observed::Shutdown, "no longer wanted before it had a node"));
+        endings.push((task.id, Observed::Shutdown, "canceled before it was scheduled"));
     }
     let gone = |node: &&Arc<Node>| matches!(node.status, NodeStatus::Left | NodeStatus::Down);
     let nodes: Vec<Arc<Node>> = builder.state().nodes().filter(gone).cloned().collect();

@@ -59,7 +59,7 @@ pub(crate) fn admit(
     // Moving one service's tasks can make it worthwhile to move another service's tasks.
     let begin = |service: &Arc<Service>| {
         // Moves that have already begun continue.
-        let moving = service.rebalance.as_ref().map(|under_way| under_way.moving.clone()).unwrap_or_default();
+        let moving = service.rebalance.as_ref().map(|active| active.moving.clone()).unwrap_or_default();
         let left = max_moves(state, service);
         let rebalance = Rebalance { since: now, author: String::new(), left, gentle: false, moving };
         (service.id, Change::SetRebalance { service: service.id, since: None, rebalance: Some(rebalance) })
@@ -129,7 +129,7 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     if builder.state().feature_level() < level::REBALANCE {
         return Vec::new();
     }
-    on_return(builder);
+    rebalance_on_node_return(builder);
     let services: Vec<Arc<Service>> =
         builder.state().services().filter(|service| service.rebalance.is_some()).cloned().collect();
     let (mut moves, mut waits) = (false, false);
@@ -138,7 +138,7 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
         let Some(rebalance) = service.rebalance.clone() else { continue };
         if service.update_status.as_ref().is_some_and(|status| status.state.is_paused()) {
             changes.push((service.id, rebalance.since, None));
-        } else if is_quiet(builder, &service, &rebalance) {
+        } else if is_ready_for_moves(builder, &service, &rebalance) {
             quiet.push((service, rebalance));
         } else if !rebalance.moving.is_empty() {
             match is_replacement_failing(builder.state(), &service, &rebalance) {
@@ -228,7 +228,7 @@ fn is_updating(service: &Service) -> bool {
 }
 
 /// Whether the last moves are complete, the update delay has passed, and nothing else is changing in the service.
-fn is_quiet(builder: &mut PlanBuilder, service: &Service, rebalance: &Rebalance) -> bool {
+fn is_ready_for_moves(builder: &mut PlanBuilder, service: &Service, rebalance: &Rebalance) -> bool {
     let state = builder.state();
     let moves = |id: &TaskId| state.task(*id).is_some_and(|task| task.is_live());
     let live = state.tasks_of(service.id).filter(|task| task.is_live() && !state.is_lost(task));
@@ -256,7 +256,7 @@ fn is_quiet(builder: &mut PlanBuilder, service: &Service, rebalance: &Rebalance)
 }
 
 /// If enabled in the cluster settings, starts rebalancing the services that would benefit from a returned node.
-fn on_return(builder: &mut PlanBuilder) {
+fn rebalance_on_node_return(builder: &mut PlanBuilder) {
     let Some(cluster) = builder.state().cluster().cloned() else { return };
     let Some(since) = cluster.settings.rebalance_since else { return };
     let back = builder.state().nodes().filter(|node| {

@@ -83,7 +83,7 @@ mod tests {
     fn testbed() -> Testbed {
         let mut testbed = testing::testbed();
         for name in ["front", "back"] {
-            testbed.ask(&Request::CreateNetwork(NetworkSpec::new(name))).expect("a network");
+            testbed.submit(&Request::CreateNetwork(NetworkSpec::new(name))).expect("a network");
         }
         testbed
     }
@@ -97,7 +97,7 @@ mod tests {
     ) -> ServiceId {
         spec.labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let networks = networks.iter().map(ToString::to_string).collect();
-        let response = testbed.ask(&Request::CreateService { spec, networks });
+        let response = testbed.submit(&Request::CreateService { spec, networks });
         let Ok(RequestResult::Service(service)) = response else { panic!("{response:?}") };
         testbed.settle();
         service
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn each_running_task_of_a_labelled_service_is_one_target() {
+    fn each_running_task_of_a_labeled_service_is_one_target() {
         let mut testbed = testbed();
         let label = [(PORT_LABEL, "9090")];
         let one = run(&mut testbed, spec("one", 2), &["front"], &label);

@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_with_a_typing_error_is_recognised() {
+    fn a_typo_is_recognized() {
         let known = ["image", "ports", "networks"];
         assert_eq!(typo_hint("imgae", known), "; did you mean `image`?");
         assert_eq!(typo_hint("port", known), "; did you mean `ports`?");

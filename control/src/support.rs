@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn the_refusal_of_an_old_manager_names_both_levels() {
+    fn the_rejection_of_an_old_manager_names_both_levels() {
         let mut testbed = Testbed::new();
         let old = Description { engine_version: "0.0.9".into(), ..Description::default() };
         check(&testbed.state, "n9", &old).expect("the cluster is of the oldest level");

@@ -41,7 +41,12 @@ impl<'a> Placeholders<'a> {
     }
 
     /// The values for a task of a service that does not exist yet.
-    pub(crate) fn to_be(service_name: &'a str, slot: Slot, node_id: &'a str, hostname: &'a str) -> Self {
+    pub(crate) fn for_planned_service(
+        service_name: &'a str,
+        slot: Slot,
+        node_id: &'a str,
+        hostname: &'a str,
+    ) -> Self {
         Self { service: ServiceId(0), service_name, slot, task: TaskId(0), node_id, hostname }
     }
 

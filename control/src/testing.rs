@@ -33,7 +33,7 @@ impl Testbed {
             index: 0,
         };
         let (changes, _) = admission::init(&testbed.state, &init(), now).expect("an empty state");
-        testbed.commit(changes).expect("nothing else is going on");
+        testbed.commit(changes).expect("no concurrent changes");
         testbed
     }
 
@@ -42,7 +42,7 @@ impl Testbed {
         self.state.apply(self.index, &Proposal { changes, proposed_at: self.now })
     }
 
-    pub(crate) fn ask(&mut self, request: &Request) -> Result<RequestResult, Rejection> {
+    pub(crate) fn submit(&mut self, request: &Request) -> Result<RequestResult, Rejection> {
         let (changes, response) = admission::admit(&self.state, request, self.now)?;
         self.commit(changes).expect("what was just admitted can be applied");
         Ok(response)
@@ -50,7 +50,7 @@ impl Testbed {
 
     /// The result of a request, as a string.
     pub(crate) fn message(&mut self, request: &Request) -> String {
-        match self.ask(request) {
+        match self.submit(request) {
             Ok(_) => "done".into(),
             Err(rejected) => {
                 let kind = format!("{rejected:?}");
@@ -69,9 +69,11 @@ impl Testbed {
         let (hostname, availability) = (hostname.to_owned(), Availability::Active);
         let session = (hostname.clone(), addr.clone(), description.clone());
         let join = JoinRequest { secret, hostname, addr, availability, description };
-        let Ok(RequestResult::Node(node)) = self.ask(&Request::Join(join)) else { panic!("a valid token") };
+        let Ok(RequestResult::Node(node)) = self.submit(&Request::Join(join)) else {
+            panic!("a valid token")
+        };
         let (hostname, addr, description) = session;
-        self.ask(&Request::OpenSession(SessionRequest { node, hostname, addr, description }))
+        self.submit(&Request::OpenSession(SessionRequest { node, hostname, addr, description }))
             .expect("a member");
         self.heartbeats.record_heartbeat(node, self.now);
         node
@@ -95,7 +97,7 @@ impl Testbed {
     }
 
     pub(crate) fn service(&mut self, spec: ServiceSpec) -> ServiceId {
-        match self.ask(&Request::CreateService { spec, networks: vec![] }) {
+        match self.submit(&Request::CreateService { spec, networks: vec![] }) {
             Ok(RequestResult::Service(service)) => service,
             other => panic!("{other:?}"),
         }
@@ -103,7 +105,7 @@ impl Testbed {
 
     /// Adds a payload for a secret or config.
     pub(crate) fn payload(&mut self, bytes: &[u8]) -> PayloadId {
-        match self.ask(&Request::AddPayload(RedactedBytes(bytes.into()))) {
+        match self.submit(&Request::AddPayload(RedactedBytes(bytes.into()))) {
             Ok(RequestResult::Payload(id)) => id,
             other => panic!("{other:?}"),
         }
@@ -113,12 +115,12 @@ impl Testbed {
     pub(crate) fn update(&mut self, spec: ServiceSpec) {
         let service = spec.name.clone();
         let update = Request::UpdateService { service, version: None, spec, networks: vec![] };
-        self.ask(&update).expect("nothing is wrong with it");
+        self.submit(&update).expect("nothing is wrong with it");
     }
 
     pub(crate) fn scale(&mut self, service: &str, replicas: u32) {
         let scale = Request::ScaleService { service: service.into(), replicas };
-        self.ask(&scale).expect("a good number");
+        self.submit(&scale).expect("a good number");
     }
 
     pub(crate) fn tick(&mut self) -> Plan {
@@ -126,10 +128,11 @@ impl Testbed {
         assert_eq!(
             plan,
             tick(&self.state, &self.heartbeats, self.now),
-            "a leader's memory makes no difference"
+            "the leader's caches must not affect the plan"
         );
-        let thorough = ControlLoop::thorough().reconcile(&self.state, &self.heartbeats, self.now);
-        assert_eq!(plan, thorough, "what it does not look at makes no difference");
+        let without_skipping =
+            ControlLoop::without_skipping().reconcile(&self.state, &self.heartbeats, self.now);
+        assert_eq!(plan, without_skipping, "skipping unchanged objects must not affect the plan");
         if !plan.changes.is_empty() {
             self.commit(plan.changes.clone()).expect("a plan can be applied");
         }
@@ -139,7 +142,7 @@ impl Testbed {
     /// Runs one reconcile pass, after which all placed tasks are running.
     pub(crate) fn settle(&mut self) {
         self.tick();
-        self.all_run();
+        self.report_all_running();
     }
 
     pub(crate) fn pass(&mut self, time: Duration) {
@@ -177,7 +180,7 @@ impl Testbed {
         }
     }
 
-    pub(crate) fn all_run(&mut self) {
+    pub(crate) fn report_all_running(&mut self) {
         let placed: Vec<_> = self
             .state
             .tasks()

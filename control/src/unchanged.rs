@@ -90,7 +90,7 @@ impl UnchangedServices {
         let is_same = is_same_arc(before.service(service), after.service(service))
             && tasks.ptr_eq(&before.task_map(service));
         let service_now = after.service(service).cloned();
-        if is_same && service_now.as_ref().is_none_or(|service| depends_on_its_own(service)) {
+        if is_same && service_now.as_ref().is_none_or(|service| is_self_contained(service)) {
             self.services.insert(service, CheckedService { service: service_now, tasks, wake_at });
         } else {
             self.services.remove(&service);
@@ -100,7 +100,7 @@ impl UnchangedServices {
 
 /// Whether reconciling a service depends only on its own tasks and their nodes. This is not so for an updating service,
 /// which may be waiting for resources from other services' tasks, or for a service waiting for its dependencies.
-fn depends_on_its_own(service: &Service) -> bool {
+fn is_self_contained(service: &Service) -> bool {
     let is_updated = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
     match service.spec.mode {
         Mode::Replicated { .. } | Mode::ReplicatedJob { .. } => !is_updated && !service.held,
@@ -129,13 +129,13 @@ mod tests {
         let web = testbed.service(spec("web", 0));
         while !testbed.tick().changes.is_empty() {}
         let service = Arc::downgrade(testbed.state.service(web).expect("it is there"));
-        testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it is there");
+        testbed.submit(&Request::RemoveService { service: "web".into() }).expect("it is there");
         while !testbed.tick().changes.is_empty() {}
         assert!(service.upgrade().is_none());
     }
 
     #[test]
-    fn a_task_is_given_more_when_another_service_has_made_room_on_its_node() {
+    fn a_task_is_resized_when_another_service_frees_capacity_on_its_node() {
         let mut testbed = Testbed::new();
         testbed.node("n1", 1_000);
         testbed.upgrade();
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(reserved(&testbed), 400, "there is no room");
 
         let task = testbed.tasks(leaves)[0].id;
-        testbed.ask(&Request::RemoveService { service: "leaves".into() }).expect("it is there");
+        testbed.submit(&Request::RemoveService { service: "leaves".into() }).expect("it is there");
         while !testbed.tick().changes.is_empty() {}
         testbed.report(task, Observed::Shutdown);
         testbed.tick();

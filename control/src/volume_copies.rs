@@ -121,7 +121,7 @@ pub fn next_step(assigned: Option<&AssignedVolume>, copies: &[VolumeCopy]) -> Op
     };
     let cleanup =
         || copies.iter().find(is_finished).map(|copy| CopyStep::Delete(copy.location, copy.generation));
-    assigned.and_then(|volume| step_of_active(volume, copies)).or_else(cleanup)
+    assigned.and_then(|volume| next_step_for_active(volume, copies)).or_else(cleanup)
 }
 
 /// Whether a container can mount the volume `name`. Containers that do not need the current copy are read-only users.
@@ -140,7 +140,7 @@ pub fn mount_access(
     };
     let denied = |why: &str| MountAccess::Denied(format!("volume {name} {why}; {}", recovery()));
     let is_busy = |volume: &AssignedVolume| {
-        step_of_active(volume, copies).is_some()
+        next_step_for_active(volume, copies).is_some()
             || copies.iter().any(|copy| awaits_removal(volume, copy))
             || volume.role == VolumeRole::Home
                 && volume.active_move.as_ref().is_some_and(|it| it.is_finalizing)
@@ -185,7 +185,7 @@ fn awaits_removal(volume: &AssignedVolume, copy: &VolumeCopy) -> bool {
         && copy.generation == volume.generation
 }
 
-fn step_of_active(volume: &AssignedVolume, copies: &[VolumeCopy]) -> Option<CopyStep> {
+fn next_step_for_active(volume: &AssignedVolume, copies: &[VolumeCopy]) -> Option<CopyStep> {
     let is_source = |copy: &&VolumeCopy| {
         volume.origin == VolumeOrigin::Copy
             && copy.generation == volume.source_generation

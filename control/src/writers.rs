@@ -15,13 +15,13 @@ struct WritableVolume<'a> {
 
 impl WritableVolume<'_> {
     /// Whether each task has its own volume.
-    fn is_of_one_task(&self) -> bool {
+    fn is_per_task_volume(&self) -> bool {
         [".Task.ID", ".Task.Name"].iter().any(|word| self.name.contains(word))
     }
 
     /// Whether each slot has its own volume.
-    fn is_of_one_slot(&self) -> bool {
-        self.is_of_one_task() || self.name.contains(".Task.Slot")
+    fn is_per_slot_volume(&self) -> bool {
+        self.is_per_task_volume() || self.name.contains(".Task.Slot")
     }
 
     /// Whether `other`, used by another service's task on the same node, is the same volume.
@@ -38,7 +38,7 @@ impl WritableVolume<'_> {
     /// Whether `other`, used by another task of the same slot, could be the same volume. Decided before either task is
     /// scheduled to a node.
     fn may_be_same_volume(&self, other: &Self) -> bool {
-        if self.is_of_one_task() || other.is_of_one_task() {
+        if self.is_per_task_volume() || other.is_per_task_volume() {
             return false;
         }
         self.name == other.name
@@ -73,7 +73,7 @@ pub fn shared_write_warnings(state: &State, service: ServiceId) -> Vec<String> {
             crate::uploads::spec_uploads(&service.spec.task).any(|(uploaded, _)| uploaded == name);
         if several
             && service.spec.task.placement.max_per_node != 1
-            && !volume.is_of_one_slot()
+            && !volume.is_per_slot_volume()
             && !is_uploaded
         {
             warnings.push(format!(
@@ -88,7 +88,7 @@ pub fn shared_write_warnings(state: &State, service: ServiceId) -> Vec<String> {
         let is_stranger = |other: &Service| owner(service).is_none() || owner(other) != owner(service);
         let others = state
             .services()
-            .filter(|other| other.id != service.id && is_stranger(other) && is_at_work(state, other));
+            .filter(|other| other.id != service.id && is_stranger(other) && has_active_tasks(state, other));
         for other in others.filter(|other| volumes(&other.spec.task).any(|its| volume.is_same_volume(&its))) {
             let by_hand = other.spec.task.containers.iter().any(|container| container.options.standalone);
             let what = if by_hand { "container" } else { "service" };
@@ -104,7 +104,7 @@ pub fn shared_write_warnings(state: &State, service: ServiceId) -> Vec<String> {
     warnings
 }
 
-fn is_at_work(state: &State, service: &Service) -> bool {
+fn has_active_tasks(state: &State, service: &Service) -> bool {
     state.tasks_of(service.id).any(|task| task.is_live() && task.is_wanted())
 }
 

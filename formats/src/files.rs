@@ -24,7 +24,7 @@ pub struct Files {
 
 /// What exists at a path on the deploying machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum LocalPath {
     /// Nothing is there.
     Absent,

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_code_decides_and_the_message_counts_only_for_earlier_versions() {
+    fn the_reason_code_takes_precedence_and_the_message_is_a_legacy_fallback() {
         let metadata = Reason::NotManager.status("").metadata().clone();
         let reworded = Status::with_metadata(tonic::Code::FailedPrecondition, "not a manager", metadata);
         assert_eq!(Reason::from_status(&reworded), Some(Reason::NotManager));

@@ -44,18 +44,18 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn nodes_come_back(node in Node::sample()) {
+    fn nodes_round_trip(node in Node::sample()) {
         check::<Node, pb::Node>(&node)?;
     }
 
     #[test]
-    fn services_come_back(service in Service::sample()) {
+    fn services_round_trip(service in Service::sample()) {
         check::<Service, pb::Service>(&service)?;
         check::<ServiceSpec, pb::ServiceSpec>(&service.spec)?;
     }
 
     #[test]
-    fn tasks_come_back(task in Task::sample()) {
+    fn tasks_round_trip(task in Task::sample()) {
         check::<Task, pb::Task>(&task)?;
     }
 
@@ -96,17 +96,17 @@ proptest! {
     }
 
     #[test]
-    fn networks_come_back(network in Network::sample()) {
+    fn networks_round_trip(network in Network::sample()) {
         check::<Network, pb::Network>(&network)?;
     }
 
     #[test]
-    fn sets_come_back(set in DeclaredSet::sample()) {
+    fn sets_round_trip(set in DeclaredSet::sample()) {
         check::<DeclaredSet, pb::DeclaredSet>(&set)?;
     }
 
     #[test]
-    fn assignments_and_differences_come_back(
+    fn assignments_and_deltas_round_trip(
         assignment in Assignment::sample(),
         difference in AssignmentDelta::sample(),
     ) {
@@ -115,32 +115,32 @@ proptest! {
     }
 
     #[test]
-    fn tables_come_back(table in EndpointTable::sample()) {
+    fn tables_round_trip(table in EndpointTable::sample()) {
         check::<EndpointTable, pb::Table>(&table)?;
     }
 
     #[test]
-    fn news_of_tables_come_back(chunk in PartDelta::sample()) {
+    fn table_deltas_round_trip(chunk in PartDelta::sample()) {
         let back = convert::decode_part(convert::encode_part(&chunk));
         prop_assert_eq!(back.expect("what the model holds is valid"), chunk);
     }
 
     #[test]
-    fn a_bit_flipped_in_news_does_no_harm(
+    fn a_bit_flipped_in_a_delta_does_no_harm(
         chunk in PartDelta::sample(),
-        place: prop::sample::Index,
+        position: prop::sample::Index,
         bit in 0u8..8,
     ) {
         let mut bytes = convert::encode_part(&chunk).to_vec();
-        let place = place.index(bytes.len());
-        bytes[place] ^= 1 << bit;
+        let position = position.index(bytes.len());
+        bytes[position] ^= 1 << bit;
         if let Ok(chunk) = convert::decode_part(bytes.into()) {
             let _ = EndpointDirectory::default().apply_delta(chunk);
         }
     }
 
     #[test]
-    fn reports_come_back(report in Report::sample()) {
+    fn reports_round_trip(report in Report::sample()) {
         let bytes = pb::TaskReport::from(&report).encode_to_vec();
         let wire = pb::TaskReport::decode(bytes.as_slice()).expect("what was encoded decodes");
         let back: Report = rswarm_proto::convert::decode_report(report.node, wire).expect("it is valid");
@@ -148,7 +148,7 @@ proptest! {
     }
 
     #[test]
-    fn proposals_come_back(proposal in Proposal::sample()) {
+    fn proposals_round_trip(proposal in Proposal::sample()) {
         let bytes = encode_proposal(&proposal);
         prop_assert_eq!(&encode_proposal(&proposal), &bytes, "equal proposals give equal bytes");
         prop_assert_eq!(decode_proposal(&bytes).expect("what was encoded decodes"), proposal);
@@ -157,23 +157,23 @@ proptest! {
     #[test]
     fn a_bit_flipped_in_a_proposal_does_no_harm(
         proposal in Proposal::sample(),
-        place: prop::sample::Index,
+        position: prop::sample::Index,
         bit in 0u8..8,
     ) {
         let mut bytes = encode_proposal(&proposal).to_vec();
-        let place = place.index(bytes.len());
-        bytes[place] ^= 1 << bit;
+        let position = position.index(bytes.len());
+        bytes[position] ^= 1 << bit;
         let _ = decode_proposal(&bytes);
     }
 
     #[test]
-    fn noise_is_no_proposal_and_no_snapshot(bytes: Vec<u8>) {
+    fn random_bytes_are_not_a_proposal_or_a_snapshot(bytes: Vec<u8>) {
         let _ = decode_proposal(&bytes);
         prop_assert!(read_snapshot(&mut bytes.as_slice()).is_err());
     }
 
     #[test]
-    fn snapshots_come_back(snapshot in Snapshot::sample()) {
+    fn snapshots_round_trip(snapshot in Snapshot::sample()) {
         let state = State::restore(snapshot);
         let mut bytes = written(&state);
         bytes.extend(b"beyond");
@@ -183,7 +183,7 @@ proptest! {
     }
 
     #[test]
-    fn a_snapshot_cut_short_is_noticed(snapshot in Snapshot::sample(), cut: prop::sample::Index) {
+    fn a_truncated_snapshot_is_detected(snapshot in Snapshot::sample(), cut: prop::sample::Index) {
         let bytes = written(&State::restore(snapshot));
         prop_assert!(read_snapshot(&mut &bytes[..cut.index(bytes.len())]).is_err());
     }
@@ -191,12 +191,12 @@ proptest! {
     #[test]
     fn a_bit_flipped_in_a_snapshot_does_no_harm(
         snapshot in Snapshot::sample(),
-        place: prop::sample::Index,
+        position: prop::sample::Index,
         bit in 0u8..8,
     ) {
         let mut bytes = written(&State::restore(snapshot));
-        let place = place.index(bytes.len());
-        bytes[place] ^= 1 << bit;
+        let position = position.index(bytes.len());
+        bytes[position] ^= 1 << bit;
         let _ = read_snapshot(&mut bytes.as_slice());
     }
 }
@@ -245,7 +245,7 @@ fn tasks_of_a_service_share_their_spec_on_disk_and_in_memory() {
 }
 
 #[test]
-fn a_record_that_claims_too_much_is_refused_before_it_is_read() {
+fn an_oversized_record_is_rejected_before_it_is_read() {
     let mut bytes = b"RSWSNAP1".to_vec();
     bytes.extend(u32::MAX.to_le_bytes());
     let error = read_snapshot(&mut bytes.as_slice()).expect_err("it claims 4 GiB");
@@ -253,7 +253,7 @@ fn a_record_that_claims_too_much_is_refused_before_it_is_read() {
 }
 
 #[test]
-fn an_unknown_format_is_refused_with_the_cure() {
+fn an_unknown_format_is_rejected_with_the_fix() {
     let bytes = pb::store::Proposal { format: 9, ..Default::default() }.encode_to_vec();
     let error = decode_proposal(&bytes).expect_err("format 9 does not exist").to_string();
     assert_eq!(error, "the log entry has format 9, and this version reads only 1; install a newer rswarm");

@@ -153,7 +153,7 @@ impl<'a> Options<'a> {
             is_valid.then_some(to).ok_or(format!("`{url}` is not a URL, such as https://example.com"))
         };
         match (self.parse_one("redirect", target)?, self.parse_one("redirect-temporary", target)?) {
-            (Some(_), Some(_)) => Err("redirect and redirect-temporary exclude each other".into()),
+            (Some(_), Some(_)) => Err("redirect and redirect-temporary are mutually exclusive".into()),
             (Some(to), None) => Ok(Some(Middleware::Redirect { to, is_permanent: true })),
             (None, to) => Ok(to.map(|to| Middleware::Redirect { to, is_permanent: false })),
         }
@@ -231,7 +231,7 @@ mod tests {
     fn no_option_is_accepted_without_an_effect() {
         for (options, error) in [
             ("alow=::1", "unknown option `alow`"),
-            ("allow=", "allow: `` is no block"),
+            ("allow=", "allow: `` is not a CIDR block"),
             ("burst=5", "needs rate-limit"),
             ("rate-limit=0/s", "not a rate"),
             ("rate-limit=5/x", "not a rate"),

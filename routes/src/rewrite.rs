@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tasks_see_another_path() {
+    fn paths_are_rewritten_for_the_upstream() {
         let strip = PathRewrite::StripPrefix(vec!["/api".into(), "/old/".into()]);
         let version = PathRewrite::StripPrefixRegex(vec!["/v[0-9]+".into()]);
         let regex = PathRewrite::ReplaceRegex("^/a/(.*)".into(), "/b/$1?".into());

@@ -301,7 +301,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_index_finds_the_same_route_as_a_look_at_all(
+        fn the_index_finds_the_same_route_as_a_linear_scan(
             routes in proptest::collection::vec(
                 (select(vec!["*", "a.test", "b.a.test", "*.a.test", "*.test"]),
                  select(vec!["", "/x", "/x/y", "/xy"])),

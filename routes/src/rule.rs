@@ -154,10 +154,10 @@ pub(crate) fn name(text: &str) -> Result<String, &'static str> {
         (1..=63).contains(&label.len()) && label.bytes().all(is_valid_char) && !label.starts_with('-')
     };
     if text.contains('*') {
-        return Err("`*` stands alone, or for the first label, as in *.example.com");
+        return Err("`*` must be the whole host or its first label, as in *.example.com");
     }
     if !text.is_ascii() {
-        return Err("write the host as DNS has it, as in xn--bcher-kva.example");
+        return Err("write the host in Punycode, as in xn--bcher-kva.example");
     }
     let name = text.strip_suffix('.').unwrap_or(text);
     match name.len() <= 253 && name.split('.').all(is_label) {
@@ -196,8 +196,8 @@ mod tests {
             ("", "not a valid name"),
             ("/api", "not a valid name"),
             ("a..test", "not a valid name"),
-            ("a.*.test", "`*` stands alone"),
-            ("bücher.test", "as DNS has it"),
+            ("a.*.test", "`*` must be the whole host"),
+            ("bücher.test", "in Punycode"),
             ("a.test/x*", "cannot contain `?`"),
             ("a.test//x", "write its path as /x"),
             ("a.test/%zz", "the path is not valid"),

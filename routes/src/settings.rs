@@ -54,7 +54,7 @@ pub struct ParseAddressBlockError(String);
 
 impl fmt::Display for ParseAddressBlockError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` is no block of addresses, such as 10.0.0.0/8 or 192.0.2.1", self.0)
+        write!(f, "`{}` is not a CIDR block or an IP address, such as 10.0.0.0/8 or 192.0.2.1", self.0)
     }
 }
 
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_read_and_contain_their_addresses() {
+    fn cidr_blocks_are_parsed_and_contain_their_addresses() {
         for (text, rendered, inside, outside) in [
             ("10.1.2.3/8", "10.0.0.0/8", "10.255.0.1", "11.0.0.0"),
             ("192.0.2.1", "192.0.2.1", "::ffff:192.0.2.1", "192.0.2.2"),
@@ -145,7 +145,7 @@ mod tests {
         }
         for text in ["", "/8", "10.0.0.0/", "10.0.0.0/33", "::/129", "10.0.0/8", "10.0.0.0/8/8", "a.test"] {
             let error = text.parse::<AddressBlock>().expect_err(text);
-            assert!(error.to_string().contains("is no block of addresses"), "{error}");
+            assert!(error.to_string().contains("is not a CIDR block"), "{error}");
         }
     }
 }

@@ -7,7 +7,7 @@ use rswarm_proto::secret::{encode_base36, random_bytes};
 use std::sync::{Mutex, PoisonError};
 
 /// The number of base-36 digits in a 16-byte secret.
-const DIGITS: usize = 25;
+const SECRET_DIGITS: usize = 25;
 
 /// The secrets of one web UI session.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(super) struct Access {
 impl Access {
     /// Creates the secrets for the web UI on this port, and returns the one-time token for its URL.
     pub(super) fn new(port: u16) -> (Self, String) {
-        let secret = || encode_base36(&random_bytes::<16>(), DIGITS);
+        let secret = || encode_base36(&random_bytes::<16>(), SECRET_DIGITS);
         let token = secret();
         let access = Self {
             cookie: format!("rswarm-ui-{port}"),
@@ -34,10 +34,10 @@ impl Access {
     }
 
     /// Exchanges the one-time token for the cookie.
-    pub(super) fn enter(&self, token: &str) -> Result<String, HttpError> {
+    pub(super) fn sign_in(&self, token: &str) -> Result<String, HttpError> {
         let mut expected = self.token.lock().unwrap_or_else(PoisonError::into_inner);
-        if !expected.as_ref().is_some_and(|expected| is_same(expected, token)) {
-            return Err(unknown());
+        if !expected.as_ref().is_some_and(|expected| constant_time_eq(expected, token)) {
+            return Err(not_signed_in_error());
         }
         *expected = None;
         Ok(format!("{}={}; Path=/; HttpOnly; SameSite=Strict", self.cookie, self.session_secret))
@@ -48,15 +48,15 @@ impl Access {
         let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
         let mut pairs =
             cookies.flat_map(|cookies| cookies.split(';')).filter_map(|one| one.trim().split_once('='));
-        if pairs.any(|(name, value)| name == self.cookie && is_same(value, &self.session_secret)) {
+        if pairs.any(|(name, value)| name == self.cookie && constant_time_eq(value, &self.session_secret)) {
             return Ok(());
         }
-        Err(unknown())
+        Err(not_signed_in_error())
     }
 }
 
 /// Protects against DNS rebinding and cross-site request forgery by checking the `Host` and `Origin` headers.
-pub(super) fn check_site(method: &Method, headers: &HeaderMap) -> Result<(), HttpError> {
+pub(super) fn check_host_and_origin(method: &Method, headers: &HeaderMap) -> Result<(), HttpError> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let host = text(HOST);
     let name = match host.rsplit_once(':') {
@@ -73,14 +73,14 @@ pub(super) fn check_site(method: &Method, headers: &HeaderMap) -> Result<(), Htt
     Ok(())
 }
 
-fn unknown() -> HttpError {
+fn not_signed_in_error() -> HttpError {
     let message = "This browser is not signed in, or the one-time URL was already used. \
     Run `rswarm ui` again and open the URL that it prints.";
     HttpError::new(StatusCode::UNAUTHORIZED, message)
 }
 
 /// Compares secrets in constant time.
-fn is_same(one: &str, other: &str) -> bool {
+fn constant_time_eq(one: &str, other: &str) -> bool {
     let differences = one.bytes().zip(other.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
     one.len() == other.len() && differences == 0
 }
@@ -98,11 +98,11 @@ mod tests {
     }
 
     #[test]
-    fn a_word_works_once_and_gives_a_cookie() {
+    fn a_token_works_once_and_yields_a_cookie() {
         let (access, token) = Access::new(8080);
-        assert!(access.enter("").is_err() && access.enter(&token[1..]).is_err());
-        let cookie = access.enter(&token).expect("it is the word");
-        let again = access.enter(&token).expect_err("it was used");
+        assert!(access.sign_in("").is_err() && access.sign_in(&token[1..]).is_err());
+        let cookie = access.sign_in(&token).expect("the token is valid");
+        let again = access.sign_in(&token).expect_err("it was used");
         assert_eq!(again.status, StatusCode::UNAUTHORIZED);
         assert!(again.message.contains("`rswarm ui`"), "{}", again.message);
 
@@ -116,12 +116,13 @@ mod tests {
     #[test]
     fn other_sites_can_neither_read_nor_change() {
         let check = |method: Method, host: &str, origin: &str| {
-            check_site(&method, &headers(&[(HOST, host), (ORIGIN, origin)])).map_err(|refusal| refusal.status)
+            check_host_and_origin(&method, &headers(&[(HOST, host), (ORIGIN, origin)]))
+                .map_err(|rejection| rejection.status)
         };
-        let ours = "http://127.0.0.1:8080";
+        let own_origin = "http://127.0.0.1:8080";
         assert_eq!(check(Method::GET, "127.0.0.1:8080", ""), Ok(()));
         assert_eq!(check(Method::GET, "[::1]:8080", ""), Ok(()));
-        assert_eq!(check(Method::POST, "127.0.0.1:8080", ours), Ok(()));
+        assert_eq!(check(Method::POST, "127.0.0.1:8080", own_origin), Ok(()));
         let rejected = Err(StatusCode::FORBIDDEN);
         assert_eq!(check(Method::GET, "rebound.example.com:8080", ""), rejected);
         assert_eq!(check(Method::GET, "", ""), rejected);

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_was_away_gets_what_it_missed() {
+    fn a_reconnecting_browser_gets_the_changes_it_missed() {
         let mut board = Board::new(7);
         assert!(board.replace(objects(&[("a", "1"), ("b", "1"), ("c", "1")])));
         let seen = board.version();
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_message_is_known_only_with_its_last_event() {
+    fn a_long_message_advances_the_cursor_only_with_its_last_event() {
         let mut board = Board::new(7);
         let many = (0..=2 * OBJECTS_PER_EVENT).map(|number| (format!("{number:04}"), "1".to_owned()));
         board.replace(many.collect());
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_an_earlier_run_begins_anew() {
+    fn a_browser_from_an_earlier_run_gets_a_full_snapshot() {
         let mut board = Board::new(7);
         board.replace(objects(&[("a", "1")]));
         let text = board.version().to_string();

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 /// The file name used in messages for the submitted text.
-const FILE: &str = "compose.yaml";
+const FILE_NAME: &str = "compose.yaml";
 
 /// A stack as the page sends it.
 #[derive(Debug, Deserialize)]
@@ -32,7 +32,7 @@ struct Draft {
 }
 
 #[derive(Debug, Deserialize)]
-struct Chosen {
+struct ApplyRequest {
     plan: String,
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn plan(State(mut client): State<Client>, body: Bytes) -> Resul
 
 /// Applies a plan, and responds with a line for each object of the stack.
 pub(super) async fn apply(State(mut client): State<Client>, body: Bytes) -> Result<Response, HttpError> {
-    let Chosen { plan } = serde_json::from_slice(&body).map_err(HttpError::invalid)?;
+    let ApplyRequest { plan } = serde_json::from_slice(&body).map_err(HttpError::invalid)?;
     let plan = BASE64.decode(plan).map_err(HttpError::invalid)?;
     let done = client.diagnostics.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await?.into_inner();
     let set = done.set.unwrap_or_default();
@@ -87,9 +87,10 @@ pub(super) async fn apply(State(mut client): State<Client>, body: Bytes) -> Resu
 
 /// The objects that the text declares. The web UI submits a single file, so any files it references are missing.
 fn declared(name: &str, text: String) -> Result<Declared, HttpError> {
-    let options = Options { files: vec![FILE.to_owned()], name: Some(name.to_owned()), ..Options::default() };
+    let options =
+        Options { files: vec![FILE_NAME.to_owned()], name: Some(name.to_owned()), ..Options::default() };
     let mut files = Files::default();
-    files.contents.insert(FILE.to_owned(), text.into_bytes());
+    files.contents.insert(FILE_NAME.to_owned(), text.into_bytes());
     files.variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_owned());
     loop {
         let needed = match compose::read(&files, &options) {
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_is_marked_with_its_line() {
+    fn an_error_is_reported_with_its_line() {
         let declared = read("services:\n  web:\n    image: nginx\n    imgae: nginx\n");
         let rejected: Vec<Diagnostic> =
             warnings(&declared).into_iter().filter(|warning| warning.is_refused).collect();

@@ -56,7 +56,7 @@ impl Live {
             }
             let began = Instant::now();
             snapshot.refresh(&mut client, &ages, &self.events, &mut cache).await;
-            self.show(&snapshot);
+            self.publish(&snapshot);
             self.events.wait_for_next_refresh(began.elapsed()).await;
         }
     }
@@ -66,7 +66,7 @@ impl Live {
         self.events.watch_cluster(client).await;
     }
 
-    fn show(&self, snapshot: &Snapshot) {
+    fn publish(&self, snapshot: &Snapshot) {
         let objects = objects(snapshot);
         if lock(&self.board).replace(objects) {
             self.changed.send_replace(());
@@ -96,16 +96,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_that_has_everything_gets_no_message() {
+    fn an_up_to_date_browser_gets_no_message() {
         let live = Live::new();
         let mut changes = live.changes();
         let (seen, _) = live.message(None).expect("a new page gets the whole");
-        live.show(&Snapshot::unavailable("the daemon is gone"));
+        live.publish(&Snapshot::unavailable("the daemon is gone"));
         assert!(changes.has_changed().expect("the board is there"));
         changes.mark_unchanged();
         let (seen, message) = live.message(Some(seen)).expect("there is news");
         assert!(message.contains(r#""trouble":"the daemon is gone""#), "{message}");
-        live.show(&Snapshot::unavailable("the daemon is gone"));
+        live.publish(&Snapshot::unavailable("the daemon is gone"));
         assert!(!changes.has_changed().expect("the board is there"));
         assert_eq!(live.message(Some(seen)), None);
     }

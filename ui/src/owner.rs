@@ -10,11 +10,11 @@ use std::net::SocketAddrV4;
 pub(super) fn is_trusted(peer: SocketAddrV4) -> bool {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
     let owner = tables.iter().find_map(|path| owner(&fs::read_to_string(path).ok()?, peer));
-    owner.is_some_and(|owner| owner == 0 || ours().contains(&Some(owner)))
+    owner.is_some_and(|owner| owner == 0 || trusted_uids().contains(&Some(owner)))
 }
 
 /// The UIDs of the user who started this command, including the original one if they have switched users.
-fn ours() -> [Option<u32>; 3] {
+fn trusted_uids() -> [Option<u32>; 3] {
     let number = |text: String| text.trim().parse::<u32>().ok();
     [
         Some(nix::unistd::Uid::effective().as_raw()),

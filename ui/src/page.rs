@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn each_file_finds_those_that_it_needs() {
+    fn every_imported_file_is_served() {
         for (path, _, content) in FILES {
             let named = content.split(['"', '\'']).filter(|text| {
                 let name = text.strip_prefix("./").or_else(|| text.strip_prefix('/'));

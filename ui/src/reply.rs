@@ -10,7 +10,7 @@ use http::header::{
 use std::convert::Infallible;
 
 /// The Content Security Policy: the web UI only runs its own files, and cannot be framed.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 pub(super) fn json(body: String) -> Response {
@@ -26,7 +26,7 @@ pub(super) fn stream(kind: &'static str, chunks: impl Stream<Item = String> + Se
 pub(super) async fn add_security_headers(mut response: Response) -> Response {
     for (name, value) in [
         (CACHE_CONTROL, "no-store"),
-        (CONTENT_SECURITY_POLICY, POLICY),
+        (CONTENT_SECURITY_POLICY, CSP),
         (REFERRER_POLICY, "no-referrer"),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ] {

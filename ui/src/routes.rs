@@ -1,6 +1,6 @@
 //! The web UI's routes. Static files are open to all local users; everything else needs the cookie.
 
-use super::access::{Access, check_site};
+use super::access::{Access, check_host_and_origin};
 use super::error::HttpError;
 use super::live::Live;
 use super::{changes, deploy, history, logs, owner, page, reply, updates};
@@ -24,7 +24,7 @@ const BODY_BYTES_MAX: usize = 8 << 20;
 /// All routes. Requests must carry the peer's [`SocketAddr`] as an extension.
 pub(super) fn router(access: Access, client: Client, live: Arc<Live>) -> Router {
     let access = Arc::new(access);
-    let public = page::router().route("/enter", post(enter).with_state(access.clone()));
+    let public = page::router().route("/enter", post(sign_in).with_state(access.clone()));
     let not_found = async || HttpError::new(StatusCode::NOT_FOUND, "not found");
     let authenticate = move |request: Request| {
         let checked = access.check_cookie(request.headers());
@@ -38,13 +38,13 @@ pub(super) fn router(access: Access, client: Client, live: Arc<Live>) -> Router 
         .route("/why", get(why))
         .route("/plan", post(deploy::plan))
         .route("/apply", post(deploy::apply))
-        .route("/update", post(updates::press))
+        .route("/update", post(updates::handle_button))
         .fallback(not_found)
         .method_not_allowed_fallback(not_found)
         .layer(map_request(authenticate))
         .with_state(client);
     let same_site =
-        async |request: Request| check_site(request.method(), request.headers()).map(|()| request);
+        async |request: Request| check_host_and_origin(request.method(), request.headers()).map(|()| request);
     public
         .method_not_allowed_fallback(not_found)
         .merge(private)
@@ -59,7 +59,7 @@ pub(super) fn values(query: &[(String, String)], name: &str) -> impl Iterator<It
 }
 
 /// Exchanges the one-time token for the cookie.
-async fn enter(
+async fn sign_in(
     State(access): State<Arc<Access>>,
     Extension(peer): Extension<SocketAddr>,
     token: String,
@@ -69,7 +69,7 @@ async fn enter(
         let message = "Only the user who ran `rswarm ui` can open this page.";
         return Err(HttpError::new(StatusCode::FORBIDDEN, message));
     }
-    Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, access.enter(&token)?)]).into_response())
+    Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, access.sign_in(&token)?)]).into_response())
 }
 
 #[derive(Debug, Default, Deserialize)]

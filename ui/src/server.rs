@@ -82,7 +82,7 @@ mod tests {
     }
 
     /// Returns the response to a request, read to its end or up to `until`.
-    async fn ask(port: u16, line: &str, headers: &str, body: &str, until: &str) -> String {
+    async fn send_request(port: u16, line: &str, headers: &str, body: &str, until: &str) -> String {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.expect("it listens");
         let length = body.len();
         let request = format!(
@@ -104,21 +104,21 @@ mod tests {
     async fn a_browser_exchanges_the_token_for_a_cookie() {
         let (port, token, _running) = start().await;
         let status = |response: &str| response.split(' ').nth(1).unwrap_or_default().to_owned();
-        assert_eq!(status(&ask(port, "GET /", "", "", "").await), "200");
-        let unknown = ask(port, "GET /session", "", "", "").await;
+        assert_eq!(status(&send_request(port, "GET /", "", "", "").await), "200");
+        let unknown = send_request(port, "GET /session", "", "", "").await;
         assert!(status(&unknown) == "401" && unknown.contains("`rswarm ui`"), "{unknown}");
 
         let origin = format!("Origin: http://127.0.0.1:{port}\r\n");
-        assert_eq!(status(&ask(port, "POST /enter", "", &token, "").await), "403");
-        let entered = ask(port, "POST /enter", &origin, &token, "").await;
+        assert_eq!(status(&send_request(port, "POST /enter", "", &token, "").await), "403");
+        let entered = send_request(port, "POST /enter", &origin, &token, "").await;
         let (_, cookie) = entered.split_once("set-cookie: ").expect("a cookie");
         let cookie = format!("Cookie: {}\r\n", cookie.split(';').next().expect("a pair"));
-        assert_eq!(status(&ask(port, "POST /enter", &origin, &token, "").await), "401");
-        assert_eq!(status(&ask(port, "GET /session", &cookie, "", "").await), "204");
-        assert_eq!(status(&ask(port, "GET /nothing", &cookie, "", "").await), "404");
+        assert_eq!(status(&send_request(port, "POST /enter", &origin, &token, "").await), "401");
+        assert_eq!(status(&send_request(port, "GET /session", &cookie, "", "").await), "204");
+        assert_eq!(status(&send_request(port, "GET /nothing", &cookie, "", "").await), "404");
 
         // Without a daemon, the web UI shows an error instead of staying empty.
-        let changes = ask(port, "GET /changes", &cookie, "", "\"trouble\":\"").await;
+        let changes = send_request(port, "GET /changes", &cookie, "", "\"trouble\":\"").await;
         assert!(changes.contains("event: "), "{changes}");
     }
 
@@ -132,7 +132,7 @@ mod tests {
             .chain(writes.map(|line| (line, "", 403)))
             .chain([("GET /app.js", "", 200), ("GET /enter", "", 404)]);
         for (line, headers, status) in cases {
-            let response = ask(port, line, headers, "", "").await;
+            let response = send_request(port, line, headers, "", "").await;
             assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{line}: {response}");
             for header in
                 ["content-security-policy: default-src 'none'", "no-store", "no-referrer", "nosniff"]

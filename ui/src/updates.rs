@@ -9,7 +9,7 @@ use rswarm_proto::v1 as pb;
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
-struct Pressed {
+struct ButtonRequest {
     service: String,
     /// The revision of the service that the page showed.
     revision: u64,
@@ -25,8 +25,12 @@ enum Button {
 }
 
 /// Performs the button's action, if the service still has the revision that the user saw.
-pub(super) async fn press(State(mut client): State<Client>, body: Bytes) -> Result<StatusCode, HttpError> {
-    let Pressed { service, revision, button } = serde_json::from_slice(&body).map_err(HttpError::invalid)?;
+pub(super) async fn handle_button(
+    State(mut client): State<Client>,
+    body: Bytes,
+) -> Result<StatusCode, HttpError> {
+    let ButtonRequest { service, revision, button } =
+        serde_json::from_slice(&body).map_err(HttpError::invalid)?;
     let found = client.services(std::slice::from_ref(&service)).await.map_err(anyhow::Error::from)?;
     if found.services.first().is_none_or(|found| found.revision != revision) {
         let message = "The service has changed in the meantime. Review it and try again.";

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_place_in_the_command_line_says_what_is_expected() {
+    fn the_cursor_position_determines_the_expected_value() {
         let mut root = Program::command();
         root.build();
         let expected = |line: &str| {

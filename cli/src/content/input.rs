@@ -12,8 +12,8 @@ use std::path::Path;
 pub fn read(cx: &mut Context, kind: ContentKind, name: &str, file: &Path) -> Result<Vec<u8>> {
     let is_stdin = file.as_os_str() == "-";
     if is_stdin && kind == ContentKind::Secret && stdin().is_terminal() {
-        let typed = prompt_user(cx, &format!("Value of {name} (not shown): "), true, "specify a file")?;
-        return Ok(validate_size(kind, "the entered value", typed.into_bytes())?);
+        let entered = prompt_user(cx, &format!("Value of {name} (not shown): "), true, "specify a file")?;
+        return Ok(validate_size(kind, "the entered value", entered.into_bytes())?);
     }
     let source = if is_stdin { "standard input".to_owned() } else { file.display().to_string() };
     // Reading one extra byte distinguishes an oversized file from one that just fits.

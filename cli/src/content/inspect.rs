@@ -73,7 +73,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn people_see_the_text_of_a_config() {
+    fn pretty_output_shows_the_text_of_a_config() {
         let config = samples::sample_content(ContentKind::Config, "app_conf");
         expect![[r"
             ID:			0000000000005

@@ -1,7 +1,7 @@
 //! Renders the screen from the UI state and a cluster snapshot.
 
 use super::rows::{List, Row};
-use super::state::{State, Typing};
+use super::state::{State, TextInput};
 use crate::output::table::align_columns;
 use crate::output::terminal::escape;
 use crate::output::units::humanize_duration;
@@ -13,7 +13,7 @@ use ratatui::widgets::Paragraph;
 use std::time::Duration;
 
 /// The number of lines around the rows: the cluster status, the tabs, the column headers and the footer.
-pub(super) const FRAME: usize = 4;
+pub(super) const FRAME_LINES: usize = 4;
 
 /// Draws the whole screen. Without `colors`, only symbols convey the status.
 pub(super) fn draw(
@@ -25,7 +25,7 @@ pub(super) fn draw(
     colors: bool,
 ) {
     let (width, height) = (usize::from(frame.area().width), usize::from(frame.area().height));
-    let available = height.saturating_sub(FRAME);
+    let available = height.saturating_sub(FRAME_LINES);
     let line = |text: &str, style| Line::styled(escape(text), style);
     let color = |status| match status {
         DisplayStatus::Bad if colors => Style::new().red(),
@@ -45,7 +45,9 @@ pub(super) fn draw(
         let visible = &rows[first.min(rows.len())..(first + available).min(rows.len())];
         // Task errors may have several lines.
         let is_unsafe = |next: char| next.is_control() && next != '\t';
-        let row = |row: &Row| format!("\n{} {}", sign(row.display_status), row.text.replace(is_unsafe, " "));
+        let row = |row: &Row| {
+            format!("\n{} {}", status_symbol(row.display_status), row.text.replace(is_unsafe, " "))
+        };
         let table: String = visible.iter().map(row).collect();
         let table = align_columns(&format!("  {}{table}", state.list.columns()));
         let styles = (first..).zip(visible).map(|(index, row)| {
@@ -54,7 +56,7 @@ pub(super) fn draw(
         let styles = std::iter::once(Style::new().bold()).chain(styles);
         lines.extend(table.lines().zip(styles).map(|(text, style)| line(text, style)));
         if rows.is_empty() {
-            lines.push(line(nothing(state, snapshot), Style::new()));
+            lines.push(line(empty_list_message(state, snapshot), Style::new()));
         }
     }
     lines.resize(height.saturating_sub(1), Line::default());
@@ -84,7 +86,7 @@ fn header(snapshot: &Snapshot, now_ms: u64) -> (String, DisplayStatus) {
             count => (format!("{count} problems"), DisplayStatus::Bad),
         }
     };
-    (format!("{} {text}", sign(display_status)), display_status)
+    (format!("{} {text}", status_symbol(display_status)), display_status)
 }
 
 /// The tab bar, which shows each list with its shortcut key. The current list is in brackets.
@@ -101,14 +103,14 @@ fn tabs(state: &State) -> String {
     if !state.filter.is_empty() {
         parts.push(format!("with “{}”", state.filter));
     }
-    if state.only_bad {
+    if state.problems_only {
         parts.push("problems only".to_owned());
     }
     parts.join("  ")
 }
 
-fn nothing(state: &State, snapshot: &Snapshot) -> &'static str {
-    let is_restricted = state.only_bad || !state.filter.is_empty() || state.within.is_some();
+fn empty_list_message(state: &State, snapshot: &Snapshot) -> &'static str {
+    let is_restricted = state.problems_only || !state.filter.is_empty() || state.within.is_some();
     match state.list {
         _ if snapshot.cluster.node.is_empty() => "",
         _ if is_restricted => "  no matches; press Escape to show more",
@@ -119,17 +121,17 @@ fn nothing(state: &State, snapshot: &Snapshot) -> &'static str {
 
 fn footer(state: &State) -> String {
     match &state.typing {
-        Some(Typing::Filter) => {
+        Some(TextInput::Filter) => {
             format!("/{}", state.text.as_ref().map_or(&state.filter, |text| &text.filter))
         }
-        Some(Typing::Jump(name)) => format!(":{name}"),
+        Some(TextInput::Jump(name)) => format!(":{name}"),
         None if state.text.is_some() => "Escape back   ↑ ↓ PageUp PageDown scroll   / filter".to_owned(),
         None => "Enter open   l logs   w why   / filter   ctrl-z problems only   ? keys".to_owned(),
     }
 }
 
 /// A symbol that conveys the status without color.
-fn sign(display_status: DisplayStatus) -> char {
+fn status_symbol(display_status: DisplayStatus) -> char {
     match display_status {
         DisplayStatus::Bad => '✖',
         DisplayStatus::Waiting => '○',

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 /// The number of past log lines to show.
-const TAIL: i64 = 1_000;
+const LOG_TAIL_LINES: i64 = 1_000;
 /// The maximum number of lines in a batch.
 const LINES_MAX: usize = 256;
 /// The maximum number of tasks whose usage is fetched at once.
@@ -79,7 +79,7 @@ impl Fetch {
 
     /// Follows the output of a service or a task.
     pub(super) fn follow(&mut self, id: String) {
-        let (mut client, follow, tail) = (self.client.clone(), true, TAIL);
+        let (mut client, follow, tail) = (self.client.clone(), true, LOG_TAIL_LINES);
         let request =
             pb::LogsRequest { of: id, follow, tail, stdout: true, stderr: true, ..Default::default() };
         self.start(|lines| async move {
@@ -100,7 +100,7 @@ impl Fetch {
     }
 
     /// Fetches the resource usage of a node, a task, or the tasks of a service.
-    pub(super) fn measure(&mut self, snapshot: &Snapshot, kind: &str, id: &str) {
+    pub(super) fn fetch_usage(&mut self, snapshot: &Snapshot, kind: &str, id: &str) {
         let is_wanted = |(task_id, task): &(&String, &Task)| match kind {
             "service" => task.service == id,
             "task" => *task_id == id,

@@ -19,7 +19,7 @@ use crate::output::units::now_ms;
 use crate::view_model::{Snapshot, SnapshotResponses};
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
-use draw::{FRAME, draw};
+use draw::{FRAME_LINES, draw};
 use fetch::Fetch;
 use ratatui::crossterm::event::Event;
 use rswarm_client::SharedResponseAge;
@@ -50,7 +50,7 @@ impl Dashboard {
         tokio::spawn(fetch::watch_snapshots(client.clone(), ages, sender));
         let mut fetch = Fetch::new(client);
         let mut screen = Screen::enter().context("cannot use the terminal")?;
-        let mut events = keys::listen().context("cannot read keys")?;
+        let mut events = keys::listen().context("cannot read keyboard input")?;
         let mut state = State::default();
         loop {
             let (rows, area) = {
@@ -70,13 +70,13 @@ impl Dashboard {
                 () = tokio::time::sleep(AGE_REFRESH_INTERVAL) => {}
                 event = events.recv() => {
                     // Any other event, such as a resize, only causes a redraw.
-                    let Event::Key(key) = event.context("cannot read keys")? else { continue };
-                    let size = (usize::from(area.width), usize::from(area.height).saturating_sub(FRAME));
-                    match state.press(key, &rows, size) {
+                    let Event::Key(key) = event.context("cannot read keyboard input")? else { continue };
+                    let size = (usize::from(area.width), usize::from(area.height).saturating_sub(FRAME_LINES));
+                    match state.handle_key(key, &rows, size) {
                         Action::None => {}
                         Action::Explain(kind, id) => fetch.explain(kind, id),
                         Action::Follow(id) => fetch.follow(id),
-                        Action::Measure(kind, id) => fetch.measure(&snapshots.borrow(), kind, &id),
+                        Action::Measure(kind, id) => fetch.fetch_usage(&snapshots.borrow(), kind, &id),
                         Action::Stop => fetch.stop(),
                         Action::Quit => return Ok(()),
                     }

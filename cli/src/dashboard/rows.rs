@@ -80,7 +80,7 @@ fn order(a: &Row, b: &Row) -> Ordering {
 }
 
 /// The time elapsed since `since_ms`; empty if that is unknown.
-fn lasting(since_ms: u64, now_ms: u64) -> String {
+fn format_elapsed(since_ms: u64, now_ms: u64) -> String {
     match since_ms {
         0 => String::new(),
         since => humanize_duration(Duration::from_millis(now_ms.saturating_sub(since))).to_lowercase(),
@@ -90,7 +90,7 @@ fn lasting(since_ms: u64, now_ms: u64) -> String {
 fn problems(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
     let row = |problem: &Problem| {
         let of = if problem.name.is_empty() { &problem.of } else { &problem.name };
-        let since = lasting(problem.since_ms, now_ms);
+        let since = format_elapsed(problem.since_ms, now_ms);
         let mut whole = vec![problem.message.clone()];
         if !problem.command.is_empty() {
             whole.push(format!("`{}` shows more.", problem.command));
@@ -134,7 +134,12 @@ fn event(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
         id: event.id.clone(),
         name: event.name.clone(),
         display_status: if is_bad { DisplayStatus::Bad } else { DisplayStatus::Ended },
-        text: format!("{}\t{what}\t{}\t{node}\t{}", lasting(event.at_ms, now_ms), event.name, event.message),
+        text: format!(
+            "{}\t{what}\t{}\t{node}\t{}",
+            format_elapsed(event.at_ms, now_ms),
+            event.name,
+            event.message
+        ),
         whole: format!("{what}: {}\n{}", event.name, event.message.replace(", ", "\n")),
         ..Row::default()
     }
@@ -169,7 +174,7 @@ fn tasks(snapshot: &Snapshot, within: Option<&str>, now_ms: u64) -> impl Iterato
         .filter(move |(_, task)| within.is_none_or(|within| task.service == within || task.node == within));
     wanted.map(move |(id, task)| {
         let node = snapshot.nodes.get(&task.node).map_or(task.node.as_str(), |node| node.name.as_str());
-        let since = lasting(task.since_ms, now_ms);
+        let since = format_elapsed(task.since_ms, now_ms);
         Row {
             kind: "task",
             id: id.clone(),

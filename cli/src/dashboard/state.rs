@@ -37,7 +37,7 @@ pub(super) enum Action {
 
 /// Text input in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Typing {
+pub(super) enum TextInput {
     /// Editing the filter. The typed text is stored in the filter, not here.
     Filter,
     /// Typing the name of the list to jump to.
@@ -50,9 +50,9 @@ pub(super) struct State {
     /// The id and the name of the service or node whose tasks are shown.
     pub(super) within: Option<(String, String)>,
     pub(super) filter: String,
-    pub(super) typing: Option<Typing>,
+    pub(super) typing: Option<TextInput>,
     /// Whether only rows with problems are shown.
-    pub(super) only_bad: bool,
+    pub(super) problems_only: bool,
     /// The index and ID of the selected row. If the row moves, the selection follows its ID.
     pub(super) selected: (usize, String),
     /// A text view that is shown instead of the list.
@@ -65,7 +65,7 @@ impl State {
         let mut rows = rows(self.list, within, snapshot, now_ms);
         let filter = self.filter.to_lowercase();
         rows.retain(|row| {
-            (!self.only_bad || row.display_status <= DisplayStatus::Waiting)
+            (!self.problems_only || row.display_status <= DisplayStatus::Waiting)
                 && row.text.to_lowercase().contains(&filter)
         });
         rows
@@ -82,31 +82,31 @@ impl State {
     }
 
     /// Handles a key press. `rows` are the current list's rows, and `size` is the available width and height.
-    pub(super) fn press(&mut self, key: KeyEvent, rows: &[Row], size: (usize, usize)) -> Action {
+    pub(super) fn handle_key(&mut self, key: KeyEvent, rows: &[Row], size: (usize, usize)) -> Action {
         let key = match key.code {
             code if !key.modifiers.contains(KeyModifiers::CONTROL) => code,
             KeyCode::Char('c') => return Action::Quit,
             // Some terminals send this for Backspace.
             KeyCode::Char('h') => KeyCode::Backspace,
             KeyCode::Char('z') if self.typing.is_none() && self.text.is_none() => {
-                self.only_bad = !self.only_bad;
+                self.problems_only = !self.problems_only;
                 return Action::None;
             }
             _ => return Action::None,
         };
         if self.typing.is_some() {
-            self.type_in(key);
+            self.handle_input_key(key);
             return Action::None;
         }
         if let Some(text) = &mut self.text {
             match key {
-                KeyCode::Char('/') => self.typing = Some(Typing::Filter),
+                KeyCode::Char('/') => self.typing = Some(TextInput::Filter),
                 KeyCode::Esc if !text.filter.is_empty() => text.filter.clear(),
                 KeyCode::Esc | KeyCode::Char('q') => {
                     self.text = None;
                     return Action::Stop;
                 }
-                _ => text.press(key, size),
+                _ => text.handle_key(key, size),
             }
             return Action::None;
         }
@@ -118,18 +118,18 @@ impl State {
         }
         match key {
             KeyCode::Char('q') => return Action::Quit,
-            KeyCode::Char('/') => self.typing = Some(Typing::Filter),
-            KeyCode::Char(':') => self.typing = Some(Typing::Jump(String::new())),
+            KeyCode::Char('/') => self.typing = Some(TextInput::Filter),
+            KeyCode::Char(':') => self.typing = Some(TextInput::Jump(String::new())),
             KeyCode::Char('?') => self.text = Some(Text::whole("Keys", HELP)),
             KeyCode::Char(digit @ '1'..='5') => self.show(List::ALL[digit as usize - '1' as usize], None),
             KeyCode::Esc => self.back(),
-            _ => return rows.get(index).map_or(Action::None, |row| self.act(key, row)),
+            _ => return rows.get(index).map_or(Action::None, |row| self.handle_row_key(key, row)),
         }
         Action::None
     }
 
     /// Handles a key that acts on the selected row.
-    fn act(&mut self, key: KeyCode, row: &Row) -> Action {
+    fn handle_row_key(&mut self, key: KeyCode, row: &Row) -> Action {
         let Row { kind, id, name, whole, previous, .. } = row;
         match (key, *kind) {
             // An event's object may no longer exist, but the event itself can still be shown.
@@ -181,23 +181,23 @@ impl State {
         }
     }
 
-    fn type_in(&mut self, key: KeyCode) {
-        let typed = match (&mut self.typing, &mut self.text) {
-            (Some(Typing::Jump(name)), _) => name,
+    fn handle_input_key(&mut self, key: KeyCode) {
+        let input = match (&mut self.typing, &mut self.text) {
+            (Some(TextInput::Jump(name)), _) => name,
             (_, Some(text)) => &mut text.filter,
             _ => &mut self.filter,
         };
         match key {
-            KeyCode::Char(next) => typed.push(next),
+            KeyCode::Char(next) => input.push(next),
             KeyCode::Backspace => {
-                typed.pop();
+                input.pop();
             }
             KeyCode::Esc => {
-                typed.clear();
+                input.clear();
                 self.typing = None;
             }
             KeyCode::Enter => {
-                if let Some(Typing::Jump(name)) = self.typing.take() {
+                if let Some(TextInput::Jump(name)) = self.typing.take() {
                     let named = |list: &&List| !name.is_empty() && list.name().starts_with(&name);
                     if let Some(list) = List::ALL.iter().find(named) {
                         self.show(*list, None);

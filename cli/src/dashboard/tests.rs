@@ -9,7 +9,7 @@ use ratatui::style::{Color, Modifier};
 
 const NOW: u64 = 1_795_216_027_000;
 
-fn picture() -> Snapshot {
+fn sample_snapshot() -> Snapshot {
     let task = |name: &str, node: &str, display_status, state: &str, message: &str| Task {
         name: name.into(),
         service: "s1".into(),
@@ -89,16 +89,16 @@ fn picture() -> Snapshot {
 }
 
 /// The dashboard after these keys, on a small screen.
-fn shown(state: &mut State, keys: &[KeyCode]) -> (String, Action) {
-    let (snapshot, size) = (picture(), (70, 8));
-    let mut act = Action::None;
+fn render_after_keys(state: &mut State, keys: &[KeyCode]) -> (String, Action) {
+    let (snapshot, size) = (sample_snapshot(), (70, 8));
+    let mut action = Action::None;
     for key in keys {
         let rows = state.rows(&snapshot, NOW);
-        act = state.press((*key).into(), &rows, (size.0, size.1 - FRAME));
+        action = state.handle_key((*key).into(), &rows, (size.0, size.1 - FRAME_LINES));
     }
     let buffer = render(state, &snapshot, (size.0 as u16, size.1 as u16), true);
     let lines = buffer.content.chunks(size.0).map(|cells| cells.iter().map(|cell| cell.symbol()).collect());
-    (lines.map(|line: String| format!("{}\n", line.trim_end())).collect(), act)
+    (lines.map(|line: String| format!("{}\n", line.trim_end())).collect(), action)
 }
 
 fn render(state: &State, snapshot: &Snapshot, (width, height): (u16, u16), colors: bool) -> Buffer {
@@ -111,14 +111,14 @@ fn render(state: &State, snapshot: &Snapshot, (width, height): (u16, u16), color
 #[test]
 fn the_selection_is_marked_with_or_without_colors() {
     for (colors, warning) in [(true, Color::Yellow), (false, Color::Reset)] {
-        let buffer = render(&State::default(), &picture(), (70, 8), colors);
+        let buffer = render(&State::default(), &sample_snapshot(), (70, 8), colors);
         assert_eq!((buffer[(0, 3)].modifier, buffer[(0, 4)].fg), (Modifier::REVERSED, warning));
     }
 }
 
 #[test]
 fn the_status_line_cannot_control_the_terminal() {
-    let mut snapshot = picture();
+    let mut snapshot = sample_snapshot();
     snapshot.cluster.problem = "\x1b[2J\u{202e}".into();
     let buffer = render(&State::default(), &snapshot, (70, 8), true);
     let text: String = buffer.content.iter().map(|cell| cell.symbol()).collect();
@@ -127,7 +127,7 @@ fn the_status_line_cannot_control_the_terminal() {
 
 #[test]
 fn the_first_screen_says_what_is_wrong_and_since_when() {
-    let (text, _) = shown(&mut State::default(), &[]);
+    let (text, _) = render_after_keys(&mut State::default(), &[]);
     assert!(
         text.starts_with("✖ 2 problems\n[1 problems] 2 services  3 tasks  4 nodes  5 events\n"),
         "{text}"
@@ -140,7 +140,7 @@ fn the_first_screen_says_what_is_wrong_and_since_when() {
 
 #[test]
 fn tasks_show_why_they_wait_and_cannot_control_the_terminal() {
-    let (text, _) = shown(&mut State::default(), &[KeyCode::Char('3')]);
+    let (text, _) = render_after_keys(&mut State::default(), &[KeyCode::Char('3')]);
     expect![[r#"
         ✖ 2 problems
          1 problems  2 services [3 tasks] 4 nodes  5 events
@@ -157,66 +157,67 @@ fn tasks_show_why_they_wait_and_cannot_control_the_terminal() {
 #[test]
 fn keys_lead_from_a_problem_to_its_task_and_back() {
     let mut state = State::default();
-    let (text, _) = shown(&mut state, &[KeyCode::Enter]);
+    let (text, _) = render_after_keys(&mut state, &[KeyCode::Enter]);
     assert!(text.contains("[3 tasks]") && text.contains(" of web"), "{text}");
-    let (text, act) = shown(&mut state, &[KeyCode::Down, KeyCode::Char('l')]);
-    assert_eq!(act, Action::Follow("t1".into()));
+    let (text, action) = render_after_keys(&mut state, &[KeyCode::Down, KeyCode::Char('l')]);
+    assert_eq!(action, Action::Follow("t1".into()));
     assert!(text.contains("Logs of web.1"), "{text}");
-    let (_, act) = shown(&mut state, &[KeyCode::Esc]);
-    assert_eq!(act, Action::Stop);
-    let (_, act) = shown(&mut state, &[KeyCode::Char('w')]);
-    assert_eq!(act, Action::Explain("task", "t1".into()), "the selection stays");
-    let (text, _) = shown(&mut state, &[KeyCode::Esc, KeyCode::Esc, KeyCode::Esc]);
+    let (_, action) = render_after_keys(&mut state, &[KeyCode::Esc]);
+    assert_eq!(action, Action::Stop);
+    let (_, action) = render_after_keys(&mut state, &[KeyCode::Char('w')]);
+    assert_eq!(action, Action::Explain("task", "t1".into()), "the selection stays");
+    let (text, _) = render_after_keys(&mut state, &[KeyCode::Esc, KeyCode::Esc, KeyCode::Esc]);
     assert!(text.contains("[1 problems]"), "{text}");
 }
 
 #[test]
-fn rows_can_be_searched_and_lists_be_named() {
+fn rows_can_be_filtered_and_lists_selected_by_name() {
     let mut state = State::default();
     let typed = |text: &str| text.chars().map(KeyCode::Char).collect::<Vec<_>>();
-    let (text, _) = shown(&mut state, &[typed(":serv"), vec![KeyCode::Enter]].concat());
+    let (text, _) = render_after_keys(&mut state, &[typed(":serv"), vec![KeyCode::Enter]].concat());
     assert!(text.contains("[2 services]") && text.contains("● db"), "{text}");
-    let (text, _) = shown(&mut state, &typed("/web"));
+    let (text, _) = render_after_keys(&mut state, &typed("/web"));
     assert!(text.contains("✖ web") && !text.contains("● db") && text.ends_with("/web\n"), "{text}");
-    shown(&mut state, &[KeyCode::Esc]);
-    state.press(KeyEvent::new(KeyCode::Char('z'), KeyModifiers::CONTROL), &[], (70, 4));
-    let (text, _) = shown(&mut state, &[]);
+    render_after_keys(&mut state, &[KeyCode::Esc]);
+    state.handle_key(KeyEvent::new(KeyCode::Char('z'), KeyModifiers::CONTROL), &[], (70, 4));
+    let (text, _) = render_after_keys(&mut state, &[]);
     assert!(text.contains("✖ web") && !text.contains("● db"), "{text}");
-    assert_eq!(shown(&mut state, &[KeyCode::Char('q')]).1, Action::Quit);
+    assert_eq!(render_after_keys(&mut state, &[KeyCode::Char('q')]).1, Action::Quit);
 }
 
 #[test]
-fn a_problem_that_is_longer_than_its_line_is_shown_whole_with_its_cure() {
-    let (text, act) = shown(&mut State::default(), &[KeyCode::Down, KeyCode::Enter]);
-    assert_eq!(act, Action::None);
+fn a_long_problem_is_shown_in_full_with_its_fix() {
+    let (text, action) = render_after_keys(&mut State::default(), &[KeyCode::Down, KeyCode::Enter]);
+    assert_eq!(action, Action::None);
     assert!(text.contains("because only two of three ans\nwer\n"), "{text}");
-    let (text, _) = shown(&mut State::default(), &[KeyCode::Down, KeyCode::Enter, KeyCode::End]);
+    let (text, _) = render_after_keys(&mut State::default(), &[KeyCode::Down, KeyCode::Enter, KeyCode::End]);
     assert!(text.contains("1. on two: rswarm start"), "{text}");
 }
 
 #[test]
 fn the_last_event_comes_first_and_cannot_control_the_terminal() {
     let mut state = State::default();
-    let (text, _) = shown(&mut state, &[KeyCode::Char('5')]);
+    let (text, _) = render_after_keys(&mut state, &[KeyCode::Char('5')]);
     let events: Vec<&str> = text.lines().filter(|line| line.contains("container ")).collect();
     assert!(events[0].contains("3 minutes") && events[0].contains("container die"), "{text}");
     assert!(events[1].contains("container create"), "{text}");
-    let (text, _) = shown(&mut state, &[KeyCode::Enter]);
+    let (text, _) = render_after_keys(&mut state, &[KeyCode::Enter]);
     assert!(text.contains("\nexitCode=1\nerror=out of memory\n"), "{text}");
-    let (_, act) = shown(&mut state, &[KeyCode::Esc, KeyCode::Char('l')]);
-    assert_eq!(act, Action::Follow("t1".into()));
+    let (_, action) = render_after_keys(&mut state, &[KeyCode::Esc, KeyCode::Char('l')]);
+    assert_eq!(action, Action::Follow("t1".into()));
 }
 
 #[test]
-fn the_use_of_a_node_is_a_key_away() {
-    let (text, act) = shown(&mut State::default(), &[KeyCode::Char('4'), KeyCode::Char('u')]);
-    assert_eq!(act, Action::Measure("node", "n1".into()));
+fn one_key_shows_the_resource_usage_of_a_node() {
+    let (text, action) = render_after_keys(&mut State::default(), &[KeyCode::Char('4'), KeyCode::Char('u')]);
+    assert_eq!(action, Action::Measure("node", "n1".into()));
     assert!(text.contains("Resource usage of one over the last hour"), "{text}");
 }
 
 #[test]
-fn the_output_of_the_failed_task_before_a_running_one_is_a_key_away() {
-    let (text, act) = shown(&mut State::default(), &[KeyCode::Char('3'), KeyCode::Down, KeyCode::Char('p')]);
-    assert_eq!(act, Action::Follow("t0".into()));
+fn one_key_shows_the_logs_of_the_previous_failed_task() {
+    let (text, action) =
+        render_after_keys(&mut State::default(), &[KeyCode::Char('3'), KeyCode::Down, KeyCode::Char('p')]);
+    assert_eq!(action, Action::Follow("t0".into()));
     assert!(text.contains("Logs of web.1 before it was replaced"), "{text}");
 }

@@ -47,7 +47,7 @@ impl Text {
     }
 
     /// The lines that match the filter.
-    fn found(&self) -> impl DoubleEndedIterator<Item = &String> {
+    fn matching_lines(&self) -> impl DoubleEndedIterator<Item = &String> {
         let filter = self.filter.to_lowercase();
         self.lines.iter().filter(move |line| filter.is_empty() || line.to_lowercase().contains(&filter))
     }
@@ -63,18 +63,18 @@ impl Text {
     /// The scroll offset of the last page. Long lines wrap onto several rows.
     fn end(&self, (width, height): (usize, usize)) -> usize {
         let mut available = height;
-        let last = self.found().rev().take_while(|line| {
+        let last = self.matching_lines().rev().take_while(|line| {
             let rows = wrapped(line, width).len();
             let fits = rows <= available;
             available = available.saturating_sub(rows);
             fits
         });
         let last = last.count().max(1);
-        self.found().count().saturating_sub(last)
+        self.matching_lines().count().saturating_sub(last)
     }
 
     /// Handles a key, given the screen's width and height.
-    pub(super) fn press(&mut self, key: KeyCode, size: (usize, usize)) {
+    pub(super) fn handle_key(&mut self, key: KeyCode, size: (usize, usize)) {
         let end = self.end(size);
         let top = if self.follows { end } else { self.top };
         let Some(top) = navigate(key, top, end, size.1) else { return };
@@ -86,14 +86,19 @@ impl Text {
     /// The visible rows for a screen of this size. Long lines wrap onto several rows.
     pub(super) fn rows(&self, width: usize, height: usize) -> Vec<String> {
         if self.follows {
-            let mut last: Vec<&String> = self.found().rev().take(height).collect();
+            let mut last: Vec<&String> = self.matching_lines().rev().take(height).collect();
             last.reverse();
             let mut rows: Vec<String> = last.into_iter().flat_map(|line| wrapped(line, width)).collect();
             rows.drain(..rows.len().saturating_sub(height));
             return rows;
         }
         let top = self.top.min(self.end((width, height)));
-        self.found().skip(top).take(height).flat_map(|line| wrapped(line, width)).take(height).collect()
+        self.matching_lines()
+            .skip(top)
+            .take(height)
+            .flat_map(|line| wrapped(line, width))
+            .take(height)
+            .collect()
     }
 }
 
@@ -153,14 +158,14 @@ mod tests {
     }
 
     #[test]
-    fn reading_further_up_stops_following() {
+    fn scrolling_up_stops_following() {
         let mut text = Text::following("Logs".into());
         text.add(numbered(10));
         assert_eq!(text.rows(80, 3), ["7", "8", "9"]);
-        text.press(KeyCode::Up, (80, 3));
+        text.handle_key(KeyCode::Up, (80, 3));
         text.add(["new".to_owned()]);
         assert_eq!(text.rows(80, 3), ["6", "7", "8"]);
-        text.press(KeyCode::End, (80, 3));
+        text.handle_key(KeyCode::End, (80, 3));
         text.add(["newer".to_owned()]);
         assert_eq!(text.rows(80, 3), ["9", "new", "newer"]);
     }
@@ -176,7 +181,7 @@ mod tests {
     #[test]
     fn the_end_of_long_lines_can_be_reached() {
         let mut text = Text::whole("Why", "abcdefgh\nijklmnop\nqr");
-        text.press(KeyCode::End, (4, 3));
+        text.handle_key(KeyCode::End, (4, 3));
         assert_eq!(text.rows(4, 3), ["ijkl", "mnop", "qr"]);
     }
 
@@ -188,7 +193,7 @@ mod tests {
         assert_eq!(text.rows(80, 3), ["17", "18", "19"]);
         text.add(["20".to_owned(), "21".to_owned()]);
         assert_eq!(text.rows(80, 3), ["18", "19", "21"]);
-        text.press(KeyCode::Home, (80, 3));
+        text.handle_key(KeyCode::Home, (80, 3));
         assert_eq!(text.rows(80, 3), ["1", "10", "11"]);
         assert_eq!(text.heading(), "Logs, only lines with “1”");
     }

@@ -183,7 +183,7 @@ mod tests {
         pb::HttpCounts { latencies_ms: vec![5, 100], counts: vec![count] }
     }
 
-    fn shown(sums: &TotalsByRevision) -> String {
+    fn render_totals(sums: &TotalsByRevision) -> String {
         let format = "{{.Service}} {{.Revision}} {{.Requests}} {{.ErrorRate}} {{.Median}} {{.P99}}";
         let options = ListOptions { format: Some(format.into()), ..ListOptions::default() };
         let mut service = samples::sample_service("web");
@@ -197,17 +197,20 @@ mod tests {
         add(&mut sums, counts(0, [0, 0, 4, 0, 0], [4, 0, 0]));
         add(&mut sums, counts(7, [0, 90, 0, 0, 0], [80, 10, 0]));
         add(&mut sums, counts(7, [0, 8, 0, 0, 2], [0, 0, 10]));
-        assert_eq!(shown(&sums), "web -- 4 0.00 % ≤ 5 ms ≤ 5 ms\nweb 12 100 2.00 % ≤ 5 ms > 100 ms\n");
+        assert_eq!(
+            render_totals(&sums),
+            "web -- 4 0.00 % ≤ 5 ms ≤ 5 ms\nweb 12 100 2.00 % ≤ 5 ms > 100 ms\n"
+        );
     }
 
     #[test]
-    fn requests_before_the_first_look_do_not_count() {
+    fn requests_before_the_first_sample_are_excluded() {
         let (mut before, mut sums) = (TotalsByRevision::new(), TotalsByRevision::new());
         add(&mut before, counts(1, [0, 10, 0, 0, 0], [10, 0, 0]));
         add(&mut before, counts(2, [0, 10, 0, 0, 5], [15, 0, 0]));
         add(&mut sums, counts(1, [0, 10, 0, 0, 0], [10, 0, 0]));
         add(&mut sums, counts(2, [0, 12, 0, 0, 5], [15, 2, 0]));
         subtract_baseline(&mut sums, &before);
-        assert_eq!(shown(&sums), "web earlier 2 0.00 % ≤ 100 ms ≤ 100 ms\n");
+        assert_eq!(render_totals(&sums), "web earlier 2 0.00 % ≤ 100 ms ≤ 100 ms\n");
     }
 }

@@ -3,7 +3,7 @@
 use crate::output::{ListFormat, ListOptions, Struct, Value, units};
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
-use rswarm_formats::short::parse_moment;
+use rswarm_formats::short::parse_time_ms;
 use serde::Deserialize;
 
 /// Show the history of an image, newest step first
@@ -37,7 +37,7 @@ pub const LISTING: ListFormat = ListFormat {
 };
 
 /// The maximum length of a build step in the table, in characters. Longer steps are truncated.
-const STEP_MAX: usize = 45;
+const STEP_CHARS_MAX: usize = 45;
 
 #[derive(Deserialize)]
 struct ImageConfig {
@@ -80,11 +80,11 @@ fn table_rows(details: &pb::ImageDetails, no_trunc: bool, now_ms: u64) -> Result
     };
     let row = |step: HistoryEntry| {
         let size = if step.empty_layer { 0 } else { sizes.next().unwrap_or(0) };
-        let at_ms = step.created.as_deref().and_then(|text| parse_moment(text, 0).ok()).unwrap_or(0);
+        let at_ms = step.created.as_deref().and_then(|text| parse_time_ms(text, 0).ok()).unwrap_or(0);
         let by = step.created_by.split_whitespace().collect::<Vec<_>>().join(" ");
-        let by = match no_trunc || by.chars().count() <= STEP_MAX {
+        let by = match no_trunc || by.chars().count() <= STEP_CHARS_MAX {
             true => by,
-            false => by.chars().take(STEP_MAX - 1).chain(['…']).collect(),
+            false => by.chars().take(STEP_CHARS_MAX - 1).chain(['…']).collect(),
         };
         Struct::new("step")
             .with("Comment", step.comment)

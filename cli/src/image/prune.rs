@@ -25,7 +25,7 @@ impl Prune {
         let now = units::now_ms();
         let mut before_ms = 0;
         for text in filter::values(&self.filters, "until") {
-            before_ms = units::parse_moment(text, now).map_err(Failure::usage_error)?;
+            before_ms = units::parse_time_ms(text, now).map_err(Failure::usage_error)?;
         }
         let labels = filter::values(&self.filters, "label").map(str::to_owned).collect();
         let unused = match self.all {

@@ -56,11 +56,11 @@ impl Can {
         let networks: BTreeMap<NetworkId, Network> =
             networks.into_iter().map(|network| (network.id, network)).collect();
         let (port, protocol) = (self.to.port, self.to.protocol);
-        let ways = policy::compute_reachability(&from, &to, port, protocol, |id| networks.get(&id));
-        let text = render(&from, &to, port, protocol, &ways, &networks)?;
+        let paths = policy::compute_reachability(&from, &to, port, protocol, |id| networks.get(&id));
+        let text = render(&from, &to, port, protocol, &paths, &networks)?;
         cx.print(&text)?;
         cx.out.flush()?;
-        if ways.is_allowed() { Ok(()) } else { Err(SilentExit(1).into()) }
+        if paths.is_allowed() { Ok(()) } else { Err(SilentExit(1).into()) }
     }
 }
 
@@ -71,7 +71,7 @@ fn render(
     to: &Service,
     port: u16,
     protocol: Protocol,
-    ways: &Reachability,
+    paths: &Reachability,
     networks: &BTreeMap<NetworkId, Network>,
 ) -> Result<String> {
     let (source, target) = (&from.spec.name, &to.spec.name);
@@ -87,12 +87,12 @@ fn render(
     }
     if from.spec.task.is_on_host() {
         writeln!(text, "no: {source} uses the host network, where cluster DNS names do not resolve")?;
-    } else if ways.networks.is_empty() {
+    } else if paths.networks.is_empty() {
         writeln!(text, "no: {source} and {target} have no network in common")?;
         let joined = to.spec.task.networks.first().map(name).unwrap_or_default();
         writeln!(text, "    rswarm service update --network-add {joined} {source}")?;
     }
-    for (at, (id, verdict)) in ways.networks.iter().enumerate() {
+    for (at, (id, verdict)) in paths.networks.iter().enumerate() {
         let network = name(id);
         let word = if verdict.is_allowed() { "yes" } else { "no" };
         let why = match verdict {
@@ -118,7 +118,7 @@ fn render(
             writeln!(text, "    rswarm service update --allow-from-add {source}:{port}/{protocol} {target}")?;
         }
     }
-    for (published, mode) in &ways.published_ports {
+    for (published, mode) in &paths.published_ports {
         let nodes = match mode {
             PortMode::Ingress => "every node",
             PortMode::Host => "the nodes that run its tasks",
@@ -135,7 +135,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn the_answer_names_the_rule_or_the_missing_rule() {
+    fn the_output_names_the_matching_or_missing_rule() {
         let mut networks = BTreeMap::new();
         for (id, name, isolated) in [(1, "open", false), (2, "shut", true)] {
             let network =
@@ -152,8 +152,8 @@ mod tests {
         let (web, far) = (service("web", &[2, 1], &[]), service("far", &[7], &[]));
         let db = service("db", &[1, 2], &["web:5432", "cache"]);
         let explain = |from: &Service, to: &Service, port, protocol| {
-            let ways = policy::compute_reachability(from, to, port, protocol, |id| networks.get(&id));
-            render(from, to, port, protocol, &ways, &networks).expect("it renders")
+            let paths = policy::compute_reachability(from, to, port, protocol, |id| networks.get(&id));
+            render(from, to, port, protocol, &paths, &networks).expect("it renders")
         };
         let mut text = explain(&web, &db, 5432, Protocol::Tcp);
         text += &explain(&web, &db, 80, Protocol::Tcp);

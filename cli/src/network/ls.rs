@@ -86,7 +86,7 @@ mod tests {
     use rswarm_control::NetworkId;
 
     #[test]
-    fn conditions_that_no_network_fulfils_are_refused() {
+    fn filters_that_no_network_can_match_are_rejected() {
         let check = |text: &str| check(&[text.parse().expect(text)]);
         check("driver=bridge").expect("Docker has this driver");
         for impossible in ["driver=overly", "scope=world", "type=custom"] {

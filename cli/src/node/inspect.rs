@@ -153,8 +153,8 @@ fn format_pretty(
     writeln!(text, " Memory:\t\t{}", units::format_memory(description.capacity.memory_bytes))?;
     writeln!(text, " Reserved CPUs:\t\t{}", units::format_cpus(reserved.nano_cpus))?;
     writeln!(text, " Reserved Memory:\t{}", units::format_memory(reserved.memory_bytes))?;
-    for stock in format_generic_resources(&description.generic) {
-        writeln!(text, " Generic:\t\t{stock}")?;
+    for resource in format_generic_resources(&description.generic) {
+        writeln!(text, " Generic:\t\t{resource}")?;
     }
     for device in &description.devices {
         writeln!(text, " Device:\t\t{device}")?;
@@ -186,7 +186,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_node_is_printed_for_people() {
+    fn a_node_is_pretty_printed() {
         let mut node = samples::sample_node("n1", 1);
         node.description.warnings = vec!["cannot enforce memory limits".into()];
         let text = format_pretty(

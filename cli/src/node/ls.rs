@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn options_choose_and_shape() {
+    fn options_filter_and_format_the_list() {
         let with = |options: &[&str]| printed(&arguments(["ls"].iter().chain(options)).expect("options"));
         assert_eq!(with(&["-q", "-f", "role=worker", "-f", "membership=accepted"]), "000000000000a\n");
         assert_eq!(with(&["-q", "-f", "membership=pending"]), "");

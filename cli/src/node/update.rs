@@ -2,7 +2,7 @@
 
 use super::{AvailabilityArg, RoleArg};
 use crate::service::dry_run::{self, DryRun};
-use crate::volume::relocate::empty_node;
+use crate::volume::relocate::evacuate_node;
 use crate::{Client, Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::model::{HTTP_LABEL, Node, Taint, Toleration};
@@ -82,7 +82,7 @@ impl Update {
             let (nodes, listed) = super::list_nodes(&mut client).await?;
             let id = emptied.insert(super::find(&nodes, &listed.self_id, &self.node)?.id.to_string());
             // Move the volumes before the drain, so that tasks keep running while their data is copied.
-            empty_node(cx, &mut client, id)
+            evacuate_node(cx, &mut client, id)
                 .await
                 .with_context(|| format!("`{}` was not drained", self.node))?;
         }
@@ -91,7 +91,7 @@ impl Update {
         updated.into_message().with_context(|| format!("cannot update `{}`", self.node))?;
         if let Some(id) = emptied {
             // A new volume may have been placed on the node in the meantime.
-            empty_node(cx, &mut client, &id).await?;
+            evacuate_node(cx, &mut client, &id).await?;
         }
         writeln!(cx.out, "{}", self.node)?;
         cx.out.flush()?;
@@ -127,7 +127,7 @@ mod tests {
     use crate::view::samples;
 
     #[test]
-    fn a_label_that_the_node_does_not_have_is_no_error() {
+    fn removing_a_missing_label_is_not_an_error() {
         let mut node = samples::sample_node("n1", 1);
         node.labels.insert("disk".into(), "ssd".into());
         let update: Update =

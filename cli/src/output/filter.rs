@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_on_one_key_are_alternatives_and_on_labels_all_hold() {
+    fn any_filter_on_a_key_may_match_but_all_label_filters_must() {
         let both = filters(&["name=web", "name=db", "label=a", "label=b=1"]);
         assert!(matches_any(&both, "name", |value| value == "db"));
         assert!(!matches_any(&both, "name", |value| value == "cache"));
@@ -97,14 +97,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_is_refused_with_a_list_of_the_known_ones() {
+    fn an_unknown_key_is_rejected_with_a_list_of_the_known_ones() {
         let error = validate_keys(&filters(&["nmae=web"]), &["id", "name"]).expect_err("it is misspelt");
         assert_eq!(error.to_string(), "invalid filter `nmae`");
         assert!("name".parse::<Filter>().is_err());
     }
 
     #[test]
-    fn an_impossible_value_is_refused_with_a_list_of_the_possible_ones() {
+    fn an_impossible_value_is_rejected_with_a_list_of_the_possible_ones() {
         let given = filters(&["role=Manager", "role=boss", "name=boss"]);
         let error =
             validate_values(&given, "role", &["manager", "worker"]).expect_err("there is no such role");

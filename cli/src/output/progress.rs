@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn elsewhere_each_change_is_a_line() {
+    fn without_a_terminal_each_change_prints_a_line() {
         let frames: &[&[&str]] =
             &[&["web 0/2", "1 pending"], &["web 0/2", "1 running"], &["web 1/2", "1 running"]];
         assert_eq!(drawn(false, frames), "web 0/2\n1 pending\n1 running\nweb 1/2\n");

@@ -14,8 +14,8 @@ use std::time::Duration;
 ///
 /// # Errors
 /// If the text is neither.
-pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
-    rswarm_formats::short::parse_moment_in(text, now_ms, |wall_ms| {
+pub fn parse_time_ms(text: &str, now_ms: u64) -> Result<u64, String> {
+    rswarm_formats::short::parse_time_ms_in(text, now_ms, |wall_ms| {
         utc_offset_seconds(&TimeZone::system(), wall_ms)
     })
 }
@@ -46,7 +46,7 @@ mod tests {
         for (text, hours) in
             [("2026-01-01", 1), ("2026-07-01", 2), ("2026-03-29T02:30", 2), ("2026-10-25T02:30", 2)]
         {
-            let wall_ms = rswarm_formats::short::parse_moment(text, 0).expect("a time");
+            let wall_ms = rswarm_formats::short::parse_time_ms(text, 0).expect("a time");
             assert_eq!(utc_offset_seconds(&berlin, wall_ms), hours * 3600, "{text}");
         }
     }

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn dockers_names_lead_to_commands_here() {
+    fn docker_command_names_are_accepted_as_aliases() {
         let root = Program::command();
         let known = |path: &str| {
             let mut names = path.split(' ').take_while(|word| !word.starts_with('-'));
@@ -160,7 +160,7 @@ mod tests {
             let args = expand_alias(&Program::command(), line.split(' ').map(OsString::from).collect());
             args.join(std::ffi::OsStr::new(" ")).into_string().expect("text")
         };
-        for (typed, meant) in [
+        for (typed, expected) in [
             ("rswarm images", "rswarm image ls"),
             ("rswarm --socket images swarm init --name save", "rswarm --socket images init --name save"),
             ("rswarm --socket=s load -i a", "rswarm --socket=s image load -i a"),
@@ -181,7 +181,7 @@ mod tests {
             ("rswarm -v", "rswarm --version"),
             ("rswarm", "rswarm"),
         ] {
-            assert_eq!(translated(typed), meant);
+            assert_eq!(translated(typed), expected);
         }
     }
 }

@@ -120,17 +120,17 @@ mod tests {
         ContentFile { content: ContentId(id), version, payload: PayloadId(id), ..file }
     }
 
-    fn changed(profile: &RuntimeOptions, words: &[&str]) -> RuntimeOptions {
+    fn changed(profile: &RuntimeOptions, argv: &[&str]) -> RuntimeOptions {
         let mut profile = profile.clone();
-        let changes: ContentChanges = arguments(["update"].iter().chain(words)).expect("it parses");
+        let changes: ContentChanges = arguments(["update"].iter().chain(argv)).expect("it parses");
         changes.apply(&mut profile);
         profile
     }
 
     #[test]
     fn a_new_service_asks_for_the_current_versions() {
-        let words = ["create", "--secret", "key", "--secret", "source=key,target=old", "--config=conf"];
-        let options: ContentOptions = arguments(words).expect("it parses");
+        let argv = ["create", "--secret", "key", "--secret", "source=key,target=old", "--config=conf"];
+        let options: ContentOptions = arguments(argv).expect("it parses");
         let mut profile = RuntimeOptions::default();
         options.apply(&mut profile);
         let secrets: Vec<_> =
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_where_a_secret_comes_from() {
+    fn pretty_output_shows_the_source_of_a_secret() {
         let mut container = ContainerSpec::new("i");
         container.options.secrets = vec![file("source=key,on-change=signal=HUP", 1, 3)];
         container.options.configs = vec![file("source=conf,target=/etc/conf", 2, 5)];

@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn without_options_everything_is_as_the_model_has_it() {
+    fn omitted_options_use_the_model_defaults() {
         let spec = spec("--name web rswarm/demo");
         assert_eq!(spec.mode.replicas(), Some(1));
         let task = TaskSpec { containers: vec![ContainerSpec::new("rswarm/demo")], ..TaskSpec::default() };
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_global_service_has_no_number_of_tasks() {
+    fn a_global_service_has_no_replica_count() {
         assert_eq!(spec("--mode global rswarm/demo").mode, Mode::Global);
         let parsed = parse("--mode global --replicas 2 rswarm/demo").expect("it parses");
         let error = parsed.into_spec().expect_err("a number");
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_made_up_name_is_a_dns_label() {
+    fn a_generated_name_is_a_dns_label() {
         let name = spec("rswarm/demo").name;
         assert!(
             name.len() < 64
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_values_are_rejected() {
         for line in [
             "--constraint disk==ssd i",
             "--limit-cpu x i",

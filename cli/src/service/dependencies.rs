@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_condition_is_refused() {
+    fn an_unknown_condition_is_rejected() {
         let error = parse_dependency("db=ready").expect_err("there is none of that name");
         assert!(error.contains("invalid condition `ready`"), "{error}");
     }

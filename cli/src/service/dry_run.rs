@@ -279,7 +279,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    fn told() -> pb::Rehearsal {
+    fn sample_plan() -> pb::Rehearsal {
         let placement = |name: &str, before: &str, after: &str, fate: Fate| Place {
             name: name.into(),
             before: before.into(),
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn a_plan_is_printed_written_and_read_back() {
-        let text = diff(&told()).remove(0).1 + &render(&told(), &[]).expect("it renders");
+        let text = diff(&sample_plan()).remove(0).1 + &render(&sample_plan(), &[]).expect("it renders");
         for part in [
             "~ service web: task.containers[0].image \"demo:1\" → \"demo:2\"",
             "moves",
@@ -318,7 +318,7 @@ mod tests {
             assert!(text.contains(part), "{part} is not in {text}");
         }
         let to = tempfile::NamedTempFile::new().expect("a file");
-        std::fs::write(to.path(), file(&told()).to_string()).expect("it is written");
+        std::fs::write(to.path(), file(&sample_plan()).to_string()).expect("it is written");
         assert_eq!(read(to.path()).expect("a plan"), [1, 2, 3]);
         for (broken, why) in [
             ("{", "EOF"),

@@ -188,9 +188,9 @@ mod tests {
     #[test]
     fn absent_options_change_nothing() {
         let mut spec = EndpointSpec::default();
-        let mut change = |words: &[&str]| {
-            let words = ["x"].iter().chain(words);
-            Args::try_parse_from(words).expect("it parses").endpoint_options.apply(&mut spec);
+        let mut change = |argv: &[&str]| {
+            let argv = ["x"].iter().chain(argv);
+            Args::try_parse_from(argv).expect("it parses").endpoint_options.apply(&mut spec);
             (spec.mode, spec.client_affinity)
         };
         use EndpointMode::{Dnsrr, Vip};
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_is_joined_under_other_names_too() {
+    fn a_network_can_be_attached_with_aliases() {
         let join = |network: &str, aliases: &[&str]| {
             let aliases = aliases.iter().map(ToString::to_string).collect();
             NetworkArg(Joined { network: network.into(), aliases, address: None })

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn files_mean_what_they_mean_to_docker() {
+    fn env_files_are_parsed_as_in_docker() {
         let path = format!("PATH={}", std::env::var("PATH").expect("every shell has one"));
         for (text, variables) in [
             ("A=1\nB=2", &["A=1", "B=2"][..]),
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_are_no_variables_are_refused_by_number() {
+    fn invalid_lines_are_rejected_with_their_line_number() {
         let long = format!("A=1\nB={}", "x".repeat(1 << 16));
         for (text, expected) in [
             (&b"A=1\nexport B=2"[..], "line 2: variable name `export B` contains whitespace"),

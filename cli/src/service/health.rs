@@ -181,22 +181,22 @@ mod tests {
     use super::*;
     use crate::parser::arguments;
 
-    fn apply(container: &mut ContainerSpec, words: &[&str]) -> Result<(), String> {
+    fn apply(container: &mut ContainerSpec, argv: &[&str]) -> Result<(), String> {
         let options: HealthOptions =
-            arguments(["x"].iter().chain(words)).map_err(|error| error.to_string())?;
+            arguments(["x"].iter().chain(argv)).map_err(|error| error.to_string())?;
         options.apply(container).map_err(|failure| failure.to_string())
     }
 
-    fn applied(words: &[&str]) -> ContainerSpec {
+    fn applied(argv: &[&str]) -> ContainerSpec {
         let mut container = ContainerSpec::new("x");
-        apply(&mut container, words).expect("it applies");
+        apply(&mut container, argv).expect("it applies");
         container
     }
 
     #[test]
     fn every_kind_of_probe_is_parsed() {
         let command = |args: &[&str]| Probe::Command(args.iter().map(|arg| (*arg).to_owned()).collect());
-        for (words, probe) in [
+        for (argv, probe) in [
             (
                 ["--health-cmd", "curl -f localhost || exit 1"],
                 Probe::Shell("curl -f localhost || exit 1".into()),
@@ -209,10 +209,10 @@ mod tests {
             ),
             (["--health-tcp", "5432"], Probe::Tcp(5432)),
         ] {
-            assert_eq!(applied(&words).health.test, HealthTest::Probe(probe.clone()), "{words:?}");
-            let ready = [words[0].replace("health", "ready"), words[1].to_owned()];
+            assert_eq!(applied(&argv).health.test, HealthTest::Probe(probe.clone()), "{argv:?}");
+            let ready = [argv[0].replace("health", "ready"), argv[1].to_owned()];
             let ready = applied(&[&ready[0], &ready[1]]);
-            assert_eq!(ready.readiness, Some(Readiness::new(probe)), "{words:?}");
+            assert_eq!(ready.readiness, Some(Readiness::new(probe)), "{argv:?}");
         }
     }
 
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_values_are_rejected() {
         for message in [
             &["--health-cmd=x", "--health-tcp=80"][..],
             &["--no-healthcheck", "--health-interval=1s"],

@@ -48,7 +48,7 @@ impl HttpChanges {
             routes.iter().any(|it| it.host_and_path() == removed.host_and_path())
         });
         warnings.extend(removal_warnings("--http-option-rm", &self.http_option_rm, |removed| {
-            routes.iter().flat_map(|route| &route.options).any(|option| is_meant(removed, option))
+            routes.iter().flat_map(|route| &route.options).any(|option| matches_option(removed, option))
         }));
         let mut labels = spec.task.containers.iter().map(|container| &container.labels).chain([&spec.labels]);
         if !self.http_option_add.is_empty() && labels.any(rswarm_routes::labels::has_any) {
@@ -83,7 +83,8 @@ impl HttpChanges {
             }
         }
         for options in routes.iter_mut().map(|route| &mut route.options) {
-            options.retain(|option| !self.http_option_rm.iter().any(|removed| is_meant(removed, option)));
+            options
+                .retain(|option| !self.http_option_rm.iter().any(|removed| matches_option(removed, option)));
             for added in &self.http_option_add {
                 options.retain(|option| !replaces_option(added, option));
                 options.push(added.clone());
@@ -93,7 +94,7 @@ impl HttpChanges {
 }
 
 /// Whether `given`, a name with or without a value, matches `option`.
-fn is_meant(given: &str, option: &str) -> bool {
+fn matches_option(given: &str, option: &str) -> bool {
     given == option || given == split(option).0
 }
 
@@ -122,9 +123,9 @@ mod tests {
     #[test]
     fn a_route_is_added_changed_and_removed() {
         let mut spec = ServiceSpec::new("web", 1, ContainerSpec::new("i"));
-        let mut change = |words: &[&str]| {
-            let words = ["x"].iter().chain(words);
-            let changes = Args::try_parse_from(words).expect("it parses").changes;
+        let mut change = |argv: &[&str]| {
+            let argv = ["x"].iter().chain(argv);
+            let changes = Args::try_parse_from(argv).expect("it parses").changes;
             let absent = changes.removal_warnings(&spec).len();
             changes.apply(&mut spec);
             let routes: Vec<String> = spec.endpoint.http.iter().map(ToString::to_string).collect();

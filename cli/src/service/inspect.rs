@@ -243,8 +243,8 @@ fn write_key_values(out: &mut String, name: &str, pairs: &rswarm_control::model:
     pairs.iter().try_for_each(|(key, value)| writeln!(out, " {key}={value}"))
 }
 
-fn list(out: &mut String, name: &str, words: &[String]) -> std::fmt::Result {
-    if words.is_empty() { Ok(()) } else { writeln!(out, " {name}:\t\t{}", words.join(" ")) }
+fn list(out: &mut String, name: &str, items: &[String]) -> std::fmt::Result {
+    if items.is_empty() { Ok(()) } else { writeln!(out, " {name}:\t\t{}", items.join(" ")) }
 }
 
 fn write_optional_field(out: &mut String, name: &str, value: Option<&str>) -> std::fmt::Result {
@@ -272,7 +272,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_service_is_printed_for_people() {
+    fn a_service_is_pretty_printed() {
         expect![[r#"
 
             ID:		000000000000c
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_shown_with_the_usual_names() {
+    fn a_service_is_rendered_with_dockers_field_names() {
         expect![[r#"
             {
                 "ID": "000000000000c",

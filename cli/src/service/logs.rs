@@ -2,7 +2,7 @@
 
 use crate::context::{Color, Context};
 use crate::local_tasks;
-use crate::output::units::{format_rfc3339, now_ms, parse_moment};
+use crate::output::units::{format_rfc3339, now_ms, parse_time_ms};
 use crate::{failure_from_status, pb};
 use anyhow::{Context as _, Result};
 use futures_util::stream::{StreamExt as _, select_all};
@@ -71,7 +71,7 @@ impl LogOptions {
     /// Prints the output of these services and tasks, in the order in which it arrives.
     pub async fn print_all(&self, cx: &mut Context, of: &[String]) -> Result<()> {
         let moment = |text: &Option<String>| {
-            let moment = text.as_deref().map(|text| parse_moment(text, now_ms())).transpose();
+            let moment = text.as_deref().map(|text| parse_time_ms(text, now_ms())).transpose();
             moment.map_err(crate::failure::Failure::usage_error)
         };
         let request = pb::LogsRequest {
@@ -220,9 +220,9 @@ mod tests {
         assert_eq!(texts(parts.into_partial_lines().collect()), [b"cut"]);
     }
 
-    fn printed(words: &[&str]) -> String {
-        let words = ["logs"].into_iter().chain(words.iter().copied()).chain(["web"]);
-        let logs: Logs = arguments(words).expect("it parses");
+    fn printed(argv: &[&str]) -> String {
+        let argv = ["logs"].into_iter().chain(argv.iter().copied()).chain(["web"]);
+        let logs: Logs = arguments(argv).expect("it parses");
         let mut width = 0;
         let line = |task: &str, node: &str, text: &str| pb::LogLine {
             task_id: "0000000000001".into(),
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn tails_are_read() {
+    fn tail_values_are_parsed() {
         assert_eq!(parse_tail("all"), Ok(-1));
         assert_eq!(parse_tail("0"), Ok(0));
         assert!(parse_tail("-3").is_err());

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_column_is_refused_with_a_list_of_the_known_ones() {
+    fn an_unknown_column_is_rejected_with_a_list_of_the_known_ones() {
         let options = ListOptions { format: Some("{{.Nmae}}".into()), ..ListOptions::default() };
         let error = render(&[samples::sample_service("web")], &[], &[], &options)
             .expect_err("it is misspelt")

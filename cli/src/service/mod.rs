@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_of_commands_do_what_they_say() {
+    fn command_aliases_work() {
         let named = |message: &str| Args::try_parse_from(message.split(' ')).expect(message).command;
         assert!(matches!(named("service remove web"), ServiceCommand::Rm(_)));
         assert!(matches!(named("service list"), ServiceCommand::Ls(_)));

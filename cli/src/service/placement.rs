@@ -187,7 +187,7 @@ mod tests {
     use super::*;
     use crate::parser::arguments;
 
-    fn shown(task: &TaskSpec) -> String {
+    fn format_placement(task: &TaskSpec) -> String {
         let placement = &task.placement;
         let mut words: Vec<String> = placement.preferences.iter().map(ToString::to_string).collect();
         words.extend(placement.affinities.iter().map(|rule| format!("{:?} {rule}", rule.rule)));
@@ -198,14 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_made_and_changed() {
+    fn placement_rules_are_created_and_updated() {
         let mut task = TaskSpec::default();
         let message = "create --placement-pref spread=node.labels.zone --affinity db \
                      --anti-affinity web,over=node.labels.rack --toleration gpu --generic-resource gpu=2 \
                      --replicas-max-per-node 2 --placement binpack";
         arguments::<PlacementOptions>(message.split(' ')).expect("it parses").apply(&mut task);
         expect_test::expect!["spread=node.labels.zone; Together db; Apart web,over=node.labels.rack; gpu; gpu=2; 2 Some(BinPack)"]
-            .assert_eq(&shown(&task));
+            .assert_eq(&format_placement(&task));
         let message = "update --placement-pref-rm spread=node.labels.zone \
                      --placement-pref-add prefer=node.role==worker,weight=3 --affinity-rm db \
                      --anti-affinity-add web,over=node.labels.rack,weight=9 --toleration-rm gpu \
@@ -214,11 +214,11 @@ mod tests {
         expect_test::expect![
             "prefer=node.role==worker,weight=3; Apart web,over=node.labels.rack,weight=9; nic=1; 2 None"
         ]
-        .assert_eq(&shown(&task));
+        .assert_eq(&format_placement(&task));
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_values_are_rejected() {
         for message in [
             ["create", "--affinity", "db,near"],
             ["create", "--placement-pref", "zone"],

@@ -254,7 +254,7 @@ impl ListChanges {
         [
             removal_warnings("--group-rm", &self.group_rm, |group| groups.contains(group)),
             removal_warnings("--host-rm", &self.host_rm, |named| {
-                hosts.iter().any(|line| is_host(line, named))
+                hosts.iter().any(|line| matches_host_entry(line, named))
             }),
             removal_warnings("--dns-rm", &self.dns_rm, |server| dns.servers.contains(server)),
             removal_warnings("--dns-search-rm", &self.dns_search_rm, |domain| dns.search.contains(domain)),
@@ -270,7 +270,7 @@ impl ListChanges {
 
     pub fn apply(self, profile: &mut RuntimeOptions) {
         update_list(&mut profile.groups, &self.group_rm, self.group_add);
-        profile.hosts.retain(|line| !self.host_rm.iter().any(|named| is_host(line, named)));
+        profile.hosts.retain(|line| !self.host_rm.iter().any(|named| matches_host_entry(line, named)));
         update_list(&mut profile.hosts, &[], self.host_add);
         let dns = &mut profile.dns;
         update_list(&mut dns.servers, &self.dns_rm, self.dns_add);
@@ -293,7 +293,7 @@ impl ListChanges {
 }
 
 /// Whether `named` matches this `/etc/hosts` entry, in full or by hostname.
-fn is_host(line: &(String, IpAddr), named: &str) -> bool {
+fn matches_host_entry(line: &(String, IpAddr), named: &str) -> bool {
     named == line.0 || short::parse_extra_host(named).as_ref() == Ok(line)
 }
 
@@ -411,8 +411,8 @@ mod tests {
         changes: ListChanges,
     }
 
-    fn apply(task: &mut TaskSpec, words: &[&str]) {
-        let args = Args::try_parse_from(["x"].iter().chain(words)).expect("it parses");
+    fn apply(task: &mut TaskSpec, argv: &[&str]) {
+        let args = Args::try_parse_from(["x"].iter().chain(argv)).expect("it parses");
         args.shape.apply(task).expect("it names no file");
         let profile = &mut task.containers[0].options;
         args.lists.apply(profile);
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_the_labels_of_a_container() {
+    fn pretty_output_shows_container_labels() {
         let mut container = ContainerSpec::new("i");
         container.labels = [("a".into(), "1".into()), ("b".into(), String::new())].into();
         let mut text = String::new();

@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_whole_on_request() {
+    fn errors_are_untruncated_on_request() {
         let list = ListOptions {
             format: Some("{{.Image}} {{.Error}}".into()),
             filters: vec!["node=n1".parse().expect("a filter")],
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_choose() {
+    fn filters_select_tasks() {
         let list = ListOptions {
             quiet: true,
             filters: vec!["desired-state=running".parse().expect("a filter")],
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn the_desired_state_of_an_ended_task_is_shutdown() {
+    fn the_desired_state_of_a_terminated_task_is_shutdown() {
         let ended =
             |observed| desired_state(&samples::sample_task(1, 1, Some(1), Desired::Running, observed));
         assert_eq!([ended(Observed::Failed), ended(Observed::Completed)], ["Shutdown"; 2]);

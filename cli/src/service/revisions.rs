@@ -141,19 +141,20 @@ pub async fn roll_back(
 
 impl Pause {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        cx.run_for_each(&self.services, async |cx, service| set(cx, service, true).await.map(drop)).await
+        cx.run_for_each(&self.services, async |cx, service| set_paused(cx, service, true).await.map(drop))
+            .await
     }
 }
 
 impl Resume {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let response = set(cx, &self.service, false).await?;
+        let response = set_paused(cx, &self.service, false).await?;
         let mut client = cx.client().await?;
         wait::wait_for_update(cx, &mut client, &self.service, &response, &self.wait).await
     }
 }
 
-async fn set(cx: &mut Context, name: &str, pause: bool) -> Result<pb::UpdateServiceResponse> {
+async fn set_paused(cx: &mut Context, name: &str, pause: bool) -> Result<pb::UpdateServiceResponse> {
     let what = if pause { "pause" } else { "resume" };
     let request = pb::PauseUpdateRequest { service: name.to_owned(), pause };
     let response = cx.client().await?.control.pause_update(request).await.into_message();

@@ -100,8 +100,10 @@ mod tests {
             applied("apparmor=mine"),
             Ok(RuntimeOptions { apparmor: "mine".into(), ..RuntimeOptions::default() })
         );
-        for usual in ["seccomp=builtin", "no-new-privileges", "no-new-privileges:true", "label:disable"] {
-            assert_eq!(applied(usual), Ok(RuntimeOptions::default()), "{usual}");
+        for default_option in
+            ["seccomp=builtin", "no-new-privileges", "no-new-privileges:true", "label:disable"]
+        {
+            assert_eq!(applied(default_option), Ok(RuntimeOptions::default()), "{default_option}");
         }
         for (text, why) in [
             ("label=type:mine", "SELinux labels are not supported"),
@@ -115,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_travels_without_its_white_space() {
+    fn a_seccomp_profile_is_sent_without_whitespace() {
         let path = std::env::temp_dir().join(format!("rswarm-seccomp-{}.json", std::process::id()));
         std::fs::write(&path, "{\n  \"defaultAction\": \"SCMP_ACT_ALLOW\"\n}\n").expect("it is written");
         let read = applied(&format!("seccomp={}", path.display()));

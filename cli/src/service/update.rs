@@ -151,7 +151,7 @@ impl Update {
         let task = &spec.task;
         let Some(container) = task.containers.first() else { return Vec::new() };
         let has_variable = |name: &String| container.env.iter().any(|variable| variable.name == *name);
-        let has_mount = |target: &String| container.mounts.iter().any(|mount| is_at(mount, target));
+        let has_mount = |target: &String| container.mounts.iter().any(|mount| is_mounted_at(mount, target));
         [
             removal_warnings("--label-rm", &self.label_rm, |key| spec.labels.contains_key(key)),
             removal_warnings("--container-label-rm", &self.container_label_rm, |key| {
@@ -229,9 +229,9 @@ impl Update {
             container.labels.remove(key);
         }
         container.labels.extend(self.container_label_add);
-        container.mounts.retain(|mount| !self.mount_rm.iter().any(|target| is_at(mount, target)));
+        container.mounts.retain(|mount| !self.mount_rm.iter().any(|target| is_mounted_at(mount, target)));
         for added in self.mount_add {
-            match container.mounts.iter_mut().find(|mount| is_at(mount, added.target())) {
+            match container.mounts.iter_mut().find(|mount| is_mounted_at(mount, added.target())) {
                 Some(mount) => *mount = added,
                 None => container.mounts.push(added),
             }
@@ -245,7 +245,7 @@ impl Update {
 }
 
 /// Whether a mount is at this path, ignoring a trailing slash.
-fn is_at(mount: &Mount, target: &str) -> bool {
+fn is_mounted_at(mount: &Mount, target: &str) -> bool {
     mount.target().trim_end_matches('/') == target.trim_end_matches('/')
 }
 
@@ -288,10 +288,10 @@ mod tests {
     use crate::parser::arguments;
     use crate::view::samples;
 
-    fn updated(words: &[&str]) -> Result<ServiceSpec, String> {
-        let words = ["update"].into_iter().chain(words.iter().copied()).chain(["web"]);
+    fn updated(argv: &[&str]) -> Result<ServiceSpec, String> {
+        let argv = ["update"].into_iter().chain(argv.iter().copied()).chain(["web"]);
         let mut spec = samples::sample_service("web").spec;
-        let update: Update = arguments(words).expect("it parses");
+        let update: Update = arguments(argv).expect("it parses");
         update.apply(&mut spec).map_err(|error| error.to_string())?;
         Ok(spec)
     }
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn things_are_added_replaced_and_removed() {
+    fn list_entries_are_added_replaced_and_removed() {
         let options = "--image rswarm/demo:2 --args 'serve --slow' --env-add B=2 --env-add A=9 --label-rm tier \
                        --label-add x=1 --constraint-rm node.labels.disk==ssd \
                        --constraint-add node.role==worker --publish-add 8080:81 --mount-rm /data \
@@ -333,8 +333,8 @@ mod tests {
 
     #[test]
     fn options_that_remove_nothing_are_named() {
-        let update = |words: &[&str]| -> Update {
-            arguments(["update"].iter().chain(words).chain(&["web"])).expect("it parses")
+        let update = |argv: &[&str]| -> Update {
+            arguments(["update"].iter().chain(argv).chain(&["web"])).expect("it parses")
         };
         let spec = samples::sample_service("web").spec;
         let there =
@@ -363,18 +363,18 @@ mod tests {
             "--secret-rm key",
             "--config-rm conf",
         ] {
-            let words: Vec<&str> = option.split(' ').collect();
+            let argv: Vec<&str> = option.split(' ').collect();
             let expected = format!("{option} has no effect: not set on the service");
-            assert_eq!(update(&words).absent(&spec), [expected]);
+            assert_eq!(update(&argv).absent(&spec), [expected]);
         }
     }
 
     #[test]
-    fn services_are_allowed_and_no_longer_allowed() {
+    fn allow_list_entries_are_added_and_removed() {
         let mut spec = samples::sample_service("web").spec;
-        let mut change = |words: &[&str]| {
-            let words = ["update"].into_iter().chain(words.iter().copied()).chain(["web"]);
-            let update: Update = arguments(words).expect("it parses");
+        let mut change = |argv: &[&str]| {
+            let argv = ["update"].into_iter().chain(argv.iter().copied()).chain(["web"]);
+            let update: Update = arguments(argv).expect("it parses");
             update.apply(&mut spec).map_err(|error| error.to_string())?;
             Ok::<_, String>(spec.endpoint.allow.iter().map(ToString::to_string).collect::<Vec<_>>())
         };
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_published_beside_others_of_its_target() {
+    fn a_target_port_can_be_published_several_times() {
         for (added, ports) in [
             ("8080:80", &[(Some(8080), 80)][..]),
             ("8080:81", &[(Some(8080), 81)]),

@@ -28,7 +28,7 @@ pub enum ActionArg {
 
 /// The reaction to failures during a rollback, as an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum BackActionArg {
+pub enum RollbackActionArg {
     /// Pause the rollback
     Pause,
     /// Continue
@@ -77,7 +77,7 @@ pub struct ReplacementOptions {
     rollback_order: Option<OrderArg>,
     /// Action on rollback failure [default: pause]
     #[arg(long, value_enum)]
-    rollback_failure_action: Option<BackActionArg>,
+    rollback_failure_action: Option<RollbackActionArg>,
     /// Like --update-max-failure-ratio, for rollbacks
     #[arg(long, value_name = "RATIO", value_parser = parse_permille)]
     rollback_max_failure_ratio: Option<u16>,
@@ -111,8 +111,8 @@ impl ReplacementOptions {
         set(&mut update.healthy_time, self.update_healthy_time);
 
         let action = self.rollback_failure_action.map(|action| match action {
-            BackActionArg::Pause => FailureAction::Pause,
-            BackActionArg::Continue => FailureAction::Continue,
+            RollbackActionArg::Pause => FailureAction::Pause,
+            RollbackActionArg::Continue => FailureAction::Continue,
         });
         let rollback = &mut spec.rollback;
         set(&mut rollback.parallelism, self.rollback_parallelism);

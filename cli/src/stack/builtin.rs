@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn saved_files_replace_none_of_the_user() {
+    fn saving_never_overwrites_existing_files() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("monitoring");
         BuiltinStack::Monitoring.save(&path).expect("the directory is new");

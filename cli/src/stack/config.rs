@@ -48,7 +48,7 @@ impl Config {
         }
         let mut source = ProjectSource::open(&self.files, &self.options)?;
         if self.no_interpolate {
-            let project = source.load_by(cx, load::load_unresolved)?;
+            let project = source.load_with(cx, load::load_unresolved)?;
             source.print_diagnostics(cx, &project.diagnostics)?;
             write!(cx.out, "{}", load::write_unresolved(&project.root))?;
             return Ok(());

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_directory_with_a_file_counts() {
+    fn the_nearest_directory_with_a_compose_file_is_used() {
         let directory = tempfile::tempdir().expect("a directory");
         let (top, below) = (directory.path(), directory.path().join("a/b"));
         fs::create_dir_all(&below).expect("a directory");

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn absent_objects_are_named_with_the_commands_that_make_them() {
+    fn missing_objects_are_listed_with_the_commands_that_create_them() {
         let objects = |all: &[(&'static str, &str)]| -> BTreeSet<(&'static str, String)> {
             all.iter().map(|(kind, name)| (*kind, (*name).to_owned())).collect()
         };

@@ -107,7 +107,7 @@ impl ScanResult {
 
     /// Adds placeholders for paths hidden by other mounts, if the manifest lacks them. Such a path may exist in `root`
     /// as an ignored file.
-    pub(super) fn add_covered(&mut self, root: &Path, covered: &BTreeMap<String, bool>) {
+    pub(super) fn add_hidden_paths(&mut self, root: &Path, covered: &BTreeMap<String, bool>) {
         for (path, is_file) in covered.iter().filter(|_| !root.is_file()) {
             if !self.manifest.entries.contains_key(path) {
                 // This fails below a symbolic link. The runtime then finds the mount point or reports the error.

@@ -97,7 +97,7 @@ impl ProjectSource {
     /// The project name. In order of precedence: the built-in stack's name, `COMPOSE_PROJECT_NAME`, `name` in the
     /// Compose files, or the directory name.
     pub fn name(&mut self, cx: &mut Context) -> Result<String> {
-        self.name_by(|source| {
+        self.resolve_name_with(|source| {
             // Avoid a full load if the files set no name: other values may need `COMPOSE_PROJECT_NAME`, which is unset.
             if let Ok(Ok(Project { name: None, .. })) = source.try_load(load::load_unresolved) {
                 return Ok(None);
@@ -112,7 +112,7 @@ impl ProjectSource {
         let mut load = |load: fn(&Files, &compose::Options) -> LoadResult| self.try_load(load).ok()?.ok();
         let project = load(load::load).or_else(|| load(load::load_unresolved))?;
         let keys = project.root.get("services")?.entries().iter().map(|(key, _)| key.name.clone()).collect();
-        Some((self.name_by(|_| Ok(project.name)).ok()?, keys))
+        Some((self.resolve_name_with(|_| Ok(project.name)).ok()?, keys))
     }
 
     /// Makes later loads include these services, regardless of their profiles.
@@ -126,7 +126,10 @@ impl ProjectSource {
         self.files.variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_owned());
     }
 
-    fn name_by(&mut self, in_files: impl FnOnce(&mut Self) -> Result<Option<String>>) -> Result<String> {
+    fn resolve_name_with(
+        &mut self,
+        in_files: impl FnOnce(&mut Self) -> Result<Option<String>>,
+    ) -> Result<String> {
         // `COMPOSE_PROJECT_NAME` refers to the current directory's project, so a built-in stack ignores it.
         if let Some(builtin) = self.builtin {
             return Ok(builtin.name().to_owned());
@@ -146,7 +149,9 @@ impl ProjectSource {
     /// Whether no project name can be determined.
     pub fn is_nameless(&mut self) -> bool {
         self.directory_name().is_none()
-            && self.name_by(|source| Ok(source.try_load(load::load)?.ok().and_then(|it| it.name))).is_err()
+            && self
+                .resolve_name_with(|source| Ok(source.try_load(load::load)?.ok().and_then(|it| it.name)))
+                .is_err()
     }
 
     fn directory_name(&self) -> Option<String> {
@@ -157,11 +162,11 @@ impl ProjectSource {
 
     /// The merged files, with diagnostics that have not been printed yet.
     pub fn load(&mut self, cx: &mut Context) -> Result<Project> {
-        self.load_by(cx, load::load)
+        self.load_with(cx, load::load)
     }
 
     /// Like [`load`](Self::load), with a different loader function.
-    pub fn load_by(
+    pub fn load_with(
         &mut self,
         cx: &mut Context,
         load: fn(&Files, &compose::Options) -> LoadResult,
@@ -457,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn remarks_name_files_as_the_user_does() {
+    fn diagnostics_use_the_file_names_that_the_user_gave() {
         let cwd = tempfile::tempdir().expect("a directory");
         fs::create_dir(cwd.path().join("shop")).expect("a directory");
         fs::write(cwd.path().join("shop/compose.yaml"), "").expect("a file");

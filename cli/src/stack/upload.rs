@@ -163,7 +163,7 @@ impl Uploader<'_> {
             }
         }
         let has_files = !mounted.is_file && !scanned.manifest.blobs().is_empty();
-        scanned.add_covered(local, &mounted.shadowed_paths);
+        scanned.add_hidden_paths(local, &mounted.shadowed_paths);
         let (manifest, bytes) = (scanned.manifest.encode(), scanned.manifest.bytes());
         let digest = rswarm_system::manifest::digest(&manifest);
         let mut upload =

@@ -99,7 +99,7 @@ mod tests {
     use rswarm_control::model::VolumeSpec;
 
     #[test]
-    fn nodes_that_are_off_are_named_with_the_command_for_later() {
+    fn offline_nodes_are_listed_with_the_cleanup_command() {
         let lost = |node: &str| Kept { node: node.to_owned(), lost: true, ..Kept::default() };
         let report = offline_volumes_hint("shop", &[lost("n2"), lost("n3")]);
         assert!(

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_names_nodes_whose_loss_leaves_tasks_without_a_place() {
+    fn the_summary_names_nodes_whose_loss_leaves_tasks_unschedulable() {
         for (hosts, examined, of, output) in [
             (&[][..], 0, 0, None),
             (&[], 3, 3, Some("enough capacity to lose any one node")),

@@ -147,8 +147,8 @@ impl Attach {
             let keys = if terminal { self.detach_keys.0.clone() } else { Vec::new() };
             let (sender, credit) = (sender.clone(), credit.clone());
             let forward = move || {
-                let mut typed = DetachKeyMatcher { keys, matched_keys: 0 };
-                if forward_stdin(&sender, &credit, |bytes| typed.take(bytes)) {
+                let mut matcher = DetachKeyMatcher { keys, matched_keys: 0 };
+                if forward_stdin(&sender, &credit, |bytes| matcher.take(bytes)) {
                     let _ = detach.blocking_send(());
                 }
             };
@@ -238,21 +238,21 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_found_wherever_reads_are_cut_and_nothing_else_is_lost() {
-        let mut typed = DetachKeyMatcher { keys: vec![16, 17], matched_keys: 0 };
-        assert_eq!(typed.take(b"ab\x10"), (b"ab".to_vec(), false));
-        assert_eq!(typed.take(b"c"), (b"\x10c".to_vec(), false));
-        assert_eq!(typed.take(b"\x10\x10"), (b"\x10".to_vec(), false));
-        assert_eq!(typed.take(b"\x11rest"), (Vec::new(), true));
+    fn detach_keys_are_detected_across_reads_without_losing_input() {
+        let mut matcher = DetachKeyMatcher { keys: vec![16, 17], matched_keys: 0 };
+        assert_eq!(matcher.take(b"ab\x10"), (b"ab".to_vec(), false));
+        assert_eq!(matcher.take(b"c"), (b"\x10c".to_vec(), false));
+        assert_eq!(matcher.take(b"\x10\x10"), (b"\x10".to_vec(), false));
+        assert_eq!(matcher.take(b"\x11rest"), (Vec::new(), true));
         let mut none = DetachKeyMatcher { keys: Vec::new(), matched_keys: 0 };
         assert_eq!(none.take(b"\x10\x11"), (b"\x10\x11".to_vec(), false));
     }
 
     #[test]
-    fn keys_that_repeat_themselves_are_found() {
-        let typed = |text: &[u8]| DetachKeyMatcher { keys: b"aab".to_vec(), matched_keys: 0 }.take(text);
-        assert_eq!(typed(b"aaab"), (b"a".to_vec(), true));
-        assert_eq!(typed(b"aacaab"), (b"aac".to_vec(), true));
-        assert_eq!(typed(b"xaa"), (b"x".to_vec(), false));
+    fn detach_sequences_with_repeated_keys_are_detected() {
+        let matcher = |text: &[u8]| DetachKeyMatcher { keys: b"aab".to_vec(), matched_keys: 0 }.take(text);
+        assert_eq!(matcher(b"aaab"), (b"a".to_vec(), true));
+        assert_eq!(matcher(b"aacaab"), (b"aac".to_vec(), true));
+        assert_eq!(matcher(b"xaa"), (b"x".to_vec(), false));
     }
 }

@@ -56,7 +56,7 @@ fn parse_path(text: &str) -> CopyPath<'_> {
 }
 
 /// Whether a path ends with `/.`, which means the contents of the directory and not the directory itself.
-fn is_contents(path: &str) -> bool {
+fn means_directory_contents(path: &str) -> bool {
     path == "." || path.ends_with("/.")
 }
 
@@ -93,7 +93,7 @@ impl Cp {
             ));
         }
         let path = absolute_task_path(path);
-        let follow = self.follow_link || is_contents(&path);
+        let follow = self.follow_link || means_directory_contents(&path);
         let stream_options = pb::CopyStream { path: path.clone(), follow, ..Default::default() };
         let (_sender, output) =
             open_task_stream(&mut cx.client().await?, task, StreamKind::Copy(stream_options)).await?;
@@ -104,7 +104,7 @@ impl Cp {
         let target = Target {
             replace: false,
             name: Some(base_name(Path::new(&path))),
-            contents_only: is_contents(&path),
+            contents_only: means_directory_contents(&path),
             preserves_owners: self.archive,
         };
         let there = std::path::absolute(here).context("cannot determine the current directory")?;
@@ -135,14 +135,15 @@ impl Cp {
                 let name = base_name(&source);
                 stream_options.name =
                     name.into_string().map_err(|name| anyhow::anyhow!("{name:?} is not UTF-8"))?;
-                stream_options.contents = is_contents(here);
+                stream_options.contents = means_directory_contents(here);
                 Some(source)
             }
             CopyPath::Stream | CopyPath::Task(..) => None,
         };
         let (sender, mut output) =
             open_task_stream(&mut cx.client().await?, task, StreamKind::Copy(stream_options)).await?;
-        let follow = self.follow_link || here.as_ref().is_some_and(|_| is_contents(&self.source));
+        let follow =
+            self.follow_link || here.as_ref().is_some_and(|_| means_directory_contents(&self.source));
         let work = tokio::task::spawn_blocking(move || -> io::Result<u64> {
             let mut writer = TaskWriter { sender, count: 0 };
             match here {
@@ -158,10 +159,10 @@ impl Cp {
             writer.send_input(Input::End(true))?;
             Ok(writer.count)
         });
-        let answered = receive(&mut output, |_| Ok(())).await;
+        let acknowledged = receive(&mut output, |_| Ok(())).await;
         drop(output);
         let sent = work.await.context("the thread that creates the archive panicked")?;
-        match (answered, sent) {
+        match (acknowledged, sent) {
             (Ok(()), Ok(count)) => self.print_summary(cx, count, &format!("to {task}:{path}")),
             // If the daemon closed the stream, its error explains why.
             (Err(error), Err(sent)) if sent.kind() == io::ErrorKind::BrokenPipe => Err(error),
@@ -299,13 +300,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_in_tasks_are_recognised_as_in_docker() {
+    fn paths_in_tasks_are_recognized_as_in_docker() {
         assert_eq!(parse_path("web.1:/etc/hosts"), CopyPath::Task("web.1", "/etc/hosts"));
         assert_eq!(parse_path("web.1:"), CopyPath::Task("web.1", ""));
         assert_eq!(parse_path("./a:b"), CopyPath::Local("./a:b"));
         assert_eq!(parse_path("/a:b"), CopyPath::Local("/a:b"));
         assert_eq!(parse_path("-"), CopyPath::Stream);
-        assert!(is_contents("web/.") && is_contents(".") && !is_contents("web/a."));
+        assert!(
+            means_directory_contents("web/.")
+                && means_directory_contents(".")
+                && !means_directory_contents("web/a.")
+        );
         assert_eq!(with_slash("/a/b".into(), "b/"), Path::new("/a/b/"));
     }
 }

@@ -133,12 +133,12 @@ fn collect_env_vars(files: &[PathBuf], given: Vec<String>) -> Result<Vec<String>
         let found = env_file::read(path)?.into_iter().filter_map(EnvVarArg::resolve);
         variables.extend(found.map(|variable| format!("{}={}", variable.name, variable.value)));
     }
-    variables.extend(given.into_iter().filter_map(from_here));
+    variables.extend(given.into_iter().filter_map(resolve_env_var));
     Ok(variables)
 }
 
 /// An environment variable. `NAME` alone takes its value from this process; `None` if it is not set here.
-fn from_here(entry: String) -> Option<String> {
+fn resolve_env_var(entry: String) -> Option<String> {
     if entry.contains('=') {
         return Some(entry);
     }
@@ -187,8 +187,8 @@ mod tests {
 
     #[test]
     fn options_after_the_task_belong_to_the_command() {
-        let words = ["exec", "-it", "-e", "A=b", "web.1", "ls", "-l", "--all", "-u"];
-        let exec: Exec = arguments(words).expect("it parses");
+        let argv = ["exec", "-it", "-e", "A=b", "web.1", "ls", "-l", "--all", "-u"];
+        let exec: Exec = arguments(argv).expect("it parses");
         assert!(exec.streams.interactive && exec.streams.tty && exec.options.user.is_none());
         assert_eq!((exec.task.as_str(), exec.command.join(" ").as_str()), ("web.1", "ls -l --all -u"));
         assert!(arguments::<Exec>(["exec", "web.1"]).is_err());
@@ -199,8 +199,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, "# one\nA=1\nB=2\n").expect("it is written");
         let path = file.path().to_str().expect("a name");
-        let words = ["exec", "--env-file", path, "-e", "A=3", "web.1", "env"];
-        let exec: Exec = arguments(words).expect("it parses");
+        let argv = ["exec", "--env-file", path, "-e", "A=3", "web.1", "env"];
+        let exec: Exec = arguments(argv).expect("it parses");
         assert_eq!(
             collect_env_vars(&exec.options.env_file, exec.options.env).expect("a file of variables"),
             ["A=1", "B=2", "A=3"]
@@ -209,8 +209,8 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_without_a_value_is_taken_from_here() {
-        assert_eq!(from_here("A=".into()).as_deref(), Some("A="));
-        assert_eq!(from_here("RSWARM_NO_SUCH_VARIABLE".into()), None);
+    fn a_variable_without_a_value_comes_from_the_local_environment() {
+        assert_eq!(resolve_env_var("A=".into()).as_deref(), Some("A="));
+        assert_eq!(resolve_env_var("RSWARM_NO_SUCH_VARIABLE".into()), None);
     }
 }

@@ -160,7 +160,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_share_of_the_cpu_is_of_the_time_between_two_looks() {
+    fn cpu_percentage_covers_the_interval_between_two_samples() {
         let response = |at_ns, cpu_ns| pb::TaskActionResponse {
             task_id: "0t1".into(),
             task_name: "web.1".into(),

@@ -3,7 +3,7 @@
 use crate::output::{Struct, Value};
 use crate::usage::NodeUsages;
 use rswarm_control::model::Node;
-use rswarm_formats::docker::{Keys as _, node as shown};
+use rswarm_formats::docker::{Keys as _, node as docker_node};
 use rswarm_formats::named::Named as _;
 use rswarm_proto::v1 as pb;
 
@@ -17,7 +17,7 @@ pub fn node_view(
     remaining: &[&pb::Remaining],
     usages: Option<&NodeUsages>,
 ) -> Value {
-    shown::render_node(node, manager, node.status.name(), "")
+    docker_node::render_node(node, manager, node.status.name(), "")
         .with_nonempty("Reserved", usages.map(|usages| usages.reserved_on(node).keys()))
         .with_nonempty("Usage", usages.and_then(|usages| usages.usage_view(node)))
         .with_nonempty("Remaining", remaining.iter().map(remaining_task_view).collect::<Vec<_>>())

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn events_that_are_read_again_are_there_once() {
+    fn replayed_events_are_deduplicated() {
         let mut last = FeedState::default();
         let all = [event(3, "create"), event(3, "start"), event(4, "die")];
         last.add(all.to_vec());

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tasks_of_services_with_news_are_replaced_and_the_others_stay() {
+    fn only_the_tasks_of_changed_services_are_replaced() {
         let mut cache =
             TaskCache { list: list([("web", "1"), ("db", "2"), ("job", "3")]), full_fetch_at: None };
         cache.replace(&["web".into(), "job".into()].into(), list([("web", "4"), ("web", "5")]));
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn all_tasks_are_asked_for_if_they_are_few_or_old_or_the_news_are_many() {
+    fn all_tasks_are_fetched_if_the_cache_is_small_or_old_or_many_services_changed() {
         let now = Instant::now();
         let cache = |count| TaskCache { list: list(vec![("web", "1"); count]), full_fetch_at: Some(now) };
         let mut changed = ChangedServices::default();

@@ -19,7 +19,7 @@ pub async fn list(client: &mut Client) -> Result<pb::ListClusterVolumesResponse>
 
 /// All volumes of the cluster, even on a worker. `None` if the node is not in a cluster, or its managers are too old to
 /// track volumes.
-pub async fn list_if_known(cx: &Context) -> Result<Option<pb::ListClusterVolumesResponse>> {
+pub async fn list_if_tracked(cx: &Context) -> Result<Option<pb::ListClusterVolumesResponse>> {
     let mut client = rswarm_client::connect_or_masked(&cx.socket).await?;
     if client.brief_status().await?.state() != pb::status_response::State::Active {
         return Ok(None);
@@ -97,7 +97,7 @@ pub fn volumes_only_on<'a>(
 /// On a terminal, asks whether to abandon the data that services need on a node.
 pub async fn confirm_data_loss(cx: &mut Context, node: &str) -> Result<bool> {
     // Removing a node must work in a broken cluster, too.
-    let listed = if std::io::stdin().is_terminal() { list_if_known(cx).await.ok().flatten() } else { None };
+    let listed = if std::io::stdin().is_terminal() { list_if_tracked(cx).await.ok().flatten() } else { None };
     let needed = listed
         .iter()
         .flat_map(|listed| volumes_only_on(listed, node))

@@ -33,8 +33,8 @@ impl Create {
             labels: self.labels.into_iter().collect(),
             options: self.options.into_iter().collect(),
         };
-        let made = cx.client().await?.local.create_volume(request).await.into_message();
-        writeln!(cx.out, "{}", made.context("cannot create the volume")?.name)?;
+        let created = cx.client().await?.local.create_volume(request).await.into_message();
+        writeln!(cx.out, "{}", created.context("cannot create the volume")?.name)?;
         Ok(())
     }
 }

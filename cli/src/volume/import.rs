@@ -48,7 +48,7 @@ impl Import {
             Some(node) => Some(client.resolve_node_name(node).await?),
             None => None,
         };
-        let listed = cluster::list_if_known(cx).await?;
+        let listed = cluster::list_if_tracked(cx).await?;
         let existing = listed.iter().flat_map(|listed| &listed.volumes).find(|listed| listed.name == *name);
         let exists = existing.is_some_and(|existing| !existing.copies.is_empty());
         if exists && !self.replace {
@@ -159,7 +159,7 @@ async fn send_chunks(
 async fn await_report(cx: &Context, name: &str, node: &str, generation: u64) -> Result<()> {
     let deadline = Instant::now() + REPORT_TIMEOUT;
     loop {
-        let listed = cluster::list_if_known(cx).await?.unwrap_or_default();
+        let listed = cluster::list_if_tracked(cx).await?.unwrap_or_default();
         let mut copies = listed.volumes.iter().filter(|it| it.name == name).flat_map(|it| &it.copies);
         if copies.any(|it| {
             it.node == node

@@ -25,7 +25,7 @@ impl Prune {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         filter::validate_keys(&self.filters, &["label"])?;
         let volumes = super::volumes(cx, Vec::new()).await?;
-        let listed = super::cluster::list_if_known(cx).await;
+        let listed = super::cluster::list_if_tracked(cx).await;
         let listed =
             listed.context("cannot determine which volumes are needed by services")?.unwrap_or_default();
         let is_needed =

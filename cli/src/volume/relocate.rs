@@ -72,7 +72,7 @@ pub async fn move_to(cx: &mut Context, client: &mut Client, name: &str, to: Stri
 }
 
 /// Moves all volumes that can be moved off a node, one placement group at a time.
-pub async fn empty_node(cx: &mut Context, client: &mut Client, node: &str) -> Result<()> {
+pub async fn evacuate_node(cx: &mut Context, client: &mut Client, node: &str) -> Result<()> {
     let (mut tried, mut failures) = (std::collections::BTreeSet::new(), Vec::new());
     loop {
         let listed = cluster::list(client).await?;
@@ -141,17 +141,17 @@ async fn await_arrival(
     let Some(transfer) = moving.first().and_then(|volume| volume.transfer.as_ref()) else {
         return Ok(BTreeSet::new());
     };
-    let (mut progress, mut heard_at) = (cx.new_progress(), Instant::now());
+    let (mut progress, mut last_response_at) = (cx.new_progress(), Instant::now());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let listed = match cluster::list(client).await {
             Ok(listed) => listed,
-            Err(_) if heard_at.elapsed() < LEADER_TIMEOUT => continue,
+            Err(_) if last_response_at.elapsed() < LEADER_TIMEOUT => continue,
             Err(error) => {
                 return Err(error.context("the move may still complete; see `rswarm volume ls --cluster`"));
             }
         };
-        heard_at = Instant::now();
+        last_response_at = Instant::now();
         let sizes = client.control.measure_volumes(pb::MeasureVolumesRequest { moves_only: true }).await;
         let sizes = sizes.map(tonic::Response::into_inner).unwrap_or_default().copies;
         let target = listed.node_names.get(&transfer.target).unwrap_or(&transfer.target);

@@ -61,8 +61,8 @@ impl HttpsClient {
     /// If the server is unreachable or the request times out.
     pub fn send_request(&self, request: Request<Bytes>) -> ResponseFuture<'_> {
         Box::pin(async move {
-            let answered = timeout(REQUEST_TIMEOUT, self.send_and_read(request)).await;
-            answered.unwrap_or_else(|_| Err(anyhow!("no response within {} s", REQUEST_TIMEOUT.as_secs())))
+            let outcome = timeout(REQUEST_TIMEOUT, self.send_and_read(request)).await;
+            outcome.unwrap_or_else(|_| Err(anyhow!("no response within {} s", REQUEST_TIMEOUT.as_secs())))
         })
     }
 
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_names_the_server_without_credentials_and_gets_the_whole_answer() {
+    async fn a_request_names_the_host_without_credentials_and_gets_the_full_response() {
         let response = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 5\r\n\r\nlater";
         let (request, response) = exchanged("/a?b=c", response.to_vec()).await;
         assert!(request.starts_with("post /a?b=c http/1.1\r\n"), "{request}");
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_is_too_long_or_too_short_is_an_error() {
+    async fn an_oversized_or_truncated_response_is_an_error() {
         let head =
             |length: usize| format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n").into_bytes();
         let long = [head(RESPONSE_BYTES_MAX + 1), vec![b'x'; RESPONSE_BYTES_MAX + 1]].concat();

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_leads_nowhere_does_not_hold_up_the_next_one() {
+    async fn an_unreachable_address_does_not_delay_the_next_one() {
         let begun = std::time::Instant::now();
         let (dead, alive) = ("[::1]:5", "127.0.0.1:5");
         let connected = connect_first(addresses(&[dead, alive]), |at| async move {
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_failure_is_told_when_no_address_answers() {
+    async fn the_last_error_is_returned_when_no_address_connects() {
         let refuse = |at: SocketAddr| async move { Err::<(), _>(io::Error::other(at.to_string())) };
         let error = connect_first(addresses(&["127.0.0.1:5", "127.0.0.2:5"]), refuse).await.unwrap_err();
         assert_eq!(error.to_string(), "127.0.0.2:5");
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn families_take_turns() {
+    fn address_families_are_interleaved() {
         let given = addresses(&["[::1]:5", "[::2]:5", "[::3]:5", "127.0.0.1:5"]);
         assert_eq!(interleave_families(given), addresses(&["[::1]:5", "127.0.0.1:5", "[::2]:5", "[::3]:5"]));
     }

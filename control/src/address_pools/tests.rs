@@ -57,7 +57,7 @@ fn a_new_cluster_avoids_the_routes_of_its_first_node() {
 #[test]
 fn new_networks_avoid_the_routes_of_every_node() {
     let mut testbed = with_routes(&["10.1.0.0/16", "10.2.0.0/24"]);
-    testbed.ask(&Request::CreateNetwork(NetworkSpec::new("backend"))).expect("a free subnet");
+    testbed.submit(&Request::CreateNetwork(NetworkSpec::new("backend"))).expect("a free subnet");
     assert_eq!(subnet_of(&testbed, "backend"), "10.2.1.0/24");
     assert!(overlaps(&testbed).is_empty());
 }
@@ -69,7 +69,7 @@ fn an_overlap_is_a_problem_until_the_default_network_is_replaced() {
     let replace = Request::ReplaceDefaultNetwork { network: "default".into(), subnet: None };
     testbed.service(spec("web", 0));
     assert!(testbed.message(&replace).contains("in use by service web"));
-    testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it exists");
+    testbed.submit(&Request::RemoveService { service: "web".into() }).expect("it exists");
     assert_eq!(testbed.message(&replace), "done");
     assert_eq!(subnet_of(&testbed, "default"), "10.1.0.0/16");
     assert!(overlaps(&testbed).is_empty());

@@ -114,7 +114,7 @@ mod tests {
     use crate::model::Propagation;
     use crate::testing::{Testbed, spec, with_task};
 
-    fn asking(source: &str, read_only: bool, label: Option<&str>) -> ServiceSpec {
+    fn spec_with_socket(source: &str, read_only: bool, label: Option<&str>) -> ServiceSpec {
         let (source, target) = (source.to_owned(), "/var/run/docker.sock".to_owned());
         let mount = Mount::Bind {
             source,
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_may_only_look_unless_it_was_given_a_role() {
+    fn a_service_has_read_only_access_unless_it_has_a_role() {
         use ApiSocket::{Admin, Node, Viewer};
         for (source, read_only, label, expected) in [
             ("/var/run/docker.sock", false, None, Viewer),
@@ -145,7 +145,7 @@ mod tests {
         ] {
             let mut testbed = Testbed::new();
             testbed.upgrade();
-            testbed.service(asking(source, read_only, label));
+            testbed.service(spec_with_socket(source, read_only, label));
             assert_eq!(given(&testbed), expected, "{source} {read_only} {label:?}");
         }
     }
@@ -166,7 +166,7 @@ mod tests {
         ] {
             let mut testbed = Testbed::new();
             testbed.upgrade();
-            let id = testbed.service(asking(source, read_only, label));
+            let id = testbed.service(spec_with_socket(source, read_only, label));
             let container = &testbed.state.service(id).expect("it exists").spec.task.containers[0];
             let role = container.replaces_socket_mount(&container.mounts[0]).then_some(container.options.api);
             assert_eq!(role, expected, "{source} {read_only} {label:?}");
@@ -176,8 +176,10 @@ mod tests {
     #[test]
     fn during_an_upgrade_a_new_read_only_mount_is_rejected_instead_of_getting_full_access() {
         let mut testbed = Testbed::new();
-        let spec = asking("/run/rswarm/docker.sock", true, None);
-        assert!(testbed.ask(&Request::CreateService { spec: spec.clone(), networks: Vec::new() }).is_err());
+        let spec = spec_with_socket("/run/rswarm/docker.sock", true, None);
+        assert!(
+            testbed.submit(&Request::CreateService { spec: spec.clone(), networks: Vec::new() }).is_err()
+        );
         let mut existing = spec.clone();
         assign_api_sockets(&testbed.state, &mut existing, Some(&spec)).expect("it may keep its mount");
         assert_eq!(existing, spec);
@@ -188,17 +190,17 @@ mod tests {
         let mut testbed = Testbed::new();
         testbed.upgrade();
         for source in ["/run/rswarm", "/var/run/rswarm/", "/run/rswarm/rswarm.sock", "/var/run", "/"] {
-            let spec = asking(source, true, Some("viewer"));
+            let spec = spec_with_socket(source, true, Some("viewer"));
             let error = testbed.message(&Request::CreateService { spec, networks: Vec::new() });
             assert!(error.contains("the role viewer cannot be enforced"), "{source}: {error}");
         }
     }
 
     #[test]
-    fn an_unknown_role_is_refused_by_name() {
+    fn an_unknown_role_is_rejected_by_name() {
         let mut testbed = Testbed::new();
         testbed.upgrade();
-        let spec = asking("/run/docker.sock", false, Some("root"));
+        let spec = spec_with_socket("/run/docker.sock", false, Some("root"));
         let message = testbed.message(&Request::CreateService { spec, networks: Vec::new() });
         assert_eq!(
             message,
@@ -207,18 +209,18 @@ mod tests {
     }
 
     #[test]
-    fn a_service_of_before_keeps_the_socket_of_its_node() {
+    fn an_existing_service_keeps_its_nodes_socket() {
         let mut testbed = Testbed::new();
-        testbed.service(asking("/run/docker.sock", false, None));
+        testbed.service(spec_with_socket("/run/docker.sock", false, None));
         assert_eq!(given(&testbed), ApiSocket::Node, "the managers do not know others yet");
         testbed.upgrade();
-        let mut changed = asking("/run/docker.sock", false, None);
+        let mut changed = spec_with_socket("/run/docker.sock", false, None);
         changed.labels.insert("tier".into(), "front".into());
         testbed.update(changed);
         assert_eq!(given(&testbed), ApiSocket::Node);
-        testbed.update(asking("/run/docker.sock", false, Some("viewer")));
+        testbed.update(spec_with_socket("/run/docker.sock", false, Some("viewer")));
         assert_eq!(given(&testbed), ApiSocket::Viewer);
-        testbed.update(asking("/run/docker.sock", false, None));
+        testbed.update(spec_with_socket("/run/docker.sock", false, None));
         assert_eq!(given(&testbed), ApiSocket::Viewer, "it has a socket of its own by now");
     }
 }

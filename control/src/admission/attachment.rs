@@ -136,7 +136,7 @@ mod tests {
 
     fn with_network(name: &str) -> (Testbed, NetworkId) {
         let mut testbed = testbed();
-        testbed.ask(&Request::CreateNetwork(NetworkSpec::new(name))).expect("the name is free");
+        testbed.submit(&Request::CreateNetwork(NetworkSpec::new(name))).expect("the name is free");
         let id = testbed.state.network_by_name(name).expect("it was created").id;
         (testbed, id)
     }
@@ -168,7 +168,7 @@ mod tests {
     fn a_request_that_names_a_network_twice_attaches_it_once() {
         let (mut testbed, id) = with_network("back");
         let networks = vec!["back".into(), id.to_string()];
-        testbed.ask(&Request::CreateService { spec: spec("web", 1), networks }).expect("it is valid");
+        testbed.submit(&Request::CreateService { spec: spec("web", 1), networks }).expect("it is valid");
         assert_eq!(testbed.state.service_by_name("web").expect("it was created").spec.task.networks, [id]);
     }
 
@@ -181,7 +181,7 @@ mod tests {
         ] {
             let service = DeclaredService { spec: spec("web", 1), fields: BTreeSet::new(), networks };
             let set = DeclaredSet { owner: "shop".into(), services: vec![service], ..Default::default() };
-            let error = testbed.ask(&Request::ApplySet(set)).expect_err(reason).to_string();
+            let error = testbed.submit(&Request::ApplySet(set)).expect_err(reason).to_string();
             assert!(error.contains(reason), "{error}");
         }
     }

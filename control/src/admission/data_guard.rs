@@ -188,8 +188,8 @@ fn find_stranded_volume<'a>(
         return None;
     }
     // By default, the task waits until its node is back and the volume can move.
-    let is_given_up = policy == DataPolicy::Abandon && home.status.is_lost();
-    let why = moves::immovable_reason(state, volume).or_else(|| is_given_up.then(String::new))?;
+    let is_abandoned = policy == DataPolicy::Abandon && home.status.is_lost();
+    let why = moves::immovable_reason(state, volume).or_else(|| is_abandoned.then(String::new))?;
     let name = &unit.service.spec.name;
     let flag = match former.is_some() || unit.service.declaration.is_some() {
         true => "--abandon-data".to_owned(),

@@ -108,7 +108,7 @@ mod tests {
 
     #[rustfmt::skip]
     #[test]
-    fn a_service_waits_for_others_that_exist_and_do_not_wait_for_it() {
+    fn dependencies_must_exist_and_be_acyclic() {
         let mut testbed = testbed();
         let mut report = |request: Request, expected: Expect| expected.assert_eq(&testbed.message(&request));
         report(create(on("web", &["db"])), expect!["NotFound: no such service: db, on which web depends"]);

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn each_path_is_taken_once() {
+    fn target_paths_must_be_unique() {
         let twice = |one: ContentFile, other: ContentFile| {
             message(|spec| (spec.options.secrets, spec.options.configs) = (vec![one], vec![other]))
         };

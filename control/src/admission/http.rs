@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_count_once_an_administrator_has_said_so() {
+    fn labels_apply_only_after_they_are_enabled() {
         let mut testbed = Testbed::new();
         let settings = Settings { http_labels: true, ..Settings::default() };
         let enable = Request::UpdateSettings { version: None, settings };

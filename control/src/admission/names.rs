@@ -139,7 +139,7 @@ mod tests {
     fn testbed() -> Testbed {
         let mut testbed = Testbed::new();
         testbed.upgrade();
-        testbed.ask(&Request::CreateNetwork(NetworkSpec::new("back"))).expect("a free name");
+        testbed.submit(&Request::CreateNetwork(NetworkSpec::new("back"))).expect("a free name");
         testbed
     }
 
@@ -160,9 +160,9 @@ mod tests {
 
     #[rustfmt::skip]
     #[test]
-    fn a_name_leads_to_one_service_of_a_network() {
+    fn a_name_resolves_to_one_service_per_network() {
         let mut testbed = testbed();
-        testbed.ask(&create(on(&testbed, "back", "Web", &["shop", "old.example.org"]))).expect("the first");
+        testbed.submit(&create(on(&testbed, "back", "Web", &["shop", "old.example.org"]))).expect("the first");
         let report = |network: &str, name: &str, aliases: &[&str], expected: Expect| {
             let (state, now) = (&testbed.state, testbed.now);
             let request = create(on(&testbed, network, name, aliases));
@@ -181,13 +181,13 @@ mod tests {
     #[test]
     fn a_service_keeps_names_that_it_has_already() {
         let mut testbed = testbed();
-        testbed.ask(&create(on(&testbed, "back", "Web", &[]))).expect("the first");
+        testbed.submit(&create(on(&testbed, "back", "Web", &[]))).expect("the first");
         // An earlier version admitted this service.
         let request = create(on(&testbed, "back", "other", &[]));
         let (mut changes, _) = admit(&testbed.state, &request, testbed.now).expect("a free name");
         let Some(Change::CreateService(service)) = changes.first_mut() else { panic!("it makes a service") };
         service.spec.name = "web".into();
-        testbed.commit(changes).expect("nothing else is going on");
+        testbed.commit(changes).expect("no concurrent changes");
         let mut spec = testbed.state.service_by_name("web").expect("it was made").spec.clone();
         let update = |spec: &ServiceSpec, networks: &[&str]| Request::UpdateService {
             service: "web".into(),
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(testbed.message(&Request::ScaleService { service: "web".into(), replicas: 3 }), "done");
         let spec = testbed.state.service_by_name("web").expect("it is there").spec.clone();
         assert_eq!(testbed.message(&update(&spec, &["default"])), "done");
-        testbed.ask(&create(on(&testbed, "default", "API", &[]))).expect("a free name");
+        testbed.submit(&create(on(&testbed, "default", "API", &[]))).expect("a free name");
         let mut spec = testbed.state.service_by_name("web").expect("it is there").spec.clone();
         let default = testbed.state.network_by_name("default").expect("it exists").id;
         spec.endpoint.aliases.insert(default, ["api".to_owned()].into());
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_name_fits_into_dns() {
+    fn a_hostname_fits_into_dns() {
         let mut testbed = testbed();
         let hostname = |length: usize| {
             create(with_task(spec("web", 1), |task| task.containers[0].hostname = Some("x".repeat(length))))

@@ -4,7 +4,7 @@ use super::{
     AdmissionResult, DataPolicy, Rejection, RequestResult, addresses, data_guard, find_service, service,
 };
 use crate::model::{PendingSpec, Service, ServiceSpec, dependency_order};
-use crate::orchestrator::is_undone;
+use crate::orchestrator::was_rolled_back;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::collections::BTreeSet;
@@ -44,7 +44,8 @@ pub(super) fn update_pending_specs(
     {
         // Cancel dependents that wait for this service (a migration) if it is stopped, or replaced after a rollback.
         let is_stopped = spec.mode.replicas() == Some(0);
-        let is_lost = |waiting: &Service| is_stopped || is_undone(old, waiting) && spec.task != old.spec.task;
+        let is_lost =
+            |waiting: &Service| is_stopped || was_rolled_back(old, waiting) && spec.task != old.spec.task;
         changes.extend(cancel_dependents(state, [old.spec.name.as_str()].into(), is_lost));
     }
     let Some(Change::UpdateService { service, spec, .. }) = changes.first() else {

@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_option_is_refused_by_name() {
+    fn an_invalid_option_is_rejected_by_name() {
         let pair = |name: &str, value: &str| [(name.to_owned(), value.to_owned())].into();
         assert!(rejected(|p| p.sysctls = pair("kernel.panic", "1")).contains("`kernel.panic`"));
         let limit = Ulimit { soft: 2, hard: 1 };
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn an_option_is_refused_until_all_managers_know_it() {
+    fn an_option_is_rejected_until_all_managers_know_it() {
         use crate::admission::Request;
         use crate::testing::{Testbed, init, spec};
 
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn huge_pages_are_of_a_size_and_whole() {
+    fn huge_page_limits_are_multiples_of_a_valid_page_size() {
         let of = |size, bytes| {
             validate_limits(&Bounds { huge_pages: [(size, bytes)].into(), ..Bounds::default() })
         };

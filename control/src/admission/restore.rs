@@ -77,7 +77,7 @@ pub fn restore(
     let creation = node::build(node, number, Role::Manager, &join, at)?;
     let creation = Proposal { changes: vec![Change::CreateNode(Box::new(creation))], proposed_at: at };
     apply(&mut state, &creation)?;
-    let new_epoch = membership::start_anew(&state, epoch, node, &bootstrap_node.addr).ok_or_else(|| {
+    let new_epoch = membership::begin_epoch(&state, epoch, node, &bootstrap_node.addr).ok_or_else(|| {
         Rejection::FailedPrecondition("a restored cluster must have a later epoch than its backup".into())
     })?;
     let changes = std::iter::once(new_epoch).chain(mark_former_nodes_suspect(&state)).collect();
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_given_after_the_backup_are_not_given_again() {
+    fn ids_allocated_after_the_backup_are_not_reused() {
         let mut testbed = Testbed::new();
         let backup = testbed.state.clone();
         let later: Vec<NodeId> = (0..5).map(|n| testbed.node(&format!("w{n}"), 64)).collect();
@@ -182,12 +182,12 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_cluster_needs_a_backup_and_a_later_incarnation() {
+    fn a_restored_cluster_needs_a_backup_and_a_later_epoch() {
         let nothing = restore(&State::default(), &bootstrap_node(), 1 << 32, Timestamp(0));
         assert!(matches!(nothing, Err(Rejection::FailedPrecondition(_))), "{nothing:?}");
         let same = restore(&Testbed::new().state, &bootstrap_node(), 1, Timestamp(0));
         assert!(matches!(same, Err(Rejection::FailedPrecondition(_))), "{same:?}");
-        let nowhere = BootstrapNode { addr: "nowhere".into(), ..bootstrap_node() };
-        restore(&Testbed::new().state, &nowhere, 1 << 32, Timestamp(0)).expect_err("no address");
+        let invalid_node = BootstrapNode { addr: "nowhere".into(), ..bootstrap_node() };
+        restore(&Testbed::new().state, &invalid_node, 1 << 32, Timestamp(0)).expect_err("no address");
     }
 }

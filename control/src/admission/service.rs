@@ -158,7 +158,7 @@ pub(super) fn pause(state: &State, text: &str, pause: bool) -> AdmissionResult {
         (state, true) if state.is_paused() => return Ok((Vec::new(), response)),
         (state, false) if state.is_moving() => return Ok((Vec::new(), response)),
         (_, true) => return rejected("being updated"),
-        (_, false) => return rejected("paused in an update"),
+        (_, false) => return rejected("in a paused update"),
     };
     let failed_task = if pause { None } else { status.failed_task.filter(|_| status.automatic) };
     let was = status.state;

@@ -14,7 +14,7 @@ pub(super) fn shorten_stop_grace(state: &State, service: &Service, spec: &Servic
     let (before, after) = (service.spec.task.stop_grace()?, spec.task.stop_grace()?);
     let is_useful = after < before
         && state.feature_level() >= level::STOP_GRACE_REDUCTION
-        && state.slower_to_stop(service.id, after).next().is_some();
+        && state.tasks_exceeding_grace(service.id, after).next().is_some();
     is_useful.then_some(Change::ShortenStop { service: service.id, stop_grace: after })
 }
 
@@ -67,7 +67,7 @@ mod tests {
     fn update(testbed: &mut Testbed, replicas: u32, grace: Duration) {
         let (service, spec) = ("web".into(), web(replicas, grace));
         let request = Request::UpdateService { service, version: None, spec, networks: vec![] };
-        testbed.ask(&request).expect("it is there");
+        testbed.submit(&request).expect("it is there");
         testbed.tick();
     }
 
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shorter_grace_period_counts_for_tasks_that_are_stopping() {
+    fn a_shorter_grace_period_applies_to_stopping_tasks() {
         let mut testbed = testbed();
         update(&mut testbed, 0, HOUR);
         assert_eq!(graces(&testbed), [3600, 3600]);
@@ -106,9 +106,9 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_removed_with_less_time_for_its_tasks_even_later() {
+    fn the_grace_period_can_be_shortened_during_or_after_service_removal() {
         let mut testbed = testbed();
-        testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it is there");
+        testbed.submit(&Request::RemoveService { service: "web".into() }).expect("it is there");
         assert_eq!(graces(&testbed), [3600, 3600]);
         testbed.service(web(1, HOUR));
         testbed.settle();

@@ -24,7 +24,7 @@ fn refused_task(change: impl FnOnce(&mut TaskSpec), expected: Expect) {
 
 #[rustfmt::skip]
 #[test]
-fn specs_that_could_not_be_right_are_refused() {
+fn invalid_specs_are_rejected() {
     rejected(|s| s.name = String::new(), expect!["Invalid: service name `` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
     rejected(|s| s.name = "a b".into(), expect!["Invalid: service name `a b` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
     rejected(|s| s.name = "-web".into(), expect!["Invalid: service name `-web` is not allowed: use 1 to 63 letters, digits, `-` and `_`, beginning and ending with a letter or digit"]);
@@ -67,7 +67,7 @@ fn allow(from: &str) -> Allow {
 
 #[rustfmt::skip]
 #[test]
-fn health_checks_that_could_not_be_right_are_refused() {
+fn invalid_health_checks_are_rejected() {
     let second = Duration::from_secs(1);
     let http = |path: &str| Probe::Http(HttpProbe { path: path.into(), port: 80 });
     let health = |change: &dyn Fn(&mut HealthSpec), expected| refused_task(|t| change(&mut t.containers[0].health), expected);
@@ -125,7 +125,7 @@ fn a_service_without_networks_joins_the_default_one_and_has_an_address_at_once()
 }
 
 #[test]
-fn names_are_taken_once() {
+fn names_must_be_unique() {
     let mut testbed = Testbed::new();
     testbed.service(spec("web", 1));
     let message = testbed.message(&create(spec("web", 1)));
@@ -133,7 +133,7 @@ fn names_are_taken_once() {
 }
 
 #[test]
-fn ports_conflict_with_their_holder_named_and_stay_over_updates() {
+fn port_conflicts_name_the_owner_and_ports_survive_updates() {
     let mut testbed = Testbed::new();
     let mut web = spec("web", 1);
     web.endpoint.ports = vec![port(Some(8080), 80, PortMode::Ingress), port(None, 81, PortMode::Ingress)];
@@ -211,7 +211,7 @@ fn only_a_change_of_the_task_counts_as_an_update() {
 }
 
 #[test]
-fn objects_are_found_by_id_by_its_beginning_and_by_name() {
+fn objects_are_found_by_id_id_prefix_and_name() {
     let mut testbed = Testbed::new();
     let id = testbed.service(spec("web", 1));
     let text = id.to_string();
@@ -225,7 +225,7 @@ fn objects_are_found_by_id_by_its_beginning_and_by_name() {
 }
 
 #[test]
-fn a_name_wins_over_the_beginning_of_an_id_and_ambiguity_is_refused() {
+fn a_name_takes_precedence_over_an_id_prefix_and_ambiguity_is_rejected() {
     let mut testbed = Testbed::new();
     let ids: Vec<String> = (0..40).map(|n| testbed.service(spec(&format!("s{n}"), 1)).to_string()).collect();
     let first = &ids[0][..1];
@@ -241,7 +241,7 @@ fn a_name_wins_over_the_beginning_of_an_id_and_ambiguity_is_refused() {
 }
 
 #[test]
-fn tokens_decide_the_role_and_rotation_refuses_the_old_one() {
+fn tokens_decide_the_role_and_rotation_rejects_the_old_one() {
     let mut testbed = Testbed::new();
     let join = |secret: &str| {
         let (hostname, addr) = ("n".into(), "192.0.2.7:2377".into());
@@ -256,7 +256,7 @@ fn tokens_decide_the_role_and_rotation_refuses_the_old_one() {
     };
     let (worker, manager, new) = ("w".repeat(16), "m".repeat(16), "n".repeat(16));
     for (secret, role) in [(&worker, Role::Worker), (&manager, Role::Manager)] {
-        let Ok(RequestResult::Node(id)) = testbed.ask(&join(secret)) else { panic!("a valid token") };
+        let Ok(RequestResult::Node(id)) = testbed.submit(&join(secret)) else { panic!("a valid token") };
         let node = testbed.state.node(id).expect("a member");
         assert_eq!(
             (node.role, node.availability, node.raft.is_some()),
@@ -267,7 +267,7 @@ fn tokens_decide_the_role_and_rotation_refuses_the_old_one() {
         assert!(testbed.message(&join(wrong)).starts_with("Denied: the join token is invalid"));
     }
     testbed
-        .ask(&Request::RotateToken { role: Role::Worker, secret: SecretString(new.clone()) })
+        .submit(&Request::RotateToken { role: Role::Worker, secret: SecretString(new.clone()) })
         .expect("a good secret");
     assert!(testbed.message(&join(&worker)).starts_with("Denied"));
     assert_eq!(testbed.message(&join(&new)), "done");
@@ -285,13 +285,13 @@ fn a_removed_node_cannot_come_back() {
         description: Description::default(),
     };
     assert_eq!(testbed.message(&Request::OpenSession(session.clone())), "done");
-    testbed.ask(&Request::RemoveNode { node: "n1".into(), force: true }).expect("a worker");
+    testbed.submit(&Request::RemoveNode { node: "n1".into(), force: true }).expect("a worker");
     let message = testbed.message(&Request::OpenSession(session));
     assert!(message.starts_with("Denied: node") && message.contains("was removed"), "{message}");
 }
 
 #[test]
-fn a_node_is_not_reached_at_an_address_of_a_network_and_the_refusal_names_that() {
+fn a_node_address_inside_a_container_network_is_rejected() {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 64);
     let network = testbed.state.networks().next().expect("the default network").clone();
@@ -310,7 +310,7 @@ fn a_node_is_not_reached_at_an_address_of_a_network_and_the_refusal_names_that()
 }
 
 #[test]
-fn addresses_that_nobody_could_reach_are_refused() {
+fn unreachable_addresses_are_rejected() {
     for addr in ["0.0.0.0:2377", "[::]:2377", "192.0.2.1:0", "192.0.2.1", "here:2377", ""] {
         let init = ClusterInit { addr: addr.into(), ..crate::testing::init() };
         let rejected = super::init(&State::default(), &init, Timestamp(0)).expect_err(addr);
@@ -323,12 +323,12 @@ fn networks_get_their_own_subnets_and_are_removed_only_unused() {
     let mut testbed = Testbed::new();
     let network = |name: &str| Request::CreateNetwork(NetworkSpec::new(name));
     for (name, subnet) in [("blue", "10.1.0.0/24"), ("green", "10.1.1.0/24")] {
-        testbed.ask(&network(name)).expect("a free name");
+        testbed.submit(&network(name)).expect("a free name");
         assert_eq!(testbed.state.network_by_name(name).expect("it exists").subnet.to_string(), subnet);
     }
     let wanted = create(spec("web", 1));
     let Request::CreateService { spec, .. } = wanted else { panic!("just made") };
-    testbed.ask(&Request::CreateService { spec, networks: vec!["blue".into()] }).expect("blue exists");
+    testbed.submit(&Request::CreateService { spec, networks: vec!["blue".into()] }).expect("blue exists");
     assert_eq!(
         testbed.message(&Request::RemoveNetwork { network: "blue".into() }),
         "FailedPrecondition: network blue is in use by service web"
@@ -350,7 +350,7 @@ fn no_network_has_a_nodes_own_address() {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 64);
     testbed.alter(node, |node| node.addr = "10.1.0.7:2377".into());
-    testbed.ask(&Request::CreateNetwork(NetworkSpec::new("blue"))).expect("a free name");
+    testbed.submit(&Request::CreateNetwork(NetworkSpec::new("blue"))).expect("a free name");
     assert_eq!(testbed.state.network_by_name("blue").expect("it exists").subnet.to_string(), "10.1.1.0/24");
     for (subnet, message) in [
         (
@@ -366,7 +366,7 @@ fn no_network_has_a_nodes_own_address() {
 }
 
 #[test]
-fn the_default_network_is_made_beside_the_founders_own_address() {
+fn the_default_network_avoids_the_bootstrap_nodes_address() {
     let pools = |pools: &[&str]| pools.iter().map(|pool| pool.parse().expect("a subnet")).collect();
     for (addr, address_pools, subnet) in [
         ("10.1.0.7:2377", pools(&["10.0.0.0/8"]), Some("10.0.0.0/16")),
@@ -378,8 +378,8 @@ fn the_default_network_is_made_beside_the_founders_own_address() {
     ] {
         let settings = Settings { address_pools, ..Settings::default() };
         let init = ClusterInit { addr: addr.into(), settings, ..init() };
-        let made = super::init(&State::default(), &init, Timestamp(0)).ok();
-        let default = made.and_then(|(changes, _)| {
+        let initialized = super::init(&State::default(), &init, Timestamp(0)).ok();
+        let default = initialized.and_then(|(changes, _)| {
             changes.iter().find_map(|change| match change {
                 Change::CreateNetwork(network) => Some(network.subnet.to_string()),
                 _ => None,
@@ -390,11 +390,11 @@ fn the_default_network_is_made_beside_the_founders_own_address() {
 }
 
 #[test]
-fn a_network_is_made_for_what_the_links_of_all_nodes_carry() {
+fn the_network_mtu_fits_the_links_of_all_nodes() {
     let mut testbed = Testbed::new();
     let mtu = |testbed: &mut Testbed, name: &str, mtu| {
         testbed
-            .ask(&Request::CreateNetwork(NetworkSpec { mtu, ..NetworkSpec::new(name) }))
+            .submit(&Request::CreateNetwork(NetworkSpec { mtu, ..NetworkSpec::new(name) }))
             .expect("a free name");
         testbed.state.network_by_name(name).expect("it exists").mtu
     };
@@ -405,7 +405,7 @@ fn a_network_is_made_for_what_the_links_of_all_nodes_carry() {
         let (hostname, addr) = (known.hostname, known.addr);
         let description = Description { packet_max, ..known.description };
         let session = SessionRequest { node, hostname, addr, description };
-        testbed.ask(&Request::OpenSession(session)).expect("a member");
+        testbed.submit(&Request::OpenSession(session)).expect("a member");
     }
     assert_eq!(mtu(&mut testbed, "smallest", None), 1430);
     assert_eq!(mtu(&mut testbed, "said", Some(9000)), 9000);
@@ -425,9 +425,9 @@ fn a_network_is_made_for_what_the_links_of_all_nodes_carry() {
 fn a_pool_can_run_out_and_a_network_too() {
     let mut testbed = Testbed::new();
     let small = NetworkSpec { subnet: "10.9.0.0/29".parse().ok(), ..NetworkSpec::new("small") };
-    testbed.ask(&Request::CreateNetwork(small)).expect("a free subnet");
+    testbed.submit(&Request::CreateNetwork(small)).expect("a free subnet");
     let join = |name: &str| Request::CreateService { spec: spec(name, 9), networks: vec!["small".into()] };
-    testbed.ask(&join("web")).expect("there is room for its virtual address");
+    testbed.submit(&join("web")).expect("there is room for its virtual address");
     testbed.tick();
     let service = testbed.state.service_by_name("web").expect("it exists").id;
     let placed = testbed.tasks(service).iter().filter(|task| task.observed == Observed::Pending).count();
@@ -451,7 +451,7 @@ fn settings_are_checked() {
 }
 
 #[test]
-fn a_repeated_request_is_answered_and_not_carried_out_again() {
+fn a_repeated_request_returns_the_stored_response() {
     let mut testbed = Testbed::new();
     testbed.upgrade();
     let id = Some(RequestId(5));
@@ -464,7 +464,7 @@ fn a_repeated_request_is_answered_and_not_carried_out_again() {
     assert_eq!(testbed.state.services().count(), 1);
     assert_eq!(admit_once(&testbed.state, id, &create("web"), testbed.now), Ok((vec![], response)));
     // The response stays the same after the service is removed, regardless of what the retry contains.
-    testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it is there");
+    testbed.submit(&Request::RemoveService { service: "web".into() }).expect("it is there");
     assert_eq!(admit_once(&testbed.state, id, &create("other"), testbed.now), Ok((vec![], response)));
     let again =
         admit_once(&testbed.state, Some(RequestId(6)), &create("web"), testbed.now).expect("another request");
@@ -472,7 +472,7 @@ fn a_repeated_request_is_answered_and_not_carried_out_again() {
 }
 
 #[test]
-fn nothing_is_remembered_where_a_manager_would_not_understand_it() {
+fn requests_are_not_deduplicated_until_all_managers_support_it() {
     let testbed = Testbed::new();
     let create = Request::CreateService { spec: spec("web", 1), networks: vec![] };
     let (changes, _) =
@@ -495,7 +495,7 @@ fn a_repeated_join_without_a_token_learns_nothing() {
     };
     let id = Some(RequestId(5));
     let (changes, response) = admit_once(&testbed.state, id, &join("w"), testbed.now).expect("a valid token");
-    testbed.commit(changes).expect("nothing else is going on");
+    testbed.commit(changes).expect("no concurrent changes");
     assert_eq!(admit_once(&testbed.state, id, &join("w"), testbed.now), Ok((vec![], response)));
     let stranger = admit_once(&testbed.state, id, &join("x"), testbed.now);
     assert!(matches!(stranger, Err(Rejection::Denied(_))), "{stranger:?}");

@@ -151,7 +151,7 @@ mod tests {
             services: names.iter().map(declared).collect(),
             ..DeclaredSet::default()
         };
-        testbed.ask(&Request::ApplySet(set)).expect("it is admitted");
+        testbed.submit(&Request::ApplySet(set)).expect("it is admitted");
     }
 
     #[test]
@@ -181,7 +181,7 @@ mod tests {
 
         let rollback = Request::RollbackSet { owner: "shop".into(), to: None };
         assert_eq!(introduced(&testbed.state, &rollback).len(), 1);
-        testbed.ask(&rollback).expect("it is admitted");
+        testbed.submit(&rollback).expect("it is admitted");
         assert_eq!(followed(&testbed), "2");
         deploy(&mut testbed, &["worker"], "1");
         assert_eq!(followed(&testbed), "1");

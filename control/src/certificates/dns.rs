@@ -58,8 +58,8 @@ pub fn find_solver(state: &State, host: &str) -> Option<DnsSolver> {
 /// node's last report can still list its tasks as running.
 pub fn solver_task(state: &State, service: ServiceId) -> Option<(&Task, &Node)> {
     let running = state.tasks_of(service).filter(|task| task.observed == Observed::Running);
-    let mut places = running.filter_map(|task| Some((&**task, &**state.node(task.node?)?)));
-    places.find(|(_, node)| node.status == NodeStatus::Ready)
+    let mut candidates = running.filter_map(|task| Some((&**task, &**state.node(task.node?)?)));
+    candidates.find(|(_, node)| node.status == NodeStatus::Ready)
 }
 
 /// The length of a solver's longest domain that matches the host; `None` if none matches.

@@ -78,7 +78,8 @@ pub fn due_work(state: &State, covered: &BTreeSet<String>, now: Timestamp, lag: 
         if at <= now {
             let failures =
                 record.and_then(|record| record.failure.as_ref()).map_or(0, |failure| failure.count);
-            let expires_at = record.filter(|record| is_there(state, record)).map(|record| record.expires_at);
+            let expires_at =
+                record.filter(|record| certificate_exists(state, record)).map(|record| record.expires_at);
             ready.push((failures, expires_at, host));
         } else {
             due.schedule_wakeup(at);
@@ -135,7 +136,7 @@ fn tls_hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
     let domains = hosts.iter().filter_map(|host| host.split_once('.')).map(|(_, domain)| domain);
     let domains: BTreeSet<String> = domains.map(|domain| format!("{WILDCARD_PREFIX}{domain}")).collect();
     let is_kept = |domain: &String| {
-        state.certificate(domain).is_some_and(|record| is_there(state, record))
+        state.certificate(domain).is_some_and(|record| certificate_exists(state, record))
             && issuer_for_host(state, domain).is_some()
     };
     hosts.extend(domains.into_iter().filter(is_kept));
@@ -178,7 +179,7 @@ pub fn issuer_for_host<'a>(state: &'a State, host: &str) -> Option<Issuer<'a>> {
 /// Whether the certificate exists, is from the host's current CA, and no renewal was requested.
 fn is_current(state: &State, record: &HostCertificate) -> bool {
     let is_from = |issuer: Issuer<'_>| record.issuer.is_empty() || record.issuer == issuer.id(state);
-    is_there(state, record)
+    certificate_exists(state, record)
         && !record.is_requested
         && issuer_for_host(state, &record.host).is_none_or(is_from)
 }
@@ -187,7 +188,7 @@ fn is_current(state: &State, record: &HostCertificate) -> bool {
 pub fn blocking_rate_limit(state: &State, host: &str, now: Timestamp) -> Option<String> {
     let failures = state.certificates().filter_map(|record| record.failure.as_ref());
     let closing = failures.filter(|it| it.for_all && it.retry_at > now).max_by_key(|it| it.retry_at);
-    let own = state.certificate(host).map(|record| free_at(&record.ordered, HOST_ORDERS_MAX, DAY));
+    let own = state.certificate(host).map(|record| next_allowed_at(&record.ordered, HOST_ORDERS_MAX, DAY));
     match closing {
         _ if issuer_for_host(state, host) == Some(Issuer::Internal) => None,
         Some(failure) => Some(format!("the CA has paused all orders: {}", failure.message)),
@@ -228,7 +229,10 @@ pub fn certificates_in_changes<'a>(
 /// Whether a domain's hosts can rely on its wildcard certificate, because it exists or its order has not failed yet.
 fn covers_all_hosts(state: &State, domain: &str) -> bool {
     state.certificate(domain).is_none_or(|record| {
-        record.failure.as_ref().is_none_or(|failure| is_there(state, record) && !failure.is_persistent())
+        record
+            .failure
+            .as_ref()
+            .is_none_or(|failure| certificate_exists(state, record) && !failure.is_persistent())
     })
 }
 
@@ -241,11 +245,13 @@ pub fn secret_name(host: &str) -> String {
 
 /// Whether to accept an imported certificate for this host: only if the cluster has no order for it, or one failed.
 pub fn accepts_import(state: &State, host: &str) -> bool {
-    state.certificate(host).is_none_or(|record| record.failure.is_some() && !is_there(state, record))
+    state
+        .certificate(host)
+        .is_none_or(|record| record.failure.is_some() && !certificate_exists(state, record))
 }
 
 /// Whether the certificate exists. An administrator may have removed its secret.
-pub(crate) fn is_there(state: &State, record: &HostCertificate) -> bool {
+pub(crate) fn certificate_exists(state: &State, record: &HostCertificate) -> bool {
     record.secret.is_some_and(|secret| state.content(secret).is_some())
 }
 
@@ -293,7 +299,7 @@ fn next_order_at(state: &State) -> Timestamp {
     let mut ordered: Vec<Timestamp> =
         state.certificates().flat_map(|record| record.ordered.clone()).collect();
     ordered.sort();
-    free_at(&ordered, ORDERS_MAX, ORDER_LIMIT_WINDOW).max(rate_limited_until(state))
+    next_allowed_at(&ordered, ORDERS_MAX, ORDER_LIMIT_WINDOW).max(rate_limited_until(state))
 }
 
 /// Whether the CA is currently rate-limiting all requests.
@@ -308,7 +314,7 @@ fn rate_limited_until(state: &State) -> Timestamp {
 }
 
 /// When the next order is allowed under a limit of `max` per sliding window. `ordered` is sorted.
-fn free_at(ordered: &[Timestamp], max: usize, window: Duration) -> Timestamp {
+fn next_allowed_at(ordered: &[Timestamp], max: usize, window: Duration) -> Timestamp {
     ordered.len().checked_sub(max).map_or(Timestamp::default(), |first| ordered[first].after(window))
 }
 
@@ -329,12 +335,12 @@ fn next_attempt_at(
     } else {
         Timestamp::default()
     };
-    let free_at = free_at(
+    let next_allowed_at = next_allowed_at(
         &record.ordered,
         if record.is_requested { REQUESTED_ORDERS_MAX } else { HOST_ORDERS_MAX },
         DAY,
     );
-    [retry_at, next_order_at, renew_at, free_at].into_iter().max().unwrap_or_default()
+    [retry_at, next_order_at, renew_at, next_allowed_at].into_iter().max().unwrap_or_default()
 }
 
 /// When the record of a host without a route is no longer needed: its certificate has expired, and its last order no

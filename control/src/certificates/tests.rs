@@ -18,14 +18,14 @@ fn acme(server: &str) -> Request {
 /// A cluster that orders certificates, with a service that has these routes.
 fn cluster(routes: &[&str]) -> Testbed {
     let mut testbed = crate::testing::testbed();
-    testbed.ask(&acme(STAGING)).expect("a CA");
+    testbed.submit(&acme(STAGING)).expect("a CA");
     let mut web = spec("web", 1);
     web.endpoint.http = routes.iter().map(|route| route.parse().expect("a route")).collect();
     testbed.service(web);
     testbed
 }
 
-fn look(testbed: &Testbed) -> DueWork {
+fn poll_due_work(testbed: &Testbed) -> DueWork {
     due_work(&testbed.state, &BTreeSet::new(), testbed.now, Duration::ZERO)
 }
 
@@ -36,7 +36,7 @@ fn record(testbed: &mut Testbed, host: &str, step: impl FnOnce(HostCertificate) 
     testbed.commit(vec![next.into_change()]).expect("nobody else writes");
 }
 
-fn answer(host: &str) -> ChallengeResponse {
+fn sample_response(host: &str) -> ChallengeResponse {
     ChallengeResponse { host: host.into(), token: "t".into(), text: "t.thumb".into(), by_tls: false }
 }
 
@@ -52,23 +52,23 @@ fn followed(before: &State, after: &State, node: NodeId) -> Vec<ChallengeRespons
 }
 
 #[test]
-fn hosts_of_routes_need_certificates_unless_users_have_brought_them() {
+fn route_hosts_need_certificates_unless_users_provide_them() {
     let routes = ["b.test", "a.test/x", "a.test/y", "*.c.test", "*", "10.0.0.1", "wiki", "d.e.test"];
     let mut testbed = cluster(&routes);
-    assert_eq!(look(&testbed).hosts_to_order, ["a.test", "b.test", "d.e.test"]);
+    assert_eq!(poll_due_work(&testbed).hosts_to_order, ["a.test", "b.test", "d.e.test"]);
     let covered = ["b.test", "*.e.test", "x.a.test", "*.a.test"].map(str::to_owned).into();
     assert_eq!(due_work(&testbed.state, &covered, testbed.now, Duration::ZERO).hosts_to_order, ["a.test"]);
     let none = Request::UpdateSettings { version: None, settings: Settings::default() };
-    testbed.ask(&none).expect("a setting");
-    assert_eq!(look(&testbed), DueWork::default());
+    testbed.submit(&none).expect("a setting");
+    assert_eq!(poll_due_work(&testbed), DueWork::default());
 }
 
 #[test]
-fn orders_that_always_fail_stay_below_the_limits_of_authorities() {
+fn failing_orders_stay_below_ca_rate_limits() {
     let mut testbed = cluster(&["a.test"]);
     let (began, mut ordered) = (testbed.now, Vec::new());
     while testbed.now.since(began) < 3 * DAY {
-        let due = look(&testbed);
+        let due = poll_due_work(&testbed);
         if due.hosts_to_order.is_empty() {
             testbed.now = due.next.expect("there is another attempt");
             continue;
@@ -88,7 +88,7 @@ fn orders_that_always_fail_stay_below_the_limits_of_authorities() {
 }
 
 #[test]
-fn an_authority_that_wants_a_pause_gets_it_from_every_leader() {
+fn every_leader_honors_the_cas_retry_after() {
     let mut testbed = cluster(&["a.test", "b.test"]);
     let now = testbed.now;
     let busy = |minutes: u32| OrderError {
@@ -98,22 +98,30 @@ fn an_authority_that_wants_a_pause_gets_it_from_every_leader() {
         ..OrderError::default()
     };
     record(&mut testbed, "a.test", |known| known.begin(PayloadId(1), now).with_failure(&busy(10), now));
-    assert_eq!(look(&testbed), DueWork { next: Some(now.after(10 * MINUTE)), ..DueWork::default() });
+    assert_eq!(poll_due_work(&testbed), DueWork { next: Some(now.after(10 * MINUTE)), ..DueWork::default() });
     assert!(is_closed(&testbed.state, testbed.now), "advice about renewals has to wait, too");
     testbed.pass(10 * MINUTE);
     assert!(!is_closed(&testbed.state, testbed.now));
-    assert_eq!(look(&testbed).hosts_to_order, ["b.test", "a.test"], "those that fail do not hold others up");
+    assert_eq!(
+        poll_due_work(&testbed).hosts_to_order,
+        ["b.test", "a.test"],
+        "those that fail do not hold others up"
+    );
     let now = testbed.now;
     record(&mut testbed, "a.test", |known| {
         known.with_failure(&OrderError { for_all: false, ..busy(10) }, now)
     });
-    assert_eq!(look(&testbed).hosts_to_order, ["b.test"], "the limit of one domain holds up no other");
+    assert_eq!(
+        poll_due_work(&testbed).hosts_to_order,
+        ["b.test"],
+        "the limit of one domain holds up no other"
+    );
     let renew = Request::RenewCertificates { hosts: vec!["a.test".into()] };
     assert!(testbed.message(&renew).contains("allows the next order in 10 min"));
 }
 
 #[test]
-fn a_host_that_has_often_failed_holds_up_no_other_when_the_authority_is_busy() {
+fn a_failing_host_does_not_block_others_when_the_ca_is_busy() {
     let mut testbed = cluster(&["a.test", "b.test"]);
     let now = testbed.now;
     for _ in 0..8 {
@@ -121,14 +129,17 @@ fn a_host_that_has_often_failed_holds_up_no_other_when_the_authority_is_busy() {
     }
     let busy = OrderError { pause: Some(MINUTE), for_all: true, ..OrderError::default() };
     record(&mut testbed, "a.test", |known| known.with_failure(&busy, now));
-    assert_eq!(look(&testbed), DueWork { next: Some(now.after(MINUTE)), ..DueWork::default() });
+    assert_eq!(poll_due_work(&testbed), DueWork { next: Some(now.after(MINUTE)), ..DueWork::default() });
     testbed.pass(MINUTE);
     let next = Some(now.after(6 * 60 * MINUTE));
-    assert_eq!(look(&testbed), DueWork { hosts_to_order: vec!["b.test".into()], next, ..DueWork::default() });
+    assert_eq!(
+        poll_due_work(&testbed),
+        DueWork { hosts_to_order: vec!["b.test".into()], next, ..DueWork::default() }
+    );
 }
 
 #[test]
-fn a_host_is_checked_at_a_port_that_gateways_have() {
+fn challenges_use_a_port_that_gateways_listen_on() {
     let mut testbed = cluster(&["a.test"]);
     assert_eq!(challenge_method(&testbed.state, "a.test"), Some(ChallengeMethod::Http));
     let now = testbed.now;
@@ -147,22 +158,27 @@ fn a_host_is_checked_at_a_port_that_gateways_have() {
 }
 
 #[test]
-fn another_leader_goes_on_with_an_order() {
+fn a_new_leader_resumes_an_order() {
     let mut testbed = cluster(&["a.test"]);
     let Ok(RequestResult::Payload(key)) =
-        testbed.ask(&Request::AddPayload(RedactedBytes(b"key".as_slice().into())))
+        testbed.submit(&Request::AddPayload(RedactedBytes(b"key".as_slice().into())))
     else {
         panic!("no payload");
     };
     let now = testbed.now;
     record(&mut testbed, "a.test", |known| known.begin(key, now));
     let before = testbed.state.clone();
-    record(&mut testbed, "a.test", |known| known.accept("https://ca.test/1", vec![answer("a.test")]));
-    assert_eq!(look(&testbed).hosts_to_order, ["a.test"]);
+    record(&mut testbed, "a.test", |known| {
+        known.accept("https://ca.test/1", vec![sample_response("a.test")])
+    });
+    assert_eq!(poll_due_work(&testbed).hosts_to_order, ["a.test"]);
 
     let node = testbed.state.nodes().find(|node| node.hostname == "n1").expect("a node").id;
-    assert_eq!(endpoints::table_for_node(&testbed.state, node).challenge_responses, [answer("a.test")]);
-    assert_eq!(followed(&before, &testbed.state, node), [answer("a.test")]);
+    assert_eq!(
+        endpoints::table_for_node(&testbed.state, node).challenge_responses,
+        [sample_response("a.test")]
+    );
+    assert_eq!(followed(&before, &testbed.state, node), [sample_response("a.test")]);
 
     let stale = HostCertificate::new("a.test").begin(PayloadId(1), now).into_change();
     testbed.commit(vec![stale]).expect_err("the former leader is late");
@@ -179,7 +195,7 @@ fn another_leader_goes_on_with_an_order() {
 }
 
 #[test]
-fn a_certificate_is_renewed_when_the_authority_advises_or_after_two_thirds_of_its_life() {
+fn a_certificate_is_renewed_when_the_ca_advises_or_after_two_thirds_of_its_life() {
     let day = DAY.as_secs();
     let at = |days: u64| Timestamp(days * day * 1000);
     assert_eq!(renewal_time("a.test", &(10 * day..16 * day), None), at(13), "it is short-lived");
@@ -201,7 +217,7 @@ fn certified() -> (Testbed, ContentId) {
     record(&mut testbed, "a.test", |it| {
         it.begin(PayloadId(1), now).issue(id, now.after(90 * DAY), now.after(60 * DAY), now)
     });
-    assert_eq!(look(&testbed).hosts_to_order, [""; 0]);
+    assert_eq!(poll_due_work(&testbed).hosts_to_order, [""; 0]);
     (testbed, id)
 }
 
@@ -218,8 +234,8 @@ fn a_certificate_is_ordered_at_once_when_it_is_removed_or_requested_or_the_ca_ch
         if matches!(request, Request::RemoveContent { .. }) {
             record(&mut testbed, "a.test", |known| HostCertificate { failure: None, ..known });
         }
-        testbed.ask(&request).expect("a valid request");
-        assert_eq!(look(&testbed).hosts_to_order, ["a.test"], "{request:?}");
+        testbed.submit(&request).expect("a valid request");
+        assert_eq!(poll_due_work(&testbed).hosts_to_order, ["a.test"], "{request:?}");
     }
 }
 
@@ -229,14 +245,14 @@ fn renewal_follows_the_wall_clock_and_the_cas_advice_without_a_loop() {
     assert_eq!(due_work(&testbed.state, &BTreeSet::new(), testbed.now, 62 * DAY).hosts_to_order, ["a.test"]);
     record(&mut testbed, "a.test", |known| HostCertificate { renew_at: Timestamp(1), ..known });
     let (began, mut orders) = (testbed.now, 0);
-    assert_eq!(look(&testbed).hosts_to_order, ["a.test"], "the window is in the past");
+    assert_eq!(poll_due_work(&testbed).hosts_to_order, ["a.test"], "the window is in the past");
     while testbed.now.since(began) < DAY / 2 {
         let now = testbed.now;
         record(&mut testbed, "a.test", |it| {
             it.begin(PayloadId(1), now).issue(id, now.after(90 * DAY), Timestamp(1), now)
         });
         orders += 1;
-        testbed.now = look(&testbed).next.expect("a cooldown");
+        testbed.now = poll_due_work(&testbed).next.expect("a cooldown");
     }
     assert_eq!(orders, 4);
 }
@@ -248,7 +264,7 @@ fn a_ca_that_cannot_be_reached_is_tried_again_within_seconds_in_the_same_way() {
     record(&mut testbed, "a.test", |known| {
         known.with_failure(&OrderError { is_transient: true, ..OrderError::default() }, now)
     });
-    assert_eq!(look(&testbed).next, Some(now.after(Duration::from_secs(5))));
+    assert_eq!(poll_due_work(&testbed).next, Some(now.after(Duration::from_secs(5))));
     assert_eq!(challenge_method(&testbed.state, "a.test"), Some(ChallengeMethod::Http));
 }
 
@@ -303,11 +319,11 @@ fn a_host_without_a_route_is_forgotten_when_its_certificate_has_expired() {
     let expires_at = now.after(90 * DAY);
     record(&mut testbed, "b.test", |known| known.issue(ContentId(1), expires_at, expires_at, now));
     assert_eq!(
-        look(&testbed),
+        poll_due_work(&testbed),
         DueWork { hosts_to_order: vec!["a.test".into()], hosts_to_delete: vec![], next: Some(expires_at) }
     );
     testbed.pass(90 * DAY);
-    assert_eq!(look(&testbed).hosts_to_delete, ["b.test"]);
+    assert_eq!(poll_due_work(&testbed).hosts_to_delete, ["b.test"]);
 }
 
 #[test]
@@ -345,7 +361,7 @@ fn the_name_of_a_secret_can_hold_each_host() {
 }
 
 #[test]
-fn an_authority_has_a_url_that_nobody_can_forge() {
+fn the_acme_directory_must_have_a_secure_url() {
     let mut testbed = Testbed::new();
     assert!(testbed.message(&acme(Acme::LETS_ENCRYPT)).contains("upgrade the others first"));
     testbed.upgrade();
@@ -368,19 +384,23 @@ fn dns_service(name: &str, domains: &str) -> crate::model::ServiceSpec {
 }
 
 #[test]
-fn a_whole_domain_is_certified_once_something_writes_its_records() {
+fn a_wildcard_is_ordered_once_a_dns_solver_exists() {
     let mut testbed = cluster(&["*.a.test", "x.a.test", "b.test", "*.test"]);
-    assert_eq!(look(&testbed).hosts_to_order, ["b.test", "x.a.test"]);
+    assert_eq!(poll_due_work(&testbed).hosts_to_order, ["b.test", "x.a.test"]);
     assert_eq!(challenge_method(&testbed.state, "*.a.test"), None);
     testbed.service(dns_service("dns", "c.test, A.test"));
     assert_eq!(
-        look(&testbed).hosts_to_order,
+        poll_due_work(&testbed).hosts_to_order,
         ["*.a.test", "b.test"],
         "one certificate will do for the domain"
     );
     let now = testbed.now;
     record(&mut testbed, "*.a.test", |known| known.with_failure(&OrderError::default(), now));
-    assert_eq!(look(&testbed).hosts_to_order, ["b.test", "x.a.test"], "hosts do not wait for what fails");
+    assert_eq!(
+        poll_due_work(&testbed).hosts_to_order,
+        ["b.test", "x.a.test"],
+        "hosts do not wait for what fails"
+    );
     assert!(
         matches!(challenge_method(&testbed.state, "*.a.test"), Some(ChallengeMethod::Dns(_))),
         "there is no other way"
@@ -388,7 +408,7 @@ fn a_whole_domain_is_certified_once_something_writes_its_records() {
 }
 
 #[test]
-fn records_are_written_by_the_writer_with_the_closest_domain() {
+fn the_dns_solver_with_the_longest_matching_domain_is_used() {
     let mut testbed = cluster(&["a.test"]);
     let far = testbed.service(dns_service("far", "test"));
     let near = testbed.service(dns_service("near", "b.a.test,a.test"));
@@ -419,32 +439,33 @@ fn records_are_written_by_the_writer_with_the_closest_domain() {
 }
 
 #[test]
-fn a_command_runs_on_a_node_that_is_heard() {
+fn the_solver_command_runs_on_a_ready_node() {
     let mut testbed = Testbed::new();
     testbed.node("n1", 64);
     testbed.node("n2", 64);
     let service = testbed.service(spec("dns", 2));
     testbed.tick();
-    let place = |testbed: &Testbed| dns::solver_task(&testbed.state, service).map(|(_, node)| node.id);
-    assert_eq!(place(&testbed), None, "no task runs yet");
-    testbed.all_run();
-    let first = place(&testbed).expect("both nodes are heard");
+    let solver_location =
+        |testbed: &Testbed| dns::solver_task(&testbed.state, service).map(|(_, node)| node.id);
+    assert_eq!(solver_location(&testbed), None, "no task runs yet");
+    testbed.report_all_running();
+    let first = solver_location(&testbed).expect("both nodes are heard");
     testbed.alter(first, |node| node.status = NodeStatus::Down);
-    let second = place(&testbed).expect("one node is heard");
+    let second = solver_location(&testbed).expect("one node is heard");
     assert_ne!(first, second);
     testbed.alter(second, |node| node.status = NodeStatus::Suspect);
-    assert_eq!(place(&testbed), None);
+    assert_eq!(solver_location(&testbed), None);
 }
 
 fn secret(testbed: &mut Testbed, labels: crate::model::Labels) -> (ContentId, PayloadId) {
     let Ok(RequestResult::Payload(payload)) =
-        testbed.ask(&Request::AddPayload(RedactedBytes(b"x".as_slice().into())))
+        testbed.submit(&Request::AddPayload(RedactedBytes(b"x".as_slice().into())))
     else {
         panic!("no payload");
     };
     let (kind, name) = (crate::model::ContentKind::Secret, "x".to_owned());
     let secret = crate::admission::ContentSpec { kind, name, labels, template: false, payload };
-    let Ok(RequestResult::Content(id)) = testbed.ask(&Request::CreateContent(secret)) else {
+    let Ok(RequestResult::Content(id)) = testbed.submit(&Request::CreateContent(secret)) else {
         panic!("no secret")
     };
     (id, payload)
@@ -457,11 +478,11 @@ fn a_domains_certificate_that_was_imported_is_renewed_for_its_hosts() {
     let now = testbed.now;
     let (expires_at, renew_at) = (now.after(90 * DAY), now.after(60 * DAY));
     record(&mut testbed, "*.a.test", |known| known.issue(id, expires_at, renew_at, now));
-    assert_eq!(look(&testbed).hosts_to_order, ["x.a.test", "y.a.test"], "it cannot be renewed");
+    assert_eq!(poll_due_work(&testbed).hosts_to_order, ["x.a.test", "y.a.test"], "it cannot be renewed");
     testbed.service(dns_service("dns", "a.test"));
-    assert_eq!(look(&testbed), DueWork { next: Some(renew_at), ..DueWork::default() });
+    assert_eq!(poll_due_work(&testbed), DueWork { next: Some(renew_at), ..DueWork::default() });
     testbed.pass(60 * DAY);
-    assert_eq!(look(&testbed).hosts_to_order, ["*.a.test"]);
+    assert_eq!(poll_due_work(&testbed).hosts_to_order, ["*.a.test"]);
 }
 
 #[test]

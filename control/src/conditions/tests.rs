@@ -114,7 +114,7 @@ fn a_task_whose_volume_is_on_a_node_under_disk_pressure_is_still_replaced_there(
     });
     let service = testbed.service(db.clone());
     testbed.settle();
-    testbed.all_run();
+    testbed.report_all_running();
     let first = testbed.tasks(service)[0].clone();
     let home = first.node.expect("it is placed");
     report(&mut testbed, home, &[full_disk()]);

@@ -116,7 +116,7 @@ pub(super) fn service_entries(
     out.add_duration("deploy.restart_policy.delay", Some(*delay));
     out.add_optional("deploy.restart_policy.max_attempts", *max_attempts);
     out.add_duration("deploy.restart_policy.window", Some(*window));
-    out.set("restarts by request", force);
+    out.set("forced restarts", force);
     out.add_optional("x-on-node-loss", on_node_loss.as_ref().map(kebab_case_name));
     containers.iter().for_each(|container| out.add_container(container, &placement.platforms));
     out.entries

@@ -109,7 +109,8 @@ pub fn simulate(
         });
     }
     let settled = finished && affected.iter().all(|service| is_settled(end, *service));
-    let differences = new_names::instead_of_ids(state, &requested, spec_differences(state, &requested));
+    let differences =
+        new_names::replace_ids_with_names(state, &requested, spec_differences(state, &requested));
     let outcome = DryRunOutcome {
         changes: changes::object_changes(state, &requested, &differences),
         differences,
@@ -294,10 +295,10 @@ fn slot_placements(before: &State, after: &State, service: ServiceId) -> Vec<Slo
             pending_reason: note,
         }
     };
-    let mut places: Vec<(_, SlotPlacement)> =
+    let mut keyed_placements: Vec<(_, SlotPlacement)> =
         slots.into_iter().map(|slot| (*slot, placement(slot))).collect();
-    places.sort_by_key(|(slot, _)| *slot);
-    places.into_iter().map(|(_, placement)| placement).collect()
+    keyed_placements.sort_by_key(|(slot, _)| *slot);
+    keyed_placements.into_iter().map(|(_, placement)| placement).collect()
 }
 
 /// The task that fills each slot of a service, or will fill it.

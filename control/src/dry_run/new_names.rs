@@ -6,7 +6,11 @@ use crate::state::State;
 use std::collections::BTreeMap;
 
 /// Substitutes names for the ids of the networks, secrets and configs that exist only in `requested`.
-pub(super) fn instead_of_ids(before: &State, requested: &State, mut all: Vec<Difference>) -> Vec<Difference> {
+pub(super) fn replace_ids_with_names(
+    before: &State,
+    requested: &State,
+    mut all: Vec<Difference>,
+) -> Vec<Difference> {
     let networks = requested.networks().filter(|network| before.network(network.id).is_none());
     let networks = networks.map(|network| (network.id.to_string(), network.name.clone()));
     let contents = requested.contents().filter(|content| before.content(content.id).is_none());
@@ -37,7 +41,7 @@ mod tests {
     use crate::testing::{spec, testbed};
 
     #[test]
-    fn a_plan_with_a_new_network_holds_when_other_objects_were_created_since() {
+    fn a_plan_with_a_new_network_stays_valid_after_other_objects_are_created() {
         let mut testbed = testbed();
         let joined = Joined { network: "back".into(), aliases: ["db".to_owned()].into(), address: None };
         let service = DeclaredService {

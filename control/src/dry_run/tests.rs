@@ -100,7 +100,7 @@ fn a_dry_run_changes_nothing_and_repeats_its_result() {
 }
 
 #[test]
-fn a_drain_lists_the_new_places_of_its_tasks_and_the_reservations_meanwhile() {
+fn a_drain_lists_new_placements_and_peak_reservations() {
     let mut testbed = testbed(2, 100);
     let mut web = with_task(spec("web", 2), |task| task.resources.reservations.memory_bytes = 40 * MIB);
     web.update.order = UpdateOrder::StartFirst;
@@ -127,7 +127,7 @@ fn a_drain_lists_the_new_places_of_its_tasks_and_the_reservations_meanwhile() {
 }
 
 #[test]
-fn a_task_without_room_is_reported() {
+fn an_unschedulable_task_is_reported() {
     let mut testbed = testbed(1, 64);
     let big = with_task(spec("big", 2), |task| task.resources.reservations.memory_bytes = 40 * MIB);
     let request = Request::CreateService { spec: big, networks: vec![] };
@@ -148,7 +148,7 @@ fn a_plan_names_changes_made_since() {
     // An irrelevant change makes no difference.
     let labels_add = [("a".to_owned(), "b".to_owned())].into();
     testbed
-        .ask(&Request::UpdateNode(NodeUpdate { node: "n1".into(), labels_add, ..NodeUpdate::default() }))
+        .submit(&Request::UpdateNode(NodeUpdate { node: "n1".into(), labels_add, ..NodeUpdate::default() }))
         .expect("a member");
     let (now, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
     assert_eq!(planned.describe_drift(&now), None);
@@ -162,7 +162,11 @@ fn a_plan_names_changes_made_since() {
         .clone();
     let availability = Some(Availability::Pause);
     testbed
-        .ask(&Request::UpdateNode(NodeUpdate { node: goes.clone(), availability, ..NodeUpdate::default() }))
+        .submit(&Request::UpdateNode(NodeUpdate {
+            node: goes.clone(),
+            availability,
+            ..NodeUpdate::default()
+        }))
         .expect("a member");
     let (now, _) = simulate(&testbed.state, &request, testbed.now).expect("valid");
     let moved = planned.describe_drift(&now).expect("it matters");

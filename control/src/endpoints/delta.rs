@@ -167,8 +167,12 @@ pub(crate) fn is_routed(state: &State, service: &Service) -> bool {
 pub fn full_snapshot(state: &State, part: DirectoryPart) -> PartDelta {
     let id = match part {
         DirectoryPart::Nodes => {
-            let places = state.nodes().map(|node| (node.meta.number, node_entry(node))).collect();
-            return PartDelta::Nodes(NodesDelta { is_snapshot: true, upserted: places, removed: Vec::new() });
+            let node_entries = state.nodes().map(|node| (node.meta.number, node_entry(node))).collect();
+            return PartDelta::Nodes(NodesDelta {
+                is_snapshot: true,
+                upserted: node_entries,
+                removed: Vec::new(),
+            });
         }
         DirectoryPart::Published => None,
         DirectoryPart::Network(network) => Some(network),
@@ -250,7 +254,7 @@ pub fn deltas_between(before: &State, after: &State) -> BTreeMap<DirectoryPart, 
         }
     }
     if !before.shares_certificates_with(after) {
-        sections.note_answers(&challenge_responses(before), &challenge_responses(after));
+        sections.diff_challenge_responses(&challenge_responses(before), &challenge_responses(after));
     }
     for change in before.all_tasks().diff(after.all_tasks()) {
         let (old, new) = before_and_after(change);
@@ -340,7 +344,7 @@ impl SectionDeltas {
         self.0.entry(part).or_default()
     }
 
-    fn note_answers(
+    fn diff_challenge_responses(
         &mut self,
         was: &BTreeMap<&str, &ChallengeResponse>,
         is: &BTreeMap<&str, &ChallengeResponse>,

@@ -186,7 +186,7 @@ impl EndpointDirectory {
             .chain(ports.iter().flat_map(|port| port.backends.iter().map(|backend| backend.node)))
             .chain(routed.iter().flat_map(|service| service.backends.iter().map(|backend| backend.node)))
             .collect();
-        let called = self.is_called(me);
+        let called = self.receives_forwarded_traffic(me);
         let peers = self
             .nodes
             .values()
@@ -302,7 +302,7 @@ impl EndpointDirectory {
 
     /// Whether other nodes can forward clients to tasks on `me`. Any node accepts clients for a route or an ingress
     /// port and forwards them to a task's node, and that node accepts connections only from known peers.
-    fn is_called(&self, me: NodeId) -> bool {
+    fn receives_forwarded_traffic(&self, me: NodeId) -> bool {
         let Some(section) = self.sections.get(&DirectoryPart::Published) else { return false };
         let number = self.nodes.iter().find(|(_, node_entry)| node_entry.id == me).map(|(number, _)| *number);
         let on_every_node =

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_answers_on_every_node_also_without_a_task() {
+    fn an_ingress_port_is_published_on_every_node_even_without_tasks() {
         let (testbed, service, nodes) = published(PortMode::Ingress);
         let idle = nodes
             .iter()
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_learns_of_routes_and_of_labels_once_they_count() {
+    fn every_node_receives_routes_and_enabled_labels() {
         let mut testbed = Testbed::new();
         let nodes = [testbed.node("n1", 64), testbed.node("n2", 64)];
         testbed.upgrade();
@@ -268,7 +268,7 @@ mod tests {
         }
         let before = testbed.state.clone();
         let settings = crate::model::Settings { http_labels: true, ..Default::default() };
-        testbed.ask(&Request::UpdateSettings { version: None, settings }).expect("a setting");
+        testbed.submit(&Request::UpdateSettings { version: None, settings }).expect("a setting");
         let table = table_for_node(&testbed.state, nodes[0]);
         let old = table.routed_services.iter().find(|routed| routed.name == "old").expect("its labels count");
         assert_eq!(old.labels.keys().collect::<Vec<_>>(), ["traefik.enable"]);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_port_answers_where_a_task_runs() {
+    fn a_host_port_is_published_where_a_task_runs() {
         let (testbed, service, nodes) = published(PortMode::Host);
         for node in nodes {
             let backends: Vec<NodeId> = table_for_node(&testbed.state, node)
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_is_to_end_is_drained_but_still_routed_to() {
+    fn a_stopping_task_is_drained_but_still_routable() {
         let (mut testbed, service, _) = published(PortMode::Ingress);
         let task = testbed.tasks(service)[0].clone();
         let change =
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_is_not_well_or_not_ready_keeps_its_connections_and_gets_no_new_ones() {
+    fn an_unhealthy_or_unready_task_keeps_its_connections_and_gets_no_new_ones() {
         use crate::model::Health;
         let (mut testbed, service, nodes) = published(PortMode::Ingress);
         let [one, other] = testbed.tasks(service).try_into().expect("two");
@@ -430,7 +430,7 @@ mod tests {
         let isolate = |isolated| Request::UpdateNetwork { network: "default".into(), isolated };
         for isolated in [true, false] {
             let before = testbed.state.clone();
-            testbed.ask(&isolate(isolated)).expect("it may be asked");
+            testbed.submit(&isolate(isolated)).expect("it may be asked");
             let event = testbed.state.events().next_back().expect("it has happened").clone();
             assert_eq!((event.action.word(), &*event.name), ("update", "default"));
             assert!(event.attributes.contains(&("isolated.new".into(), isolated.to_string())));
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_virtual_address_a_name_means_the_tasks() {
+    fn without_a_virtual_ip_a_name_resolves_to_the_tasks() {
         use crate::model::EndpointMode;
 
         let (mut testbed, service, _) = published(PortMode::Host);
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_new_means_an_equal_table() {
+    fn an_unchanged_state_yields_an_equal_table() {
         let (mut testbed, service, nodes) = published(PortMode::Ingress);
         let before: Vec<EndpointTable> =
             nodes.iter().map(|node| table_for_node(&testbed.state, *node)).collect();

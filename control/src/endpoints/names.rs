@@ -55,10 +55,10 @@ pub(super) fn add(
     let home = |row: &TaskEntry| nodes.get(&row.node).filter(|node| node.id == me || !node.status.is_lost());
     let serves = |row: &TaskEntry| row.traffic_state == TrafficState::Serving && home(row).is_some();
     // While a task is being replaced, the slot's names resolve to whichever task is serving.
-    let ailing: BTreeSet<_> =
+    let failing_startup: BTreeSet<_> =
         section.tasks.values().filter(|it| it.fails_startup_probe).map(|it| (it.service, it.slot)).collect();
     let served = section.tasks.values().filter(|row| serves(row)).map(|row| (row.service, row.slot));
-    let served: BTreeSet<_> = served.filter(|slot| ailing.contains(slot)).collect();
+    let served: BTreeSet<_> = served.filter(|slot| failing_startup.contains(slot)).collect();
     for ((_, address), row) in &section.tasks {
         let (Some(service), Some(node)) = (section.services.get(&row.service), home(row)) else { continue };
         let Some(route) = routes.get_mut(address) else { continue };
@@ -94,8 +94,8 @@ fn hostname(service: &ServiceAccess, row: &TaskEntry, node: &NodeEntry) -> Optio
         "" if row.task == TaskId(0) => return None,
         "" => row.task.to_string().chars().take(DEFAULT_HOSTNAME_CHARS).collect(),
         template => {
-            let place = (&*node.id.to_string(), node.hostname.as_str());
-            Placeholders::from_parts((row.service, &service.name), (row.slot, row.task), place)
+            let node_identity = (&*node.id.to_string(), node.hostname.as_str());
+            Placeholders::from_parts((row.service, &service.name), (row.slot, row.task), node_identity)
                 .expand(template)
         }
     };

@@ -43,7 +43,7 @@ impl Explainer<'_> {
         for reason in unschedulable_reasons(node) {
             explanation.node_rejections.push((reason, 1));
         }
-        explanation.waits = truncate_waits(self.waits_of_node(node, &live));
+        explanation.waits = truncate_waits(self.node_waits(node, &live));
         explanation.history = vec![
             history_entry(node, node.meta.created_at, 0, "joined".into(), ""),
             history_entry(node, node.status_since, 0, status, &node.message),
@@ -68,7 +68,7 @@ impl Explainer<'_> {
         format!("is down{}", parts.collect::<String>())
     }
 
-    fn waits_of_node(&self, node: &Arc<Node>, live: &[&Arc<Task>]) -> Vec<Wait> {
+    fn node_waits(&self, node: &Arc<Node>, live: &[&Arc<Task>]) -> Vec<Wait> {
         let mut waits = Vec::new();
         let who = node.hostname.clone();
         if node.status == NodeStatus::Suspect {

@@ -50,12 +50,12 @@ impl Explainer<'_> {
         explanation.facts.extend(decision.map(|advice| ("What to do", advice)));
         let replaced = self.state.tasks_of(service.id).filter(|task| self.is_replaced(task));
         explanation.facts.extend(self.describe_replaced_tasks(replaced));
-        explanation.waits = truncate_waits(self.waits_of_service(service));
-        explanation.history = self.past_of_service(service);
+        explanation.waits = truncate_waits(self.service_waits(service));
+        explanation.history = self.service_history(service);
         explanation
     }
 
-    fn waits_of_service(&self, service: &Arc<Service>) -> Vec<Wait> {
+    fn service_waits(&self, service: &Arc<Service>) -> Vec<Wait> {
         let mut waits = Vec::new();
         let until = rollout::deadline(service).filter(|until| *until > self.now);
         for what in describe_unmet(self.state, service) {
@@ -68,7 +68,7 @@ impl Explainer<'_> {
         let status = service.update_status.as_ref();
         if let Some(status) = status.filter(|status| status.state.is_paused()) {
             let what = "`rswarm service resume`, `rswarm service rollback` or another update".to_owned();
-            let since = self.past_of_service(service).last().map_or(status.started_at, |past| past.at);
+            let since = self.service_history(service).last().map_or(status.started_at, |past| past.at);
             waits.push(Wait {
                 subject: "the update".into(),
                 condition: what,
@@ -119,7 +119,7 @@ impl Explainer<'_> {
         waits
     }
 
-    fn past_of_service(&self, service: &Arc<Service>) -> Vec<HistoryEntry> {
+    fn service_history(&self, service: &Arc<Service>) -> Vec<HistoryEntry> {
         let revision = |number: u64, at, by: &str| HistoryEntry {
             at,
             index: 0,

@@ -4,7 +4,7 @@ use super::{Explainer, Explanation, HistoryEntry, Wait, describe_wait_reason};
 use crate::model::{
     Actor, Desired, NodeStatus, Observed, OnNodeLoss, Service, Step, Task, TaskReason, UpdateOrder,
 };
-use crate::orchestrator::is_given_up;
+use crate::orchestrator::will_not_restart;
 use crate::plan::{HoldReason, HoldSubject};
 use crate::time::Timestamp;
 use crate::{scheduler, volume_use};
@@ -34,7 +34,7 @@ impl Explainer<'_> {
             explanation.facts.push(("Followed by", format!("{} ({})", next.id, next.observed)));
         }
         explanation.facts.extend(self.lost_node_advice(task).map(|advice| ("What to do", advice)));
-        if waits_for_a_node(task) {
+        if is_unscheduled(task) {
             let refusals = scheduler::filter_failures(self.state, self.now, task);
             if let Some(refusals) = refusals {
                 explanation.node_rejections = refusals.reason_counts();
@@ -254,7 +254,7 @@ impl Explainer<'_> {
         slot.push(task.clone());
         slot.sort_by_key(|task| task.meta.number);
         let service = self.state.service(task.service);
-        if service.is_some_and(|service| is_given_up(service, &slot)) {
+        if service.is_some_and(|service| will_not_restart(service, &slot)) {
             let what = "a service update: its restart policy allows no more attempts";
             return vec![wait(what.into(), None)];
         }
@@ -293,7 +293,7 @@ impl Explainer<'_> {
     }
 }
 
-fn waits_for_a_node(task: &Task) -> bool {
+fn is_unscheduled(task: &Task) -> bool {
     task.observed == Observed::Pending && task.node.is_none() && task.is_wanted()
 }
 

@@ -4,7 +4,7 @@ use crate::model::{Observed, Step};
 use crate::testing::{MIB, Testbed, spec, with_task};
 use std::time::Duration;
 
-fn told(testbed: &Testbed, task: TaskId) -> Explanation {
+fn explanation_of(testbed: &Testbed, task: TaskId) -> Explanation {
     explain(&testbed.state, &testbed.heartbeats, testbed.now, ObjectRef::Task(task)).expect("it exists")
 }
 
@@ -24,7 +24,7 @@ fn the_scheduler_chooses_the_node_ranked_first() {
             testbed.tick();
             // The newest task was placed last, so its node is still the best for it.
             let last = testbed.state.tasks().max_by_key(|task| task.meta.number).expect("a task").id;
-            let choice = told(&testbed, last).placement.expect("it has a node");
+            let choice = explanation_of(&testbed, last).placement.expect("it has a node");
             assert!(choice.rank == 1 && choice.eligible_nodes >= 2, "{choice:?}");
             let decides = choice.criteria.last().expect("nodes differ by their ids at least");
             assert!(decides.is_decisive && choice.criteria.iter().filter(|c| c.is_decisive).count() == 1);
@@ -43,7 +43,7 @@ fn a_node_that_no_longer_fits_is_reported() {
     let other = nodes.iter().find(|other| **other != node).and_then(|other| testbed.state.node(*other));
     let other = other.expect("a member").hostname.clone();
     testbed.alter(node, |node| node.availability = crate::model::Availability::Pause);
-    let choice = told(&testbed, task.id).placement.expect("it has a node");
+    let choice = explanation_of(&testbed, task.id).placement.expect("it has a node");
     assert_eq!((choice.rank, choice.best_alternative.as_deref()), (0, Some(other.as_str())));
     assert_eq!(choice.rejection_reason, "1 node is paused");
 }
@@ -88,18 +88,18 @@ fn a_task_waits_for_its_addresses_where_a_network_has_none_left() {
     use crate::admission::{NetworkSpec, Request};
     let mut testbed = Testbed::new();
     let small = NetworkSpec { subnet: "10.9.0.0/29".parse().ok(), ..NetworkSpec::new("small") };
-    testbed.ask(&Request::CreateNetwork(small)).expect("a free subnet");
+    testbed.submit(&Request::CreateNetwork(small)).expect("a free subnet");
     let request = Request::CreateService { spec: spec("web", 9), networks: vec!["small".into()] };
-    testbed.ask(&request).expect("there is room for its virtual address");
+    testbed.submit(&request).expect("there is room for its virtual address");
     testbed.tick();
     let task =
         testbed.state.tasks().find(|task| task.observed == Observed::New).expect("not all have one").id;
-    let waits = told(&testbed, task).waits;
+    let waits = explanation_of(&testbed, task).waits;
     assert_eq!(waits[0].condition, "IP addresses: network small has no free address left in 10.9.0.0/29");
 }
 
 #[test]
-fn the_brake_is_named() {
+fn a_rescheduling_pause_is_explained() {
     let mut testbed = Testbed::new();
     let nodes: Vec<NodeId> = (1..=6).map(|n| testbed.node(&format!("n{n}"), 64)).collect();
     testbed.service(spec("web", 6));
@@ -127,7 +127,7 @@ fn events_are_bounded_and_survive_a_snapshot() {
             availability: Some(to),
             ..Default::default()
         };
-        testbed.ask(&crate::admission::Request::UpdateNode(update)).expect("a member");
+        testbed.submit(&crate::admission::Request::UpdateNode(update)).expect("a member");
     };
     for _ in 0..crate::state::events::EVENTS_MAX / 2 {
         flip(&mut testbed, crate::model::Availability::Pause);

@@ -55,7 +55,7 @@ fn each_gateway_has_an_address_where_a_service_has_routes() {
     assert_eq!(routes.filter(|route| route.service == Some(GATEWAY_SERVICE_ID)).count(), 1);
 
     let before = testbed.state.clone();
-    testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it is there");
+    testbed.submit(&Request::RemoveService { service: "web".into() }).expect("it is there");
     testbed.tick();
     assert_eq!(holders(&testbed, network), nodes, "a task may still answer");
     testbed.report(task.id, Observed::Shutdown);
@@ -102,13 +102,13 @@ fn gateways_leave_a_small_network_to_its_tasks() {
     testbed.upgrade();
     let subnet = "10.77.0.0/29".parse().expect("a subnet");
     let network = NetworkSpec { subnet: Some(subnet), ..NetworkSpec::new("small") };
-    testbed.ask(&Request::CreateNetwork(network)).expect("a network");
+    testbed.submit(&Request::CreateNetwork(network)).expect("a network");
     let network = testbed.state.network_by_name("small").expect("it is there").id;
     let create = |name: &str, replicas| Request::CreateService {
         spec: routed(name, replicas),
         networks: vec!["small".into()],
     };
-    testbed.ask(&create("web", 0)).expect("a service");
+    testbed.submit(&create("web", 0)).expect("a service");
     settle(&mut testbed);
     assert_eq!(holders(&testbed, network).len(), 1, "they fill half of it at most");
     // Six addresses: one for the default gateway, one for the service, and four for tasks.

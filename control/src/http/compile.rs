@@ -28,7 +28,7 @@ pub fn compile_routes(all: &[RouteCandidate<'_>]) -> Vec<LabelRoutes> {
         return readings;
     }
     let routes = all.iter().zip(&readings).flat_map(|(service, reading)| {
-        let usable = reading.routes.iter().filter(|route| passes_requests_on(route));
+        let usable = reading.routes.iter().filter(|route| forwards_unchanged(route));
         usable.map(|route| (route, (service.name, route.target)))
     });
     let public = Router::new(routes);
@@ -86,7 +86,7 @@ fn is_forward_auth(middleware: &Middleware) -> bool {
 }
 
 /// Whether the route forwards requests to a task with the path unchanged.
-fn passes_requests_on(route: &Route) -> bool {
+fn forwards_unchanged(route: &Route) -> bool {
     route.reaches_tasks() && !route.middlewares.iter().any(|it| matches!(it, Middleware::Rewrite(_)))
 }
 

@@ -24,7 +24,7 @@ pub struct ParseAllowError(String);
 impl Allow {
     /// Whether the entry allows connections to this port.
     pub fn allows_port(&self, port: u16, protocol: Protocol) -> bool {
-        self.port.is_none_or(|meant| meant == (port, protocol))
+        self.port.is_none_or(|allowed| allowed == (port, protocol))
     }
 }
 

@@ -71,12 +71,12 @@ impl TaskSpec {
 
     /// Whether a running task with this spec can be updated in place to `other`: they differ only in resource
     /// amounts and in the versions of files that can be replaced in a running container.
-    pub fn can_become(&self, other: &Self) -> bool {
+    pub fn can_update_in_place_to(&self, other: &Self) -> bool {
         let can = |(this, that): (&ContainerSpec, &ContainerSpec)| {
-            this.options.can_become(&that.options)
+            this.options.can_update_in_place_to(&that.options)
                 && ContainerSpec { options: that.options.clone(), ..this.clone() } == *that
         };
-        self.resources.can_become(&other.resources)
+        self.resources.can_update_in_place_to(&other.resources)
             && self.containers.len() == other.containers.len()
             && self.containers.iter().zip(&other.containers).all(can)
             && Self {
@@ -305,7 +305,7 @@ impl Mount {
     pub fn local_volume_name(&self) -> Option<&str> {
         let Self::Volume { source, spec, .. } = self else { return None };
         let name = if source.is_empty() { spec.options.get("device")? } else { source };
-        (!spec.is_anywhere()).then_some(name.as_str())
+        (!spec.is_node_independent()).then_some(name.as_str())
     }
 
     /// The mount's uploaded project files, with the name of their volume. The name is empty for an immutable copy.
@@ -333,10 +333,10 @@ impl Mount {
     }
 
     fn application_bind_source(&self, is_read_only: bool) -> Option<&str> {
-        const NO_DATA: [&str; 7] =
+        const SYSTEM_PATHS: [&str; 7] =
             ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/var/run"];
         let Self::Bind { source, read_only, .. } = self else { return None };
-        let is_system = NO_DATA.iter().any(|system| std::path::Path::new(source).starts_with(system));
+        let is_system = SYSTEM_PATHS.iter().any(|system| std::path::Path::new(source).starts_with(system));
         (*read_only == is_read_only && !is_system && !source.ends_with(".sock")).then_some(source.as_str())
     }
 
@@ -382,7 +382,7 @@ declare! {
 impl TaskResources {
     /// Whether a running task with these resources can be updated in place to `other`. Its generic resources, which
     /// were assigned by name, and its writable layer limit must stay the same.
-    pub fn can_become(&self, other: &Self) -> bool {
+    pub fn can_update_in_place_to(&self, other: &Self) -> bool {
         self.generic == other.generic && self.bounds.layer_bytes == other.bounds.layer_bytes
     }
 }

@@ -167,7 +167,7 @@ impl ContentFile {
 
     /// Whether a running task with this file can be updated in place to `other`: only the version differs, and the
     /// change does not require a restart.
-    pub fn can_become(&self, other: &Self) -> bool {
+    pub fn can_update_in_place_to(&self, other: &Self) -> bool {
         let same = Self { version: other.version, payload: other.payload, ..self.clone() } == *other;
         same && (self == other || other.on_change != OnChange::Restart)
     }

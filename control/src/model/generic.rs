@@ -67,29 +67,31 @@ fn split(text: &str) -> Result<(String, &str), ParseGenericResourceError> {
 pub fn parse_node_resources<T: AsRef<str>>(
     texts: &[T],
 ) -> Result<GenericResources, ParseGenericResourceError> {
-    let mut stocks = GenericResources::new();
+    let mut inventory = GenericResources::new();
     for text in texts {
         let (kind, value) = split(text.as_ref())?;
         let count = value.parse::<u64>().ok();
-        match (stocks.get_mut(&kind), count) {
-            (None, Some(count)) => drop(stocks.insert(kind, GenericResource::Count(count))),
-            (None, None) => drop(stocks.insert(kind, GenericResource::Named(BTreeSet::from([value.into()])))),
+        match (inventory.get_mut(&kind), count) {
+            (None, Some(count)) => drop(inventory.insert(kind, GenericResource::Count(count))),
+            (None, None) => {
+                drop(inventory.insert(kind, GenericResource::Named(BTreeSet::from([value.into()]))))
+            }
             (Some(GenericResource::Named(names)), None) if names.len() < KINDS_MAX => {
                 names.insert(value.into());
             }
             (Some(GenericResource::Count(_)), Some(_)) => return Err(ParseGenericResourceError::Twice(kind)),
             (Some(_), _) => return Err(ParseGenericResourceError::Mixed(kind)),
         }
-        if stocks.len() > KINDS_MAX {
+        if inventory.len() > KINDS_MAX {
             return Err(ParseGenericResourceError::Malformed(format!("more than {KINDS_MAX} kinds")));
         }
     }
-    Ok(stocks)
+    Ok(inventory)
 }
 
 /// Formats generic resources as the strings that [`parse_node_resources`] parses, sorted.
-pub fn format_generic_resources(stocks: &GenericResources) -> Vec<String> {
-    let texts = stocks.iter().flat_map(|(kind, stock)| match stock {
+pub fn format_generic_resources(inventory: &GenericResources) -> Vec<String> {
+    let texts = inventory.iter().flat_map(|(kind, resource)| match resource {
         GenericResource::Count(count) => vec![format!("{kind}={count}")],
         GenericResource::Named(names) => names.iter().map(|name| format!("{kind}={name}")).collect(),
     });
@@ -129,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stocks_are_counted_or_named() {
+    fn generic_resources_are_counted_or_named() {
         let texts = ["gpu=4", "nic=eth1", "nic=eth2"];
         let read = parse_node_resources(&texts).expect("all make sense");
         assert_eq!(read["gpu"].len(), 4);
@@ -138,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_named() {
+    fn errors_name_the_invalid_value() {
         let why = |texts: &[&str]| parse_node_resources(texts).expect_err("it is refused").to_string();
         assert!(why(&["gpu"]).contains("KIND=NUMBER"));
         assert!(why(&["gpu=1", "gpu=2"]).contains("counted twice"));

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scheme_says_how_clients_come_and_what_tasks_speak() {
+    fn the_scheme_sets_the_client_and_upstream_protocols() {
         let route =
             |text: &str| text.parse::<HttpRoute>().and_then(|route| route.to_gateway_route()).expect(text);
         assert_eq!(route("grpc://a.test/x").target.protocol, Protocol::Http2);

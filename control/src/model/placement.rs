@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn tolerations_cover_what_they_leave_open() {
+    fn omitted_toleration_fields_match_anything() {
         let taint: Taint = "gpu=big:no-schedule".parse().expect("a taint");
         for (text, covers) in
             [("*", true), ("gpu", true), ("gpu=small", false), ("gpu:no-execute", false), ("cpu", false)]
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn platforms_know_each_other_by_any_name() {
+    fn platforms_match_by_architecture_aliases() {
         let built = Platform { os: "linux".into(), arch: "amd64".into() };
         assert!(built.runs_on("linux", "x86_64") && !built.runs_on("linux", "aarch64"));
         assert!(Platform::default().runs_on("plan9", "mips"));

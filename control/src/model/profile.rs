@@ -89,9 +89,10 @@ impl RuntimeOptions {
     }
 
     /// Whether a running container with these options can be updated in place to `other`.
-    pub fn can_become(&self, other: &Self) -> bool {
+    pub fn can_update_in_place_to(&self, other: &Self) -> bool {
         let can = |these: &[ContentFile], those: &[ContentFile]| {
-            these.len() == those.len() && these.iter().zip(those).all(|(this, that)| this.can_become(that))
+            these.len() == those.len()
+                && these.iter().zip(those).all(|(this, that)| this.can_update_in_place_to(that))
         };
         let (secrets, configs) = (other.secrets.clone(), other.configs.clone());
         can(&self.secrets, &secrets)
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn only_settings_of_a_containers_own_namespaces_are_its_to_change() {
+    fn only_namespaced_sysctls_are_allowed() {
         for own in
             ["net.core.somaxconn", "net.ipv4.conf.eth0/1.rp_filter", "kernel.shmmax", "fs.mqueue.msg_max"]
         {

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_block_of_all_has_an_end() {
+    fn the_highest_subnet_does_not_overflow() {
         let last: Subnet = "255.255.255.0/24".parse().expect("a subnet");
         assert_eq!(last.nth_address(255), Some(Ipv4Addr::BROADCAST));
         assert_eq!(last.nth_address(256), None);

@@ -15,7 +15,7 @@ declare! {
         pub index: u64,
         /// The origin of the change.
         pub by: Actor [wire by_node],
-        /// The human-readable reason; often empty. At most [`Transition::WHY_MAX`] characters.
+        /// The human-readable reason; often empty. At most [`Transition::REASON_LEN_MAX`] characters.
         pub why: Box<str>,
     }
 }
@@ -24,7 +24,7 @@ impl Transition {
     /// Maximum number of transitions stored per task. No task can reach it.
     pub const MAX_PER_TASK: usize = 24;
     /// Maximum length of a reason. [`TaskStatus`](super::TaskStatus) has the whole error.
-    pub const WHY_MAX: usize = 200;
+    pub const REASON_LEN_MAX: usize = 200;
 }
 
 declare! {

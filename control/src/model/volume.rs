@@ -95,11 +95,11 @@ impl VolumeSpec {
 
     /// Whether replacement tasks can run on any node, because the files are the same on every node or are lost with
     /// the task anyway.
-    pub fn is_anywhere(&self) -> bool {
+    pub fn is_node_independent(&self) -> bool {
         let files = self.file_system();
-        let is_anywhere =
+        let is_node_independent =
             |files: FileSystem<'_>| !files.is_directory() && (files.is_remote() || files.kind == "tmpfs");
-        files.is_ok_and(|files| files.is_some_and(is_anywhere))
+        files.is_ok_and(|files| files.is_some_and(is_node_independent))
     }
 }
 
@@ -134,21 +134,26 @@ impl FileSystem<'_> {
 mod tests {
     use super::*;
 
-    fn told(options: &[(&str, &str)]) -> VolumeSpec {
+    fn spec_with_options(options: &[(&str, &str)]) -> VolumeSpec {
         let options = options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
         VolumeSpec { options: options.collect(), ..VolumeSpec::default() }
     }
 
     #[test]
     fn a_volumes_file_system_follows_dockers_options() {
-        assert_eq!(told(&[]).file_system(), Ok(None));
-        let nfs = told(&[("type", "nfs"), ("device", ":/export"), ("o", "addr=192.0.2.1,nfsvers=4,ro")]);
+        assert_eq!(spec_with_options(&[]).file_system(), Ok(None));
+        let nfs = spec_with_options(&[
+            ("type", "nfs"),
+            ("device", ":/export"),
+            ("o", "addr=192.0.2.1,nfsvers=4,ro"),
+        ]);
         let options = vec!["addr=192.0.2.1", "nfsvers=4", "ro"];
         assert_eq!(nfs.file_system(), Ok(Some(FileSystem { kind: "nfs", device: ":/export", options })));
-        let directory = told(&[("type", "none"), ("device", "/srv"), ("o", "bind")]);
-        let memory = told(&[("type", "tmpfs"), ("device", "tmpfs")]);
-        let disk = told(&[("type", "ext4"), ("device", "/dev/sdb1")]);
-        let anywhere = [&nfs, &directory, &memory, &disk, &told(&[])].map(VolumeSpec::is_anywhere);
+        let directory = spec_with_options(&[("type", "none"), ("device", "/srv"), ("o", "bind")]);
+        let memory = spec_with_options(&[("type", "tmpfs"), ("device", "tmpfs")]);
+        let disk = spec_with_options(&[("type", "ext4"), ("device", "/dev/sdb1")]);
+        let anywhere =
+            [&nfs, &directory, &memory, &disk, &spec_with_options(&[])].map(VolumeSpec::is_node_independent);
         assert_eq!(anywhere, [true, false, true, false, false]);
         for (kind, device, o, server) in [
             ("nfs", ":/export", "addr=192.0.2.1", Some("192.0.2.1")),
@@ -157,14 +162,14 @@ mod tests {
             ("cifs", "//files/team", "username=web", Some("files")),
             ("ext4", "/dev/sdb1", "", None),
         ] {
-            let spec = told(&[("type", kind), ("device", device), ("o", o)]);
+            let spec = spec_with_options(&[("type", kind), ("device", device), ("o", o)]);
             let files = spec.file_system().expect("it can be mounted").expect("it is on another file system");
             assert_eq!(files.server(), server, "{kind} {device}");
         }
     }
 
     #[test]
-    fn options_that_cannot_be_mounted_are_refused_with_a_reason() {
+    fn options_that_cannot_be_mounted_are_rejected_with_a_reason() {
         for (options, why) in [
             (&[("type", "nfs")][..], "needs both a type and a device"),
             (&[("o", "addr=1.2.3.4")], "needs both a type and a device"),
@@ -175,10 +180,10 @@ mod tests {
             (&[("type", "none"), ("device", "srv"), ("o", "bind")], "not the absolute path"),
             (&[("type", "nfs\0"), ("device", ":/x")], "contain NUL"),
         ] {
-            let error = told(options).file_system().expect_err(why);
+            let error = spec_with_options(options).file_system().expect_err(why);
             assert!(error.contains(why), "{options:?}: {error}");
         }
         let long = "x".repeat(5000);
-        assert!(told(&[("type", "ext4"), ("device", &long)]).file_system().is_err());
+        assert!(spec_with_options(&[("type", "ext4"), ("device", &long)]).file_system().is_err());
     }
 }

@@ -52,7 +52,7 @@ pub(crate) fn blocking_services<'a>(state: &'a State, service: &'a Service) -> V
 
 /// Whether a dependency has been rolled back since `waiting` was deployed. If so, it no longer runs the spec that the
 /// deployment is waiting for.
-pub(crate) fn is_undone(dependency: &Service, waiting: &Service) -> bool {
+pub(crate) fn was_rolled_back(dependency: &Service, waiting: &Service) -> bool {
     dependency.rollout.index > waiting.rollout.index
         && dependency.update_status.as_ref().is_some_and(|status| status.state.is_rollback())
 }
@@ -86,7 +86,7 @@ fn unmet_for_spec<'a>(
     spec: &'a ServiceSpec,
 ) -> Vec<(&'a str, Condition)> {
     let holds = |of: &ServiceSpec, name: &str, condition| match state.service_by_name(name) {
-        Some(other) if !is_undone(other, service) && is_met(state, other, condition) => true,
+        Some(other) if !was_rolled_back(other, service) && is_met(state, other, condition) => true,
         other => {
             of.optional_dependencies.contains(name) && other.is_none_or(|it| has_failed(state, it, service))
         }
@@ -116,7 +116,7 @@ fn has_failed(state: &State, dependency: &Service, waiting: &Service) -> bool {
     let is_failure = |task: &Task| {
         matches!(task.observed, Observed::Failed | Observed::Rejected) || task.is_kept_unhealthy()
     };
-    is_undone(dependency, waiting)
+    was_rolled_back(dependency, waiting)
         || dependency.pending.is_none()
             && state
                 .tasks_of(dependency.id)

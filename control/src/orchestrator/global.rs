@@ -64,7 +64,7 @@ fn is_eligible_node(node: &Node, spec: &TaskSpec) -> bool {
 /// on which it has completed. Tasks on lost nodes count only if they have completed.
 pub(crate) fn eligible_node_count(state: &State, service: &Service) -> u32 {
     let slots = open_slots(state, service.id);
-    let late = job::is_late(service, state.cluster_time());
+    let late = job::is_past_deadline(service, state.cluster_time());
     let holds = |node: &Node| {
         slots.get(&Slot::Node(node.id)).is_some_and(|tasks| {
             let there = !node.status.is_lost() && tasks.iter().any(|task| task.is_live() && task.is_wanted());

@@ -1,7 +1,7 @@
 //! Jobs: tasks that run to completion, once for each version of the task spec.
 
 use super::pass_budget::SLOTS_PER_PASS_MAX;
-use super::slots::{Slots, is_given_up, open_slots};
+use super::slots::{Slots, open_slots, will_not_restart};
 use super::{global, update};
 use crate::model::{Desired, Mode, Observed, Service, Slot, Task};
 use crate::plan::{PlanBuilder, StartSchedule};
@@ -16,7 +16,7 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
     for task in builder.state().tasks_of(service.id).filter(former).cloned().collect::<Vec<_>>() {
         builder.set_desired_state(task.id, Desired::Remove);
     }
-    if is_over_time(builder, service) {
+    if expire_if_overdue(builder, service) {
         let live = |task: &&Arc<Task>| task.is_live() && task.is_wanted();
         for task in builder.state().tasks_of(service.id).filter(live).cloned().collect::<Vec<_>>() {
             builder.stop_or_remove_task(&task);
@@ -33,7 +33,7 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
         }
     }
     match service.spec.mode {
-        Mode::GlobalJob { .. } if is_late(service, builder.now) => {}
+        Mode::GlobalJob { .. } if is_past_deadline(service, builder.now) => {}
         Mode::GlobalJob { .. } => global::scale(builder, service),
         _ => open(builder, service),
     }
@@ -69,7 +69,7 @@ fn open(builder: &mut PlanBuilder, service: &Service) {
 /// that have not stopped yet.
 fn active_slot_count(state: &State, service: &Service, slots: &Slots) -> usize {
     let leaving = state.possibly_running_tasks(service.id).filter(|task| task.desired == Desired::Remove);
-    let open = slots.values().filter(|tasks| !is_done(tasks) && !is_given_up(service, tasks));
+    let open = slots.values().filter(|tasks| !is_done(tasks) && !will_not_restart(service, tasks));
     leaving.count() + open.count()
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn completed_slot_count(state: &State, service: &Service) -> u32 {
 
 /// Whether a job's run has passed its deadline; if so, the expiry is recorded. A run that completed before its deadline
 /// is not affected.
-fn is_over_time(builder: &mut PlanBuilder, service: &Service) -> bool {
+fn expire_if_overdue(builder: &mut PlanBuilder, service: &Service) -> bool {
     if service.expired_at.is_some() {
         return true;
     }
@@ -111,6 +111,6 @@ fn is_over_time(builder: &mut PlanBuilder, service: &Service) -> bool {
 }
 
 /// Whether a run's deadline has passed, so that no further nodes take part.
-pub(crate) fn is_late(service: &Service, now: Timestamp) -> bool {
+pub(crate) fn is_past_deadline(service: &Service, now: Timestamp) -> bool {
     service.expired_at.is_some() || service.job_deadline_at().is_some_and(|due| due <= now)
 }

@@ -16,15 +16,15 @@ impl State {
     ///   keeps its slot until the node returns.
     /// - A task with the `wait` policy keeps its slot until the service's constraints exclude its node.
     pub(crate) fn keeps_slot(&self, task: &Task) -> bool {
-        let keeps_it = |node: &Arc<Node>| node.status == NodeStatus::Down && !self.is_sent_away(task, node);
-        task.has_begun()
+        let keeps_it = |node: &Arc<Node>| node.status == NodeStatus::Down && !self.must_relocate(task, node);
+        task.was_ordered_to_run()
             && self.node_of_task(task).is_some_and(keeps_it)
             && self.node_loss_policy(task) != OnNodeLoss::Replace
     }
 
     /// Whether an unfenced task must leave its node: the current copy of its volume is now elsewhere, or the service's
     /// constraints have changed to exclude the node.
-    fn is_sent_away(&self, task: &Task, node: &Node) -> bool {
+    fn must_relocate(&self, task: &Task, node: &Node) -> bool {
         let Some(service) = self.service(task.service) else { return false };
         let constraints = &service.spec.task.placement.constraints;
         let is_excluded = *constraints != task.spec.placement.constraints
@@ -41,8 +41,8 @@ pub(super) fn record_retention_reasons(builder: &mut PlanBuilder, id: ServiceId)
     if let Some(service) = builder.state().service(id).cloned() {
         placed.extend(builder.unsettled_slots(&service).values().flatten().cloned());
     }
-    let says = |task: &Task| !task.note.is_empty() || builder.state().keeps_slot(task);
-    placed.retain(|task| task.is_live() && task.node.is_some() && says(task));
+    let needs_note = |task: &Task| !task.note.is_empty() || builder.state().keeps_slot(task);
+    placed.retain(|task| task.is_live() && task.node.is_some() && needs_note(task));
     placed.sort_by_key(|task| task.id);
     for task in placed {
         let note = match builder.state().keeps_slot(&task) && task.is_wanted() && task.slot.node().is_none() {
@@ -57,15 +57,15 @@ fn retention_reason(state: &State, task: &Task) -> String {
     let host = state.node_of_task(task).map_or("", |node| node.hostname.as_str());
     match state.node_loss_policy(task) {
         OnNodeLoss::Fence if task.spec.is_fenced() => {
-            format!("{host} is lost; another task takes its place when it has certainly stopped there")
+            format!("{host} is lost; the task is replaced once it is guaranteed to have stopped")
         }
         OnNodeLoss::Fence | OnNodeLoss::Replace => format!(
-            "{host} is lost, and was not told to stop it by itself; its place is kept until {host} is back or removed"
+            "{host} is lost and was not configured to fence the task; its slot is reserved until {host} is back or removed"
         ),
         OnNodeLoss::Wait => {
             let volume = if volume_use::is_pinned(state, task) { ", with an empty volume" } else { "" };
             format!(
-                "{host} is lost; its place is kept until {host} is back or removed; `rswarm service update --on-node-loss \
+                "{host} is lost; its slot is reserved until {host} is back or removed; `rswarm service update --on-node-loss \
                  replace {}` starts it elsewhere{volume}",
                 task.service_name
             )

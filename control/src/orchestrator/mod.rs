@@ -15,14 +15,14 @@ mod update;
 
 pub(crate) use data::moving_volume;
 pub(crate) use dependencies::{
-    are_dependencies_met, blocking_services, describe_unmet, is_undone, start, unmet_dependencies,
-    waits_only_for_jobs,
+    are_dependencies_met, blocking_services, describe_unmet, start, unmet_dependencies, waits_only_for_jobs,
+    was_rolled_back,
 };
 pub(crate) use global::{desired_task_count, eligible_node_count, is_open};
 pub(crate) use job::{completed_slot_count, is_done};
 pub(crate) use pass_budget::{PassBudget, SLOTS_PER_PASS_MAX, replica_gap};
 pub(crate) use slot_cache::SlotCache;
-pub(crate) use slots::{has_finished, has_quit_early, is_given_up, open_slots};
+pub(crate) use slots::{has_exited_early, has_finished, open_slots, will_not_restart};
 pub(crate) use stall::unschedulable_services;
 pub(crate) use update::{
     AUTO_ROLLBACK_AUTHOR, format_seconds, is_settled_on, resolve_deadlocks, runs_spec_of,
@@ -53,7 +53,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
         if !continues {
             break;
         }
-        slots::keep_one(builder, &service);
+        slots::stop_duplicate_tasks(builder, &service);
         slots::reconcile_slots(builder, &service);
         if service.spec.mode.is_job() || !update::advance_update(builder, id) {
             break;

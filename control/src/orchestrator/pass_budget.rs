@@ -22,17 +22,17 @@ pub(crate) struct PassBudget(BTreeMap<ServiceId, usize>);
 impl PassBudget {
     /// Distributes a budget of `slots`. Services that need the fewest slots come first; ties go to the older service.
     pub(crate) fn distribute(builder: &mut PlanBuilder, services: &[Arc<Service>], slots: usize) -> Self {
-        let lacking = services.iter().filter_map(|service| {
-            let lacks = replica_gap(builder, service);
-            (lacks > 0).then_some((lacks, service.meta.number, service.id))
+        let gaps = services.iter().filter_map(|service| {
+            let gap = replica_gap(builder, service);
+            (gap > 0).then_some((gap, service.meta.number, service.id))
         });
-        let mut lacking: Vec<_> = lacking.collect();
-        lacking.sort_unstable();
-        let some_lack_few = lacking.first().is_some_and(|(lacks, ..)| *lacks <= SMALL_SCALE_MAX);
-        let mut left = if some_lack_few { slots / LARGE_SCALE_DIVISOR } else { slots };
-        let budget = lacking.into_iter().map(|(lacks, _, id)| {
-            let share = if lacks <= SMALL_SCALE_MAX { lacks } else { lacks.min(left) };
-            if lacks > SMALL_SCALE_MAX {
+        let mut gaps: Vec<_> = gaps.collect();
+        gaps.sort_unstable();
+        let has_small_gap = gaps.first().is_some_and(|(gap, ..)| *gap <= SMALL_SCALE_MAX);
+        let mut left = if has_small_gap { slots / LARGE_SCALE_DIVISOR } else { slots };
+        let budget = gaps.into_iter().map(|(gap, _, id)| {
+            let share = if gap <= SMALL_SCALE_MAX { gap } else { gap.min(left) };
+            if gap > SMALL_SCALE_MAX {
                 left -= share;
             }
             (id, share)
@@ -67,13 +67,13 @@ mod tests {
         }
         let (first, second) = (testbed.service(spec("first", 800)), testbed.service(spec("second", 700)));
         let few = testbed.service(spec("few", 10));
-        let mut turn = || {
+        let mut run_pass = || {
             testbed.tick();
             [first, second, few].map(|service| testbed.tasks(service).len())
         };
-        assert_eq!(turn(), [0, 62, 10], "a service with few tasks waits for a short turn");
-        assert_eq!(turn(), [0, 562, 10]);
-        assert_eq!(turn(), [362, 700, 10]);
-        assert_eq!(turn(), [800, 700, 10]);
+        assert_eq!(run_pass(), [0, 62, 10], "a service with few tasks waits for a short turn");
+        assert_eq!(run_pass(), [0, 562, 10]);
+        assert_eq!(run_pass(), [362, 700, 10]);
+        assert_eq!(run_pass(), [800, 700, 10]);
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn decide_restart(service: &Service, tasks: &[Arc<Task>], now: Timest
     let Some(last) = tasks.last() else {
         return RestartDecision::At(StartSchedule { not_before: now, ..StartSchedule::default() });
     };
-    if !ended_by_itself(last) {
+    if !exited_without_stop_request(last) {
         return RestartDecision::At(inherit_restart_counters(
             last,
             service.spec_version,
@@ -55,7 +55,7 @@ pub(super) fn decide_restart(service: &Service, tasks: &[Arc<Task>], now: Timest
     let failures = if is_first { 1 } else { last.failures.saturating_add(1) };
     // An exit time in the future was recorded by a leader whose clock was wrong, so it causes no delay.
     let due = if last.status.at > now { now } else { last.status.at.after(restart_delay(policy, failures)) };
-    let Some(free) = attempt_free_at(policy, tasks, service.spec_version, last.restarts) else {
+    let Some(free) = next_allowed_attempt_at(policy, tasks, service.spec_version, last.restarts) else {
         return RestartDecision::Never;
     };
     let at = due.max(free);
@@ -66,7 +66,7 @@ pub(super) fn decide_restart(service: &Service, tasks: &[Arc<Task>], now: Timest
 }
 
 /// Whether the node reported that the task exited although it was not asked to stop.
-fn ended_by_itself(task: &Task) -> bool {
+fn exited_without_stop_request(task: &Task) -> bool {
     let is_reported = matches!(
         task.observed,
         Observed::Completed | Observed::Failed | Observed::Rejected | Observed::Shutdown
@@ -92,7 +92,7 @@ fn restart_delay(policy: &RestartPolicy, failures: u32) -> Duration {
 }
 
 /// When the policy allows another attempt; `None` if never.
-fn attempt_free_at(
+fn next_allowed_attempt_at(
     policy: &RestartPolicy,
     tasks: &[Arc<Task>],
     spec_version: u64,
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_that_is_missing_is_no_failure_of_the_program() {
+    fn a_missing_image_does_not_count_as_a_crash() {
         let mut testbed = Testbed::new();
         let node = testbed.node("n1", 64);
         let service = testbed.service(spec("web", 1));

@@ -79,7 +79,7 @@ struct SettledSlots {
 impl SlotCache {
     /// A cache that leaves out no slots.
     #[cfg(test)]
-    pub(crate) fn thorough() -> Self {
+    pub(crate) fn without_skipping() -> Self {
         Self { is_disabled: true, ..Self::default() }
     }
 
@@ -94,9 +94,9 @@ impl SlotCache {
         service: &Arc<Service>,
         now: Timestamp,
     ) -> Arc<Slots> {
-        let thorough = self.is_disabled;
+        let is_disabled = self.is_disabled;
         let seen = self.refreshed_entry(state, service.id);
-        if thorough || seen.slots.len() < FILTER_SLOTS_MIN || service.rebalance.is_some() {
+        if is_disabled || seen.slots.len() < FILTER_SLOTS_MIN || service.rebalance.is_some() {
             seen.settled_slots = None;
             return seen.slots.clone();
         }

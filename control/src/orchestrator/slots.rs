@@ -31,7 +31,7 @@ pub(crate) fn open_slots(state: &State, service: ServiceId) -> Slots {
 /// Stops all but one of the wanted tasks in a slot. A slot can have two tasks if a task's node appeared lost; if that
 /// node returns before the replacement runs, the original task is kept. A slot also has two tasks while a replacement
 /// is being prepared alongside the old task.
-pub(super) fn keep_one(builder: &mut PlanBuilder, service: &Arc<Service>) {
+pub(super) fn stop_duplicate_tasks(builder: &mut PlanBuilder, service: &Arc<Service>) {
     for tasks in builder.unsettled_slots(service).values().filter(|tasks| tasks.len() > 1) {
         let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
         let (absent, present): (Vec<_>, Vec<_>) = wanted().cloned().partition(|t| builder.state().is_lost(t));
@@ -133,7 +133,7 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
 }
 
 /// Whether a slot stays empty permanently under its restart policy. `tasks` are oldest first.
-pub(crate) fn is_given_up(service: &Service, tasks: &[Arc<Task>]) -> bool {
+pub(crate) fn will_not_restart(service: &Service, tasks: &[Arc<Task>]) -> bool {
     let ended = tasks.iter().all(|task| !task.is_live());
     let done = service.spec.mode.is_job() && job::is_done(tasks);
     ended && !done && restart::decide_restart(service, tasks, Timestamp::default()) == RestartDecision::Never
@@ -142,10 +142,10 @@ pub(crate) fn is_given_up(service: &Service, tasks: &[Arc<Task>]) -> bool {
 /// Whether a slot's last task has exited with 0 and is not run again. Earlier tasks on lost nodes do not matter.
 pub(crate) fn has_finished(state: &State, service: &Service, tasks: &[Arc<Task>]) -> bool {
     service.may_complete()
-        && tasks
-            .last()
-            .is_some_and(|task| task.observed == Observed::Completed && !has_quit_early(state, service, task))
-        && is_given_up(
+        && tasks.last().is_some_and(|task| {
+            task.observed == Observed::Completed && !has_exited_early(state, service, task)
+        })
+        && will_not_restart(
             service,
             &tasks.iter().filter(|task| !task.is_live() || !state.is_lost(task)).cloned().collect::<Vec<_>>(),
         )
@@ -153,7 +153,7 @@ pub(crate) fn has_finished(state: &State, service: &Service, tasks: &[Arc<Task>]
 
 /// Whether a task that replaced a long-running task exited immediately with 0. Unless another service waits for it to
 /// complete, this indicates a broken server, such as a process that has daemonized itself.
-pub(crate) fn has_quit_early(state: &State, service: &Service, task: &Task) -> bool {
+pub(crate) fn has_exited_early(state: &State, service: &Service, task: &Task) -> bool {
     let ran = |task: &Task| task.status.running_at.map(|since| task.status.at.since(since));
     let is_early = task.observed == Observed::Completed
         && ran(task).is_none_or(|ran| ran < service.active_update_config().monitor);
@@ -228,7 +228,7 @@ mod tests {
     use crate::testing::{Testbed, spec, with_task};
 
     #[test]
-    fn a_task_held_back_on_a_lost_node_is_not_let_go() {
+    fn a_delayed_task_on_a_lost_node_is_not_started() {
         let mut testbed = Testbed::new();
         for host in ["n1", "n2", "n3"] {
             testbed.node(host, 64);

@@ -3,7 +3,7 @@
 //! what happens on failures.
 
 use super::restart::{self, RestartDecision};
-use super::slots::{Slots, has_quit_early, inherit_restart_counters};
+use super::slots::{Slots, has_exited_early, inherit_restart_counters};
 use super::stall::stalled_slots;
 use super::{data, global};
 use crate::allocator;
@@ -51,7 +51,7 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     // A task with the current spec that leaves a drained node has nothing to do with the update.
     let is_old = |task: &Arc<Task>| !is_current(builder.state(), &service, task);
     let replaced = !leaving.iter().flat_map(|slot| &slot.tasks).any(is_old);
-    let over = replaced && busy == 0 && !is_awaited(builder.state(), &all, &stalled);
+    let over = replaced && busy == 0 && !awaits_first_start(builder.state(), &all, &stalled);
     if let Some(status) = status.filter(|_| over)
         && complete_update(builder, &service, status, &all, &stalled)
     {
@@ -103,7 +103,7 @@ fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
             && has_files(task)
             && task.spec_version != service.spec_version
             && task.spec != service.spec.task
-            && task.spec.can_become(&service.spec.task)
+            && task.spec.can_update_in_place_to(&service.spec.task)
     };
     let tasks = builder.unsettled_slots(service);
     for task in tasks.values().flatten().filter(|task| fits(task)) {
@@ -306,7 +306,7 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
 }
 
 /// Whether a task that must be replaced is on a lost node. Such a task is replaced when its node returns.
-fn is_away(state: &State, service: &Service, all: &Slots) -> bool {
+fn has_outdated_on_lost_node(state: &State, service: &Service, all: &Slots) -> bool {
     let mut kept = all.values().flatten().filter(|task| task.is_live() && task.is_wanted());
     kept.any(|task| state.keeps_slot(task) && !is_current(state, service, task))
 }
@@ -322,7 +322,7 @@ fn has_ever_run(state: &State, service: &Service, all: &Slots) -> bool {
 }
 
 /// Whether any slot has a task that may still start for the first time; `stalled` slots do not count.
-fn is_awaited(state: &State, all: &Slots, stalled: &BTreeSet<Slot>) -> bool {
+fn awaits_first_start(state: &State, all: &Slots, stalled: &BTreeSet<Slot>) -> bool {
     let going = all.iter().filter(|(slot, _)| !stalled.contains(slot));
     going.flat_map(|(_, tasks)| tasks).any(|task| {
         task.is_live()
@@ -386,7 +386,7 @@ fn detect_failure(
             && !is_current(builder.state(), service, task)
             && global::is_open(builder.state(), service, task.slot)
     };
-    let left = is_awaited(builder.state(), all, stalled) || all.values().flatten().any(outdated);
+    let left = awaits_first_start(builder.state(), all, stalled) || all.values().flatten().any(outdated);
     if !left {
         return None;
     }
@@ -400,7 +400,7 @@ fn detect_failure(
     let waiting = waiting.min_by_key(|task| task.meta.number);
     let whose =
         waiting.map_or(String::new(), |task| format!("; task {} waits: {}", task.name(), task.status_text()));
-    let why = format!("since no task came to run within {}{whose}", format_seconds(deadline));
+    let why = format!("because no task started within {}{whose}", format_seconds(deadline));
     Some(UpdateFailure { reason: why, failed_task: waiting.map(|task| task.id), timed_out: true })
 }
 
@@ -484,7 +484,7 @@ fn has_failed_early(state: &State, service: &Service, task: &Task) -> bool {
     let early = task.status.running_at.is_none_or(|began| task.status.at.since(began) < monitor);
     match task.observed {
         Observed::Failed | Observed::Rejected => early,
-        Observed::Completed => early && !service.may_complete() || has_quit_early(state, service, task),
+        Observed::Completed => early && !service.may_complete() || has_exited_early(state, service, task),
         Observed::Starting => task.is_kept_unhealthy(),
         _ => false,
     }
@@ -528,7 +528,7 @@ fn pause_or_roll_back(
         _ => ("update", UpdateState::Paused),
     };
     let message = format!("{what} paused {why}{but}");
-    put(builder, service, UpdateStatus { state, message, failed_task, timed_out, ..status });
+    propose_status(builder, service, UpdateStatus { state, message, failed_task, timed_out, ..status });
 }
 
 /// The spec and endpoint for a rollback, if it is still possible.
@@ -536,7 +536,7 @@ fn rollback_target(
     state: &State,
     service: &Service,
 ) -> Result<(crate::model::ServiceSpec, crate::model::Endpoint), String> {
-    let good = service.last_good_revision().ok_or("there is no other spec to go back to")?;
+    let good = service.last_good_revision().ok_or("the service has no previous spec")?;
     if let Some(network) = good.spec.task.networks.iter().find(|network| state.network(**network).is_none()) {
         return Err(format!("its network {network} is gone"));
     }
@@ -556,7 +556,7 @@ fn complete_update(
 ) -> bool {
     // If the spec has not run anywhere because no node is available, the update stays in progress until its deadline,
     // so that its first tasks are still monitored if a node becomes available.
-    let waits = !stalled.is_empty() || is_away(builder.state(), service, all);
+    let waits = !stalled.is_empty() || has_outdated_on_lost_node(builder.state(), service, all);
     if waits && !has_ever_run(builder.state(), service, all) {
         match progress_deadline(builder.state(), service, &status, all) {
             Some(due) if due <= builder.now => {}
@@ -588,11 +588,11 @@ fn complete_update(
         _ => (UpdateState::Completed, "update completed".into()),
     };
     let completed_at = Some(builder.now);
-    put(builder, service, UpdateStatus { state, completed_at, message, ..status });
+    propose_status(builder, service, UpdateStatus { state, completed_at, message, ..status });
     true
 }
 
-fn put(builder: &mut PlanBuilder, service: &Service, status: UpdateStatus) {
+fn propose_status(builder: &mut PlanBuilder, service: &Service, status: UpdateStatus) {
     let (service_id, spec_version) = (service.id, service.spec_version);
     let was = service.update_status.as_ref().map_or(status.state, |status| status.state);
     builder.propose(Change::SetUpdateStatus { service: service_id, spec_version, was, status });

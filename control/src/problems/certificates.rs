@@ -104,13 +104,13 @@ fn order_failure_problem(state: &State, certificate: &HostCertificate, now: Time
     let wildcard =
         certificate.host.split_once('.').and_then(|(_, domain)| state.certificate(&format!("*.{domain}")));
     let is_covered =
-        wildcard.is_some_and(|it| it.failure.is_none() && crate::certificates::is_there(state, it));
+        wildcard.is_some_and(|it| it.failure.is_none() && crate::certificates::certificate_exists(state, it));
     if is_covered || failure.next_at().after(FAILURE_RETENTION) < now {
         return None;
     }
     let (host, left) = (&certificate.host, certificate.expires_at.since(now).as_secs());
     let (severity, state) = match left {
-        _ if left == 0 || !crate::certificates::is_there(state, certificate) => {
+        _ if left == 0 || !crate::certificates::certificate_exists(state, certificate) => {
             (Severity::Degraded, format!("{host} has no certificate"))
         }
         _ if certificate.is_requested || certificate.renew_at > now => {

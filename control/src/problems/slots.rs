@@ -6,7 +6,7 @@ use crate::model::matching;
 use crate::model::{
     Availability, Desired, Health, Node, NodeStatus, Observed, Service, Slot, Task, TaskReason,
 };
-use crate::orchestrator::{has_finished, is_done, is_given_up};
+use crate::orchestrator::{has_finished, is_done, will_not_restart};
 use crate::state::State;
 use crate::state::events::{Action, Subject};
 use crate::time::Timestamp;
@@ -94,7 +94,7 @@ impl<'a> SlotInspector<'a> {
         if let Some(pinned) = wanted().rfind(|task| next.is_none() && self.state.keeps_slot(task)) {
             return self.pinned_to_lost_node(pinned);
         }
-        if is_given_up(service, tasks) {
+        if will_not_restart(service, tasks) {
             let last = tasks.last().filter(|last| last.observed != Observed::Completed)?;
             let text = format!(
                 "{} failed and its restart policy allows no more attempts: {}",
@@ -134,17 +134,17 @@ impl<'a> SlotInspector<'a> {
             Observed::Completed => !service.spec.mode.is_job() && task.desired != Desired::Remove,
             _ => false,
         };
-        let steady =
+        let stable =
             |task: &Task| task.status.running_at.is_some_and(|at| task.status.at.since(at) >= STABLE_UPTIME);
         let mut ended = tasks.iter().rev().filter(of_now).filter(|task| !task.is_live());
         let last = ended.next().filter(failed)?;
         let mut streak = FailureStreak { count: 1, since: last.status.at, last_task: last };
-        let mut ran_well = steady(last);
+        let mut ran_well = stable(last);
         for task in ended.take_while(failed) {
             if ran_well {
                 break;
             }
-            (streak.count, streak.since, ran_well) = (streak.count + 1, task.status.at, steady(task));
+            (streak.count, streak.since, ran_well) = (streak.count + 1, task.status.at, stable(task));
         }
         // The slot has had more failures than the remaining tasks show.
         let total_failures =

@@ -47,7 +47,7 @@ fn a_certificate_is_reported_when_its_renewal_is_overdue_and_when_it_has_expired
 }
 
 #[test]
-fn a_certificate_of_users_is_reported_before_it_ends_unless_another_follows_it() {
+fn an_expiring_user_certificate_is_reported_unless_it_has_a_successor() {
     let certificate = |secret: &str, hosts: &[&str], days: Range<u64>, is_renewed| HostsCertificate {
         secret: secret.into(),
         hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
@@ -122,13 +122,13 @@ fn a_new_task_is_no_problem_and_a_slow_one_is() {
 }
 
 #[test]
-fn kinds_have_words_of_their_own() {
+fn problem_kinds_have_unique_names() {
     let words: std::collections::BTreeSet<&str> = Kind::ALL.iter().map(|kind| kind.word()).collect();
     assert_eq!(words.len(), Kind::ALL.len());
 }
 
 #[test]
-fn after_a_restore_silent_nodes_are_not_blamed_on_the_network() {
+fn after_a_restore_unresponsive_nodes_are_not_blamed_on_the_network() {
     let mut testbed = Testbed::new();
     let nodes: Vec<NodeId> = (1..=5).map(|number| testbed.node(&format!("n{number}"), 64)).collect();
     for node in &nodes[1..] {

@@ -5,7 +5,7 @@ use crate::admission;
 use crate::convergence;
 use crate::ids::ServiceId;
 use crate::model::{Condition, PendingSpec, Service};
-use crate::orchestrator::{blocking_services, format_seconds, is_undone, unmet_dependencies};
+use crate::orchestrator::{blocking_services, format_seconds, unmet_dependencies, was_rolled_back};
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -75,7 +75,7 @@ pub(super) fn check(
     let blockers = blocking_services(state, service);
     let failure = |(other, condition): &(&Service, Condition)| {
         let name = &other.spec.name;
-        if is_undone(other, service) {
+        if was_rolled_back(other, service) {
             return Some(format!("{name} was rolled back"));
         }
         let must_complete = *condition == Condition::Completed && other.may_complete();
@@ -100,9 +100,9 @@ pub(super) fn check(
         *condition == Condition::Completed && !other.is_gated() && is_working(state, other)
     };
     let timeout = service.desired_spec().update.progress_deadline;
-    let is_late = deadline(service).is_some_and(|due| due.max(since.after(timeout)) <= now);
-    let waits =
-        convergence::blocked_reason(state, service).filter(|_| is_late && !blockers.iter().any(is_busy))?;
+    let is_past_deadline = deadline(service).is_some_and(|due| due.max(since.after(timeout)) <= now);
+    let waits = convergence::blocked_reason(state, service)
+        .filter(|_| is_past_deadline && !blockers.iter().any(is_busy))?;
     Some(DependencyFailure::Overdue(format!(
         "{DEPENDENCY_FAILED}: after {} the service still {waits}",
         format_seconds(timeout)

@@ -41,7 +41,7 @@ impl RequestCommit {
     }
 
     /// Whether the request created this release.
-    pub fn has_made(self, release: &Release) -> bool {
+    pub fn created_release(self, release: &Release) -> bool {
         match self {
             Self::Index(index) => release.index == index,
             Self::At(at) => release.index != 0 && release.at == at,
@@ -169,7 +169,7 @@ fn isolated_status(
         progress.last_started_at.filter(|_| !progress.is_job).map(|since| since.after(STABILITY_PERIOD));
     let failed_at = awaited.started_at.max(service.version_since).after(FAILURE_TIMEOUT);
     let overdue = convergence::deadline_exceeded_message(state, service.id, now);
-    let is_working = must_complete && is_working(state, service);
+    let has_running_container = must_complete && has_running_container(state, service);
     let stage = match progress.status {
         ConvergenceStatus::Settled if must_complete && progress.completed < progress.replicas => {
             Stage::Converging
@@ -177,7 +177,7 @@ fn isolated_status(
         ConvergenceStatus::Settled if stable_at.is_some_and(|at| at > now) => Stage::Stabilizing,
         ConvergenceStatus::Settled => Stage::Succeeded,
         ConvergenceStatus::GivenUp => Stage::Failed,
-        _ if is_working => Stage::Converging,
+        _ if has_running_container => Stage::Converging,
         _ if must_complete && has_failed_often(state, service) => Stage::Failed,
         ConvergenceStatus::Paused if update.is_some_and(|status| status.timed_out) => Stage::TimedOut,
         ConvergenceStatus::Paused if !must_complete => Stage::Paused,
@@ -187,7 +187,7 @@ fn isolated_status(
         _ if progress.stuck_task.is_some() && failed_at <= now => Stage::Failed,
         _ => Stage::Converging,
     };
-    if is_working {
+    if has_running_container {
         progress.stuck_task = None;
     }
     // A pause has its own reason, which names the task.
@@ -201,7 +201,7 @@ fn isolated_status(
 }
 
 /// Whether a container of the current spec is running, healthy or not.
-fn is_working(state: &State, service: &Service) -> bool {
+fn has_running_container(state: &State, service: &Service) -> bool {
     state.tasks_of(service.id).any(|task| {
         matches!(task.observed, Observed::Starting | Observed::Running)
             && task.is_wanted()

@@ -44,7 +44,7 @@ fn papers(testbed: &mut Testbed, node: NodeId, digest: &str, trusts: bool, moved
 }
 
 /// The signing root, the trusted roots, and the token for workers.
-fn authority(testbed: &Testbed) -> (String, String, String) {
+fn ca_state(testbed: &Testbed) -> (String, String, String) {
     let cluster = testbed.state.cluster().expect("a cluster");
     let also: Vec<&str> = cluster.extra_trusted_roots().collect();
     let trusted = format!("{} {also:?}", cluster.ca_cert_pem);
@@ -52,21 +52,21 @@ fn authority(testbed: &Testbed) -> (String, String, String) {
 }
 
 fn is(testbed: &Testbed, signer: &str, trusted: &str) -> bool {
-    let (signs, trusts, _) = authority(testbed);
+    let (signs, trusts, _) = ca_state(testbed);
     (signs.as_str(), trusts.as_str()) == (signer, trusted)
 }
 
 #[test]
 fn no_node_has_a_certificate_that_another_does_not_trust() {
     let (mut testbed, nodes) = testbed();
-    let before = authority(&testbed);
+    let before = ca_state(&testbed);
     assert_eq!(testbed.message(&next(&testbed, "new")), "done");
     testbed.tick();
     for node in nodes {
         assert!(
             is(&testbed, "cert", r#"cert ["new cert"]"#),
             "not before all trust it: {:?}",
-            authority(&testbed)
+            ca_state(&testbed)
         );
         papers(&mut testbed, node, "new", true, false);
     }
@@ -75,24 +75,24 @@ fn no_node_has_a_certificate_that_another_does_not_trust() {
             is(&testbed, "new cert", r#"cert ["new cert"]"#),
             "the old is trusted until the last has moved"
         );
-        assert_eq!(authority(&testbed).2, before.2, "tokens name what everybody can show");
+        assert_eq!(ca_state(&testbed).2, before.2, "tokens name what everybody can show");
         assert_eq!(testbed.state.cluster().unwrap().signing_ca().cross_pem, Some("new cross"));
         papers(&mut testbed, node, "new", true, true);
     }
     assert!(is(&testbed, "new cert", "new cert []"));
-    assert_eq!(authority(&testbed).2, "worker token that comes with new");
+    assert_eq!(ca_state(&testbed).2, "worker token that comes with new");
     assert_eq!(rotation_progress(&testbed.state), None);
     assert_eq!(testbed.tick().changes, []);
 }
 
 #[test]
-fn an_absent_node_holds_up_the_end_of_a_rotation_and_no_earlier_step() {
+fn an_offline_node_blocks_only_the_last_step_of_a_rotation() {
     let (mut testbed, [m1, w1, w2]) = testbed();
     testbed.pass(Duration::from_secs(10));
     hear(&mut testbed, &[m1, w1]);
     testbed.tick();
     assert_eq!(testbed.state.node(w2).unwrap().status, NodeStatus::Down);
-    testbed.ask(&next(&testbed, "new")).expect("a node may be away");
+    testbed.submit(&next(&testbed, "new")).expect("a node may be away");
     assert!(testbed.message(&Request::EndRotation).contains("is online but does not trust"));
     for (node, moved) in [(m1, false), (w1, false), (m1, true)] {
         papers(&mut testbed, node, "new", true, moved);
@@ -120,27 +120,27 @@ fn an_absent_node_holds_up_the_end_of_a_rotation_and_no_earlier_step() {
 #[test]
 fn a_node_that_is_removed_is_not_waited_for() {
     let (mut testbed, [m1, w1, w2]) = testbed();
-    testbed.ask(&next(&testbed, "new")).unwrap();
+    testbed.submit(&next(&testbed, "new")).unwrap();
     for moved in [false, true] {
         for node in [m1, w1, w2] {
             papers(&mut testbed, node, "new", true, moved && node != w2);
         }
     }
     assert_eq!(rotation_progress(&testbed.state).expect("w2 has not moved").pending_nodes, [w2]);
-    testbed.ask(&Request::RemoveNode { node: "w2".into(), force: true }).expect("by force");
+    testbed.submit(&Request::RemoveNode { node: "w2".into(), force: true }).expect("by force");
     testbed.tick();
     assert!(is(&testbed, "new cert", "new cert []"));
 }
 
 #[test]
-fn the_last_of_several_rotations_counts_and_each_root_that_signed_is_trusted_until_then() {
+fn the_latest_rotation_wins_and_earlier_signing_roots_stay_trusted_until_it_completes() {
     let (mut testbed, nodes) = testbed();
-    testbed.ask(&next(&testbed, "idle")).unwrap();
-    testbed.ask(&next(&testbed, "first")).unwrap();
+    testbed.submit(&next(&testbed, "idle")).unwrap();
+    testbed.submit(&next(&testbed, "first")).unwrap();
     assert!(is(&testbed, "cert", r#"cert ["first cert"]"#), "what has not signed is of no interest");
     nodes.iter().for_each(|node| papers(&mut testbed, *node, "first", true, false));
     papers(&mut testbed, nodes[1], "first", true, true);
-    testbed.ask(&next(&testbed, "second")).unwrap();
+    testbed.submit(&next(&testbed, "second")).unwrap();
     assert!(is(&testbed, "cert", r#"cert ["second cert", "first cert"]"#));
     papers(&mut testbed, nodes[0], "first", true, true);
     assert_eq!(rotation_progress(&testbed.state).unwrap().trusting_nodes, 0, "that was about another root");
@@ -156,9 +156,9 @@ fn the_last_of_several_rotations_counts_and_each_root_that_signed_is_trusted_unt
 }
 
 #[test]
-fn a_node_that_goes_back_to_what_it_was_is_waited_for_again() {
+fn a_node_that_reverts_to_its_old_certificate_is_awaited_again() {
     let (mut testbed, [m1, w1, w2]) = testbed();
-    testbed.ask(&next(&testbed, "new")).unwrap();
+    testbed.submit(&next(&testbed, "new")).unwrap();
     for node in [m1, w1, w2] {
         papers(&mut testbed, node, "new", true, false);
     }
@@ -169,7 +169,7 @@ fn a_node_that_goes_back_to_what_it_was_is_waited_for_again() {
 }
 
 #[test]
-fn a_rotation_is_refused_if_a_node_would_not_follow() {
+fn a_rotation_is_rejected_if_a_node_does_not_support_it() {
     let (mut testbed, [_, w1, _]) = testbed();
     testbed.alter(w1, |node| node.description.level = level::NETWORK_POLICY);
     assert!(
@@ -178,7 +178,7 @@ fn a_rotation_is_refused_if_a_node_would_not_follow() {
             .contains("node w1 runs an rswarm version that does not support")
     );
     testbed.alter(w1, |node| node.description.level = level::LATEST);
-    testbed.ask(&next(&testbed, "new")).unwrap();
+    testbed.submit(&next(&testbed, "new")).unwrap();
     let old = Description { level: level::NETWORK_POLICY, ..Description::default() };
     let message = check(&testbed.state, "w3", &old).expect_err("it would be cut off").to_string();
     assert!(message.contains("version on w3 does not support it"), "{message}");

@@ -90,7 +90,7 @@ impl RandomWalk {
             0 => {
                 let name = format!("root{}", self.testbed.now.0);
                 let requested = next(&self.testbed, &name);
-                let _ = self.testbed.ask(&requested);
+                let _ = self.testbed.submit(&requested);
             }
             1 => {
                 let machine = self.machines.get_mut(&node).expect("it is one");
@@ -155,7 +155,7 @@ impl RandomWalk {
         {
             assert!(
                 !one.1.trusted_roots.is_disjoint(&other.1.chain_roots),
-                "{one:?} does not believe {other:?} in {:?}",
+                "{one:?} does not trust {other:?} in {:?}",
                 self.testbed.state.cluster()
             );
         }
@@ -185,7 +185,7 @@ fn nodes_always_trust_each_other_and_reach_the_last_root() {
             walk.send_roots(false);
             walk.assert_mutual_trust();
         }
-        assert_eq!(rotation_progress(&walk.testbed.state), None, "seed {seed} does not come to an end");
+        assert_eq!(rotation_progress(&walk.testbed.state), None, "seed {seed} does not terminate");
         let root = walk.testbed.state.cluster().expect("a cluster").ca_cert_pem.clone();
         assert!(walk.machines.values().all(|machine| machine.cert == root), "seed {seed}");
         assert!(
@@ -193,5 +193,5 @@ fn nodes_always_trust_each_other_and_reach_the_last_root() {
         );
         rotations += usize::from(root != "cert");
     }
-    assert!(rotations > 100, "only {rotations} walks came to another root");
+    assert!(rotations > 100, "only {rotations} walks reached a new root");
 }

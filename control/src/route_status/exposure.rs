@@ -111,7 +111,10 @@ fn describe_route(route: &Route) -> String {
 }
 
 /// Describes how new settings affect the existing routes. Each effect comes with the name of its service.
-pub fn of_settings(before: &[ServiceRoutes<'_>], after: &[ServiceRoutes<'_>]) -> Vec<(String, String)> {
+pub fn describe_settings_effects(
+    before: &[ServiceRoutes<'_>],
+    after: &[ServiceRoutes<'_>],
+) -> Vec<(String, String)> {
     let (former, router) = (http::build_router(before), http::build_router(after));
     let routes = before.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
     let warnings =

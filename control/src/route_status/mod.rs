@@ -8,7 +8,7 @@ mod tests;
 mod warnings;
 
 pub use certificate::{CertificateStatus, HostsCertificate};
-pub use exposure::of_settings as settings_warnings;
+pub use exposure::describe_settings_effects as settings_warnings;
 pub(crate) use warnings::ignored_labels_reason;
 pub use warnings::{cluster_warnings, service_warnings};
 
@@ -31,7 +31,7 @@ pub enum RouteProblem {
     #[error("a route of service {0} takes precedence")]
     Outranked(String),
     /// An unprotected router gets requests that this route should protect.
-    #[error("it protects nothing, because the open {0} takes precedence; give it a higher priority")]
+    #[error("it protects nothing, because the unprotected {0} takes precedence; give it a higher priority")]
     Bypassed(String),
     /// It redirects to itself.
     #[error("it redirects to itself; https:// before the host redirects HTTP to HTTPS")]

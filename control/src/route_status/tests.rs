@@ -25,7 +25,7 @@ fn on_container(name: &str, lines: &str) -> ServiceSpec {
 }
 
 fn set(testbed: &mut Testbed, settings: Settings) {
-    testbed.ask(&Admit::UpdateSettings { version: None, settings }).expect("valid settings");
+    testbed.submit(&Admit::UpdateSettings { version: None, settings }).expect("valid settings");
 }
 
 fn enabled(labels: Option<LabelSettings>) -> Settings {
@@ -55,7 +55,7 @@ fn listed(testbed: &Testbed, certificates: &[HostsCertificate]) -> Vec<String> {
 
 fn run(testbed: &mut Testbed) {
     testbed.tick();
-    testbed.all_run();
+    testbed.report_all_running();
 }
 
 /// Makes the node of a service's task report the task's ports.
@@ -204,7 +204,8 @@ fn protection_that_is_bypassed_or_removed_gets_a_warning() {
         http.routers.admin.service=noop@internal";
     let web = testbed.service(on_container("web", labels));
     assert!(
-        service_warnings(&testbed.state, web)[0].contains("protects nothing, because the open router open")
+        service_warnings(&testbed.state, web)[0]
+            .contains("protects nothing, because the unprotected router open")
     );
 
     let site = testbed.service(native("site", &["b.test", "b.test/x,allow=::1", "c.test,redirect=/login"]));
@@ -218,7 +219,7 @@ fn protection_that_is_bypassed_or_removed_gets_a_warning() {
     );
     let spec = native("site", &["b.test"]);
     testbed
-        .ask(&Admit::UpdateService { service: "site".into(), version: None, spec, networks: Vec::new() })
+        .submit(&Admit::UpdateService { service: "site".into(), version: None, spec, networks: Vec::new() })
         .expect("an update");
     assert_eq!(
         service_warnings(&testbed.state, site),
@@ -258,14 +259,14 @@ fn the_passwords_of_a_route_stay_usable_and_reach_gateways() {
         Admit::CreateService { spec: native("web", &["a.test,basic-auth=users"]), networks: Vec::new() };
     assert!(testbed.message(&create).contains("no such secret: users"));
     let [good, bad] = ["ann:{SHA}x=\n", "ann:plain"].map(|text| {
-        match testbed.ask(&Admit::AddPayload(RedactedBytes(text.as_bytes().into()))) {
+        match testbed.submit(&Admit::AddPayload(RedactedBytes(text.as_bytes().into()))) {
             Ok(RequestResult::Payload(id)) => id,
             other => panic!("{other:?}"),
         }
     });
     let (kind, content) = (ContentKind::Secret, "users".to_owned());
     let secret = ContentSpec { kind, name: content.clone(), payload: good, ..ContentSpec::default() };
-    testbed.ask(&Admit::CreateContent(secret)).expect("a secret");
+    testbed.submit(&Admit::CreateContent(secret)).expect("a secret");
     assert_eq!(testbed.message(&create), "done");
     let update = Admit::UpdateContent {
         kind,

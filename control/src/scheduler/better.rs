@@ -53,15 +53,18 @@ impl NodeSet {
         let best = group.score_of(other, there)?;
         let (node, name) = (other.node.id, &other.node.hostname);
         let Some(score) = group.score_of(mine, here) else {
-            let refusal = group.filter_failure(mine, here)?;
+            let failure = group.filter_failure(mine, here)?;
             // Only these failures justify a move. Any other arose after the task was placed.
-            return match refusal {
+            return match failure {
                 FilterFailure::Affinity(_)
                 | FilterFailure::MaxPerNode(_)
                 | FilterFailure::Cpus
                 | FilterFailure::Memory => {
-                    let why = super::filter::describe_with_count(&refusal, 1);
-                    Some(BetterNode { node, reason: format!("{name} may have it, and here: {why}") })
+                    let why = super::filter::describe_with_count(&failure, 1);
+                    Some(BetterNode {
+                        node,
+                        reason: format!("{name} is eligible, and the current node is not: {why}"),
+                    })
                 }
                 _ => None,
             };
@@ -75,10 +78,10 @@ impl NodeSet {
         is_better.then(|| BetterNode {
             node,
             reason: decides().map_or_else(
-                || format!("{name} suits it better"),
+                || format!("{name} is a better fit"),
                 |one| {
                     format!(
-                        "{name} suits it better ({}: {} there, {} here)",
+                        "{name} is a better fit ({}: {} there, {} here)",
                         one.description, one.current_value, one.alternative_value
                     )
                 },

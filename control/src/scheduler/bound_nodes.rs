@@ -82,7 +82,7 @@ fn bind_to_home<'a>(state: &State, volumes: impl Iterator<Item = &'a Volume>) ->
         };
         homes.entry(home.id).or_insert((volume, home));
     }
-    let places =
+    let locations =
         list(homes.values().map(|(volume, home)| format!("{} is on {}", volume.describe(), home.hostname)));
     let (volume, home) = *homes.values().next()?;
     let name = &volume.name;
@@ -97,7 +97,7 @@ fn bind_to_home<'a>(state: &State, volumes: impl Iterator<Item = &'a Volume>) ->
         }
         None => String::new(),
     };
-    Some(BoundNodes::restricted_to((homes.len() == 1).then_some(home.id), places, fix))
+    Some(BoundNodes::restricted_to((homes.len() == 1).then_some(home.id), locations, fix))
 }
 
 /// The nodes that have a task's shared host paths.
@@ -207,9 +207,9 @@ fn bind_to_existing_copies(state: &State, task: &Task, sources: &[&str], waits: 
         let there = there.map(|(source, claim)| (claim, placeholders.expand(source)));
         let there: Vec<(VolumeAffinity, String)> = there.filter(|(_, name)| names.contains(name)).collect();
         let Some(claim) = there.iter().map(|(claim, _)| *claim).max() else { continue };
-        let mut of_most = there.into_iter().filter(|(its, _)| *its == claim).map(|(_, name)| name);
-        let Some(name) = of_most.next() else { continue };
-        best.entry((claim, of_most.count())).or_insert((BTreeSet::new(), name)).0.insert(node.id);
+        let mut strongest = there.into_iter().filter(|(its, _)| *its == claim).map(|(_, name)| name);
+        let Some(name) = strongest.next() else { continue };
+        best.entry((claim, strongest.count())).or_insert((BTreeSet::new(), name)).0.insert(node.id);
     }
     let ((claim, _), (mut nodes, volume)) = best.pop_last()?;
     let mut is_only = waits && claim != VolumeAffinity::Reads;

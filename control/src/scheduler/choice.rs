@@ -46,8 +46,8 @@ pub(crate) fn placement_rank(state: &State, now: Timestamp, task: &Task, node: N
         eligible_nodes: able.len() as u32,
         ..PlacementRank::default()
     };
-    if let Some((refusal, _)) = unable.iter().find(|(_, at)| *at == node) {
-        choice.rejection_reason = filter::describe_with_count(refusal, 1);
+    if let Some((failure, _)) = unable.iter().find(|(_, at)| *at == node) {
+        choice.rejection_reason = filter::describe_with_count(failure, 1);
     }
     let other = able.iter().find(|(score, _)| score.node != node);
     choice.best_alternative = other.map(|(_, node)| node.hostname.clone());
@@ -77,7 +77,7 @@ pub(super) fn compare_criteria(
     };
     let yes = |is: bool| if is { "yes" } else { "no" }.to_owned();
     let faults = here.is_faulty || there.is_faulty;
-    let what = "keeps failing there".to_owned();
+    let what = "repeated failures".to_owned();
     add(what, faults, yes(here.is_faulty), yes(there.is_faulty), here.is_faulty != there.is_faulty);
     let (mine, theirs) = (here.preference_weight.0, there.preference_weight.0);
     let what = "weight of preferences".to_owned();
@@ -100,7 +100,13 @@ pub(super) fn compare_criteria(
             add("tasks on it".into(), true, mine[1].to_string(), theirs[1].to_string(), mine[1] != theirs[1]);
         }
         PlacementStrategy::BinPack => {
-            add("reserved with it".into(), true, share(mine[0]), share(theirs[0]), mine[0] != theirs[0]);
+            add(
+                "reserved after placement".into(),
+                true,
+                share(mine[0]),
+                share(theirs[0]),
+                mine[0] != theirs[0],
+            );
             let tasks = |of: u64| (u64::MAX - of).to_string();
             add("tasks on it".into(), true, tasks(mine[1]), tasks(theirs[1]), mine[1] != theirs[1]);
         }

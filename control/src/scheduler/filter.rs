@@ -129,14 +129,14 @@ type FitDistance = (std::cmp::Reverse<u8>, u64);
 
 /// Describes the missing resource, with the distance; `None` for a node that is not available.
 fn describe_shortfall(
-    refusal: &FilterFailure,
+    failure: &FilterFailure,
     capacity: &NodeCapacity,
     spec: &TaskSpec,
 ) -> Option<(FitDistance, String)> {
     let (host, description) = (&capacity.node.hostname, &capacity.node.description);
     let wanted = spec.resources.reservations;
     let share = |missing: u64, requested: u64| missing.saturating_mul(1_000_000) / requested.max(1);
-    let (stage, share, text) = match refusal {
+    let (stage, share, text) = match failure {
         FilterFailure::Unseen
         | FilterFailure::Paused
         | FilterFailure::Drained
@@ -147,7 +147,7 @@ fn describe_shortfall(
         }
         FilterFailure::Outdated(level) => {
             let text = format!(
-                "{host} runs rswarm {} of level {}, and this needs {level}",
+                "{host} runs rswarm {} at feature level {}, but the task requires {level}",
                 description.engine_version,
                 level::reported_by_node(description)
             );
@@ -246,13 +246,13 @@ pub(crate) struct FilterFailures {
 }
 
 impl FilterFailures {
-    pub(super) fn add(&mut self, refusal: FilterFailure, capacity: &NodeCapacity, spec: &TaskSpec) {
-        if let Some((distance, text)) = describe_shortfall(&refusal, capacity, spec)
+    pub(super) fn add(&mut self, failure: FilterFailure, capacity: &NodeCapacity, spec: &TaskSpec) {
+        if let Some((distance, text)) = describe_shortfall(&failure, capacity, spec)
             && self.closest_node.as_ref().is_none_or(|(nearest, _)| distance < *nearest)
         {
             self.closest_node = Some((distance, text));
         }
-        *self.counts.entry(refusal).or_default() += 1;
+        *self.counts.entry(failure).or_default() += 1;
     }
 
     /// The reason code of the nodes that came closest to fitting.
@@ -262,7 +262,7 @@ impl FilterFailures {
 
     /// Each reason as a message, with the number of nodes, in the order of the filters.
     pub(crate) fn reason_counts(&self) -> Vec<(String, u32)> {
-        self.counts.iter().map(|(refusal, count)| (describe_with_count(refusal, *count), *count)).collect()
+        self.counts.iter().map(|(failure, count)| (describe_with_count(failure, *count), *count)).collect()
     }
 
     /// Describes the node that came closest; empty if there is none worth mentioning.
@@ -279,22 +279,22 @@ impl FilterFailures {
     }
 }
 
-pub(super) fn describe_with_count(refusal: &FilterFailure, count: u32) -> String {
+pub(super) fn describe_with_count(failure: &FilterFailure, count: u32) -> String {
     match count {
-        1 => describe_failure(refusal, "1 node", "is"),
-        count => describe_failure(refusal, &format!("{count} nodes"), "are"),
+        1 => describe_failure(failure, "1 node", "is"),
+        count => describe_failure(failure, &format!("{count} nodes"), "are"),
     }
 }
 
 /// Describes why nodes are excluded. `nodes` is a hostname or a node count, and `are` is the matching verb form.
-pub(super) fn describe_failure(refusal: &FilterFailure, nodes: &str, are: &str) -> String {
-    match refusal {
+pub(super) fn describe_failure(failure: &FilterFailure, nodes: &str, are: &str) -> String {
+    match failure {
         FilterFailure::Unseen => format!("{nodes} not ready"),
         FilterFailure::Paused => format!("{nodes} {are} paused"),
         FilterFailure::Drained => format!("{nodes} {are} drained"),
         FilterFailure::ShuttingDown => format!("{nodes} {are} shutting down"),
         FilterFailure::Outdated(_) => {
-            format!("rswarm is too old for the options asked for on {nodes}")
+            format!("rswarm is too old for the requested options on {nodes}")
         }
         FilterFailure::Constraint(text) => format!("{text} does not hold on {nodes}"),
         FilterFailure::Platform => format!("unsupported platform on {nodes}"),
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn the_metric_label_is_the_same_from_the_code_and_from_the_message() {
-        for (refusal, word) in [
+        for (failure, word) in [
             (FilterFailure::Unseen, "node"),
             (FilterFailure::Paused, "node"),
             (FilterFailure::Drained, "node"),
@@ -349,9 +349,9 @@ mod tests {
             (FilterFailure::Volume("the volume data is on n1".into()), "volume"),
         ] {
             for count in [1, 2] {
-                let text = describe_with_count(&refusal, count);
+                let text = describe_with_count(&failure, count);
                 assert_eq!(
-                    (refusal.pending_reason().word(), legacy::parse_pending_reason(&text).word()),
+                    (failure.pending_reason().word(), legacy::parse_pending_reason(&text).word()),
                     (word, word),
                     "{text}"
                 );

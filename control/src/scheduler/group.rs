@@ -485,11 +485,14 @@ fn affinity_terms(
     for rule in &task.spec.placement.affinities {
         let target = state.service_by_name(&rule.service).map(|service| service.id);
         let over = rule.topology_key.as_ref().map(|key| column(node_set, key));
-        let place = rule.topology_key.as_ref().map_or(String::new(), |key| format!(" in the same {key}"));
+        let domain_suffix =
+            rule.topology_key.as_ref().map_or(String::new(), |key| format!(" in the same {key}"));
         let name = &rule.service;
         let (demand, text) = match (rule.rule, rule.weight) {
-            (AffinityRule::Together, None) => (AffinityKind::Near, format!("no task of {name}{place}")),
-            (AffinityRule::Apart, None) => (AffinityKind::Far, format!("a task of {name}{place}")),
+            (AffinityRule::Together, None) => {
+                (AffinityKind::Near, format!("no task of {name}{domain_suffix}"))
+            }
+            (AffinityRule::Apart, None) => (AffinityKind::Far, format!("a task of {name}{domain_suffix}")),
             (AffinityRule::Together, Some(weight)) => {
                 (AffinityKind::Prefer(i64::from(weight)), String::new())
             }
@@ -497,13 +500,18 @@ fn affinity_terms(
         };
         terms.push(term(target, over, demand, text));
     }
-    for (other, over) in node_set.keep_apart(&task.service_name) {
+    for (other, over) in node_set.anti_affine_services(&task.service_name) {
         if other == task.service {
             continue;
         }
         let name = state.service(other).map_or(String::new(), |service| service.spec.name.clone());
         let over = over.as_ref().map(|key| column(node_set, key));
-        terms.push(term(Some(other), over, AffinityKind::Far, format!("{name}, which keeps apart from it,")));
+        terms.push(term(
+            Some(other),
+            over,
+            AffinityKind::Far,
+            format!("{name}, which has anti-affinity to it,"),
+        ));
     }
     terms
 }

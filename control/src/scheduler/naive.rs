@@ -11,18 +11,18 @@ use std::time::Duration;
 
 /// The placements of the pending tasks, in the order in which they are decided.
 pub(super) fn assignments(state: &State, now: Timestamp) -> Vec<Change> {
-    let mut turn = Transaction::new(state.clone(), state.applied_index() + 1, now);
+    let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
     let waits =
         |task: &&Arc<Task>| task.observed == Observed::Pending && task.node.is_none() && task.is_wanted();
     let mut pending: Vec<Arc<Task>> = state.tasks().filter(waits).cloned().collect();
     pending.sort_by_key(|task| task.meta.number);
     let mut changes = Vec::new();
     let mut place = |task: &Arc<Task>| {
-        let state = &turn.state;
-        let able = state.nodes().filter(|node| can(state, node, task));
+        let state = &transaction.state;
+        let able = state.nodes().filter(|node| can_run(state, node, task));
         let Some(node) = able.min_by_key(|node| score(state, node, task, now)) else { return false };
         let change = Change::Assign { task: task.id, node: node.id, claims: claims(state, node, task) };
-        turn.apply(&change).expect("the chosen node has free capacity");
+        transaction.apply(&change).expect("the chosen node has free capacity");
         changes.push(change);
         true
     };
@@ -69,7 +69,7 @@ fn homes(state: &State, service: ServiceId) -> Vec<Arc<Node>> {
 }
 
 /// The number of a service's tasks in the same topology domain as a node.
-fn near(state: &State, node: &Node, service: ServiceId, over: Option<&ConstraintKey>) -> usize {
+fn tasks_in_domain(state: &State, node: &Node, service: ServiceId, over: Option<&ConstraintKey>) -> usize {
     let same = |other: &&Arc<Node>| match over {
         None => other.id == node.id,
         Some(key) => read(other, key) == read(node, key),
@@ -77,7 +77,7 @@ fn near(state: &State, node: &Node, service: ServiceId, over: Option<&Constraint
     homes(state, service).iter().filter(same).count()
 }
 
-fn held(state: &State, node: NodeId) -> Vec<Arc<Task>> {
+fn live_tasks(state: &State, node: NodeId) -> Vec<Arc<Task>> {
     state.tasks().filter(|task| task.node == Some(node) && task.is_live()).cloned().collect()
 }
 
@@ -92,7 +92,7 @@ fn free_names(state: &State, node: &Node, kind: &str) -> BTreeSet<String> {
         return BTreeSet::new();
     };
     let mut names = names.clone();
-    for task in held(state, node.id) {
+    for task in live_tasks(state, node.id) {
         names.retain(|name| !task.claims.get(kind).is_some_and(|claimed| claimed.contains(name)));
     }
     names
@@ -109,10 +109,10 @@ fn claims(state: &State, node: &Node, task: &Task) -> ResourceClaims {
     kinds.map(first).collect()
 }
 
-fn can(state: &State, node: &Node, task: &Task) -> bool {
+fn can_run(state: &State, node: &Node, task: &Task) -> bool {
     let placement = &task.spec.placement;
-    let held = held(state, node.id);
-    let sum = |of: fn(&Task) -> u64| held.iter().map(|task| of(task)).sum::<u64>() + of(task);
+    let live_tasks = live_tasks(state, node.id);
+    let sum = |of: fn(&Task) -> u64| live_tasks.iter().map(|task| of(task)).sum::<u64>() + of(task);
     let fits = sum(|task| task.spec.resources.reservations.nano_cpus) <= node.description.capacity.nano_cpus
         && sum(|task| task.spec.resources.reservations.memory_bytes)
             <= node.description.capacity.memory_bytes;
@@ -121,7 +121,8 @@ fn can(state: &State, node: &Node, task: &Task) -> bool {
             None => false,
             Some(GenericResource::Named(_)) => free_names(state, node, kind).len() as u64 >= *count,
             Some(GenericResource::Count(there)) => {
-                let used: u64 = held.iter().filter_map(|task| task.spec.resources.generic.get(kind)).sum();
+                let used: u64 =
+                    live_tasks.iter().filter_map(|task| task.spec.resources.generic.get(kind)).sum();
                 used + count <= *there
             }
         });
@@ -132,7 +133,7 @@ fn can(state: &State, node: &Node, task: &Task) -> bool {
     let equipped = devices
         .filter(|device| device.is_cdi())
         .all(|device| node.description.devices.contains(&device.source));
-    let same = near(state, node, task.service, None);
+    let same = tasks_in_domain(state, node, task.service, None);
     let built = placement.platforms.is_empty()
         || placement.platforms.iter().any(|p| p.runs_on(&node.description.os, &node.description.arch));
     node.status == NodeStatus::Ready
@@ -146,14 +147,15 @@ fn can(state: &State, node: &Node, task: &Task) -> bool {
         && (placement.max_per_node == 0 || same < placement.max_per_node as usize)
         && fits
         && generic
-        && held.iter().all(|other| ports(state, other).is_disjoint(&ports(state, task)))
+        && live_tasks.iter().all(|other| ports(state, other).is_disjoint(&ports(state, task)))
 }
 
 /// Whether the node satisfies the task's affinity rules, and other services' anti-affinity rules that target it.
 fn related(state: &State, node: &Node, task: &Task) -> bool {
     let own = task.spec.placement.affinities.iter().filter(|rule| rule.weight.is_none()).all(|rule| {
         let target = state.service_by_name(&rule.service).map(|service| service.id);
-        let there = target.map_or(0, |target| near(state, node, target, rule.topology_key.as_ref()));
+        let there =
+            target.map_or(0, |target| tasks_in_domain(state, node, target, rule.topology_key.as_ref()));
         match rule.rule {
             AffinityRule::Apart => there == 0,
             AffinityRule::Together => {
@@ -166,7 +168,9 @@ fn related(state: &State, node: &Node, task: &Task) -> bool {
         let against = |rule: &&Affinity| {
             rule.weight.is_none() && rule.rule == AffinityRule::Apart && rule.service == task.service_name
         };
-        rules.filter(against).all(|rule| near(state, node, service.id, rule.topology_key.as_ref()) == 0)
+        rules
+            .filter(against)
+            .all(|rule| tasks_in_domain(state, node, service.id, rule.topology_key.as_ref()) == 0)
     });
     own && others
 }
@@ -200,7 +204,8 @@ fn score(state: &State, node: &Node, task: &Task, now: Timestamp) -> Score {
     }
     for rule in &placement.affinities {
         let target = state.service_by_name(&rule.service).map(|service| service.id);
-        let there = target.is_some_and(|target| near(state, node, target, rule.topology_key.as_ref()) > 0);
+        let there =
+            target.is_some_and(|target| tasks_in_domain(state, node, target, rule.topology_key.as_ref()) > 0);
         let sign = if rule.rule == AffinityRule::Apart { -1 } else { 1 };
         soft += sign * i64::from(rule.weight.unwrap_or(0)) * i64::from(there);
     }
@@ -208,19 +213,19 @@ fn score(state: &State, node: &Node, task: &Task, now: Timestamp) -> Score {
         taint.effect == Effect::PreferNoSchedule && !placement.tolerations.iter().any(|t| t.tolerates(taint))
     });
     soft -= 1_000_000 * avoided.count() as i64;
-    (faulty, -soft, levels, filled(state, node, task), node.id)
+    (faulty, -soft, levels, fill_scores(state, node, task), node.id)
 }
 
-fn filled(state: &State, node: &Node, task: &Task) -> Vec<u64> {
-    let held = held(state, node.id);
-    let total = held.iter().filter(|task| task.is_wanted()).count() as u64;
-    let same = near(state, node, task.service, None) as u64;
+fn fill_scores(state: &State, node: &Node, task: &Task) -> Vec<u64> {
+    let live_tasks = live_tasks(state, node.id);
+    let total = live_tasks.iter().filter(|task| task.is_wanted()).count() as u64;
+    let same = tasks_in_domain(state, node, task.service, None) as u64;
     let settings = &state.cluster().expect("a cluster").settings;
     match task.spec.placement.strategy.unwrap_or(settings.placement) {
         PlacementStrategy::Spread => vec![same, total],
         PlacementStrategy::BinPack => {
             let share = |of: fn(&Resources) -> u64| {
-                let tasks = held.iter().map(AsRef::as_ref).chain([task]);
+                let tasks = live_tasks.iter().map(AsRef::as_ref).chain([task]);
                 let used: u64 = tasks.map(|task| of(&task.spec.resources.reservations)).sum();
                 let capacity = of(&node.description.capacity);
                 if capacity == 0 { 0 } else { (u128::from(used) * 1_000_000 / u128::from(capacity)) as u64 }
@@ -235,10 +240,10 @@ fn filled(state: &State, node: &Node, task: &Task) -> Vec<u64> {
 pub(super) fn overcommitted(state: &State) -> BTreeMap<String, Resources> {
     let mut over = BTreeMap::new();
     for node in state.nodes() {
-        let held = held(state, node.id);
+        let live_tasks = live_tasks(state, node.id);
         let used = Resources {
-            nano_cpus: held.iter().map(|task| task.spec.resources.reservations.nano_cpus).sum(),
-            memory_bytes: held.iter().map(|task| task.spec.resources.reservations.memory_bytes).sum(),
+            nano_cpus: live_tasks.iter().map(|task| task.spec.resources.reservations.nano_cpus).sum(),
+            memory_bytes: live_tasks.iter().map(|task| task.spec.resources.reservations.memory_bytes).sum(),
         };
         let capacity = node.description.capacity;
         if used.nano_cpus > capacity.nano_cpus || used.memory_bytes > capacity.memory_bytes {

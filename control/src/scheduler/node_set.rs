@@ -5,7 +5,7 @@ use super::capacity_cache::CapacityCache;
 use super::filter::{FilterFailure, FilterFailures};
 use super::group::{CandidateGroup, Score};
 use super::node_capacity::{HostPorts, NodeCapacity, all_host_ports, host_ports};
-use super::outlook::note_leaving;
+use super::outlook::mark_outgoing_tasks;
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::matching;
 use crate::model::{AffinityRule, ConstraintKey, Node, PlacementStrategy, ResourceClaims, Slot, Task};
@@ -32,7 +32,7 @@ pub(crate) struct NodeSet {
     /// Nodes that tasks are about to leave. Such a node looks fuller than it soon will be, so no task is moved to it
     /// until they have left.
     pub(super) vacating_nodes: BTreeSet<u32>,
-    keep_apart: BTreeMap<String, Vec<(ServiceId, Option<ConstraintKey>)>>,
+    anti_affine_services: BTreeMap<String, Vec<(ServiceId, Option<ConstraintKey>)>>,
     candidate_groups: Vec<CandidateGroup>,
 }
 
@@ -79,14 +79,14 @@ impl NodeSet {
 
     /// A set of these nodes, which are sorted by id.
     fn from_capacities(state: &State, mut capacities: Vec<NodeCapacity>) -> Self {
-        note_leaving(state, &mut capacities);
-        let places: BTreeMap<NodeId, u32> =
+        mark_outgoing_tasks(state, &mut capacities);
+        let index_by_node: BTreeMap<NodeId, u32> =
             (0u32..).zip(&capacities).map(|(index, capacity)| (capacity.node.id, index)).collect();
-        let mut keep_apart: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        let mut anti_affine_services: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for service in state.services() {
             let rules = service.spec.task.placement.affinities.iter();
             for rule in rules.filter(|rule| rule.rule == AffinityRule::Apart && rule.weight.is_none()) {
-                keep_apart
+                anti_affine_services
                     .entry(rule.service.clone())
                     .or_default()
                     .push((service.id, rule.topology_key.clone()));
@@ -100,17 +100,17 @@ impl NodeSet {
         let (mut movers, mut left) = (BTreeSet::new(), BTreeSet::new());
         for task in moving.filter(|task| task.is_live()) {
             movers.insert((task.service, task.slot));
-            left.extend(task.node.and_then(|node| places.get(&node).copied()));
+            left.extend(task.node.and_then(|node| index_by_node.get(&node).copied()));
         }
         Self {
             capacities,
             strategy,
             change_log: Vec::new(),
             topology_columns: Vec::new(),
-            node_indexes: places,
+            node_indexes: index_by_node,
             moving_slots: movers,
             vacating_nodes: left,
-            keep_apart,
+            anti_affine_services,
             candidate_groups: Vec::new(),
         }
     }
@@ -191,9 +191,9 @@ impl NodeSet {
             |capacity: &&NodeCapacity| task.slot.node().is_none_or(|node| node == capacity.node.id);
         let home = bound_nodes::for_task(state, task);
         for (index, capacity) in (0u32..).zip(&self.capacities).filter(|(_, capacity)| requested(capacity)) {
-            let refusal = volume_filter_failure(home.as_ref(), capacity)
+            let failure = volume_filter_failure(home.as_ref(), capacity)
                 .or_else(|| group.filter_failure(capacity, index))?;
-            refusals.add(refusal, capacity, &group.spec);
+            refusals.add(failure, capacity, &group.spec);
         }
         refusals.fix_hint = home.filter(|home| home.is_only).map_or(String::new(), |home| home.fix_hint);
         Some(refusals)
@@ -215,11 +215,11 @@ impl NodeSet {
         let Some(group) = self.candidate_groups.last() else { return rank_nodes };
         let home = bound_nodes::for_task(state, task);
         for (index, capacity) in (0u32..).zip(&self.capacities) {
-            let refusal = volume_filter_failure(home.as_ref(), capacity)
+            let failure = volume_filter_failure(home.as_ref(), capacity)
                 .or_else(|| group.filter_failure(capacity, index));
-            match (group.score_of(capacity, index).filter(|_| refusal.is_none()), refusal) {
+            match (group.score_of(capacity, index).filter(|_| failure.is_none()), failure) {
                 (Some(score), _) => rank_nodes.eligible.push((score, capacity.node.clone())),
-                (None, Some(refusal)) => rank_nodes.rejected.push((refusal, capacity.node.id)),
+                (None, Some(failure)) => rank_nodes.rejected.push((failure, capacity.node.id)),
                 (None, None) => {}
             }
         }
@@ -270,8 +270,8 @@ impl NodeSet {
     }
 
     /// The services with a required anti-affinity rule against this service.
-    pub(super) fn keep_apart(&self, service: &str) -> Vec<(ServiceId, Option<ConstraintKey>)> {
-        self.keep_apart.get(service).cloned().unwrap_or_default()
+    pub(super) fn anti_affine_services(&self, service: &str) -> Vec<(ServiceId, Option<ConstraintKey>)> {
+        self.anti_affine_services.get(service).cloned().unwrap_or_default()
     }
 
     /// The index and task count of each node that has tasks of a service. Tasks that are being stopped are not counted.
@@ -284,9 +284,9 @@ impl NodeSet {
         }
         let nodes: BTreeSet<NodeId> =
             state.tasks_of(service).filter(|task| task.is_live()).filter_map(|task| task.node).collect();
-        let places = nodes.iter().filter_map(|node| self.node_indexes.get(node).copied());
+        let known_indexes = nodes.iter().filter_map(|node| self.node_indexes.get(node).copied());
         let counted =
-            places.map(|index| (index, self.capacities[index as usize].service_task_count(service)));
+            known_indexes.map(|index| (index, self.capacities[index as usize].service_task_count(service)));
         counted.filter(|(_, count)| *count > 0).collect()
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// Marks tasks that will stop once a newer task in their slot runs. They keep their resources and count against the
 /// per-node maximum, but are ignored for spreading.
-pub(super) fn note_leaving(state: &State, capacities: &mut [NodeCapacity]) {
+pub(super) fn mark_outgoing_tasks(state: &State, capacities: &mut [NodeCapacity]) {
     let waits = |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted();
     let services: BTreeSet<ServiceId> =
         state.unscheduled_tasks().filter(waits).map(|task| task.service).collect();

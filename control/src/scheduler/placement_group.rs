@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub(crate) fn rejection_reason(state: &State, units: &[&VolumeSlot], node: &Arc<Node>) -> Option<String> {
     let host = &node.hostname;
     if !node.accepts_tasks() {
-        return Some(format!("{host} takes no tasks"));
+        return Some(format!("{host} does not accept tasks"));
     }
     let ports = all_host_ports(state);
     let is_member =
@@ -25,17 +25,17 @@ pub(crate) fn rejection_reason(state: &State, units: &[&VolumeSlot], node: &Arc<
     }
     units.iter().find_map(|unit| {
         let (spec, ports) = (&unit.service.spec.task, host_ports(Some(&unit.service)));
-        let refusal = filter::check_eligibility(&capacity, spec, false);
-        let refusal = refusal.or_else(|| {
+        let failure = filter::check_eligibility(&capacity, spec, false);
+        let failure = failure.or_else(|| {
             filter::check_capacity(&capacity, spec, capacity.service_task_count(unit.service.id), &ports)
         });
-        let refusal = refusal.map(|refusal| filter::describe_failure(&refusal, host, "is"));
-        if refusal.is_none() {
+        let failure = failure.map(|failure| filter::describe_failure(&failure, host, "is"));
+        if failure.is_none() {
             let claims = capacity.select_free_resources(spec);
             capacity.reserve(spec, &ports, &claims);
             capacity.count(unit.service.id);
         }
-        Some(format!("{} cannot run there: {}", unit.service.spec.name, refusal?))
+        Some(format!("{} cannot run there: {}", unit.service.spec.name, failure?))
     })
 }
 

@@ -6,7 +6,7 @@ use crate::testing::{MIB, Testbed, port, spec, with_task};
 use expect_test::{Expect, expect};
 
 /// Nodes are written `name:GiB` with `!` for unresponsive, `-` for paused, and `/key=value` for a label. Running
-/// tasks are written `service@node`. `ask` is the service of the task to place, with its reservation in GiB
+/// tasks are written `service@node`. `request` is the service of the task to place, with its reservation in GiB
 /// and its constraints.
 #[allow(clippy::needless_pass_by_value)]
 fn case(name: &str, nodes: &str, running: &str, request: &str, outcome: Expect) {
@@ -101,9 +101,9 @@ fn rule(name: &str, nodes: &str, services: &[&str], outcome: Expect) {
 /// Gives a node a label, a taint, a generic resource or a device, as [`rule`] writes them.
 fn equip(node: &mut Node, part: &str) {
     match (part.strip_suffix('+'), part.parse::<Taint>()) {
-        (Some(stock), _) => {
+        (Some(resource), _) => {
             let mut all = format_generic_resources(&node.description.generic);
-            all.push(stock.into());
+            all.push(resource.into());
             node.description.generic = parse_node_resources(&all).expect("a stock");
         }
         (None, _) if part.ends_with('@') => {
@@ -202,13 +202,13 @@ fn rules_of_placement() {
 }
 
 #[test]
-fn an_ended_task_returns_its_resources() {
+fn a_terminated_task_returns_its_resources() {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 1024);
     testbed
         .alter(node, |node| node.description.generic = parse_node_resources(&["nic=eth1"]).expect("a stock"));
-    let asks = |name: &str| with_task(spec(name, 1), |task| set(task, "generic nic=1"));
-    let first = testbed.service(asks("first"));
+    let requesting = |name: &str| with_task(spec(name, 1), |task| set(task, "generic nic=1"));
+    let first = testbed.service(requesting("first"));
     testbed.settle();
     let output = |testbed: &Testbed| {
         let tasks = crate::assignment::for_node(&testbed.state, node).tasks;
@@ -219,10 +219,12 @@ fn an_ended_task_returns_its_resources() {
             .collect::<Vec<_>>()
     };
     assert_eq!(output(&testbed), [("DOCKER_RESOURCE_NIC".to_owned(), "eth1".to_owned())]);
-    testbed.service(asks("second"));
+    testbed.service(requesting("second"));
     testbed.tick();
     assert!(homes(&testbed).contains("insufficient nic on 1 node; n1 lacks 1 nic"), "{}", homes(&testbed));
-    testbed.ask(&crate::admission::Request::RemoveService { service: "first".into() }).expect("it is there");
+    testbed
+        .submit(&crate::admission::Request::RemoveService { service: "first".into() })
+        .expect("it is there");
     for task in testbed.tasks(first) {
         testbed.report(task.id, Observed::Shutdown);
     }
@@ -241,7 +243,7 @@ fn a_no_execute_taint_moves_tasks_away() {
         taints_add: vec!["broken:no-execute".parse().expect("a taint")],
         ..Default::default()
     };
-    testbed.ask(&crate::admission::Request::UpdateNode(update)).expect("a valid update");
+    testbed.submit(&crate::admission::Request::UpdateNode(update)).expect("a valid update");
     testbed.tick();
     for task in testbed.tasks(service).iter().filter(|task| task.is_wanted()) {
         assert_eq!(task.node, Some(other));
@@ -269,7 +271,7 @@ fn placement() {
 }
 
 #[test]
-fn a_host_port_is_taken_once_a_node() {
+fn a_host_port_is_used_once_per_node() {
     let mut testbed = Testbed::new();
     testbed.node("n1", 1024);
     let mut wanted = spec("edge", 2);
@@ -327,7 +329,7 @@ fn the_reason_of_a_waiting_task_reflects_later_placements() {
 }
 
 #[test]
-fn a_task_that_is_being_stopped_leaves_its_place_to_its_successor() {
+fn a_stopping_task_frees_its_capacity_for_its_replacement() {
     let mut testbed = Testbed::new();
     for host in ["n1", "n2", "n3"] {
         testbed.node(host, 64);
@@ -453,7 +455,7 @@ mod like_the_naive_one {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
         #[test]
-        fn it_decides_alike(
+        fn the_scheduler_matches_the_naive_reference(
             machines in prop::collection::vec(machine(), 1..9),
             services in prop::collection::vec(service(), 1..7),
             endings in prop::collection::vec(0u8..6, 40),
@@ -478,7 +480,7 @@ mod like_the_naive_one {
                     }
                     let request = crate::admission::Request::CreateService { spec: wanted, networks: vec![] };
                     // Some rules contradict each other, so a request may be rejected.
-                    let _ = testbed.ask(&request);
+                    let _ = testbed.submit(&request);
                 }
                 compare(&mut testbed)?;
                 let placed: Vec<_> =
@@ -506,7 +508,7 @@ mod like_the_naive_one {
 }
 
 #[test]
-fn a_node_that_would_leave_an_option_out_is_not_asked_to_run_it() {
+fn a_node_that_does_not_support_an_option_is_not_eligible() {
     let mut testbed = Testbed::new();
     let bootstrap_node = crate::admission::bootstrap_ids(crate::testing::init().id_seed).1;
     let (old, new) = (testbed.node("old", 64), testbed.node("new", 64));
@@ -533,9 +535,9 @@ fn a_node_that_would_leave_an_option_out_is_not_asked_to_run_it() {
     testbed.tick();
     let note = testbed.tasks(waits).pop().expect("a task was created").note.clone();
     assert!(
-        note.contains("rswarm is too old for the options asked for on 1 node")
+        note.contains("rswarm is too old for the requested options on 1 node")
             && note.contains("old runs rswarm")
-            && note.contains("of level 1, and this needs 3"),
+            && note.contains("at feature level 1, but the task requires 3"),
         "{note}"
     );
 }

@@ -37,7 +37,7 @@ fn open_session(testbed: &mut Testbed, id: NodeId, shutting_down: bool) {
     let description = Description { shutting_down, ..node.description.clone() };
     let session =
         SessionRequest { node: id, hostname: node.hostname.clone(), addr: node.addr.clone(), description };
-    testbed.ask(&Request::OpenSession(session)).expect("a member");
+    testbed.submit(&Request::OpenSession(session)).expect("a member");
     testbed.tick();
 }
 

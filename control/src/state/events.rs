@@ -354,5 +354,5 @@ fn to_snake_case(camel: &str) -> String {
 
 /// Shortens a long error; the task keeps the whole text.
 fn truncate_error(text: &str) -> String {
-    text.chars().take(crate::model::Transition::WHY_MAX).collect()
+    text.chars().take(crate::model::Transition::REASON_LEN_MAX).collect()
 }

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_noted_once_and_comes_back_from_a_list() {
+    fn a_request_is_recorded_once_and_restored_from_a_list() {
         let mut requests = RequestCache::default();
         assert!(requests.record(RequestId(7), Timestamp(1), "first"));
         assert!(!requests.record(RequestId(7), Timestamp(2), "second"));

@@ -207,7 +207,8 @@ fn named_volume_use(service: &Service, mount: &Mount, placeholders: &Placeholder
     let Mount::Volume { source, read_only, spec, scope, .. } = mount else { return None };
     let is_of_slot = source.contains(".Task.Slot");
     let is_global = service.spec.mode.is_global();
-    if source.is_empty() || spec.is_anywhere() || is_unpredictable(source) || is_of_slot && is_global {
+    if source.is_empty() || spec.is_node_independent() || is_unpredictable(source) || is_of_slot && is_global
+    {
         return None;
     }
     let is_declared = *scope == VolumeScope::Node;

@@ -55,7 +55,7 @@ pub fn record_reported_volumes<'a>(
 }
 
 /// As [`record_reported_volumes`], for the complete list of a node's copies. Both changes belong in one proposal.
-pub fn note_copies(state: &State, node: NodeId, mut copies: Vec<VolumeCopy>) -> Option<Change> {
+pub fn record_reported_copies(state: &State, node: NodeId, mut copies: Vec<VolumeCopy>) -> Option<Change> {
     if state.feature_level() < level::VOLUME_OBJECTS || state.node(node).is_none() {
         return None;
     }
@@ -137,7 +137,7 @@ pub(crate) fn simulated_reports(state: &State) -> Vec<Change> {
                 (volume.name.clone(), CopyLocation::Incoming, transfer.generation);
             Some(VolumeCopy { name, location, generation, stage, ..VolumeCopy::default() })
         }));
-        note_copies(state, node, copies)
+        record_reported_copies(state, node, copies)
     };
     targets.into_iter().filter_map(report).collect()
 }

@@ -250,7 +250,7 @@ fn move_failure_reason(
         return Some(format!("{host}: {}", failed.error));
     }
     if target.availability != Availability::Active || target.description.shutting_down {
-        return Some(format!("{host} no longer takes tasks"));
+        return Some(format!("{host} no longer accepts tasks"));
     }
     let (units, _) = index.placement_group(state, &volumes[0].name);
     if let Some(unit) = units.iter().find(|unit| !unit.allows_node(target)) {
@@ -268,7 +268,9 @@ fn move_failure_reason(
     let is_limited = !transfer.finalizing && !transfer.downtime_max.is_zero();
     (is_limited && estimate > transfer.downtime_max).then(|| {
         let (estimate, limit) = (format_seconds(estimate), format_seconds(transfer.downtime_max));
-        format!("the last round would take about {estimate}, and the limit is {limit}; nothing was stopped")
+        format!(
+            "the final copy pass would take about {estimate}, and the limit is {limit}; nothing was stopped"
+        )
     })
 }
 

@@ -2,7 +2,7 @@ use super::*;
 use crate::model::{Mount, NodeStatus, OnNodeLoss, ServiceSpec, VolumeSpec};
 use crate::testing::{Testbed, spec, with_task};
 
-fn told(testbed: &mut Testbed, node: NodeId, names: &[&str]) -> bool {
+fn report_volumes(testbed: &mut Testbed, node: NodeId, names: &[&str]) -> bool {
     let note = record_reported_volumes(&testbed.state, node, names.iter().copied());
     note.map(|change| testbed.commit(vec![change]).expect("it is never stale")).is_some()
 }
@@ -25,10 +25,10 @@ fn mounting(name: &str, replicas: u32, volume: &str) -> ServiceSpec {
 fn a_nodes_volumes_are_recorded_once_and_as_differences() {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 1024);
-    assert!(!told(&mut testbed, node, &["data"]), "some managers would not understand it");
+    assert!(!report_volumes(&mut testbed, node, &["data"]), "some managers would not understand it");
     testbed.upgrade();
-    assert!(told(&mut testbed, node, &["data", "logs", "no name", "x"]));
-    assert!(!told(&mut testbed, node, &["logs", "data"]), "nothing periodic enters the log");
+    assert!(report_volumes(&mut testbed, node, &["data", "logs", "no name", "x"]));
+    assert!(!report_volumes(&mut testbed, node, &["logs", "data"]), "nothing periodic enters the log");
     let change = record_reported_volumes(&testbed.state, node, ["data", "more"]).expect("it is news");
     let (gained, lost) = (vec!["more".to_owned()], vec!["logs".to_owned()]);
     assert_eq!(change, Change::NoteVolumes { node, gained, lost });
@@ -40,7 +40,7 @@ fn a_nodes_volumes_are_recorded_once_and_as_differences() {
         "an administrator is not disturbed"
     );
     assert_eq!(State::restore(testbed.state.snapshot()), testbed.state);
-    assert!(told(&mut testbed, node, &[]));
+    assert!(report_volumes(&mut testbed, node, &[]));
     assert_eq!(testbed.state.volumes().count(), 0);
 }
 
@@ -50,7 +50,7 @@ fn a_node_cannot_fill_the_state() {
     let node = testbed.node("n1", 1024);
     testbed.upgrade();
     let names: Vec<String> = (0..VOLUMES_MAX + 50).map(|number| format!("volume-{number:05}")).collect();
-    told(&mut testbed, node, &names.iter().map(String::as_str).collect::<Vec<_>>());
+    report_volumes(&mut testbed, node, &names.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(testbed.state.volumes_on(node).map(BTreeSet::len), Some(VOLUMES_MAX));
     let change = Change::NoteVolumes { node, gained: vec!["one-more".into()], lost: vec![] };
     testbed.commit(vec![change]).expect("it is never stale");
@@ -65,7 +65,7 @@ fn before_level_7_a_user_is_warned_of_files_that_a_service_will_not_find() {
         testbed.alter(node, |node| node.description.level = level::VOLUME_LOCATIONS);
     }
     testbed.tick();
-    told(&mut testbed, nodes[1], &["data", "shard-2"]);
+    report_volumes(&mut testbed, nodes[1], &["data", "shard-2"]);
     let elsewhere = |spec| {
         with_task(spec, |task| {
             task.placement.constraints.push("node.hostname==n1".parse().expect("a constraint"));
@@ -92,7 +92,7 @@ fn before_level_7_a_user_is_warned_of_files_that_a_service_will_not_find() {
     );
     let replaced = with_task(mounting("db", 1, "data"), |task| task.on_node_loss = Some(OnNodeLoss::Replace));
     assert!(missing_data_warnings(&testbed.state, &replaced, None)[0].contains("on n2, which is down"));
-    told(&mut testbed, nodes[0], &["data"]);
+    report_volumes(&mut testbed, nodes[0], &["data"]);
     assert_eq!(
         missing_data_warnings(&testbed.state, &elsewhere(mounting("db", 1, "data")), None),
         [""; 0],
@@ -105,8 +105,10 @@ fn a_node_that_is_removed_takes_its_volumes_with_it() {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 1024);
     testbed.upgrade();
-    told(&mut testbed, node, &["data"]);
-    testbed.ask(&crate::admission::Request::RemoveNode { node: "n1".into(), force: true }).expect("a worker");
+    report_volumes(&mut testbed, node, &["data"]);
+    testbed
+        .submit(&crate::admission::Request::RemoveNode { node: "n1".into(), force: true })
+        .expect("a worker");
     assert_eq!(testbed.state.volumes().count(), 0);
     let change = Change::NoteVolumes { node, gained: vec!["data".into()], lost: vec![] };
     testbed.commit(vec![change]).expect("it is never stale");

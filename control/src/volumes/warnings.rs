@@ -37,7 +37,7 @@ pub(crate) fn volume_warnings(state: &State, id: ServiceId) -> Vec<String> {
         return Vec::new();
     };
     let mut warnings = anonymous_volume_warnings(state, service);
-    warnings.extend(around_host_paths(state, service));
+    warnings.extend(parent_mount_warning(state, service));
     if service.spec.task.mounts().next().is_some() {
         let index = VolumeIndex::new(state);
         let units = index.slots.iter().filter(|unit| unit.service.id == id && unit.is_active());
@@ -52,7 +52,7 @@ pub(crate) fn volume_warnings(state: &State, id: ServiceId) -> Vec<String> {
 
 /// Warns about a service that mounts a parent directory of another service's host path. The two are not co-located,
 /// because the directory may contain the host paths of several services.
-fn around_host_paths(state: &State, service: &Service) -> Option<String> {
+fn parent_mount_warning(state: &State, service: &Service) -> Option<String> {
     let owner = &service.declaration.as_ref()?.owner;
     if service.spec.mode.is_global() || !service.spec.task.placement.constraints.is_empty() {
         return None;
@@ -69,7 +69,7 @@ fn around_host_paths(state: &State, service: &Service) -> Option<String> {
             let inner = paths.find(|inner| Path::new(inner).starts_with(outer) && Path::new(inner) != outer)?;
             let (name, writer) = (&service.spec.name, &other.spec.name);
             Some(format!(
-                "{name} mounts {}, but may run on another node than {writer}, which writes to {inner}; mount that same path, \
+                "{name} mounts {}, but may run on a different node from {writer}, which writes to {inner}; mount that same path, \
                  or constrain both to one node",
                 outer.display()
             ))
@@ -177,7 +177,7 @@ fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
         let Some(node) = state.node(node).filter(|node| node.status != NodeStatus::Left) else { continue };
         let id = node.id.to_string();
         for slot in slots.clone().map(Slot::Replica) {
-            let placeholders = Placeholders::to_be(&spec.name, slot, &id, &node.hostname);
+            let placeholders = Placeholders::for_planned_service(&spec.name, slot, &id, &node.hostname);
             let found = sources.iter().map(|(source, claim)| (placeholders.expand(source), *claim));
             for (name, claim) in found.filter(|(name, _)| names.contains(name)) {
                 let holders = volumes.entry(name).or_default();

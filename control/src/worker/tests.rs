@@ -182,7 +182,7 @@ fn failures_and_clean_exits_are_distinguished() {
 
 #[rustfmt::skip]
 #[test]
-fn an_ended_task_stays_ended() {
+fn a_terminal_state_is_final() {
     let mut worker = running();
     worker.handle_observation(T1, code(1));
     check(worker.handle_observation(T1, Observation::Running { pid: 7 }), expect![""]);
@@ -232,7 +232,7 @@ fn a_task_that_the_managers_gave_up_is_stopped() {
 }
 
 #[test]
-fn every_effect_has_a_higher_number_than_the_last() {
+fn action_sequence_numbers_increase() {
     let mut worker = fresh();
     let mut effects =
         worker.set_assignment(&assigned([task(1, Desired::Running), task(2, Desired::Running)]));
@@ -289,23 +289,23 @@ fn new_versions_of_files_are_sent_to_running_tasks() {
 
 #[rustfmt::skip]
 #[test]
-fn refused_limits_are_reported_once_and_retried_with_growing_delays() {
+fn rejected_limits_are_reported_once_and_retried_with_growing_delays() {
     let with = |memory_bytes: u64| {
         let mut task = started(task(1, Desired::Running));
         Arc::make_mut(&mut task.spec).resources.limits.memory_bytes = memory_bytes;
         assigned([task])
     };
-    let refusal = || Observation::UpdateRejected("too much is in use".into());
+    let rejection = || Observation::UpdateRejected("too much is in use".into());
     let error = |worker: &Worker| worker.all_reports()[0].error.clone();
     let mut worker = running();
     check(worker.set_assignment(&with(9)), expect!["retune 1"]);
-    check(worker.handle_observation(T1, refusal()), expect!["report 1 running, retune 1 after 2s"]);
+    check(worker.handle_observation(T1, rejection()), expect!["report 1 running, retune 1 after 2s"]);
     assert_eq!(error(&worker), "has not been given the limits asked for: too much is in use");
-    check(worker.handle_observation(T1, refusal()), expect!["retune 1 after 4s"]);
+    check(worker.handle_observation(T1, rejection()), expect!["retune 1 after 4s"]);
     for _ in 0..9 {
-        worker.handle_observation(T1, refusal());
+        worker.handle_observation(T1, rejection());
     }
-    check(worker.handle_observation(T1, refusal()), expect!["retune 1 after 60s"]);
+    check(worker.handle_observation(T1, rejection()), expect!["retune 1 after 60s"]);
     // Different limits replace the rejected ones immediately, and a rejection is reported again.
     check(worker.set_assignment(&with(10)), expect!["retune 1"]);
     check(worker.handle_observation(T1, Observation::UpdateRejected("no such disk".into())), expect!["report 1 running, retune 1 after 2s"]);
@@ -316,5 +316,5 @@ fn refused_limits_are_reported_once_and_retried_with_growing_delays() {
     // A task that is no longer wanted gets no new limits.
     check(worker.set_assignment(&with(11)), expect!["retune 1"]);
     check(worker.set_assignment(&assigned([started(task(1, Desired::Shutdown))])), expect!["stop 1 within 3s"]);
-    check(worker.handle_observation(T1, refusal()), expect!["report 1 running"]);
+    check(worker.handle_observation(T1, rejection()), expect!["report 1 running"]);
 }

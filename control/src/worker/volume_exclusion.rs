@@ -58,7 +58,7 @@ pub(super) fn must_wait_for_writer(
         return false;
     }
     let own = SlotSpec::from_task(task);
-    let in_the_way = |id: &TaskId, other: &LocalTask| {
+    let conflicts = |id: &TaskId, other: &LocalTask| {
         let Some(slot_spec) = &other.slot_spec else { return true };
         let is_stopping = !assigned.get(id).is_some_and(AssignedTask::is_wanted)
             || other.pending_request == PendingRequest::Stop;
@@ -73,7 +73,7 @@ pub(super) fn must_wait_for_writer(
     };
     let runs = |other: &LocalTask| matches!(other.observed_state, Observed::Starting | Observed::Running);
     let writes = !own.volumes.is_empty() || !own.paths.is_empty();
-    writes && held.iter().any(|(id, other)| *id != task.id && runs(other) && in_the_way(id, other))
+    writes && held.iter().any(|(id, other)| *id != task.id && runs(other) && conflicts(id, other))
 }
 
 /// Starts tasks that were waiting for another task to exit.

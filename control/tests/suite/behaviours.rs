@@ -9,7 +9,7 @@ use std::path::Path;
 const SECTIONS: [(char, usize); 6] = [('C', 9), ('D', 24), ('E', 14), ('F', 20), ('G', 12), ('H', 8)];
 
 #[test]
-fn the_page_of_swarms_behaviours_names_what_exists() {
+fn the_page_of_swarms_behaviors_names_what_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace");
     let page = fs::read_to_string(root.join("docs/swarm-behaviours.md")).expect("the page");
     let sources = sources();
@@ -30,7 +30,7 @@ fn the_page_of_swarms_behaviours_names_what_exists() {
 }
 
 #[test]
-fn each_of_swarms_behaviours_in_orchestration_has_a_row() {
+fn each_of_swarms_behaviors_in_orchestration_has_a_row() {
     let page = include_str!("../../../docs/swarm-behaviours.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next());
     let output: BTreeSet<String> = rows.flat_map(ids).collect();

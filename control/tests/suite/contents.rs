@@ -8,7 +8,7 @@ use std::fmt::Write;
 /// Creates a config with this text, or gives it a new version.
 pub fn put(world: &mut World, name: &str, text: &str) -> Result<(), String> {
     let kind = ContentKind::Config;
-    let added = world.ask(&Request::AddPayload(RedactedBytes(text.as_bytes().into())));
+    let added = world.submit(&Request::AddPayload(RedactedBytes(text.as_bytes().into())));
     let RequestResult::Payload(payload) = added.map_err(|rejected| rejected.to_string())? else {
         panic!("bytes that are added have an id")
     };
@@ -24,7 +24,7 @@ pub fn put(world: &mut World, name: &str, text: &str) -> Result<(), String> {
             payload: Some(payload),
         },
     };
-    world.ask(&request).map_err(|rejected| rejected.to_string())?;
+    world.submit(&request).map_err(|rejected| rejected.to_string())?;
     world.settle();
     Ok(())
 }

@@ -38,7 +38,7 @@ fn modules_import_in_one_direction() {
 }
 
 #[test]
-fn a_circle_is_found_whatever_leads_to_it() {
+fn an_import_cycle_is_found_from_any_entry_point() {
     let imports = |text: &str| {
         let mut imports = Imports::new();
         for (from, to) in text.split(' ').filter_map(|pair| pair.split_once('>')) {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-struct Asked {
+struct ServiceParams {
     replicas: u32,
     memory: u64,
     start_first: bool,
@@ -21,16 +21,16 @@ struct Asked {
 
 #[derive(Clone, Debug)]
 enum Act {
-    Create(Asked),
+    Create(ServiceParams),
     Update(usize),
     Scale(usize, u32),
     Drain(usize),
     Rollback(usize),
 }
 
-fn asked() -> impl Strategy<Value = Asked> {
+fn service_params() -> impl Strategy<Value = ServiceParams> {
     (1..6u32, 0..3u64, any::<bool>(), 0..3u32, any::<bool>()).prop_map(
-        |(replicas, memory, start_first, parallelism, packed)| Asked {
+        |(replicas, memory, start_first, parallelism, packed)| ServiceParams {
             replicas,
             memory,
             start_first,
@@ -42,7 +42,7 @@ fn asked() -> impl Strategy<Value = Asked> {
 
 fn act() -> impl Strategy<Value = Act> {
     prop_oneof![
-        asked().prop_map(Act::Create),
+        service_params().prop_map(Act::Create),
         (0..4usize).prop_map(Act::Update),
         (0..4usize, 0..8u32).prop_map(|(service, replicas)| Act::Scale(service, replicas)),
         (0..6usize).prop_map(Act::Drain),
@@ -54,9 +54,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(577), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_dry_run_tells_the_real_result(
+    fn a_dry_run_predicts_the_real_result(
         nodes in prop::collection::vec(4..12u64, 2..6),
-        services in prop::collection::vec(asked(), 1..4),
+        services in prop::collection::vec(service_params(), 1..4),
         acts in prop::collection::vec(act(), 1..4),
     ) {
         let mut world = World::new();
@@ -65,7 +65,7 @@ proptest! {
         }
         for (number, requested) in services.iter().enumerate() {
             let spec = described(&format!("s{number}"), requested);
-            world.ask(&Request::CreateService { spec, networks: vec![] }).expect("nothing is wrong with it");
+            world.submit(&Request::CreateService { spec, networks: vec![] }).expect("nothing is wrong with it");
             world.settle();
         }
         world.run_coarsely(Duration::from_secs(120));
@@ -74,17 +74,17 @@ proptest! {
             let Ok((planned, _)) = simulate(&world.state, &query, world.now) else { continue };
             let (again, _) = simulate(&world.state, &query, world.now).expect("it was possible just now");
             prop_assert_eq!(planned.describe_drift(&again), None);
-            world.ask(&query).expect("it was rehearsed");
+            world.submit(&query).expect("it was rehearsed");
             world.settle();
             world.run_coarsely(planned.min_duration + Duration::from_secs(60));
-            prop_assert_eq!(told(&planned), found(&world, &planned), "{:?} came to something else", act);
+            prop_assert_eq!(planned_nodes(&planned), actual_nodes(&world, &planned), "{:?} came to something else", act);
         }
     }
 
     #[test]
     fn a_rebalance_matches_its_dry_run_and_comes_to_an_end(
         nodes in prop::collection::vec(4..12u64, 2..5),
-        services in prop::collection::vec(asked(), 1..4),
+        services in prop::collection::vec(service_params(), 1..4),
         packed in any::<bool>(),
         more in prop::collection::vec(4..12u64, 1..3),
     ) {
@@ -96,8 +96,8 @@ proptest! {
             join(&mut world, format!("n{number}"), *memory);
         }
         for (number, requested) in services.iter().enumerate() {
-            let spec = described(&format!("s{number}"), &Asked { packed, ..requested.clone() });
-            world.ask(&Request::CreateService { spec, networks: vec![] }).expect("nothing is wrong with it");
+            let spec = described(&format!("s{number}"), &ServiceParams { packed, ..requested.clone() });
+            world.submit(&Request::CreateService { spec, networks: vec![] }).expect("nothing is wrong with it");
             world.settle();
         }
         world.run_coarsely(Duration::from_secs(60));
@@ -107,10 +107,10 @@ proptest! {
         world.run_coarsely(Duration::from_secs(10));
         let one = Request::Rebalance { services: vec!["s0".into()] };
         let (planned, _) = simulate(&world.state, &one, world.now).expect("it can be rebalanced");
-        world.ask(&one).expect("it was rehearsed");
+        world.submit(&one).expect("it was rehearsed");
         world.settle();
         world.run_coarsely(planned.min_duration + Duration::from_secs(60));
-        prop_assert_eq!(told(&planned), found(&world, &planned));
+        prop_assert_eq!(planned_nodes(&planned), actual_nodes(&world, &planned));
 
         let all = Request::Rebalance { services: Vec::new() };
         let is_balanced = |world: &World| {
@@ -118,7 +118,7 @@ proptest! {
             changes.is_empty()
         };
         for _ in 0..4 {
-            world.ask(&all).expect("all can be rebalanced");
+            world.submit(&all).expect("all can be rebalanced");
             world.settle();
             world.run_coarsely(Duration::from_secs(600));
             prop_assert!(world.state.services().all(|service| service.rebalance.is_none()), "it ends");
@@ -142,9 +142,9 @@ fn a_task_moves_although_its_node_looks_fuller_than_it_will_be_while_it_leaves()
             if name == "large" {
                 join(&mut world, "big", 9);
             }
-            let requested = Asked { replicas: 1, memory, start_first, parallelism: 1, packed: true };
+            let requested = ServiceParams { replicas: 1, memory, start_first, parallelism: 1, packed: true };
             let request = Request::CreateService { spec: described(name, &requested), networks: vec![] };
-            world.ask(&request).expect("nothing is wrong with it");
+            world.submit(&request).expect("nothing is wrong with it");
             world.settle();
             world.run_coarsely(Duration::from_secs(60));
         }
@@ -156,7 +156,7 @@ fn a_task_moves_although_its_node_looks_fuller_than_it_will_be_while_it_leaves()
         };
         assert_eq!(home(&world).as_deref(), Some("small"));
         let query = Request::Rebalance { services: vec!["moves".into()] };
-        world.ask(&query).expect("it can be rebalanced");
+        world.submit(&query).expect("it can be rebalanced");
         world.settle();
         world.run_coarsely(Duration::from_secs(60));
         assert_eq!(home(&world).as_deref(), Some("big"), "start first: {start_first}");
@@ -164,7 +164,7 @@ fn a_task_moves_although_its_node_looks_fuller_than_it_will_be_while_it_leaves()
     }
 }
 
-fn described(name: &str, requested: &Asked) -> ServiceSpec {
+fn described(name: &str, requested: &ServiceParams) -> ServiceSpec {
     let mut spec = spec(name, requested.replicas, "v0");
     let task = Arc::make_mut(&mut spec.task);
     task.resources.reservations.memory_bytes = requested.memory * GIB;
@@ -202,13 +202,13 @@ fn request(world: &World, act: &Act, number: usize) -> Option<Request> {
 }
 
 /// The planned node of each task.
-fn told(planned: &DryRunOutcome) -> BTreeMap<String, String> {
+fn planned_nodes(planned: &DryRunOutcome) -> BTreeMap<String, String> {
     let lasting = planned.placements.iter().filter(|place| place.change != SlotChange::Stops);
     lasting.map(|place| (place.name.clone(), place.node_after.clone())).collect()
 }
 
 /// The actual node of each task, for the services in the plan.
-fn found(world: &World, planned: &DryRunOutcome) -> BTreeMap<String, String> {
+fn actual_nodes(world: &World, planned: &DryRunOutcome) -> BTreeMap<String, String> {
     let service = |name: &str| name.rsplit_once('.').map(|(service, _)| service.to_owned());
     let spoken: Vec<_> = planned.placements.iter().filter_map(|place| service(&place.name)).collect();
     let wanted = world.state.tasks().filter(|task| task.is_live() && task.is_wanted());

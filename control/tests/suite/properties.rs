@@ -1,7 +1,7 @@
 //! Invariants that hold in every situation. In each reconcile pass, the simulator also checks that the leader's plan
 //! is deterministic, applies to the state it was derived from, and leaves nothing to do.
 
-use crate::world::{FOUNDER, GIB, World, capacity, spec};
+use crate::world::{BOOTSTRAP_NODE, GIB, World, capacity, spec};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rswarm_control::admission::{self, NodeUpdate, Request};
@@ -91,7 +91,7 @@ fn happen(world: &mut World, event: &Event) {
         Event::PowerOff(at) => with(world, at, World::power_off),
         Event::PowerOn(at) | Event::RestartDaemon(at) => with(world, at, World::restart_daemon),
         Event::RemoveNode(at) => with(world, at, |world, node| {
-            world.ask(&Request::RemoveNode { node: node.to_string(), force: true }).expect("a worker");
+            world.submit(&Request::RemoveNode { node: node.to_string(), force: true }).expect("a worker");
         }),
         Event::SetAvailability(at, to) => with(world, at, |world, node| {
             let availability =
@@ -101,11 +101,11 @@ fn happen(world: &mut World, event: &Event) {
         Event::NewLeader => world.new_leader(),
         Event::Create(service) => create(world, service),
         Event::Scale(service, replicas) => {
-            let _ = world.ask(&Request::ScaleService { service: format!("s{service}"), replicas });
+            let _ = world.submit(&Request::ScaleService { service: format!("s{service}"), replicas });
         }
         Event::Update(service, image) => update(world, service, &format!("v{image}")),
         Event::Remove(service) => {
-            let _ = world.ask(&Request::RemoveService { service: format!("s{service}") });
+            let _ = world.submit(&Request::RemoveService { service: format!("s{service}") });
         }
         Event::Exit(at, code) => {
             let running: Vec<TaskId> = world.running().into_keys().collect();
@@ -119,7 +119,8 @@ fn happen(world: &mut World, event: &Event) {
 
 /// Acts on the `at`th worker that is still a member.
 fn with(world: &mut World, at: usize, act: impl FnOnce(&mut World, NodeId)) {
-    let mut members: Vec<_> = world.state.nodes().filter(|node| node.hostname != FOUNDER).cloned().collect();
+    let mut members: Vec<_> =
+        world.state.nodes().filter(|node| node.hostname != BOOTSTRAP_NODE).cloned().collect();
     members.sort_by_key(|node| node.meta.number);
     if let Some(node) = members.get(at % members.len().max(1)) {
         act(world, node.id);
@@ -141,7 +142,7 @@ fn create(world: &mut World, service: u8) {
         host_ip: None,
     });
     spec.endpoint.client_affinity = service % 2 == 1;
-    let _ = world.ask(&Request::CreateService { spec, networks: vec![] });
+    let _ = world.submit(&Request::CreateService { spec, networks: vec![] });
 }
 
 fn update(world: &mut World, service: u8, image: &str) {
@@ -151,7 +152,7 @@ fn update(world: &mut World, service: u8, image: &str) {
     Arc::make_mut(&mut spec.task).containers[0].image = image.into();
     spec.endpoint.client_affinity = !spec.endpoint.client_affinity;
     world
-        .ask(&Request::UpdateService {
+        .submit(&Request::UpdateService {
             service: name,
             version: Some(service.meta.version),
             spec,
@@ -163,7 +164,7 @@ fn update(world: &mut World, service: u8, image: &str) {
 fn set_availability(world: &mut World, node: NodeId, availability: Availability) {
     let (node, availability) = (node.to_string(), Some(availability));
     world
-        .ask(&Request::UpdateNode(NodeUpdate { node, availability, ..NodeUpdate::default() }))
+        .submit(&Request::UpdateNode(NodeUpdate { node, availability, ..NodeUpdate::default() }))
         .expect("a node");
 }
 
@@ -172,7 +173,8 @@ fn heal(world: &mut World) {
     for name in ["n101", "n102", "n103", "n104"] {
         world.join(name, Role::Worker, capacity(8)).expect("a token that is valid");
     }
-    let members: Vec<_> = world.state.nodes().filter(|node| node.hostname != FOUNDER).cloned().collect();
+    let members: Vec<_> =
+        world.state.nodes().filter(|node| node.hostname != BOOTSTRAP_NODE).cloned().collect();
     for node in members {
         world.restart_daemon(node.id);
         set_availability(world, node.id, Availability::Active);

@@ -62,8 +62,8 @@ impl Shop {
     }
 
     /// Sends a request, and returns the waits for these services, as the daemon would report them.
-    fn ask(&mut self, request: &Request, names: &[&str], ignores_pending: bool) -> Vec<Wait> {
-        if self.world.ask(request).is_err() {
+    fn submit(&mut self, request: &Request, names: &[&str], ignores_pending: bool) -> Vec<Wait> {
+        if self.world.submit(request).is_err() {
             return Vec::new();
         }
         let (state, since) = (&self.world.state, self.world.now);
@@ -79,7 +79,7 @@ impl Shop {
     }
 
     fn deploy(&mut self, set: DeclaredSet) -> Vec<Wait> {
-        self.ask(&Request::ApplySet(set), &["migrate", "web"], false)
+        self.submit(&Request::ApplySet(set), &["migrate", "web"], false)
     }
 
     fn status(&self, wait: Wait) -> rollout::Status {
@@ -162,7 +162,7 @@ fn after_a_failed_migration_the_old_tasks_serve_restart_and_scale() {
     assert_eq!((shop.running("web"), shop.outcomes()), (vec![1, 1], vec!["succeeded", "failed"]));
 
     shop.world.power_off(shop.nodes[0]);
-    let waits = shop.ask(&Request::ScaleService { service: "web".into(), replicas: 3 }, &["web"], true);
+    let waits = shop.submit(&Request::ScaleService { service: "web".into(), replicas: 3 }, &["web"], true);
     assert_eq!(shop.finish(&waits), [Stage::Succeeded]);
     shop.world.run_coarsely(Duration::from_secs(20));
     assert_eq!(shop.running("web"), [1, 1, 1]);
@@ -194,7 +194,7 @@ fn a_later_release_supersedes_one_that_is_in_progress() {
     shop.world.run_coarsely(Duration::from_secs(8));
     let request =
         Request::By { author: "ci".into(), request: Box::new(Request::ApplySet(project(3, "done", "app"))) };
-    let second = shop.ask(&request, &["migrate", "web"], false);
+    let second = shop.submit(&request, &["migrate", "web"], false);
     assert_eq!(shop.finish(&second), [Stage::Succeeded; 2]);
     let status = shop.status(first[1]);
     assert_eq!((status.stage, status.reason.as_str()), (Stage::Superseded, "release 3 of ci"));
@@ -211,7 +211,7 @@ fn a_rollback_skips_a_release_that_was_rolled_back() {
     let waits = shop.deploy(project(3, "done", "app"));
     shop.finish(&waits);
     let waits =
-        shop.ask(&Request::RollbackSet { owner: "shop".into(), to: None }, &["migrate", "web"], false);
+        shop.submit(&Request::RollbackSet { owner: "shop".into(), to: None }, &["migrate", "web"], false);
     assert_eq!(shop.finish(&waits), [Stage::Succeeded; 2]);
     assert_eq!(shop.running("web"), [1, 1]);
     assert_eq!(shop.outcomes(), ["succeeded", "rolled back", "succeeded", "succeeded"]);
@@ -257,7 +257,7 @@ fn under_compose_a_service_that_exits_with_0_is_done_and_one_that_crashes_is_rep
 fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     let mut shop = Shop::new();
     let mut payload =
-        |text: &str| match shop.world.ask(&Request::AddPayload(RedactedBytes(text.as_bytes().into()))) {
+        |text: &str| match shop.world.submit(&Request::AddPayload(RedactedBytes(text.as_bytes().into()))) {
             Ok(RequestResult::Payload(id)) => id,
             other => panic!("{other:?}"),
         };
@@ -277,7 +277,7 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
         labels: None,
         payload: Some(rotated),
     };
-    shop.world.ask(&rotation).expect("it exists");
+    shop.world.submit(&rotation).expect("it exists");
     for mark in [1, 2, 3] {
         shop.deploy(with(mark, leaked));
         assert_eq!(current(&shop), Some(rotated));
@@ -286,15 +286,15 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
         set_warnings(&shop.world.state, &with(3, leaked)).concat().contains("secret key keeps the value")
     );
     shop.world
-        .ask(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })
+        .submit(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })
         .expect("it is in the history");
     assert_eq!(current(&shop), Some(rotated));
     shop.deploy(with(3, edited));
     assert_eq!(current(&shop), Some(edited));
 
-    shop.world.ask(&rotation).expect("it exists");
+    shop.world.submit(&rotation).expect("it exists");
     shop.world
-        .ask(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })
+        .submit(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })
         .expect("it is in the history");
     assert_eq!(current(&shop), Some(rotated));
     shop.deploy(with(3, edited));
@@ -303,7 +303,7 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     // The Compose file is updated to match.
     shop.deploy(with(4, rotated));
     shop.world
-        .ask(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })
+        .submit(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })
         .expect("it is in the history");
     assert_eq!(current(&shop), Some(rotated));
 }
@@ -320,11 +320,11 @@ fn a_release_of_one_service_does_not_carry_the_failed_change_of_others() {
     for mark in [3, 4] {
         let services = vec![declared(marked(spec("side", 1, "app"), mark))];
         let set = DeclaredSet { owner: "shop".into(), services, ..DeclaredSet::default() };
-        let waits = shop.ask(&Request::ApplySet(set), &["side"], false);
+        let waits = shop.submit(&Request::ApplySet(set), &["side"], false);
         shop.finish(&waits);
     }
     let rollback = |shop: &mut Shop, to| {
-        let waits = shop.ask(&Request::RollbackSet { owner: "shop".into(), to }, &["side"], false);
+        let waits = shop.submit(&Request::RollbackSet { owner: "shop".into(), to }, &["side"], false);
         shop.finish(&waits);
         shop.world.run_coarsely(Duration::from_secs(30));
         (shop.running("side"), shop.running("web"), shop.outcomes().pop())
@@ -363,7 +363,7 @@ fn a_failed_migration_holds_back_indirect_dependents_but_not_optional_ones() {
     for (mark, migration, end, worker) in
         [(1, "done", Stage::Succeeded, 1), (2, "broken", Stage::Failed, 1), (3, "work", Stage::Succeeded, 3)]
     {
-        let waits = shop.ask(&with(mark, migration), &["worker", "extra"], false);
+        let waits = shop.submit(&with(mark, migration), &["worker", "extra"], false);
         assert_eq!(shop.finish(&waits), [end, Stage::Succeeded]);
         assert_eq!((shop.running("worker"), shop.running("extra")), (vec![worker], vec![mark]));
     }
@@ -392,7 +392,7 @@ fn only_a_deployment_of_both_services_ends_the_wait_for_a_failed_migration() {
                 networks: Vec::new(),
             },
         };
-        shop.world.ask(&request).expect(way);
+        shop.world.submit(&request).expect(way);
         shop.world.run_coarsely(Duration::from_secs(30));
         assert_eq!(shop.running("web"), [1, 1], "{way}");
         assert_ne!(shop.outcomes()[1], "succeeded", "{way}");
@@ -419,10 +419,10 @@ fn bad_releases_in_a_row_cost_only_one_replica() {
         .flat_map(|it| [(it, UpdateOrder::StopFirst), (it, UpdateOrder::StartFirst)])
     {
         let (mut shop, update) = (Shop::new(), UpdateConfig { order, ..UpdateConfig::default() });
-        let waits = shop.ask(&servers(1, "app", update.clone()), &["web"], false);
+        let waits = shop.submit(&servers(1, "app", update.clone()), &["web"], false);
         shop.finish(&waits);
         for mark in 2..5 {
-            let waits = shop.ask(&servers(mark, bad, update.clone()), &["web"], false);
+            let waits = shop.submit(&servers(mark, bad, update.clone()), &["web"], false);
             shop.world.run_coarsely(Duration::from_secs(2));
             let starting = shop.world.state.tasks().filter(|task| task.observed == Observed::Starting);
             for task in starting.map(|task| task.id).collect::<Vec<_>>() {
@@ -436,7 +436,7 @@ fn bad_releases_in_a_row_cost_only_one_replica() {
                 "{bad}, {order:?}, release {mark}"
             );
         }
-        let waits = shop.ask(&servers(5, "app", update), &["web"], false);
+        let waits = shop.submit(&servers(5, "app", update), &["web"], false);
         assert_eq!(
             (shop.finish(&waits), shop.running("web")),
             (vec![Stage::Succeeded], vec![5; 3]),
@@ -450,7 +450,7 @@ fn a_server_that_exits_with_0_at_once_is_rolled_back() {
     let (mut shop, update) =
         (Shop::new(), UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() });
     for (mark, image, end) in [(1, "app", Stage::Succeeded), (2, "done", Stage::RolledBack)] {
-        let waits = shop.ask(&servers(mark, image, update.clone()), &["web"], false);
+        let waits = shop.submit(&servers(mark, image, update.clone()), &["web"], false);
         assert_eq!((shop.finish(&waits), shop.running("web")), (vec![end], vec![1; 3]));
     }
 }
@@ -487,7 +487,7 @@ fn a_failed_migration_leaves_the_old_ports_open() {
     let mut moved = with("broken", 82);
     moved.services.push(declared(spec("front", 1, "app")));
     moved.services[2].spec.endpoint.ports = vec![port(81)];
-    let rejected = shop.world.ask(&Request::ApplySet(moved)).expect_err("web keeps its port for now");
+    let rejected = shop.world.submit(&Request::ApplySet(moved)).expect_err("web keeps its port for now");
     assert!(rejected.to_string().contains("two steps"), "{rejected}");
 }
 
@@ -556,11 +556,11 @@ impl History {
                     spec,
                     networks: Vec::new(),
                 };
-                shop.ask(&update, &["web"], true)
+                shop.submit(&update, &["web"], true)
             }
             Event::Scale(replicas) => {
                 let waits =
-                    shop.ask(&Request::ScaleService { service: "web".into(), replicas }, &["web"], true);
+                    shop.submit(&Request::ScaleService { service: "web".into(), replicas }, &["web"], true);
                 // Scaling is also done if an earlier deployment has taken effect since.
                 let pending =
                     shop.world.state.service_by_name("web").map(|it| mark_of(&it.desired_spec().task));
@@ -568,10 +568,14 @@ impl History {
             }
             Event::RollbackSet => {
                 self.gated.clear();
-                shop.ask(&Request::RollbackSet { owner: "shop".into(), to: None }, &["migrate", "web"], false)
+                shop.submit(
+                    &Request::RollbackSet { owner: "shop".into(), to: None },
+                    &["migrate", "web"],
+                    false,
+                )
             }
             Event::RollbackService => {
-                shop.ask(&Request::RollbackService { service: "web".into(), to: None }, &["web"], true)
+                shop.submit(&Request::RollbackService { service: "web".into(), to: None }, &["web"], true)
             }
             Event::NewLeader => return shop.world.new_leader(),
             Event::Reboot(node) => {

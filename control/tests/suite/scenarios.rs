@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[test]
-fn scenarios_go_as_written() {
+fn scenarios_produce_their_expected_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
     let mut files: Vec<_> =
         std::fs::read_dir(&folder).expect("scenarios").map(|f| f.expect("a file").path()).collect();
@@ -51,9 +51,9 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
             world.join_at(level, name, role, capacity(memory)).map_err(|rejected| rejected.to_string())?;
             let labels_add = labels(words);
             let node = name.into();
-            ask(world, Request::UpdateNode(NodeUpdate { node, labels_add, ..NodeUpdate::default() }))?;
+            submit(world, Request::UpdateNode(NodeUpdate { node, labels_add, ..NodeUpdate::default() }))?;
         }
-        "service" => ask(
+        "service" => submit(
             world,
             Request::CreateService { spec: described(words, spec(name, 1, "demo")), networks: vec![] },
         )?,
@@ -62,39 +62,41 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
             let spec = described(words, old);
             let update =
                 Request::UpdateService { service: name.into(), version: None, spec, networks: vec![] };
-            ask(world, update.with_abandon_data(words.contains(&"abandon")))?;
+            submit(world, update.with_abandon_data(words.contains(&"abandon")))?;
         }
         "scale" => {
             let replicas = words[2].parse().expect("a number");
-            ask(world, Request::ScaleService { service: name.into(), replicas })?;
+            submit(world, Request::ScaleService { service: name.into(), replicas })?;
         }
         "rollback" => {
             let to = option(words, "to").map(|to| to.parse().expect("a revision"));
-            ask(world, Request::RollbackService { service: name.into(), to })?;
+            submit(world, Request::RollbackService { service: name.into(), to })?;
         }
         "rebalance" => {
             let services = words[1..].iter().map(|name| (*name).to_owned()).collect();
             let request = Box::new(Request::Rebalance { services });
-            ask(world, Request::By { author: "ann".into(), request })?;
+            submit(world, Request::By { author: "ann".into(), request })?;
         }
         "rebalance-on-return" => {
             let mut settings = world.state.cluster().expect("a cluster").settings.clone();
             settings.rebalance_since = Some(world.now);
-            ask(world, Request::UpdateSettings { version: None, settings })?;
+            submit(world, Request::UpdateSettings { version: None, settings })?;
         }
         "pause" | "resume" => {
-            ask(world, Request::PauseUpdate { service: name.into(), pause: words[0] == "pause" })?;
+            submit(world, Request::PauseUpdate { service: name.into(), pause: words[0] == "pause" })?;
         }
         "history" => history(world, name, out),
         "why" => crate::why::why(world, name, out)?,
         "events" => crate::why::events(world, name, out)?,
-        "rm" => ask(world, Request::RemoveService { service: name.into() })?,
+        "rm" => submit(world, Request::RemoveService { service: name.into() })?,
         "config" => contents::put(world, name, words[2])?,
         "config-rm" => {
-            ask(world, Request::RemoveContent { kind: ContentKind::Config, content: name.into() })?
+            submit(world, Request::RemoveContent { kind: ContentKind::Config, content: name.into() })?
         }
         "files" => contents::files(world, name, out),
-        "node-rm" => ask(world, Request::RemoveNode { node: name.into(), force: words.contains(&"force") })?,
+        "node-rm" => {
+            submit(world, Request::RemoveNode { node: name.into(), force: words.contains(&"force") })?
+        }
         "node-update" => {
             let availability = option(words, "availability").map(|text| match text {
                 "active" => Availability::Active,
@@ -114,10 +116,10 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
                 taints_rm: taints("untaint:").map(|text| text.parse().expect("a pattern")).collect(),
                 ..NodeUpdate::default()
             };
-            ask(world, Request::UpdateNode(update))?;
+            submit(world, Request::UpdateNode(update))?;
         }
         "leave" => {
-            ask(world, Request::Leave { node: world.node_named(name), force: words.contains(&"force") })?;
+            submit(world, Request::Leave { node: world.node_named(name), force: words.contains(&"force") })?;
         }
         "silence" => {
             for name in &words[1..] {
@@ -206,8 +208,8 @@ fn spare(world: &World, out: &mut String) {
     }
 }
 
-pub fn ask(world: &mut World, request: Request) -> Result<(), String> {
-    world.ask(&request).map_err(|rejected| rejected.to_string())?;
+pub fn submit(world: &mut World, request: Request) -> Result<(), String> {
+    world.submit(&request).map_err(|rejected| rejected.to_string())?;
     world.settle();
     Ok(())
 }
@@ -303,8 +305,8 @@ pub fn described(words: &[&str], mut spec: ServiceSpec) -> ServiceSpec {
                     _ => RestartCondition::None,
                 }
             }
-            _ if pace(&mut spec.update, key.strip_prefix("update-"), value) => {}
-            _ if pace(&mut spec.rollback, key.strip_prefix("rollback-"), value) => {}
+            _ if set_update_option(&mut spec.update, key.strip_prefix("update-"), value) => {}
+            _ if set_update_option(&mut spec.rollback, key.strip_prefix("rollback-"), value) => {}
             "label" => drop(spec.labels.insert(value.into(), String::new())),
             "publish" | "host" => {
                 let (published, target) = value.split_once(':').expect("PUBLISHED:TARGET");
@@ -337,7 +339,7 @@ fn rule(placement: &mut Placement, kind: &str, text: &str) {
 }
 
 /// Sets an option of an update. Returns `false` if the key is not one.
-fn pace(config: &mut UpdateConfig, key: Option<&str>, value: &str) -> bool {
+fn set_update_option(config: &mut UpdateConfig, key: Option<&str>, value: &str) -> bool {
     match key {
         Some("parallelism") => config.parallelism = value.parse().expect("a number"),
         Some("delay") => config.delay = duration(value),
@@ -433,7 +435,7 @@ fn running(world: &World, out: &mut String) {
 /// The tasks of a service that get new connections.
 fn routes(world: &World, name: &str, out: &mut String) {
     let service = world.state.service_by_name(name).expect("a service");
-    let from = world.node_named(crate::world::FOUNDER);
+    let from = world.node_named(crate::world::BOOTSTRAP_NODE);
     let routable = rswarm_control::endpoints::routable_tasks(&world.state, service, from);
     let home =
         |task: &Task| task.node.and_then(|node| world.state.node(node)).map(|node| node.hostname.clone());

@@ -95,7 +95,7 @@ proptest! {
             let request = match event {
                 Event::Apply(form) => {
                     let texts = ["one", "two"].map(|text| {
-                        match world.ask(&Request::AddPayload(RedactedBytes(text.as_bytes().into()))) {
+                        match world.submit(&Request::AddPayload(RedactedBytes(text.as_bytes().into()))) {
                             Ok(RequestResult::Payload(id)) => id,
                             other => panic!("{other:?}"),
                         }
@@ -107,11 +107,11 @@ proptest! {
                     Request::RollbackSet { owner: "shop".into(), to: Some(release.number) }
                 }
                 Event::Scale(service, replicas) => {
-                    let _ = world.ask(&Request::ScaleService { service: format!("shop_{service}"), replicas });
+                    let _ = world.submit(&Request::ScaleService { service: format!("shop_{service}"), replicas });
                     continue;
                 }
                 Event::Remove(service) => {
-                    let _ = world.ask(&Request::RemoveService { service: format!("shop_{service}") });
+                    let _ = world.submit(&Request::RemoveService { service: format!("shop_{service}") });
                     continue;
                 }
                 Event::Settle => {
@@ -120,7 +120,7 @@ proptest! {
                 }
             };
             // A set may be rejected, for example if it omits a config that a service of the previous set still uses.
-            if world.ask(&request).is_err() {
+            if world.submit(&request).is_err() {
                 continue;
             }
             let again = admit(&world.state, &request, world.now);

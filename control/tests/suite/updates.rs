@@ -12,20 +12,20 @@ const REPLICAS: u32 = 5;
 const STEP: Duration = Duration::from_millis(50);
 
 /// Three nodes, and a service that is completely rolled out.
-fn cluster(pace: &UpdateConfig) -> World {
-    populated(World::new(), pace)
+fn cluster(update_config: &UpdateConfig) -> World {
+    populated(World::new(), update_config)
 }
 
-fn populated(mut world: World, pace: &UpdateConfig) -> World {
+fn populated(mut world: World, update_config: &UpdateConfig) -> World {
     for name in ["n1", "n2", "n3"] {
         world.join(name, Role::Worker, capacity(8)).expect("a token that is valid");
     }
     let mut spec = spec("web", REPLICAS, "v1");
-    (spec.update, spec.rollback) = (pace.clone(), pace.clone());
+    (spec.update, spec.rollback) = (update_config.clone(), update_config.clone());
     if spec.rollback.failure_action == FailureAction::Rollback {
         spec.rollback.failure_action = FailureAction::Pause;
     }
-    world.ask(&Request::CreateService { spec, networks: vec![] }).expect("nothing is wrong with it");
+    world.submit(&Request::CreateService { spec, networks: vec![] }).expect("nothing is wrong with it");
     world.run(Duration::from_secs(6));
     world
 }
@@ -35,7 +35,7 @@ fn update(world: &mut World, image: &str) {
     Arc::make_mut(&mut spec.task).containers[0].image = image.into();
     let service = "web".into();
     world
-        .ask(&Request::UpdateService { service, version: None, spec, networks: vec![] })
+        .submit(&Request::UpdateService { service, version: None, spec, networks: vec![] })
         .expect("nothing is wrong with it");
     world.settle();
 }
@@ -57,7 +57,7 @@ fn end(world: &World) -> (Vec<(Slot, String)>, Option<UpdateState>) {
     (runs(world), status.map(|status| status.state))
 }
 
-fn paces() -> Vec<UpdateConfig> {
+fn update_configs() -> Vec<UpdateConfig> {
     let one = UpdateConfig { monitor: Duration::from_secs(1), ..UpdateConfig::default() };
     let back = FailureAction::Rollback;
     vec![
@@ -75,31 +75,31 @@ fn paces() -> Vec<UpdateConfig> {
 
 #[test]
 fn no_more_slots_are_down_than_are_replaced_at_a_time() {
-    for pace in paces() {
-        let mut world = cluster(&pace);
+    for update_config in update_configs() {
+        let mut world = cluster(&update_config);
         update(&mut world, "slow");
         for _ in 0..1_000 {
             world.run(STEP);
             let up: BTreeSet<Slot> = runs(&world).into_iter().map(|(slot, _)| slot).collect();
             let down = REPLICAS as usize - up.len();
-            let allowed = match pace.order {
+            let allowed = match update_config.order {
                 UpdateOrder::StartFirst => 0,
-                UpdateOrder::StopFirst => pace.parallelism as usize,
+                UpdateOrder::StopFirst => update_config.parallelism as usize,
             };
-            assert!(down <= allowed, "{down} slots are down under {pace:?}");
+            assert!(down <= allowed, "{down} slots are down under {update_config:?}");
         }
         let done = (1..=REPLICAS).map(|slot| (Slot::Replica(slot), "slow".into())).collect();
-        assert_eq!(end(&world), (done, Some(UpdateState::Completed)), "{pace:?}");
+        assert_eq!(end(&world), (done, Some(UpdateState::Completed)), "{update_config:?}");
     }
 }
 
 #[test]
 fn a_leader_may_die_at_any_step_of_an_update_or_a_rollback() {
-    for pace in paces() {
+    for update_config in update_configs() {
         for image in ["v2", "broken"] {
             let steps = 200;
             let play = |death: Option<u32>| {
-                let mut world = cluster(&pace);
+                let mut world = cluster(&update_config);
                 update(&mut world, image);
                 for step in 0..steps {
                     if death == Some(step) {
@@ -115,7 +115,7 @@ fn a_leader_may_die_at_any_step_of_an_update_or_a_rollback() {
                 assert_eq!(
                     play(Some(step)),
                     undisturbed,
-                    "the leader dies at step {step} of {image}, {pace:?}"
+                    "the leader dies at step {step} of {image}, {update_config:?}"
                 );
             }
         }
@@ -124,17 +124,17 @@ fn a_leader_may_die_at_any_step_of_an_update_or_a_rollback() {
 
 #[test]
 fn an_update_may_be_superseded_at_any_moment() {
-    for pace in paces() {
+    for update_config in update_configs() {
         for first in ["v2", "slow", "missing"] {
             for step in (0..160).step_by(5) {
-                let mut world = cluster(&pace);
+                let mut world = cluster(&update_config);
                 update(&mut world, first);
                 world.run(STEP * step);
                 update(&mut world, "v3");
                 world.run_coarsely(Duration::from_secs(40));
                 let done = (1..=REPLICAS).map(|slot| (Slot::Replica(slot), "v3".into())).collect();
                 let state = Some(UpdateState::Completed);
-                assert_eq!(end(&world), (done, state), "{first} after {step} steps, {pace:?}");
+                assert_eq!(end(&world), (done, state), "{first} after {step} steps, {update_config:?}");
             }
         }
     }
@@ -148,7 +148,7 @@ fn a_rollback_that_keeps_tasks_ends_though_one_slot_finds_no_node() {
     }
     let mut spec = spec("web", 3, "v1");
     Arc::make_mut(&mut spec.task).placement.max_per_node = 1;
-    world.ask(&Request::CreateService { spec, networks: vec![] }).expect("nothing is wrong with it");
+    world.submit(&Request::CreateService { spec, networks: vec![] }).expect("nothing is wrong with it");
     world.run(Duration::from_secs(6));
     update(&mut world, "slow");
     world.run(Duration::from_secs(1));
@@ -162,13 +162,13 @@ fn a_rollback_that_keeps_tasks_ends_though_one_slot_finds_no_node() {
         slots.iter().map(|slot| (Slot::Replica(*slot), "v1".into())).collect()
     };
 
-    world.ask(&open(Availability::Pause)).expect("a node may be paused");
+    world.submit(&open(Availability::Pause)).expect("a node may be paused");
     world
-        .ask(&Request::RollbackService { service: "web".into(), to: None })
+        .submit(&Request::RollbackService { service: "web".into(), to: None })
         .expect("there is an earlier spec");
     world.run(Duration::from_secs(20));
     assert_eq!(end(&world), (former(&[2, 3]), Some(UpdateState::RollbackCompleted)));
-    world.ask(&open(Availability::Active)).expect("a node may take tasks again");
+    world.submit(&open(Availability::Active)).expect("a node may take tasks again");
     world.run(Duration::from_secs(20));
     assert_eq!(end(&world), (former(&[1, 2, 3]), Some(UpdateState::RollbackCompleted)));
 }
@@ -179,7 +179,7 @@ fn limit(world: &mut World, memory_bytes: u64, reserved: u64) {
     (resources.limits.memory_bytes, resources.reservations.memory_bytes) = (memory_bytes, reserved);
     let service = "web".into();
     world
-        .ask(&Request::UpdateService { service, version: None, spec, networks: vec![] })
+        .submit(&Request::UpdateService { service, version: None, spec, networks: vec![] })
         .expect("nothing is wrong with it");
     world.run(Duration::from_secs(30));
 }
@@ -191,9 +191,9 @@ fn limits(world: &World) -> Vec<(TaskId, u64)> {
 }
 
 #[test]
-fn other_limits_are_given_to_tasks_where_they_run() {
-    let pace = UpdateConfig { monitor: Duration::from_secs(1), ..UpdateConfig::default() };
-    let mut world = populated(World::of_level(rswarm_control::level::RUNTIME_OPTIONS - 1), &pace);
+fn limits_are_updated_in_place() {
+    let update_config = UpdateConfig { monitor: Duration::from_secs(1), ..UpdateConfig::default() };
+    let mut world = populated(World::of_level(rswarm_control::level::RUNTIME_OPTIONS - 1), &update_config);
     let before = limits(&world);
     assert_eq!(before.len(), REPLICAS as usize);
     // At an older feature level, managers cannot update limits in place, so they replace the tasks.

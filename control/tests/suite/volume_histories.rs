@@ -5,7 +5,7 @@
 
 use crate::disk::Disk;
 use crate::scenarios::command;
-use crate::world::{FOUNDER, World};
+use crate::world::{BOOTSTRAP_NODE, World};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -160,7 +160,7 @@ impl History {
 
     fn workers(&self) -> Vec<String> {
         let members = self.world.state.nodes().filter(|node| self.world.machines.contains_key(&node.id));
-        members.map(|node| node.hostname.clone()).filter(|name| name != FOUNDER).collect()
+        members.map(|node| node.hostname.clone()).filter(|name| name != BOOTSTRAP_NODE).collect()
     }
 
     fn removed_machines(&self) -> usize {

@@ -1,6 +1,6 @@
 //! Volumes and stacks in scripts.
 
-use crate::scenarios::{ask, described, option};
+use crate::scenarios::{described, option, submit};
 use crate::world::{World, capacity, spec};
 use rswarm_control::admission::{DataPolicy, Request, VolumeAction, field_names};
 use rswarm_control::model::*;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Runs a command about volumes.
 pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<(), String> {
     let name = words.get(1).copied().unwrap_or_default();
-    let mut change = |action| ask(world, Request::ChangeVolume { name: name.into(), action });
+    let mut change = |action| submit(world, Request::ChangeVolume { name: name.into(), action });
     match words[0] {
         "move" => {
             let to = option(words, "to").map(str::to_owned);
@@ -58,12 +58,14 @@ pub fn command(world: &mut World, words: &[&str], out: &mut String) -> Result<()
             world.restore(&world.backup.clone());
             world.settle();
         }
-        "stack" => ask(world, Request::ApplySet(stack(words)).with_abandon_data(words.contains(&"abandon")))?,
-        "stack-rm" => ask(world, Request::RemoveSet { owner: name.into() })?,
-        "stack-rollback" => ask(world, Request::RollbackSet { owner: name.into(), to: None })?,
+        "stack" => {
+            submit(world, Request::ApplySet(stack(words)).with_abandon_data(words.contains(&"abandon")))?
+        }
+        "stack-rm" => submit(world, Request::RemoveSet { owner: name.into() })?,
+        "stack-rollback" => submit(world, Request::RollbackSet { owner: name.into(), to: None })?,
         "node-rm-keep" => {
             let request = Box::new(Request::RemoveNode { node: name.into(), force: true });
-            ask(world, Request::WithData { policy: DataPolicy::Keep, request })?;
+            submit(world, Request::WithData { policy: DataPolicy::Keep, request })?;
         }
         "warnings" => {
             let service = world.state.service_by_name(name).ok_or("no such service")?.id;

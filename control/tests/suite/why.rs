@@ -10,10 +10,10 @@ use std::fmt::Write;
 pub fn why(world: &World, name: &str, out: &mut String) -> Result<(), String> {
     let about = find_any(&world.state, name, "").map_err(|rejected| rejected.to_string())?;
     let output = explain(&world.state, &world.heartbeats, world.now, about).ok_or("it has just gone")?;
-    tell(&output, world.now, out).map_err(|error| error.to_string())
+    write_explanation(&output, world.now, out).map_err(|error| error.to_string())
 }
 
-fn tell(output: &Explanation, now: Timestamp, out: &mut String) -> std::fmt::Result {
+fn write_explanation(output: &Explanation, now: Timestamp, out: &mut String) -> std::fmt::Result {
     let ago = |at: Timestamp| format!("{:.1} s ago", now.since(at).as_secs_f32());
     writeln!(out, "  {} {}", output.name, output.summary)?;
     for (name, text) in &output.facts {

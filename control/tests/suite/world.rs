@@ -21,8 +21,8 @@ const WORK: Duration = Duration::from_secs(10);
 const LINGERS: Duration = Duration::from_secs(3);
 /// Time that a slow image takes to start.
 const SLOW: Duration = Duration::from_secs(5);
-/// The leader's own machine: it takes no tasks, and its heartbeats always arrive.
-pub const FOUNDER: &str = "m1";
+/// The leader's own machine: it does not accept tasks, and its heartbeats always arrive.
+pub const BOOTSTRAP_NODE: &str = "m1";
 
 #[derive(Default)]
 pub struct World {
@@ -61,7 +61,7 @@ impl Follower {
         Self { every, ..Self::default() }
     }
 
-    fn look(&mut self, now: &State, nodes: impl Iterator<Item = NodeId>) {
+    fn observe(&mut self, now: &State, nodes: impl Iterator<Item = NodeId>) {
         use endpoints::{
             DirectoryPart, deltas_between, full_snapshot, is_published, required_parts, table_for_node,
         };
@@ -135,16 +135,16 @@ impl World {
                 manager: SecretString("m".repeat(16)),
             },
             settings: Settings::default(),
-            hostname: FOUNDER.into(),
+            hostname: BOOTSTRAP_NODE.into(),
             addr: "10.9.0.1:2377".into(),
             availability: Availability::Drain,
             description: Description { level, ..Description::default() },
         };
         let (changes, response) =
             admission::init(&world.state, &init, now).expect("an empty state can be initialised");
-        world.commit(changes).expect("nothing else is going on");
+        world.commit(changes).expect("no concurrent changes");
         let RequestResult::Node(bootstrap_node) = response else { panic!("init answers with the founder") };
-        world.boot(bootstrap_node, FOUNDER, "10.9.0.1:2377", init.description.clone());
+        world.boot(bootstrap_node, BOOTSTRAP_NODE, "10.9.0.1:2377", init.description.clone());
         world
     }
 
@@ -154,13 +154,13 @@ impl World {
         self.log.push((self.index, proposal.clone()));
         let before = self.state.clone();
         let applied = self.state.apply(self.index, &proposal)?;
-        self.check_told(&before, &applied);
+        self.check_deltas(&before, &applied);
         Ok(applied)
     }
 
     /// Checks that nodes miss nothing when only the affected ones receive deltas, whether each delta covers one state
     /// change or several.
-    fn check_told(&mut self, before: &State, applied: &ApplyResult) {
+    fn check_deltas(&mut self, before: &State, applied: &ApplyResult) {
         let affected = affected_nodes::affected_between(before, &self.state);
         for id in self.machines.keys() {
             let held = assignment::for_node(before, *id) == assignment::for_node(&self.state, *id);
@@ -168,12 +168,12 @@ impl World {
         }
         for follower in &mut self.followers {
             if self.index.is_multiple_of(follower.every) {
-                follower.look(&self.state, self.machines.keys().copied());
+                follower.observe(&self.state, self.machines.keys().copied());
             }
         }
     }
 
-    pub fn ask(&mut self, request: &Request) -> Result<RequestResult, Rejection> {
+    pub fn submit(&mut self, request: &Request) -> Result<RequestResult, Rejection> {
         let (changes, response) = admission::admit(&self.state, request, self.now)?;
         if !changes.is_empty() {
             self.commit(changes).expect("what was just admitted can be applied");
@@ -210,7 +210,7 @@ impl World {
             availability,
             description: description.clone(),
         };
-        let RequestResult::Node(id) = self.ask(&Request::Join(join))? else {
+        let RequestResult::Node(id) = self.submit(&Request::Join(join))? else {
             panic!("join answers with a node")
         };
         // A restored cluster has forgotten the machine that had this id.
@@ -224,9 +224,9 @@ impl World {
 
     /// Restarts the only manager with a binary of this feature level.
     pub fn upgrade(&mut self, level: u32) {
-        let id = self.node_named(FOUNDER);
+        let id = self.node_named(BOOTSTRAP_NODE);
         let description = Description { level, ..Description::default() };
-        self.boot(id, FOUNDER, "10.9.0.1:2377", description);
+        self.boot(id, BOOTSTRAP_NODE, "10.9.0.1:2377", description);
     }
 
     /// Restarts a worker's daemon with the latest binary.
@@ -249,7 +249,7 @@ impl World {
         };
         self.machines.insert(id, machine);
         let (hostname, addr) = (hostname.into(), addr.into());
-        self.ask(&Request::OpenSession(SessionRequest { node: id, hostname, addr, description }))
+        self.submit(&Request::OpenSession(SessionRequest { node: id, hostname, addr, description }))
             .expect("a member");
         self.heartbeats.record_heartbeat(id, self.now);
     }
@@ -273,7 +273,7 @@ impl World {
             rswarm_control::admission::restore_number_offset(backup, self.now) + self.index;
         self.state = State::restore(snapshot);
         self.followers = [1, 7, 60].map(Follower::new);
-        let (node, addr) = (self.node_named(FOUNDER), "10.9.0.1:2377".into());
+        let (node, addr) = (self.node_named(BOOTSTRAP_NODE), "10.9.0.1:2377".into());
         self.commit(vec![Change::StartAnew { epoch, node, addr }]).expect("a later incarnation");
         self.new_leader();
         let connected = self.machines.iter().filter(|(_, machine)| machine.heartbeats);
@@ -298,7 +298,7 @@ impl World {
                 let (hostname, addr) = (node.hostname.clone(), node.addr.clone());
                 let description = Description { level: machine.level, ..node.description.clone() };
                 let session = SessionRequest { node: id, hostname, addr, description };
-                self.ask(&Request::OpenSession(session)).expect("a member");
+                self.submit(&Request::OpenSession(session)).expect("a member");
                 self.heartbeats.record_heartbeat(id, self.now);
             }
         }
@@ -437,7 +437,7 @@ impl World {
             let before = self.index;
             if self.looked_at != self.index || self.due <= self.now {
                 self.looked_at = self.index;
-                self.turn();
+                self.reconcile_pass();
                 self.assign();
             }
             self.keep_volumes();
@@ -450,10 +450,10 @@ impl World {
         panic!("the world does not come to rest: {last:#?}");
     }
 
-    fn turn(&mut self) {
+    fn reconcile_pass(&mut self) {
         let plan = self.control_loop.reconcile(&self.state, &self.heartbeats, self.now);
         let afresh = tick(&self.state, &self.heartbeats, self.now);
-        assert_eq!(plan, afresh, "a leader's memory makes no difference");
+        assert_eq!(plan, afresh, "the leader's caches must not affect the plan");
         self.due = plan.wake_at.unwrap_or(Timestamp(u64::MAX));
         assert!(self.due > self.now, "what is due now is done now");
         if plan.changes.is_empty() {

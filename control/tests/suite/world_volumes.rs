@@ -75,7 +75,8 @@ impl Machine {
 
     pub fn volume_reports(&self, state: &State, id: NodeId) -> impl Iterator<Item = Change> + use<> {
         let copies = self.disk.report(&self.volumes_in_use());
-        let copies = volumes::note_copies(state, id, copies).filter(|_| self.level >= level::VOLUME_OBJECTS);
+        let copies = volumes::record_reported_copies(state, id, copies)
+            .filter(|_| self.level >= level::VOLUME_OBJECTS);
         let names = volumes::record_reported_volumes(state, id, self.disk.names())
             .filter(|_| self.level >= level::VOLUME_LOCATIONS);
         names.into_iter().chain(copies)

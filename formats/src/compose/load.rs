@@ -186,7 +186,7 @@ impl<'a> Loader<'a> {
             if self.interpolates {
                 self.interpolate(tree, &mut Vec::new(), &scope.variables);
             }
-            paths::move_from(folder, tree);
+            paths::rebase_paths(folder, tree);
         }
         documents.iter().all(|tree| self.is_project(tree)).then_some(documents)
     }
@@ -318,17 +318,17 @@ impl<'a> Loader<'a> {
     }
 
     fn add_diagnostic(&mut self, at: &Location, path: &[&str], outcome: Outcome, text: String) {
-        let place = FieldPath(path.iter().map(|key| PathSegment::Key((*key).to_owned())).collect());
-        self.warn_at(at, place, outcome, text);
+        let field_path = FieldPath(path.iter().map(|key| PathSegment::Key((*key).to_owned())).collect());
+        self.warn_at(at, field_path, outcome, text);
     }
 
-    fn warn_at(&mut self, at: &Location, place: FieldPath, outcome: Outcome, text: String) {
+    fn warn_at(&mut self, at: &Location, field_path: FieldPath, outcome: Outcome, text: String) {
         // An anchor can repeat the same text in many places, so report it only once.
         if self.reported.insert((at.file.clone(), at.line, text.clone())) {
             self.diagnostics.push(Diagnostic {
                 file: at.file.to_string(),
                 line: at.line,
-                field_path: place,
+                field_path,
                 outcome,
                 text,
             });

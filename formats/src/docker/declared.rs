@@ -28,7 +28,7 @@ pub trait Keys {
 
 /// A field type that can be rendered.
 pub(super) trait ToValue {
-    fn shown(&self) -> Value;
+    fn to_value(&self) -> Value;
 }
 
 macro_rules! keys {
@@ -45,7 +45,7 @@ macro_rules! keys {
         }
 
         impl ToValue for $name {
-            fn shown(&self) -> Value {
+            fn to_value(&self) -> Value {
                 self.keys().into()
             }
         }
@@ -55,28 +55,28 @@ macro_rules! keys {
 
 /// Adds the keys of one field.
 macro_rules! key {
-    ($shown:ident, $of:tt.$field:ident []) => {
+    ($rendered:ident, $of:tt.$field:ident []) => {
         compile_error!(concat!("the declaration of `", stringify!($field), "` needs a note such as [json \"Key\"]"))
     };
-    ($shown:ident, $of:tt.$field:ident [elsewhere]) => {};
-    ($shown:ident, $of:tt.$field:ident [flat]) => { $shown = $of.$field.add_to($shown) };
-    ($shown:ident, $of:tt.$field:ident [$($($always:ident)? $key:literal $($how:ident $function:ident)?),+]) => {
-        $($shown = add!($shown $($always)?, $key, value!($of.$field $($how $function)?));)+
+    ($rendered:ident, $of:tt.$field:ident [elsewhere]) => {};
+    ($rendered:ident, $of:tt.$field:ident [flat]) => { $rendered = $of.$field.add_to($rendered) };
+    ($rendered:ident, $of:tt.$field:ident [$($($always:ident)? $key:literal $($how:ident $function:ident)?),+]) => {
+        $($rendered = add!($rendered $($always)?, $key, value!($of.$field $($how $function)?));)+
     };
 }
 
 macro_rules! add {
-    ($shown:ident always, $key:expr, $value:expr) => {
-        $shown.with($key, $value)
+    ($rendered:ident always, $key:expr, $value:expr) => {
+        $rendered.with($key, $value)
     };
-    ($shown:ident, $key:expr, $value:expr) => {
-        $shown.with_nonempty($key, $value)
+    ($rendered:ident, $key:expr, $value:expr) => {
+        $rendered.with_nonempty($key, $value)
     };
 }
 
 macro_rules! value {
     ($of:tt.$field:ident) => {
-        $of.$field.shown()
+        $of.$field.to_value()
     };
     ($of:tt.$field:ident by $function:ident) => {
         $function(&$of.$field)
@@ -89,19 +89,19 @@ macro_rules! value {
 each_declared!(keys);
 
 /// Implements `ToValue` for the given types.
-macro_rules! shown {
-    ($($($type:ty),+ => |$value:ident| $shown:expr;)+) => {$($(
+macro_rules! impl_to_value {
+    ($($($type:ty),+ => |$value:ident| $rendered:expr;)+) => {$($(
         impl $crate::docker::declared::ToValue for $type {
-            fn shown(&self) -> Value {
+            fn to_value(&self) -> Value {
                 let $value = self;
-                Value::from($shown)
+                Value::from($rendered)
             }
         }
     )+)+};
 }
-pub(super) use shown;
+pub(super) use impl_to_value;
 
-shown! {
+impl_to_value! {
     bool, i32, u16, u32, u64, Duration => |value| *value;
     String => |text| text;
     Timestamp => |at| Value::time_ms(at.0);
@@ -112,32 +112,32 @@ shown! {
 }
 
 impl<T: ToValue> ToValue for Option<T> {
-    fn shown(&self) -> Value {
-        self.as_ref().map_or(Value::Nil, T::shown)
+    fn to_value(&self) -> Value {
+        self.as_ref().map_or(Value::Nil, T::to_value)
     }
 }
 
 impl<T: ToValue> ToValue for Vec<T> {
-    fn shown(&self) -> Value {
-        Value::List(self.iter().map(T::shown).collect())
+    fn to_value(&self) -> Value {
+        Value::List(self.iter().map(T::to_value).collect())
     }
 }
 
 impl ToValue for BTreeSet<String> {
-    fn shown(&self) -> Value {
-        Value::List(self.iter().map(String::shown).collect())
+    fn to_value(&self) -> Value {
+        Value::List(self.iter().map(String::to_value).collect())
     }
 }
 
 impl<T: ToValue> ToValue for BTreeMap<String, T> {
-    fn shown(&self) -> Value {
-        Value::Map(self.iter().map(|(key, value)| (key.clone(), value.shown())).collect())
+    fn to_value(&self) -> Value {
+        Value::Map(self.iter().map(|(key, value)| (key.clone(), value.to_value())).collect())
     }
 }
 
 /// Renders an unset number as zero, which is what Docker's format templates see.
 fn or_zero<T: ToValue + Copy + Default>(number: &Option<T>) -> Value {
-    number.unwrap_or_default().shown()
+    number.unwrap_or_default().to_value()
 }
 
 pub(super) fn version(index: &u64) -> Struct {

@@ -66,12 +66,12 @@ pub fn get_ignoring_case<'a>(object: &'a Json, key: &str) -> &'a Json {
 }
 
 fn parse_nested<'a, T>(
-    place: FieldPath,
+    field_path: FieldPath,
     json: Option<&'a Json>,
     diagnostics: &'a Diagnostics,
     read: impl FnOnce(&mut Fields<'a>) -> T,
 ) -> (T, Json) {
-    let mut fields = Fields { field_path: place, values: BTreeMap::new(), taken: Map::new(), diagnostics };
+    let mut fields = Fields { field_path, values: BTreeMap::new(), taken: Map::new(), diagnostics };
     match json {
         None | Some(Json::Null) => {}
         Some(Json::Object(object)) => object.iter().for_each(|(key, value)| fields.add(key, value)),
@@ -119,10 +119,10 @@ impl<'a> Fields<'a> {
         self.reject_at(self.field_path.key(key), text);
     }
 
-    fn reject_at(&self, place: FieldPath, text: impl Into<String>) {
+    fn reject_at(&self, field_path: FieldPath, text: impl Into<String>) {
         let mut rejected = self.diagnostics.errors.borrow_mut();
         if rejected.len() < NOTES_MAX {
-            rejected.push(Note { field_path: place, text: text.into() });
+            rejected.push(Note { field_path, text: text.into() });
         }
     }
 
@@ -300,9 +300,9 @@ impl<'a> Fields<'a> {
         mut read: impl FnMut(&mut Fields<'a>, usize) -> Option<T>,
     ) -> Vec<T> {
         let list = self.take(key, "a list", Json::as_array);
-        let place = self.field_path.key(key);
+        let field_path = self.field_path.key(key);
         let one = |(index, json): (usize, &'a Json)| {
-            parse_nested(place.item(index), Some(json), self.diagnostics, |fields| read(fields, index))
+            parse_nested(field_path.item(index), Some(json), self.diagnostics, |fields| read(fields, index))
         };
         let (values, canonical): (Vec<_>, Vec<_>) = list.into_iter().flatten().enumerate().map(one).unzip();
         if list.is_some() {

@@ -1,11 +1,11 @@
 //! Health checks and readiness probes.
 
-use super::declared::{Keys as _, shown};
+use super::declared::{Keys as _, impl_to_value};
 use super::value::{Struct, Value};
 use rswarm_control::model::{HealthTest, Probe, Readiness};
 
 // The format of Docker's API. Probes that Docker does not have are called `HTTP` and `TCP`.
-shown! {
+impl_to_value! {
     Probe => |probe| message(probe);
     HealthTest => |test| match test {
         HealthTest::Image => Vec::new(),

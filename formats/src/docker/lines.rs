@@ -40,8 +40,8 @@ impl<'a> Lines<'a> {
     }
 
     /// The offset of a field path within the value at `at`, or of its deepest existing ancestor.
-    pub(super) fn find(&self, at: usize, place: &FieldPath) -> usize {
-        place
+    pub(super) fn find(&self, at: usize, field_path: &FieldPath) -> usize {
+        field_path
             .0
             .iter()
             .try_fold(at, |at, step| self.child_offset(at, step).ok_or(at))
@@ -105,12 +105,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_have_lines() {
+    fn field_paths_map_to_line_numbers() {
         let text = "\n{\n \"a, }\\\"\": [1,\n {\"b\": \"]\"},\n {\"c\": 2,\n  \"b\": []}\n ],\n \"d\": {}}";
         let lines = Lines::new(text.as_bytes());
         let root = lines.start(0);
         let list = FieldPath::default().key("a, }\"");
-        for (place, line) in [
+        for (field_path, line) in [
             (FieldPath::default(), 2),
             (list.clone(), 3),
             (list.item(1).key("b"), 4),
@@ -119,7 +119,7 @@ mod tests {
             (list.item(2).key("absent"), 5),
             (FieldPath::default().key("d"), 8),
         ] {
-            assert_eq!(lines.line_number(lines.find(root, &place)), line, "{place}");
+            assert_eq!(lines.line_number(lines.find(root, &field_path)), line, "{field_path}");
         }
     }
 }

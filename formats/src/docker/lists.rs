@@ -121,27 +121,27 @@ impl Source<'_> {
                 (Outcome::Noted, notes)
             }
         };
-        for Note { field_path: place, text } in notes {
-            let place = FieldPath([&within.0[..], &place.0[..]].concat());
-            declared.diagnostics.push(self.field_diagnostic(&place, outcome, text));
+        for Note { field_path, text } in notes {
+            let field_path = FieldPath([&within.0[..], &field_path.0[..]].concat());
+            declared.diagnostics.push(self.field_diagnostic(&field_path, outcome, text));
         }
     }
 
     /// Builds a diagnostic for a field of the object.
-    fn field_diagnostic(&self, place: &FieldPath, outcome: Outcome, text: String) -> Diagnostic {
-        let line = self.lines.line_number(self.lines.find(self.start, place));
-        let steps: Vec<PathSegment> = [&self.field_path.0[..], &place.0[..]].concat();
+    fn field_diagnostic(&self, field_path: &FieldPath, outcome: Outcome, text: String) -> Diagnostic {
+        let line = self.lines.line_number(self.lines.find(self.start, field_path));
+        let steps: Vec<PathSegment> = [&self.field_path.0[..], &field_path.0[..]].concat();
         self.diagnostic_at_line(line, FieldPath(steps), outcome, text)
     }
 
     fn diagnostic_at_line(
         &self,
         line: usize,
-        place: FieldPath,
+        field_path: FieldPath,
         outcome: Outcome,
         text: String,
     ) -> Diagnostic {
-        Diagnostic { file: self.file.to_owned(), line, field_path: place, outcome, text }
+        Diagnostic { file: self.file.to_owned(), line, field_path, outcome, text }
     }
 }
 

@@ -64,19 +64,19 @@ pub fn render_node(node: &Node, manager: Option<Manager>, state: &str, root: &st
         .with_nonempty("ManagerStatus", manager)
 }
 
-fn render_generic_resources(stocks: &GenericResources) -> Vec<Struct> {
+fn render_generic_resources(inventory: &GenericResources) -> Vec<Struct> {
     let named = |kind: &String, value: &String| {
         let one = Struct::new("NamedGenericResource").with("Kind", kind).with("Value", value);
         Struct::new("GenericResource").with("NamedResourceSpec", one)
     };
-    let stock = |(kind, stock): (&String, &GenericResource)| match stock {
+    let render_resource = |(kind, resource): (&String, &GenericResource)| match resource {
         GenericResource::Count(count) => {
             let all = Struct::new("DiscreteGenericResource").with("Kind", kind).with("Value", *count);
             vec![Struct::new("GenericResource").with("DiscreteResourceSpec", all)]
         }
         GenericResource::Named(names) => names.iter().map(|name| named(kind, name)).collect(),
     };
-    stocks.iter().flat_map(stock).collect()
+    inventory.iter().flat_map(render_resource).collect()
 }
 
 /// The host part of `host:port`, without the brackets around an IPv6 address.

@@ -1,6 +1,6 @@
 //! Renders the container options and task limits that Docker represents differently.
 
-use super::declared::{Keys as _, shown};
+use super::declared::{Keys as _, impl_to_value};
 use super::value::{Struct, Value};
 use crate::short::host_address_text;
 use base64::Engine as _;
@@ -12,7 +12,7 @@ use rswarm_control::model::{
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-shown! {
+impl_to_value! {
     Swap => |swap| match swap {
         Swap::None => Value::Nil,
         Swap::Unlimited => Value::Int(-1),

@@ -1,6 +1,6 @@
 //! Renders services in Docker's JSON.
 
-use super::declared::{Keys as _, ToValue, shown, version};
+use super::declared::{Keys as _, ToValue, impl_to_value, version};
 use super::value::{Struct, Value};
 use rswarm_control::NetworkId;
 use rswarm_control::model::{Affinity, AffinityRule, ContainerSpec, EndpointSpec, EnvVar, HOST_NETWORK};
@@ -37,18 +37,18 @@ pub fn render_service_with(
         .with("Revision", service.revision)
         .with_nonempty("Author", Some(service.author.clone()).filter(|author| !author.is_empty()))
         .with_nonempty("JobStatus", service.spec.mode.is_job().then(|| job_status(service)))
-        .with_nonempty("UpdateStatus", service.update_status.shown())
+        .with_nonempty("UpdateStatus", service.update_status.to_value())
 }
 
 /// Renders a service spec without the settings that have their default value, because some clients compare the
 /// response with their request.
 pub fn sparse_spec(of: &ServiceSpec) -> Struct {
-    let usual = UpdateConfig::default();
+    let defaults = UpdateConfig::default();
     let stop_grace = of.task.containers.first().map(|container| container.stop_grace);
     let is_default_grace = stop_grace == Some(ContainerSpec::new("").stop_grace);
     let settings: [(bool, &[&str]); 4] = [
-        (of.update == usual, &["UpdateConfig"]),
-        (of.rollback == usual, &["RollbackConfig"]),
+        (of.update == defaults, &["UpdateConfig"]),
+        (of.rollback == defaults, &["RollbackConfig"]),
         (of.task.restart == RestartPolicy::default(), &["TaskTemplate", "RestartPolicy"]),
         (is_default_grace, &["TaskTemplate", "ContainerSpec", "StopGracePeriod"]),
     ];
@@ -96,11 +96,11 @@ fn render_attachments(task: &TaskSpec, endpoint: &EndpointSpec) -> Vec<Struct> {
 }
 
 pub(super) fn main_container(containers: &[ContainerSpec]) -> Option<Value> {
-    containers.first().map(ToValue::shown)
+    containers.first().map(ToValue::to_value)
 }
 
 pub(super) fn render_sidecars(containers: &[ContainerSpec]) -> Vec<Value> {
-    containers.iter().skip(1).map(ToValue::shown).collect()
+    containers.iter().skip(1).map(ToValue::to_value).collect()
 }
 
 pub(super) fn pinned_image(container: &ContainerSpec) -> String {
@@ -127,7 +127,7 @@ pub(super) fn proxy_version(is_used: &bool) -> &'static str {
     if *is_used { "v2" } else { "" }
 }
 
-shown! {
+impl_to_value! {
     EnvVar => |env| format!("{}={}", env.name, env.value);
     Mode => |of| render_mode(of);
     Mount => |of| mount(of);
@@ -219,8 +219,8 @@ fn docker_mount(mount: &Mount) -> Struct {
 fn job_status(service: &Service) -> Struct {
     Struct::new("JobStatus")
         .with("JobIteration", version(&service.spec_version))
-        .with("LastExecution", service.version_since.shown())
-        .with_nonempty("ExpiredAt", service.expired_at.shown())
+        .with("LastExecution", service.version_since.to_value())
+        .with_nonempty("ExpiredAt", service.expired_at.to_value())
 }
 
 pub(super) fn render_published_port(port: &PublishedPort) -> Struct {

@@ -86,8 +86,8 @@ pub fn record(
     }
     // Settings that this client does not know are not compared, so they stay visible.
     let mut differences = Vec::new();
-    if let Some(meant) = parse_to_spec(&sent, AbsentKeys::Default) {
-        compare("", &to_json(sparse_spec(&meant)), &sent, &mut differences);
+    if let Some(sent_spec) = parse_to_spec(&sent, AbsentKeys::Default) {
+        compare("", &to_json(sparse_spec(&sent_spec)), &sent, &mut differences);
     }
     if !differences.is_empty() {
         spelling.differences = json!(differences).to_string();
@@ -252,7 +252,7 @@ fn apply_spelling(spec: &ServiceSpec, differences: &str) -> Json {
     differences.into_iter().for_each(|(path, _, sent)| set(&mut respelled, &path, sent));
     // A value's meaning can depend on adjacent fields, which another client may have changed.
     let means = |json| parse_to_spec(json, AbsentKeys::Kept(spec));
-    if means(&respelled).is_some_and(|meant| Some(meant) == means(&canonical)) {
+    if means(&respelled).is_some_and(|sent_spec| Some(sent_spec) == means(&canonical)) {
         respelled
     } else {
         canonical

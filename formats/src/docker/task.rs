@@ -18,8 +18,8 @@ pub fn render_task(task: &Task, service: Option<&Service>, networks: &BTreeMap<N
 
 /// Renders a task's spec. Its network aliases come from its service's endpoint.
 pub(super) fn render_spec(task: &Task, service: Option<&Service>) -> Struct {
-    let usual = EndpointSpec::default();
-    service::render_task_spec(&task.spec, service.map_or(&usual, |service| &service.spec.endpoint))
+    let defaults = EndpointSpec::default();
+    service::render_task_spec(&task.spec, service.map_or(&defaults, |service| &service.spec.endpoint))
 }
 
 /// Renders a task with the given spec, using the given function for its networks.
@@ -160,7 +160,7 @@ mod tests {
         }
     }
 
-    fn shown(sample: &Task) -> serde_json::Value {
+    fn task_json(sample: &Task) -> serde_json::Value {
         let network = Network {
             id: NetworkId(6),
             meta: Meta::default(),
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_running_task_has_a_container_and_addresses_with_a_mask() {
-        let json = shown(&sample(Desired::Running, Observed::Running));
+        let json = task_json(&sample(Desired::Running, Observed::Running));
         assert_eq!(json["ServiceID"], "0000000000002");
         assert_eq!(json["Slot"], 3);
         assert_eq!(json["Status"]["State"], "running");
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn states_have_dockers_names() {
         let states = |desired, observed| {
-            let json = shown(&sample(desired, observed));
+            let json = task_json(&sample(desired, observed));
             let state = |json: &serde_json::Value| json.as_str().expect("a text").to_owned();
             (state(&json["DesiredState"]), state(&json["Status"]["State"]))
         };
@@ -214,12 +214,12 @@ mod tests {
     fn a_task_says_why_it_waits_or_failed() {
         let mut waiting = sample(Desired::Running, Observed::Pending);
         waiting.note = "no suitable node".into();
-        let json = shown(&waiting);
+        let json = task_json(&waiting);
         assert_eq!(json["Status"]["Err"], "no suitable node");
         assert!(json["Status"].get("ContainerStatus").is_none());
         let mut failed = sample(Desired::Shutdown, Observed::Failed);
         failed.status.exit_code = Some(3);
-        let json = shown(&failed);
+        let json = task_json(&failed);
         assert_eq!(json["Status"]["Err"], "task: non-zero exit (3)");
         assert_eq!(json["Status"]["ContainerStatus"]["ExitCode"], 3);
     }

@@ -127,7 +127,7 @@ impl Struct {
     }
 
     /// Whether JSON shows this field even if it is empty.
-    pub fn always_shows(&self, name: &str) -> bool {
+    pub fn always_serializes(&self, name: &str) -> bool {
         self.fields.iter().any(|field| field.name == name && field.is_always_shown)
     }
 

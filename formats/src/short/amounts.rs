@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn processors_print_and_parse() {
+    fn cpu_counts_print_and_parse() {
         for (text, nanos) in
             [("0.5", 500_000_000), ("2", 2_000_000_000), ("0.000000001", 1), (".25", 250_000_000)]
         {

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_settings_are_refused() {
+    fn malformed_settings_are_rejected() {
         assert!(
             parse_extra_host("db").is_err()
                 && parse_extra_host("db:x").is_err()

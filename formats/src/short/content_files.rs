@@ -61,9 +61,9 @@ mod tests {
 
     #[test]
     fn files_are_read_in_both_forms() {
-        let usual = ContentFile { name: "tls.key".into(), mode: 0o444, ..ContentFile::default() };
+        let defaults = ContentFile { name: "tls.key".into(), mode: 0o444, ..ContentFile::default() };
         for text in ["tls.key", "source=tls.key", "src=tls.key,target=tls.key"] {
-            assert_eq!(parse_content_file(text).as_ref(), Ok(&usual), "{text}");
+            assert_eq!(parse_content_file(text).as_ref(), Ok(&defaults), "{text}");
         }
         let text = "source=tls.key,target=/etc/key,uid=100,gid=101,mode=0440,on-change=signal=HUP";
         let all = ContentFile {
@@ -72,10 +72,10 @@ mod tests {
             gid: 101,
             mode: 0o440,
             on_change: OnChange::Signal("HUP".into()),
-            ..usual.clone()
+            ..defaults.clone()
         };
         assert_eq!(parse_content_file(text), Ok(all));
-        let strict = ContentFile { mode: 0o400, on_change: OnChange::Nothing, ..usual };
+        let strict = ContentFile { mode: 0o400, on_change: OnChange::Nothing, ..defaults };
         assert_eq!(parse_content_file("source=tls.key,mode=400,on-change=none"), Ok(strict));
     }
 

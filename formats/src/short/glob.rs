@@ -14,13 +14,13 @@ pub fn matches(pattern: &str, text: &str) -> bool {
     let Some(c) = chars.next() else { return false };
     match (first, rest.split_once(']')) {
         ('?', _) => c != '/' && matches(rest, chars.as_str()),
-        ('[', Some((set, rest))) => is_in(set, c) && matches(rest, chars.as_str()),
+        ('[', Some((set, rest))) => is_in_class(set, c) && matches(rest, chars.as_str()),
         _ => c == first && matches(rest, chars.as_str()),
     }
 }
 
 /// Whether a character is in a set such as `a-z_`.
-fn is_in(set: &str, c: char) -> bool {
+fn is_in_class(set: &str, c: char) -> bool {
     let (others, set) = set.strip_prefix('^').map_or((false, set), |set| (true, set));
     let set: Vec<char> = set.chars().collect();
     let range = set.windows(3).any(|range| range[1] == '-' && (range[0]..=range[2]).contains(&c));

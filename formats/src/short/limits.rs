@@ -13,10 +13,10 @@ pub fn parse_device_rate(text: &str) -> Result<(String, u64), String> {
 
 /// Parses a huge page limit, `2MB=64m` or `2MB=-1` for unlimited, into the page size and the limit in bytes.
 pub fn parse_huge_pages(text: &str) -> Result<(u64, Option<u64>), String> {
-    let (size, most) =
+    let (size, limit) =
         text.split_once('=').ok_or_else(|| format!("`{text}` is not PAGESIZE=BYTES, for example 2MB=64m"))?;
-    let most = if most == "-1" { None } else { Some(parse_bytes(most)?) };
-    Ok((parse_bytes(size)?, most))
+    let limit = if limit == "-1" { None } else { Some(parse_bytes(limit)?) };
+    Ok((parse_bytes(size)?, limit))
 }
 
 /// An amount of swap space in bytes, or -1 for no limit.
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_limits_are_refused() {
+    fn malformed_limits_are_rejected() {
         assert!(parse_device_rate("/dev/sda").is_err() && parse_device_rate("/dev/sda:fast").is_err());
         assert!(
             parse_huge_pages("2MB").is_err()

@@ -26,4 +26,4 @@ pub use ports::{port, port_range};
 pub use rswarm_control::csv::split_fields;
 pub use sizes::{format_memory, size};
 pub use splitting::split;
-pub use timestamps::{format_go_time, format_rfc3339, parse_moment, parse_moment_in};
+pub use timestamps::{format_go_time, format_rfc3339, parse_time_ms, parse_time_ms_in};

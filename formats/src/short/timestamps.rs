@@ -17,13 +17,13 @@ pub fn format_go_time(nanos: u64) -> String {
 
 /// Parses a time: `2026-11-20T23:07:07.5+01:00`, a number of seconds since the Unix epoch, or a duration before
 /// `now_ms`. The result is in milliseconds since the Unix epoch. A time without a zone is in UTC.
-pub fn parse_moment(text: &str, now_ms: u64) -> Result<u64, String> {
-    parse_moment_in(text, now_ms, |_| 0)
+pub fn parse_time_ms(text: &str, now_ms: u64) -> Result<u64, String> {
+    parse_time_ms_in(text, now_ms, |_| 0)
 }
 
-/// Like [`parse_moment`], but a time without a zone is local. `offset` receives that time read as UTC, and returns the
+/// Like [`parse_time_ms`], but a time without a zone is local. `offset` receives that time read as UTC, and returns the
 /// local zone's offset from UTC in seconds.
-pub fn parse_moment_in(text: &str, now_ms: u64, offset: impl Fn(u64) -> i32) -> Result<u64, String> {
+pub fn parse_time_ms_in(text: &str, now_ms: u64, offset: impl Fn(u64) -> i32) -> Result<u64, String> {
     let error =
         || format!("`{text}` is not a time; use for example 10m, 2026-11-20T23:07:07+01:00 or 1795215600");
     if let Ok(duration) = parse_duration(text) {
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_print_and_parse() {
+    fn timestamps_print_and_parse() {
         for (text, nanos) in [
             ("1970-01-01T00:00:00Z", 0),
             ("2000-02-29T23:59:59Z", 951_868_799_000_000_000),
@@ -84,19 +84,19 @@ mod tests {
         ] {
             assert_eq!(format_rfc3339(nanos), text);
             assert_eq!(format_go_time(nanos), text.replace('T', " ").replace('Z', " +0000 UTC"));
-            assert_eq!(parse_moment(text, 0), Ok(nanos / 1_000_000), "{text}");
+            assert_eq!(parse_time_ms(text, 0), Ok(nanos / 1_000_000), "{text}");
         }
-        assert_eq!(parse_moment("10m", 700_000), Ok(100_000));
-        assert_eq!(parse_moment("1795216027.5", 0), Ok(1_795_216_027_500));
-        assert_eq!(parse_moment("2026-2-30", 0), parse_moment("2026-03-02T00:00:00Z", 0));
-        assert!(parse_moment("1969-12-31", 0).is_err());
-        assert!(parse_moment("yesterday", 0).is_err());
-        assert!(parse_moment("2026-13-01T00:00:00Z", 0).is_err());
+        assert_eq!(parse_time_ms("10m", 700_000), Ok(100_000));
+        assert_eq!(parse_time_ms("1795216027.5", 0), Ok(1_795_216_027_500));
+        assert_eq!(parse_time_ms("2026-2-30", 0), parse_time_ms("2026-03-02T00:00:00Z", 0));
+        assert!(parse_time_ms("1969-12-31", 0).is_err());
+        assert!(parse_time_ms("yesterday", 0).is_err());
+        assert!(parse_time_ms("2026-13-01T00:00:00Z", 0).is_err());
     }
 
     #[test]
     fn a_time_is_local_unless_it_has_a_zone() {
-        let noon = parse_moment("2026-12-26T12:00:00Z", 0);
+        let noon = parse_time_ms("2026-12-26T12:00:00Z", 0);
         for text in [
             "2026-12-26T13:00:00",
             "2026-12-26 13:00",
@@ -107,10 +107,10 @@ mod tests {
             "2026-12-26T07:00:00.0-05",
             "2026-12-26-12:00",
         ] {
-            assert_eq!(parse_moment_in(text, 0, |_| 3600), noon, "{text}");
+            assert_eq!(parse_time_ms_in(text, 0, |_| 3600), noon, "{text}");
         }
         for text in ["2026-12-26T12:00+", "2026-12-26T12:00+25:00", "2026-12-26T12:00+é"] {
-            assert!(parse_moment(text, 0).is_err(), "{text}");
+            assert!(parse_time_ms(text, 0).is_err(), "{text}");
         }
     }
 }

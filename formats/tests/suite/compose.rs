@@ -380,7 +380,7 @@ fn every_applied_key_is_tested() {
 }
 
 #[test]
-fn keys_without_effect_are_noted_and_impossible_ones_refused() {
+fn keys_without_effect_are_noted_and_impossible_ones_rejected() {
     for key in keys() {
         let name = key.path.strip_prefix("services.*.").filter(|name| !name.contains('.'));
         let Some(name) = name.filter(|_| key.outcome != Outcome::Applied) else { continue };
@@ -395,7 +395,7 @@ fn keys_without_effect_are_noted_and_impossible_ones_refused() {
 }
 
 #[test]
-fn refusals_say_what_to_do() {
+fn rejections_say_what_to_do() {
     for (line, message) in [
         ("imgae: x", "unknown key; did you mean `image`?"),
         ("ports: ['1-3:1-2']", "cannot map 3 published ports to 2"),
@@ -439,7 +439,7 @@ fn refusals_say_what_to_do() {
 }
 
 #[test]
-fn objects_are_called_after_the_stack() {
+fn object_names_are_prefixed_with_the_stack_name() {
     let declared = declared(
         "services:
   web:
@@ -488,7 +488,7 @@ secrets:
 }
 
 #[test]
-fn names_that_the_cluster_cannot_have_are_refused() {
+fn names_that_the_cluster_cannot_have_are_rejected() {
     for service in ["web-", "w+b"] {
         let declared = declared(&format!("services:\n  {service}:\n    image: nginx\n"));
         let rejected = diagnostics(&declared, Outcome::Rejected).concat();
@@ -605,8 +605,8 @@ fn a_file_beside_the_project_becomes_a_config() {
 
 #[test]
 fn only_what_the_file_says_is_declared() {
-    let usual = ["container-labels", "labels", "networks"];
-    assert_eq!(web("").fields, BTreeSet::from(usual.map(String::from)));
+    let always_declared = ["container-labels", "labels", "networks"];
+    assert_eq!(web("").fields, BTreeSet::from(always_declared.map(String::from)));
     for (line, field) in [
         ("scale: 2", "replicas"),
         ("deploy: {replicas: 2}", "replicas"),
@@ -622,7 +622,7 @@ fn only_what_the_file_says_is_declared() {
 }
 
 #[test]
-fn a_service_ends_if_another_waits_for_its_end() {
+fn a_service_runs_to_completion_if_another_depends_on_that() {
     let project = |restart: &str| {
         declared(&format!(
             "services:\n  web:\n    image: a\n    depends_on: {{setup: {{condition: service_completed_successfully}}}}\n  \
@@ -636,7 +636,7 @@ fn a_service_ends_if_another_waits_for_its_end() {
 }
 
 #[test]
-fn services_that_wait_for_each_other_are_refused_with_their_path() {
+fn dependency_cycles_are_rejected_with_their_path() {
     let service = |name: &str, waits: &str| format!("  {name}:\n    image: x\n    depends_on: [{waits}]\n");
     let project = [service("a", "b"), service("b", "c, d"), service("c", ""), service("d", "b")].concat();
     let rejected = diagnostics(&declared(&format!("services:\n{project}")), Outcome::Rejected);
@@ -644,7 +644,7 @@ fn services_that_wait_for_each_other_are_refused_with_their_path() {
 }
 
 #[test]
-fn the_nodes_own_network_excludes_others() {
+fn the_host_network_excludes_other_networks() {
     let declared = with("network_mode: host");
     let web = &declared.services["shop_web"];
     assert_eq!((web.networks.len(), web.networks[0].network.as_str()), (1, "host"));

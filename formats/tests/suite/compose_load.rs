@@ -98,7 +98,7 @@ fn a_file_means_the_same_however_it_was_saved() {
 }
 
 #[test]
-fn mistakes_are_refused_with_line_and_cure() {
+fn invalid_files_are_rejected_with_the_line_and_the_fix() {
     for (text, message) in [
         ("services:\n\tweb:\n", "compose.yaml:2: the line is indented with a tab"),
         (
@@ -118,7 +118,7 @@ fn mistakes_are_refused_with_line_and_cure() {
         ),
         (
             "services:\n  a:\n    command: echo ${5\n",
-            "compose.yaml:3: services.a.command: `${` begins a variable that no `}` ends",
+            "compose.yaml:3: services.a.command: `${` has no closing `}`",
         ),
         ("services:\n  a: {extends: b}\n", "compose.yaml:2: `compose.yaml` has no service `b`"),
         ("services:\n  a: {extends: b}\n  b: {extends: a}\n", "circular or too deeply nested `extends`"),
@@ -138,7 +138,7 @@ fn mistakes_are_refused_with_line_and_cure() {
 }
 
 #[test]
-fn an_unset_variable_becomes_nothing_with_a_remark() {
+fn an_unset_variable_expands_to_an_empty_string_with_a_warning() {
     let files = files(&[("compose.yaml", "services:\n  a:\n    image: x$NONE\n    user: $NONE${EMPTY}\n")]);
     let project = project(&files, &options(&["compose.yaml"], &[]));
     assert_eq!(write(&project.root), "services:\n  a:\n    image: x\n    user: \"\"\n");
@@ -181,7 +181,7 @@ fn later_files_are_merged_over_earlier_ones() {
 }
 
 #[test]
-fn other_files_are_asked_for_and_their_paths_follow_them() {
+fn referenced_files_are_requested_and_their_paths_rebased() {
     let mut files = files(&[(
         "compose.yaml",
         "include:\n  - parts/db/compose.yaml\nservices:\n  web:\n    extends: {file: ./base/web.yaml, service: web}\n    user: a\n",
@@ -243,12 +243,12 @@ fn services_without_a_wanted_profile_are_left_out() {
     }
 }
 
-fn nowhere() -> Location {
+fn no_location() -> Location {
     Location { file: "".into(), line: 0, column: 0 }
 }
 
 fn node(value: Value) -> Node {
-    Node { location: nowhere(), value }
+    Node { location: no_location(), value }
 }
 
 /// The tree without source locations.
@@ -256,7 +256,7 @@ fn bare(tree: &Node) -> Node {
     node(match &tree.value {
         Value::List(items) => Value::List(items.iter().map(bare).collect()),
         Value::Map(entries) => {
-            let key = |key: &Key| Key { name: key.name.clone(), location: nowhere() };
+            let key = |key: &Key| Key { name: key.name.clone(), location: no_location() };
             Value::Map(entries.iter().map(|(name, value)| (key(name), bare(value))).collect())
         }
         other => other.clone(),
@@ -284,13 +284,13 @@ fn tree() -> impl Strategy<Value = Node> {
     let tree = leaf.prop_map(node).prop_recursive(5, 60, 5, |inner| {
         let list = prop::collection::vec(inner.clone(), 0..5).prop_map(Value::List);
         let map = prop::collection::btree_map(odd_text(), inner, 0..5).prop_map(|entries| {
-            let key = |name| Key { name, location: nowhere() };
+            let key = |name| Key { name, location: no_location() };
             Value::Map(entries.into_iter().map(|(name, value)| (key(name), value)).collect())
         });
         prop_oneof![list.prop_map(node), map.prop_map(node)]
     });
     tree.prop_map(|tree| {
-        node(Value::Map(vec![(Key { name: "x-tree".to_owned(), location: nowhere() }, tree)]))
+        node(Value::Map(vec![(Key { name: "x-tree".to_owned(), location: no_location() }, tree)]))
     })
 }
 
@@ -307,7 +307,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_files_are_read_or_refused(
+    fn damaged_files_are_read_or_rejected(
         edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..8),
         length in any::<prop::sample::Index>(),
     ) {
@@ -325,7 +325,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_read_or_refused(text in odd_text(), bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn any_text_is_read_or_rejected(text in odd_text(), bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         for bytes in [text.clone().into_bytes(), format!("a:\n  b: {text}\nc: 1").into_bytes(), bytes] {
             let mut files = files(&[]);
             files.contents.insert("compose.yaml".to_owned(), bytes);

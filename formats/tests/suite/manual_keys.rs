@@ -46,7 +46,7 @@ impl Keys {
         for (position, name) in object.names().filter(|name| *name != "Sidecars").enumerate() {
             let key = self.keys.entry(name.to_owned()).or_default();
             key.position = key.position.max(position);
-            key.always += usize::from(object.always_shows(name));
+            key.always += usize::from(object.always_serializes(name));
             key.add(object.get(name).expect("it has this name"), rows);
         }
     }

@@ -77,19 +77,19 @@ proptest! {
     #[test]
     fn a_service_that_was_written_is_read_as_it_was(spec in ServiceSpec::sample()) {
         let spec = possible(spec);
-        prop_assert_eq!(read(&written(&spec), AbsentKeys::Empty), shown(spec));
+        prop_assert_eq!(read(&written(&spec), AbsentKeys::Empty), without_hidden_fields(spec));
     }
 
     /// Nothing that a client sends makes the reader panic.
     #[test]
-    fn a_damaged_service_is_read_or_refused(
+    fn a_damaged_service_is_read_or_rejected(
         spec in ServiceSpec::sample(),
         at in any::<prop::sample::Index>(),
         value in damage(),
     ) {
         let mut json = written(&spec);
         let mut values = Vec::new();
-        places(&json, String::new(), &mut values);
+        collect_pointers(&json, String::new(), &mut values);
         *json.pointer_mut(&values[at.index(values.len())]).expect("it was there") = value;
         let _ = read::parse_service(&json, AbsentKeys::Kept(&spec)).map_err(|rejected| rejected.to_string());
         let _ = read::parse_network(&json).map_err(|rejected| rejected.to_string());
@@ -146,15 +146,18 @@ fn damage() -> impl Strategy<Value = Json> {
 }
 
 /// The JSON pointers of all values.
-fn places(json: &Json, at: String, all: &mut Vec<String>) {
+fn collect_pointers(json: &Json, at: String, all: &mut Vec<String>) {
     match json {
         Json::Object(object) => {
             for (key, value) in object {
-                places(value, format!("{at}/{}", key.replace('~', "~0").replace('/', "~1")), all);
+                collect_pointers(value, format!("{at}/{}", key.replace('~', "~0").replace('/', "~1")), all);
             }
         }
         Json::Array(values) => {
-            values.iter().enumerate().for_each(|(index, value)| places(value, format!("{at}/{index}"), all));
+            values
+                .iter()
+                .enumerate()
+                .for_each(|(index, value)| collect_pointers(value, format!("{at}/{index}"), all));
         }
         _ => {}
     }
@@ -299,7 +302,7 @@ fn resources(resources: &mut TaskResources) {
 }
 
 /// The spec without what its JSON does not show.
-fn shown(mut spec: ServiceSpec) -> ServiceSpec {
+fn without_hidden_fields(mut spec: ServiceSpec) -> ServiceSpec {
     if let Mode::ReplicatedJob { completions, max_concurrent, .. } = &mut spec.mode
         && *max_concurrent >= *completions
     {

@@ -56,7 +56,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 20_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_text_is_read_or_refused(text in text()) {
+    fn any_text_is_read_or_rejected(text in text()) {
         let text = text.as_str();
         let refusals = [
             short::port(text).err(),
@@ -81,7 +81,7 @@ proptest! {
             short::parse_duration(text).err(),
             short::parse_bytes(text).err(),
             short::parse_cpus(text).err(),
-            short::parse_moment(text, 0).err(),
+            short::parse_time_ms(text, 0).err(),
         ];
         prop_assert!(refusals.iter().flatten().all(|why| !why.is_empty()));
     }

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_is_no_recovery_key_is_refused() {
+    fn an_invalid_recovery_key_is_rejected() {
         let good = BackupKey([7; 32]).to_string();
         let large = format!("{PREFIX}{}", "z".repeat(KEY_CHARS));
         for bad in ["", &good[1..], &good[..good.len() - 1], &good.to_uppercase(), &large] {
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_cannot_ask_for_all_the_memory() {
+    fn key_derivation_memory_is_bounded() {
         for greedy in [
             pb::Argon2id { memory_kib: u32::MAX, ..ARGON2_COST },
             pb::Argon2id { passes: u32::MAX, ..ARGON2_COST },

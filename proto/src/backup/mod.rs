@@ -27,7 +27,7 @@ pub const FORMAT: u32 = 1;
 /// The version of this binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 const HEADER_BYTES_MAX: usize = 4096;
-const SUM_BYTES: usize = 32;
+const CHECKSUM_BYTES: usize = 32;
 /// The plaintext size of a chunk.
 const CHUNK_BYTES: usize = 256 << 10;
 const TAG_BYTES: usize = 16;
@@ -104,7 +104,7 @@ impl Preamble {
         let damaged = |at: usize, what: &str| InvalidBackup::Damaged { at: at as u64, what: what.into() };
         anyhow::ensure!(length <= HEADER_BYTES_MAX, damaged(MAGIC.len(), "invalid header length"));
         let start = bytes.len();
-        bytes.resize(start + length + SUM_BYTES, 0);
+        bytes.resize(start + length + CHECKSUM_BYTES, 0);
         from.fill(&mut bytes[start..])?;
         let (body, sum) = bytes.split_at(start + length);
         anyhow::ensure!(digest(&SHA256, body).as_ref() == sum, damaged(start, "header checksum mismatch"));
@@ -190,7 +190,7 @@ fn write_encrypted(
         count: 0,
     };
     write(&mut chunks)?;
-    chunks.put(true)?;
+    chunks.write_chunk(true)?;
     chunks.writer.flush()
 }
 
@@ -203,7 +203,7 @@ struct ChunkEncryptor<'a> {
 }
 
 impl ChunkEncryptor<'_> {
-    fn put(&mut self, last: bool) -> io::Result<()> {
+    fn write_chunk(&mut self, last: bool) -> io::Result<()> {
         self.key
             .seal_in_place_append_tag(nonce(self.count), Aad::from([last.into()]), &mut self.chunk)
             .map_err(|_| io::Error::other("cannot encrypt a chunk"))?;
@@ -220,7 +220,7 @@ impl ChunkEncryptor<'_> {
 impl Write for ChunkEncryptor<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.chunk.len() == CHUNK_BYTES {
-            self.put(false)?;
+            self.write_chunk(false)?;
         }
         let length = bytes.len().min(CHUNK_BYTES - self.chunk.len());
         self.chunk.extend_from_slice(&bytes[..length]);

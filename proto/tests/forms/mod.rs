@@ -77,9 +77,9 @@ fn complete(form: &str, wanted: &BTreeSet<&str>, make: impl FnOnce() -> BTreeMap
         std::env::var_os("ADD_FORMS").is_some(),
         "no version has kept a {form} of these kinds: {missing:?}; run this test with ADD_FORMS=1, and commit what it adds"
     );
-    let made = make();
+    let generated = make();
     for name in missing {
-        add(form, &format!("{name}.bin"), &made[name]);
+        add(form, &format!("{name}.bin"), &generated[name]);
     }
 }
 
@@ -108,7 +108,7 @@ fn longest<T>(
 }
 
 #[test]
-fn forms_of_proposals_are_read_for_good() {
+fn released_proposal_encodings_stay_readable() {
     let wanted = kinds("store.Change").into_values().collect();
     let of_change = |proposal: &Proposal| {
         let wire = pb::store::Proposal::decode(encode_proposal(proposal)).expect("it was just encoded");
@@ -146,7 +146,7 @@ fn by_kind(snapshot: &[u8]) -> BTreeMap<&'static str, Vec<&[u8]>> {
 }
 
 #[test]
-fn forms_of_snapshots_are_read_for_good() {
+fn released_snapshot_encodings_stay_readable() {
     let records = |bytes: &[u8]| -> BTreeSet<&'static str> { by_kind(bytes).into_keys().collect() };
     let wanted: BTreeSet<&str> = kinds("store.Record").into_values().collect();
     let has: BTreeSet<&str> = stored("snapshot").iter().flat_map(|(_, _, bytes)| records(bytes)).collect();
@@ -282,7 +282,7 @@ fn without_steps(part: bytes::Bytes) -> bytes::Bytes {
 }
 
 #[test]
-fn forms_of_sessions_are_read_for_good() {
+fn released_session_encodings_stay_readable() {
     complete("from-node", &kinds("FromNode").into_values().collect(), from_node);
     complete("to-node", &kinds("ToNode").into_values().collect(), to_node);
     for (version, name, bytes) in stored("from-node") {
@@ -326,9 +326,11 @@ fn forms_of_sessions_are_read_for_good() {
                 let chunks = decode_parts(wire).unwrap_or_else(|error| wrong(error));
                 let again: Vec<_> = chunks.iter().map(encode_part).collect();
                 // In the older form, rows contain their addresses and slots without delta encoding.
-                let said_so = name == "update";
-                wire.parts =
-                    again.into_iter().map(|part| if said_so { without_steps(part) } else { part }).collect();
+                let is_explicit = name == "update";
+                wire.parts = again
+                    .into_iter()
+                    .map(|part| if is_explicit { without_steps(part) } else { part })
+                    .collect();
             }
             _ => {}
         }
@@ -337,7 +339,7 @@ fn forms_of_sessions_are_read_for_good() {
 }
 
 #[test]
-fn forms_keep_the_name_number_and_kind_of_every_field() {
+fn schemas_keep_the_name_number_and_type_of_every_field() {
     let now: BTreeSet<&str> = FIELDS.lines().collect();
     let lists: Vec<(String, String, Vec<u8>)> = stored("fields");
     if std::env::var_os("ADD_FORMS").is_some() {

@@ -51,7 +51,7 @@ fn fields_have_the_level_of_a_release_only_if_it_knows_them() {
 }
 
 #[test]
-fn no_field_is_later_than_the_program() {
+fn no_field_exceeds_the_latest_feature_level() {
     let later: Vec<_> = declared().into_iter().filter(|(_, level)| *level > level::LATEST).collect();
     assert!(later.is_empty(), "no cluster would ever accept {later:?}; raise level::LATEST");
 }

@@ -168,6 +168,6 @@ pub(super) fn resolve<'a>(
             resolved.middlewares.push(step);
         }
     }
-    resolved.middlewares.push(Middleware::Blocked("its middleware chains contain themselves".into()));
+    resolved.middlewares.push(Middleware::Blocked("its middleware chains form a cycle".into()));
     resolved
 }

@@ -121,7 +121,7 @@ pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> Lab
     let backend =
         |(name, mut options)| (name, services::read(&mut options, context.default_port, &mut warnings));
     let backends = objects.services.into_iter().map(backend).collect();
-    let error = objects.malformed.map(|label| format!("{label} is not a label of Traefik"));
+    let error = objects.malformed.map(|label| format!("{label} is not a Traefik label"));
     let scope =
         Scope { context, backends: &backends, middlewares: &|it| own.get(it).or(shared.get(it)), error };
     let mut routers = Vec::new();

@@ -10,7 +10,7 @@ use crate::{EntryPoints, HostRule, LabelRouter, LabelSettings, Middleware, PathR
 /// Traefik's service that responds with 418 to every request.
 const NOOP: &str = "noop@internal";
 /// The reason shown for a held router: a router that an older release ignored, and that an upgrade must not enable.
-const HELD: &str =
+const HELD_REASON: &str =
     "earlier versions did not serve it; run `rswarm http enable --dry-run`, and then `rswarm http enable`";
 
 /// A router, before it is split into routes.
@@ -99,7 +99,7 @@ impl Router {
             alternatives.clear();
         }
         let is_only_held = router.is_held && error.is_none() && unknown.is_none();
-        if let Some(reason) = error.or(unknown).or(router.is_held.then(|| HELD.to_owned())) {
+        if let Some(reason) = error.or(unknown).or(router.is_held.then(|| HELD_REASON.to_owned())) {
             template.middlewares.insert(0, Middleware::Blocked(format!("router {name}: {reason}")));
         }
         template.router = Some(router);

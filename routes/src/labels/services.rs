@@ -35,7 +35,7 @@ pub(super) fn read(
         other => return Err(format!("the scheme {other} is not http, https or h2c")),
     };
     if options.has_prefix("loadbalancer.server.url") {
-        return Err("loadbalancer.server.url is not supported: routes lead to tasks only".into());
+        return Err("loadbalancer.server.url is not supported: routes can only target tasks".into());
     }
     let keeps_host = options.flag("loadbalancer.passhostheader") != Ok(Some(false));
     let backend = Backend {

@@ -36,7 +36,7 @@ fn outcome(routes: &[Route], line: &str) -> String {
 }
 
 /// The outcome when a second router `x` with these options is added to the unprotected one.
-fn beside_open(options: &str, settings: Option<&LabelSettings>, line: &str) -> String {
+fn with_unprotected_router(options: &str, settings: Option<&LabelSettings>, line: &str) -> String {
     let options: Vec<String> =
         options.split(" ; ").map(|option| format!("http.routers.x.{option}")).collect();
     outcome(&reading(&format!("{OPEN}\n{}", options.join("\n")), settings, "").routes, line)
@@ -57,7 +57,8 @@ fn a_protecting_router_gets_the_requests_that_it_gets_in_traefik() {
         ("PathPrefix(`/ü`)", "GET http://a.test/%C3%BC", "GET http://a.test/u"),
     ] {
         let router = format!("rule=Host(`a.test`) && {rule} ; middlewares=auth");
-        let outcomes = [protected, open].map(|it| beside_open(&router, Some(&LabelSettings::default()), it));
+        let outcomes =
+            [protected, open].map(|it| with_unprotected_router(&router, Some(&LabelSettings::default()), it));
         assert_eq!(outcomes, ["protected", "port 80"], "{rule}");
     }
 }
@@ -80,7 +81,7 @@ fn a_router_that_cannot_be_applied_blocks_what_it_might_have_protected() {
     ] {
         for settings in [None, Some(&LabelSettings::default())] {
             let requests = ["GET https://a.test/admin", "GET https://a.test/", "GET https://b.test/admin"];
-            let outcomes = requests.map(|line| beside_open(&router, settings, line));
+            let outcomes = requests.map(|line| with_unprotected_router(&router, settings, line));
             assert_eq!(outcomes, ["blocked", elsewhere, "not found"], "{router}");
         }
     }
@@ -98,7 +99,7 @@ fn the_highest_priority_wins_and_defaults_to_the_length_of_the_rule() {
         ("rule=PathPrefix(`/api`) ; middlewares=auth ; priority=-1", "port 80"),
         ("rule=Host(`a.test`) ; service=noop@internal", "protected"),
     ] {
-        assert_eq!(beside_open(router, settings, "GET http://a.test/api"), expected, "{router}");
+        assert_eq!(with_unprotected_router(router, settings, "GET http://a.test/api"), expected, "{router}");
     }
 }
 
@@ -127,8 +128,11 @@ fn an_upgrade_publishes_no_router_that_earlier_versions_did_not_serve() {
         assert_eq!(outcomes, [before, after], "{text}");
     }
     let held = "rule=Host(`a.test`) && PathRegexp(`^/admin`) ; middlewares=auth";
-    assert_eq!(beside_open(held, None, "GET http://a.test/admin"), "protected");
-    assert_eq!(beside_open(&held.replace("a.test", "b.test"), None, "GET http://b.test/admin"), "not found");
+    assert_eq!(with_unprotected_router(held, None, "GET http://a.test/admin"), "protected");
+    assert_eq!(
+        with_unprotected_router(&held.replace("a.test", "b.test"), None, "GET http://b.test/admin"),
+        "not found"
+    );
 }
 
 #[test]
@@ -173,8 +177,9 @@ fn ports_follow_from_entry_points_and_tls() {
         ("entrypoints=unknown", [false, false]),
     ] {
         let router = format!("rule=Host(`b.test`) ; {options}");
-        let is_served =
-            |scheme| beside_open(&router, Some(&settings), &format!("GET {scheme}://b.test/")) == "port 80";
+        let is_served = |scheme| {
+            with_unprotected_router(&router, Some(&settings), &format!("GET {scheme}://b.test/")) == "port 80"
+        };
         assert_eq!(["http", "https"].map(is_served), expected, "{options}");
     }
 }
@@ -226,7 +231,7 @@ fn no_service_changes_the_password_of_others() {
 fn a_middleware_that_cannot_be_applied_blocks_its_route() {
     for (definition, reason) in [
         ("plugin.bouncer.enabled=true", "plugin is not supported"),
-        ("ipallowlist.sourcerange=10.0.0.0/33", "no block of addresses"),
+        ("ipallowlist.sourcerange=10.0.0.0/33", "not a CIDR block"),
         (
             "ipallowlist.sourcerange=::1\nhttp.middlewares.m.ipallowlist.more=1",
             "ipallowlist.more is not supported",
@@ -235,7 +240,7 @@ fn a_middleware_that_cannot_be_applied_blocks_its_route() {
         ("basicauth.users=a:$$apr1$$x", "only Compose files need"),
         ("basicauth.users=a:plain", "has an unknown hash"),
         ("basicauth.users=a:$2y$31$x", "bcrypt cost"),
-        ("chain.middlewares=m,m", "contain themselves"),
+        ("chain.middlewares=m,m", "form a cycle"),
         ("chain.middleware=auth", "not supported"),
     ] {
         let found = steps("m", &format!("http.middlewares.m.{definition}"));
@@ -247,7 +252,7 @@ fn a_middleware_that_cannot_be_applied_blocks_its_route() {
 }
 
 #[test]
-fn clients_stay_with_their_tasks_by_a_cookie() {
+fn sticky_sessions_use_a_cookie() {
     let cookie = |option: &str| {
         let mut reading = reading(&format!("{OPEN}\nhttp.services.web.loadbalancer.{option}"), None, "");
         assert_eq!(reading.warnings, [], "{option}");

@@ -161,8 +161,13 @@ impl Evaluator<'_> {
         Ok(value)
     }
 
-    fn command(&mut self, words: &[Operand], last: Option<Value>, dot: &Value) -> Result<Value, ExecError> {
-        let (first, rest) = words.split_first().expect("a command has at least one operand");
+    fn command(
+        &mut self,
+        operands: &[Operand],
+        last: Option<Value>,
+        dot: &Value,
+    ) -> Result<Value, ExecError> {
+        let (first, rest) = operands.split_first().expect("a command has at least one operand");
         let OperandKind::Function(name) = &first.kind else {
             if !rest.is_empty() || last.is_some() {
                 return Err(self.error(

@@ -22,11 +22,11 @@ pub fn canonical_name(word: &str) -> &str {
 
 /// Suggests a synonym in the same group: `rm` for `delete`.
 pub fn synonym_in_group(group: &Command, unknown: &str) -> Option<String> {
-    let meant = canonical_name(unknown);
-    if meant == unknown {
+    let intended = canonical_name(unknown);
+    if intended == unknown {
         return None;
     }
-    Some(format!("did you mean `{}`?", find_subcommand(group, meant)?.get_name()))
+    Some(format!("did you mean `{}`?", find_subcommand(group, intended)?.get_name()))
 }
 
 /// Suggests the command with its words in the reverse order: `service rm` for `delete service`.

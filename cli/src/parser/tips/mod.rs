@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_found_under_other_words() {
+    fn a_command_is_suggested_for_its_synonyms() {
         for (line, report) in [
             ("rswarm service delete web", "did you mean `rm`"),
             ("rswarm service show web", "did you mean `inspect`"),
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_in_a_tip_can_be_typed() {
+    fn every_suggested_command_is_valid() {
         let tables = [COMMAND_TIPS, KUBECTL_TIPS, OPTION_TIPS, CONFLICT_TIPS];
         let lines = tables.iter().flat_map(|table| table.lines()).filter(|line| !line.starts_with('#'));
         assert_eq!(tables.into_iter().flat_map(parse_tip_table).count(), lines.count(), "a line is no row");
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn words_with_a_tip_are_no_commands() {
+    fn tips_do_not_shadow_real_commands() {
         let root = <Program as clap::CommandFactory>::command();
         for (group, args, _) in parse_tip_table(COMMAND_TIPS) {
             let group = if group.is_empty() { &root } else { root.find_subcommand(group).expect(group) };
@@ -348,11 +348,11 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_is_one_letter() {
-        for (typed, meant) in
+    fn a_typo_differs_by_one_letter() {
+        for (typed, intended) in
             [("servce", "service"), ("sservice", "service"), ("nose", "node"), ("lgos", "logs")]
         {
-            assert!(is_typo(typed, meant), "{typed}");
+            assert!(is_typo(typed, intended), "{typed}");
         }
         for (typed, other) in
             [("save", "leave"), ("kill", "drill"), ("ls", "ps"), ("node", "node"), ("a", "é"), ("", "ab")]

@@ -144,7 +144,7 @@ pub async fn wait_for_all(
 }
 
 /// Keeps the more significant failure, so that the exit code does not depend on the order of events. Prints the other.
-fn keep_worst_failure(cx: &mut Context, kept: &mut Option<Failure>, mut failure: Failure) -> Result<()> {
+fn keep_worst_failure(cx: &mut Context, worst: &mut Option<Failure>, mut failure: Failure) -> Result<()> {
     const SEVERITY_ORDER: [ExitStatus; 6] = [
         ExitStatus::TimedOut,
         ExitStatus::Superseded,
@@ -154,12 +154,12 @@ fn keep_worst_failure(cx: &mut Context, kept: &mut Option<Failure>, mut failure:
         ExitStatus::Interrupted,
     ];
     let rank = |failure: &Failure| SEVERITY_ORDER.iter().position(|exit| *exit == failure.exit_status);
-    let Some(kept) = kept else {
-        *kept = Some(failure);
+    let Some(worst) = worst else {
+        *worst = Some(failure);
         return Ok(());
     };
-    if rank(&failure) >= rank(kept) {
-        std::mem::swap(kept, &mut failure);
+    if rank(&failure) >= rank(worst) {
+        std::mem::swap(worst, &mut failure);
     }
     Ok(cx.err.write_all(format_error(&failure.into()).as_bytes())?)
 }

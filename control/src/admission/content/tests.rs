@@ -16,7 +16,7 @@ fn described(kind: ContentKind, name: &str, payload: PayloadId) -> ContentSpec {
 
 fn create(testbed: &mut Testbed, kind: ContentKind, name: &str, bytes: &str) -> ContentId {
     let payload = testbed.payload(bytes.as_bytes());
-    match testbed.ask(&Request::CreateContent(described(kind, name, payload))) {
+    match testbed.submit(&Request::CreateContent(described(kind, name, payload))) {
         Ok(RequestResult::Content(id)) => id,
         other => panic!("{other:?}"),
     }
@@ -28,7 +28,7 @@ fn new_bytes(kind: ContentKind, name: &str, payload: PayloadId) -> Request {
 
 fn change(testbed: &mut Testbed, name: &str, bytes: &str) {
     let payload = testbed.payload(bytes.as_bytes());
-    testbed.ask(&new_bytes(CONFIG, name, payload)).expect("it exists");
+    testbed.submit(&new_bytes(CONFIG, name, payload)).expect("it exists");
 }
 
 fn file(name: &str, on_change: OnChange) -> ContentFile {
@@ -96,7 +96,7 @@ fn sizes_have_the_limits_of_docker() {
 }
 
 #[test]
-fn the_same_bytes_are_kept_once() {
+fn identical_payloads_are_stored_once() {
     let mut testbed = testbed();
     create(&mut testbed, CONFIG, "app", "one");
     let (changes, response) =
@@ -112,7 +112,7 @@ fn the_same_bytes_are_kept_once() {
 }
 
 #[test]
-fn an_old_manager_stores_no_contents() {
+fn secrets_and_configs_require_upgraded_managers() {
     let mut testbed = Testbed::new();
     let message = testbed.message(&Request::AddPayload(RedactedBytes(b"one".as_slice().into())));
     assert!(message.contains("upgrade all managers first"), "{message}");
@@ -120,7 +120,7 @@ fn an_old_manager_stores_no_contents() {
 }
 
 #[test]
-fn new_bytes_reach_all_services_that_use_them_in_one_entry() {
+fn a_new_payload_reaches_all_its_services_in_one_log_entry() {
     let mut testbed = testbed();
     create(&mut testbed, CONFIG, "app", "one");
     create(&mut testbed, CONFIG, "other", "another");
@@ -134,7 +134,7 @@ fn new_bytes_reach_all_services_that_use_them_in_one_entry() {
     testbed.service(job);
     let payload = testbed.payload(b"two");
     let index = testbed.state.applied_index();
-    testbed.ask(&new_bytes(CONFIG, "app", payload)).expect("it exists");
+    testbed.submit(&new_bytes(CONFIG, "app", payload)).expect("it exists");
     assert_eq!(testbed.state.applied_index(), index + 1);
     let now = ["web", "api", "db", "job"].map(|service| version(&testbed, service));
     assert_eq!(now, [2, 2, 1, 1], "a job would run once more");
@@ -149,7 +149,7 @@ fn a_service_keeps_its_version_until_the_content_changes_and_returns_to_it() {
     testbed.service(with_config("web", 1, "app"));
     change(&mut testbed, "app", "two");
     let rollback = |to| Request::RollbackService { service: "web".into(), to };
-    testbed.ask(&rollback(None)).expect("there is an earlier spec");
+    testbed.submit(&rollback(None)).expect("there is an earlier spec");
     assert_eq!(version(&testbed, "web"), 1);
     let current = testbed.state.service_by_name("web").expect("it exists").spec.clone();
     testbed.update(with_task(current, |task| task.force = 1));
@@ -157,14 +157,14 @@ fn a_service_keeps_its_version_until_the_content_changes_and_returns_to_it() {
     change(&mut testbed, "app", "three");
     assert_eq!(version(&testbed, "web"), 3);
     testbed.tick();
-    testbed.ask(&rollback(Some(1))).expect("it is remembered");
+    testbed.submit(&rollback(Some(1))).expect("it is remembered");
     let task = &testbed.state.service_by_name("web").expect("it exists").spec.task;
     let payload = task.payload_ids().next().and_then(|payload| testbed.state.payload(payload));
     assert_eq!(payload.expect("it is kept").bytes.0[..], b"one"[..]);
 }
 
 #[test]
-fn a_content_in_use_is_not_removed_and_a_removed_one_can_be_returned_to() {
+fn content_in_use_cannot_be_removed_and_rollback_works_after_removal() {
     let mut testbed = testbed();
     create(&mut testbed, CONFIG, "app", "one");
     testbed.service(with_config("web", 1, "app"));
@@ -177,7 +177,9 @@ fn a_content_in_use_is_not_removed_and_a_removed_one_can_be_returned_to() {
     assert_eq!(testbed.message(&remove), "done");
     testbed.pass(UNREFERENCED_PAYLOAD_TTL * 2);
     testbed.tick();
-    testbed.ask(&Request::RollbackService { service: "web".into(), to: None }).expect("its bytes are kept");
+    testbed
+        .submit(&Request::RollbackService { service: "web".into(), to: None })
+        .expect("its bytes are kept");
     let current = testbed.state.service_by_name("web").expect("it exists").spec.clone();
     testbed.update(with_task(current, |task| task.force = 1));
     assert_eq!(version(&testbed, "web"), 1);
@@ -200,7 +202,7 @@ fn versions_are_kept_as_long_as_a_revision_or_a_live_task_has_them() {
     testbed.scale("web", 1);
     testbed.settle();
     let task = testbed.tasks(web)[0].id;
-    testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it exists");
+    testbed.submit(&Request::RemoveService { service: "web".into() }).expect("it exists");
     change(&mut testbed, "app", "15");
     testbed.tick();
     assert_eq!(versions(&testbed, "app"), [14, 15], "the task has not ended yet");
@@ -211,7 +213,7 @@ fn versions_are_kept_as_long_as_a_revision_or_a_live_task_has_them() {
 }
 
 #[test]
-fn a_content_that_returns_to_earlier_bytes_has_them_once() {
+fn reverting_to_an_earlier_payload_does_not_duplicate_it() {
     let mut testbed = testbed();
     create(&mut testbed, CONFIG, "app", "one");
     testbed.service(with_config("web", 0, "app"));
@@ -225,7 +227,7 @@ fn a_content_that_returns_to_earlier_bytes_has_them_once() {
 }
 
 #[test]
-fn bytes_without_a_name_are_dropped_after_ten_minutes() {
+fn unreferenced_payloads_are_dropped_after_ten_minutes() {
     let mut testbed = testbed();
     let first = testbed.payload(b"one");
     testbed.pass(Duration::from_secs(360));
@@ -244,7 +246,7 @@ fn bytes_without_a_name_are_dropped_after_ten_minutes() {
 }
 
 #[test]
-fn bytes_of_refused_requests_do_not_fill_the_managers() {
+fn payloads_of_rejected_requests_are_bounded() {
     let mut testbed = testbed();
     let named = create(&mut testbed, CONFIG, "app", "one");
     let all: Vec<PayloadId> = (0..70).map(|number| testbed.payload(&vec![number; 1_000_000])).collect();
@@ -256,7 +258,7 @@ fn bytes_of_refused_requests_do_not_fill_the_managers() {
 }
 
 #[test]
-fn contents_are_found_by_id_by_its_beginning_and_by_name() {
+fn secrets_and_configs_are_found_by_id_id_prefix_and_name() {
     let mut testbed = testbed();
     let id = create(&mut testbed, CONFIG, "app.conf", "one");
     let text = id.to_string();
@@ -293,17 +295,17 @@ fn the_services_of_a_set_use_its_contents_by_name() {
         })
     };
     let index = testbed.state.applied_index();
-    testbed.ask(&set(one, vec![service(web.clone())])).expect("each finds the other");
+    testbed.submit(&set(one, vec![service(web.clone())])).expect("each finds the other");
     assert_eq!((testbed.state.applied_index(), version(&testbed, "web")), (index + 1, 1));
     let again = admit(&testbed.state, &set(one, vec![service(web.clone())]), testbed.now);
     assert_eq!(again.expect("nothing is wrong with it").0, []);
 
-    testbed.ask(&set(two, vec![service(web)])).expect("it is admitted");
+    testbed.submit(&set(two, vec![service(web)])).expect("it is admitted");
     assert_eq!((testbed.state.applied_index(), version(&testbed, "web")), (index + 2, 2));
     assert_eq!(testbed.state.service_by_name("web").expect("it exists").revision, 2, "it is updated once");
 
     let nothing = DeclaredSet { owner: "shop".into(), prune: true, ..DeclaredSet::default() };
-    testbed.ask(&Request::ApplySet(nothing)).expect("the service goes first");
+    testbed.submit(&Request::ApplySet(nothing)).expect("the service goes first");
     assert_eq!((testbed.state.contents().count(), testbed.state.services().count()), (0, 0));
 }
 
@@ -329,8 +331,9 @@ fn a_dry_run_shows_versions_and_the_services_that_are_updated() {
             "~ secret db_password: version 1 → 2",
         ]
     );
-    let places: Vec<_> = changed.placements.iter().map(|place| (&place.name[..], place.change)).collect();
-    assert_eq!(places, [("web.1", SlotChange::Replaced)]);
+    let slot_changes: Vec<_> =
+        changed.placements.iter().map(|placement| (&placement.name[..], placement.change)).collect();
+    assert_eq!(slot_changes, [("web.1", SlotChange::Replaced)]);
     let all = format!("{new:?} {changed:?}");
     for hidden in ["hunter2", "correct horse", "payload", &payload.to_string()] {
         assert!(!all.contains(hidden), "{hidden} is in {all}");
@@ -344,7 +347,7 @@ fn wanted(testbed: &Testbed, service: ServiceId) -> Vec<TaskId> {
 }
 
 #[test]
-fn a_task_is_replaced_only_if_its_file_asks_for_that() {
+fn a_task_is_replaced_only_if_the_on_change_policy_requires_it() {
     let mut testbed = testbed();
     for name in ["app", "tls"] {
         create(&mut testbed, CONFIG, name, name);
@@ -368,7 +371,7 @@ fn a_task_is_replaced_only_if_its_file_asks_for_that() {
     let old = &testbed.state.service_by_name("web").expect("it exists").spec.task;
     let mut both = TaskSpec::clone(old);
     both.containers[0].options.configs[0].version += 1;
-    assert!(old.can_become(&both));
+    assert!(old.can_update_in_place_to(&both));
     both.containers[0].env.push(EnvVar { name: "A".into(), value: "1".into() });
-    assert!(!old.can_become(&both), "something else differs");
+    assert!(!old.can_update_in_place_to(&both), "something else differs");
 }

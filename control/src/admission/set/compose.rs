@@ -3,7 +3,7 @@
 
 use crate::convergence::STABILITY_PERIOD;
 use crate::model::{Declaration, DeclaredSet, Observed, RestartCondition, Service, ServiceSpec, Task};
-use crate::orchestrator::{has_finished, is_given_up, open_slots};
+use crate::orchestrator::{has_finished, open_slots, will_not_restart};
 use crate::state::{Change, Object, State};
 use crate::support;
 use std::collections::BTreeSet;
@@ -44,7 +44,7 @@ pub(super) fn is_retried(state: &State, set: &DeclaredSet, service: &Service, is
         let has_shut_down = !is_awaited
             && has_finished(state, service, tasks)
             && last.is_some_and(|task| is_server(service, task));
-        has_shut_down || has_failed && (is_awaited || is_given_up(service, tasks))
+        has_shut_down || has_failed && (is_awaited || will_not_restart(service, tasks))
     })
 }
 

@@ -37,7 +37,7 @@ fn env(mut task_of: ServiceSpec, value: &str) -> ServiceSpec {
 /// Applies a set, and returns the outcome for each object.
 fn apply(testbed: &mut Testbed, set: &DeclaredSet) -> Result<Vec<String>, String> {
     let before = testbed.state.clone();
-    testbed.ask(&Request::ApplySet(set.clone())).map_err(|rejected| rejected.to_string())?;
+    testbed.submit(&Request::ApplySet(set.clone())).map_err(|rejected| rejected.to_string())?;
     let output = object_outcomes(&before, &testbed.state, set);
     Ok(output
         .iter()
@@ -67,7 +67,7 @@ fn a_set_is_one_entry_whose_objects_refer_to_each_other() {
 }
 
 #[test]
-fn a_refused_object_refuses_the_set_and_is_named() {
+fn one_invalid_object_rejects_the_set_and_is_named() {
     let mut testbed = testbed();
     testbed.service(ServiceSpec { endpoint: endpoint(80), ..spec("proxy", 1) });
     let web = ServiceSpec { endpoint: endpoint(80), ..spec("web", 1) };
@@ -104,7 +104,7 @@ fn a_port_moves_from_one_service_of_a_set_to_another_in_any_order() {
 }
 
 #[test]
-fn fields_that_a_set_does_not_declare_stay_and_those_it_no_longer_declares_go() {
+fn undeclared_fields_are_kept_and_formerly_declared_fields_are_reset() {
     let mut testbed = testbed();
     let web = |fields: &[&str], value: &str| shop(&[], vec![service(env(spec("web", 1), value), fields)]);
     apply(&mut testbed, &web(&["env"], "1")).expect("it is admitted");
@@ -142,7 +142,7 @@ fn objects_that_a_set_no_longer_names_are_removed_and_a_network_after_its_last_t
 }
 
 #[test]
-fn a_set_takes_free_objects_over_and_none_of_another_owner() {
+fn a_set_adopts_only_unowned_objects() {
     let mut testbed = testbed();
     testbed.service(spec("web", 3));
     let set = shop(&[], vec![service(spec("web", 1), &[])]);
@@ -195,7 +195,7 @@ fn a_service_that_was_removed_by_hand_is_created_again() {
     let mut testbed = testbed();
     let set = shop(&[], vec![service(spec("db", 1), &[]), service(spec("web", 1), &[])]);
     apply(&mut testbed, &set).expect("it is admitted");
-    testbed.ask(&Request::RemoveService { service: "web".into() }).expect("it exists");
+    testbed.submit(&Request::RemoveService { service: "web".into() }).expect("it exists");
     let output = apply(&mut testbed, &set).expect("it is admitted");
     assert_eq!(output, ["service db unchanged", "service web created"]);
 }

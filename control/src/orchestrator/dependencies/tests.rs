@@ -108,10 +108,10 @@ fn a_service_that_has_started_never_waits_again() {
     testbed.service(spec("db", 1));
     let web = testbed.service(after("db", Condition::Started, spec("web", 1)));
     count(&mut testbed, web);
-    testbed.all_run();
+    testbed.report_all_running();
     assert_eq!(count(&mut testbed, web), 1);
-    testbed.all_run();
-    testbed.ask(&Request::RemoveService { service: "db".into() }).expect("others may name it");
+    testbed.report_all_running();
+    testbed.submit(&Request::RemoveService { service: "db".into() }).expect("others may name it");
     testbed.state = State::restore(testbed.state.snapshot());
     testbed.scale("web", 2);
     assert_eq!(count(&mut testbed, web), 2, "it grows without the other");
@@ -124,7 +124,7 @@ fn a_service_that_has_started_never_waits_again() {
 }
 
 #[test]
-fn a_service_that_waits_in_vain_counts_as_failed_and_starts_as_soon_as_it_can() {
+fn a_service_with_a_failing_dependency_is_reported_as_failed_but_can_still_start() {
     let mut testbed = testbed();
     let db = testbed.service(spec("db", 1));
     let web = testbed.service(after("db", Condition::Healthy, spec("web", 1)));
@@ -156,7 +156,7 @@ fn a_service_that_waits_in_vain_counts_as_failed_and_starts_as_soon_as_it_can() 
 }
 
 #[test]
-fn a_failure_for_good_is_reported_at_once() {
+fn a_permanent_failure_is_reported_immediately() {
     let mut testbed = testbed();
     let migration = testbed.service(job("migrate", Duration::ZERO));
     let web = testbed.service(after("migrate", Condition::Completed, spec("web", 1)));
@@ -171,7 +171,7 @@ fn a_failure_for_good_is_reported_at_once() {
     let failed = "dependency failed to start: migrate.1 has failed: exited with code 3";
     assert_eq!(output(&testbed), (Stage::Failed, failed.into()));
     assert_eq!(status(&testbed, proxy).1, failed, "it waits for the same");
-    testbed.ask(&Request::RemoveService { service: "migrate".into() }).expect("others may name it");
+    testbed.submit(&Request::RemoveService { service: "migrate".into() }).expect("others may name it");
     let removed = "waits for migrate, which was removed";
     assert_eq!(output(&testbed), (Stage::Converging, removed.into()));
 }
@@ -207,7 +207,7 @@ fn the_deadline_of_a_job_counts_from_its_start() {
 }
 
 #[test]
-fn a_dry_run_goes_on_after_the_waiting() {
+fn a_dry_run_continues_past_dependency_waits() {
     let mut testbed = testbed();
     testbed.service(job("migrate", Duration::ZERO));
     testbed.service(after("migrate", Condition::Completed, spec("db", 1)));
@@ -215,6 +215,11 @@ fn a_dry_run_goes_on_after_the_waiting() {
     let create = Request::CreateService { spec: web, networks: Vec::new() };
     let (outcome, _) = dry_run::simulate(&testbed.state, &create, testbed.now).expect("it is admitted");
     assert!(outcome.converges, "{outcome:?}");
-    assert!(outcome.placements.iter().any(|place| place.name == "web.1" && !place.node_after.is_empty()));
+    assert!(
+        outcome
+            .placements
+            .iter()
+            .any(|placement| placement.name == "web.1" && !placement.node_after.is_empty())
+    );
     assert!(testbed.tasks(testbed.state.service_by_name("db").expect("it is there").id).is_empty());
 }

@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn no_time_stays_ahead_and_no_delay_becomes_longer() {
+    fn clock_correction_leaves_no_future_timestamps_and_extends_no_delays() {
         let mut testbed = Testbed::new();
         let began = testbed.now;
         testbed.upgrade();
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_a_little_ahead_is_no_reason() {
+    fn small_clock_skew_is_not_corrected() {
         let mut testbed = Testbed::new();
         testbed.upgrade();
         let now = Timestamp(testbed.now.0 - 30_000);

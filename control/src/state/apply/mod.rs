@@ -82,18 +82,18 @@ impl Transaction {
                 self.record_rotation_progress(*node, digest, *trusts, *moved)
             }
             Change::NoteVolumes { node, gained, lost } => {
-                self.note_volumes(*node, gained, lost);
+                self.record_volumes(*node, gained, lost);
                 Ok(())
             }
             Change::NoteVolumeCopies(report) => {
-                self.note_volume_copies(report);
+                self.record_volume_copies(report);
                 Ok(())
             }
             Change::SetVolume { name, version, volume, restart } => {
                 self.set_volume(name, *version, volume.as_deref(), *restart)
             }
             Change::NoteHost { node, routes, conditions } => {
-                self.note_host(*node, routes, conditions);
+                self.record_host_report(*node, routes, conditions);
                 Ok(())
             }
             Change::SetLevel { version, level } => self.set_level(*version, *level),

@@ -119,7 +119,7 @@ impl Transaction {
 
     /// Records a node's volumes. Does not raise the node's version, so that volume reports never invalidate an
     /// administrator's change.
-    pub(super) fn note_volumes(&mut self, id: NodeId, gained: &[String], lost: &[String]) {
+    pub(super) fn record_volumes(&mut self, id: NodeId, gained: &[String], lost: &[String]) {
         if self.state.node(id).is_none() {
             return;
         }
@@ -135,8 +135,8 @@ impl Transaction {
         }
     }
 
-    /// Records a node's routes and conditions. Like [`Self::note_volumes`], it does not raise the node's version.
-    pub(super) fn note_host(&mut self, id: NodeId, routes: &[Subnet], conditions: &[NodeCondition]) {
+    /// Records a node's routes and conditions. Like [`Self::record_volumes`], it does not raise the node's version.
+    pub(super) fn record_host_report(&mut self, id: NodeId, routes: &[Subnet], conditions: &[NodeCondition]) {
         let Some(node) = self.state.nodes.get_mut(&id) else { return };
         let node = Arc::make_mut(node);
         node.description.routes = routes.to_vec();

@@ -19,7 +19,7 @@ pub(super) fn creation_reason(service: &Service, new: &NewTask) -> Box<str> {
 }
 
 /// Why the desired state of a task has changed.
-pub(super) fn of_desired_state(state: &State, task: &Task, desired: Desired) -> Box<str> {
+pub(super) fn desired_state_reason(state: &State, task: &Task, desired: Desired) -> Box<str> {
     if desired == Desired::Running {
         return Box::default();
     }
@@ -67,9 +67,9 @@ pub(super) fn report_reason(report: &Report) -> Box<str> {
     }
 }
 
-/// Shortens a text to [`Transition::WHY_MAX`] characters.
+/// Shortens a text to [`Transition::REASON_LEN_MAX`] characters.
 pub(super) fn truncate_reason(text: &str) -> Box<str> {
-    match text.char_indices().nth(Transition::WHY_MAX) {
+    match text.char_indices().nth(Transition::REASON_LEN_MAX) {
         Some((end, _)) => text[..end].into(),
         None => text.into(),
     }

@@ -124,7 +124,7 @@ impl Transaction {
         if service.spec_version != spec_version {
             return stale_error(format!("service {} has changed", service.spec.name));
         }
-        if !task.is_live() || !task.spec.can_become(&service.spec.task) {
+        if !task.is_live() || !task.spec.can_update_in_place_to(&service.spec.task) {
             return stale_error(format!("task {id} has to be replaced"));
         }
         let spec = service.spec.task.clone();
@@ -139,7 +139,7 @@ impl Transaction {
         service: ServiceId,
         grace: Duration,
     ) -> Result<(), StaleProposal> {
-        let slower: Vec<_> = self.state.slower_to_stop(service, grace).cloned().collect();
+        let slower: Vec<_> = self.state.tasks_exceeding_grace(service, grace).cloned().collect();
         // Most tasks of a service share one spec; preserve that sharing.
         let mut last: Option<(Arc<TaskSpec>, Arc<TaskSpec>)> = None;
         for task in slower {
@@ -192,7 +192,7 @@ impl Transaction {
         if desired == task.desired {
             return Ok(());
         }
-        let why = reason::of_desired_state(&self.state, &task, desired);
+        let why = reason::desired_state_reason(&self.state, &task, desired);
         self.move_task(id, Actor::Managers, why, |task| task.desired = desired)
     }
 
@@ -310,7 +310,7 @@ impl Transaction {
 impl State {
     /// A service's stopping tasks that could take longer than `grace` to stop. The service may already have been
     /// removed.
-    pub(crate) fn slower_to_stop(
+    pub(crate) fn tasks_exceeding_grace(
         &self,
         service: ServiceId,
         grace: Duration,

@@ -69,7 +69,7 @@ fn reports_only_move_a_task_forward() {
 }
 
 #[test]
-fn a_node_is_only_believed_about_its_own_tasks() {
+fn a_node_can_only_report_its_own_tasks() {
     let (mut testbed, service) = running();
     let tasks = testbed.tasks(service);
     let (one, other) = (&tasks[0], &tasks[1]);
@@ -89,7 +89,7 @@ fn an_older_session_is_stale() {
 }
 
 #[test]
-fn seats_in_the_consensus_group_are_never_given_twice() {
+fn raft_ids_are_never_reused() {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 1024);
     let mut seats = Vec::new();
@@ -147,7 +147,7 @@ fn an_earlier_decision_does_not_end_a_newer_desired_state() {
 }
 
 #[test]
-fn an_ended_task_gives_its_addresses_back() {
+fn a_terminated_task_releases_its_addresses() {
     let (mut testbed, service) = running();
     let task = testbed.tasks(service)[0].clone();
     let (network, address) = task.addresses[0];
@@ -213,7 +213,7 @@ fn watchers_learn_which_objects_changed() {
 }
 
 #[test]
-fn a_cluster_begins_once() {
+fn a_cluster_is_initialized_only_once() {
     let mut testbed = Testbed::new();
     let (changes, _) =
         crate::admission::init(&State::default(), &init(), testbed.now).expect("an empty state");
@@ -237,7 +237,7 @@ fn a_secret_is_not_printed() {
 }
 
 #[test]
-fn a_surviving_manager_is_alone_and_returning_ones_get_new_seats() {
+fn forcing_a_new_cluster_leaves_one_manager_and_rejoining_ones_get_new_raft_ids() {
     let mut testbed = Testbed::new();
     let other = testbed.node("m2", 1024);
     let bootstrap_node = crate::admission::bootstrap_ids(init().id_seed).1;
@@ -252,10 +252,10 @@ fn a_surviving_manager_is_alone_and_returning_ones_get_new_seats() {
 
     let addr = "192.0.2.99:2377";
     let anew =
-        crate::membership::start_anew(&testbed.state, 1 << 32, bootstrap_node, addr).expect("it is news");
+        crate::membership::begin_epoch(&testbed.state, 1 << 32, bootstrap_node, addr).expect("it is news");
     testbed.commit(vec![anew.clone()]).expect("a later incarnation");
     testbed.commit(vec![anew]).expect_err("it is so already");
-    assert!(crate::membership::start_anew(&testbed.state, 1 << 32, bootstrap_node, addr).is_none());
+    assert!(crate::membership::begin_epoch(&testbed.state, 1 << 32, bootstrap_node, addr).is_none());
     assert_eq!(
         (node(&testbed, bootstrap_node).raft, node(&testbed, bootstrap_node).addr.as_str()),
         (raft_id, addr)

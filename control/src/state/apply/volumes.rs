@@ -29,7 +29,7 @@ impl Transaction {
         Ok(())
     }
 
-    pub(super) fn note_volume_copies(&mut self, report: &VolumeReport) {
+    pub(super) fn record_volume_copies(&mut self, report: &VolumeReport) {
         if report.copies.is_empty() || self.state.node(report.node).is_none() {
             self.state.volume_reports.remove(&report.node);
         } else {

@@ -1,7 +1,7 @@
 //! Walks a project's tree, tracking the field path of each value and collecting diagnostics.
 
 use super::names::as_label;
-use super::numbers::as_docker_reads;
+use super::numbers::reformat_like_docker;
 use super::path_layout::{Layout, MountsByPath};
 use super::sanitize_for_display;
 use crate::compose::tree::{Key, Location, Node, Value};
@@ -125,9 +125,9 @@ pub(super) struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     fn add_diagnostic(&self, outcome: Outcome, text: String) {
-        let (file, line, place) =
+        let (file, line, field_path) =
             (self.location.file.to_string(), self.location.line, self.field_path.clone());
-        self.scope.diagnostics.borrow_mut().push(Diagnostic { file, line, field_path: place, outcome, text });
+        self.scope.diagnostics.borrow_mut().push(Diagnostic { file, line, field_path, outcome, text });
     }
 
     /// Records that the value declares an object.
@@ -179,8 +179,8 @@ impl<'a> Cursor<'a> {
         }
         let entries = self.node.entries().iter();
         let entry = |(key, node): &'a (Key, Node)| {
-            let place = self.field_path.key(&key.name);
-            (key.name.as_str(), Self { scope: self.scope, node, location: &key.location, field_path: place })
+            let field_path = self.field_path.key(&key.name);
+            (key.name.as_str(), Self { scope: self.scope, node, location: &key.location, field_path })
         };
         entries.map(entry).collect()
     }
@@ -305,7 +305,7 @@ impl<'a> Cursor<'a> {
     /// Warns about a string that Docker parses as a number and reformats.
     fn compare_with_docker(&self) {
         if let Value::Text { text, quoted: false } = &self.node.value
-            && let Some(other) = as_docker_reads(text)
+            && let Some(other) = reformat_like_docker(text)
         {
             self.warn(format!(
                 "read as the string `{text}`, but Docker Swarm converts it to `{other}`; quote it to avoid the difference"

@@ -122,7 +122,7 @@ fn parse_platform(from: &Cursor<'_>, into: &mut Draft) {
         from.reject(format!("nodes run Linux, not `{}`", sanitize_for_display(os)));
     }
     if variant.is_some() {
-        from.warn("nodes are chosen by their architecture, whatever its variant");
+        from.warn("the variant is ignored: nodes are selected by architecture only");
     }
     if let Some(arch) = arch {
         match format!("node.platform.arch=={arch}").parse::<Constraint>() {

@@ -254,10 +254,10 @@ pub fn keys() -> Vec<KnownKey> {
 fn documented_keys<T>(parent: &str, tables: &[&[Key<T>]]) -> Vec<KnownKey> {
     let mut all: Vec<&Key<T>> = tables.iter().copied().flatten().collect();
     all.sort_by_key(|(name, ..)| *name);
-    let known = |(name, meaning, warning): &Key<T>| KnownKey {
+    let known = |(name, handling, warning): &Key<T>| KnownKey {
         path: format!("{parent}{name}"),
-        outcome: meaning.outcome(),
-        warning: match meaning {
+        outcome: handling.outcome(),
+        warning: match handling {
             Only(defaults) => format!("except `{}`; {warning}", defaults.join("`, `")),
             Applied(_) | Noted | Rejected => (*warning).to_owned(),
         },

@@ -2,7 +2,7 @@
 
 /// Returns an unquoted scalar as Docker's YAML library would reformat it, if it parses as a number and the result
 /// differs: `288` for `0440`, `1.5` for `1.50`.
-pub(super) fn as_docker_reads(text: &str) -> Option<String> {
+pub(super) fn reformat_like_docker(text: &str) -> Option<String> {
     let plain = text.replace('_', "");
     if !plain.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) {
         return None;
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_that_docker_changes_are_known() {
+    fn numbers_that_docker_reformats_are_detected() {
         for (text, docker) in [
             ("0440", Some("288")),
             ("0o440", Some("288")),
@@ -54,7 +54,7 @@ mod tests {
             ("", None),
             ("-", None),
         ] {
-            assert_eq!(as_docker_reads(text).as_deref(), docker, "{text}");
+            assert_eq!(reformat_like_docker(text).as_deref(), docker, "{text}");
         }
     }
 }

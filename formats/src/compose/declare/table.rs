@@ -44,14 +44,14 @@ pub(super) fn parse_object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mu
             continue;
         }
         let keys = || tables.iter().copied().flatten();
-        let Some((_, meaning, warning)) = keys().find(|(known, ..)| *known == name) else {
+        let Some((_, handling, warning)) = keys().find(|(known, ..)| *known == name) else {
             value.reject(format!("unknown key{}", typo_hint(name, keys().map(|(known, ..)| *known))));
             continue;
         };
-        if value.is_off() && !matches!(meaning, KeyHandling::Applied(_)) || value.is_null() {
+        if value.is_off() && !matches!(handling, KeyHandling::Applied(_)) || value.is_null() {
             continue;
         }
-        match meaning {
+        match handling {
             KeyHandling::Applied(apply) => apply(&value, into),
             KeyHandling::Noted => value.warn(*warning),
             KeyHandling::Only(defaults) if value.node.text().is_some_and(|text| defaults.contains(&text)) => {

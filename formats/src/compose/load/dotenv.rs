@@ -136,7 +136,7 @@ fn unescape(text: &str) -> String {
             out.push(c);
             continue;
         };
-        let meant = match next {
+        let unescaped = match next {
             'a' => '\x07',
             'b' => '\x08',
             'f' => '\x0c',
@@ -155,7 +155,7 @@ fn unescape(text: &str) -> String {
                 continue;
             }
         };
-        out.push(meant);
+        out.push(unescaped);
         chars.next();
     }
     out
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_mean_what_they_mean_to_compose() {
+    fn values_are_parsed_as_in_compose() {
         for (text, value) in [
             ("A=b", "b"),
             ("A = b ", "b"),
@@ -206,21 +206,21 @@ mod tests {
     }
 
     #[test]
-    fn lines_with_unset_variables_are_known() {
+    fn lines_with_unset_variables_are_reported() {
         let (text, mut unset) = ("A=pa$word\nB='pa$word'\nC=$A${D:-}\nE=\"$F\"", Vec::new());
         let read = parse_reporting_unset(text.as_bytes(), &BTreeMap::new(), &mut unset).expect("variables");
         assert_eq!((read["A"].as_str(), read["B"].as_str(), unset), ("pa", "pa$word", vec![1, 4]));
     }
 
     #[test]
-    fn mistakes_are_refused_by_line() {
+    fn mistakes_are_rejected_by_line() {
         for (text, message) in [
             ("A=1\nB C=2", "line 2: missing variable name"),
             ("\n=2", "line 2: missing variable name"),
             ("KEY=MIIE\nhunter2/x+y==", "line 2: missing variable name"),
             ("A=\"b\nc", "line 1: the quote \" that opens the value is not closed"),
             ("A=1\nB='c'hunter2", "line 2: unexpected text after the closing quote"),
-            ("A=1\n\n# c\nB='\n'\nC=${", "line 6: `${` begins a variable"),
+            ("A=1\n\n# c\nB='\n'\nC=${", "line 6: `${` has no closing"),
         ] {
             let error = parse_dotenv(text.as_bytes()).expect_err(text);
             assert!(error.starts_with(message) && !error.contains("hunter2"), "{text}: {error}");

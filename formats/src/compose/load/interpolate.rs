@@ -43,7 +43,7 @@ impl Expansion<'_> {
                 out.push('$');
                 rest = after;
             } else if let Some(inside) = after.strip_prefix('{') {
-                let end = find_closing_brace(inside).ok_or("`${` begins a variable that no `}` ends")?;
+                let end = find_closing_brace(inside).ok_or("`${` has no closing `}`")?;
                 out.push_str(&self.expand_braced(&inside[..end], depth)?);
                 rest = &inside[end + 1..];
             } else {
@@ -173,12 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn refusals_name_the_variable_and_the_cure() {
+    fn errors_name_the_variable_and_the_fix() {
         for (text, message) in [
             ("${DOMAIN?set it to your domain}", "`DOMAIN` is required and not set: set it to your domain"),
             ("${EMPTY:?}", "`EMPTY` is required and not set, or empty"),
             ("${}", "use `$$`"),
-            ("${A", "no `}` ends"),
+            ("${A", "no closing `}`"),
             ("${A/b/c}", "`${A:-default}`"),
         ] {
             let error = read(text).expect_err(text);

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn values_without_a_common_form_are_refused_with_both_places() {
+    fn unmergeable_values_are_rejected_with_both_locations() {
         let clash = merged("deploy: {replicas: 1}", "deploy: [a]").expect_err("a clash");
         assert_eq!(clash.path, ["services", "a", "deploy"]);
         assert!(clash.text.contains("a list with a mapping in a.yaml:1"), "{}", clash.text);

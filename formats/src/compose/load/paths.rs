@@ -52,31 +52,33 @@ fn is_absolute(path: &str) -> bool {
 }
 
 /// Rewrites the paths in a tree loaded from `folder`, making them relative to the project directory.
-pub fn move_from(folder: &str, root: &mut Node) {
+pub fn rebase_paths(folder: &str, root: &mut Node) {
     if matches!(folder, "" | ".") {
         return;
     }
     for section in ["secrets", "configs"] {
-        for_each_entry(root, section, |object| update_value(object, "file", |file| move_path(folder, file)));
+        for_each_entry(root, section, |object| {
+            update_value(object, "file", |file| rebase_path(folder, file))
+        });
     }
     for_each_entry(root, "services", |service| {
         update_value(service, "extends", |extends| {
-            update_value(extends, "file", |file| move_path(folder, file))
+            update_value(extends, "file", |file| rebase_path(folder, file))
         });
         for key in ["env_file", "label_file"] {
-            update_value(service, key, |files| for_each_item(files, |file| move_file(folder, file)));
+            update_value(service, key, |files| for_each_item(files, |file| rebase_file(folder, file)));
         }
         update_value(service, "build", |build| match &build.value {
-            Value::Text { .. } => move_source(folder, build),
-            _ => update_value(build, "context", |context| move_source(folder, context)),
+            Value::Text { .. } => rebase_source(folder, build),
+            _ => update_value(build, "context", |context| rebase_source(folder, context)),
         });
         update_value(service, "volumes", |volumes| {
-            for_each_item(volumes, |volume| move_volume(folder, volume))
+            for_each_item(volumes, |volume| rebase_volume(folder, volume))
         });
     });
 }
 
-fn move_path(folder: &str, node: &mut Node) {
+fn rebase_path(folder: &str, node: &mut Node) {
     if let Value::Text { text, .. } = &mut node.value
         && !text.is_empty()
     {
@@ -85,8 +87,8 @@ fn move_path(folder: &str, node: &mut Node) {
 }
 
 /// Rebases a mount source, keeping a `./` prefix so that it is not mistaken for a volume name.
-fn move_source(folder: &str, node: &mut Node) {
-    move_path(folder, node);
+fn rebase_source(folder: &str, node: &mut Node) {
+    rebase_path(folder, node);
     if let Value::Text { text, .. } = &mut node.value
         && !text.is_empty()
         && !is_remote(text)
@@ -97,14 +99,14 @@ fn move_source(folder: &str, node: &mut Node) {
     }
 }
 
-fn move_file(folder: &str, node: &mut Node) {
+fn rebase_file(folder: &str, node: &mut Node) {
     match &node.value {
-        Value::Text { .. } => move_path(folder, node),
-        _ => update_value(node, "path", |path| move_path(folder, path)),
+        Value::Text { .. } => rebase_path(folder, node),
+        _ => update_value(node, "path", |path| rebase_path(folder, path)),
     }
 }
 
-fn move_volume(folder: &str, node: &mut Node) {
+fn rebase_volume(folder: &str, node: &mut Node) {
     let is_bind = node.get("type").and_then(Node::text) == Some("bind");
     match &mut node.value {
         Value::Text { text, .. } if text.starts_with('.') => {
@@ -114,7 +116,7 @@ fn move_volume(folder: &str, node: &mut Node) {
             let colon = if rest.is_empty() { "" } else { ":" };
             *text = format!("{dot}{source}{colon}{rest}");
         }
-        _ if is_bind => update_value(node, "source", |source| move_source(folder, source)),
+        _ if is_bind => update_value(node, "source", |source| rebase_source(folder, source)),
         _ => {}
     }
 }

@@ -34,7 +34,7 @@ pub fn decode_text(bytes: &[u8]) -> Result<String, SyntaxError> {
             Err(error) => {
                 let before = &bytes[..error.valid_up_to()];
                 let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-                return Err(SyntaxError::new(line, "a character is not UTF-8; save the file as UTF-8"));
+                return Err(SyntaxError::new(line, "the file is not valid UTF-8; save the file as UTF-8"));
             }
         },
     };
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_text_is_refused_with_its_line() {
+    fn damaged_text_is_rejected_with_its_line() {
         let large = vec![b' '; BYTES_MAX + 1];
         for (bytes, line, message) in [
             (&b"a: 1\nb: caf\xe9\n"[..], 2, "save the file as UTF-8"),

@@ -49,7 +49,7 @@ pub fn is_plain(text: &str) -> bool {
         && !text.ends_with([' ', ':'])
         && !text.contains(": ")
         && !text.contains(" #")
-        && text.chars().all(is_harmless)
+        && text.chars().all(is_printable)
 }
 
 /// Whether YAML parses the text as null.
@@ -62,7 +62,7 @@ fn is_flag(text: &str) -> bool {
     text.strip_prefix("--").is_some_and(|name| name.starts_with(|c: char| c.is_ascii_alphanumeric()))
 }
 
-fn is_harmless(c: char) -> bool {
+fn is_printable(c: char) -> bool {
     matches!(c, ' '..='~') || c.is_alphanumeric()
 }
 
@@ -136,7 +136,7 @@ fn is_block(text: &str) -> bool {
     text.contains('\n')
         && !text.starts_with('\n')
         && !text.ends_with('\n')
-        && text.split('\n').all(|line| !line.ends_with(' ') && line.chars().all(is_harmless))
+        && text.split('\n').all(|line| !line.ends_with(' ') && line.chars().all(is_printable))
         && !text.starts_with(' ')
 }
 
@@ -159,7 +159,7 @@ fn write_quoted(out: &mut String, text: &str) {
             '"' | '\\' => out.extend(['\\', c]),
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
-            c if is_harmless(c) => out.push(c),
+            c if is_printable(c) => out.push(c),
             c => write!(out, "\\U{:08X}", u32::from(c)).expect("writing to a String cannot fail"),
         }
     }

@@ -81,8 +81,8 @@ impl Builder<'_> {
         let at = self.location(span.tag_start.unwrap_or(span.start));
         match event {
             Event::Scalar(text, style, anchor, tag) => {
-                let meaning = self.resolve_tag(tag.as_deref(), &at)?;
-                let is_string = style != ScalarStyle::Plain || meaning == TagKind::Text;
+                let tag_kind = self.resolve_tag(tag.as_deref(), &at)?;
+                let is_string = style != ScalarStyle::Plain || tag_kind == TagKind::Text;
                 let value = match !is_string && is_null(&text) {
                     true => Value::Null,
                     false => {
@@ -143,7 +143,7 @@ impl Builder<'_> {
         let Some(tag) = tag else {
             return Ok(TagKind::Nothing);
         };
-        let meaning = match (tag.core_suffix(), tag.original().as_str()) {
+        let tag_kind = match (tag.core_suffix(), tag.original().as_str()) {
             (Some("str"), _) | (None, "!") => TagKind::Text,
             (Some(_), _) => TagKind::Nothing,
             (None, "!reset") => TagKind::Mark(MergeTag::Reset),
@@ -156,10 +156,10 @@ impl Builder<'_> {
                 return Err(SyntaxError::new(at.line, text));
             }
         };
-        if let TagKind::Mark(mark) = meaning {
+        if let TagKind::Mark(mark) = tag_kind {
             self.marks.set(at, mark);
         }
-        Ok(meaning)
+        Ok(tag_kind)
     }
 
     /// Adds a completed value.
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_with_line_and_cure() {
+    fn errors_include_the_line_and_the_fix() {
         for (text, line, message) in [
             ("a: 1\nb: 2\na: 3\n", 3, "duplicate key `a`, first defined on line 1"),
             ("a:\n\tb: 1\n", 2, "a tab"),

@@ -42,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_does_not_quote_the_bytes() {
+    fn a_rejection_does_not_quote_the_bytes() {
         let json = json!({ "Name": "key", "Data": "hunter2!", "Driver": { "Name": "vault" } });
         let rejected = read::parse_content(&json, ContentKind::Secret).expect_err("it is wrong").to_string();
         assert!(rejected.contains("Data: invalid Base64"), "{rejected}");

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_the_model_lacks_is_refused_with_its_place() {
+    fn an_unsupported_key_is_rejected_with_its_field_path() {
         for (part, value, why) in [
             (
                 "/TaskTemplate/ContainerSpec/Runtime",
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_settings_of_other_engines_say_nothing() {
+    fn empty_settings_of_other_engines_are_ignored() {
         let json =
             with("/TaskTemplate/PluginSpec", json!({ "Name": "", "Privileges": [], "Disabled": false }));
         assert!(parse_service(&json, AbsentKeys::Default).is_ok());

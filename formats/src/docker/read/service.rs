@@ -92,15 +92,15 @@ fn parse_mode(from: &mut Fields, before: &Mode) -> Mode {
         from.object("GlobalJob", |from| Mode::GlobalJob { deadline: deadline(from) })
     } else if from.has("ReplicatedJob") {
         from.object("ReplicatedJob", |from| {
-            let most = from.number("MaxConcurrent").unwrap_or(1);
-            let completions = from.number("TotalCompletions").unwrap_or(most);
+            let concurrency = from.number("MaxConcurrent").unwrap_or(1);
+            let completions = from.number("TotalCompletions").unwrap_or(concurrency);
             // Docker has no value for unlimited concurrency, and shows the total number of completions instead.
             let max_concurrent = match before {
-                Mode::ReplicatedJob { max_concurrent, .. } if most == before.max_concurrency() => {
+                Mode::ReplicatedJob { max_concurrent, .. } if concurrency == before.max_concurrency() => {
                     *max_concurrent
                 }
-                _ if most == completions => 0,
-                _ => most,
+                _ if concurrency == completions => 0,
+                _ => concurrency,
             };
             Mode::ReplicatedJob { completions, max_concurrent, deadline: deadline(from) }
         })
@@ -110,16 +110,16 @@ fn parse_mode(from: &mut Fields, before: &Mode) -> Mode {
 }
 
 fn update(from: &mut Fields, key: &str, before: &UpdateConfig) -> UpdateConfig {
-    let usual = UpdateConfig::default();
+    let defaults = UpdateConfig::default();
     // In Docker, an update config without `Parallelism` replaces all tasks at once.
-    let parallelism = if from.has(key) { 0 } else { usual.parallelism };
+    let parallelism = if from.has(key) { 0 } else { defaults.parallelism };
     from.object(key, |from| UpdateConfig {
         parallelism: from.number("Parallelism").unwrap_or(parallelism),
-        delay: from.duration("Delay").unwrap_or(usual.delay),
-        monitor: from.duration("Monitor").unwrap_or(usual.monitor),
-        order: from.parse_enum("Order").unwrap_or(usual.order),
-        failure_action: from.parse_enum("FailureAction").unwrap_or(usual.failure_action),
-        max_failure_permille: from.permille("MaxFailureRatio").unwrap_or(usual.max_failure_permille),
+        delay: from.duration("Delay").unwrap_or(defaults.delay),
+        monitor: from.duration("Monitor").unwrap_or(defaults.monitor),
+        order: from.parse_enum("Order").unwrap_or(defaults.order),
+        failure_action: from.parse_enum("FailureAction").unwrap_or(defaults.failure_action),
+        max_failure_permille: from.permille("MaxFailureRatio").unwrap_or(defaults.max_failure_permille),
         progress_deadline: from.read_or_keep("ProgressDeadline", &before.progress_deadline, |from, key| {
             from.duration(key).unwrap_or_default()
         }),

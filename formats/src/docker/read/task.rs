@@ -33,12 +33,12 @@ pub(super) fn parse_spec(from: &mut Fields, before: &TaskSpec) -> TaskSpec {
 }
 
 fn parse_restart_policy(from: &mut Fields) -> RestartPolicy {
-    let usual = RestartPolicy::default();
+    let defaults = RestartPolicy::default();
     RestartPolicy {
-        condition: from.parse_enum("Condition").unwrap_or(usual.condition),
-        delay: from.duration("Delay").unwrap_or(usual.delay),
+        condition: from.parse_enum("Condition").unwrap_or(defaults.condition),
+        delay: from.duration("Delay").unwrap_or(defaults.delay),
         max_attempts: from.count("MaxAttempts"),
-        window: from.duration("Window").unwrap_or(usual.window),
+        window: from.duration("Window").unwrap_or(defaults.window),
     }
 }
 

@@ -7,14 +7,14 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The cluster has no leader. Tasks run on, but nothing is replaced or updated.
+          summary: The cluster has no leader. Tasks keep running, but nothing is replaced or updated.
 
       - alert: NodeDown
         expr: max by (node) (rswarm_node_up) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The managers do not hear from node {{ $labels.node }}.
+          summary: The managers receive no heartbeats from node {{ $labels.node }}.
 
       - alert: TasksMissing
         expr: >
@@ -23,14 +23,14 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} tasks of {{ $labels.service }} do not run. `rswarm why {{ $labels.service }}` says why."
+          summary: "{{ $value }} tasks of {{ $labels.service }} are not running. `rswarm why {{ $labels.service }}` says why."
 
       - alert: RestartLoop
         expr: max by (kind) (rswarm_problems{kind=~"crash-loop|given-up"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Tasks end again and again. `rswarm status` names them.
+          summary: Tasks are crash-looping. `rswarm status` names them.
 
       - alert: Problem
         expr: max by (kind) (rswarm_problems{kind!~"crash-loop|given-up|certificate"}) > 0
@@ -71,4 +71,4 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A node gives no metrics at {{ $labels.instance }}.
+          summary: Cannot scrape the node at {{ $labels.instance }}.

@@ -28,7 +28,7 @@ fn shop(contents: Vec<ContentSpec>, services: Vec<DeclaredService>) -> DeclaredS
 }
 
 fn apply(testbed: &mut Testbed, set: DeclaredSet) {
-    testbed.ask(&Request::ApplySet(set)).expect("it is admitted");
+    testbed.submit(&Request::ApplySet(set)).expect("it is admitted");
 }
 
 fn rollback(testbed: &mut Testbed, to: Option<u64>) -> String {
@@ -67,7 +67,7 @@ fn a_rollback_returns_specs_and_configs_and_leaves_what_is_not_declared() {
 }
 
 #[test]
-fn a_release_has_the_values_that_its_author_saw_hidden() {
+fn a_release_stores_the_actual_values_of_redacted_variables() {
     let mut testbed = testbed();
     for (value, text) in [("one", "old"), (hidden::REDACTED, "new"), ("two", "newer")] {
         let payload = testbed.payload(text.as_bytes());
@@ -80,7 +80,7 @@ fn a_release_has_the_values_that_its_author_saw_hidden() {
 }
 
 #[test]
-fn a_set_that_changes_nothing_is_no_entry_and_no_release() {
+fn an_unchanged_set_creates_no_log_entry_or_release() {
     let mut testbed = testbed();
     let payload = testbed.payload(b"text");
     let set = shop(vec![conf(payload)], vec![web("1")]);
@@ -106,7 +106,7 @@ fn a_release_gives_a_service_one_new_revision() {
 }
 
 #[test]
-fn bytes_of_a_release_are_kept_though_nothing_else_names_them() {
+fn payloads_referenced_only_by_a_release_are_retained() {
     let mut testbed = testbed();
     let payload = testbed.payload(b"old");
     apply(&mut testbed, shop(vec![conf(payload)], vec![web("1")]));
@@ -124,11 +124,11 @@ fn bytes_of_a_release_are_kept_though_nothing_else_names_them() {
 fn a_rollback_returns_to_the_version_of_a_config_outside_the_set() {
     let mut testbed = testbed();
     let [old, new] = ["old", "new"].map(|text| testbed.payload(text.as_bytes()));
-    testbed.ask(&Request::CreateContent(conf(old))).expect("a free name");
+    testbed.submit(&Request::CreateContent(conf(old))).expect("a free name");
     apply(&mut testbed, shop(Vec::new(), vec![web("1")]));
     let (kind, content) = (ContentKind::Config, "conf".to_owned());
     testbed
-        .ask(&Request::UpdateContent { kind, content, version: None, labels: None, payload: Some(new) })
+        .submit(&Request::UpdateContent { kind, content, version: None, labels: None, payload: Some(new) })
         .expect("it exists");
     apply(&mut testbed, shop(Vec::new(), vec![web("2")]));
     assert_eq!(runs(&testbed), ("2".into(), "new".into(), Some(1)));
