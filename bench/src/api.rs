@@ -3,8 +3,8 @@
 //!
 //! The services are unschedulable, so ten thousand tasks stay pending and no container runs.
 
-use super::figure::{Figure, Of, Samples};
-use super::{note, service, site::Site};
+use super::figure::{Figure, Samples, Stat};
+use super::{log_progress, service, testbed::Testbed};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
@@ -40,30 +40,30 @@ const TASKS_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval between polls of the tasks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Follows events for twice as many `seconds`, and reads each list `trials` times.
-pub async fn run(site: &Site, seconds: u64, trials: usize) -> Result<Vec<Figure>> {
-    let node = site.whole().await?;
-    let listening: Samples = [listening(site, &node, seconds).await?].into_iter().collect();
-    fill(site, &node).await?;
-    let mut docker = Docker::connect(site, &node).await?;
+/// Measures CPU usage for `seconds` each with and without event streams, and reads each list `trials` times.
+pub async fn run(testbed: &Testbed, seconds: u64, trials: usize) -> Result<Vec<Figure>> {
+    let node = testbed.wait_until_healthy().await?;
+    let listener_cpu: Samples = [measure_listener_cpu(testbed, &node, seconds).await?].into_iter().collect();
+    create_services(testbed, &node).await?;
+    let mut docker = Docker::connect(testbed, &node).await?;
     // Services that have not changed since an earlier list are not translated again.
-    let first: Samples = [docker.list("/v1.52/services", SERVICES).await?].into_iter().collect();
+    let first: Samples = [docker.time_list("/v1.52/services", SERVICES).await?].into_iter().collect();
     let (mut services, mut tasks) = (Samples::default(), Samples::default());
     for _ in 0..trials {
-        services.push(docker.list("/v1.52/services", SERVICES).await?);
-        tasks.push(docker.list("/v1.52/tasks", SERVICES * REPLICAS).await?);
+        services.push(docker.time_list("/v1.52/services", SERVICES).await?);
+        tasks.push(docker.time_list("/v1.52/tasks", SERVICES * REPLICAS).await?);
     }
     let figures = [
-        Figure::new("api.first_services_ms", "the first list of 1,000 services", Of::Median, &first, "ms"),
-        Figure::new("api.services_ms", "a list of 1,000 services", Of::Median, &services, "ms")
+        Figure::new("api.first_services_ms", "the first list of 1,000 services", Stat::Median, &first, "ms"),
+        Figure::new("api.services_ms", "a list of 1,000 services", Stat::Median, &services, "ms")
             .map(|figure| figure.target("<=20")),
-        Figure::new("api.tasks_ms", "a list of 10,000 tasks", Of::Median, &tasks, "ms")
+        Figure::new("api.tasks_ms", "a list of 10,000 tasks", Stat::Median, &tasks, "ms")
             .map(|figure| figure.target("<=100")),
         Figure::new(
             "api.listeners_percent",
-            "of one processor: 200 clients that follow events, one event a second",
-            Of::Max,
-            &listening,
+            "CPU usage for 200 clients that stream one event per second",
+            Stat::Max,
+            &listener_cpu,
             "%",
         )
         .map(|figure| figure.target("<=2")),
@@ -75,18 +75,19 @@ pub async fn run(site: &Site, seconds: u64, trials: usize) -> Result<Vec<Figure>
 pub(super) struct Docker(SendRequest<Empty<Bytes>>);
 
 impl Docker {
-    pub(super) async fn connect(site: &Site, node: &str) -> Result<Self> {
-        let socket = format!("/proc/{}/root{SOCKET}", site.daemon(node)?);
+    pub(super) async fn connect(testbed: &Testbed, node: &str) -> Result<Self> {
+        let socket = format!("/proc/{}/root{SOCKET}", testbed.daemon_pid(node)?);
         let stream = UnixStream::connect(&socket).await;
         let stream = stream.with_context(|| format!("cannot connect to the Docker API at {socket}"))?;
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.context("this is not HTTP")?;
+        let (sender, connection) =
+            handshake(TokioIo::new(stream)).await.context("the HTTP handshake failed")?;
         // The connection closes once its sender and the last response are dropped.
         tokio::spawn(connection);
         Ok(Self(sender))
     }
 
     pub(super) async fn get(&mut self, path: &str) -> Result<Incoming> {
-        self.0.ready().await.context("the connection has ended")?;
+        self.0.ready().await.context("the connection to the Docker API is closed")?;
         let request = http::Request::get(path).header(HOST, "docker").body(Empty::new())?;
         let response =
             self.0.send_request(request).await.with_context(|| format!("no response to {path}"))?;
@@ -95,32 +96,38 @@ impl Docker {
     }
 
     /// The milliseconds until a list of `count` objects has arrived.
-    async fn list(&mut self, path: &str, count: usize) -> Result<f64> {
-        let begun = Instant::now();
-        let body = self.get(path).await?.collect().await.with_context(|| format!("{path} breaks off"))?;
-        let took = begun.elapsed().as_secs_f64() * 1e3;
-        let list: Vec<IgnoredAny> = serde_json::from_slice(&body.to_bytes()).context("this is not a list")?;
-        ensure!(list.len() == count, "{path} lists {} objects, and there are {count}", list.len());
+    async fn time_list(&mut self, path: &str, count: usize) -> Result<f64> {
+        let started_at = Instant::now();
+        let body = self
+            .get(path)
+            .await?
+            .collect()
+            .await
+            .with_context(|| format!("cannot read the response to {path}"))?;
+        let took = started_at.elapsed().as_secs_f64() * 1e3;
+        let list: Vec<IgnoredAny> =
+            serde_json::from_slice(&body.to_bytes()).context("the response is not a JSON array")?;
+        ensure!(list.len() == count, "{path} lists {} objects, expected {count}", list.len());
         Ok(took)
     }
 }
 
 /// Creates the services, and waits until all their tasks exist.
-async fn fill(site: &Site, node: &str) -> Result<()> {
-    let begun = Instant::now();
-    let specs = (0..SERVICES).map(waiting);
-    let create = move |spec: ServiceSpec| async move { site.create(node, &spec).await };
+async fn create_services(testbed: &Testbed, node: &str) -> Result<()> {
+    let started_at = Instant::now();
+    let specs = (0..SERVICES).map(unschedulable_service);
+    let create = move |spec: ServiceSpec| async move { testbed.create(node, &spec).await };
     stream::iter(specs).try_for_each_concurrent(CONCURRENCY, create).await?;
-    let mut client = site.client(node).await?;
+    let mut client = testbed.client(node).await?;
     loop {
         let count = client.tasks(pb::ListTasksRequest::default()).await?.tasks.len();
         if count == SERVICES * REPLICAS {
-            note(&format!("{count} tasks exist after {:.1} s", begun.elapsed().as_secs_f64()));
+            log_progress(&format!("{count} tasks exist after {:.1} s", started_at.elapsed().as_secs_f64()));
             return Ok(());
         }
         ensure!(
-            begun.elapsed() < TASKS_TIMEOUT,
-            "there are {count} tasks after {} s",
+            started_at.elapsed() < TASKS_TIMEOUT,
+            "only {count} tasks exist after {} s",
             TASKS_TIMEOUT.as_secs()
         );
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -128,49 +135,49 @@ async fn fill(site: &Site, node: &str) -> Result<()> {
 }
 
 /// A service that no node may run.
-fn waiting(number: usize) -> Result<ServiceSpec> {
+fn unschedulable_service(number: usize) -> Result<ServiceSpec> {
     let mut spec = service(&format!("waiting-{number}"), REPLICAS as u32, &[]);
-    let nowhere: Constraint = "node.labels.bench==nowhere".parse()?;
-    Arc::make_mut(&mut spec.task).placement.constraints.push(nowhere);
+    let unsatisfiable: Constraint = "node.labels.bench==nowhere".parse()?;
+    Arc::make_mut(&mut spec.task).placement.constraints.push(unsatisfiable);
     Ok(spec)
 }
 
 /// The CPU cost of the clients that stream events, in percent of one CPU.
-async fn listening(site: &Site, node: &str, seconds: u64) -> Result<f64> {
-    let alone = busy(site, node, seconds).await?;
-    let heard = Arc::new(AtomicUsize::new(0));
+async fn measure_listener_cpu(testbed: &Testbed, node: &str, seconds: u64) -> Result<f64> {
+    let baseline = daemon_cpu_percent(testbed, node, seconds).await?;
+    let received = Arc::new(AtomicUsize::new(0));
     let mut listeners = JoinSet::new();
     for _ in 0..LISTENERS {
-        let mut docker = Docker::connect(site, node).await?;
+        let mut docker = Docker::connect(testbed, node).await?;
         let mut events = docker.get("/v1.52/events").await?;
-        let heard = heard.clone();
+        let received = received.clone();
         listeners.spawn(async move {
             let _connection = docker;
             while let Some(Ok(_)) = events.frame().await {
-                heard.fetch_add(1, Ordering::Relaxed);
+                received.fetch_add(1, Ordering::Relaxed);
             }
         });
     }
-    let together = busy(site, node, seconds).await?;
-    let heard = heard.load(Ordering::Relaxed);
-    note(&format!(
-        "the daemon uses {alone:.1} % of a processor alone, and {together:.1} % with {LISTENERS} clients that heard \
-         {heard} events"
+    let with_listeners = daemon_cpu_percent(testbed, node, seconds).await?;
+    let received = received.load(Ordering::Relaxed);
+    log_progress(&format!(
+        "the daemon uses {baseline:.1}% of a CPU without clients, and {with_listeners:.1}% with {LISTENERS} clients \
+         that received {received} events"
     ));
-    ensure!(heard >= LISTENERS, "the clients heard only {heard} events");
-    Ok((together - alone).max(0.0))
+    ensure!(received >= LISTENERS, "the clients received only {received} events");
+    Ok((with_listeners - baseline).max(0.0))
 }
 
 /// The daemon's CPU usage at one cluster event per second, in percent of one CPU.
-async fn busy(site: &Site, node: &str, seconds: u64) -> Result<f64> {
-    let mut client = site.client(node).await?;
-    let (begun, before) = (Instant::now(), usage(site.daemon(node)?)?.ticks);
+async fn daemon_cpu_percent(testbed: &Testbed, node: &str, seconds: u64) -> Result<f64> {
+    let mut client = testbed.client(node).await?;
+    let (started_at, before) = (Instant::now(), usage(testbed.daemon_pid(node)?)?.ticks);
     let mut tick = tokio::time::interval(EVENT_INTERVAL);
     for _ in 0..seconds {
         tick.tick().await;
-        let label = ("bench".to_owned(), begun.elapsed().as_nanos().to_string());
+        let label = ("bench".to_owned(), started_at.elapsed().as_nanos().to_string());
         let request = pb::UpdateNodeRequest {
-            node: site.id(node)?.into(),
+            node: testbed.id(node)?.into(),
             labels_add: [label].into(),
             ..Default::default()
         };
@@ -178,5 +185,5 @@ async fn busy(site: &Site, node: &str, seconds: u64) -> Result<f64> {
     }
     tick.tick().await;
     // A tick is a hundredth of a second on every current Linux.
-    Ok((usage(site.daemon(node)?)?.ticks - before) as f64 / begun.elapsed().as_secs_f64())
+    Ok((usage(testbed.daemon_pid(node)?)?.ticks - before) as f64 / started_at.elapsed().as_secs_f64())
 }

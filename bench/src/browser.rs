@@ -2,7 +2,7 @@
 //!
 //! It is driven over the DevTools pipe: NUL-terminated JSON messages on file descriptors 3 and 4.
 
-use crate::machine::installed;
+use crate::machine::find_binary;
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -15,10 +15,10 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-/// The program, which is also the name of Debian's package.
-const PROGRAM: &str = "chromium";
+/// The name of the binary, which is also the name of Debian's package.
+const BINARY: &str = "chromium";
 /// The size of the page, in pixels.
-const SIZE: (u32, u32) = (1280, 800);
+const VIEWPORT_SIZE: (u32, u32) = (1280, 800);
 /// The timeout for a response or a page change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between polls of the page.
@@ -26,30 +26,30 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the browser may take to exit by itself.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Sets up the pipe's file descriptors in a shell, which avoids a `pre_exec` hook.
-const START: &str = "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >/dev/null";
+const LAUNCH_SCRIPT: &str = "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >/dev/null";
 
 /// A running browser with one page.
 #[derive(Debug)]
 pub struct Browser {
     process: Child,
     commands: ChildStdin,
-    answers: Receiver<Value>,
-    /// The number of the last command.
-    last: u64,
-    /// The connection to the page; empty before it is made.
+    responses: Receiver<Value>,
+    /// The ID of the last command.
+    last_id: u64,
+    /// The page's DevTools session ID; empty until attached.
     session: String,
 }
 
-/// A key that is enough to use a page.
+/// A key used for keyboard navigation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
     /// Goes to the next control.
     Tab,
-    /// Uses the control.
+    /// Activates the focused control.
     Enter,
 }
 
-/// Something in a page that can have the focus, as a screen reader presents it.
+/// A focusable element, as a screen reader presents it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Control {
     /// The role: `link`, `button` and the like.
@@ -60,8 +60,8 @@ pub struct Control {
 
 /// Why no browser is available; `None` if it is installed.
 pub fn missing() -> Option<String> {
-    installed(PROGRAM).is_none().then(|| {
-        format!("there is no {PROGRAM} here; on Debian: apt-get install --no-install-recommends {PROGRAM}")
+    find_binary(BINARY).is_none().then(|| {
+        format!("{BINARY} is not installed; on Debian: apt-get install --no-install-recommends {BINARY}")
     })
 }
 
@@ -71,14 +71,14 @@ impl Browser {
     /// # Errors
     /// If it is not installed, or does not respond.
     pub fn start(profile: &Path) -> Result<Self> {
-        if let Some(why) = missing() {
-            bail!(why);
+        if let Some(reason) = missing() {
+            bail!(reason);
         }
-        let what = || format!("cannot use {}", profile.display());
-        fs::create_dir_all(profile).with_context(what)?;
+        let error_context = || format!("cannot use {}", profile.display());
+        fs::create_dir_all(profile).with_context(error_context)?;
         let log = profile.join("log");
         let mut command = Command::new("sh");
-        command.args(["-c", START, PROGRAM, "--headless", "--remote-debugging-pipe"]);
+        command.args(["-c", LAUNCH_SCRIPT, BINARY, "--headless", "--remote-debugging-pipe"]);
         command.arg(format!("--user-data-dir={}", profile.display()));
         // The sandbox refuses to start for root, and the only page is our own.
         command.args([
@@ -93,17 +93,17 @@ impl Browser {
         // D-Bus belongs to the host, and a headless browser does not need it.
         command.env("DBUS_SESSION_BUS_ADDRESS", "disabled:").env("DBUS_SYSTEM_BUS_ADDRESS", "disabled:");
         command.env("HOME", profile).stdin(Stdio::piped()).stdout(Stdio::piped());
-        command.stderr(File::create(&log).with_context(what)?).process_group(0);
+        command.stderr(File::create(&log).with_context(error_context)?).process_group(0);
         let mut process = command.spawn().context("cannot run a shell")?;
         let (commands, output) = (process.stdin.take(), process.stdout.take());
-        let (sender, answers) = channel();
-        let output = output.context("a new process has an output")?;
-        std::thread::spawn(move || read(output, &sender));
-        let commands = commands.context("a new process has an input")?;
-        let mut browser = Self { process, commands, answers, last: 0, session: String::new() };
+        let (sender, responses) = channel();
+        let output = output.context("the child process has no stdout pipe")?;
+        std::thread::spawn(move || forward_responses(output, &sender));
+        let commands = commands.context("the child process has no stdin pipe")?;
+        let mut browser = Self { process, commands, responses, last_id: 0, session: String::new() };
         browser.attach().with_context(|| {
             let message = fs::read_to_string(&log).unwrap_or_default();
-            format!("{PROGRAM} does not start: {}", message.lines().last().unwrap_or_default())
+            format!("{BINARY} did not start: {}", message.lines().last().unwrap_or_default())
         })?;
         Ok(browser)
     }
@@ -117,7 +117,7 @@ impl Browser {
         let attached = self.call("Target.attachToTarget", params)?;
         attached["sessionId"].as_str().context("the page has no session")?.clone_into(&mut self.session);
         self.call("Page.enable", json!({}))?;
-        let (width, height) = SIZE;
+        let (width, height) = VIEWPORT_SIZE;
         let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
         self.call("Emulation.setDeviceMetricsOverride", size).map(drop)
     }
@@ -127,21 +127,21 @@ impl Browser {
     /// # Errors
     /// If the browser has exited, does not respond in time, or returns an error.
     pub fn call(&mut self, method: &str, params: Value) -> Result<Value> {
-        self.last += 1;
-        let mut message = json!({ "id": self.last, "method": method, "params": params });
+        self.last_id += 1;
+        let mut message = json!({ "id": self.last_id, "method": method, "params": params });
         if !self.session.is_empty() {
             message["sessionId"] = self.session.as_str().into();
         }
         let mut bytes = serde_json::to_vec(&message)?;
         bytes.push(0);
-        self.commands.write_all(&bytes).context("the browser has ended")?;
-        let end = Instant::now() + WAIT_TIMEOUT;
+        self.commands.write_all(&bytes).context("the browser has exited")?;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let left = end.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let mut response =
-                self.answers.recv_timeout(left).with_context(|| format!("no response to {method}"))?;
+                self.responses.recv_timeout(remaining).with_context(|| format!("no response to {method}"))?;
             // This is a late response to an earlier command.
-            if response["id"] != self.last {
+            if response["id"] != self.last_id {
                 continue;
             }
             if let Some(error) = response.get("error") {
@@ -159,7 +159,7 @@ impl Browser {
         self.call("Page.addScriptToEvaluateOnNewDocument", json!({ "source": script })).map(drop)
     }
 
-    /// Opens an address.
+    /// Navigates to a URL.
     ///
     /// # Errors
     /// If the address does not respond.
@@ -171,37 +171,37 @@ impl Browser {
         }
     }
 
-    /// The value of an expression in the page; that of a promise, once it is fulfilled.
+    /// Evaluates an expression in the page, and awaits the result if it is a promise.
     ///
     /// # Errors
-    /// If the expression throws, or the page is left meanwhile.
+    /// If the expression throws, or the page navigates away.
     pub fn evaluate(&mut self, expression: &str) -> Result<Value> {
         let params = json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
-        let mut report = self.call("Runtime.evaluate", params)?;
-        if let Some(thrown) = report.get("exceptionDetails") {
-            bail!("`{expression}` fails: {}", thrown["exception"]["description"]);
+        let mut result = self.call("Runtime.evaluate", params)?;
+        if let Some(thrown) = result.get("exceptionDetails") {
+            bail!("`{expression}` threw an exception: {}", thrown["exception"]["description"]);
         }
-        Ok(report["result"]["value"].take())
+        Ok(result["result"]["value"].take())
     }
 
     /// Waits until an expression in the page is true.
     ///
     /// # Errors
-    /// If it is not so in time. The error has the page's text.
+    /// On timeout. The error includes the page's text.
     pub fn until(&mut self, expression: &str) -> Result<()> {
-        let end = Instant::now() + WAIT_TIMEOUT;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             // During navigation, there is no document.
-            let report = self.evaluate(expression);
-            if matches!(report, Ok(Value::Bool(true))) {
+            let result = self.evaluate(expression);
+            if matches!(result, Ok(Value::Bool(true))) {
                 return Ok(());
             }
-            if Instant::now() > end {
-                let rendered = self.evaluate("document.body.innerText").unwrap_or_default();
+            if Instant::now() > deadline {
+                let page_text = self.evaluate("document.body.innerText").unwrap_or_default();
                 bail!(
-                    "`{expression}` is {report:?} after {} s; the page shows:\n{}",
+                    "`{expression}` is {result:?} after {} s; the page shows:\n{}",
                     WAIT_TIMEOUT.as_secs(),
-                    rendered.as_str().unwrap_or_default()
+                    page_text.as_str().unwrap_or_default()
                 );
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -235,7 +235,7 @@ impl Browser {
         self.call("Input.insertText", json!({ "text": text })).map(drop)
     }
 
-    /// The controls of the page, in its order.
+    /// The controls of the page, in document order.
     ///
     /// # Errors
     /// As [`call`](Self::call).
@@ -245,26 +245,26 @@ impl Browser {
         let text = |node: &Value, field: &str| node[field]["value"].as_str().unwrap_or_default().to_owned();
         let controls = nodes.filter(|node| node["ignored"] == false).filter(|node| {
             let mut properties = node["properties"].as_array().into_iter().flatten();
-            properties.any(|one| one["name"] == "focusable" && one["value"]["value"] == true)
+            properties.any(|property| property["name"] == "focusable" && property["value"]["value"] == true)
         });
         let controls = controls.map(|node| Control { role: text(node, "role"), name: text(node, "name") });
         // These get the focus only from scripts.
-        Ok(controls.filter(|one| one.role != "RootWebArea" && one.role != "main").collect())
+        Ok(controls.filter(|control| control.role != "RootWebArea" && control.role != "main").collect())
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
         self.session.clear();
-        let requested = self.call("Browser.close", json!({}));
-        let end = Instant::now() + EXIT_TIMEOUT;
-        while requested.is_ok() && Instant::now() < end {
+        let closed = self.call("Browser.close", json!({}));
+        let deadline = Instant::now() + EXIT_TIMEOUT;
+        while closed.is_ok() && Instant::now() < deadline {
             if matches!(self.process.try_wait(), Ok(Some(_))) {
                 return;
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        // Its other processes are in its group.
+        // Kill the process group, which includes the browser's child processes.
         if let Ok(group) = i32::try_from(self.process.id()) {
             let _ = killpg(Pid::from_raw(group), Signal::SIGKILL);
         }
@@ -273,13 +273,13 @@ impl Drop for Browser {
 }
 
 /// Forwards responses. Events, which have no ID, are ignored.
-fn read(output: ChildStdout, answers: &Sender<Value>) {
+fn forward_responses(output: ChildStdout, responses: &Sender<Value>) {
     for message in BufReader::new(output).split(0) {
         let Some(message) = message.ok().and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok())
         else {
             return;
         };
-        if message.get("id").is_some() && answers.send(message).is_err() {
+        if message.get("id").is_some() && responses.send(message).is_err() {
             return;
         }
     }

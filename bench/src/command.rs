@@ -58,7 +58,7 @@ impl Command {
         // Read before the benchmark, so that the load is not the benchmark's own.
         let (commit, machine) = (drill::commit(), drill::machine());
         let mut figures = Vec::new();
-        let done = crate::run(&options, &mut figures);
+        let result = crate::run(&options, &mut figures);
         if self.json {
             for figure in &figures {
                 writeln!(out, "{}", figure.json(&commit, &machine))?;
@@ -67,7 +67,7 @@ impl Command {
             write!(out, "{}", crate::table(&figures))?;
         }
         out.flush()?;
-        done.map(|()| ExitCode::SUCCESS)
+        result.map(|()| ExitCode::SUCCESS)
     }
 }
 
@@ -77,13 +77,13 @@ mod tests {
     use clap::Parser;
 
     #[derive(Debug, Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         bench: Command,
     }
 
     fn parse(line: &str) -> Result<Command, clap::Error> {
-        Line::try_parse_from(line.split(' ')).map(|line| line.bench)
+        CommandLine::try_parse_from(line.split(' ')).map(|line| line.bench)
     }
 
     #[test]
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_arguments_are_rejected() {
         for line in ["bench everything", "bench idle --seconds 0", "bench start --trials 0"] {
             assert!(parse(line).is_err(), "{line}");
         }

@@ -5,9 +5,9 @@
 //! write. No acknowledged write may be missing afterward, and no read may return a state that could not have
 //! existed.
 
-use super::figure::{Figure, Of, Samples};
-use super::load::{Stream, gap, marked};
-use super::{note, site::Site};
+use super::figure::{Figure, Samples, Stat};
+use super::load::{RequestStream, labels_with_prefix, longest_gap};
+use super::{log_progress, testbed::Testbed};
 use anyhow::{Context, Result, ensure};
 use rswarm_chaos::drill::History;
 use rswarm_chaos::lab::Lab;
@@ -19,14 +19,14 @@ use std::time::{Duration, Instant};
 /// How long writes may fail before the benchmark gives up.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between the cluster's recovery and the next failure.
-const REST: Duration = Duration::from_millis(500);
+const TRIAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// The prefix of the labels that are written.
-const MARK: &str = "bench-";
+const LABEL_PREFIX: &str = "bench-";
 
 /// How the leader is taken down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum Failure {
     /// `kill -9` of the daemon. The kernel closes its connections.
     Killed,
     /// The machine loses power, so its connections are not closed.
@@ -35,10 +35,10 @@ pub enum End {
     Asked,
 }
 
-impl End {
+impl Failure {
     pub const ALL: &[Self] = &[Self::Killed, Self::Off, Self::Asked];
 
-    fn message(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
             Self::Killed => "kill -9 of the leader",
             Self::Off => "power off of the leader",
@@ -52,101 +52,109 @@ struct Trial {
     /// Milliseconds without a write.
     gap: f64,
     /// Writes that failed.
-    refused: usize,
+    rejected: usize,
     /// Writes that were acknowledged.
     acknowledged: usize,
-    /// Acknowledged writes that were missing afterwards.
+    /// Acknowledged writes that were missing afterward.
     lost: usize,
     /// Reads that violate linearizability.
-    impossible: usize,
-    /// The label that stays, and is looked for once more after all trials.
-    kept: String,
+    violations: usize,
+    /// The label that is retained, and checked again after all trials.
+    retained: String,
 }
 
 /// The totals of all trials.
 #[derive(Default)]
-struct Account {
+struct Totals {
     acknowledged: Samples,
     lost: Samples,
-    impossible: Samples,
-    kept: BTreeSet<String>,
+    violations: Samples,
+    retained: BTreeSet<String>,
 }
 
-impl Account {
-    fn note(&mut self, trial: Trial) {
+impl Totals {
+    fn record(&mut self, trial: Trial) {
         self.acknowledged.push(trial.acknowledged as f64);
         self.lost.push(trial.lost as f64);
-        self.impossible.push(trial.impossible as f64);
-        self.kept.insert(trial.kept);
+        self.violations.push(trial.violations as f64);
+        self.retained.insert(trial.retained);
     }
 
     fn figures(&self) -> impl Iterator<Item = Figure> {
-        let count = |goal, what, samples| Figure::new(goal, what, Of::Sum, samples, "count");
+        let count = |goal, description, samples| Figure::new(goal, description, Stat::Sum, samples, "count");
         let lost =
             count("raft.leader_loss.lost", "acknowledged writes that were lost, all trials", &self.lost);
-        let impossible = count(
+        let violations = count(
             "raft.leader_loss.not_linearizable",
-            "answers that no order of the writes explains, all trials",
-            &self.impossible,
+            "reads that violate linearizability, all trials",
+            &self.violations,
         );
         let acknowledged =
             count("raft.leader_loss.acknowledged", "writes that were acknowledged", &self.acknowledged);
-        let none = |figure: Option<Figure>| figure.map(|figure| figure.target("<=0"));
-        [none(lost), none(impossible), acknowledged].into_iter().flatten()
+        let expect_zero = |figure: Option<Figure>| figure.map(|figure| figure.target("<=0"));
+        [expect_zero(lost), expect_zero(violations), acknowledged].into_iter().flatten()
     }
 }
 
 /// Takes the leader down in each of these ways, `trials` times each.
-pub async fn run(site: &Site, ends: &[End], trials: usize) -> Result<Vec<Figure>> {
-    let (mut figures, mut account) = (Vec::new(), Account::default());
-    for end in ends {
-        let message = end.message();
+pub async fn run(testbed: &Testbed, failures: &[Failure], trials: usize) -> Result<Vec<Figure>> {
+    let (mut figures, mut totals) = (Vec::new(), Totals::default());
+    for failure in failures {
+        let message = failure.description();
         let (mut gaps, mut rejected) = (Samples::default(), Samples::default());
         for number in 1..=trials {
-            let mark = format!("{MARK}{end:?}-{number}-").to_lowercase();
-            let trial =
-                trial(site, *end, &mark).await.with_context(|| format!("{message}, trial {number}"))?;
-            note(&format!(
-                "{message}, {number} of {trials}: no write for {:.0} ms, {} acknowledged, {} refused, {} lost, {} not \
+            let prefix = format!("{LABEL_PREFIX}{failure:?}-{number}-").to_lowercase();
+            let trial = trial(testbed, *failure, &prefix)
+                .await
+                .with_context(|| format!("{message}, trial {number}"))?;
+            log_progress(&format!(
+                "{message}, {number} of {trials}: no write for {:.0} ms, {} acknowledged, {} rejected, {} lost, {} not \
                  linearizable",
-                trial.gap, trial.acknowledged, trial.refused, trial.lost, trial.impossible
+                trial.gap, trial.acknowledged, trial.rejected, trial.lost, trial.violations
             ));
             gaps.push(trial.gap);
-            rejected.push(trial.refused as f64);
-            account.note(trial);
+            rejected.push(trial.rejected as f64);
+            totals.record(trial);
         }
-        figures.extend(figures_of(*end, &gaps, &rejected));
+        figures.extend(figures_of(*failure, &gaps, &rejected));
     }
-    let there = read(site, MARK).await.context("in the end")?;
-    let gone = account.kept.difference(&there).count();
-    if gone > 0 {
-        note(&format!("{gone} labels were there after their trial, and are gone in the end"));
+    let present = read_labels(testbed, LABEL_PREFIX).await.context("after the last trial")?;
+    let missing = totals.retained.difference(&present).count();
+    if missing > 0 {
+        log_progress(&format!(
+            "{missing} labels existed after their trial, but are missing after the last one"
+        ));
     }
-    account.lost.push(gone as f64);
-    figures.extend(account.figures());
+    totals.lost.push(missing as f64);
+    figures.extend(totals.figures());
     Ok(figures)
 }
 
-fn figures_of(end: End, gaps: &Samples, rejected: &Samples) -> impl Iterator<Item = Figure> + use<> {
-    let of = |goal, what, of, target: Option<&'static str>| {
-        let figure = Figure::new(goal, what, of, gaps, "ms");
+fn figures_of(failure: Failure, gaps: &Samples, rejected: &Samples) -> impl Iterator<Item = Figure> + use<> {
+    let of = |goal, description, of, target: Option<&'static str>| {
+        let figure = Figure::new(goal, description, of, gaps, "ms");
         figure.map(|figure| target.map_or(figure.clone(), |target| figure.target(target)))
     };
-    let new = match end {
-        End::Killed => [
-            of("raft.failover.p50_ms", "leader killed: time without a write", Of::Median, Some("<=750")),
-            of("raft.failover.p99_ms", "the same, the slowest of a hundred", Of::P99, Some("<=1000")),
+    let new = match failure {
+        Failure::Killed => [
+            of("raft.failover.p50_ms", "leader killed: time without a write", Stat::Median, Some("<=750")),
+            of("raft.failover.p99_ms", "the same, 99th percentile", Stat::P99, Some("<=1000")),
         ],
-        End::Off => [
-            of("raft.failover.off.p50_ms", "leader powered off: time without a write", Of::Median, None),
-            of("raft.failover.off.p99_ms", "the same, the slowest of a hundred", Of::P99, None),
+        Failure::Off => [
+            of("raft.failover.off.p50_ms", "leader powered off: time without a write", Stat::Median, None),
+            of("raft.failover.off.p99_ms", "the same, 99th percentile", Stat::P99, None),
         ],
-        End::Asked => [
-            of("raft.handover.gap_ms", "leader asked to end: time without a write", Of::Median, Some("<=50")),
+        Failure::Asked => [
+            of(
+                "raft.handover.gap_ms",
+                "leader stopped gracefully: time without a write",
+                Stat::Median,
+                Some("<=50"),
+            ),
             Figure::new(
                 "raft.handover.refused",
-                "writes refused meanwhile, of all trials",
-                Of::Sum,
+                "writes rejected during the handover, all trials",
+                Stat::Sum,
                 rejected,
                 "count",
             ),
@@ -155,74 +163,76 @@ fn figures_of(end: End, gaps: &Samples, rejected: &Samples) -> impl Iterator<Ite
     new.into_iter().flatten()
 }
 
-async fn trial(site: &Site, end: End, mark: &str) -> Result<Trial> {
-    let leader = site.whole().await?;
-    tokio::time::sleep(REST).await;
+async fn trial(testbed: &Testbed, failure: Failure, prefix: &str) -> Result<Trial> {
+    let leader = testbed.wait_until_healthy().await?;
+    tokio::time::sleep(TRIAL_PAUSE).await;
     let mut clients = Vec::new();
-    for survivor in site.managers().iter().filter(|name| **name != leader) {
-        clients.push(site.client(survivor).await?);
+    for survivor in testbed.managers().iter().filter(|name| **name != leader) {
+        clients.push(testbed.client(survivor).await?);
     }
     let nodes: Vec<String> =
-        site.names().iter().map(|name| site.id(name).map(str::to_owned)).collect::<Result<_>>()?;
+        testbed.names().iter().map(|name| testbed.id(name).map(str::to_owned)).collect::<Result<_>>()?;
     let history = Arc::new(History::default());
-    let writes = Stream::writes(clients.clone(), nodes.clone(), mark.to_owned(), history.clone());
-    let reads = Stream::reads(clients, mark.to_owned(), history.clone());
-    writes.flows(Instant::now(), 50, WAIT_TIMEOUT).await.context("before the cut")?;
+    let writes = RequestStream::writes(clients.clone(), nodes.clone(), prefix.to_owned(), history.clone());
+    let reads = RequestStream::reads(clients, prefix.to_owned(), history.clone());
+    writes.wait_for_successes(Instant::now(), 50, WAIT_TIMEOUT).await.context("before the failure")?;
 
-    let cut = Instant::now();
-    site.with(&leader, move |lab, leader| match end {
-        End::Killed => lab.daemon_kill(leader),
-        End::Off => lab.kill(leader),
-        End::Asked => lab.daemon_stop(leader),
-    })
-    .await?;
-    writes.flows(Instant::now(), 50, WAIT_TIMEOUT).await.context("after the cut")?;
-    reads.flows(Instant::now(), 5, WAIT_TIMEOUT).await.context("reads after the cut")?;
+    let failed_at = Instant::now();
+    testbed
+        .with_lab(&leader, move |lab, leader| match failure {
+            Failure::Killed => lab.daemon_kill(leader),
+            Failure::Off => lab.kill(leader),
+            Failure::Asked => lab.daemon_stop(leader),
+        })
+        .await?;
+    writes.wait_for_successes(Instant::now(), 50, WAIT_TIMEOUT).await.context("after the failure")?;
+    reads.wait_for_successes(Instant::now(), 5, WAIT_TIMEOUT).await.context("reads after the failure")?;
 
-    let shots = writes.shots();
+    let records = writes.records();
     for (message, count) in writes.errors().into_iter().chain(reads.errors()) {
-        note(&format!("refused {count} times: {message}"));
+        log_progress(&format!("rejected {count} times: {message}"));
     }
     drop((writes, reads));
-    let start = if end == End::Off { Lab::start } else { Lab::daemon_start };
-    site.with(&leader, start).await?;
-    let gap = gap(&shots, cut).context("nothing was written after the cut")?;
+    let start = if failure == Failure::Off { Lab::start } else { Lab::daemon_start };
+    testbed.with_lab(&leader, start).await?;
+    let gap = longest_gap(&records, failed_at).context("nothing was written after the failure")?;
 
-    let (acknowledged, seen) = history.counts();
-    ensure!(seen > 0, "nothing was read");
-    let last = read(site, mark).await.context("after the trial")?;
+    let (acknowledged, read_count) = history.counts();
+    ensure!(read_count > 0, "nothing was read");
+    let last = read_labels(testbed, prefix).await.context("after the trial")?;
     let lost = history.lost(&last);
-    let impossible = history.violations();
-    for message in lost.iter().map(|name| format!("lost: {name}")).chain(impossible.clone()) {
-        note(&message);
+    let violations = history.violations();
+    for message in lost.iter().map(|name| format!("lost: {name}")).chain(violations.clone()) {
+        log_progress(&message);
     }
-    let kept = history.newest().context("nothing was acknowledged")?;
-    forget(site, &nodes, mark, &kept).await?;
+    let retained = history.newest().context("nothing was acknowledged")?;
+    remove_labels(testbed, &nodes, prefix, &retained).await?;
     Ok(Trial {
         gap: gap.as_secs_f64() * 1000.0,
-        refused: shots.iter().filter(|shot| !shot.ok && shot.done >= cut).count(),
+        rejected: records.iter().filter(|record| !record.ok && record.done >= failed_at).count(),
         acknowledged,
         lost: lost.len(),
-        impossible: impossible.len(),
-        kept,
+        violations: violations.len(),
+        retained,
     })
 }
 
-/// The labels that begin with `mark`, read once the whole cluster is up.
-async fn read(site: &Site, mark: &str) -> Result<BTreeSet<String>> {
-    let mut client = site.client(&site.whole().await?).await?;
-    Ok(marked(&client.nodes().await?.nodes, mark))
+/// The labels that begin with `prefix`, read once the whole cluster is up.
+async fn read_labels(testbed: &Testbed, prefix: &str) -> Result<BTreeSet<String>> {
+    let mut client = testbed.client(&testbed.wait_until_healthy().await?).await?;
+    Ok(labels_with_prefix(&client.nodes().await?.nodes, prefix))
 }
 
-/// Removes the labels that begin with `mark`, except `kept`, so that nodes do not grow from trial to trial.
-async fn forget(site: &Site, nodes: &[String], mark: &str, kept: &str) -> Result<()> {
-    let mut client = site.client(&site.whole().await?).await?;
-    let known = client.nodes().await?.nodes;
+/// Removes the labels that begin with `prefix`, except `retained`, so that nodes do not grow from trial to trial.
+async fn remove_labels(testbed: &Testbed, nodes: &[String], prefix: &str, retained: &str) -> Result<()> {
+    let mut client = testbed.client(&testbed.wait_until_healthy().await?).await?;
+    let all_nodes = client.nodes().await?.nodes;
     for id in nodes {
-        let node: Vec<pb::Node> = known.iter().filter(|node| node.id == *id).cloned().collect();
-        let labels_rm = marked(&node, mark).into_iter().filter(|label| label != kept).collect();
+        let node: Vec<pb::Node> = all_nodes.iter().filter(|node| node.id == *id).cloned().collect();
+        let labels_rm =
+            labels_with_prefix(&node, prefix).into_iter().filter(|label| label != retained).collect();
         let request = pb::UpdateNodeRequest { node: id.clone(), labels_rm, ..Default::default() };
-        client.control.update_node(request).await.context("cannot take labels away")?;
+        client.control.update_node(request).await.context("cannot remove labels")?;
     }
     Ok(())
 }

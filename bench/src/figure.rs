@@ -54,7 +54,7 @@ impl FromIterator<f64> for Samples {
 
 /// The statistic of the samples that a figure shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Of {
+pub enum Stat {
     Median,
     /// The 99th percentile by nearest rank. With fewer than 100 samples this is the largest.
     P99,
@@ -79,7 +79,7 @@ pub struct Figure {
     pub seed: Option<u64>,
     /// A human-readable description.
     #[serde(skip)]
-    pub what: &'static str,
+    pub description: &'static str,
     /// Smallest and largest sample.
     #[serde(skip)]
     pub range: Option<(f64, f64)>,
@@ -89,21 +89,21 @@ impl Figure {
     /// A figure of these samples. `None` if there are no samples.
     pub fn new(
         goal: &'static str,
-        what: &'static str,
-        of: Of,
+        description: &'static str,
+        statistic: Stat,
         samples: &Samples,
         unit: &'static str,
     ) -> Option<Self> {
-        let value = match of {
-            Of::Median => samples.median(),
-            Of::P99 => samples.percentile(99),
-            Of::Max => samples.percentile(100),
-            Of::Sum => (samples.count() > 0).then(|| samples.sum()),
+        let value = match statistic {
+            Stat::Median => samples.median(),
+            Stat::P99 => samples.percentile(99),
+            Stat::Max => samples.percentile(100),
+            Stat::Sum => (samples.count() > 0).then(|| samples.sum()),
         }?;
         let range = samples.percentile(0).zip(samples.percentile(100));
         let n = samples.count();
-        let value = rounded(value);
-        Some(Self { goal, value, unit, target: None, n, seed: None, what, range })
+        let value = round(value);
+        Some(Self { goal, value, unit, target: None, n, seed: None, description, range })
     }
 
     /// The same figure with a target: `<=` or `>=` and a number.
@@ -116,8 +116,8 @@ impl Figure {
     pub fn met(&self) -> Option<bool> {
         let target = self.target?;
         match (target.strip_prefix("<="), target.strip_prefix(">=")) {
-            (Some(most), _) => Some(self.value <= most.parse().ok()?),
-            (_, Some(least)) => Some(self.value >= least.parse().ok()?),
+            (Some(max), _) => Some(self.value <= max.parse().ok()?),
+            (_, Some(min)) => Some(self.value >= min.parse().ok()?),
             _ => None,
         }
     }
@@ -137,19 +137,19 @@ impl Figure {
 }
 
 /// The arguments of [`Figure::new`], and the target, which is empty where nothing is promised.
-pub type Row<'s> = (&'static str, &'static str, Of, &'s Samples, &'static str, &'static str);
+pub type Row<'s> = (&'static str, &'static str, Stat, &'s Samples, &'static str, &'static str);
 
 /// The figures of these rows, without those that have no samples.
 pub fn figures<const ROWS: usize>(rows: [Row<'_>; ROWS]) -> Vec<Figure> {
-    let figure = |(goal, what, of, samples, unit, target): Row<'_>| {
-        let figure = Figure::new(goal, what, of, samples, unit)?;
+    let figure = |(goal, description, statistic, samples, unit, target): Row<'_>| {
+        let figure = Figure::new(goal, description, statistic, samples, unit)?;
         Some(if target.is_empty() { figure } else { figure.target(target) })
     };
     rows.into_iter().filter_map(figure).collect()
 }
 
 /// Rounded to three decimal places; no measurement here is more precise.
-fn rounded(value: f64) -> f64 {
+fn round(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }
 
@@ -158,14 +158,21 @@ pub fn table(figures: &[Figure]) -> String {
     let mut rows = vec![["RESULT", "VALUE", "RANGE", "N", "TARGET", "WHAT"].map(String::from)];
     for figure in figures {
         let range = match figure.range {
-            Some((least, most)) if figure.n > 1 => format!("{} .. {}", number(least), number(most)),
+            Some((min, max)) if figure.n > 1 => format!("{} .. {}", format_number(min), format_number(max)),
             _ => String::new(),
         };
         let target = figure.target.map_or_else(String::new, |target| {
             format!("{target} {}", if figure.met() == Some(true) { "met" } else { "MISSED" })
         });
-        let value = format!("{} {}", number(figure.value), figure.unit);
-        rows.push([figure.goal.into(), value, range, figure.n.to_string(), target, figure.what.into()]);
+        let value = format!("{} {}", format_number(figure.value), figure.unit);
+        rows.push([
+            figure.goal.into(),
+            value,
+            range,
+            figure.n.to_string(),
+            target,
+            figure.description.into(),
+        ]);
     }
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: [usize; 6] = std::array::from_fn(width);
@@ -182,7 +189,7 @@ pub fn table(figures: &[Figure]) -> String {
 }
 
 /// A number with as many decimal places as are significant.
-fn number(value: f64) -> String {
+fn format_number(value: f64) -> String {
     match value.abs() {
         0.0 => "0".into(),
         small if small < 10.0 => format!("{value:.2}"),
@@ -200,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_lies_in_the_middle() {
+    fn the_median_is_the_middle_value() {
         assert_eq!(samples(&[]).median(), None);
         assert_eq!(samples(&[3.0]).median(), Some(3.0));
         assert_eq!(samples(&[9.0, 1.0, 5.0]).median(), Some(5.0));
@@ -221,8 +228,8 @@ mod tests {
 
     #[test]
     fn a_json_line_has_the_fields_in_order() {
-        let of = samples(&[410.5, 380.25, 502.0]);
-        let figure = Figure::new("raft.failover.p50_ms", "words", Of::Median, &of, "ms").unwrap();
+        let values = samples(&[410.5, 380.25, 502.0]);
+        let figure = Figure::new("raft.failover.p50_ms", "description", Stat::Median, &values, "ms").unwrap();
         assert_eq!(
             figure.target("<=1000").json("abc", "this one"),
             r#"{"goal":"raft.failover.p50_ms","value":410.5,"unit":"ms","target":"<=1000","n":3,"seed":null,"commit":"abc","machine":"this one"}"#
@@ -231,14 +238,17 @@ mod tests {
 
     #[test]
     fn without_samples_there_is_no_figure() {
-        assert_eq!(Figure::new("x", "words", Of::P99, &Samples::default(), "ms"), None);
-        assert_eq!(Figure::new("x", "words", Of::Sum, &Samples::default(), "count"), None);
+        assert_eq!(Figure::new("x", "description", Stat::P99, &Samples::default(), "ms"), None);
+        assert_eq!(Figure::new("x", "description", Stat::Sum, &Samples::default(), "count"), None);
     }
 
     #[test]
     fn a_target_is_met_or_missed() {
         let figure = |value, target| {
-            Figure::new("x", "words", Of::Median, &samples(&[value]), "ms").unwrap().target(target).met()
+            Figure::new("x", "description", Stat::Median, &samples(&[value]), "ms")
+                .unwrap()
+                .target(target)
+                .met()
         };
         assert_eq!(figure(1000.0, "<=1000"), Some(true));
         assert_eq!(figure(1000.1, "<=1000"), Some(false));
@@ -248,7 +258,7 @@ mod tests {
 
     #[test]
     fn the_table_says_which_targets_are_missed() {
-        let slow = Figure::new("node.loss.p99_ms", "slowest", Of::P99, &samples(&[3000.0, 4100.0]), "ms");
+        let slow = Figure::new("node.loss.p99_ms", "slowest", Stat::P99, &samples(&[3000.0, 4100.0]), "ms");
         let text = table(&[slow.unwrap().target("<=4000")]);
         let mut lines = text.lines();
         assert!(lines.next().unwrap().starts_with("RESULT"));

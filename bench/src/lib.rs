@@ -1,8 +1,8 @@
 //! `rswarm bench`: each benchmark creates a lab of real nodes, injects faults, takes measurements and removes it.
 //! The names of the results are stable across releases.
 
+pub mod acme;
 mod api;
-pub mod authority;
 pub mod browser;
 mod cluster;
 pub mod command;
@@ -22,22 +22,22 @@ pub mod raft;
 mod restart;
 mod rollout;
 mod schedule;
-mod site;
 mod stack;
 mod start;
 mod task_exit;
+mod testbed;
 mod volume_move;
 
 use anyhow::{Context, Result, bail};
 pub use cluster::Size;
-use failover::End;
+use failover::Failure;
 pub use figure::{Figure, table};
-use figure::{Of, Samples};
+use figure::{Samples, Stat};
 use rswarm_control::model::{ContainerSpec, PortMode, PortSpec, Protocol, ServiceSpec};
-use site::Site;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use testbed::Testbed;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// A benchmark.
@@ -98,7 +98,7 @@ pub enum Kind {
 pub struct Options {
     /// The benchmark to run.
     pub kind: Kind,
-    /// How often each is repeated; by default as often as it needs.
+    /// The number of trials; each benchmark has its own default.
     pub trials: Option<usize>,
     /// How long idling and the wait for elections last, in seconds.
     pub seconds: u64,
@@ -123,18 +123,21 @@ pub fn run(options: &Options, figures: &mut Vec<Figure>) -> Result<()> {
         exec::prepare()?;
     }
     if options.kind == Kind::Page
-        && let Some(why) = browser::missing()
+        && let Some(reason) = browser::missing()
     {
-        bail!(why);
+        bail!(reason);
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the async runtime")?;
     let interrupted = Arc::new(AtomicBool::new(false));
     let result = runtime.block_on(async {
         tokio::select! {
-            done = measure(options, figures, interrupted.clone()) => done,
-            error = interrupt() => {
+            outcome = measure(options, figures, interrupted.clone()) => outcome,
+            error = wait_for_signal() => {
                 interrupted.store(true, Ordering::Relaxed);
-                note("interrupted; the lab is being removed");
+                log_progress("interrupted; the lab is being removed");
                 Err(error)
             }
         }
@@ -146,41 +149,42 @@ pub fn run(options: &Options, figures: &mut Vec<Figure>) -> Result<()> {
 
 async fn measure(options: &Options, figures: &mut Vec<Figure>, interrupted: Arc<AtomicBool>) -> Result<()> {
     if needs_root(options.kind) {
-        figures.push(binary()?);
+        figures.push(binary_size()?);
     }
     match options.kind {
         Kind::Raft | Kind::Join | Kind::Restart | Kind::Elections | Kind::Schedule => {}
         Kind::Exec => {
-            machine::facts(&std::env::temp_dir())?.iter().for_each(|fact| note(fact));
+            machine::facts(&std::env::temp_dir())?.iter().for_each(|fact| log_progress(fact));
             let (trials, interrupted) = (options.trials.unwrap_or(40), interrupted.clone());
             let measured = tokio::task::spawn_blocking(move || exec::run(trials, interrupted)).await;
-            figures.extend(measured.context("the benchmark broke off")?.context("exec")?);
+            figures.extend(measured.context("the benchmark panicked")?.context("exec")?);
         }
         Kind::Lab => {
             let (name, trials, interrupted) =
                 (options.name.clone(), options.trials.unwrap_or(5), interrupted.clone());
             let measured = tokio::task::spawn_blocking(move || lab::run(&name, trials, &interrupted)).await;
-            figures.extend(measured.context("the benchmark broke off")?.context("lab")?);
+            figures.extend(measured.context("the benchmark panicked")?.context("lab")?);
         }
         Kind::Gateway => {
-            machine::facts(&std::env::temp_dir())?.iter().for_each(|fact| note(fact));
+            machine::facts(&std::env::temp_dir())?.iter().for_each(|fact| log_progress(fact));
             let (trials, halted) = (options.trials.unwrap_or(3), interrupted.clone());
             let measured = tokio::task::spawn_blocking(move || gateway::run(trials, halted)).await;
-            figures.extend(measured.context("the benchmark broke off")?.context("gateway")?);
-            if let Err(why) = rswarm_chaos::lab::require_root() {
-                note(&format!("the gateways of a cluster: not measured ({why})"));
+            figures.extend(measured.context("the benchmark panicked")?.context("gateway")?);
+            if let Err(reason) = rswarm_chaos::lab::require_root() {
+                log_progress(&format!("the gateways of a cluster: not measured ({reason})"));
             } else {
-                let site = Site::up(&options.name, gateway::cluster::NODES, interrupted.clone()).await?;
-                figures.extend(gateway::cluster::run(&site, trials).await.context("gateway")?);
+                let testbed =
+                    Testbed::up(&options.name, gateway::cluster::NODES, interrupted.clone()).await?;
+                figures.extend(gateway::cluster::run(&testbed, trials).await.context("gateway")?);
             }
         }
-        Kind::Overlay => machine::facts(&std::env::temp_dir())?.iter().for_each(|fact| note(fact)),
-        Kind::Start => on_one_node(options, figures, interrupted.clone()).await?,
+        Kind::Overlay => machine::facts(&std::env::temp_dir())?.iter().for_each(|fact| log_progress(fact)),
+        Kind::Start => run_on_one_node(options, figures, interrupted.clone()).await?,
         _ => {
             if options.kind == Kind::All {
-                on_one_node(options, figures, interrupted.clone()).await?;
+                run_on_one_node(options, figures, interrupted.clone()).await?;
             }
-            on_a_lab(options, figures, interrupted.clone()).await?;
+            run_on_cluster(options, figures, interrupted.clone()).await?;
         }
     }
     if matches!(options.kind, Kind::Raft | Kind::All) {
@@ -204,12 +208,12 @@ async fn measure(options: &Options, figures: &mut Vec<Figure>, interrupted: Arc<
         let trials = options.trials;
         let measured = tokio::task::spawn_blocking(move || {
             let mut figures = Vec::new();
-            let done = overlay::run(trials, &interrupted, &mut figures);
-            (figures, done)
+            let outcome = overlay::run(trials, &interrupted, &mut figures);
+            (figures, outcome)
         });
-        let (measured, done) = measured.await.context("the benchmark broke off")?;
+        let (measured, outcome) = measured.await.context("the benchmark panicked")?;
         figures.extend(measured);
-        done.context("overlay")?;
+        outcome.context("overlay")?;
     }
     Ok(())
 }
@@ -222,27 +226,31 @@ fn needs_root(kind: Kind) -> bool {
     )
 }
 
-/// A start on a single node, where no other manager is asked and no other node is updated.
-async fn on_one_node(
+/// Measures container starts on a single node, without Raft replication or updates to other nodes.
+async fn run_on_one_node(
     options: &Options,
     figures: &mut Vec<Figure>,
     interrupted: Arc<AtomicBool>,
 ) -> Result<()> {
-    let site = lay_out(options, 1, interrupted).await?;
-    figures.extend(start::run(&site, options.trials.unwrap_or(20)).await.context("start")?);
+    let testbed = create_lab(options, 1, interrupted).await?;
+    figures.extend(start::run(&testbed, options.trials.unwrap_or(20)).await.context("start")?);
     Ok(())
 }
 
 /// Creates a lab, and prints the machine details that affect its results.
-async fn lay_out(options: &Options, nodes: u8, interrupted: Arc<AtomicBool>) -> Result<Site> {
-    let site = Site::up(&options.name, nodes, interrupted).await?;
-    for fact in machine::facts(site.directory())?.into_iter().chain(machine::peers()) {
-        note(&fact);
+async fn create_lab(options: &Options, nodes: u8, interrupted: Arc<AtomicBool>) -> Result<Testbed> {
+    let testbed = Testbed::up(&options.name, nodes, interrupted).await?;
+    for fact in machine::facts(testbed.directory())?.into_iter().chain(machine::peers()) {
+        log_progress(&fact);
     }
-    Ok(site)
+    Ok(testbed)
 }
 
-async fn on_a_lab(options: &Options, figures: &mut Vec<Figure>, interrupted: Arc<AtomicBool>) -> Result<()> {
+async fn run_on_cluster(
+    options: &Options,
+    figures: &mut Vec<Figure>,
+    interrupted: Arc<AtomicBool>,
+) -> Result<()> {
     let nodes = match options.kind {
         Kind::Rollout => rollout::NODES,
         Kind::Stack => stack::NODES,
@@ -250,62 +258,64 @@ async fn on_a_lab(options: &Options, figures: &mut Vec<Figure>, interrupted: Arc
         Kind::Observe => observe::NODES,
         Kind::TaskExit => task_exit::NODES,
         Kind::VolumeMove => volume_move::NODES,
-        _ => site::NODES,
+        _ => testbed::NODES,
     };
-    let site = lay_out(options, nodes, interrupted.clone()).await?;
+    let testbed = create_lab(options, nodes, interrupted.clone()).await?;
     let trials = |default: usize| options.trials.unwrap_or(default);
-    let chosen = |kind| options.kind == Kind::All || options.kind == kind;
-    if chosen(Kind::Idle) {
-        figures.extend(idle::run(&site, options.seconds).await.context("idle")?);
+    let is_selected = |kind| options.kind == Kind::All || options.kind == kind;
+    if is_selected(Kind::Idle) {
+        figures.extend(idle::run(&testbed, options.seconds).await.context("idle")?);
     }
     if options.kind == Kind::Rollout {
-        figures.extend(rollout::run(&site, trials(5)).await.context("rollout")?);
+        figures.extend(rollout::run(&testbed, trials(5)).await.context("rollout")?);
     }
     if options.kind == Kind::Stack {
-        figures.extend(stack::run(&site, trials(5)).await.context("stack")?);
+        figures.extend(stack::run(&testbed, trials(5)).await.context("stack")?);
     }
     if options.kind == Kind::Api {
-        figures.extend(api::run(&site, options.seconds, trials(20)).await.context("api")?);
+        figures.extend(api::run(&testbed, options.seconds, trials(20)).await.context("api")?);
     }
     if options.kind == Kind::Observe {
-        figures.extend(observe::run(&site, trials(40)).await.context("observe")?);
+        figures.extend(observe::run(&testbed, trials(40)).await.context("observe")?);
     }
     if options.kind == Kind::Page {
-        let measured = page::run(&site, options.size, options.seconds, trials(3), interrupted);
+        let measured = page::run(&testbed, options.size, options.seconds, trials(3), interrupted);
         figures.extend(measured.await.context("page")?);
     }
     if options.kind == Kind::TaskExit {
-        figures.extend(task_exit::run(&site, trials(100)).await.context("task-exit")?);
+        figures.extend(task_exit::run(&testbed, trials(100)).await.context("task-exit")?);
     }
     if options.kind == Kind::VolumeMove {
-        figures.extend(volume_move::run(&site, trials(3)).await.context("volume-move")?);
+        figures.extend(volume_move::run(&testbed, trials(3)).await.context("volume-move")?);
     }
-    if chosen(Kind::NodeLoss) {
-        figures.extend(node_loss::run(&site, trials(10)).await.context("node-loss")?);
+    if is_selected(Kind::NodeLoss) {
+        figures.extend(node_loss::run(&testbed, trials(10)).await.context("node-loss")?);
     }
-    if chosen(Kind::Failover) {
-        figures.extend(failover::run(&site, End::ALL, trials(20)).await.context("failover")?);
+    if is_selected(Kind::Failover) {
+        figures.extend(failover::run(&testbed, Failure::ALL, trials(20)).await.context("failover")?);
     }
     // Not a part of `all`: it repeats the first third of `failover`, with more trials.
     if options.kind == Kind::LeaderKill {
-        figures.extend(failover::run(&site, &[End::Killed], trials(100)).await.context("leader-kill")?);
+        figures
+            .extend(failover::run(&testbed, &[Failure::Killed], trials(100)).await.context("leader-kill")?);
     }
     // This one is last, because its nodes stay in the cluster.
-    if chosen(Kind::Cluster) {
-        figures.extend(cluster::run(&site, options.size, trials(3)).await.context("cluster")?);
+    if is_selected(Kind::Cluster) {
+        figures.extend(cluster::run(&testbed, options.size, trials(3)).await.context("cluster")?);
     }
     Ok(())
 }
 
 /// The size of this binary.
-fn binary() -> Result<Figure> {
+fn binary_size() -> Result<Figure> {
     let size = Path::new("/proc/self/exe").metadata().context("cannot stat the current executable")?.len();
     let samples: Samples = [size as f64 / 1e6].into_iter().collect();
-    Figure::new("binary_mb", "this program", Of::Max, &samples, "MB").context("one sample makes a figure")
+    Figure::new("binary_mb", "size of the rswarm binary", Stat::Max, &samples, "MB")
+        .context("the binary size has no sample")
 }
 
 /// Resolves when the user interrupts the program.
-async fn interrupt() -> anyhow::Error {
+async fn wait_for_signal() -> anyhow::Error {
     let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
     let Ok(mut signals) = kinds.map(signal).into_iter().collect::<Result<Vec<_>, _>>() else {
         return anyhow::anyhow!("cannot catch signals");
@@ -319,14 +329,14 @@ async fn interrupt() -> anyhow::Error {
     anyhow::anyhow!("interrupted; the lab is removed")
 }
 
-fn note(message: &str) {
+fn log_progress(message: &str) {
     eprintln!("{message}");
 }
 
 /// A service of the built-in image that runs `command`, or the image's own command if it is empty.
 fn service(name: &str, replicas: u32, command: &[&str]) -> ServiceSpec {
     let mut container = ContainerSpec::new(rswarm_containers::image::BUILTIN_IMAGE);
-    container.command = command.iter().map(|word| (*word).to_owned()).collect();
+    container.command = command.iter().map(|arg| (*arg).to_owned()).collect();
     ServiceSpec::new(name, replicas, container)
 }
 
@@ -335,7 +345,7 @@ fn demo_service(name: &str, replicas: u32) -> ServiceSpec {
     service(name, replicas, &[])
 }
 
-fn published(published: u16, target: u16) -> PortSpec {
+fn ingress_port(published: u16, target: u16) -> PortSpec {
     PortSpec {
         published: Some(published),
         target,

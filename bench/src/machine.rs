@@ -14,8 +14,8 @@ const SYNCS: usize = 50;
 pub fn facts(directory: &Path) -> Result<Vec<String>> {
     let names = nix::sys::utsname::uname().context("cannot get the kernel version")?;
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let model = value_in("/proc/cpuinfo", "model name").unwrap_or_else(|| std::env::consts::ARCH.into());
-    let memory = value_in("/proc/meminfo", "MemTotal").unwrap_or_default();
+    let model = read_field("/proc/cpuinfo", "model name").unwrap_or_else(|| std::env::consts::ARCH.into());
+    let memory = read_field("/proc/meminfo", "MemTotal").unwrap_or_default();
     let sync = sync_ms(directory)?.median().unwrap_or_default();
     let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load: Vec<&str> = load.split(' ').take(3).collect();
@@ -26,14 +26,13 @@ pub fn facts(directory: &Path) -> Result<Vec<String>> {
             if cfg!(debug_assertions) { "debug build" } else { "release build" }
         ),
         format!("{} {}", names.sysname().to_string_lossy(), names.release().to_string_lossy()),
-        format!("{cpus} processors, {model}; memory {memory}; load {}", load.join(" ")),
+        format!("{cpus} CPUs, {model}; memory {memory}; load {}", load.join(" ")),
         format!(
-            "control groups: {}",
-            control_groups(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default())
+            "cgroups: {}",
+            cgroup_version(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default())
         ),
         format!("fdatasync of 4 KiB in {}: {sync:.2} ms (median of {SYNCS})", directory.display()),
-        "every write to the log is synced before it counts; times are of one machine with all nodes on it"
-            .into(),
+        "every write to the log is synced before it is acknowledged; all nodes run on this machine".into(),
     ])
 }
 
@@ -41,7 +40,7 @@ pub fn facts(directory: &Path) -> Result<Vec<String>> {
 pub fn peers() -> Vec<String> {
     ["dockerd", "runc", "crun"]
         .into_iter()
-        .map(|peer| match installed(peer) {
+        .map(|peer| match find_binary(peer) {
             None => format!("{peer}: not measured (not installed)"),
             Some(at) => format!("{peer}: not measured by this command (found as {})", at.display()),
         })
@@ -49,7 +48,7 @@ pub fn peers() -> Vec<String> {
 }
 
 /// The path of a program, if it is installed.
-pub fn installed(program: &str) -> Option<PathBuf> {
+pub fn find_binary(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).map(|at| at.join(program)).find(|at| at.is_file())
 }
@@ -75,17 +74,17 @@ fn sync_ms(directory: &Path) -> Result<Samples> {
     samples
 }
 
-fn value_in(path: &str, name: &str) -> Option<String> {
+fn read_field(path: &str, name: &str) -> Option<String> {
     let text = fs::read_to_string(path).ok()?;
     let line = text.lines().find(|line| line.starts_with(name))?;
     Some(line.split_once(':')?.1.trim().to_owned())
 }
 
 /// The mounted cgroup versions, according to `/proc/self/mountinfo`.
-fn control_groups(table: &str) -> &'static str {
+fn cgroup_version(mountinfo: &str) -> &'static str {
     let kind =
         |line: &str| line.split_once(" - ").and_then(|(_, right)| right.split(' ').next().map(str::to_owned));
-    let has = |wanted: &str| table.lines().any(|line| kind(line).as_deref() == Some(wanted));
+    let has = |wanted: &str| mountinfo.lines().any(|line| kind(line).as_deref() == Some(wanted));
     match (has("cgroup"), has("cgroup2")) {
         (false, true) => "v2",
         (true, true) => "hybrid (v1 controllers beside v2)",
@@ -99,13 +98,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_layout_of_control_groups_is_read_from_the_mounts() {
+    fn the_cgroup_version_is_read_from_the_mounts() {
         let v1 = "30 24 0:26 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n";
         let v2 = "31 24 0:27 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
-        assert_eq!(control_groups(&format!("{v1}{v2}")), "hybrid (v1 controllers beside v2)");
-        assert_eq!(control_groups(v2), "v2");
-        assert_eq!(control_groups(v1), "v1");
-        assert_eq!(control_groups("22 1 0:5 / / rw - ext4 /dev/vda rw\n"), "none");
+        assert_eq!(cgroup_version(&format!("{v1}{v2}")), "hybrid (v1 controllers beside v2)");
+        assert_eq!(cgroup_version(v2), "v2");
+        assert_eq!(cgroup_version(v1), "v1");
+        assert_eq!(cgroup_version("22 1 0:5 / / rw - ext4 /dev/vda rw\n"), "none");
     }
 
     #[test]

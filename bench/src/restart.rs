@@ -1,9 +1,9 @@
-//! The time from a manager's start until it leads again, with a large state in its snapshot and many entries
+//! The time from a manager's start until it is the leader again, with a large state in its snapshot and many entries
 //! after it in the log.
 
-use super::figure::{Figure, Of, Samples};
-use super::note;
-use super::raft::Scratch;
+use super::figure::{Figure, Samples, Stat};
+use super::log_progress;
+use super::raft::ScratchDir;
 use super::schedule::{self, NOW};
 use anyhow::{Context, Result, ensure};
 use rswarm::identity::ca::{self, RootCa};
@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 const NODES: usize = 1_000;
 const SERVICES: usize = 100;
 const REPLICAS: u32 = 990;
-/// Entries after the snapshot: half as many as make the next snapshot due.
+/// Entries after the snapshot: half the threshold for the next snapshot.
 const ENTRIES: usize = 25_000;
 /// How many entries are proposed at the same time.
 const CONCURRENCY: usize = 256;
@@ -35,62 +35,62 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Starts a manager `trials` times.
 ///
 /// # Errors
-/// If the log cannot be made, or does not have the same state after the start.
+/// If the log cannot be created, or does not have the same state after the start.
 pub async fn run(trials: usize) -> Result<Vec<Figure>> {
-    let scratch = Scratch::new()?;
-    let made = tokio::task::spawn_blocking(|| schedule::large(NODES, SERVICES, REPLICAS));
-    let state = made.await.context("the state cannot be made")??;
-    let objects = count(&state);
-    let (place, member) = raft_member_of(&state, &scratch.0)?;
+    let scratch = ScratchDir::new()?;
+    let built = tokio::task::spawn_blocking(|| schedule::large_cluster(NODES, SERVICES, REPLICAS));
+    let state = built.await.context("cannot build the state")??;
+    let objects = count_objects(&state);
+    let (location, member) = raft_member_of(&state, &scratch.0)?;
     let dialer = dialer(&member.node)?;
-    prepare(&place, &member, &state, &dialer).await?;
-    let bytes = size(&rswarm::manager::raft_dir(&place.state_dir))?;
-    note(&format!(
-        "{objects} objects and {ENTRIES} entries behind them, {:.0} MB on disk",
+    prepare(&location, &member, &state, &dialer).await?;
+    let bytes = directory_size(&rswarm::manager::raft_dir(&location.state_dir))?;
+    log_progress(&format!(
+        "{objects} objects and {ENTRIES} log entries after the snapshot, {:.0} MB on disk",
         bytes as f64 / 1e6
     ));
 
     let mut took = Samples::default();
     for number in 1..=trials {
         let started_at = Instant::now();
-        let manager = Manager::start(place.clone(), dialer.clone(), None).await?;
+        let manager = Manager::start(location.clone(), dialer.clone(), None).await?;
         let opened = started_at.elapsed();
-        let mut offices = manager.watch_leadership();
-        let led = tokio::time::timeout(WAIT_TIMEOUT, offices.wait_for(Option::is_some)).await;
-        led.context("it does not come to lead")?.context("it has ended")?;
+        let mut leadership = manager.watch_leadership();
+        let elected = tokio::time::timeout(WAIT_TIMEOUT, leadership.wait_for(Option::is_some)).await;
+        elected.context("the manager did not become leader")?.context("the manager has stopped")?;
         let state = manager.cluster().read_linearizable().await?;
         let ready = started_at.elapsed();
-        let found = count(&state);
+        let found = count_objects(&state);
         manager.stop().await;
-        ensure!(found == objects, "{found} of {objects} objects came back");
-        note(&format!(
+        ensure!(found == objects, "{found} of {objects} objects were restored");
+        log_progress(&format!(
             "start {number} of {trials}: ready after {:.0} ms, of these {:.0} ms until the log was open",
             ready.as_secs_f64() * 1000.0,
             opened.as_secs_f64() * 1000.0
         ));
         took.push(ready.as_secs_f64() * 1000.0);
     }
-    let what = "a manager with 100,000 objects: from its start until it leads";
-    let figure = Figure::new("raft.restart100k_ms", what, Of::Median, &took, "ms");
-    let worst = Figure::new("raft.restart100k.max_ms", "the slowest", Of::Max, &took, "ms");
+    let description = "a manager with 100,000 objects: from its start until it is the leader";
+    let figure = Figure::new("raft.restart100k_ms", description, Stat::Median, &took, "ms");
+    let worst = Figure::new("raft.restart100k.max_ms", "the slowest", Stat::Max, &took, "ms");
     Ok(figure.map(|figure| figure.target("<=2000")).into_iter().chain(worst).collect())
 }
 
-fn count(state: &State) -> usize {
+fn count_objects(state: &State) -> usize {
     state.nodes().count() + state.services().count() + state.networks().count() + state.tasks().count()
 }
 
 /// The only manager of this state, with its directory below `base`.
 fn raft_member_of(state: &State, base: &Path) -> Result<(LogLocation, Member)> {
-    let cluster = state.cluster().context("a state without a cluster")?;
-    let me = state.nodes().find(|node| node.role == Role::Manager).context("a state without a manager")?;
-    let member_id = me.raft.context("a manager without a seat")?.0;
+    let cluster = state.cluster().context("the state has no cluster")?;
+    let me = state.nodes().find(|node| node.role == Role::Manager).context("the state has no manager")?;
+    let member_id = me.raft.context("the manager has no Raft member ID")?.0;
     let state_dir = base.join("restart");
     std::fs::create_dir_all(&state_dir).with_context(|| format!("cannot create {}", state_dir.display()))?;
     let epoch = ClusterEpoch::FIRST;
-    let place = LogLocation { state_dir, member_id, cluster: cluster.id, epoch, uses_wan_timeouts: false };
+    let location = LogLocation { state_dir, member_id, cluster: cluster.id, epoch, uses_wan_timeouts: false };
     let member = Member { id: RaftId(member_id), addr: me.addr.clone(), node: me.id.to_string() };
-    Ok((place, member))
+    Ok((location, member))
 }
 
 /// A dialer for other managers, of which there are none.
@@ -104,35 +104,35 @@ fn dialer(node: &str) -> Result<Arc<Dialer>> {
 }
 
 /// Writes the files of a stopped manager: a snapshot of `state`, and reports of its tasks in the log.
-async fn prepare(place: &LogLocation, member: &Member, state: &State, dialer: &Arc<Dialer>) -> Result<()> {
-    log_identity::claim_directory(&place.state_dir, place.member_id)?;
-    let (config, me, begun) = (place.config(), member.clone(), state.clone());
-    let begin = move || begin_with(&config, &me, begun.applied_index(), freeze_state(begun));
+async fn prepare(location: &LogLocation, member: &Member, state: &State, dialer: &Arc<Dialer>) -> Result<()> {
+    log_identity::claim_directory(&location.state_dir, location.member_id)?;
+    let (config, me, initial) = (location.config(), member.clone(), state.clone());
+    let begin = move || begin_with(&config, &me, initial.applied_index(), freeze_state(initial));
     tokio::task::spawn_blocking(begin).await.context("cannot initialize the log")??;
     let (fsm, _) = Fsm::new();
-    let log = Log::open(place.config(), fsm, Arc::new(GrpcTransport::new(dialer.clone()))).await?;
-    log.wait(WAIT_TIMEOUT, |status| status.is_leader()).await.context("it does not come to lead")?;
+    let log = Log::open(location.config(), fsm, Arc::new(GrpcTransport::new(dialer.clone()))).await?;
+    log.wait(WAIT_TIMEOUT, |status| status.is_leader()).await.context("the manager did not become leader")?;
     let mut changes = state
         .tasks()
         .take(ENTRIES)
-        .filter_map(|task| schedule::report(task, "it has been seen to run"))
+        .filter_map(|task| schedule::running_report(task, "it has been seen to run"))
         .map(|change| store::encode_proposal(&Proposal { changes: vec![change], proposed_at: NOW }));
-    let mut under_way = JoinSet::new();
+    let mut in_flight = JoinSet::new();
     loop {
-        while under_way.len() < CONCURRENCY
+        while in_flight.len() < CONCURRENCY
             && let Some(bytes) = changes.next()
         {
             let log = log.clone();
-            under_way.spawn(async move { log.propose(bytes).await });
+            in_flight.spawn(async move { log.propose(bytes).await });
         }
-        let Some(done) = under_way.join_next().await else { break };
+        let Some(done) = in_flight.join_next().await else { break };
         done.context("a writer task failed")?.context("an entry was rejected")?;
     }
     log.shutdown().await;
     Ok(())
 }
 
-fn size(dir: &Path) -> Result<u64> {
+fn directory_size(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     for file in std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         bytes += file?.metadata()?.len();

@@ -1,8 +1,8 @@
 //! The cost of the leader's decisions: reconcile passes on in-memory clusters. It measures the CPU time of one
 //! thread, so that other load on the machine matters little.
 
-use super::figure::{Figure, Of, Samples};
-use super::note;
+use super::figure::{Figure, Samples, Stat};
+use super::log_progress;
 use anyhow::{Context, Result, ensure};
 use rswarm_control::admission::{self, ClusterInit, NetworkSpec, Request, RequestResult};
 use rswarm_control::liveness::Heartbeats;
@@ -21,7 +21,7 @@ pub const NOW: Timestamp = Timestamp(1_700_000_000_000);
 const SEED: u64 = 7;
 const ZONES: usize = 5;
 /// A network with room for a hundred thousand tasks; the default one is too small.
-const LARGE: &str = "172.16.0.0/14";
+const LARGE_SUBNET: &str = "172.16.0.0/14";
 /// The number of services, and of the tasks of each.
 const SERVICES: usize = 10;
 const REPLICAS: u32 = 1_000;
@@ -29,24 +29,25 @@ const REPLICAS: u32 = 1_000;
 /// Measures decisions per second on 5,000 nodes, and an idle reconcile pass on 1,000.
 pub fn run(trials: usize) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
-    for (goal, what, target, rules) in [
+    for (goal, description, target, rules) in [
         ("sched.plain.per_s", "decisions, 5,000 nodes", ">=50000", plain as fn(&mut TaskSpec, usize)),
         ("sched.spread.per_s", "spread over 5 zones", ">=20000", spread),
-        ("sched.antiaffinity.per_s", "apart from itself and another", ">=10000", apart),
+        ("sched.antiaffinity.per_s", "with two anti-affinity rules", ">=10000", anti_affinity),
     ] {
-        let state = waiting(5_000, REPLICAS, rules).context(goal)?;
-        let samples = (0..trials).map(|_| decide(&state)).collect::<Result<Samples>>().context(goal)?;
-        note(&format!("{goal}: {:.0}", samples.median().unwrap_or_default()));
-        figures.extend(figure(goal, what, &samples, "1/s", Some(target)));
+        let state = pending_cluster(5_000, REPLICAS, rules).context(goal)?;
+        let samples =
+            (0..trials).map(|_| measure_decision_rate(&state)).collect::<Result<Samples>>().context(goal)?;
+        log_progress(&format!("{goal}: {:.0}", samples.median().unwrap_or_default()));
+        figures.extend(figure(goal, description, &samples, "1/s", Some(target)));
     }
-    let state = settled()?;
-    let heard = Heartbeats::new(NOW);
+    let state = converged_cluster()?;
+    let heartbeats = Heartbeats::new(NOW);
     let (mut first, mut next) = (Samples::default(), Samples::default());
     let idle = |control_loop: &mut ControlLoop| {
-        let started_at = worked();
-        let plan = control_loop.reconcile(&state, &heard, NOW);
-        let took = (worked() - started_at).as_secs_f64() * 1_000.0;
-        ensure!(plan.changes.is_empty(), "a cluster with nothing to do does something");
+        let started_at = thread_cpu_time();
+        let plan = control_loop.reconcile(&state, &heartbeats, NOW);
+        let took = (thread_cpu_time() - started_at).as_secs_f64() * 1_000.0;
+        ensure!(plan.changes.is_empty(), "reconciling a converged cluster produced changes");
         Ok(took)
     };
     for _ in 0..trials {
@@ -57,27 +58,27 @@ pub fn run(trials: usize) -> Result<Vec<Figure>> {
             next.push(idle(&mut control_loop)?);
         }
     }
-    let what = "a leader's first turn, nothing to do, 1,000 nodes, 10,000 tasks";
-    figures.extend(figure("sched.tick_first_ms", what, &first, "ms", None));
-    let what = "its next turns, nothing to do";
-    figures.extend(figure("sched.tick_idle_ms", what, &next, "ms", Some("<=2")));
+    let description = "a leader's first reconcile pass, nothing to do, 1,000 nodes, 10,000 tasks";
+    figures.extend(figure("sched.tick_first_ms", description, &first, "ms", None));
+    let description = "later reconcile passes, nothing to do";
+    figures.extend(figure("sched.tick_idle_ms", description, &next, "ms", Some("<=2")));
     Ok(figures)
 }
 
 /// The CPU time of this thread.
-fn worked() -> Duration {
+fn thread_cpu_time() -> Duration {
     let now = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec.unsigned_abs() as u32)
 }
 
 fn figure(
     goal: &'static str,
-    what: &'static str,
+    description: &'static str,
     samples: &Samples,
     unit: &'static str,
     target: Option<&'static str>,
 ) -> Option<Figure> {
-    let figure = Figure::new(goal, what, Of::Median, samples, unit)?;
+    let figure = Figure::new(goal, description, Stat::Median, samples, unit)?;
     let figure = match target {
         Some(target) => figure.target(target),
         None => figure,
@@ -92,7 +93,7 @@ fn spread(task: &mut TaskSpec, _: usize) {
 }
 
 /// Keeps the tasks of each service on different nodes, and away from those of the adjacent service.
-fn apart(task: &mut TaskSpec, number: usize) {
+fn anti_affinity(task: &mut TaskSpec, number: usize) {
     for other in [number, number ^ 1] {
         let rule = Affinity::parse(AffinityRule::Apart, &name(other));
         task.placement.affinities.extend(rule);
@@ -100,62 +101,62 @@ fn apart(task: &mut TaskSpec, number: usize) {
 }
 
 /// Runs one reconcile pass that schedules every pending task. Returns decisions per second.
-fn decide(state: &State) -> Result<f64> {
-    let started_at = worked();
+fn measure_decision_rate(state: &State) -> Result<f64> {
+    let started_at = thread_cpu_time();
     let plan = tick(state, &Heartbeats::new(NOW), NOW);
-    let took = worked() - started_at;
+    let took = thread_cpu_time() - started_at;
     let decided = plan.changes.iter().filter(|change| matches!(change, Change::Assign { .. })).count();
-    ensure!(decided == SERVICES * REPLICAS as usize, "only {decided} tasks found a node");
+    ensure!(decided == SERVICES * REPLICAS as usize, "only {decided} tasks were scheduled");
     Ok(decided as f64 / took.as_secs_f64())
 }
 
 /// A cluster whose nodes have just become available, so that all tasks wait for one.
-fn waiting(nodes: usize, replicas: u32, rules: fn(&mut TaskSpec, usize)) -> Result<State> {
+fn pending_cluster(nodes: usize, replicas: u32, rules: fn(&mut TaskSpec, usize)) -> Result<State> {
     let mut state = cluster(nodes)?;
     for number in 0..SERVICES {
-        create(&mut state, number, replicas, rules)?;
+        create_service(&mut state, number, replicas, rules)?;
     }
-    while turn(&mut state)? {}
-    Ok(open(state))
+    while reconcile_once(&mut state)? {}
+    Ok(activate_workers(state))
 }
 
 /// A cluster in its desired state.
-fn settled() -> Result<State> {
-    let mut state = waiting(1_000, REPLICAS, plain)?;
-    turn(&mut state)?;
-    all_run(&mut state)?;
+fn converged_cluster() -> Result<State> {
+    let mut state = pending_cluster(1_000, REPLICAS, plain)?;
+    reconcile_once(&mut state)?;
+    mark_all_running(&mut state)?;
     Ok(state)
 }
 
 /// A cluster of any size. Its reconcile passes share one [`ControlLoop`], as a leader's do.
-pub fn large(nodes: usize, services: usize, replicas: u32) -> Result<State> {
-    let mut state = open(cluster(nodes)?);
-    let network = NetworkSpec { subnet: LARGE.parse().ok(), ..NetworkSpec::new("large") };
+pub fn large_cluster(nodes: usize, services: usize, replicas: u32) -> Result<State> {
+    let mut state = activate_workers(cluster(nodes)?);
+    let network = NetworkSpec { subnet: LARGE_SUBNET.parse().ok(), ..NetworkSpec::new("large") };
     let (changes, _) = admission::admit(&state, &Request::CreateNetwork(network), NOW)?;
     commit(&mut state, changes)?;
     for number in 0..services {
-        create_in(&mut state, number, replicas, plain, vec!["large".into()])?;
+        create_service_in(&mut state, number, replicas, plain, vec!["large".into()])?;
     }
-    let (mut control_loop, heard) = (ControlLoop::default(), Heartbeats::new(NOW));
+    let (mut control_loop, heartbeats) = (ControlLoop::default(), Heartbeats::new(NOW));
     loop {
-        let plan = control_loop.reconcile(&state, &heard, NOW);
+        let plan = control_loop.reconcile(&state, &heartbeats, NOW);
         if plan.changes.is_empty() {
             break;
         }
         commit(&mut state, plan.changes)?;
     }
-    ensure!(state.tasks().all(|task| task.node.is_some()), "not every task has found a node");
-    all_run(&mut state)?;
+    ensure!(state.tasks().all(|task| task.node.is_some()), "not every task was scheduled");
+    mark_all_running(&mut state)?;
     Ok(state)
 }
 
-fn all_run(state: &mut State) -> Result<()> {
-    let changes = state.tasks().filter_map(|task| report(task, "")).collect();
+fn mark_all_running(state: &mut State) -> Result<()> {
+    let changes = state.tasks().filter_map(|task| running_report(task, "")).collect();
     commit(state, changes)
 }
 
 /// The same state with all workers available.
-fn open(state: State) -> State {
+fn activate_workers(state: State) -> State {
     let mut snapshot = state.snapshot();
     for node in snapshot.nodes.iter_mut().filter(|node| node.role == Role::Worker) {
         Arc::make_mut(node).availability = Availability::Active;
@@ -164,7 +165,7 @@ fn open(state: State) -> State {
 }
 
 /// A node's report that its task runs.
-pub fn report(task: &Task, message: &str) -> Option<Change> {
+pub fn running_report(task: &Task, message: &str) -> Option<Change> {
     Some(Change::Report(Report {
         task: task.id,
         node: task.node?,
@@ -182,11 +183,11 @@ pub fn report(task: &Task, message: &str) -> Option<Change> {
 }
 
 /// Runs one reconcile pass. Returns whether there was anything to do.
-fn turn(state: &mut State) -> Result<bool> {
+fn reconcile_once(state: &mut State) -> Result<bool> {
     let plan = tick(state, &Heartbeats::new(NOW), NOW);
-    let some = !plan.changes.is_empty();
+    let has_changes = !plan.changes.is_empty();
     commit(state, plan.changes)?;
-    Ok(some)
+    Ok(has_changes)
 }
 
 fn commit(state: &mut State, changes: Vec<Change>) -> Result<()> {
@@ -199,11 +200,16 @@ fn name(number: usize) -> String {
     format!("s{number}")
 }
 
-fn create(state: &mut State, number: usize, replicas: u32, rules: fn(&mut TaskSpec, usize)) -> Result<()> {
-    create_in(state, number, replicas, rules, Vec::new())
+fn create_service(
+    state: &mut State,
+    number: usize,
+    replicas: u32,
+    rules: fn(&mut TaskSpec, usize),
+) -> Result<()> {
+    create_service_in(state, number, replicas, rules, Vec::new())
 }
 
-fn create_in(
+fn create_service_in(
     state: &mut State,
     number: usize,
     replicas: u32,
@@ -216,11 +222,11 @@ fn create_in(
     rules(task, number);
     let request = Request::CreateService { spec, networks };
     let (changes, response) = admission::admit(state, &request, NOW)?;
-    ensure!(matches!(response, RequestResult::Service(_)), "no service was made");
+    ensure!(matches!(response, RequestResult::Service(_)), "the service was not created");
     commit(state, changes)
 }
 
-/// A drained manager, and drained workers.
+/// A drained manager, and paused workers.
 fn cluster(nodes: usize) -> Result<State> {
     let mut state = State::default();
     let capacity = Resources { nano_cpus: 16_000_000_000, memory_bytes: 64 << 30 };
@@ -271,16 +277,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_state_is_whole() {
-        let state = large(40, 3, 50).expect("a cluster");
+    fn all_tasks_of_a_large_cluster_are_running() {
+        let state = large_cluster(40, 3, 50).expect("a cluster");
         assert_eq!(state.tasks().filter(|task| task.observed == Observed::Running).count(), 150);
     }
 
     #[test]
-    fn every_waiting_task_is_decided_on_at_once() {
-        for rules in [plain as fn(&mut TaskSpec, usize), spread, apart] {
-            let mut state = waiting(40, 20, rules).expect("a cluster");
-            turn(&mut state).expect("a turn");
+    fn one_pass_schedules_all_pending_tasks() {
+        for rules in [plain as fn(&mut TaskSpec, usize), spread, anti_affinity] {
+            let mut state = pending_cluster(40, 20, rules).expect("a cluster");
+            reconcile_once(&mut state).expect("a reconcile pass");
             assert!(state.tasks().all(|task| task.node.is_some()));
         }
     }

@@ -1,9 +1,9 @@
-//! A stack of a hundred services, deployed by the command that users type: its plan, its tasks, and a second
+//! A stack of a hundred services, deployed through the CLI: its plan, its tasks, and a second
 //! deployment that has nothing to do.
 
-use super::figure::Of::{Median, Sum};
+use super::figure::Stat::{Median, Sum};
 use super::figure::{Figure, Samples, figures};
-use super::{note, site::Site};
+use super::{log_progress, testbed::Testbed};
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_proto::v1 as pb;
 use std::fmt::Write as _;
@@ -16,48 +16,49 @@ const SERVICES: usize = 100;
 /// How long all tasks may take to run.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The interval between polls of the tasks.
-const PAUSE: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The cluster is considered idle once nothing has been written for this long.
-const REST: Duration = Duration::from_secs(2);
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
 /// Deploys and removes the stack `trials` times.
-pub async fn run(site: &Site, trials: usize) -> Result<Vec<Figure>> {
-    let file = site.directory().join("stack.yaml");
-    std::fs::write(&file, compose()).context("cannot write the file")?;
+pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
+    let file = testbed.directory().join("stack.yaml");
+    std::fs::write(&file, compose_file()).context("cannot write the Compose file")?;
     let file = file.display().to_string();
     let (mut plans, mut starts) = (Samples::default(), Samples::default());
-    let (mut again, mut entries) = (Samples::default(), Samples::default());
+    let (mut redeploys, mut entries) = (Samples::default(), Samples::default());
     for trial in 1..=trials {
-        let leader = site.whole().await?;
-        let plan = rswarm(site, &leader, &["stack", "deploy", "--dry-run", "-c", &file, "bench"]).await?;
+        let leader = testbed.wait_until_healthy().await?;
+        let plan =
+            time_command(testbed, &leader, &["stack", "deploy", "--dry-run", "-c", &file, "bench"]).await?;
         let deploy = ["stack", "deploy", "-d", "-c", &file, "bench"];
-        let begun = Instant::now();
-        rswarm(site, &leader, &deploy).await?;
-        all_run(site, &leader).await?;
-        let start = begun.elapsed().as_secs_f64();
-        let before = at_rest(site, &leader).await?;
-        let second = rswarm(site, &leader, &deploy).await?;
-        let written = applied(site, &leader).await? - before;
-        note(&format!(
+        let started_at = Instant::now();
+        time_command(testbed, &leader, &deploy).await?;
+        wait_until_all_running(testbed, &leader).await?;
+        let start = started_at.elapsed().as_secs_f64();
+        let before = wait_until_quiet(testbed, &leader).await?;
+        let second = time_command(testbed, &leader, &deploy).await?;
+        let written = applied_index(testbed, &leader).await? - before;
+        log_progress(&format!(
             "stack {trial} of {trials}: plan {plan:.0} ms, all tasks run after {start:.1} s, the second deployment took \
              {second:.0} ms and wrote {written} entries"
         ));
         plans.push(plan);
         starts.push(start);
-        again.push(second);
+        redeploys.push(second);
         entries.push(written as f64);
-        rswarm(site, &leader, &["stack", "rm", "-q", "bench"]).await?;
+        time_command(testbed, &leader, &["stack", "rm", "-q", "bench"]).await?;
     }
     Ok(figures([
         ("stack.plan_ms", "the plan for a stack of 100 services", Median, &plans, "ms", "<=200"),
         ("stack.run_s", "from its deployment until all its tasks run", Median, &starts, "s", "<=10"),
-        ("stack.again_ms", "the same deployment again", Median, &again, "ms", "<=200"),
+        ("stack.again_ms", "the same deployment again", Median, &redeploys, "ms", "<=200"),
         ("stack.again_entries", "log entries that this wrote", Sum, &entries, "count", "<=0"),
     ]))
 }
 
 /// A Compose file of services that run the built-in image.
-fn compose() -> String {
+fn compose_file() -> String {
     let mut text = "services:\n".to_owned();
     for number in 0..SERVICES {
         // Writing to a string cannot fail.
@@ -66,48 +67,48 @@ fn compose() -> String {
     text
 }
 
-/// Runs this program against a node, and returns the milliseconds that it took.
-async fn rswarm(site: &Site, node: &str, words: &[&str]) -> Result<f64> {
-    let socket = format!("/proc/{}/root{}", site.daemon(node)?, rswarm_client::DEFAULT_SOCKET);
-    let mut command = Command::new(std::env::current_exe().context("cannot find the file of this program")?);
-    command.args(["--socket", &socket]).args(words);
-    let begun = Instant::now();
+/// Runs the CLI against a node, and returns the milliseconds that it took.
+async fn time_command(testbed: &Testbed, node: &str, args: &[&str]) -> Result<f64> {
+    let socket = format!("/proc/{}/root{}", testbed.daemon_pid(node)?, rswarm_client::DEFAULT_SOCKET);
+    let mut command = Command::new(std::env::current_exe().context("cannot find the current executable")?);
+    command.args(["--socket", &socket]).args(args);
+    let started_at = Instant::now();
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
-    let took = begun.elapsed().as_secs_f64() * 1e3;
-    let report = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "`rswarm {}` failed: {report}", words.join(" "));
+    let took = started_at.elapsed().as_secs_f64() * 1e3;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`rswarm {}` failed: {stderr}", args.join(" "));
     Ok(took)
 }
 
 /// Waits until every service has a running task.
-async fn all_run(site: &Site, node: &str) -> Result<()> {
-    let mut client = site.client(node).await?;
-    let (begun, mut running) = (Instant::now(), 0);
-    while begun.elapsed() < WAIT_TIMEOUT {
+async fn wait_until_all_running(testbed: &Testbed, node: &str) -> Result<()> {
+    let mut client = testbed.client(node).await?;
+    let (started_at, mut running) = (Instant::now(), 0);
+    while started_at.elapsed() < WAIT_TIMEOUT {
         let tasks = client.tasks(pb::ListTasksRequest::default()).await?.tasks;
         running = tasks.iter().filter(|task| task.observed() == pb::Observed::Running).count();
         if running == SERVICES {
             return Ok(());
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     bail!("{running} of {SERVICES} tasks run after {} s", WAIT_TIMEOUT.as_secs())
 }
 
 /// Waits until nothing is written to the log, and returns the number of its entries.
-async fn at_rest(site: &Site, node: &str) -> Result<u64> {
-    let (begun, mut last) = (Instant::now(), applied(site, node).await?);
-    while begun.elapsed() < WAIT_TIMEOUT {
-        tokio::time::sleep(REST).await;
-        let now = applied(site, node).await?;
+async fn wait_until_quiet(testbed: &Testbed, node: &str) -> Result<u64> {
+    let (started_at, mut last) = (Instant::now(), applied_index(testbed, node).await?);
+    while started_at.elapsed() < WAIT_TIMEOUT {
+        tokio::time::sleep(QUIET_PERIOD).await;
+        let now = applied_index(testbed, node).await?;
         if now == last {
             return Ok(now);
         }
         last = now;
     }
-    bail!("the cluster still writes after {} s", WAIT_TIMEOUT.as_secs())
+    bail!("the cluster is still writing to the log after {} s", WAIT_TIMEOUT.as_secs())
 }
 
-async fn applied(site: &Site, node: &str) -> Result<u64> {
-    Ok(site.client(node).await?.status().await?.applied)
+async fn applied_index(testbed: &Testbed, node: &str) -> Result<u64> {
+    Ok(testbed.client(node).await?.status().await?.applied)
 }

@@ -1,6 +1,6 @@
 //! Simulated worker nodes: real certificates, sessions and decisions, but no containers.
 
-use crate::site::Site;
+use crate::testbed::Testbed;
 use anyhow::{Context, Result};
 use futures_util::{StreamExt, TryStreamExt};
 use rswarm::agent::MemberStatus;
@@ -37,46 +37,47 @@ const PID: u32 = 1;
 
 /// Simulated worker nodes: real certificates, sessions and decisions, but no containers.
 pub struct Fleet {
-    expected: Arc<Expected>,
+    expected: Arc<Expectations>,
     stop: CancellationToken,
     tracker: TaskTracker,
     /// A runtime of its own, so that the nodes do not delay the code that measures.
-    threads: Mutex<Option<Runtime>>,
+    runtime: Mutex<Option<Runtime>>,
 }
 
-/// Services whose tasks are all expected to become known to their nodes.
+/// Services whose tasks are all expected to be delivered to their nodes.
 #[derive(Default)]
-struct Expected(Mutex<BTreeMap<String, Service>>);
+struct Expectations(Mutex<BTreeMap<String, ExpectedService>>);
 
-struct Service {
+struct ExpectedService {
     count: usize,
-    known: BTreeSet<TaskId>,
-    report: Option<oneshot::Sender<Instant>>,
+    assigned: BTreeSet<TaskId>,
+    done: Option<oneshot::Sender<Instant>>,
 }
 
 impl Fleet {
     /// Joins `count` nodes, and returns when each has a session.
-    pub async fn join(site: &Site, count: u32) -> Result<Arc<Self>> {
-        let front = site.managers()[0].clone();
+    pub async fn join(testbed: &Testbed, count: u32) -> Result<Arc<Self>> {
+        let entry_node = testbed.managers()[0].clone();
         let request = pb::GetJoinTokensRequest::default();
-        let tokens = site.client(&front).await?.control.get_join_tokens(request).await?.into_inner();
+        let tokens = testbed.client(&entry_node).await?.control.get_join_tokens(request).await?.into_inner();
         let token: JoinToken = tokens.worker.parse()?;
-        let addrs: Vec<String> = site
+        let addrs: Vec<String> = testbed
             .managers()
             .iter()
-            .map(|name| Ok(format!("{}:2377", site.address(name)?)))
+            .map(|name| Ok(format!("{}:2377", testbed.address(name)?)))
             .collect::<Result<_>>()?;
         let fleet = Arc::new(Self {
             expected: Arc::default(),
             stop: CancellationToken::new(),
             tracker: TaskTracker::new(),
-            threads: Mutex::new(None),
+            runtime: Mutex::new(None),
         });
-        let threads = Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
-        let handle = threads.handle().clone();
-        *fleet.threads.lock().unwrap_or_else(PoisonError::into_inner) = Some(threads);
+        let runtime =
+            Builder::new_multi_thread().enable_all().build().context("cannot start the async runtime")?;
+        let handle = runtime.handle().clone();
+        *fleet.runtime.lock().unwrap_or_else(PoisonError::into_inner) = Some(runtime);
         let joined = futures_util::stream::iter(0..count)
-            .map(|number| fleet.one(number, &addrs, &token, &handle))
+            .map(|number| fleet.join_node(number, &addrs, &token, &handle))
             .buffer_unordered(JOIN_CONCURRENCY)
             .try_collect::<Vec<()>>();
         joined.await?;
@@ -85,14 +86,15 @@ impl Fleet {
 
     /// Resolves when the nodes know all `count` tasks of a service that is yet to be created.
     pub fn expect(&self, service: &str, count: u32) -> oneshot::Receiver<Instant> {
-        let (tell, report) = oneshot::channel();
-        let service_entry = Service { count: count as usize, known: BTreeSet::new(), report: Some(tell) };
+        let (sender, report) = oneshot::channel();
+        let service_entry =
+            ExpectedService { count: count as usize, assigned: BTreeSet::new(), done: Some(sender) };
         let mut expected = self.expected.0.lock().unwrap_or_else(PoisonError::into_inner);
         expected.insert(service.to_owned(), service_entry);
         report
     }
 
-    /// Ends all sessions.
+    /// Closes all sessions.
     pub async fn stop(&self) {
         self.stop.cancel();
         self.tracker.close();
@@ -100,7 +102,13 @@ impl Fleet {
     }
 
     /// Joins one node and waits for its first assignment.
-    async fn one(&self, number: u32, addrs: &[String], token: &JoinToken, threads: &Handle) -> Result<()> {
+    async fn join_node(
+        &self,
+        number: u32,
+        addrs: &[String],
+        token: &JoinToken,
+        runtime: &Handle,
+    ) -> Result<()> {
         let hostname = format!("sim{number}");
         let description = Description {
             capacity: CAPACITY,
@@ -121,21 +129,21 @@ impl Fleet {
         };
         let issued = request_join(addrs, token, request).await?;
         let credentials = Credentials::new(&issued.cert_pem, &issued.ca_pem, &key_pem)?;
-        let known = issued.managers.iter().map(|manager| ManagerAddr {
+        let addresses = issued.managers.iter().map(|manager| ManagerAddr {
             node: manager.node_id.clone(),
             addr: manager.addr.clone(),
             raft_id: manager.raft_id,
         });
-        let managers = KnownManagers { addresses: known.collect(), ..KnownManagers::default() };
-        let (heard, hears) = mpsc::channel(QUEUE_CAPACITY);
+        let managers = KnownManagers { addresses: addresses.collect(), ..KnownManagers::default() };
+        let (message_tx, message_rx) = mpsc::channel(QUEUE_CAPACITY);
         let outbox = Outbox::default();
         let epoch = ClusterEpoch(issued.epoch);
-        let (member_status, stands) =
+        let (member_status, member_status_rx) =
             watch::channel(MemberStatus { epoch, member_id: 0, is_log_lost: false });
         let session = Session {
             dialer: Arc::new(Dialer::new(credentials, issued.cluster_id.clone())?),
             outbox: outbox.clone(),
-            message_tx: heard,
+            message_tx,
             managers: Arc::new(Mutex::new(managers)),
             build_hello: Box::new(move || {
                 Box::pin(std::future::ready(pb::Hello {
@@ -145,34 +153,34 @@ impl Fleet {
                 }))
             }),
             last_leader_contact: watch::channel(None).0,
-            member_status: stands,
+            member_status: member_status_rx,
             trusted_roots: watch::channel(None).0,
             reconnect_signal: Arc::default(),
         };
-        let node: NodeId = issued.node_id.parse().context("a node's id cannot be read")?;
-        let (first, begun) = oneshot::channel();
+        let node: NodeId = issued.node_id.parse().context("invalid node ID")?;
+        let (first_assignment, first_assignment_rx) = oneshot::channel();
         let agent = Agent {
             worker: Worker::new(node, BTreeMap::new()),
             assignment: Assignment::default(),
             outbox,
             expected: self.expected.clone(),
-            first: Some(first),
+            first_assignment: Some(first_assignment),
             table: 0,
-            reads: number == 0,
-            _standing: member_status,
+            decodes_updates: number == 0,
+            _member_status: member_status,
         };
         let stop = self.stop.clone();
-        self.tracker.spawn_on(async move { session.maintain(stop).await }, threads);
-        self.tracker.spawn_on(agent.run(hears), threads);
-        begun.await.context("the session broke off")
+        self.tracker.spawn_on(async move { session.maintain(stop).await }, runtime);
+        self.tracker.spawn_on(agent.run(message_rx), runtime);
+        first_assignment_rx.await.context("the session closed before the first assignment")
     }
 }
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        if let Some(threads) = self.threads.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(runtime) = self.runtime.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
             // This may be an async thread, which must not block.
-            threads.shutdown_background();
+            runtime.shutdown_background();
         }
     }
 }
@@ -182,30 +190,30 @@ struct Agent {
     worker: Worker,
     assignment: Assignment,
     outbox: Outbox,
-    expected: Arc<Expected>,
+    expected: Arc<Expectations>,
     /// Notified when the first assignment arrives.
-    first: Option<oneshot::Sender<()>>,
+    first_assignment: Option<oneshot::Sender<()>>,
     /// The generation of this node's table.
     table: u64,
     /// Whether this node decodes the updates to its table. Only the first node does: in a real cluster each
     /// node decodes them on its own machine, and here one machine stands for a thousand.
-    reads: bool,
-    _standing: watch::Sender<MemberStatus>,
+    decodes_updates: bool,
+    _member_status: watch::Sender<MemberStatus>,
 }
 
 impl Agent {
-    async fn run(mut self, mut hears: mpsc::Receiver<SessionMessage>) {
-        while let Some(heard) = hears.recv().await {
-            match heard {
+    async fn run(mut self, mut message_rx: mpsc::Receiver<SessionMessage>) {
+        while let Some(message) = message_rx.recv().await {
+            match message {
                 SessionMessage::Assignment(message) => {
                     let Ok(assignment) = Assignment::try_from(message) else { return };
                     self.assign(assignment);
-                    self.first.take().map(|first| first.send(()));
+                    self.first_assignment.take().map(|first_assignment| first_assignment.send(()));
                 }
                 SessionMessage::Difference(message) => {
-                    let Ok(difference) = AssignmentDelta::try_from(message) else { return };
+                    let Ok(delta) = AssignmentDelta::try_from(message) else { return };
                     let mut assignment = std::mem::take(&mut self.assignment);
-                    assignment.apply_delta(difference);
+                    assignment.apply_delta(delta);
                     self.assign(assignment);
                 }
                 SessionMessage::Table(table) => self.outbox.ack_table(table.generation),
@@ -213,7 +221,7 @@ impl Agent {
                     self.outbox.request_resync(self.table);
                 }
                 SessionMessage::Update(update) => {
-                    if self.reads && convert::decode_parts(&update).is_err() {
+                    if self.decodes_updates && convert::decode_parts(&update).is_err() {
                         return;
                     }
                     self.table = update.generation;
@@ -229,50 +237,50 @@ impl Agent {
     }
 
     fn assign(&mut self, assignment: Assignment) {
-        self.expected.meet(&assignment);
+        self.expected.record(&assignment);
         let effects = self.worker.set_assignment(&assignment);
         self.outbox.retain_reports(|task| assignment.tasks.contains_key(task));
         self.assignment = assignment;
-        self.carry_out(effects);
+        self.execute(effects);
     }
 
     /// Simulates the effects. Their results are observed only after all of them have run.
-    fn carry_out(&mut self, effects: Vec<SequencedAction>) {
+    fn execute(&mut self, effects: Vec<SequencedAction>) {
         let mut effects = VecDeque::from(effects);
-        let mut seen = VecDeque::new();
+        let mut observations = VecDeque::new();
         loop {
             for effect in effects.drain(..) {
                 match effect.action {
                     Action::Report(report) => self.outbox.put(report.task, (&report).into()),
-                    Action::Prepare(task) => seen.push_back((task.id, Observation::Prepared)),
-                    Action::Start(task) => seen.push_back((task, Observation::Running { pid: PID })),
+                    Action::Prepare(task) => observations.push_back((task.id, Observation::Prepared)),
+                    Action::Start(task) => observations.push_back((task, Observation::Running { pid: PID })),
                     Action::Stop { task, .. } | Action::Evict { task, .. } => {
-                        seen.push_back((
+                        observations.push_back((
                             task,
                             Observation::Ended { exit_code: Some(0), error: String::new() },
                         ));
                     }
                     Action::UpdateInPlace { .. } => {}
-                    Action::Remove(task) => seen.push_back((task, Observation::Gone)),
+                    Action::Remove(task) => observations.push_back((task, Observation::Gone)),
                 }
             }
-            let Some((task, what)) = seen.pop_front() else { return };
-            effects.extend(self.worker.handle_observation(task, what));
+            let Some((task, observation)) = observations.pop_front() else { return };
+            effects.extend(self.worker.handle_observation(task, observation));
         }
     }
 }
 
-impl Expected {
-    /// Notes the tasks that a node has been assigned.
-    fn meet(&self, assignment: &Assignment) {
+impl Expectations {
+    /// Records the tasks that a node has been assigned.
+    fn record(&self, assignment: &Assignment) {
         let mut expected = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for task in assignment.tasks.values() {
             let Some(service) = expected.get_mut(&task.service_name) else { continue };
-            service.known.insert(task.id);
-            if service.known.len() >= service.count
-                && let Some(report) = service.report.take()
+            service.assigned.insert(task.id);
+            if service.assigned.len() >= service.count
+                && let Some(done) = service.done.take()
             {
-                let _ = report.send(Instant::now());
+                let _ = done.send(Instant::now());
                 expected.remove(&task.service_name);
             }
         }

@@ -7,9 +7,9 @@
 
 mod fleet;
 
-use super::figure::Of::{Max, Median, P99};
+use super::figure::Stat::{Max, Median, P99};
 use super::figure::{Figure, Samples, figures};
-use super::{note, service, site::Site};
+use super::{log_progress, service, testbed::Testbed};
 use anyhow::{Context, Result, ensure};
 pub(crate) use fleet::Fleet;
 use rswarm_chaos::process;
@@ -22,9 +22,9 @@ use tokio::sync::oneshot;
 
 /// Services that the tasks are spread over.
 const SERVICES: u32 = 30;
-/// Tasks of each small service that is created while the others start.
-const PROBE: u32 = 10;
-/// The pause between two of these small services.
+/// Tasks of each probe service that is created while the others start.
+const PROBE_REPLICAS: u32 = 10;
+/// The pause between two of these probe services.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long all tasks may take to run.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -41,31 +41,35 @@ pub struct Size {
 }
 
 /// Joins the nodes, and starts the tasks `trials` times.
-pub async fn run(site: &Site, size: Size, trials: usize) -> Result<Vec<Figure>> {
+pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Figure>> {
     rswarm::machine::raise_file_limit().context("cannot raise the limit of open files")?;
-    let leader = site.whole().await?;
-    for name in site.names() {
-        drain(site, name).await?;
+    let leader = testbed.wait_until_healthy().await?;
+    for name in testbed.names() {
+        drain(testbed, name).await?;
     }
-    let (started_at, mut work) = (Instant::now(), Work::begun(site)?);
-    let fleet = Fleet::join(site, size.nodes).await.context("cannot join the nodes")?;
+    let (started_at, mut cpu) = (Instant::now(), CpuSnapshot::take(testbed)?);
+    let fleet = Fleet::join(testbed, size.nodes).await.context("cannot join the nodes")?;
     let joined = started_at.elapsed().as_secs_f64();
-    note(&format!("{} nodes joined in {joined:.1} s; {leader} leads; {}", size.nodes, work.since(site)?));
+    log_progress(&format!(
+        "{} nodes joined in {joined:.1} s; the leader is {leader}; {}",
+        size.nodes,
+        cpu.format_usage(testbed)?
+    ));
 
     let (mut took, mut probes) = (Samples::default(), Samples::default());
     let (mut memory, mut memory_after) = (Samples::default(), Samples::default());
     for number in 1..=trials {
-        work = Work::begun(site)?;
-        for name in site.managers() {
-            process::forget_peak(site.daemon(name)?)?;
+        cpu = CpuSnapshot::take(testbed)?;
+        for name in testbed.managers() {
+            process::forget_peak(testbed.daemon_pid(name)?)?;
         }
-        let trial = trial(site, &fleet, size.tasks, number, &mut work, &mut memory).await;
+        let trial = trial(testbed, &fleet, size.tasks, number, &mut cpu, &mut memory).await;
         let (seconds, latencies) = trial.with_context(|| format!("trial {number}"))?;
-        peaks(site, &mut memory_after)?;
-        let [middle, slowest] = [50, 100].map(|part| latencies.percentile(part).unwrap_or_default());
-        note(&format!(
-            "{number} of {trials}: {} tasks ran after {seconds:.1} s; {} services of {PROBE} placed meanwhile, half of \
-             them within {middle:.0} ms and the slowest in {slowest:.0} ms",
+        record_peak_memory(testbed, &mut memory_after)?;
+        let [median, slowest] = [50, 100].map(|percent| latencies.percentile(percent).unwrap_or_default());
+        log_progress(&format!(
+            "{number} of {trials}: {} tasks ran after {seconds:.1} s; {} services of {PROBE_REPLICAS} placed \
+             meanwhile, half of them within {median:.0} ms and the slowest in {slowest:.0} ms",
             size.tasks,
             latencies.count(),
         ));
@@ -76,11 +80,11 @@ pub async fn run(site: &Site, size: Size, trials: usize) -> Result<Vec<Figure>> 
 
     let joining = [joined].into_iter().collect();
     Ok(figures([
-        ("cluster.join_s", "nodes joined, one after the other and 32 at once", Median, &joining, "s", ""),
+        ("cluster.join_s", "time to join all nodes, 32 at a time", Median, &joining, "s", ""),
         ("cluster.tasks_running_s", "all tasks created to all running", Median, &took, "s", "<=10"),
         (
             "cluster.assign_p99_ms",
-            "meanwhile: a service of 10 created to its last task known to its node",
+            "under that load: from creating a 10-task service until its nodes have all tasks",
             P99,
             &probes,
             "ms",
@@ -88,7 +92,7 @@ pub async fn run(site: &Site, size: Size, trials: usize) -> Result<Vec<Figure>> 
         ),
         (
             "cluster.manager_peak_mb",
-            "the most memory that a manager took until all tasks ran",
+            "peak manager memory until all tasks are running",
             Max,
             &memory,
             "MB",
@@ -96,7 +100,7 @@ pub async fn run(site: &Site, size: Size, trials: usize) -> Result<Vec<Figure>> 
         ),
         (
             "cluster.manager_peak_after_mb",
-            "the same until all of them were removed at once",
+            "peak manager memory, including the removal of all tasks",
             Max,
             &memory_after,
             "MB",
@@ -108,139 +112,153 @@ pub async fn run(site: &Site, size: Size, trials: usize) -> Result<Vec<Figure>> 
 /// Starts the tasks, waits until they run, and removes them. Returns the seconds that they took, and the
 /// milliseconds that each service took that was created meanwhile.
 async fn trial(
-    site: &Site,
+    testbed: &Testbed,
     fleet: &Arc<Fleet>,
     tasks: u32,
     number: usize,
-    work: &mut Work,
+    cpu: &mut CpuSnapshot,
     memory: &mut Samples,
 ) -> Result<(f64, Samples)> {
     let specs = services(&format!("load-{number}"), tasks);
-    let front = &site.managers()[0];
+    let entry_node = &testbed.managers()[0];
     let (stop, stopped) = oneshot::channel();
     let started_at = Instant::now();
     let (running, probes) = tokio::join!(
         async {
-            let running = started(site, front, &specs, tasks).await;
+            let running = create_and_wait(testbed, entry_node, &specs, tasks).await;
             let _ = stop.send(());
             running.map(|()| started_at.elapsed().as_secs_f64())
         },
-        probe(site, fleet, number, stopped),
+        probe(testbed, fleet, number, stopped),
     );
     let (seconds, (probed, latencies)) = (running?, probes?);
-    note(&work.since(site)?);
-    peaks(site, memory)?;
+    log_progress(&cpu.format_usage(testbed)?);
+    record_peak_memory(testbed, memory)?;
     // Each trial begins with the same number of services.
     let names = specs.iter().map(|spec| &spec.name).chain(&probed);
-    futures_util::future::try_join_all(names.map(|name| site.remove(front, name))).await?;
+    futures_util::future::try_join_all(names.map(|name| testbed.remove(entry_node, name))).await?;
     Ok((seconds, latencies))
 }
 
-/// Services that have this many tasks together.
+/// Builds service specs with `tasks` replicas in total.
 pub(crate) fn services(name: &str, tasks: u32) -> Vec<ServiceSpec> {
-    let each = tasks.div_ceil(SERVICES);
-    let sizes = (0..SERVICES).map(|at| each.min(tasks.saturating_sub(at * each))).filter(|size| *size > 0);
-    (0..).zip(sizes).map(|(at, size)| service(&format!("{name}-{at}"), size, &[])).collect()
+    let per_service = tasks.div_ceil(SERVICES);
+    let sizes = (0..SERVICES)
+        .map(|index| per_service.min(tasks.saturating_sub(index * per_service)))
+        .filter(|size| *size > 0);
+    (0..).zip(sizes).map(|(index, size)| service(&format!("{name}-{index}"), size, &[])).collect()
 }
 
 /// Adds the peak memory of each manager, in MB.
-fn peaks(site: &Site, memory: &mut Samples) -> Result<()> {
-    for name in site.managers() {
-        memory.push(process::peak_bytes(site.daemon(name)?)? as f64 / 1e6);
+fn record_peak_memory(testbed: &Testbed, memory: &mut Samples) -> Result<()> {
+    for name in testbed.managers() {
+        memory.push(process::peak_bytes(testbed.daemon_pid(name)?)? as f64 / 1e6);
     }
     Ok(())
 }
 
 /// Creates the services and waits until all their tasks run.
-pub(crate) async fn started(site: &Site, front: &str, specs: &[ServiceSpec], tasks: u32) -> Result<()> {
+pub(crate) async fn create_and_wait(
+    testbed: &Testbed,
+    entry_node: &str,
+    specs: &[ServiceSpec],
+    tasks: u32,
+) -> Result<()> {
     for spec in specs {
-        site.create(front, spec).await?;
+        testbed.create(entry_node, spec).await?;
     }
     let names: Vec<String> = specs.iter().map(|spec| spec.name.clone()).collect();
-    let end = Instant::now() + WAIT_TIMEOUT;
-    let mut client = site.client(front).await?;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let mut client = testbed.client(entry_node).await?;
     loop {
         let running: u32 = client.services(&names).await?.statuses.iter().map(|status| status.running).sum();
         if running >= tasks {
             return Ok(());
         }
-        ensure!(Instant::now() < end, "{running} of {tasks} tasks run after {} s", WAIT_TIMEOUT.as_secs());
+        ensure!(
+            Instant::now() < deadline,
+            "{running} of {tasks} tasks run after {} s",
+            WAIT_TIMEOUT.as_secs()
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Creates one small service after another until `stop` resolves. Returns their names, and how long each took.
+/// Creates one probe service after another until `stop` resolves. Returns their names, and how long each took.
 async fn probe(
-    site: &Site,
+    testbed: &Testbed,
     fleet: &Fleet,
     number: usize,
     mut stop: oneshot::Receiver<()>,
 ) -> Result<(Vec<String>, Samples)> {
-    let front = &site.managers()[0];
+    let entry_node = &testbed.managers()[0];
     let (mut names, mut latencies) = (Vec::new(), Samples::default());
     let (first, mut slowest) = (Instant::now(), (Duration::ZERO, String::new()));
     while stop.try_recv().is_err_and(|error| error == oneshot::error::TryRecvError::Empty) {
         let name = format!("probe-{number}-{}", names.len());
         let started_at = Instant::now();
-        let known = fleet.expect(&name, PROBE);
-        site.create(front, &service(&name, PROBE, &[])).await?;
-        let answered = started_at.elapsed();
-        let known =
-            tokio::time::timeout(WAIT_TIMEOUT, known).await.context("a small service is never placed")?;
-        let took = known.context("the nodes are gone")?.duration_since(started_at);
+        let assigned = fleet.expect(&name, PROBE_REPLICAS);
+        testbed.create(entry_node, &service(&name, PROBE_REPLICAS, &[])).await?;
+        let response_time = started_at.elapsed();
+        let assigned = tokio::time::timeout(WAIT_TIMEOUT, assigned)
+            .await
+            .context("timed out waiting for a probe service to be scheduled")?;
+        let took = assigned.context("the simulated nodes have stopped")?.duration_since(started_at);
         latencies.push(took.as_secs_f64() * 1_000.0);
         if took > slowest.0 {
             let after = started_at.duration_since(first).as_secs_f64();
-            slowest =
-                (took, format!("created after {after:.1} s, answered {} ms later", answered.as_millis()));
+            slowest = (
+                took,
+                format!("created after {after:.1} s, response {} ms later", response_time.as_millis()),
+            );
         }
         names.push(name);
         tokio::time::sleep(PROBE_INTERVAL).await;
     }
-    note(&format!("the slowest small service: {}", slowest.1));
+    log_progress(&format!("the slowest probe service: {}", slowest.1));
     Ok((names, latencies))
 }
 
 /// Drains a real node, so that it gets no tasks.
-pub(crate) async fn drain(site: &Site, name: &str) -> Result<()> {
+pub(crate) async fn drain(testbed: &Testbed, name: &str) -> Result<()> {
     let request = pb::UpdateNodeRequest {
-        node: site.id(name)?.into(),
+        node: testbed.id(name)?.into(),
         availability: Some(pb::Availability::Drain.into()),
         ..Default::default()
     };
-    let mut client = site.client(&site.managers()[0]).await?;
+    let mut client = testbed.client(&testbed.managers()[0]).await?;
     client.control.update_node(request).await.with_context(|| format!("cannot drain {name}"))?;
     Ok(())
 }
 
 /// The CPU time that the managers' processes have used.
-struct Work {
+struct CpuSnapshot {
     ticks: BTreeMap<String, u64>,
 }
 
-impl Work {
-    fn begun(site: &Site) -> Result<Self> {
+impl CpuSnapshot {
+    fn take(testbed: &Testbed) -> Result<Self> {
         let mut ticks = BTreeMap::new();
-        for name in site.managers() {
-            ticks.insert(name.clone(), process::usage(site.daemon(name)?)?.ticks);
+        for name in testbed.managers() {
+            ticks.insert(name.clone(), process::usage(testbed.daemon_pid(name)?)?.ticks);
         }
-        let own = i32::try_from(std::process::id()).context("a process has a number")?;
-        ticks.insert("all other nodes".to_owned(), process::usage(own)?.ticks);
+        let own_pid = i32::try_from(std::process::id()).context("the process ID is out of range")?;
+        ticks.insert("all other nodes".to_owned(), process::usage(own_pid)?.ticks);
         Ok(Self { ticks })
     }
 
     /// Formats each manager's CPU time since this snapshot, and its memory usage.
-    fn since(&self, site: &Site) -> Result<String> {
-        let now = Self::begun(site)?;
-        let mut words = Vec::new();
+    fn format_usage(&self, testbed: &Testbed) -> Result<String> {
+        let now = Self::take(testbed)?;
+        let mut parts = Vec::new();
         for (name, ticks) in &now.ticks {
             let seconds = (ticks - self.ticks.get(name).unwrap_or(ticks)) as f64 / process::TICKS_PER_SECOND;
-            let memory = match site.daemon(name) {
+            let memory = match testbed.daemon_pid(name) {
                 Ok(pid) => format!(" and {:.0} MB", process::usage(pid)?.rss_bytes as f64 / 1e6),
                 Err(_) => String::new(),
             };
-            words.push(format!("{name} {seconds:.1} s{memory}"));
+            parts.push(format!("{name} {seconds:.1} s{memory}"));
         }
-        Ok(format!("processor time: {}", words.join(", ")))
+        Ok(format!("CPU time: {}", parts.join(", ")))
     }
 }

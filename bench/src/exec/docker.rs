@@ -1,8 +1,8 @@
 //! Runs the same binary with `docker run`, until it has exited and its container is removed.
 
 use super::oci::Bundle;
-use super::program::{self, Stamp};
-use crate::machine::installed;
+use super::program::{self, TimestampPipe};
+use crate::machine::find_binary;
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 pub struct Docker {
     path: PathBuf,
     /// The directory for its commands' error output.
-    errors: PathBuf,
+    stderr_dir: PathBuf,
     image: String,
     version: String,
 }
@@ -19,25 +19,26 @@ pub struct Docker {
 impl Docker {
     /// Finds the dockerd that `docker` connects to, and imports the image. `None` if there is no dockerd.
     pub fn find(base: &Path) -> Result<Option<Self>> {
-        let Some(path) = installed("docker") else { return Ok(None) };
-        let requested = Command::new(&path).args(["version", "--format", "{{.Server.Version}}"]).output();
-        let Some(response) = requested.ok().filter(|response| response.status.success()) else {
+        let Some(path) = find_binary("docker") else { return Ok(None) };
+        let result = Command::new(&path).args(["version", "--format", "{{.Server.Version}}"]).output();
+        let Some(output) = result.ok().filter(|output| output.status.success()) else {
             return Ok(None);
         };
-        let version = String::from_utf8_lossy(&response.stdout).trim().to_owned();
-        let (root, errors) = (base.join("docker/root"), base.join("docker/errors"));
-        program::image(&root)?;
-        std::fs::create_dir(&errors).with_context(|| format!("cannot make {}", errors.display()))?;
+        let version = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        let (root, stderr_dir) = (base.join("docker/root"), base.join("docker/errors"));
+        program::create_image(&root)?;
+        std::fs::create_dir(&stderr_dir)
+            .with_context(|| format!("cannot create {}", stderr_dir.display()))?;
         let image = format!("rswarm-bench-exec-{}", std::process::id());
         let mut import = Command::new(&path);
         import.args(["import", "-", &image]).stdin(Stdio::piped()).stdout(Stdio::null());
         let mut import = import.spawn().context("cannot start docker")?;
-        let archive = import.stdin.take().context("docker takes no image")?;
+        let archive = import.stdin.take().context("`docker import` has no stdin pipe")?;
         let mut archive = tar::Builder::new(archive);
-        archive.append_dir_all(".", &root).context("cannot give docker the image")?;
-        drop(archive.into_inner().context("cannot give docker the image")?);
-        ensure!(import.wait()?.success(), "docker does not take the image");
-        Ok(Some(Self { path, errors, image, version }))
+        archive.append_dir_all(".", &root).context("cannot write the image to `docker import`")?;
+        drop(archive.into_inner().context("cannot write the image to `docker import`")?);
+        ensure!(import.wait()?.success(), "`docker import` failed");
+        Ok(Some(Self { path, stderr_dir, image, version }))
     }
 
     pub fn version(&self) -> &str {
@@ -45,16 +46,16 @@ impl Docker {
     }
 
     /// A container without a network, as with the other runtimes.
-    pub fn bundle(&self, id: &str, stamp: &Stamp) -> Result<Bundle> {
+    pub fn bundle(&self, id: &str, stamp: &TimestampPipe) -> Result<Bundle> {
         let mut command = Command::new(&self.path);
         command.args(["run", "--rm", "--network", "none", "--name", id, "--volume"]);
-        command.arg(format!("{}:{}", stamp.directory().display(), program::INSIDE));
+        command.arg(format!("{}:{}", stamp.directory().display(), program::STAMP_MOUNT_PATH));
         command.args([&self.image, program::PATH]);
-        Bundle::new(command, self.errors.join(id))
+        Bundle::new(command, self.stderr_dir.join(id))
     }
 
     /// Removes the image.
-    pub fn clear(&self) {
+    pub fn clean_up(&self) {
         let mut command = Command::new(&self.path);
         let _ = command.args(["image", "rm", "--force", &self.image]).stdout(Stdio::null()).status();
     }

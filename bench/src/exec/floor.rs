@@ -23,11 +23,11 @@ pub const COMMAND: &str = "bench-floor";
 /// Runs the hidden command, if this process was started for it. Must be called while the process has only one
 /// thread.
 pub fn dispatch() -> Option<ExitCode> {
-    let mut words = std::env::args_os().skip(1);
-    if words.next()? != COMMAND {
+    let mut args = std::env::args_os().skip(1);
+    if args.next()? != COMMAND {
         return None;
     }
-    let root = words.next().map(PathBuf::from);
+    let root = args.next().map(PathBuf::from);
     Some(match root.context("usage: rswarm bench-floor ROOT").and_then(|root| serve(&root)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -38,10 +38,10 @@ pub fn dispatch() -> Option<ExitCode> {
 }
 
 fn serve(root: &Path) -> Result<()> {
-    let root = CString::new(root.as_os_str().as_bytes()).context("the path of the root")?;
-    let program = CString::new(program::PATH).context("the path of the program")?;
+    let root = CString::new(root.as_os_str().as_bytes()).context("invalid root path")?;
+    let program = CString::new(program::PATH).context("invalid binary path")?;
     for line in std::io::stdin().lines() {
-        line.context("cannot read an order")?;
+        line.context("cannot read a request")?;
         let started_at = stamp::boot_time_ns();
         start(&root, &program)?;
         println!("{started_at}");
@@ -51,17 +51,22 @@ fn serve(root: &Path) -> Result<()> {
 
 fn start(root: &CStr, program: &CStr) -> Result<()> {
     let flags = CloneFlags::CLONE_VM | CloneFlags::CLONE_VFORK;
-    let own = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWNET;
-    let own = own | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
+    let namespaces = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWNET;
+    let namespaces = namespaces | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
     let mut stack = vec![0; 64 * 1024];
     // SAFETY: the child shares this memory, but makes only system calls, on its own stack. This thread, the
     // only one, is suspended until the child has called exec or exited.
     let child = unsafe {
-        clone(Box::new(|| become_container(root, program)), &mut stack, flags | own, Some(libc::SIGCHLD))
+        clone(
+            Box::new(|| become_container(root, program)),
+            &mut stack,
+            flags | namespaces,
+            Some(libc::SIGCHLD),
+        )
     };
-    match waitpid(child.context("cannot clone")?, None).context("cannot wait")? {
+    match waitpid(child.context("cannot clone")?, None).context("cannot wait for the bare container")? {
         WaitStatus::Exited(_, 0) => Ok(()),
-        other => bail!("the bare container ended with {other:?}"),
+        other => bail!("the bare container exited with {other:?}"),
     }
 }
 
@@ -70,13 +75,14 @@ fn become_container(root: &CStr, program: &CStr) -> isize {
     // SAFETY: the pointers are C strings, or null where the calls allow it.
     unsafe {
         let (none, here) = (ptr::null::<libc::c_char>(), c".".as_ptr());
-        let done = libc::mount(none, c"/".as_ptr(), none, libc::MS_REC | libc::MS_PRIVATE, ptr::null()) == 0
+        let is_ready = libc::mount(none, c"/".as_ptr(), none, libc::MS_REC | libc::MS_PRIVATE, ptr::null())
+            == 0
             && libc::mount(root.as_ptr(), root.as_ptr(), none, libc::MS_BIND, ptr::null()) == 0
             && libc::chdir(root.as_ptr()) == 0
             && libc::syscall(libc::SYS_pivot_root, here, here) == 0
             && libc::umount2(here, libc::MNT_DETACH) == 0
             && libc::mount(c"proc".as_ptr(), c"/proc".as_ptr(), c"proc".as_ptr(), 0, ptr::null()) == 0;
-        if done {
+        if is_ready {
             let (args, env) = ([program.as_ptr(), ptr::null()], [ptr::null()]);
             libc::execve(program.as_ptr(), args.as_ptr(), env.as_ptr());
         }
@@ -87,8 +93,8 @@ fn become_container(root: &CStr, program: &CStr) -> isize {
 /// The process that starts the containers.
 pub struct Floor {
     child: Child,
-    orders: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    requests: ChildStdin,
+    responses: BufReader<ChildStdout>,
 }
 
 impl Floor {
@@ -96,22 +102,23 @@ impl Floor {
     pub fn new(root: &Path) -> Result<Self> {
         let mut command = Command::new("/proc/self/exe");
         command.arg(COMMAND).arg(root).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().context("cannot start this program")?;
-        let orders = child.stdin.take().context("it has no input")?;
-        let answers = BufReader::new(child.stdout.take().context("it has no output")?);
-        Ok(Self { child, orders, answers })
+        let mut child = command.spawn().context("cannot start the bench-floor process")?;
+        let requests = child.stdin.take().context("the bench-floor process has no stdin pipe")?;
+        let responses =
+            BufReader::new(child.stdout.take().context("the bench-floor process has no stdout pipe")?);
+        Ok(Self { child, requests, responses })
     }
 
-    /// Asks for one container.
-    pub fn order(&mut self) -> Result<()> {
-        self.orders.write_all(b"go\n").context("the bare container's starter is gone")
+    /// Requests the start of one container.
+    pub fn request_start(&mut self) -> Result<()> {
+        self.requests.write_all(b"go\n").context("the bench-floor process has exited")
     }
 
-    /// The time at which the process began to start the container. Waits until the program has ended.
-    pub fn began(&mut self) -> Result<u64> {
+    /// The time at which the process began to start the container. Waits until the program has exited.
+    pub fn read_start_time(&mut self) -> Result<u64> {
         let mut line = String::new();
-        self.answers.read_line(&mut line).context("the bare container's starter is gone")?;
-        line.trim().parse().context("the bare container's starter has failed")
+        self.responses.read_line(&mut line).context("the bench-floor process has exited")?;
+        line.trim().parse().context("the bench-floor process reported no start time")
     }
 }
 

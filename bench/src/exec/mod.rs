@@ -9,13 +9,13 @@ pub mod floor;
 mod oci;
 mod program;
 
-use super::figure::{Figure, Of, Samples};
-use super::note;
+use super::figure::{Figure, Samples, Stat};
+use super::log_progress;
 use anyhow::{Context, Result, ensure};
 use docker::Docker;
 use floor::Floor;
-use oci::{Bundle, Oci};
-use program::Stamp;
+use oci::{Bundle, OciRuntime};
+use program::TimestampPipe;
 use rswarm_chaos::process;
 use rswarm_containers::executor::{Config, ContainerRequest, Executor, Mount};
 use rswarm_demo::stamp;
@@ -26,12 +26,12 @@ use std::time::Instant;
 use tokio::runtime::Runtime;
 
 /// Trials that are not counted.
-const WARM_UP: usize = 4;
+const WARM_UP_TRIALS: usize = 4;
 /// How many containers are started in one run, and how many of them at the same time.
-const HUNDRED: usize = 100;
-const AT_A_TIME: usize = 8;
+const BATCH_SIZE: usize = 100;
+const CONCURRENCY: usize = 8;
 /// How often each runtime starts the hundred containers.
-const HUNDREDS: usize = 3;
+const BATCH_ROUNDS: usize = 3;
 /// How many containers run when their shims' memory is measured.
 const SHIMS: usize = 20;
 
@@ -40,31 +40,31 @@ const SHIMS: usize = 20;
 pub fn prepare() -> Result<()> {
     let unified = Path::new("/sys/fs/cgroup/unified");
     if !unified.join("cgroup.procs").exists() {
-        let pure = Path::new("/sys/fs/cgroup/cgroup.procs").exists();
-        ensure!(pure, "cgroup v2 is not mounted at /sys/fs/cgroup");
+        let is_v2_only = Path::new("/sys/fs/cgroup/cgroup.procs").exists();
+        ensure!(is_v2_only, "cgroup v2 is not mounted at /sys/fs/cgroup");
         return Ok(());
     }
     use nix::mount::{MsFlags, mount};
     let none = None::<&str>;
-    let view = || -> nix::Result<()> {
+    let mount_private = || -> nix::Result<()> {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
         mount(Some(unified), "/sys/fs/cgroup", none, MsFlags::MS_BIND, none)
     };
-    view().context("cannot mount a private cgroup v2 hierarchy")
+    mount_private().context("cannot mount a private cgroup v2 hierarchy")
 }
 
-/// Measures `trials` starts of each kind. Blocks. Once interrupted, it removes what it made and returns.
+/// Measures `trials` starts of each kind. Blocks. Once interrupted, it removes what it created and returns.
 pub fn run(trials: usize, interrupted: Arc<AtomicBool>) -> Result<Vec<Figure>> {
-    let base = made_in(&std::env::temp_dir())?;
+    let base = create_directory_in(&std::env::temp_dir())?;
     // A daemon keeps the state of running containers below `/run`, which is in memory on most machines.
     let memory = Path::new("/dev/shm");
-    let run = if memory.is_dir() { made_in(memory)? } else { base.join("run") };
-    let site = Site::new(base.clone(), run.clone(), interrupted);
-    let measured = site.and_then(|mut site| {
-        let measured = site.measure(trials);
-        let cleared = site.clear();
-        measured.and_then(|figures| cleared.map(|()| figures))
+    let run = if memory.is_dir() { create_directory_in(memory)? } else { base.join("run") };
+    let testbed = Testbed::new(base.clone(), run.clone(), interrupted);
+    let measured = testbed.and_then(|mut testbed| {
+        let measured = testbed.measure(trials);
+        let cleaned = testbed.clean_up();
+        measured.and_then(|figures| cleaned.map(|()| figures))
     });
     let removed =
         [&run, &base].into_iter().filter(|directory| directory.exists()).try_for_each(|directory| {
@@ -74,67 +74,67 @@ pub fn run(trials: usize, interrupted: Arc<AtomicBool>) -> Result<Vec<Figure>> {
     measured.and_then(|figures| removed.map(|()| figures))
 }
 
-fn made_in(parent: &Path) -> Result<PathBuf> {
+fn create_directory_in(parent: &Path) -> Result<PathBuf> {
     let directory = parent.join(format!("rswarm-bench-exec-{}", std::process::id()));
-    std::fs::create_dir(&directory).with_context(|| format!("cannot make {}", directory.display()))?;
+    std::fs::create_dir(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
     Ok(directory)
 }
 
-struct Site {
+struct Testbed {
     base: PathBuf,
     image: PathBuf,
     /// A separate runtime, so that cleanup still works after everything else has been canceled.
     runtime: Runtime,
     executor: Executor,
     floor: Floor,
-    peers: Vec<Peer>,
-    /// Containers made so far, by any runtime.
-    made: AtomicUsize,
+    peers: Vec<OtherRuntime>,
+    /// Containers created so far, by any runtime.
+    created: AtomicUsize,
     interrupted: Arc<AtomicBool>,
 }
 
 /// Another container runtime.
-enum Peer {
-    Oci(Oci),
+enum OtherRuntime {
+    OciRuntime(OciRuntime),
     Docker(Docker),
 }
 
-impl Peer {
+impl OtherRuntime {
     fn name(&self) -> &'static str {
         match self {
-            Self::Oci(runtime) => runtime.name(),
+            Self::OciRuntime(runtime) => runtime.name(),
             Self::Docker(_) => "docker",
         }
     }
 
-    fn bundle(&self, id: &str, stamp: &Stamp) -> Result<Bundle> {
+    fn bundle(&self, id: &str, stamp: &TimestampPipe) -> Result<Bundle> {
         match self {
-            Self::Oci(runtime) => runtime.bundle(id, stamp),
+            Self::OciRuntime(runtime) => runtime.bundle(id, stamp),
             Self::Docker(docker) => docker.bundle(id, stamp),
         }
     }
 
-    fn clear(&self) {
+    fn clean_up(&self) {
         match self {
-            Self::Oci(runtime) => runtime.clear(),
-            Self::Docker(docker) => docker.clear(),
+            Self::OciRuntime(runtime) => runtime.clean_up(),
+            Self::Docker(docker) => docker.clean_up(),
         }
     }
 }
 
 /// The runtime that starts a container.
 #[derive(Clone, Copy)]
-enum By {
-    Us,
+enum Launcher {
+    Rswarm,
     Floor,
-    Peer(usize),
+    OtherRuntime(usize),
 }
 
-impl Site {
+impl Testbed {
     fn new(base: PathBuf, run: PathBuf, interrupted: Arc<AtomicBool>) -> Result<Self> {
-        let runtime = Runtime::new().context("cannot start")?;
+        let runtime = Runtime::new().context("cannot start the async runtime")?;
         let image = base.join("image");
-        program::image(&image)?;
+        program::create_image(&image)?;
         let config = Config {
             root_dir: base.join("root"),
             run_dir: run.join("containers"),
@@ -145,237 +145,273 @@ impl Site {
         };
         let executor = runtime.block_on(Executor::open(config)).context("cannot open an executor")?;
         let root = base.join("bare");
-        program::image(&root)?;
+        program::create_image(&root)?;
         let floor = Floor::new(&root)?;
         let spec = runtime.block_on(spec(&executor, &base, &image))?;
         let mut peers = Vec::new();
         for name in ["runc", "crun"] {
-            match Oci::find(name, &base, &run, &spec)? {
-                Some(mut peer) => match peer.fit(&Stamp::new(base.join(format!("stamp-{name}")))?) {
-                    Ok(()) => {
-                        note(&format!("{name}: {}", peer.version()));
-                        peers.push(Peer::Oci(peer));
+            match OciRuntime::find(name, &base, &run, &spec)? {
+                Some(mut peer) => {
+                    match peer.probe(&TimestampPipe::new(base.join(format!("stamp-{name}")))?) {
+                        Ok(()) => {
+                            log_progress(&format!("{name}: {}", peer.version()));
+                            peers.push(OtherRuntime::OciRuntime(peer));
+                        }
+                        Err(error) => log_progress(&format!("{name}: not measured: {error:#}")),
                     }
-                    Err(error) => note(&format!("{name}: not measured: {error:#}")),
-                },
-                None => note(&format!("{name}: not measured (not installed)")),
+                }
+                None => log_progress(&format!("{name}: not measured (not installed)")),
             }
         }
         match Docker::find(&base)? {
             Some(docker) => {
-                note(&format!("docker: {}", docker.version()));
-                peers.push(Peer::Docker(docker));
+                log_progress(&format!("docker: {}", docker.version()));
+                peers.push(OtherRuntime::Docker(docker));
             }
-            None => note("docker: not measured (dockerd is not responding)"),
+            None => log_progress("docker: not measured (dockerd is not responding)"),
         }
-        Ok(Self { base, image, runtime, executor, floor, peers, made: AtomicUsize::new(0), interrupted })
+        Ok(Self { base, image, runtime, executor, floor, peers, created: AtomicUsize::new(0), interrupted })
     }
 
-    fn clear(&mut self) -> Result<()> {
-        self.peers.iter().for_each(Peer::clear);
-        self.runtime.block_on(self.executor.purge()).context("cannot clear the executor away")
+    fn clean_up(&mut self) -> Result<()> {
+        self.peers.iter().for_each(OtherRuntime::clean_up);
+        self.runtime.block_on(self.executor.purge()).context("cannot purge the executor")
     }
 
-    fn everybody(&self) -> Vec<By> {
-        [By::Us, By::Floor].into_iter().chain((0..self.peers.len()).map(By::Peer)).collect()
+    fn launchers(&self) -> Vec<Launcher> {
+        [Launcher::Rswarm, Launcher::Floor]
+            .into_iter()
+            .chain((0..self.peers.len()).map(Launcher::OtherRuntime))
+            .collect()
     }
 
     fn measure(&mut self, trials: usize) -> Result<Vec<Figure>> {
-        let (firsts, hundreds) = (self.firsts(trials)?, self.hundreds()?);
-        let shims = self.shims()?;
-        let kb =
-            Figure::new("exec.shim_private_kb", "memory of a shim's own, of 20", Of::Median, &shims, "kB");
+        let (latency, throughput) = (self.measure_latency(trials)?, self.measure_throughput()?);
+        let shims = self.measure_shim_memory()?;
+        let kb = Figure::new(
+            "exec.shim_private_kb",
+            "private memory per shim, with 20 running",
+            Stat::Median,
+            &shims,
+            "kB",
+        );
         let kb = kb.map(|figure| figure.target("<=200"));
-        Ok(firsts.into_iter().chain(hundreds).chain(kb).collect())
+        Ok(latency.into_iter().chain(throughput).chain(kb).collect())
     }
 
     /// The time from the call to the first instruction. The runtimes take turns, in an order that changes from
     /// round to round.
-    fn firsts(&mut self, trials: usize) -> Result<Vec<Figure>> {
-        let everybody = self.everybody();
-        let mut times: Vec<Samples> = everybody.iter().map(|_| Samples::default()).collect();
-        for round in 0..WARM_UP + trials {
-            for turn in 0..everybody.len() {
-                let at = (round + turn) % everybody.len();
-                let ms = self.first(everybody[at]).with_context(|| self.name(everybody[at]))?;
-                if round >= WARM_UP {
-                    times[at].push(ms);
+    fn measure_latency(&mut self, trials: usize) -> Result<Vec<Figure>> {
+        let launchers = self.launchers();
+        let mut times: Vec<Samples> = launchers.iter().map(|_| Samples::default()).collect();
+        for round in 0..WARM_UP_TRIALS + trials {
+            for offset in 0..launchers.len() {
+                let index = (round + offset) % launchers.len();
+                let ms = self.time_start(launchers[index]).with_context(|| self.name(launchers[index]))?;
+                if round >= WARM_UP_TRIALS {
+                    times[index].push(ms);
                 }
             }
         }
         let mut figures = Vec::new();
-        for (by, times) in everybody.iter().zip(&times) {
-            let [p50, p99, message] = match self.name(*by).as_str() {
+        for (launcher, times) in launchers.iter().zip(&times) {
+            let [p50, p99, description] = match self.name(*launcher).as_str() {
                 "us" => {
                     ["exec.first.p50_ms", "exec.first.p99_ms", "create and start to the first instruction"]
                 }
-                "floor" => ["floor.first.p50_ms", "floor.first.p99_ms", "the same by a bare clone"],
-                "runc" => ["runc.first.p50_ms", "runc.first.p99_ms", "the same by runc, without a shim"],
-                "docker" => ["docker.first.p50_ms", "docker.first.p99_ms", "the same by docker run"],
-                _ => ["crun.first.p50_ms", "crun.first.p99_ms", "the same by crun, without a shim"],
+                "floor" => ["floor.first.p50_ms", "floor.first.p99_ms", "the same with a bare clone"],
+                "runc" => ["runc.first.p50_ms", "runc.first.p99_ms", "the same with runc, without a shim"],
+                "docker" => ["docker.first.p50_ms", "docker.first.p99_ms", "the same with docker run"],
+                _ => ["crun.first.p50_ms", "crun.first.p99_ms", "the same with crun, without a shim"],
             };
-            figures.extend(Figure::new(p50, message, Of::Median, times, "ms"));
-            figures.extend(Figure::new(p99, message, Of::P99, times, "ms"));
+            figures.extend(Figure::new(p50, description, Stat::Median, times, "ms"));
+            figures.extend(Figure::new(p99, description, Stat::P99, times, "ms"));
         }
-        for (by, theirs) in everybody.iter().zip(&times).skip(1) {
-            let (goal, message, target) = match self.name(*by).as_str() {
-                "floor" => ("exec.first.vs_floor", "our time over the bare clone's", "<=6"),
-                "runc" => ("exec.first.vs_runc", "our time over runc's", "<=0.35"),
+        for (launcher, theirs) in launchers.iter().zip(&times).skip(1) {
+            let (goal, description, target) = match self.name(*launcher).as_str() {
+                "floor" => ("exec.first.vs_floor", "latency relative to the bare clone's", "<=6"),
+                "runc" => ("exec.first.vs_runc", "latency relative to runc's", "<=0.35"),
                 "docker" => continue,
-                _ => ("exec.first.vs_crun", "our time over crun's", "<=1"),
+                _ => ("exec.first.vs_crun", "latency relative to crun's", "<=1"),
             };
             let ratios: Samples = times[0].iter().zip(theirs.iter()).map(|(us, other)| us / other).collect();
             figures.extend(
-                Figure::new(goal, message, Of::Median, &ratios, "").map(|figure| figure.target(target)),
+                Figure::new(goal, description, Stat::Median, &ratios, "").map(|figure| figure.target(target)),
             );
         }
         Ok(figures)
     }
 
-    fn name(&self, by: By) -> String {
-        match by {
-            By::Us => "us".into(),
-            By::Floor => "floor".into(),
-            By::Peer(at) => self.peers[at].name().into(),
+    fn name(&self, launcher: Launcher) -> String {
+        match launcher {
+            Launcher::Rswarm => "us".into(),
+            Launcher::Floor => "floor".into(),
+            Launcher::OtherRuntime(index) => self.peers[index].name().into(),
         }
     }
 
-    fn stamp(&self) -> Result<(String, Stamp)> {
+    fn next_container(&self) -> Result<(String, TimestampPipe)> {
         ensure!(!self.interrupted.load(Ordering::Relaxed), "interrupted");
-        let number = self.made.fetch_add(1, Ordering::Relaxed);
+        let number = self.created.fetch_add(1, Ordering::Relaxed);
         let id = format!("bench-exec-{}-{number}", std::process::id());
-        let stamp = Stamp::new(self.base.join(format!("stamp-{number}")))?;
+        let stamp = TimestampPipe::new(self.base.join(format!("stamp-{number}")))?;
         Ok((id, stamp))
     }
 
     /// Milliseconds from the call to the first instruction.
-    fn first(&mut self, by: By) -> Result<f64> {
-        let (id, stamp) = self.stamp()?;
-        let (call, started_at) = match by {
-            By::Us => {
-                let call = stamp::boot_time_ns();
+    fn time_start(&mut self, launcher: Launcher) -> Result<f64> {
+        let (id, stamp) = self.next_container()?;
+        let (called_at, started_at) = match launcher {
+            Launcher::Rswarm => {
+                let called_at = stamp::boot_time_ns();
                 let starting =
                     self.runtime.spawn(start(self.executor.clone(), self.request(&id, &stamp, false)));
                 let started_at = stamp.read()?;
-                self.runtime.block_on(starting).context("the start has panicked")??;
+                self.runtime.block_on(starting).context("the task that starts the container panicked")??;
                 self.runtime.block_on(finish(&self.executor, &id))?;
-                (call, started_at)
+                (called_at, started_at)
             }
-            By::Floor => {
+            Launcher::Floor => {
                 // The bare container's pipe is inside its root.
-                let stamp = Stamp::new(self.base.join("bare/stamp"))?;
-                self.floor.order()?;
+                let stamp = TimestampPipe::new(self.base.join("bare/stamp"))?;
+                self.floor.request_start()?;
                 let started_at = stamp.read()?;
-                (self.floor.began()?, started_at)
+                (self.floor.read_start_time()?, started_at)
             }
-            By::Peer(at) => {
-                let container = self.peers[at].bundle(&id, &stamp)?;
-                let call = stamp::boot_time_ns();
+            Launcher::OtherRuntime(index) => {
+                let container = self.peers[index].bundle(&id, &stamp)?;
+                let called_at = stamp::boot_time_ns();
                 let running = container.run()?;
                 let started_at = stamp.read()?;
                 running.finish()?;
-                (call, started_at)
+                (called_at, started_at)
             }
         };
-        Ok(started_at.saturating_sub(call) as f64 / 1e6)
+        Ok(started_at.saturating_sub(called_at) as f64 / 1e6)
     }
 
-    fn request(&self, id: &str, stamp: &Stamp, stays: bool) -> ContainerRequest {
-        let words = [program::PATH, "stay"].into_iter().take(1 + usize::from(stays)).map(String::from);
-        let mut request = ContainerRequest::new(id, vec![self.image.clone()], words.collect());
+    fn request(&self, id: &str, stamp: &TimestampPipe, keeps_running: bool) -> ContainerRequest {
+        let args = [program::PATH, "stay"].into_iter().take(1 + usize::from(keeps_running)).map(String::from);
+        let mut request = ContainerRequest::new(id, vec![self.image.clone()], args.collect());
         let source = stamp.directory().to_path_buf();
-        request.mounts.push(Mount::Bind { source, target: program::INSIDE.into(), readonly: false });
+        request.mounts.push(Mount::Bind {
+            source,
+            target: program::STAMP_MOUNT_PATH.into(),
+            readonly: false,
+        });
         request
     }
 
     /// Runs 100 containers to completion, eight at a time. The runtimes take turns.
-    fn hundreds(&mut self) -> Result<Vec<Figure>> {
-        let everybody: Vec<By> = self.everybody().into_iter().filter(|by| !matches!(by, By::Floor)).collect();
-        let mut rates: Vec<Samples> = everybody.iter().map(|_| Samples::default()).collect();
-        for round in 0..HUNDREDS {
-            for turn in 0..everybody.len() {
-                let at = (round + turn) % everybody.len();
-                let rate = self.hundred(everybody[at]).with_context(|| self.name(everybody[at]))?;
-                note(&format!("{HUNDRED} containers by {}: {rate:.1} a second", self.name(everybody[at])));
-                rates[at].push(rate);
+    fn measure_throughput(&mut self) -> Result<Vec<Figure>> {
+        let launchers: Vec<Launcher> =
+            self.launchers().into_iter().filter(|launcher| !matches!(launcher, Launcher::Floor)).collect();
+        let mut rates: Vec<Samples> = launchers.iter().map(|_| Samples::default()).collect();
+        for round in 0..BATCH_ROUNDS {
+            for offset in 0..launchers.len() {
+                let index = (round + offset) % launchers.len();
+                let rate = self.run_batch(launchers[index]).with_context(|| self.name(launchers[index]))?;
+                log_progress(&format!(
+                    "{BATCH_SIZE} containers by {}: {rate:.1} a second",
+                    self.name(launchers[index])
+                ));
+                rates[index].push(rate);
             }
         }
         let mut figures = Vec::new();
-        for (by, own) in everybody.iter().zip(&rates) {
-            let (goal, message) = match self.name(*by).as_str() {
-                "us" => ("exec.hundred.per_s", "containers started and ended a second, 8 at a time"),
-                "runc" => ("runc.hundred.per_s", "the same by runc"),
-                "docker" => ("docker.hundred.per_s", "the same by docker run"),
-                _ => ("crun.hundred.per_s", "the same by crun"),
+        for (launcher, samples) in launchers.iter().zip(&rates) {
+            let (goal, description) = match self.name(*launcher).as_str() {
+                "us" => ("exec.hundred.per_s", "containers run to completion per second, 8 at a time"),
+                "runc" => ("runc.hundred.per_s", "the same with runc"),
+                "docker" => ("docker.hundred.per_s", "the same with docker run"),
+                _ => ("crun.hundred.per_s", "the same with crun"),
             };
-            figures.extend(Figure::new(goal, message, Of::Median, own, "/s"));
+            figures.extend(Figure::new(goal, description, Stat::Median, samples, "/s"));
         }
-        for (by, theirs) in everybody.iter().zip(&rates).skip(1) {
+        for (launcher, theirs) in launchers.iter().zip(&rates).skip(1) {
             let ratios: Samples = rates[0].iter().zip(theirs.iter()).map(|(us, other)| us / other).collect();
-            let figure = match self.name(*by).as_str() {
-                "runc" => {
-                    Figure::new("exec.hundred.vs_runc", "our rate over runc's", Of::Median, &ratios, "")
-                        .map(|figure| figure.target(">=3"))
-                }
+            let figure = match self.name(*launcher).as_str() {
+                "runc" => Figure::new(
+                    "exec.hundred.vs_runc",
+                    "throughput relative to runc's",
+                    Stat::Median,
+                    &ratios,
+                    "",
+                )
+                .map(|figure| figure.target(">=3")),
                 "docker" => {
-                    let message = "our rate over docker run's";
-                    Figure::new("exec.hundred.vs_docker", message, Of::Median, &ratios, "")
+                    let description = "throughput relative to docker run's";
+                    Figure::new("exec.hundred.vs_docker", description, Stat::Median, &ratios, "")
                         .map(|figure| figure.target(">=15"))
                 }
-                _ => Figure::new("exec.hundred.vs_crun", "our rate over crun's", Of::Median, &ratios, ""),
+                _ => Figure::new(
+                    "exec.hundred.vs_crun",
+                    "throughput relative to crun's",
+                    Stat::Median,
+                    &ratios,
+                    "",
+                ),
             };
             figures.extend(figure);
         }
         Ok(figures)
     }
 
-    /// Containers started and ended per second.
-    fn hundred(&self, by: By) -> Result<f64> {
-        let left = AtomicUsize::new(HUNDRED);
-        let take =
-            || left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
-        let one = || -> Result<()> {
-            let (id, stamp) = self.stamp()?;
-            match by {
-                By::Us | By::Floor => {
+    /// Containers run to completion per second.
+    fn run_batch(&self, launcher: Launcher) -> Result<f64> {
+        let remaining = AtomicUsize::new(BATCH_SIZE);
+        let take = || {
+            remaining
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1))
+                .is_ok()
+        };
+        let run_one = || -> Result<()> {
+            let (id, stamp) = self.next_container()?;
+            match launcher {
+                Launcher::Rswarm | Launcher::Floor => {
                     let request = self.request(&id, &stamp, false);
                     let starting = self.runtime.spawn(start(self.executor.clone(), request));
                     stamp.read()?;
-                    self.runtime.block_on(starting).context("the start has panicked")??;
+                    self.runtime
+                        .block_on(starting)
+                        .context("the task that starts the container panicked")??;
                     self.runtime.block_on(finish(&self.executor, &id))
                 }
-                By::Peer(at) => {
-                    let running = self.peers[at].bundle(&id, &stamp)?.run()?;
+                Launcher::OtherRuntime(index) => {
+                    let running = self.peers[index].bundle(&id, &stamp)?.run()?;
                     stamp.read()?;
                     running.finish()
                 }
             }
         };
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let workers = || -> Result<()> {
             while take() {
-                one()?;
+                run_one()?;
             }
             Ok(())
         };
         std::thread::scope(|scope| {
-            let all: Vec<_> = (0..AT_A_TIME).map(|_| scope.spawn(workers)).collect();
-            all.into_iter().try_for_each(|worker| worker.join().expect("it does not panic"))
+            let all: Vec<_> = (0..CONCURRENCY).map(|_| scope.spawn(workers)).collect();
+            all.into_iter().try_for_each(|worker| worker.join().expect("a worker thread panicked"))
         })?;
-        if let By::Us = by {
+        if let Launcher::Rswarm = launcher {
             self.runtime.block_on(self.executor.wait_for_deletions());
         }
-        Ok(HUNDRED as f64 / begun.elapsed().as_secs_f64())
+        Ok(BATCH_SIZE as f64 / started_at.elapsed().as_secs_f64())
     }
 
     /// The private memory of each shim while its container runs, in kB.
-    fn shims(&self) -> Result<Samples> {
+    fn measure_shim_memory(&self) -> Result<Samples> {
         let mut running = Vec::new();
         for _ in 0..SHIMS {
-            let (id, stamp) = self.stamp()?;
+            let (id, stamp) = self.next_container()?;
             let starting = self.runtime.spawn(start(self.executor.clone(), self.request(&id, &stamp, true)));
             stamp.read()?;
-            running.push((id, self.runtime.block_on(starting).context("the start has panicked")??));
+            running.push((
+                id,
+                self.runtime.block_on(starting).context("the task that starts the container panicked")??,
+            ));
         }
         let private =
             running.iter().map(|(_, shim)| Ok(process::usage(*shim)?.private_bytes as f64 / 1000.0));
@@ -395,10 +431,10 @@ async fn spec(executor: &Executor, base: &Path, image: &Path) -> Result<serde_js
     let path = base.join("root/containers").join(id).join("config.json");
     let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
     // The container is not removed: the other runtimes' containers bind files that were made for it.
-    serde_json::from_slice(&bytes).context("the specification cannot be read")
+    serde_json::from_slice(&bytes).context("cannot parse the OCI specification")
 }
 
-/// Makes and starts a container. Returns the process id of its shim.
+/// Creates and starts a container. Returns the process id of its shim.
 async fn start(executor: Executor, request: ContainerRequest) -> Result<i32> {
     let id = request.id.clone();
     executor.create(request).await?;

@@ -1,8 +1,8 @@
 //! Runs the same bundle with an OCI runtime's `run` command, until the process exits. The runtime has no shim and
 //! keeps no log, so it does less than rswarm's executor.
 
-use super::program::{self, Stamp};
-use crate::machine::installed;
+use super::program::{self, TimestampPipe};
+use crate::machine::find_binary;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 /// An installed runtime.
-pub struct Oci {
+pub struct OciRuntime {
     name: &'static str,
     path: PathBuf,
     /// The runtime's state directory, and the directory of the bundles.
@@ -24,26 +24,27 @@ pub struct Oci {
 /// A container that is ready to be run by a command.
 pub struct Bundle {
     command: Command,
-    errors: PathBuf,
+    stderr_path: PathBuf,
 }
 
-pub struct Running {
+pub struct RunningContainer {
     child: Child,
-    errors: PathBuf,
+    stderr_path: PathBuf,
 }
 
-impl Oci {
+impl OciRuntime {
     /// Finds a runtime by its name. `spec` is a specification of this executor; the runtime keeps its state
     /// below `run`.
     pub fn find(name: &'static str, base: &Path, run: &Path, spec: &Value) -> Result<Option<Self>> {
-        let Some(path) = installed(name) else { return Ok(None) };
+        let Some(path) = find_binary(name) else { return Ok(None) };
         let home = base.join(name);
         let (state, bundles, root) = (run.join(name), home.join("bundles"), home.join("rootfs"));
         for directory in [&state, &bundles] {
-            fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
+            fs::create_dir_all(directory)
+                .with_context(|| format!("cannot create {}", directory.display()))?;
         }
-        program::image(&root)?;
-        Ok(Some(Self { name, path, state, bundles, template: adapted(spec.clone(), &root) }))
+        program::create_image(&root)?;
+        Ok(Some(Self { name, path, state, bundles, template: adapt_spec(spec.clone(), &root) }))
     }
 
     pub fn name(&self) -> &'static str {
@@ -58,13 +59,15 @@ impl Oci {
         text.lines().next().unwrap_or("of unknown version").to_owned()
     }
 
-    /// Makes the bundle of a container.
-    pub fn bundle(&self, id: &str, stamp: &Stamp) -> Result<Bundle> {
+    /// Creates the bundle of a container.
+    pub fn bundle(&self, id: &str, stamp: &TimestampPipe) -> Result<Bundle> {
         let directory = self.bundles.join(id);
         let mut spec = self.template.clone();
         if let Value::Array(mounts) = &mut spec["mounts"] {
-            mounts.push(json!({"destination": program::INSIDE, "type": "bind", "source": stamp.directory(),
-                "options": ["rbind", "nosuid", "nodev", "rw"]}));
+            mounts.push(
+                json!({"destination": program::STAMP_MOUNT_PATH, "type": "bind", "source": stamp.directory(),
+                "options": ["rbind", "nosuid", "nodev", "rw"]}),
+            );
         }
         spec["linux"]["cgroupsPath"] = json!(format!("/rswarm-bench-{}/{id}", self.name));
         let write = || -> Result<()> {
@@ -82,8 +85,8 @@ impl Oci {
     ///
     /// # Errors
     /// If it cannot run a container, with its error output.
-    pub fn fit(&mut self, stamp: &Stamp) -> Result<()> {
-        let _held = stamp.hold()?;
+    pub fn probe(&mut self, stamp: &TimestampPipe) -> Result<()> {
+        let _reader = stamp.hold_open()?;
         let Err(rejected) = self.bundle("fits", stamp)?.run()?.finish() else { return Ok(()) };
         if let Value::Object(resources) = &mut self.template["linux"]["resources"] {
             resources.remove("devices");
@@ -91,56 +94,58 @@ impl Oci {
         if self.bundle("fits-bare", stamp)?.run()?.finish().is_err() {
             return Err(rejected);
         }
-        super::note(&format!("{}: without a filter of devices: {rejected}", self.name));
+        super::log_progress(&format!("{}: measured without a device filter: {rejected}", self.name));
         Ok(())
     }
 
     /// Removes the runtime's cgroups.
-    pub fn clear(&self) {
+    pub fn clean_up(&self) {
         let group = Path::new("/sys/fs/cgroup").join(format!("rswarm-bench-{}", self.name));
-        let inside = fs::read_dir(&group).into_iter().flatten().flatten().map(|entry| entry.path());
+        let children = fs::read_dir(&group).into_iter().flatten().flatten().map(|entry| entry.path());
         // A runtime that failed to start a container may have left that container's cgroup behind.
-        for left in inside.filter(|path| path.is_dir()).chain([group.clone()]) {
-            let _ = fs::remove_dir(left);
+        for cgroup in children.filter(|path| path.is_dir()).chain([group.clone()]) {
+            let _ = fs::remove_dir(cgroup);
         }
     }
 }
 
 /// Removes what the other runtimes cannot apply here: limits that this cgroup view lacks, and rlimits that may not
 /// be raised. The specification has no seccomp filter.
-fn adapted(mut spec: Value, root: &Path) -> Value {
+fn adapt_spec(mut spec: Value, root: &Path) -> Value {
     spec["root"]["path"] = json!(root);
     spec["process"]["rlimits"] = json!([]);
     if let Value::Object(resources) = &mut spec["linux"]["resources"] {
         resources.retain(|name, _| name == "devices");
     }
     if let Value::Array(mounts) = &mut spec["mounts"] {
-        mounts.retain(|mount| mount["destination"] != program::INSIDE);
+        mounts.retain(|mount| mount["destination"] != program::STAMP_MOUNT_PATH);
     }
     spec
 }
 
 impl Bundle {
-    /// A container that `command` runs to its end. The command's error output goes to the file `errors`.
-    pub fn new(mut command: Command, errors: PathBuf) -> Result<Self> {
+    /// A container that `command` runs to completion. The command's error output goes to the file `stderr_path`.
+    pub fn new(mut command: Command, stderr_path: PathBuf) -> Result<Self> {
         command.stdin(Stdio::null()).stdout(Stdio::null());
-        command.stderr(File::create(&errors).with_context(|| format!("cannot make {}", errors.display()))?);
-        Ok(Self { command, errors })
+        command.stderr(
+            File::create(&stderr_path).with_context(|| format!("cannot create {}", stderr_path.display()))?,
+        );
+        Ok(Self { command, stderr_path })
     }
 
     /// Starts the command.
-    pub fn run(mut self) -> Result<Running> {
+    pub fn run(mut self) -> Result<RunningContainer> {
         let child = self.command.spawn().context("cannot start the runtime")?;
-        Ok(Running { child, errors: self.errors })
+        Ok(RunningContainer { child, stderr_path: self.stderr_path })
     }
 }
 
-impl Running {
-    /// Waits until the container has ended.
+impl RunningContainer {
+    /// Waits until the container has exited.
     pub fn finish(mut self) -> Result<()> {
         let status = self.child.wait().context("cannot wait for the runtime")?;
         let mut message = String::new();
-        if let Ok(mut file) = File::open(&self.errors) {
+        if let Ok(mut file) = File::open(&self.stderr_path) {
             let _ = file.read_to_string(&mut message);
         }
         ensure!(status.success(), "{status}: {}", message.trim());

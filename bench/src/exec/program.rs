@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The path of the program in its container.
 pub const PATH: &str = "/first";
 /// The directory of the pipe in the container.
-pub const INSIDE: &str = "/stamp";
+pub const STAMP_MOUNT_PATH: &str = "/stamp";
 const PIPE: &str = "began";
 
 /// How long a start may take.
@@ -35,7 +35,7 @@ const CODE: &[u8] = &[
     0xba, 0x10, 0x00, 0x00, 0x00,               //       mov edx, 16
     0xb8, 0x01, 0x00, 0x00, 0x00,               //       mov eax, 1 (write)
     0x0f, 0x05,                                 //       syscall
-    0x48, 0x83, 0x3c, 0x24, 0x01,               //       cmp qword [rsp], 1 (how many words it was given)
+    0x48, 0x83, 0x3c, 0x24, 0x01,               //       cmp qword [rsp], 1 (argc)
     0x74, 0x09,                                 //       je end
     0xb8, 0x22, 0x00, 0x00, 0x00,               // stay: mov eax, 34 (pause)
     0x0f, 0x05,                                 //       syscall
@@ -47,10 +47,10 @@ const CODE: &[u8] = &[
 
 /// The ELF file: a header, one segment, the code and the path.
 #[cfg(target_arch = "x86_64")]
-fn file() -> Result<Vec<u8>> {
+fn build_elf() -> Result<Vec<u8>> {
     const BASE: u64 = 0x40_0000;
     const HEADERS: u64 = 64 + 56;
-    let path = format!("{INSIDE}/{PIPE}\0");
+    let path = format!("{STAMP_MOUNT_PATH}/{PIPE}\0");
     let size = HEADERS + CODE.len() as u64 + path.len() as u64;
     let mut file = Vec::new();
     file.extend_from_slice(b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0");
@@ -73,32 +73,32 @@ fn file() -> Result<Vec<u8>> {
 }
 
 #[cfg(not(target_arch = "x86_64"))]
-fn file() -> Result<Vec<u8>> {
+fn build_elf() -> Result<Vec<u8>> {
     anyhow::bail!("the timed binary is available only for x86_64")
 }
 
-/// Makes a root directory with the program in it.
-pub fn image(root: &Path) -> Result<()> {
-    let make = || -> Result<()> {
+/// Creates a root directory with the program in it.
+pub fn create_image(root: &Path) -> Result<()> {
+    let create = || -> Result<()> {
         for name in ["dev", "etc", "proc", "sys", "stamp"] {
             fs::create_dir_all(root.join(name))?;
         }
         let program = root.join(PATH.trim_start_matches('/'));
-        fs::write(&program, file()?)?;
+        fs::write(&program, build_elf()?)?;
         Ok(fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?)
     };
-    make().with_context(|| format!("cannot make an image in {}", root.display()))
+    create().with_context(|| format!("cannot create an image in {}", root.display()))
 }
 
-/// The named pipe to which a program writes the time at which it began.
-pub struct Stamp {
+/// The named pipe to which a program writes its start time.
+pub struct TimestampPipe {
     directory: PathBuf,
 }
 
-impl Stamp {
-    /// Makes the pipe in a directory that containers see at [`INSIDE`].
+impl TimestampPipe {
+    /// Creates the pipe in a directory that containers see at [`STAMP_MOUNT_PATH`].
     pub fn new(directory: PathBuf) -> Result<Self> {
-        let make = || -> Result<()> {
+        let create = || -> Result<()> {
             fs::create_dir_all(&directory)?;
             let mode = nix::sys::stat::Mode::from_bits_truncate(0o666);
             match nix::unistd::mkfifo(&directory.join(PIPE), mode) {
@@ -106,7 +106,7 @@ impl Stamp {
                 Err(error) => Err(error.into()),
             }
         };
-        make().with_context(|| format!("cannot make a pipe in {}", directory.display()))?;
+        create().with_context(|| format!("cannot create a pipe in {}", directory.display()))?;
         Ok(Self { directory })
     }
 
@@ -116,7 +116,7 @@ impl Stamp {
 
     /// Keeps the reading end of the pipe open, so that a program that nobody times does not block on its
     /// write.
-    pub fn hold(&self) -> Result<fs::File> {
+    pub fn hold_open(&self) -> Result<fs::File> {
         let path = self.directory.join(PIPE);
         let file = OpenOptions::new().read(true).write(true).open(&path);
         file.with_context(|| format!("cannot open {}", path.display()))
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_code_finds_the_path_behind_it() {
+    fn the_path_offset_points_just_past_the_code() {
         // The offset that is added to the address of the next instruction, the fifth, at byte 24.
         let distance = u32::from_le_bytes(*CODE[20..].first_chunk().unwrap());
         assert_eq!(24 + distance as usize, CODE.len());

@@ -16,24 +16,25 @@ pub async fn start() -> Result<SocketAddr> {
     let address = listener.local_addr()?;
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(answer(stream));
+            tokio::spawn(serve_connection(stream));
         }
     });
     Ok(address)
 }
 
-async fn answer(mut stream: TcpStream) {
+async fn serve_connection(mut stream: TcpStream) {
     let _ = stream.set_nodelay(true);
-    let head = format!("HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: {BODY_BYTES}\r\n\r\n");
-    let page = [head.as_bytes(), &[b'x'; BODY_BYTES]].concat();
+    let headers =
+        format!("HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: {BODY_BYTES}\r\n\r\n");
+    let page = [headers.as_bytes(), &[b'x'; BODY_BYTES]].concat();
     let mut request = Vec::with_capacity(4 << 10);
     while let Ok(1..) = stream.read_buf(&mut request).await {
         // Proxies do not pipeline requests, and no request has a body.
         if !request.ends_with(HEADERS_END) {
             continue;
         }
-        let is_socket = request.to_ascii_lowercase().windows(9).any(|word| word == b"websocket");
-        let response = if is_socket {
+        let is_websocket = request.to_ascii_lowercase().windows(9).any(|window| window == b"websocket");
+        let response = if is_websocket {
             &b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"[..]
         } else {
             &page[..]

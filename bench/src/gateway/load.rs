@@ -30,7 +30,7 @@ const HTTP2_CONNECTIONS: usize = 2;
 const STREAMS: usize = 100;
 /// The number of clients that make a new connection for each request.
 const RECONNECTING_CLIENTS: usize = 16;
-/// The time that is not counted at the beginning.
+/// The warm-up period, which is not measured.
 const WARM_UP: Duration = Duration::from_millis(500);
 /// How long one request may take.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,11 +40,11 @@ const HEADERS_END: &[u8] = b"\r\n\r\n";
 /// The kinds of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
-    /// Requests on open connections of HTTP/1.1.
+    /// Requests on keep-alive HTTP/1.1 connections.
     Plain,
     /// The same with TLS 1.3.
     Tls,
-    /// Requests on few connections of HTTP/2.
+    /// Requests on a few multiplexed HTTP/2 connections.
     Http2,
     /// A new connection with TLS 1.3 for each request.
     Handshakes,
@@ -60,8 +60,8 @@ pub struct Clients {
 /// The progress of a load.
 #[derive(Default)]
 struct Progress {
-    answered: AtomicU64,
-    is_over: AtomicBool,
+    completed: AtomicU64,
+    is_stopped: AtomicBool,
 }
 
 impl Clients {
@@ -72,14 +72,14 @@ impl Clients {
         Ok(Self { http1: config(&roots, "http/1.1")?, http2: config(&roots, "h2")? })
     }
 
-    /// Puts a proxy under load for a while. `used` reads the proxy's CPU time in seconds; the result is the number of
+    /// Puts a proxy under load for a while. `cpu_seconds` reads the proxy's CPU time; the result is the number of
     /// requests per CPU second.
     pub async fn load(
         &self,
         load: Load,
         ports: Ports,
-        counted: Duration,
-        used: impl Fn() -> Result<f64>,
+        duration: Duration,
+        cpu_seconds: impl Fn() -> Result<f64>,
     ) -> Result<f64> {
         let progress = Arc::new(Progress::default());
         let mut clients = JoinSet::new();
@@ -89,43 +89,46 @@ impl Clients {
             Load::Handshakes => RECONNECTING_CLIENTS,
         };
         for _ in 0..count {
-            clients.spawn(self.clone().ask(load, ports, progress.clone()));
+            clients.spawn(self.clone().run_client(load, ports, progress.clone()));
         }
         tokio::time::sleep(WARM_UP).await;
-        let (answered, before) = (progress.answered.load(Ordering::Relaxed), used()?);
-        tokio::time::sleep(counted).await;
-        let answered = progress.answered.load(Ordering::Relaxed) - answered;
-        let used = used()? - before;
-        progress.is_over.store(true, Ordering::Relaxed);
+        let (completed, before) = (progress.completed.load(Ordering::Relaxed), cpu_seconds()?);
+        tokio::time::sleep(duration).await;
+        let completed = progress.completed.load(Ordering::Relaxed) - completed;
+        let cpu_seconds = cpu_seconds()? - before;
+        progress.is_stopped.store(true, Ordering::Relaxed);
         while let Some(client) = clients.join_next().await {
             client.context("a client has panicked")??;
         }
-        ensure!(answered > 0 && used > 0.0, "the proxy served {answered} requests in {used} s");
-        Ok(answered as f64 / used)
+        ensure!(
+            completed > 0 && cpu_seconds > 0.0,
+            "the proxy served {completed} requests in {cpu_seconds} s"
+        );
+        Ok(completed as f64 / cpu_seconds)
     }
 
-    async fn ask(self, load: Load, ports: Ports, progress: Arc<Progress>) -> Result<()> {
+    async fn run_client(self, load: Load, ports: Ports, progress: Arc<Progress>) -> Result<()> {
         let mut response = Vec::with_capacity(4 << 10);
         match load {
             Load::Plain => {
                 let mut stream = connect(ports.plain).await?;
-                while progress.goes_on() {
-                    request(&mut stream, &mut response).await?;
-                    progress.count();
+                while progress.is_running() {
+                    send_request(&mut stream, &mut response).await?;
+                    progress.record_response();
                 }
             }
             Load::Tls => {
                 let mut stream = connect_tls(ports.tls, &self.http1).await?;
-                while progress.goes_on() {
-                    request(&mut stream, &mut response).await?;
-                    progress.count();
+                while progress.is_running() {
+                    send_request(&mut stream, &mut response).await?;
+                    progress.record_response();
                 }
             }
             Load::Handshakes => {
-                while progress.goes_on() {
+                while progress.is_running() {
                     let mut stream = connect_tls(ports.tls, &self.http1).await?;
-                    request(&mut stream, &mut response).await?;
-                    progress.count();
+                    send_request(&mut stream, &mut response).await?;
+                    progress.record_response();
                 }
             }
             Load::Http2 => {
@@ -134,10 +137,10 @@ impl Clients {
                 tokio::spawn(connection);
                 let mut streams = JoinSet::new();
                 for _ in 0..STREAMS {
-                    streams.spawn(requests(sender.clone(), progress.clone()));
+                    streams.spawn(send_http2_requests(sender.clone(), progress.clone()));
                 }
-                while let Some(ended) = streams.join_next().await {
-                    ended.context("a client has panicked")??;
+                while let Some(result) = streams.join_next().await {
+                    result.context("a client has panicked")??;
                 }
             }
         }
@@ -145,14 +148,14 @@ impl Clients {
     }
 
     /// Opens WebSockets through a proxy, and returns them.
-    pub async fn sockets(&self, ports: Ports, count: usize) -> Result<Vec<TcpStream>> {
+    pub async fn open_websockets(&self, ports: Ports, count: usize) -> Result<Vec<TcpStream>> {
         let mut sockets = Vec::with_capacity(count);
         for _ in 0..count {
             let mut stream = connect(ports.plain).await?;
-            let wish = format!(
+            let upgrade = format!(
                 "GET / HTTP/1.1\r\nhost: {HOST}\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"
             );
-            stream.write_all(wish.as_bytes()).await?;
+            stream.write_all(upgrade.as_bytes()).await?;
             let mut response = Vec::new();
             while !response.ends_with(HEADERS_END) {
                 ensure!(stream.read_buf(&mut response).await? > 0, "the proxy rejected a WebSocket upgrade");
@@ -166,12 +169,12 @@ impl Clients {
 
 impl Progress {
     /// Whether to send another request.
-    fn goes_on(&self) -> bool {
-        !self.is_over.load(Ordering::Relaxed)
+    fn is_running(&self) -> bool {
+        !self.is_stopped.load(Ordering::Relaxed)
     }
 
-    fn count(&self) {
-        self.answered.fetch_add(1, Ordering::Relaxed);
+    fn record_response(&self) {
+        self.completed.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -188,7 +191,7 @@ pub fn config(roots: &RootCertStore, protocol: &str) -> Result<Arc<ClientConfig>
 }
 
 async fn connect(address: SocketAddr) -> Result<TcpStream> {
-    let stream = TcpStream::connect(address).await.context("the proxy does not listen")?;
+    let stream = TcpStream::connect(address).await.context("cannot connect to the proxy")?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
@@ -196,19 +199,22 @@ async fn connect(address: SocketAddr) -> Result<TcpStream> {
 async fn connect_tls(address: SocketAddr, config: &Arc<ClientConfig>) -> Result<TlsStream<TcpStream>> {
     let stream = connect(address).await?;
     let connected = TlsConnector::from(config.clone()).connect(ServerName::try_from(HOST)?, stream);
-    connected.await.context("no TLS")
+    connected.await.context("the TLS handshake failed")
 }
 
 /// Sends a request, and waits for the complete response.
-async fn request(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), response: &mut Vec<u8>) -> Result<()> {
+async fn send_request(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    response: &mut Vec<u8>,
+) -> Result<()> {
     let exchange = async {
         stream.write_all(format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n\r\n").as_bytes()).await?;
         stream.flush().await?;
         response.clear();
         loop {
             ensure!(stream.read_buf(response).await? > 0, "the proxy closed the connection");
-            let head = response.windows(HEADERS_END.len()).position(|bytes| bytes == HEADERS_END);
-            if head.is_some_and(|at| response.len() >= at + HEADERS_END.len() + BODY_BYTES) {
+            let headers_end = response.windows(HEADERS_END.len()).position(|bytes| bytes == HEADERS_END);
+            if headers_end.is_some_and(|at| response.len() >= at + HEADERS_END.len() + BODY_BYTES) {
                 return anyhow::Ok(());
             }
         }
@@ -223,8 +229,11 @@ async fn request(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), response: &
 }
 
 /// Sends one request after the other on a connection that others share.
-async fn requests(mut sender: http2::SendRequest<Empty<Bytes>>, progress: Arc<Progress>) -> Result<()> {
-    while progress.goes_on() {
+async fn send_http2_requests(
+    mut sender: http2::SendRequest<Empty<Bytes>>,
+    progress: Arc<Progress>,
+) -> Result<()> {
+    while progress.is_running() {
         let request = http::Request::get(format!("https://{HOST}/")).body(Empty::new())?;
         let exchange = async {
             sender.ready().await?;
@@ -234,7 +243,7 @@ async fn requests(mut sender: http2::SendRequest<Empty<Bytes>>, progress: Arc<Pr
         };
         let body = timeout(WAIT_TIMEOUT, exchange).await.context("the proxy did not respond")??;
         ensure!(body.len() == BODY_BYTES, "unexpected response size: {} bytes", body.len());
-        progress.count();
+        progress.record_response();
     }
     Ok(())
 }

@@ -2,21 +2,21 @@
 //! that slow clients do not skew the result. In each trial, the proxies take turns serving the same 1 KiB from the
 //! same upstream. Multi-node benchmarks are in `cluster`.
 
+mod affinity;
 mod backend;
 pub(crate) mod cluster;
 mod load;
-mod processors;
 mod proxy;
 
 pub use proxy::dispatch;
 
-use super::figure::{Figure, Of, Samples};
-use super::note;
+use super::figure::{Figure, Samples, Stat};
+use super::log_progress;
+use affinity::CpuSplit;
 use anyhow::{Context, Result, ensure};
 use load::{Clients, HOST, Load};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use processors::CpuSplit;
-use proxy::{Proxy, ProxyKind, Site};
+use proxy::{Fixture, Proxy, ProxyKind};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -28,45 +28,45 @@ use tokio::runtime::Runtime;
 /// How long each load lasts.
 const LOAD_DURATION: Duration = Duration::from_secs(3);
 /// The number of idle WebSockets; each takes two file descriptors in a process.
-const SOCKETS: u64 = 10_000;
+const WEBSOCKETS: u64 = 10_000;
 /// The file descriptors that a process needs for other purposes.
 const OTHER_FILES: u64 = 200;
-/// The shares of the peers' speed that the gateway should reach: nginx, Traefik, Caddy.
+/// The gateway's throughput targets, relative to nginx, Traefik and Caddy.
 const TARGETS: [&str; 3] = [">=0.8", ">=2.5", ">=1.5"];
 
-/// The figures of a load.
-struct Goals {
+/// A load, and the names of its figures.
+struct Scenario {
     load: Load,
-    what: &'static str,
+    description: &'static str,
     own: &'static str,
     /// Relative to nginx, Traefik and Caddy.
-    beside: [&'static str; 3],
+    ratios: [&'static str; 3],
 }
 
-const GOALS: [Goals; 4] = [
-    Goals {
+const SCENARIOS: [Scenario; 4] = [
+    Scenario {
         load: Load::Plain,
-        what: "requests over HTTP/1.1",
+        description: "requests over HTTP/1.1",
         own: "gateway.rps",
-        beside: ["gateway.rps_vs_nginx", "gateway.rps_vs_traefik", "gateway.rps_vs_caddy"],
+        ratios: ["gateway.rps_vs_nginx", "gateway.rps_vs_traefik", "gateway.rps_vs_caddy"],
     },
-    Goals {
+    Scenario {
         load: Load::Tls,
-        what: "requests over TLS 1.3",
+        description: "requests over TLS 1.3",
         own: "gateway.tls_rps",
-        beside: ["gateway.tls_rps_vs_nginx", "gateway.tls_rps_vs_traefik", "gateway.tls_rps_vs_caddy"],
+        ratios: ["gateway.tls_rps_vs_nginx", "gateway.tls_rps_vs_traefik", "gateway.tls_rps_vs_caddy"],
     },
-    Goals {
+    Scenario {
         load: Load::Http2,
-        what: "requests over HTTP/2, 100 at once",
+        description: "requests over HTTP/2, 100 at once",
         own: "gateway.http2_rps",
-        beside: ["gateway.http2_rps_vs_nginx", "gateway.http2_rps_vs_traefik", "gateway.http2_rps_vs_caddy"],
+        ratios: ["gateway.http2_rps_vs_nginx", "gateway.http2_rps_vs_traefik", "gateway.http2_rps_vs_caddy"],
     },
-    Goals {
+    Scenario {
         load: Load::Handshakes,
-        what: "new connections with TLS 1.3",
+        description: "new connections with TLS 1.3",
         own: "gateway.handshakes",
-        beside: [
+        ratios: [
             "gateway.handshakes_vs_nginx",
             "gateway.handshakes_vs_traefik",
             "gateway.handshakes_vs_caddy",
@@ -76,53 +76,60 @@ const GOALS: [Goals; 4] = [
 
 /// Measures all proxies `trials` times. Blocks. If interrupted, it stops after the current proxy.
 pub fn run(trials: usize, interrupted: Arc<AtomicBool>) -> Result<Vec<Figure>> {
-    let directory = Directory::new()?;
-    let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).context("cannot make a certificate")?;
-    fs::write(directory.0.join("cert.pem"), made.cert.pem())?;
-    fs::write(directory.0.join("key.pem"), made.signing_key.serialize_pem())?;
-    let clients = Clients::new(made.cert.der().clone())?;
-    let cpus = CpuSplit::divide()?;
-    let others = || tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = cpus.of_others(others)?.context("cannot start")?;
+    let directory = TempDir::new()?;
+    let certified =
+        rcgen::generate_simple_self_signed([HOST.to_owned()]).context("cannot create a certificate")?;
+    fs::write(directory.0.join("cert.pem"), certified.cert.pem())?;
+    fs::write(directory.0.join("key.pem"), certified.signing_key.serialize_pem())?;
+    let clients = Clients::new(certified.cert.der().clone())?;
+    let cpus = CpuSplit::new()?;
+    let build_runtime = || tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = cpus.on_other_cpus(build_runtime)?.context("cannot start the async runtime")?;
     let backend = runtime.block_on(backend::start())?;
-    let site = Site { directory: directory.0.clone(), backend };
-    let bench = Bench { site, clients, cpus, runtime, interrupted };
+    let fixture = Fixture { directory: directory.0.clone(), backend };
+    let bench = Bench { fixture, clients, cpus, runtime, interrupted };
 
     let peers: Vec<ProxyKind> = ProxyKind::PEERS.into_iter().filter(|peer| peer.is_installed()).collect();
     for missing in ProxyKind::PEERS.iter().filter(|peer| !peers.contains(peer)) {
-        note(&format!("{}: not measured (not installed)", missing.name()));
+        log_progress(&format!("{}: not measured (not installed)", missing.name()));
     }
     let mut samples = BTreeMap::<&str, Samples>::new();
     for trial in 1..=trials {
-        let own = bench.speeds(ProxyKind::Rswarm)?;
-        for (goals, speed) in GOALS.iter().zip(own) {
-            samples.entry(goals.own).or_default().push(speed);
+        let own = bench.measure_rates(ProxyKind::Rswarm)?;
+        for (scenario, rate) in SCENARIOS.iter().zip(own) {
+            samples.entry(scenario.own).or_default().push(rate);
         }
         for peer in &peers {
-            let speeds = bench.speeds(*peer)?;
-            note(&format!("trial {trial}: {} {speeds:.0?}, rswarm {own:.0?}", peer.name()));
-            let at = ProxyKind::PEERS.iter().position(|known| known == peer).unwrap_or_default();
-            for ((goals, own), speed) in GOALS.iter().zip(own).zip(speeds) {
-                samples.entry(goals.beside[at]).or_default().push(own / speed);
+            let rates = bench.measure_rates(*peer)?;
+            log_progress(&format!("trial {trial}: {} {rates:.0?}, rswarm {own:.0?}", peer.name()));
+            let index = ProxyKind::PEERS.iter().position(|kind| kind == peer).unwrap_or_default();
+            for ((scenario, own), rate) in SCENARIOS.iter().zip(own).zip(rates) {
+                samples.entry(scenario.ratios[index]).or_default().push(own / rate);
             }
         }
     }
     let mut figures = Vec::new();
-    for goals in &GOALS {
-        let of = |goal: &str| samples.get(goal).cloned().unwrap_or_default();
-        figures.extend(Figure::new(goals.own, goals.what, Of::Median, &of(goals.own), "per s"));
-        for (goal, target) in goals.beside.into_iter().zip(TARGETS) {
-            let figure = Figure::new(goal, goals.what, Of::Median, &of(goal), "times");
+    for scenario in &SCENARIOS {
+        let samples_for = |goal: &str| samples.get(goal).cloned().unwrap_or_default();
+        figures.extend(Figure::new(
+            scenario.own,
+            scenario.description,
+            Stat::Median,
+            &samples_for(scenario.own),
+            "per s",
+        ));
+        for (goal, target) in scenario.ratios.into_iter().zip(TARGETS) {
+            let figure = Figure::new(goal, scenario.description, Stat::Median, &samples_for(goal), "times");
             figures.extend(figure.map(|figure| figure.target(target)));
         }
     }
-    figures.extend(bench.sockets()?);
+    figures.extend(bench.measure_websocket_memory()?);
     Ok(figures)
 }
 
 /// Everything but the proxies.
 struct Bench {
-    site: Site,
+    fixture: Fixture,
     clients: Clients,
     cpus: CpuSplit,
     runtime: Runtime,
@@ -131,58 +138,61 @@ struct Bench {
 
 impl Bench {
     /// The speed of a proxy under each load.
-    fn speeds(&self, make: ProxyKind) -> Result<[f64; GOALS.len()]> {
+    fn measure_rates(&self, kind: ProxyKind) -> Result<[f64; SCENARIOS.len()]> {
         ensure!(!self.interrupted.load(Ordering::Relaxed), "interrupted");
-        let proxy = Proxy::start(make, &self.site, &self.cpus)?;
-        let mut speeds = [0.0; GOALS.len()];
-        for (speed, goals) in speeds.iter_mut().zip(&GOALS) {
-            let measured = self.clients.load(goals.load, proxy.ports, LOAD_DURATION, || proxy.used());
+        let proxy = Proxy::start(kind, &self.fixture, &self.cpus)?;
+        let mut rates = [0.0; SCENARIOS.len()];
+        for (rate, scenario) in rates.iter_mut().zip(&SCENARIOS) {
+            let measured =
+                self.clients.load(scenario.load, proxy.ports, LOAD_DURATION, || proxy.cpu_seconds());
             let measured = self.runtime.block_on(measured);
-            *speed = measured.with_context(|| format!("{}, {}", make.name(), goals.what))?;
+            *rate = measured.with_context(|| format!("{}, {}", kind.name(), scenario.description))?;
         }
-        Ok(speeds)
+        Ok(rates)
     }
 
     /// The memory usage of a gateway with many idle WebSockets. `None` if the open file limit is far too low.
-    fn sockets(&self) -> Result<Option<Figure>> {
-        let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
-        let count = (most.saturating_sub(OTHER_FILES) / 2).min(SOCKETS);
-        if count < SOCKETS * 9 / 10 {
-            note(&format!("web sockets: not measured ({most} open files are allowed, and each takes two)"));
+    fn measure_websocket_memory(&self) -> Result<Option<Figure>> {
+        let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        let count = (hard_limit.saturating_sub(OTHER_FILES) / 2).min(WEBSOCKETS);
+        if count < WEBSOCKETS * 9 / 10 {
+            log_progress(&format!(
+                "WebSockets: not measured ({hard_limit} open files are allowed, and each takes two)"
+            ));
             return Ok(None);
         }
-        if count < SOCKETS {
-            note(&format!(
-                "web sockets: {most} open files allow {count}; their memory is scaled to {SOCKETS}"
+        if count < WEBSOCKETS {
+            log_progress(&format!(
+                "WebSockets: {hard_limit} open files allow {count}; their memory is scaled to {WEBSOCKETS}"
             ));
         }
-        // The gateway inherits it.
-        setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
-        let proxy = Proxy::start(ProxyKind::Rswarm, &self.site, &self.cpus)?;
+        // The gateway inherits the limit.
+        setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)?;
+        let proxy = Proxy::start(ProxyKind::Rswarm, &self.fixture, &self.cpus)?;
         let sockets = self
             .runtime
-            .block_on(self.clients.sockets(proxy.ports, count as usize))
-            .context("web sockets")?;
-        let memory: Samples = [proxy.memory_mb()? * SOCKETS as f64 / count as f64].into_iter().collect();
+            .block_on(self.clients.open_websockets(proxy.ports, count as usize))
+            .context("WebSockets")?;
+        let memory: Samples = [proxy.memory_mb()? * WEBSOCKETS as f64 / count as f64].into_iter().collect();
         drop(sockets);
-        let what = "memory of a gateway with 10,000 idle web sockets";
-        let figure = Figure::new("gateway.sockets_mb", what, Of::Max, &memory, "MB");
+        let description = "memory of a gateway with 10,000 idle WebSockets";
+        let figure = Figure::new("gateway.sockets_mb", description, Stat::Max, &memory, "MB");
         Ok(figure.map(|figure| figure.target("<=200")))
     }
 }
 
 /// A directory that is removed on drop.
-struct Directory(PathBuf);
+struct TempDir(PathBuf);
 
-impl Directory {
+impl TempDir {
     fn new() -> Result<Self> {
         let path = std::env::temp_dir().join(format!("rswarm-bench-gateway-{}", std::process::id()));
-        fs::create_dir(&path).with_context(|| format!("cannot make {}", path.display()))?;
+        fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self(path))
     }
 }
 
-impl Drop for Directory {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let path: &Path = &self.0;
         if let Err(error) = fs::remove_dir_all(path) {
@@ -198,23 +208,23 @@ mod tests {
     #[test]
     fn a_gateway_is_measured() {
         let directory = tempfile::tempdir().expect("a directory");
-        let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).expect("a certificate");
-        std::fs::write(directory.path().join("cert.pem"), made.cert.pem()).expect("it is written");
-        let key = made.signing_key.serialize_pem();
-        std::fs::write(directory.path().join("key.pem"), key).expect("it is written");
+        let certified = rcgen::generate_simple_self_signed([HOST.to_owned()]).expect("a certificate");
+        std::fs::write(directory.path().join("cert.pem"), certified.cert.pem()).expect("the file is written");
+        let key = certified.signing_key.serialize_pem();
+        std::fs::write(directory.path().join("key.pem"), key).expect("the file is written");
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         runtime.block_on(async {
             let backend = backend::start().await.expect("a backend");
-            let site = Site { directory: directory.path().into(), backend };
-            let ports = proxy::serve_here(&site).await.expect("a gateway");
-            let clients = Clients::new(made.cert.der().clone()).expect("a certificate");
-            for goals in &GOALS {
+            let fixture = Fixture { directory: directory.path().into(), backend };
+            let ports = proxy::serve_in_process(&fixture).await.expect("a gateway");
+            let clients = Clients::new(certified.cert.der().clone()).expect("a certificate");
+            for scenario in &SCENARIOS {
                 let seconds = std::cell::Cell::new(0.0);
-                let used = || Ok(seconds.replace(1.0));
-                let speed = clients.load(goals.load, ports, Duration::from_millis(100), used).await;
-                assert!(speed.expect("it is measured") > 0.0, "{:?}", goals.load);
+                let cpu_seconds = || Ok(seconds.replace(1.0));
+                let rate = clients.load(scenario.load, ports, Duration::from_millis(100), cpu_seconds).await;
+                assert!(rate.expect("the load runs") > 0.0, "{:?}", scenario.load);
             }
-            assert_eq!(clients.sockets(ports, 3).await.expect("web sockets").len(), 3);
+            assert_eq!(clients.open_websockets(ports, 3).await.expect("WebSockets").len(), 3);
         });
     }
 }

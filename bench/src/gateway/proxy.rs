@@ -1,8 +1,8 @@
 //! The proxies that are compared: rswarm's gateway, and nginx, Traefik and Caddy if installed. Each gets one CPU and
 //! forwards all requests to the same upstream.
 
+use super::affinity::CpuSplit;
 use super::load::HOST;
-use super::processors::CpuSplit;
 use anyhow::{Context, Result, anyhow, bail};
 use rswarm_chaos::process::{TICKS_PER_SECOND, usage};
 use rswarm_gateway::table::{Certificate, Service, Table, Task};
@@ -29,7 +29,7 @@ const KEEPALIVE_CONNECTIONS: u32 = 256;
 /// A kind of proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyKind {
-    /// This program's gateway.
+    /// rswarm's gateway.
     Rswarm,
     Nginx,
     Traefik,
@@ -44,7 +44,7 @@ pub struct Ports {
 }
 
 /// The files and addresses that all proxies share.
-pub struct Site {
+pub struct Fixture {
     /// A directory with `cert.pem` and `key.pem`.
     pub directory: PathBuf,
     /// The upstream server.
@@ -59,7 +59,7 @@ pub struct Proxy {
 
 /// The configuration of a standalone gateway process.
 #[derive(Serialize, Deserialize)]
-struct Orders {
+struct GatewayConfig {
     ports: Ports,
     table: Table,
 }
@@ -78,16 +78,16 @@ impl ProxyKind {
         }
     }
 
-    /// Whether the program is there.
+    /// Whether the binary is on the `PATH`.
     pub fn is_installed(self) -> bool {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        self == Self::Rswarm || std::env::split_paths(&path).any(|at| at.join(self.name()).is_file())
+        self == Self::Rswarm || std::env::split_paths(&path).any(|dir| dir.join(self.name()).is_file())
     }
 
     /// Writes the proxy's configuration, and returns the command that starts it.
-    fn command(self, site: &Site, ports: Ports) -> Result<Command> {
+    fn command(self, fixture: &Fixture, ports: Ports) -> Result<Command> {
         let file = |name: &str, text: String| -> Result<PathBuf> {
-            let path = site.directory.join(name);
+            let path = fixture.directory.join(name);
             fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
             Ok(path)
         };
@@ -95,15 +95,19 @@ impl ProxyKind {
         let mut command = Command::new(program);
         match self {
             Self::Rswarm => {
-                let orders = Orders { ports, table: table(site)? };
-                command.arg(COMMAND).arg(file("rswarm.json", serde_json::to_string(&orders)?)?);
+                let config = GatewayConfig { ports, table: table(fixture)? };
+                command.arg(COMMAND).arg(file("rswarm.json", serde_json::to_string(&config)?)?);
             }
             Self::Nginx => {
-                command.arg("-p").arg(&site.directory).arg("-c").arg(file("nginx.conf", nginx(site, ports))?);
+                command
+                    .arg("-p")
+                    .arg(&fixture.directory)
+                    .arg("-c")
+                    .arg(file("nginx.conf", nginx_config(fixture, ports))?);
             }
             Self::Traefik => {
-                // It would take a `traefik.yml` in its working directory for its own configuration.
-                let routes = file("traefik-routes.yml", traefik(site).to_string())?;
+                // Traefik would mistake a `traefik.yml` in its working directory for its own configuration.
+                let routes = file("traefik-routes.yml", traefik_config(fixture).to_string())?;
                 command.args(["--global.checknewversion=false", "--global.sendanonymoususage=false"]);
                 command
                     .arg("--log.level=ERROR")
@@ -112,7 +116,9 @@ impl ProxyKind {
                 command.arg(format!("--entrypoints.websecure.address={}", ports.tls));
             }
             Self::Caddy => {
-                command.args(["run", "--config"]).arg(file("caddy.json", caddy(site, ports).to_string())?);
+                command
+                    .args(["run", "--config"])
+                    .arg(file("caddy.json", caddy_config(fixture, ports).to_string())?);
             }
         }
         Ok(command)
@@ -121,26 +127,26 @@ impl ProxyKind {
 
 impl Proxy {
     /// Starts a proxy on its reserved CPU, and waits until it forwards requests.
-    pub fn start(make: ProxyKind, site: &Site, cpus: &CpuSplit) -> Result<Self> {
-        let ports = Ports { plain: free()?, tls: free()? };
-        let log = site.directory.join(format!("{}.log", make.name()));
-        let mut command = make.command(site, ports)?;
-        // Some keep files in the user's directories.
+    pub fn start(kind: ProxyKind, fixture: &Fixture, cpus: &CpuSplit) -> Result<Self> {
+        let ports = Ports { plain: free_address()?, tls: free_address()? };
+        let log = fixture.directory.join(format!("{}.log", kind.name()));
+        let mut command = kind.command(fixture, ports)?;
+        // Some proxies keep files in the user's directories.
         command
-            .current_dir(&site.directory)
-            .env("HOME", &site.directory)
-            .env("XDG_DATA_HOME", &site.directory);
+            .current_dir(&fixture.directory)
+            .env("HOME", &fixture.directory)
+            .env("XDG_DATA_HOME", &fixture.directory);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log)?);
-        let child = cpus.of_proxy(|| command.spawn())?;
+        let child = cpus.on_proxy_cpu(|| command.spawn())?;
         let mut proxy =
-            Self { child: child.with_context(|| format!("cannot start {}", make.name()))?, ports };
+            Self { child: child.with_context(|| format!("cannot start {}", kind.name()))?, ports };
         let deadline = Instant::now() + WAIT_TIMEOUT;
-        while TcpStream::connect(ports.tls).is_err() || !passes_on(ports.plain).unwrap_or(false) {
-            let has_ended = proxy.child.try_wait()?.is_some();
-            if has_ended || Instant::now() > deadline {
+        while TcpStream::connect(ports.tls).is_err() || !is_forwarding(ports.plain).unwrap_or(false) {
+            let has_exited = proxy.child.try_wait()?.is_some();
+            if has_exited || Instant::now() > deadline {
                 let output = fs::read_to_string(&log).unwrap_or_default();
                 let last = output.lines().last().unwrap_or("nothing").to_owned();
-                return Err(anyhow!("{} is not responding; last output: {last}", make.name()));
+                return Err(anyhow!("{} is not responding; last output: {last}", kind.name()));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -152,7 +158,7 @@ impl Proxy {
     }
 
     /// The CPU time that the proxy has used so far, in seconds.
-    pub fn used(&self) -> Result<f64> {
+    pub fn cpu_seconds(&self) -> Result<f64> {
         Ok(usage(self.id()?)?.ticks as f64 / TICKS_PER_SECOND)
     }
 
@@ -164,15 +170,15 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        let ended = self.child.kill().and_then(|()| self.child.wait());
-        if let Err(error) = ended {
+        let stopped = self.child.kill().and_then(|()| self.child.wait());
+        if let Err(error) = stopped {
             tracing::warn!(%error, "cannot stop a proxy");
         }
     }
 }
 
 /// Whether a request gets the upstream's response. Traefik listens before it has loaded its routes.
-fn passes_on(port: SocketAddr) -> io::Result<bool> {
+fn is_forwarding(port: SocketAddr) -> io::Result<bool> {
     let mut stream = TcpStream::connect(port)?;
     stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     stream.write_all(format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n\r\n").as_bytes())?;
@@ -182,18 +188,18 @@ fn passes_on(port: SocketAddr) -> io::Result<bool> {
 }
 
 /// A free loopback address and port.
-fn free() -> Result<SocketAddr> {
+fn free_address() -> Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("there is no free port")?;
     Ok(listener.local_addr()?)
 }
 
-fn table(site: &Site) -> Result<Table> {
-    let read = |name: &str| fs::read_to_string(site.directory.join(name));
+fn table(fixture: &Fixture) -> Result<Table> {
+    let read = |name: &str| fs::read_to_string(fixture.directory.join(name));
     let pem = format!("{}{}", read("cert.pem")?, read("key.pem")?);
-    let rule = HOST.parse::<Rule>().map_err(|error| anyhow!("{HOST} is no rule: {error}"))?;
+    let rule = HOST.parse::<Rule>().map_err(|error| anyhow!("{HOST} is not a valid rule: {error}"))?;
     let service = Service {
         name: "bench".into(),
-        routes: vec![Route::new(rule, site.backend.port())],
+        routes: vec![Route::new(rule, fixture.backend.port())],
         tasks: vec![Task { network: 1, address: Ipv4Addr::LOCALHOST }],
         ..Service::default()
     };
@@ -202,24 +208,25 @@ fn table(site: &Site) -> Result<Table> {
 }
 
 /// The nginx configuration. It uses a single process, so that all CPU time is attributed to that process.
-fn nginx(site: &Site, ports: Ports) -> String {
-    let (at, backend, Ports { plain, tls }) = (site.directory.display(), site.backend, ports);
+fn nginx_config(fixture: &Fixture, ports: Ports) -> String {
+    let (dir, backend, Ports { plain, tls }) = (fixture.directory.display(), fixture.backend, ports);
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
-    let temporary: String = temporary.map(|of| format!("  {of}_temp_path {at}/nginx-{of};\n")).concat();
+    let temporary: String =
+        temporary.map(|name| format!("  {name}_temp_path {dir}/nginx-{name};\n")).concat();
     format!(
-        "daemon off;\nmaster_process off;\npid {at}/nginx.pid;\nerror_log {at}/nginx.log error;\n\
+        "daemon off;\nmaster_process off;\npid {dir}/nginx.pid;\nerror_log {dir}/nginx.log error;\n\
          events {{ worker_connections 4096; }}\n\
          http {{\n  access_log off;\n  keepalive_requests 1000000000;\n{temporary}\
          \x20 upstream backend {{ server {backend}; keepalive {KEEPALIVE_CONNECTIONS}; keepalive_requests 1000000000; }}\n\
          \x20 server {{\n    listen {plain};\n    listen {tls} ssl http2;\n    ssl_protocols TLSv1.3;\n\
-         \x20   ssl_certificate {at}/cert.pem;\n    ssl_certificate_key {at}/key.pem;\n\
+         \x20   ssl_certificate {dir}/cert.pem;\n    ssl_certificate_key {dir}/key.pem;\n\
          \x20   location / {{ proxy_pass http://backend; proxy_http_version 1.1; proxy_set_header Connection \"\"; }}\n\
          \x20 }}\n}}\n"
     )
 }
 
-fn traefik(site: &Site) -> serde_json::Value {
-    let (certificate, key) = (site.directory.join("cert.pem"), site.directory.join("key.pem"));
+fn traefik_config(fixture: &Fixture) -> serde_json::Value {
+    let (certificate, key) = (fixture.directory.join("cert.pem"), fixture.directory.join("key.pem"));
     let files = json!({ "certFile": certificate, "keyFile": key });
     let router =
         |entry: &str| json!({ "rule": "PathPrefix(`/`)", "entryPoints": [entry], "service": "backend" });
@@ -229,7 +236,7 @@ fn traefik(site: &Site) -> serde_json::Value {
         "http": {
             "routers": { "plain": router("web"), "secure": secure },
             "services": { "backend": { "loadBalancer": {
-                "servers": [{ "url": format!("http://{}", site.backend) }],
+                "servers": [{ "url": format!("http://{}", fixture.backend) }],
                 "serversTransport": "kept",
             } } },
             "serversTransports": { "kept": { "maxIdleConnsPerHost": KEEPALIVE_CONNECTIONS } },
@@ -239,15 +246,15 @@ fn traefik(site: &Site) -> serde_json::Value {
 }
 
 /// The Caddy configuration, without the admin API and without automatic certificates.
-fn caddy(site: &Site, ports: Ports) -> serde_json::Value {
-    let (certificate, key) = (site.directory.join("cert.pem"), site.directory.join("key.pem"));
+fn caddy_config(fixture: &Fixture, ports: Ports) -> serde_json::Value {
+    let (certificate, key) = (fixture.directory.join("cert.pem"), fixture.directory.join("key.pem"));
     let server = |port: SocketAddr| {
         json!({
             "listen": [port.to_string()],
             "automatic_https": { "disable": true },
             "routes": [{ "handle": [{
                 "handler": "reverse_proxy",
-                "upstreams": [{ "dial": site.backend.to_string() }],
+                "upstreams": [{ "dial": fixture.backend.to_string() }],
                 "transport": { "protocol": "http", "keep_alive": { "max_idle_conns_per_host": KEEPALIVE_CONNECTIONS } },
             }] }],
         })
@@ -266,9 +273,9 @@ fn caddy(site: &Site, ports: Ports) -> serde_json::Value {
 /// Runs a gateway, if this process was started for that purpose.
 pub fn dispatch() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
-    let orders =
+    let config =
         arguments.next().filter(|first| first == OsStr::new(COMMAND)).and_then(|_| arguments.next())?;
-    Some(match serve(Path::new(&orders)) {
+    Some(match serve(Path::new(&config)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error:#}");
@@ -277,14 +284,14 @@ pub fn dispatch() -> Option<ExitCode> {
     })
 }
 
-fn serve(orders: &Path) -> Result<()> {
-    let Orders { ports, table } = serde_json::from_slice(&fs::read(orders)?)?;
+fn serve(config: &Path) -> Result<()> {
+    let GatewayConfig { ports, table } = serde_json::from_slice(&fs::read(config)?)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(answer(ports, table))
+    runtime.block_on(run_gateway(ports, table))
 }
 
 /// Runs a gateway forever.
-async fn answer(ports: Ports, table: Table) -> Result<()> {
+async fn run_gateway(ports: Ports, table: Table) -> Result<()> {
     let gateway = Gateway::new(Connector::Direct, ClientTimeouts::default());
     gateway.apply(&table);
     let never = CancellationToken::new();
@@ -294,14 +301,14 @@ async fn answer(ports: Ports, table: Table) -> Result<()> {
         gateway.clone().serve(plain, false, never.clone()),
         gateway.clone().serve(tls, true, never.clone())
     )?;
-    bail!("the gateway has stopped by itself")
+    bail!("the gateway stopped unexpectedly")
 }
 
 /// A gateway in this process, for a test of the clients.
 #[cfg(test)]
-pub async fn serve_here(site: &Site) -> Result<Ports> {
-    let ports = Ports { plain: free()?, tls: free()? };
-    tokio::spawn(answer(ports, table(site)?));
+pub async fn serve_in_process(fixture: &Fixture) -> Result<Ports> {
+    let ports = Ports { plain: free_address()?, tls: free_address()? };
+    tokio::spawn(run_gateway(ports, table(fixture)?));
     while tokio::net::TcpStream::connect(ports.tls).await.is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
 /// Bytes in one read or write of the stream.
-const CHUNK: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// The size of a request and of its response, in bytes.
 const REQUEST_BYTES: usize = 64;
 /// The time limit of each operation.
@@ -29,13 +29,13 @@ pub struct Conditions {
     pub cpus: Option<[CpuSet; 2]>,
     /// The congestion control of both ends.
     pub congestion_control: Option<&'static str>,
-    /// How many streams flow beside the first one.
-    pub more_streams: usize,
+    /// The number of parallel streams in addition to the first.
+    pub extra_streams: usize,
 }
 
 impl Conditions {
     /// Whether this kernel has the congestion control.
-    pub fn are_possible(&self) -> bool {
+    pub fn are_supported(&self) -> bool {
         let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None);
         socket.is_ok_and(|socket| self.apply(&socket).is_ok())
     }
@@ -47,14 +47,14 @@ impl Conditions {
     }
 
     /// Pins the calling thread, which is the sender (0) or the receiver (1), to its CPU.
-    fn settle(&self, end: usize) -> Result<()> {
+    fn pin_thread(&self, end: usize) -> Result<()> {
         let Some(cpus) = &self.cpus else { return Ok(()) };
         sched_setaffinity(Pid::from_raw(0), &cpus[end]).context("cannot set the CPU affinity")
     }
 }
 
 /// The two ends of the traffic.
-pub struct Ends {
+pub struct Endpoints {
     /// The client's namespace.
     pub from: Netns,
     /// The server's namespace.
@@ -63,7 +63,7 @@ pub struct Ends {
     pub address: Ipv4Addr,
 }
 
-impl Ends {
+impl Endpoints {
     fn connect(&self) -> Result<(TcpStream, TcpStream)> {
         let listener = self.to.run(|| TcpListener::bind((self.address, 0)))??;
         let to = listener.local_addr()?;
@@ -78,9 +78,9 @@ impl Ends {
         Ok((client, server))
     }
 
-    /// Sends for `lasting`. Returns the bytes that arrived, and the time that they took.
-    pub fn bulk(&self, lasting: Duration, conditions: &Conditions) -> Result<(u64, Duration)> {
-        let streams: Result<Vec<_>> = (0..=conditions.more_streams).map(|_| self.connect()).collect();
+    /// Sends for `duration`. Returns the bytes that arrived, and the time that they took.
+    pub fn send_bulk(&self, duration: Duration, conditions: &Conditions) -> Result<(u64, Duration)> {
+        let streams: Result<Vec<_>> = (0..=conditions.extra_streams).map(|_| self.connect()).collect();
         let streams = streams?;
         for (client, server) in &streams {
             conditions.apply(client)?;
@@ -90,8 +90,8 @@ impl Ends {
             let started_at = Instant::now();
             let start = |(mut client, mut server): (TcpStream, TcpStream)| {
                 let receiver = scope.spawn(move || -> Result<u64> {
-                    conditions.settle(1)?;
-                    let mut buffer = vec![0; CHUNK];
+                    conditions.pin_thread(1)?;
+                    let mut buffer = vec![0; CHUNK_BYTES];
                     let mut received = 0;
                     loop {
                         match server.read(&mut buffer)? {
@@ -102,10 +102,10 @@ impl Ends {
                 });
                 // In a thread of its own, so that the caller stays free to run anywhere.
                 let sender = scope.spawn(move || -> Result<()> {
-                    conditions.settle(0)?;
-                    let chunk = vec![0x5a; CHUNK];
-                    while started_at.elapsed() < lasting {
-                        client.write_all(&chunk).context("the stream broke")?;
+                    conditions.pin_thread(0)?;
+                    let chunk = vec![0x5a; CHUNK_BYTES];
+                    while started_at.elapsed() < duration {
+                        client.write_all(&chunk).context("cannot write to the stream")?;
                     }
                     Ok(())
                 });
@@ -121,8 +121,8 @@ impl Ends {
         })
     }
 
-    /// Sends sequential requests for `lasting`. Returns each round-trip time, in microseconds.
-    pub fn round_trips(&self, lasting: Duration) -> Result<Vec<f64>> {
+    /// Sends sequential requests for `duration`. Returns each round-trip time, in microseconds.
+    pub fn round_trips(&self, duration: Duration) -> Result<Vec<f64>> {
         let (mut client, mut server) = self.connect()?;
         thread::scope(|scope| {
             scope.spawn(move || {
@@ -133,11 +133,11 @@ impl Ends {
             let mut took = Vec::new();
             let mut buffer = [0x5a; REQUEST_BYTES];
             let started_at = Instant::now();
-            while started_at.elapsed() < lasting {
-                let requested = Instant::now();
-                client.write_all(&buffer).context("the connection broke")?;
-                client.read_exact(&mut buffer).context("the connection broke")?;
-                took.push(requested.elapsed().as_secs_f64() * 1e6);
+            while started_at.elapsed() < duration {
+                let sent_at = Instant::now();
+                client.write_all(&buffer).context("the round trip failed")?;
+                client.read_exact(&mut buffer).context("the round trip failed")?;
+                took.push(sent_at.elapsed().as_secs_f64() * 1e6);
             }
             drop(client);
             Ok(took)
@@ -145,14 +145,14 @@ impl Ends {
     }
 }
 
-/// A runtime whose sockets are all made in `netns`.
+/// A runtime whose sockets are all created in `netns`.
 pub fn runtime(netns: &Netns) -> Result<Runtime> {
-    let built = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    netns.run(built)?.context("cannot start a runtime")
+    let build = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    netns.run(build)?.context("cannot start a runtime")
 }
 
 /// Greets each client that connects to `port` in `netns`, as long as the runtime lives.
-pub fn greet(netns: &Netns, port: u16) -> Result<Runtime> {
+pub fn serve_greetings(netns: &Netns, port: u16) -> Result<Runtime> {
     let runtime = runtime(netns)?;
     let listener = netns.run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))??;
     listener.set_nonblocking(true)?;
@@ -171,59 +171,59 @@ pub fn greet(netns: &Netns, port: u16) -> Result<Runtime> {
 
 /// The results of the new connections.
 #[derive(Debug, Default)]
-pub struct Calls {
+pub struct ConnectionResults {
     /// Connections without a greeting in time.
     pub failed: usize,
     /// Milliseconds that the other connections waited for their greeting.
     pub took: Vec<f64>,
 }
 
-/// Makes a new connection in each interval of `every` for `lasting`, and waits for its greeting. Runs
-/// `halfway` after three tenths of the time.
-pub fn call(
+/// Makes a new connection in each interval of `period` for `duration`, and waits for its greeting. Runs
+/// `inject_fault` after three tenths of the time.
+pub fn connect_repeatedly(
     from: &Netns,
     to: SocketAddr,
-    every: Duration,
-    lasting: Duration,
-    halfway: impl Future<Output = Result<()>> + Send,
-) -> Result<Calls> {
+    period: Duration,
+    duration: Duration,
+    inject_fault: impl Future<Output = Result<()>> + Send,
+) -> Result<ConnectionResults> {
     let runtime = runtime(from)?;
     let stop = CancellationToken::new();
-    let caller = {
+    let client_task = {
         let stop = stop.clone();
         runtime.spawn(async move {
-            let mut ticks = tokio::time::interval(every);
-            let mut calls = Vec::new();
-            let end = tokio::time::Instant::now() + lasting;
+            let mut ticks = tokio::time::interval(period);
+            let mut attempts = Vec::new();
+            let end = tokio::time::Instant::now() + duration;
             loop {
                 tokio::select! {
                     () = stop.cancelled() => break,
                     () = tokio::time::sleep_until(end) => break,
-                    _ = ticks.tick() => calls.push(tokio::spawn(greeted(to))),
+                    _ = ticks.tick() => attempts.push(tokio::spawn(time_greeting(to))),
                 }
             }
-            let mut all = Calls::default();
-            for call in calls {
-                match call.await {
-                    Ok(Some(took)) => all.took.push(took.as_secs_f64() * 1e3),
-                    Ok(None) | Err(_) => all.failed += 1,
+            let mut results = ConnectionResults::default();
+            for attempt in attempts {
+                match attempt.await {
+                    Ok(Some(took)) => results.took.push(took.as_secs_f64() * 1e3),
+                    Ok(None) | Err(_) => results.failed += 1,
                 }
             }
-            all
+            results
         })
     };
-    let done = from.run(|| {
+    let result = from.run(|| {
         runtime.block_on(async {
-            tokio::time::sleep(lasting * 3 / 10).await;
-            halfway.await.inspect_err(|_| stop.cancel())?;
-            caller.await.context("the callers broke off")
+            tokio::time::sleep(duration * 3 / 10).await;
+            inject_fault.await.inspect_err(|_| stop.cancel())?;
+            client_task.await.context("the client task panicked")
         })
     })?;
     runtime.shutdown_background();
-    done
+    result
 }
 
-async fn greeted(to: SocketAddr) -> Option<Duration> {
+async fn time_greeting(to: SocketAddr) -> Option<Duration> {
     let started_at = Instant::now();
     let greeting = async {
         let mut stream = tokio::net::TcpStream::connect(to).await?;

@@ -1,10 +1,10 @@
 //! The effect on clients when a backend's node vanishes silently: three backends on three nodes, 200 new
 //! connections a second, first by the virtual IP and then by a published port.
 
-use super::flow::{self, Calls};
-use super::place::{self, Machine, Node, Pins, TestCa};
-use crate::figure::{Figure, Of, Samples};
-use crate::note;
+use super::flow::{self, ConnectionResults};
+use super::topology::{self, Machine, NetnsPins, Node, TestCa};
+use crate::figure::{Figure, Samples, Stat};
+use crate::log_progress;
 use anyhow::{Context, Result};
 use rswarm_netoverlay::device::netns::Netns;
 use rswarm_netoverlay::table::{Backend, Protocol, PublishedPort, Service, Table};
@@ -15,59 +15,63 @@ use std::time::Duration;
 /// The client's node, and one for each backend.
 const NODES: usize = 4;
 /// The node that vanishes.
-const LOST: usize = 2;
-const EVERY: Duration = Duration::from_millis(5);
-const LASTING: Duration = Duration::from_secs(10);
+const FAILED_NODE: usize = 2;
+const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
+const TRIAL_DURATION: Duration = Duration::from_secs(10);
 const VIP: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 100);
 const PORT: u16 = 8080;
-const TARGET: u16 = 80;
+const TARGET_PORT: u16 = 80;
 
 fn underlay(machine: usize) -> Ipv4Addr {
     Ipv4Addr::new(172, 31, 0, 1 + machine as u8)
 }
 
 /// Nodes at one switch, and a client that is not a node.
-struct Site {
+struct Testbed {
     switch: Machine,
     client: Netns,
     nodes: Vec<Node>,
     containers: Vec<Netns>,
-    _pins: Pins,
+    _pins: NetnsPins,
 }
 
-impl Site {
+impl Testbed {
     fn build() -> Result<Self> {
         let switch = Machine::new()?;
         switch.with_links(async |links| Ok(links.ensure_bridge("sw").await?))?;
         let plug = |far: &Netns, number: usize| {
             let port = format!("p{number}");
             let address = Some((underlay(number), 24));
-            place::join(&switch, (&switch.netns, &port, None), (far, "eth0", address), 1500)?;
+            topology::connect_veth(&switch, (&switch.netns, &port, None), (far, "eth0", address), 1500)?;
             switch.with_links(async move |links| Ok(links.set_bridge(&port, "sw").await?))
         };
-        let pins = Pins::new()?;
-        let authority = TestCa::new()?;
+        let pins = NetnsPins::new()?;
+        let test_ca = TestCa::new()?;
         let table = table()?;
         let mut nodes = Vec::new();
         let mut containers = Vec::new();
         for number in 0..NODES {
             let machine = Machine::new()?;
             plug(&machine.netns, number)?;
-            let node = Node::start(machine, &authority, &place::id(number), underlay(number), &pins)?;
-            containers.push(node.join(&table, &format!("c{number}"), place::container(number))?);
+            let node = Node::start(machine, &test_ca, &topology::id(number), underlay(number), &pins)?;
+            containers.push(node.attach(
+                &table,
+                &format!("c{number}"),
+                topology::container_address(number),
+            )?);
             nodes.push(node);
         }
-        let client = place::fresh()?;
+        let client = topology::new_netns()?;
         plug(&client, NODES)?;
-        nodes.iter().try_for_each(|node| node.connected(NODES - 1))?;
+        nodes.iter().try_for_each(|node| node.wait_for_peers(NODES - 1))?;
         Ok(Self { switch, client, nodes, containers, _pins: pins })
     }
 
-    /// Plugs or unplugs the cable of the node that is lost.
-    async fn cable(&self, plugged: bool) -> Result<()> {
+    /// Brings the failing node's switch port up or down.
+    async fn set_link_state(&self, is_up: bool) -> Result<()> {
         let links = rswarm_netoverlay::device::link::Links::open(&self.switch.netns)?;
-        let port = format!("p{LOST}");
-        if plugged {
+        let port = format!("p{FAILED_NODE}");
+        if is_up {
             links.set_up(&port).await?
         } else {
             links.set_down(&port).await?
@@ -78,10 +82,10 @@ impl Site {
 
 fn table() -> Result<Table> {
     let underlays: Vec<Ipv4Addr> = (0..NODES).map(underlay).collect();
-    let mut table = place::table(&underlays)?;
+    let mut table = topology::table(&underlays)?;
     let network = table.networks[0].id;
     table.services.push(Service {
-        backends: (1..NODES).map(place::container).collect(),
+        backends: (1..NODES).map(topology::container_address).collect(),
         ..Service::new(network, "web", VIP)
     });
     table.ports.push(PublishedPort {
@@ -89,54 +93,68 @@ fn table() -> Result<Table> {
         protocol: Protocol::Tcp,
         service: "web".into(),
         network,
-        target_port: TARGET,
+        target_port: TARGET_PORT,
         proxy_protocol: false,
         client_affinity: false,
-        backends: (1..NODES).map(|n| Backend { node: place::id(n), address: place::container(n) }).collect(),
+        backends: (1..NODES)
+            .map(|n| Backend { node: topology::id(n), address: topology::container_address(n) })
+            .collect(),
         host_ip: None,
     });
     Ok(table)
 }
 
-/// Loses a node `rounds` times for each way of connecting.
+/// Disconnects a node `rounds` times each for the virtual IP and the published port.
 pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
-    let site = Site::build().context("cannot lay out four machines")?;
-    let backends: Result<Vec<_>> =
-        site.containers[1..].iter().map(|container| flow::greet(container, TARGET)).collect();
+    let testbed = Testbed::build().context("cannot set up four machines")?;
+    let backends: Result<Vec<_>> = testbed.containers[1..]
+        .iter()
+        .map(|container| flow::serve_greetings(container, TARGET_PORT))
+        .collect();
     let backends = backends?;
-    let ways: [(&str, &Netns, SocketAddr); 2] = [
-        ("virtual address", &site.containers[0], (VIP, TARGET).into()),
-        ("published port", &site.client, (underlay(0), PORT).into()),
+    let paths: [(&str, &Netns, SocketAddr); 2] = [
+        ("virtual IP", &testbed.containers[0], (VIP, TARGET_PORT).into()),
+        ("published port", &testbed.client, (underlay(0), PORT).into()),
     ];
-    let mut seen = [(Samples::default(), Samples::default()), (Samples::default(), Samples::default())];
+    let mut results = [(Samples::default(), Samples::default()), (Samples::default(), Samples::default())];
     for round in 0..rounds {
-        for ((name, from, to), seen) in ways.iter().zip(&mut seen) {
+        for ((name, from, to), results) in paths.iter().zip(&mut results) {
             anyhow::ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
-            let Calls { failed, took } = flow::call(from, *to, EVERY, LASTING, site.cable(false))?;
-            let calls = failed + took.len();
+            let ConnectionResults { failed, took } = flow::connect_repeatedly(
+                from,
+                *to,
+                CONNECT_INTERVAL,
+                TRIAL_DURATION,
+                testbed.set_link_state(false),
+            )?;
+            let attempts = failed + took.len();
             let took: Samples = took.into_iter().collect();
             let worst = took.percentile(100).context("no connection succeeded")?;
-            note(&format!(
-                "overlay loss {}/{rounds} by {name}: {failed} of {calls} failed, the slowest took {worst:.0} ms",
+            log_progress(&format!(
+                "overlay loss {}/{rounds} by {name}: {failed} of {attempts} failed, the slowest took {worst:.0} ms",
                 round + 1
             ));
-            seen.0.push(failed as f64);
-            seen.1.push(worst);
-            site.switch.block_on(site.cable(true))??;
-            site.nodes.iter().try_for_each(|node| node.connected(NODES - 1))?;
+            results.0.push(failed as f64);
+            results.1.push(worst);
+            testbed.switch.block_on(testbed.set_link_state(true))??;
+            testbed.nodes.iter().try_for_each(|node| node.wait_for_peers(NODES - 1))?;
         }
     }
     backends.into_iter().for_each(tokio::runtime::Runtime::shutdown_background);
-    let [vip, port] = &seen;
-    let failed = |goal, what, samples| {
-        Figure::new(goal, what, Of::Sum, samples, "count").map(|figure| figure.target("<=0"))
+    let [vip, port] = &results;
+    let failed = |goal, description, samples| {
+        Figure::new(goal, description, Stat::Sum, samples, "count").map(|figure| figure.target("<=0"))
     };
-    let worst = |goal, what, samples| Figure::new(goal, what, Of::Max, samples, "ms");
+    let worst = |goal, description, samples| Figure::new(goal, description, Stat::Max, samples, "ms");
     let figures = [
-        failed("overlay.vip_loss.failed", "new connections by a virtual address, a node lost", &vip.0),
-        worst("overlay.vip_loss.worst_ms", "the slowest of them", &vip.1).map(|f| f.target("<=1100")),
-        failed("overlay.port_loss.failed", "new connections by a published port, a node lost", &port.0),
-        worst("overlay.port_loss.worst_ms", "the slowest of them", &port.1).map(|f| f.target("<=250")),
+        failed("overlay.vip_loss.failed", "failed connections to a virtual IP during a node failure", &vip.0),
+        worst("overlay.vip_loss.worst_ms", "the slowest connection", &vip.1).map(|f| f.target("<=1100")),
+        failed(
+            "overlay.port_loss.failed",
+            "failed connections to a published port during a node failure",
+            &port.0,
+        ),
+        worst("overlay.port_loss.worst_ms", "the slowest connection", &port.1).map(|f| f.target("<=250")),
     ];
     Ok(figures.into_iter().flatten().collect())
 }

@@ -1,7 +1,7 @@
 //! The memory that a node needs for each peer and each endpoint.
 
-use super::place::{self, TestCa};
-use crate::figure::{Figure, Of, Samples};
+use super::topology::{self, TestCa};
+use crate::figure::{Figure, Samples, Stat};
 use anyhow::{Context, Result};
 use rswarm_chaos::process;
 use rswarm_netoverlay::decide::forward::Routes;
@@ -18,11 +18,11 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Measures both, with meshes over the loopback device of a new namespace.
 pub fn run() -> Result<Vec<Figure>> {
-    let machine = place::Machine::new()?;
+    let machine = topology::Machine::new()?;
     let peer = machine.block_on(per_peer())??;
     let endpoints = per_1000_endpoints()?;
-    let one = |goal, what, value: f64| {
-        Figure::new(goal, what, Of::Max, &[value].into_iter().collect::<Samples>(), "kB")
+    let one = |goal, description, value: f64| {
+        Figure::new(goal, description, Stat::Max, &[value].into_iter().collect::<Samples>(), "kB")
     };
     Ok([
         one("overlay.memory.per_peer_kb", "memory for each connected peer", peer),
@@ -38,25 +38,25 @@ fn private_kb() -> Result<f64> {
 }
 
 async fn per_peer() -> Result<f64> {
-    let authority = TestCa::new()?;
+    let test_ca = TestCa::new()?;
     let mut meshes = Vec::new();
     for number in 0..MESHES {
-        let config = authority.mesh(&place::id(number), (Ipv4Addr::LOCALHOST, 0).into())?;
+        let config = test_ca.mesh(&topology::id(number), (Ipv4Addr::LOCALHOST, 0).into())?;
         meshes.push(Mesh::start(config)?);
     }
     let before = private_kb()?;
     let nodes = meshes
         .iter()
         .enumerate()
-        .map(|(number, (mesh, ..))| table::Node { id: place::id(number), underlay: mesh.listen() });
+        .map(|(number, (mesh, ..))| table::Node { id: topology::id(number), underlay: mesh.listen() });
     let table = Table { generation: 1, nodes: nodes.collect(), ..Table::default() };
     for (number, (mesh, ..)) in meshes.iter().enumerate() {
-        mesh.set_routes(Routes::new(&table, &place::id(number)));
+        mesh.set_routes(Routes::new(&table, &topology::id(number)));
     }
     let deadline = Instant::now() + WAIT_TIMEOUT;
     for (mesh, ..) in &meshes {
         while mesh.status().await.iter().filter(|peer| peer.connected).count() < MESHES - 1 {
-            anyhow::ensure!(Instant::now() < deadline, "the meshes do not connect");
+            anyhow::ensure!(Instant::now() < deadline, "timed out waiting for the meshes to connect");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -66,21 +66,21 @@ async fn per_peer() -> Result<f64> {
 
 fn per_1000_endpoints() -> Result<f64> {
     let before = private_kb()?;
-    let network = table::NetworkId::new(1).context("it has 24 bits")?;
+    let network = table::NetworkId::new(1).context("the network ID does not fit in 24 bits")?;
     let endpoints = (0..ENDPOINTS).map(|number| table::Endpoint {
         names: vec![format!("web.{number}")],
-        ..table::Endpoint::new(network, 0x0a00_0100 + number, place::id(number as usize % 2))
+        ..table::Endpoint::new(network, 0x0a00_0100 + number, topology::id(number as usize % 2))
     });
     let table = Table {
         generation: 1,
         nodes: (0..2)
-            .map(|number| table::Node { id: place::id(number), underlay: ([10, 0, 0, 1], 1).into() })
+            .map(|number| table::Node { id: topology::id(number), underlay: ([10, 0, 0, 1], 1).into() })
             .collect(),
         networks: vec![table::Network::new(network, [10, 0, 0, 0], 8)],
         endpoints: endpoints.collect(),
         ..Table::default()
     };
-    let routes = Routes::new(&table, &place::id(0));
+    let routes = Routes::new(&table, &topology::id(0));
     let names = rswarm_netoverlay::decide::names::NameTable::new(&table);
     let after = private_kb()?;
     drop((table, routes, names));

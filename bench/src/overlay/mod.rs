@@ -3,34 +3,36 @@
 
 mod flow;
 mod loss;
+mod lossy_link;
 mod memory;
-mod place;
-mod poor;
+mod offload;
+mod scenarios;
 mod speed;
-mod steady;
-mod wire;
+mod topology;
 mod wireguard;
 
 use super::figure::Figure;
-use super::note;
+use super::log_progress;
 use anyhow::{Context, Result};
 use std::sync::atomic::AtomicBool;
 
 /// How often each network is measured by default.
 const ROUNDS: usize = 7;
 /// How often a node is lost for each way of connecting.
-const LOSSES: usize = 3;
+const NODE_LOSS_ROUNDS: usize = 3;
 
 /// Measures everything. Blocks. Returns soon after `interrupted` is set, with everything removed.
 pub fn run(trials: Option<usize>, interrupted: &AtomicBool, figures: &mut Vec<Figure>) -> Result<()> {
     figures.extend(memory::run().context("memory")?);
-    note(
-        "overlay: both ends of all traffic run on this machine too; wires carry 1500 bytes and segment nothing",
+    log_progress(
+        "overlay: both endpoints run on this machine; links have an MTU of 1500 and no segmentation offload",
     );
     if !wireguard::is_installed() {
-        note("wireguard-go: not measured (not installed)");
+        log_progress("wireguard-go: not measured (not installed)");
     }
     figures.extend(speed::run(trials.unwrap_or(ROUNDS), interrupted).context("speed")?);
-    figures.extend(loss::run(trials.unwrap_or(LOSSES).min(LOSSES), interrupted).context("loss")?);
+    figures.extend(
+        loss::run(trials.unwrap_or(NODE_LOSS_ROUNDS).min(NODE_LOSS_ROUNDS), interrupted).context("loss")?,
+    );
     Ok(())
 }

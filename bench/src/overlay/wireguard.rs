@@ -1,8 +1,8 @@
 //! `wireguard-go`, if it is installed: the other program that carries encrypted packets between machines in
 //! user space. It is configured by its socket, see "Cross-platform Userspace Implementation" on wireguard.com.
 
-use super::flow::Ends;
-use super::place::{self, Machine};
+use super::flow::Endpoints;
+use super::topology::{self, Machine};
 use crate::machine;
 use anyhow::{Context, Result, ensure};
 use rswarm_chaos::process;
@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-const PROGRAM: &str = "wireguard-go";
+const BINARY: &str = "wireguard-go";
 const PORT: u16 = 51820;
 /// The MTU inside the tunnel, for packets of 1500 bytes outside.
 const MTU: u32 = 1420;
@@ -34,31 +34,31 @@ const KEYS: [[&str; 2]; 2] = [
 ];
 
 pub fn is_installed() -> bool {
-    machine::installed(PROGRAM).is_some()
+    machine::find_binary(BINARY).is_some()
 }
 
-/// A tunnel between two machines, which ends when this value is dropped.
-pub struct Tunnel([End; 2]);
+/// A tunnel between two machines, which is closed when this value is dropped.
+pub struct Tunnel([TunnelEnd; 2]);
 
 impl Tunnel {
-    /// Builds a tunnel between two machines that reach each other by `wire`, with a container behind each.
-    pub fn build(machines: &[Machine; 2], wire: fn(usize) -> Ipv4Addr) -> Result<(Self, Ends)> {
-        let start = |number: usize| -> Result<End> {
-            let end = End::start(&machines[number], number)?;
+    /// Builds a tunnel between two machines that reach each other by `underlay`, with a container behind each.
+    pub fn build(machines: &[Machine; 2], underlay: fn(usize) -> Ipv4Addr) -> Result<(Self, Endpoints)> {
+        let start = |number: usize| -> Result<TunnelEnd> {
+            let end = TunnelEnd::start(&machines[number], number)?;
             let ([own, _], [_, other]) = (KEYS[number], KEYS[1 - number]);
             end.configure(&format!(
                 "private_key={own}\nlisten_port={PORT}\npublic_key={other}\nendpoint={}:{PORT}\nallowed_ip={}/24\n",
-                wire(1 - number),
+                underlay(1 - number),
                 address(1 - number, 0)
             ))?;
             Ok(end)
         };
         let tunnel = Self([start(0)?, start(1)?]);
-        let containers = [place::fresh()?, place::fresh()?];
+        let containers = [topology::new_netns()?, topology::new_netns()?];
         for (number, (machine, container)) in machines.iter().zip(&containers).enumerate() {
             let (near, far) = (Some((address(number, 1), 24)), Some((address(number, 2), 24)));
-            place::join(machine, (&machine.netns, "g0", near), (container, "eth0", far), MTU)?;
-            place::default_route(machine, container, address(number, 1))?;
+            topology::connect_veth(machine, (&machine.netns, "g0", near), (container, "eth0", far), MTU)?;
+            topology::set_default_route(machine, container, address(number, 1))?;
             let link = tunnel.0[number].link.clone();
             machine.with_links(async move |links| {
                 links.set_up(&link).await?;
@@ -67,7 +67,7 @@ impl Tunnel {
             })?;
         }
         let [from, to] = containers;
-        Ok((tunnel, Ends { from, to, address: address(1, 2) }))
+        Ok((tunnel, Endpoints { from, to, address: address(1, 2) }))
     }
 
     /// The CPU time that both ends of the tunnel have used so far, in clock ticks.
@@ -81,20 +81,20 @@ fn address(machine: usize, last: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 30, machine as u8, last)
 }
 
-struct End {
+struct TunnelEnd {
     link: String,
     process: Child,
 }
 
-impl End {
+impl TunnelEnd {
     fn start(machine: &Machine, number: usize) -> Result<Self> {
         let link = format!("wg{number}-{}", std::process::id());
         let spawn = || {
-            let mut command = Command::new(PROGRAM);
+            let mut command = Command::new(BINARY);
             command.args(["-f", &link]).env("LOG_LEVEL", "silent");
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
         };
-        let process = machine.netns.run(spawn)?.with_context(|| format!("cannot start {PROGRAM}"))?;
+        let process = machine.netns.run(spawn)?.with_context(|| format!("cannot start {BINARY}"))?;
         Ok(Self { link, process })
     }
 
@@ -108,7 +108,7 @@ impl End {
             match UnixStream::connect(self.socket()) {
                 Ok(socket) => break socket,
                 Err(error) if Instant::now() > deadline => {
-                    return Err(error).with_context(|| format!("{PROGRAM} does not listen"));
+                    return Err(error).with_context(|| format!("cannot connect to {BINARY}"));
                 }
                 Err(_) => std::thread::sleep(Duration::from_millis(10)),
             }
@@ -117,16 +117,16 @@ impl End {
         socket.write_all(format!("set=1\n{lines}\n").as_bytes())?;
         let mut response = String::new();
         BufReader::new(socket).read_line(&mut response)?;
-        ensure!(response.trim() == "errno=0", "{PROGRAM} refuses its configuration: {response:?}");
+        ensure!(response.trim() == "errno=0", "{BINARY} rejected its configuration: {response:?}");
         Ok(())
     }
 }
 
-impl Drop for End {
+impl Drop for TunnelEnd {
     fn drop(&mut self) {
-        let ended = self.process.kill().and_then(|()| self.process.wait());
-        if let Err(error) = ended {
-            tracing::warn!(%error, "cannot stop {PROGRAM}");
+        let stopped = self.process.kill().and_then(|()| self.process.wait());
+        if let Err(error) = stopped {
+            tracing::warn!(%error, "cannot stop {BINARY}");
         }
         let _ = std::fs::remove_file(self.socket());
     }

@@ -4,119 +4,120 @@
 //! The nodes are simulated, as in the [large cluster](super::cluster). A small service is scaled every second, so
 //! that there are always updates.
 
-mod course;
+mod tour;
 mod viewers;
 
-use super::cluster::{Fleet, Size, drain, services, started};
-use super::figure::{Figure, Of, Samples};
-use super::observe::Spent;
-use super::{note, service, site::Site};
+use super::cluster::{Fleet, Size, create_and_wait, drain, services};
+use super::figure::{Figure, Samples, Stat};
+use super::observe::CpuSnapshot;
+use super::{log_progress, service, testbed::Testbed};
 use anyhow::{Context, Result};
-use course::Course;
 use rswarm_chaos::process::{TICKS_PER_SECOND, usage};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
+use tour::Tour;
 use viewers::{Server, Viewers};
 
 /// The service that grows and shrinks, its tasks, and the pause between two changes.
-const PULSE: &str = "page-pulse";
+const CHURN_SERVICE: &str = "page-pulse";
 const REPLICAS: u32 = 10;
-const CHANGE_EVERY: Duration = Duration::from_secs(1);
+const CHURN_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of viewers whose cost is measured.
 const VIEWERS: usize = 10;
 /// How long to wait for the cluster to settle after tasks start.
-const SETTLE: Duration = Duration::from_secs(10);
+const SETTLE_DELAY: Duration = Duration::from_secs(10);
 
 /// Visits the screens `trials` times, and has viewers watch the web UI for `seconds`.
 pub async fn run(
-    site: &Site,
+    testbed: &Testbed,
     size: Size,
     seconds: u64,
     trials: usize,
     interrupted: Arc<AtomicBool>,
 ) -> Result<Vec<Figure>> {
     rswarm::machine::raise_file_limit().context("cannot raise the limit of open files")?;
-    site.whole().await?;
-    for name in site.names() {
-        drain(site, name).await?;
+    testbed.wait_until_healthy().await?;
+    for name in testbed.names() {
+        drain(testbed, name).await?;
     }
-    let fleet = Fleet::join(site, size.nodes).await.context("cannot join the nodes")?;
-    let front = &site.managers()[0];
-    started(site, front, &services("page", size.tasks), size.tasks).await?;
-    site.create(front, &service(PULSE, REPLICAS, &[])).await?;
-    site.runs(front, PULSE, REPLICAS).await?;
-    note(&format!("{} nodes have {} tasks", size.nodes, size.tasks));
-    tokio::time::sleep(SETTLE).await;
+    let fleet = Fleet::join(testbed, size.nodes).await.context("cannot join the nodes")?;
+    let entry_node = &testbed.managers()[0];
+    create_and_wait(testbed, entry_node, &services("page", size.tasks), size.tasks).await?;
+    testbed.create(entry_node, &service(CHURN_SERVICE, REPLICAS, &[])).await?;
+    testbed.wait_for_replicas(entry_node, CHURN_SERVICE, REPLICAS).await?;
+    log_progress(&format!("{} nodes have {} tasks", size.nodes, size.tasks));
+    tokio::time::sleep(SETTLE_DELAY).await;
     let figures = tokio::select! {
-        figures = measure(site, front, seconds, trials, interrupted) => figures?,
-        error = pulse(site, front) => return Err(error),
+        figures = measure(testbed, entry_node, seconds, trials, interrupted) => figures?,
+        error = churn(testbed, entry_node) => return Err(error),
     };
     fleet.stop().await;
     Ok(figures)
 }
 
 async fn measure(
-    site: &Site,
-    front: &str,
+    testbed: &Testbed,
+    entry_node: &str,
     seconds: u64,
     trials: usize,
     interrupted: Arc<AtomicBool>,
 ) -> Result<Vec<Figure>> {
-    let whole = Duration::from_secs(seconds);
-    let before = Spent::now(site, front)?;
-    tokio::time::sleep(whole).await;
-    let alone = before.share(site, front)?;
+    let duration = Duration::from_secs(seconds);
+    let before = CpuSnapshot::now(testbed, entry_node)?;
+    tokio::time::sleep(duration).await;
+    let baseline = before.cpu_fraction(testbed, entry_node)?;
 
-    let server = Server::start(site, front).await?;
+    let server = Server::start(testbed, entry_node).await?;
     let viewers = Viewers::open(&server, VIEWERS).await?;
-    tokio::time::sleep(SETTLE).await;
-    let (before, begun, ticks) = (Spent::now(site, front)?, Instant::now(), usage(server.pid()?)?.ticks);
-    tokio::time::sleep(whole).await;
-    let watched = before.share(site, front)?;
+    tokio::time::sleep(SETTLE_DELAY).await;
+    let (before, started_at, ticks) =
+        (CpuSnapshot::now(testbed, entry_node)?, Instant::now(), usage(server.pid()?)?.ticks);
+    tokio::time::sleep(duration).await;
+    let with_viewers = before.cpu_fraction(testbed, entry_node)?;
     let ticks = usage(server.pid()?)?.ticks - ticks;
-    let of_server = ticks as f64 / TICKS_PER_SECOND / begun.elapsed().as_secs_f64();
+    let server_cpu = ticks as f64 / TICKS_PER_SECOND / started_at.elapsed().as_secs_f64();
     viewers.check()?;
     drop((viewers, server));
-    note(&format!(
-        "{front} uses {:.1} % of a processor alone, {:.1} % with viewers",
-        alone * 1e2,
-        watched * 1e2
+    log_progress(&format!(
+        "{entry_node} uses {:.1}% of a CPU without viewers, {:.1}% with viewers",
+        baseline * 1e2,
+        with_viewers * 1e2
     ));
 
-    let server = Server::start(site, front).await?;
-    let (profile, address) = (site.directory().join("browser"), server.address());
-    let course = Course { profile, address, trials, interrupted };
-    // The lab, which has the browser's files, stays until the browser has ended.
-    let frames = site.with(front, move |_, _| course.run()).await?;
+    let server = Server::start(testbed, entry_node).await?;
+    let (profile, address) = (testbed.directory().join("browser"), server.address());
+    let tour = Tour { profile, address, trials, interrupted };
+    // The lab, which has the browser's files, stays until the browser has exited.
+    let frames = testbed.with_lab(entry_node, move |_, _| tour.run()).await?;
 
-    let percent = |share: f64| [share.max(0.0) * 1e2].into_iter().collect::<Samples>();
+    let percent = |cpu_fraction: f64| [cpu_fraction.max(0.0) * 1e2].into_iter().collect::<Samples>();
     let figures = [
         Figure::new(
             "page.draw_ms",
             "the longest frame while a screen is opened; 50 if none took longer",
-            Of::Max,
+            Stat::Max,
             &frames.opened,
             "ms",
         )
         .map(|figure| figure.target("<=100")),
-        Figure::new("page.change_ms", "the same while the cluster changes", Of::Max, &frames.changed, "ms")
+        Figure::new("page.change_ms", "the same while the cluster changes", Stat::Max, &frames.changed, "ms")
             .map(|figure| figure.target("<=100")),
-        Figure::new("page.heap_mb", "memory of the page's scripts", Of::Max, &frames.heap_mb, "MB")
+        Figure::new("page.heap_mb", "JavaScript heap size", Stat::Max, &frames.heap_mb, "MB")
             .map(|figure| figure.target("<=150")),
         Figure::new(
             "page.manager_percent",
-            "of one processor, which ten viewers cost the manager",
-            Of::Max,
-            &percent(watched - alone),
+            "manager CPU usage added by ten viewers",
+            Stat::Max,
+            &percent(with_viewers - baseline),
             "%",
         )
         .map(|figure| figure.target("<=2")),
         Figure::new(
             "page.server_percent",
-            "of one processor, which `rswarm ui` uses for them",
-            Of::Max,
-            &percent(of_server),
+            "CPU usage of `rswarm ui` with ten viewers",
+            Stat::Max,
+            &percent(server_cpu),
             "%",
         ),
     ];
@@ -124,13 +125,13 @@ async fn measure(
 }
 
 /// Changes the cluster repeatedly. Returns only on error.
-async fn pulse(site: &Site, front: &str) -> anyhow::Error {
+async fn churn(testbed: &Testbed, entry_node: &str) -> anyhow::Error {
     let mut replicas = REPLICAS;
     loop {
         replicas = if replicas == REPLICAS { 2 * REPLICAS } else { REPLICAS };
-        if let Err(error) = site.scale(front, PULSE, replicas).await {
+        if let Err(error) = testbed.scale(entry_node, CHURN_SERVICE, replicas).await {
             return error;
         }
-        tokio::time::sleep(CHANGE_EVERY).await;
+        tokio::time::sleep(CHURN_INTERVAL).await;
     }
 }

@@ -1,6 +1,6 @@
 //! A running `rswarm ui`, and viewers that follow it as browsers do.
 
-use crate::site::Site;
+use crate::testbed::Testbed;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::header::{COOKIE, HOST, ORIGIN, SET_COOKIE};
@@ -24,45 +24,46 @@ pub(super) struct Server {
     /// The host and the port.
     host: String,
     /// The one-time token.
-    word: String,
+    token: String,
 }
 
 impl Server {
     /// Starts the command on this machine, connected to a node's daemon.
-    pub(super) async fn start(site: &Site, node: &str) -> Result<Self> {
+    pub(super) async fn start(testbed: &Testbed, node: &str) -> Result<Self> {
         let program = std::env::current_exe().context("cannot find the current executable")?;
-        let socket = format!("/proc/{}/root{DEFAULT_SOCKET}", site.daemon(node)?);
+        let socket = format!("/proc/{}/root{DEFAULT_SOCKET}", testbed.daemon_pid(node)?);
         let mut command = Command::new(program);
         command.args(["ui", "--no-open", "--socket", &socket]).kill_on_drop(true);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = command.spawn().context("cannot run `rswarm ui`")?;
-        let output = process.stdout.take().context("a new process has an output")?;
+        let output = process.stdout.take().context("the child process has no stdout pipe")?;
         let address = BufReader::new(output).lines().next_line().await.context("cannot read the address")?;
-        let address = address.context("`rswarm ui` prints no address")?;
+        let address = address.context("`rswarm ui` printed no address")?;
         let parts = address.strip_prefix("http://").and_then(|rest| rest.split_once("/#enter="));
-        let (host, word) = parts.with_context(|| format!("{address} has no word"))?;
-        Ok(Self { host: host.to_owned(), word: word.to_owned(), process })
+        let (host, token) = parts.with_context(|| format!("{address} has no login token"))?;
+        Ok(Self { host: host.to_owned(), token: token.to_owned(), process })
     }
 
     /// The address for a browser.
     pub(super) fn address(&self) -> String {
-        format!("http://{}/#enter={}", self.host, self.word)
+        format!("http://{}/#enter={}", self.host, self.token)
     }
 
     pub(super) fn pid(&self) -> Result<i32> {
-        Ok(self.process.id().context("`rswarm ui` has ended")?.try_into()?)
+        Ok(self.process.id().context("`rswarm ui` has exited")?.try_into()?)
     }
 
     /// Sends a request on a connection of its own, which lasts as long as the sender.
-    async fn ask(
+    async fn send(
         &self,
         method: Method,
         path: &str,
         cookie: &str,
         body: String,
     ) -> Result<(SendRequest<Full<Bytes>>, Response<Incoming>)> {
-        let stream = TcpStream::connect(&self.host).await.context("`rswarm ui` does not listen")?;
-        let (mut sender, connection) = handshake(TokioIo::new(stream)).await.context("this is not HTTP")?;
+        let stream = TcpStream::connect(&self.host).await.context("cannot connect to `rswarm ui`")?;
+        let (mut sender, connection) =
+            handshake(TokioIo::new(stream)).await.context("the HTTP handshake failed")?;
         tokio::spawn(connection);
         let request = Request::builder().method(method).uri(path).header(HOST, &self.host);
         let request = request.header(ORIGIN, format!("http://{}", self.host)).header(COOKIE, cookie);
@@ -83,12 +84,12 @@ pub(super) struct Viewers {
 impl Viewers {
     /// Opens the web UI `count` times with the server's one-time token, which a browser can then no longer use.
     pub(super) async fn open(server: &Server, count: usize) -> Result<Self> {
-        let (_, entered) = server.ask(Method::POST, "/enter", "", server.word.clone()).await?;
-        let cookie = entered.headers().get(SET_COOKIE).context("there is no cookie")?.to_str()?;
+        let (_, login) = server.send(Method::POST, "/enter", "", server.token.clone()).await?;
+        let cookie = login.headers().get(SET_COOKIE).context("the login response has no cookie")?.to_str()?;
         let cookie = cookie.split(';').next().unwrap_or_default();
         let (mut read, mut running) = (Vec::new(), JoinSet::new());
         for _ in 0..count {
-            let (sender, mut changes) = server.ask(Method::GET, "/changes", cookie, String::new()).await?;
+            let (sender, mut changes) = server.send(Method::GET, "/changes", cookie, String::new()).await?;
             let bytes = Arc::new(AtomicUsize::new(0));
             read.push(bytes.clone());
             running.spawn(async move {
@@ -104,7 +105,7 @@ impl Viewers {
     /// Checks that all have read something.
     pub(super) fn check(&self) -> Result<()> {
         let idle = self.read.iter().filter(|bytes| bytes.load(Ordering::Relaxed) == 0).count();
-        ensure!(idle == 0, "{idle} viewers have seen nothing");
+        ensure!(idle == 0, "{idle} viewers received no updates");
         Ok(())
     }
 }

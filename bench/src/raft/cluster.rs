@@ -1,8 +1,8 @@
 //! Three processes of one kind on loopback, and a client's connections to their leader.
 
+use super::command::{MemberCommand, MemberStatus};
 use super::load::{Outcome, Window};
-use super::member::{self, CLUSTER, Papers};
-use super::order::{MemberStatus, Order};
+use super::member::{self, CLUSTER, CertPaths};
 use anyhow::{Context, Result, anyhow};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -26,19 +26,19 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tonic::transport::{Channel, Endpoint};
 
 pub const MEMBERS: usize = 3;
-/// The index of the newcomer among the members, if there is one.
-pub const NEWCOMER: usize = MEMBERS;
-/// The most connections that the clients share.
-const CONNECTIONS: usize = 8;
+/// The index of the new member among the members, if there is one.
+pub const NEW_MEMBER: usize = MEMBERS;
+/// The maximum number of connections that the clients share.
+const CONNECTIONS_MAX: usize = 8;
 /// How long the election of the first leader may take.
-const READY: Duration = Duration::from_secs(60);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long certificates are valid.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// The software of a cluster's members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Implementation {
-    /// This program.
+    /// rswarm's Raft log.
     Rswarm,
     /// etcd, with certificates on both sides, as in rswarm.
     EtcdTls,
@@ -46,9 +46,9 @@ pub enum Implementation {
     EtcdPlain,
 }
 
-/// A running cluster; its processes end when this value is dropped.
+/// A running cluster; its processes are killed when this value is dropped.
 pub struct Cluster {
-    make: Implementation,
+    implementation: Implementation,
     /// Signs the certificates of rswarm's members and clients.
     root: Option<RootCa>,
     members: Vec<Process>,
@@ -59,19 +59,19 @@ struct Process {
     /// Killed when this value is dropped.
     child: Child,
     addr: SocketAddr,
-    orders: Option<(ChildStdin, Lines<BufReader<ChildStdout>>)>,
+    pipes: Option<(ChildStdin, Lines<BufReader<ChildStdout>>)>,
 }
 
 impl Cluster {
-    /// Starts a cluster below `dir`, and waits until it has a leader. `program` is etcd or this program.
-    pub async fn start(make: Implementation, program: &Path, dir: &Path) -> Result<Self> {
-        let dir = dir.join(format!("{make:?}").to_lowercase());
+    /// Starts a cluster below `dir`, and waits until it has a leader. `program` is etcd or rswarm.
+    pub async fn start(implementation: Implementation, program: &Path, dir: &Path) -> Result<Self> {
+        let dir = dir.join(format!("{implementation:?}").to_lowercase());
         fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        let mut cluster = match make {
-            Implementation::Rswarm => rswarm(program, &dir)?,
-            Implementation::EtcdTls | Implementation::EtcdPlain => etcd(make, program, &dir)?,
+        let mut cluster = match implementation {
+            Implementation::Rswarm => start_rswarm(program, &dir)?,
+            Implementation::EtcdTls | Implementation::EtcdPlain => start_etcd(implementation, program, &dir)?,
         };
-        let deadline = Instant::now() + READY;
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
         while cluster.leader().await.is_err() {
             for (number, member) in (1..).zip(&mut cluster.members) {
                 if let Some(status) = member.child.try_wait()? {
@@ -81,8 +81,11 @@ impl Cluster {
                     return Err(anyhow!("a member exited ({status}); last output: {last}"));
                 }
             }
-            let waited = format!("no {make:?} member leads within {} s", READY.as_secs());
-            anyhow::ensure!(Instant::now() < deadline, waited);
+            let message = format!(
+                "the {implementation:?} cluster elected no leader within {} s",
+                ELECTION_TIMEOUT.as_secs()
+            );
+            anyhow::ensure!(Instant::now() < deadline, message);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Ok(cluster)
@@ -91,79 +94,82 @@ impl Cluster {
     /// Connections to the leader, for `clients` concurrent clients.
     pub async fn channels(&self, clients: usize) -> Result<Vec<Channel>> {
         let leader = self.leader().await?;
-        (0..clients.min(CONNECTIONS)).map(|_| self.channel(leader)).collect()
+        (0..clients.min(CONNECTIONS_MAX)).map(|_| self.channel(leader)).collect()
     }
 
     /// Makes the leader propose from within its own process.
     pub async fn propose(&mut self, writers: usize, window: Window) -> Result<Outcome> {
         let leader = self.leader().await?;
-        let response = self.order(leader, &Order::Propose { writers, window }).await?;
+        let response = self.send_command(leader, &MemberCommand::Propose { writers, window }).await?;
         let mut numbers = response.into_iter();
         let mut next = || numbers.next().unwrap_or_default();
         let (done, failed) = (next() as usize, next() as usize);
-        let per_second = done as f64 / window.counted.as_secs_f64();
+        let per_second = done as f64 / window.measured.as_secs_f64();
         Ok(Outcome { done, failed, per_second, p50_ms: next(), p99_ms: next() })
     }
 
     /// Sends a command to a member, and waits for its response.
-    pub async fn order(&mut self, at: usize, order: &Order) -> Result<Vec<f64>> {
-        let member = self.members.get_mut(at).context("there is no such member")?;
-        let (orders, answers) = member.orders.as_mut().context("etcd does not accept benchmark commands")?;
-        orders.write_all(format!("{order}\n").as_bytes()).await?;
+    pub async fn send_command(&mut self, index: usize, command: &MemberCommand) -> Result<Vec<f64>> {
+        let member = self.members.get_mut(index).context("there is no such member")?;
+        let (input, output) = member.pipes.as_mut().context("etcd does not accept benchmark commands")?;
+        input.write_all(format!("{command}\n").as_bytes()).await?;
         let line =
-            answers.next_line().await?.with_context(|| format!("the member exited during `{order}`"))?;
-        Ok(line.split(' ').map(|word| word.parse().unwrap_or_default()).collect())
+            output.next_line().await?.with_context(|| format!("the member exited during `{command}`"))?;
+        Ok(line.split(' ').map(|token| token.parse().unwrap_or_default()).collect())
     }
 
     /// The state of a member.
-    pub async fn stand(&mut self, at: usize) -> Result<MemberStatus> {
-        Ok(MemberStatus::read(&self.order(at, &Order::MemberStatus).await?))
+    pub async fn member_status(&mut self, index: usize) -> Result<MemberStatus> {
+        Ok(MemberStatus::read(&self.send_command(index, &MemberCommand::MemberStatus).await?))
     }
 
     /// The process id of a member, while it runs.
-    pub fn pid(&self, at: usize) -> Option<i32> {
-        self.members.get(at)?.child.id()?.try_into().ok()
+    pub fn pid(&self, index: usize) -> Option<i32> {
+        self.members.get(index)?.child.id()?.try_into().ok()
     }
 
     /// Starts one more rswarm member below `dir`, which is not yet in the group. Returns its address.
-    pub fn newcomer(&mut self, program: &Path, dir: &Path) -> Result<SocketAddr> {
-        let dir = dir.join(format!("{:?}", self.make).to_lowercase());
+    pub fn start_new_member(&mut self, program: &Path, dir: &Path) -> Result<SocketAddr> {
+        let dir = dir.join(format!("{:?}", self.implementation).to_lowercase());
         let addr = free_ports(1)?[0];
         let mut addrs: Vec<SocketAddr> = self.members.iter().map(|member| member.addr).collect();
         addrs.push(addr);
-        let root = self.root.as_ref().context("etcd takes no newcomers")?;
-        self.members.push(member(program, &dir, root, self.members.len() + 1, &addrs)?);
+        let root = self.root.as_ref().context("adding a member is not supported for etcd")?;
+        self.members.push(start_member(program, &dir, root, self.members.len() + 1, &addrs)?);
         Ok(addr)
     }
 
     pub async fn leader(&self) -> Result<usize> {
-        for at in 0..self.members.len() {
-            let mut status = MaintenanceClient::new(self.channel(at)?);
-            let requested = tokio::time::timeout(Duration::from_secs(5), status.status(StatusRequest {}));
-            let Ok(Ok(response)) = requested.await else { continue };
+        for index in 0..self.members.len() {
+            let mut status = MaintenanceClient::new(self.channel(index)?);
+            let call = tokio::time::timeout(Duration::from_secs(5), status.status(StatusRequest {}));
+            let Ok(Ok(response)) = call.await else { continue };
             let response = response.into_inner();
-            let me = response.header.as_ref().map_or(0, |header| header.member_id);
-            if response.leader != 0 && response.leader == me {
-                return Ok(at);
+            let member_id = response.header.as_ref().map_or(0, |header| header.member_id);
+            if response.leader != 0 && response.leader == member_id {
+                return Ok(index);
             }
         }
-        Err(anyhow!("none of the {:?} members leads", self.make))
+        Err(anyhow!("the {:?} cluster has no leader", self.implementation))
     }
 
-    fn channel(&self, at: usize) -> Result<Channel> {
-        let addr = self.members[at].addr;
+    fn channel(&self, index: usize) -> Result<Channel> {
+        let addr = self.members[index].addr;
         let Some(config) = &self.client else {
             // The same settings as with encryption.
-            let endpoint = Endpoint::from_shared(format!("http://{addr}")).context("not an address")?;
+            let endpoint =
+                Endpoint::from_shared(format!("http://{addr}")).context("invalid member address")?;
             return Ok(endpoint
                 .tcp_nodelay(true)
                 .initial_stream_window_size(4 << 20)
                 .initial_connection_window_size(8 << 20)
                 .connect_lazy());
         };
-        let name = match self.make {
-            Implementation::Rswarm => ServerName::try_from(ca::server_name(&member::node(at + 1), CLUSTER))
-                .context("not a name for a certificate")?,
+        let name = match self.implementation {
+            Implementation::Rswarm => {
+                ServerName::try_from(ca::server_name(&member::node(index + 1), CLUSTER))
+                    .context("invalid TLS server name")?
+            }
             _ => ServerName::from(addr.ip()),
         };
         Ok(dial::lazy_channel(addr.to_string(), name, config.clone()))
@@ -181,41 +187,48 @@ fn spawn(command: &mut Command, dir: &Path, number: usize) -> Result<Child> {
         .with_context(|| format!("cannot start {}", Path::new(&program).display()))
 }
 
-fn certify(root: &RootCa, node: &str, dir: &Path) -> Result<()> {
+fn issue_certificate(root: &RootCa, node: &str, dir: &Path) -> Result<()> {
     let (key, request) = ca::request()?;
     let cert = root.sign(&request, node, CLUSTER, SystemTime::now(), CERTIFICATE_LIFETIME)?;
     write_certificates(dir, &cert, &key, &root.cert_pem)
 }
 
 /// Starts the rswarm member with this number.
-fn member(program: &Path, dir: &Path, root: &RootCa, number: usize, addrs: &[SocketAddr]) -> Result<Process> {
-    let addr = *addrs.get(number - 1).context("a member without an address")?;
+fn start_member(
+    program: &Path,
+    dir: &Path,
+    root: &RootCa,
+    number: usize,
+    addrs: &[SocketAddr],
+) -> Result<Process> {
+    let addr = *addrs.get(number - 1).context("the member has no address")?;
     let home = dir.join(number.to_string());
-    certify(root, &member::node(number), &home)?;
+    issue_certificate(root, &member::node(number), &home)?;
     let mut command = Command::new(program);
     command.arg("bench-member").arg(&home).arg(number.to_string());
     command.args(addrs.iter().map(SocketAddr::to_string));
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = spawn(&mut command, dir, number)?;
-    let orders = child.stdin.take().zip(child.stdout.take());
-    let orders = orders.map(|(orders, answers)| (orders, BufReader::new(answers).lines()));
-    Ok(Process { child, addr, orders })
+    let pipes = child.stdin.take().zip(child.stdout.take());
+    let pipes = pipes.map(|(input, output)| (input, BufReader::new(output).lines()));
+    Ok(Process { child, addr, pipes })
 }
 
-fn rswarm(program: &Path, dir: &Path) -> Result<Cluster> {
+fn start_rswarm(program: &Path, dir: &Path) -> Result<Cluster> {
     let root = RootCa::generate(CLUSTER, SystemTime::now())?;
     let addrs = free_ports(MEMBERS)?;
-    let members =
-        (1..=MEMBERS).map(|number| member(program, dir, &root, number, &addrs)).collect::<Result<_>>()?;
+    let members = (1..=MEMBERS)
+        .map(|number| start_member(program, dir, &root, number, &addrs))
+        .collect::<Result<_>>()?;
     let home = dir.join("client");
-    certify(&root, "client", &home)?;
-    let client = Some(tls::client(Papers::of(&home).read()?, ALPN)?);
-    Ok(Cluster { make: Implementation::Rswarm, root: Some(root), members, client })
+    issue_certificate(&root, "client", &home)?;
+    let client = Some(tls::client(CertPaths::in_dir(&home).read()?, ALPN)?);
+    Ok(Cluster { implementation: Implementation::Rswarm, root: Some(root), members, client })
 }
 
-fn etcd(make: Implementation, program: &Path, dir: &Path) -> Result<Cluster> {
-    let secure = make == Implementation::EtcdTls;
-    let papers = Papers::of(dir);
+fn start_etcd(implementation: Implementation, program: &Path, dir: &Path) -> Result<Cluster> {
+    let secure = implementation == Implementation::EtcdTls;
+    let paths = CertPaths::in_dir(dir);
     if secure {
         let (cert, key, ca) = loopback_certificates()?;
         write_certificates(dir, &cert, &key, &ca)?;
@@ -236,32 +249,32 @@ fn etcd(make: Implementation, program: &Path, dir: &Path) -> Result<Cluster> {
         command.args(["--initial-cluster", &all.join(","), "--initial-cluster-token", "bench"]);
         command.args(["--initial-cluster-state", "new", "--log-level", "error", "--logger", "zap"]);
         if secure {
-            command.arg("--cert-file").arg(&papers.cert).arg("--key-file").arg(&papers.key);
-            command.arg("--trusted-ca-file").arg(&papers.ca).arg("--client-cert-auth");
-            command.arg("--peer-cert-file").arg(&papers.cert).arg("--peer-key-file").arg(&papers.key);
-            command.arg("--peer-trusted-ca-file").arg(&papers.ca).arg("--peer-client-cert-auth");
+            command.arg("--cert-file").arg(&paths.cert).arg("--key-file").arg(&paths.key);
+            command.arg("--trusted-ca-file").arg(&paths.ca).arg("--client-cert-auth");
+            command.arg("--peer-cert-file").arg(&paths.cert).arg("--peer-key-file").arg(&paths.key);
+            command.arg("--peer-trusted-ca-file").arg(&paths.ca).arg("--peer-client-cert-auth");
         }
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let child = spawn(&mut command, dir, number)?;
-        members.push(Process { child, addr: *client, orders: None });
+        members.push(Process { child, addr: *client, pipes: None });
     }
     let client = match secure {
-        true => Some(tls::client(papers.read()?, ALPN)?),
+        true => Some(tls::client(paths.read()?, ALPN)?),
         false => None,
     };
-    Ok(Cluster { make, root: None, members, client })
+    Ok(Cluster { implementation, root: None, members, client })
 }
 
 /// A certificate for 127.0.0.1 on both sides of a connection, its key, and the root certificate that signed
 /// it.
 fn loopback_certificates() -> Result<(String, String, String)> {
-    let root_key = KeyPair::generate().context("cannot make a key")?;
+    let root_key = KeyPair::generate().context("cannot create a key")?;
     let mut root = CertificateParams::default();
     root.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     root.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let ca = root.self_signed(&root_key).context("cannot sign a root certificate")?.pem();
     let issuer = Issuer::new(root, root_key);
-    let key = KeyPair::generate().context("cannot make a key")?;
+    let key = KeyPair::generate().context("cannot create a key")?;
     let mut leaf = CertificateParams::default();
     leaf.subject_alt_names = vec![SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST))];
     leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -271,8 +284,8 @@ fn loopback_certificates() -> Result<(String, String, String)> {
 
 fn write_certificates(dir: &Path, cert: &str, key: &str, ca: &str) -> Result<()> {
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    let papers = Papers::of(dir);
-    for (path, text) in [(&papers.cert, cert), (&papers.key, key), (&papers.ca, ca)] {
+    let paths = CertPaths::in_dir(dir);
+    for (path, text) in [(&paths.cert, cert), (&paths.key, key), (&paths.ca, ca)] {
         fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
@@ -284,5 +297,8 @@ fn free_ports(count: usize) -> Result<Vec<SocketAddr>> {
         .map(|_| std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
         .collect::<Result<_, _>>()
         .context("there is no free port")?;
-    listeners.iter().map(|listener| listener.local_addr().context("a port without a number")).collect()
+    listeners
+        .iter()
+        .map(|listener| listener.local_addr().context("cannot get a listener's address"))
+        .collect()
 }

@@ -19,7 +19,7 @@ type Map = imbl::HashMap<Pair, ()>;
 struct Pair(Arc<PutRequest>);
 
 impl Pair {
-    fn of(put: PutRequest) -> Self {
+    fn new(put: PutRequest) -> Self {
         Self(Arc::new(put))
     }
 }
@@ -82,7 +82,7 @@ impl StateMachine for Store {
             // Decoding copies the key and the value, so that they do not keep a whole frame of many entries in
             // memory.
             if let Ok(put) = PutRequest::decode(&*entry.bytes) {
-                self.map.insert(Pair::of(put), ());
+                self.map.insert(Pair::new(put), ());
             }
         }
         self.publish();
@@ -105,7 +105,7 @@ impl StateMachine for Store {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             let put = PutRequest::decode(&*pair).map_err(io::Error::other)?;
-            self.map.insert(Pair::of(put), ());
+            self.map.insert(Pair::new(put), ());
         }
         self.publish();
         Ok(())

@@ -1,6 +1,6 @@
 //! Concurrent clients that each send one request after another for a while, and their results.
 
-use crate::load::Stream;
+use crate::load::RequestStream;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use rswarm_proto::etcd::kv_client::KvClient;
@@ -14,37 +14,37 @@ use tonic::transport::Channel;
 
 /// The number of different keys.
 const KEYS: u64 = 10_000;
-/// Bytes of a value.
-const VALUE: usize = 256;
+/// The size of each value.
+const VALUE_BYTES: usize = 256;
 /// The number of writers that fill the state.
-const FILLERS: usize = 128;
+const FILL_WRITERS: usize = 128;
 /// How long a write of the steady stream may take.
-const STEADY: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed request.
-const PAUSE: Duration = Duration::from_millis(2);
+const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// The requests of the clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum Operation {
     /// Sets keys.
     Write,
     /// Reads keys, linearizably.
     Read,
 }
 
-/// The duration of a measurement. Requests in its first part do not count.
+/// The duration of a measurement. Requests during the warm-up are ignored.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Window {
-    /// The part that does not count.
-    pub warm: Duration,
-    /// The part that counts.
-    pub counted: Duration,
+    /// The warm-up period.
+    pub warm_up: Duration,
+    /// The measured period.
+    pub measured: Duration,
 }
 
 /// The results of a measurement.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome {
-    /// Requests that succeeded in the part that counts.
+    /// Requests that succeeded in the measured period.
     pub done: usize,
     /// Requests that failed, at any time.
     pub failed: usize,
@@ -56,18 +56,18 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    fn new(mut micros: Vec<u32>, failed: usize, counted: Duration) -> Self {
+    fn new(mut micros: Vec<u32>, failed: usize, measured: Duration) -> Self {
         micros.sort_unstable();
-        let at = |percent: usize| {
+        let percentile = |percent: usize| {
             let rank = (micros.len() * percent).div_ceil(100).max(1);
             micros.get(rank - 1).map_or(0.0, |micros| f64::from(*micros) / 1000.0)
         };
         Self {
             done: micros.len(),
             failed,
-            per_second: micros.len() as f64 / counted.as_secs_f64(),
-            p50_ms: at(50),
-            p99_ms: at(99),
+            per_second: micros.len() as f64 / measured.as_secs_f64(),
+            p50_ms: percentile(50),
+            p99_ms: percentile(99),
         }
     }
 }
@@ -88,7 +88,7 @@ impl XorShift {
     }
 
     fn key(&mut self) -> Bytes {
-        name(self.next() % KEYS)
+        key_name(self.next() % KEYS)
     }
 
     fn value(&mut self, bytes: usize) -> Bytes {
@@ -96,25 +96,30 @@ impl XorShift {
     }
 
     fn put(&mut self) -> PutRequest {
-        let value = self.value(VALUE);
+        let value = self.value(VALUE_BYTES);
         PutRequest { key: self.key(), value }
     }
 }
 
-fn name(number: u64) -> Bytes {
+fn key_name(number: u64) -> Bytes {
     format!("k{number:015}").into()
 }
 
 /// Runs `clients` concurrent clients over these connections.
-pub async fn over(channels: &[Channel], act: Act, clients: usize, window: Window) -> Result<Outcome> {
+pub async fn run_clients(
+    channels: &[Channel],
+    operation: Operation,
+    clients: usize,
+    window: Window,
+) -> Result<Outcome> {
     let client = |number: usize| {
         let kv = KvClient::new(channels[number % channels.len()].clone());
-        let mut noise = XorShift::new(number);
+        let mut rng = XorShift::new(number);
         move || {
             let mut kv = kv.clone();
-            let (put, range) = match act {
-                Act::Write => (Some(noise.put()), None),
-                Act::Read => (None, Some(RangeRequest { key: noise.key(), serializable: false })),
+            let (put, range) = match operation {
+                Operation::Write => (Some(rng.put()), None),
+                Operation::Read => (None, Some(RangeRequest { key: rng.key(), serializable: false })),
             };
             async move {
                 match (put, range) {
@@ -129,13 +134,13 @@ pub async fn over(channels: &[Channel], act: Act, clients: usize, window: Window
 }
 
 /// Runs `writers` concurrent writers that propose to the log in their own process.
-pub async fn within(log: &Arc<Log>, writers: usize, window: Window) -> Result<Outcome> {
+pub async fn run_in_process(log: &Arc<Log>, writers: usize, window: Window) -> Result<Outcome> {
     let writer = |number: usize| {
         let log = log.clone();
-        let mut noise = XorShift::new(number);
+        let mut rng = XorShift::new(number);
         move || {
             let log = log.clone();
-            let command = prost::Message::encode_to_vec(&noise.put()).into();
+            let command = prost::Message::encode_to_vec(&rng.put()).into();
             async move { log.propose(command).await.is_ok() }
         }
     };
@@ -146,8 +151,8 @@ pub async fn within(log: &Arc<Log>, writers: usize, window: Window) -> Result<Ou
 pub async fn fill(log: &Arc<Log>, keys: u64, bytes: usize) -> Result<usize> {
     let next = Arc::new(AtomicU64::new(0));
     let mut running = JoinSet::new();
-    for number in 0..FILLERS {
-        let (log, next, mut noise) = (log.clone(), next.clone(), XorShift::new(number));
+    for number in 0..FILL_WRITERS {
+        let (log, next, mut rng) = (log.clone(), next.clone(), XorShift::new(number));
         running.spawn(async move {
             let mut failed = 0;
             loop {
@@ -155,7 +160,7 @@ pub async fn fill(log: &Arc<Log>, keys: u64, bytes: usize) -> Result<usize> {
                 if key >= keys {
                     return failed;
                 }
-                let put = PutRequest { key: name(key), value: noise.value(bytes) };
+                let put = PutRequest { key: key_name(key), value: rng.value(bytes) };
                 failed += usize::from(log.propose(prost::Message::encode_to_vec(&put).into()).await.is_err());
             }
         });
@@ -168,16 +173,16 @@ pub async fn fill(log: &Arc<Log>, keys: u64, bytes: usize) -> Result<usize> {
 }
 
 /// Writes at a steady rate over these connections, whether or not earlier writes have completed.
-pub fn steady(channels: Vec<Channel>, per_second: u32) -> Stream {
-    let noise = Mutex::new(XorShift::new(0));
-    Stream::every(Duration::from_secs(1) / per_second, move |number| {
+pub fn write_at_rate(channels: Vec<Channel>, per_second: u32) -> RequestStream {
+    let rng = Mutex::new(XorShift::new(0));
+    RequestStream::every(Duration::from_secs(1) / per_second, move |number| {
         let mut kv = KvClient::new(channels[number % channels.len()].clone());
-        let put = noise.lock().unwrap_or_else(PoisonError::into_inner).put();
+        let put = rng.lock().unwrap_or_else(PoisonError::into_inner).put();
         async move {
-            match tokio::time::timeout(STEADY, kv.put(put)).await {
+            match tokio::time::timeout(WRITE_TIMEOUT, kv.put(put)).await {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(status)) => Err(status.message().to_owned()),
-                Err(_) => Err(format!("no answer in {} s", STEADY.as_secs())),
+                Err(_) => Err(format!("no response within {} s", WRITE_TIMEOUT.as_secs())),
             }
         }
     })
@@ -188,11 +193,11 @@ where
     C: FnMut() -> F + Send + 'static,
     F: Future<Output = bool> + Send,
 {
-    let from = Instant::now() + window.warm;
-    let until = from + window.counted;
+    let from = Instant::now() + window.warm_up;
+    let until = from + window.measured;
     let mut running = JoinSet::new();
     for number in 0..clients {
-        let mut act = client(number);
+        let mut operation = client(number);
         running.spawn(async move {
             let (mut micros, mut failed) = (Vec::new(), 0);
             loop {
@@ -200,25 +205,25 @@ where
                 if started_at >= until {
                     return (micros, failed);
                 }
-                if !act().await {
+                if !operation().await {
                     failed += 1;
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
-                let ended = Instant::now();
-                if ended >= from && ended < until {
-                    micros.push(u32::try_from((ended - started_at).as_micros()).unwrap_or(u32::MAX));
+                let finished = Instant::now();
+                if finished >= from && finished < until {
+                    micros.push(u32::try_from((finished - started_at).as_micros()).unwrap_or(u32::MAX));
                 }
             }
         });
     }
     let (mut all, mut failures) = (Vec::new(), 0);
-    while let Some(ended) = running.join_next().await {
-        let (micros, failed) = ended.context("a client task failed")?;
+    while let Some(finished) = running.join_next().await {
+        let (micros, failed) = finished.context("a client task failed")?;
         all.extend(micros);
         failures += failed;
     }
-    Ok(Outcome::new(all, failures, window.counted))
+    Ok(Outcome::new(all, failures, window.measured))
 }
 
 #[cfg(test)]
@@ -226,10 +231,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outcome_counts_and_ranks() {
-        let of = Outcome::new((1..=100).rev().map(|n| n * 1000).collect(), 2, Duration::from_secs(2));
-        assert_eq!((of.done, of.failed, of.per_second), (100, 2, 50.0));
-        assert_eq!((of.p50_ms, of.p99_ms), (50.0, 99.0));
+    fn an_outcome_has_the_rate_and_latency_percentiles() {
+        let outcome = Outcome::new((1..=100).rev().map(|n| n * 1000).collect(), 2, Duration::from_secs(2));
+        assert_eq!((outcome.done, outcome.failed, outcome.per_second), (100, 2, 50.0));
+        assert_eq!((outcome.p50_ms, outcome.p99_ms), (50.0, 99.0));
         assert_eq!(Outcome::new(vec![], 0, Duration::from_secs(1)), Outcome::default());
     }
 }

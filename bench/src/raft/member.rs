@@ -2,9 +2,9 @@
 //! keys and values in place of services.
 
 use super::cluster::MEMBERS;
+use super::command::{MemberCommand, MemberStatus};
 use super::kv::{Store, View};
 use super::load;
-use super::order::{MemberStatus, Order};
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
 use prost::Message;
@@ -54,7 +54,7 @@ pub fn node(number: usize) -> String {
 }
 
 /// The paths of a member's certificate, its key and the root certificate.
-pub struct Papers {
+pub struct CertPaths {
     /// The certificate.
     pub cert: PathBuf,
     /// The certificate's key.
@@ -63,9 +63,9 @@ pub struct Papers {
     pub ca: PathBuf,
 }
 
-impl Papers {
+impl CertPaths {
     /// The paths in a directory.
-    pub fn of(dir: &Path) -> Self {
+    pub fn in_dir(dir: &Path) -> Self {
         Self { cert: dir.join("cert.pem"), key: dir.join("key.pem"), ca: dir.join("ca.pem") }
     }
 
@@ -82,13 +82,13 @@ impl Papers {
 }
 
 impl MemberArgs {
-    /// Runs until standard input is closed. Each input line is an [`Order`], and each response is one line on standard
+    /// Runs until standard input is closed. Each input line is a [`MemberCommand`], and each response is one line of
     /// output.
     pub fn run(self) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
         // Box the future, because the runtime would otherwise instantiate its code once for each way of blocking.
         let served: LocalBoxFuture<'static, Result<()>> = Box::pin(self.serve());
-        match runtime.context("cannot start").and_then(|runtime| runtime.block_on(served)) {
+        match runtime.context("cannot start the async runtime").and_then(|runtime| runtime.block_on(served)) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 eprintln!("Error: {error:#}");
@@ -103,8 +103,8 @@ impl MemberArgs {
     }
 
     async fn serve(self) -> Result<()> {
-        anyhow::ensure!((1..=self.peers.len()).contains(&self.number), "this is none of the peers");
-        let credentials = Papers::of(&self.dir).read()?;
+        anyhow::ensure!((1..=self.peers.len()).contains(&self.number), "the member number is out of range");
+        let credentials = CertPaths::in_dir(&self.dir).read()?;
         let dialer = Dialer::new(credentials.clone(), CLUSTER.into())?;
         let (store, view) = Store::new();
         let id = RaftId(self.number as u64);
@@ -114,22 +114,22 @@ impl MemberArgs {
         let addr = self.peers[self.number - 1];
         let listener = TcpListener::bind(addr).await.with_context(|| format!("cannot listen on {addr}"))?;
         let stop = CancellationToken::new();
-        let arrivals = listen::accept_tls(
+        let incoming = listen::accept_tls(
             listener,
             tls::mutual_tls_server(credentials, ALPN)?,
             CLUSTER.into(),
             stop.clone(),
         );
-        let most = FRAME_BYTES_MAX + 1024;
+        let message_bytes_max = FRAME_BYTES_MAX + 1024;
         let raft = RaftServer::new(RaftService::for_log(log.clone()))
-            .max_decoding_message_size(most)
-            .max_encoding_message_size(most);
-        let front = Front { log: log.clone(), view: view.clone() };
+            .max_decoding_message_size(message_bytes_max)
+            .max_encoding_message_size(message_bytes_max);
+        let api = EtcdApi { log: log.clone(), view: view.clone() };
         let router = Server::builder()
             .add_service(raft)
-            .add_service(KvServer::new(front.clone()))
-            .add_service(MaintenanceServer::new(front));
-        let served = tokio::spawn(router.serve_with_incoming(arrivals));
+            .add_service(KvServer::new(api.clone()))
+            .add_service(MaintenanceServer::new(api));
+        let served = tokio::spawn(router.serve_with_incoming(incoming));
 
         if self.number == 1 {
             log.bootstrap(self.member(1)?).await?;
@@ -139,10 +139,10 @@ impl MemberArgs {
         }
         let mut lines = BufReader::new(tokio::io::stdin()).lines();
         while let Some(line) = lines.next_line().await? {
-            let response = obey(line.parse()?, &log, &view).await?;
-            let words: Vec<String> = response.iter().map(f64::to_string).collect();
+            let response = execute(line.parse()?, &log, &view).await?;
+            let tokens: Vec<String> = response.iter().map(f64::to_string).collect();
             let mut out = std::io::stdout().lock();
-            writeln!(out, "{}", words.join(" "))?;
+            writeln!(out, "{}", tokens.join(" "))?;
             out.flush()?;
         }
         stop.cancel();
@@ -151,22 +151,22 @@ impl MemberArgs {
     }
 }
 
-async fn obey(order: Order, log: &Arc<Log>, view: &View) -> Result<Vec<f64>> {
-    Ok(match order {
-        Order::Propose { writers, window } => {
-            let outcome = load::within(log, writers, window).await?;
+async fn execute(command: MemberCommand, log: &Arc<Log>, view: &View) -> Result<Vec<f64>> {
+    Ok(match command {
+        MemberCommand::Propose { writers, window } => {
+            let outcome = load::run_in_process(log, writers, window).await?;
             vec![outcome.done as f64, outcome.failed as f64, outcome.p50_ms, outcome.p99_ms]
         }
-        Order::Fill { keys, bytes } => vec![load::fill(log, keys, bytes).await? as f64],
-        Order::Add { number, addr } => {
+        MemberCommand::Fill { keys, bytes } => vec![load::fill(log, keys, bytes).await? as f64],
+        MemberCommand::Add { number, addr } => {
             let started_at = Instant::now();
             let member = Member { id: RaftId(number as u64), addr: addr.to_string(), node: node(number) };
             log.add(member, MemberRole::Voter, CONNECT_TIMEOUT).await?;
             vec![started_at.elapsed().as_secs_f64() * 1000.0]
         }
-        Order::MemberStatus => {
+        MemberCommand::MemberStatus => {
             let status = log.status();
-            let stand = MemberStatus {
+            let member_status = MemberStatus {
                 leader: status.leader.map_or(0, |leader| leader.id.0),
                 term: status.term,
                 applied: status.applied,
@@ -174,18 +174,18 @@ async fn obey(order: Order, log: &Arc<Log>, view: &View) -> Result<Vec<f64>> {
                 voters: status.voters.len() as u64,
                 keys: view.count() as u64,
             };
-            stand.numbers().map(|number| number as f64).into()
+            member_status.numbers().map(|number| number as f64).into()
         }
     })
 }
 
 #[derive(Clone)]
-struct Front {
+struct EtcdApi {
     log: Arc<Log>,
     view: View,
 }
 
-impl Front {
+impl EtcdApi {
     fn header(&self, revision: u64) -> Option<Header> {
         let status = self.log.watch();
         let status = status.borrow();
@@ -194,7 +194,7 @@ impl Front {
 }
 
 #[tonic::async_trait]
-impl Kv for Front {
+impl Kv for EtcdApi {
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let command = request.into_inner().encode_to_vec().into();
         let proposed =
@@ -215,7 +215,7 @@ impl Kv for Front {
 }
 
 #[tonic::async_trait]
-impl Maintenance for Front {
+impl Maintenance for EtcdApi {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let status = self.log.status();
         // Report a leader only once all members are voters; until then, the cluster is not ready to be measured.

@@ -2,70 +2,70 @@
 //! and mutual TLS. The two are measured alternately, and the result is their ratio within a round.
 
 mod cluster;
+mod command;
 pub mod elections;
 pub mod join;
 mod kv;
 mod load;
 pub mod member;
-mod order;
 
-use super::figure::{Figure, Of, Samples};
-use super::{machine, note};
+use super::figure::{Figure, Samples, Stat};
+use super::{log_progress, machine};
 use anyhow::{Context, Result};
 use cluster::{Cluster, Implementation};
-use load::{Act, Outcome, Window};
+use load::{Operation, Outcome, Window};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 /// The duration of each measurement.
-const WINDOW: Window = Window { warm: Duration::from_millis(500), counted: Duration::from_secs(2) };
+const WINDOW: Window = Window { warm_up: Duration::from_millis(500), measured: Duration::from_secs(2) };
 /// The number of writers within the leader's process.
 const IN_PROCESS_WRITERS: usize = 256;
 
 /// A measurement that is made with both clusters.
-struct Shape {
-    act: Act,
+struct Workload {
+    operation: Operation,
     clients: usize,
-    message: &'static str,
+    description: &'static str,
     ratio: &'static str,
     target: &'static str,
     ours: &'static str,
     theirs: &'static str,
 }
 
-const SHAPES: [Shape; 4] = [
-    Shape {
-        act: Act::Write,
+const WORKLOADS: [Workload; 4] = [
+    Workload {
+        operation: Operation::Write,
         clients: 1,
-        message: "writes, 1 client",
+        description: "writes, 1 client",
         ratio: "raft.write.ratio.c1",
         target: ">=1.2",
         ours: "raft.write.per_s.c1",
         theirs: "etcd.write.per_s.c1",
     },
-    Shape {
-        act: Act::Write,
+    Workload {
+        operation: Operation::Write,
         clients: 64,
-        message: "writes, 64 clients",
+        description: "writes, 64 clients",
         ratio: "raft.write.ratio.c64",
         target: ">=2.2",
         ours: "raft.write.per_s.c64",
         theirs: "etcd.write.per_s.c64",
     },
-    Shape {
-        act: Act::Write,
+    Workload {
+        operation: Operation::Write,
         clients: 256,
-        message: "writes, 256 clients",
+        description: "writes, 256 clients",
         ratio: "raft.write.ratio.c256",
         target: ">=2.5",
         ours: "raft.write.per_s.c256",
         theirs: "etcd.write.per_s.c256",
     },
-    Shape {
-        act: Act::Read,
+    Workload {
+        operation: Operation::Read,
         clients: 64,
-        message: "linearizable reads at the leader, 64 clients",
+        description: "linearizable reads at the leader, 64 clients",
         ratio: "raft.read.ratio.c64",
         target: ">=2.2",
         ours: "raft.read.per_s.c64",
@@ -75,14 +75,14 @@ const SHAPES: [Shape; 4] = [
 
 /// Both rates of each round, and their ratio.
 #[derive(Default)]
-struct Pair {
+struct Comparison {
     ours: Samples,
     theirs: Samples,
     ratio: Samples,
 }
 
-impl Pair {
-    fn note(&mut self, ours: &Outcome, theirs: Option<&Outcome>) {
+impl Comparison {
+    fn record(&mut self, ours: &Outcome, theirs: Option<&Outcome>) {
         self.ours.push(ours.per_second);
         if let Some(theirs) = theirs.filter(|theirs| theirs.per_second > 0.0) {
             self.theirs.push(theirs.per_second);
@@ -92,10 +92,10 @@ impl Pair {
 }
 
 /// A directory that is removed when the benchmark ends, even if it fails.
-pub struct Scratch(pub PathBuf);
+pub struct ScratchDir(pub PathBuf);
 
-impl Scratch {
-    /// Makes an empty directory, and notes the facts about the machine and its disk.
+impl ScratchDir {
+    /// Creates an empty directory, and prints details of the machine and its disk.
     ///
     /// # Errors
     /// If it cannot be created or written.
@@ -106,12 +106,12 @@ impl Scratch {
         let path = base.join(format!("rswarm-bench-raft-{}", std::process::id()));
         std::fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
         let scratch = Self(path);
-        machine::facts(&scratch.0)?.iter().for_each(|fact| note(fact));
+        machine::facts(&scratch.0)?.iter().for_each(|fact| log_progress(fact));
         Ok(scratch)
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -122,10 +122,10 @@ impl Drop for Scratch {
 /// # Errors
 /// If a cluster cannot be started, or loses its leader while it is measured.
 pub async fn run(rounds: usize) -> Result<Vec<Figure>> {
-    let scratch = Scratch::new()?;
-    let me = std::env::current_exe().context("cannot find this program")?;
+    let scratch = ScratchDir::new()?;
+    let executable = std::env::current_exe().context("cannot find the current executable")?;
     let etcd = find_etcd();
-    let mut ours = Cluster::start(Implementation::Rswarm, &me, &scratch.0).await?;
+    let mut ours = Cluster::start(Implementation::Rswarm, &executable, &scratch.0).await?;
     let theirs = match &etcd {
         Some(etcd) => Some((
             Cluster::start(Implementation::EtcdTls, etcd, &scratch.0).await?,
@@ -134,46 +134,48 @@ pub async fn run(rounds: usize) -> Result<Vec<Figure>> {
         None => None,
     };
 
-    let mut pairs: [Pair; SHAPES.len()] = Default::default();
-    let mut within = Pair::default();
+    let mut comparisons: [Comparison; WORKLOADS.len()] = Default::default();
+    let mut in_process = Comparison::default();
     for round in 1..=rounds {
-        for (shape, pair) in SHAPES.iter().zip(&mut pairs) {
+        for (workload, comparison) in WORKLOADS.iter().zip(&mut comparisons) {
             // The order changes from round to round, so that neither cluster always runs on the warmer
             // machine.
             let second = match (&theirs, round % 2) {
-                (Some((secure, _)), 0) => Some(measure(secure, shape.act, shape.clients).await?),
+                (Some((secure, _)), 0) => Some(measure(secure, workload.operation, workload.clients).await?),
                 _ => None,
             };
-            let first = measure(&ours, shape.act, shape.clients).await?;
+            let first = measure(&ours, workload.operation, workload.clients).await?;
             let second = match (&theirs, second) {
-                (Some((secure, _)), None) => Some(measure(secure, shape.act, shape.clients).await?),
+                (Some((secure, _)), None) => {
+                    Some(measure(secure, workload.operation, workload.clients).await?)
+                }
                 (_, second) => second,
             };
-            report(round, shape.message, &first, second.as_ref());
-            pair.note(&first, second.as_ref());
+            report(round, workload.description, &first, second.as_ref());
+            comparison.record(&first, second.as_ref());
         }
         let second = match &theirs {
-            Some((_, plain)) => Some(measure(plain, Act::Write, IN_PROCESS_WRITERS).await?),
+            Some((_, plain)) => Some(measure(plain, Operation::Write, IN_PROCESS_WRITERS).await?),
             None => None,
         };
         let first = ours.propose(IN_PROCESS_WRITERS, WINDOW).await?;
         report(
             round,
-            "writes, 256 writers within the leader beside etcd in the clear",
+            "writes, 256 writers within the leader, compared with etcd without TLS",
             &first,
             second.as_ref(),
         );
-        within.note(&first, second.as_ref());
+        in_process.record(&first, second.as_ref());
     }
-    Ok(figures(&pairs, &within))
+    Ok(figures(&comparisons, &in_process))
 }
 
-async fn measure(cluster: &Cluster, act: Act, clients: usize) -> Result<Outcome> {
-    load::over(&cluster.channels(clients).await?, act, clients, WINDOW).await
+async fn measure(cluster: &Cluster, operation: Operation, clients: usize) -> Result<Outcome> {
+    load::run_clients(&cluster.channels(clients).await?, operation, clients, WINDOW).await
 }
 
-fn report(round: usize, message: &str, ours: &Outcome, theirs: Option<&Outcome>) {
-    let one = |outcome: &Outcome| {
+fn report(round: usize, description: &str, ours: &Outcome, theirs: Option<&Outcome>) {
+    let render = |outcome: &Outcome| {
         let failed = match outcome.failed {
             0 => String::new(),
             failed => format!(", {failed} FAILED"),
@@ -181,42 +183,43 @@ fn report(round: usize, message: &str, ours: &Outcome, theirs: Option<&Outcome>)
         let Outcome { per_second, p50_ms, p99_ms, .. } = outcome;
         format!("{per_second:.0}/s (p50 {p50_ms:.2} ms, p99 {p99_ms:.2} ms{failed})")
     };
-    let theirs = theirs.map_or_else(|| "not measured".into(), one);
-    note(&format!("round {round}, {message}: rswarm {}, etcd {theirs}", one(ours)));
+    let theirs = theirs.map_or_else(|| "not measured".into(), render);
+    log_progress(&format!("round {round}, {description}: rswarm {}, etcd {theirs}", render(ours)));
 }
 
-fn figures(pairs: &[Pair], within: &Pair) -> Vec<Figure> {
-    let median =
-        |goal, message, samples: &Samples, unit| Figure::new(goal, message, Of::Median, samples, unit);
+fn figures(comparisons: &[Comparison], in_process: &Comparison) -> Vec<Figure> {
+    let median = |goal, description, samples: &Samples, unit| {
+        Figure::new(goal, description, Stat::Median, samples, unit)
+    };
     let mut figures = Vec::new();
-    for (shape, pair) in SHAPES.iter().zip(pairs) {
-        let ratio = median(shape.ratio, shape.message, &pair.ratio, "x");
-        figures.extend(ratio.map(|figure| figure.target(shape.target)));
-        figures.extend(median(shape.ours, "rswarm", &pair.ours, "/s"));
-        figures.extend(median(shape.theirs, "etcd", &pair.theirs, "/s"));
+    for (workload, comparison) in WORKLOADS.iter().zip(comparisons) {
+        let ratio = median(workload.ratio, workload.description, &comparison.ratio, "x");
+        figures.extend(ratio.map(|figure| figure.target(workload.target)));
+        figures.extend(median(workload.ours, "rswarm", &comparison.ours, "/s"));
+        figures.extend(median(workload.theirs, "etcd", &comparison.theirs, "/s"));
     }
     let ratio = median(
         "raft.inproc.ratio.c256",
-        "writes, 256 writers within the leader, beside etcd in the clear",
-        &within.ratio,
+        "writes, 256 writers within the leader, compared with etcd without TLS",
+        &in_process.ratio,
         "x",
     );
     figures.extend(ratio.map(|figure| figure.target(">=6")));
-    figures.extend(median("raft.inproc.per_s.c256", "rswarm", &within.ours, "/s"));
-    figures.extend(median("etcd.plain.write.per_s.c256", "etcd", &within.theirs, "/s"));
+    figures.extend(median("raft.inproc.per_s.c256", "rswarm", &in_process.ours, "/s"));
+    figures.extend(median("etcd.plain.write.per_s.c256", "etcd", &in_process.theirs, "/s"));
     figures
 }
 
 /// The path of etcd, if it is installed. Prints its version, or that it is not installed.
 fn find_etcd() -> Option<PathBuf> {
-    let Some(etcd) = machine::installed("etcd") else {
-        note("etcd: not measured (not installed; on Debian: apt-get install etcd-server)");
+    let Some(etcd) = machine::find_binary("etcd") else {
+        log_progress("etcd: not measured (not installed; on Debian: apt-get install etcd-server)");
         return None;
     };
     let version = Command::new(&etcd).arg("--version").output().ok();
     let version = version.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     let first = version.as_deref().and_then(|text| text.lines().next()).unwrap_or("of unknown version");
-    note(&format!("etcd: {} ({first}), three members with its default settings", etcd.display()));
+    log_progress(&format!("etcd: {} ({first}), three members with its default settings", etcd.display()));
     Some(etcd)
 }
 
@@ -230,11 +233,11 @@ mod tests {
 
     #[test]
     fn ratios_are_computed_within_each_round() {
-        let mut pairs: [Pair; SHAPES.len()] = Default::default();
+        let mut comparisons: [Comparison; WORKLOADS.len()] = Default::default();
         for (ours, theirs) in [(30.0, 10.0), (8.0, 4.0), (100.0, 10.0)] {
-            pairs[0].note(&outcome(ours), Some(&outcome(theirs)));
+            comparisons[0].record(&outcome(ours), Some(&outcome(theirs)));
         }
-        let figures = figures(&pairs, &Pair::default());
+        let figures = figures(&comparisons, &Comparison::default());
         let ratio = &figures[0];
         assert_eq!((ratio.goal, ratio.value, ratio.n), ("raft.write.ratio.c1", 3.0, 3));
         assert_eq!(ratio.met(), Some(true));
@@ -242,9 +245,9 @@ mod tests {
 
     #[test]
     fn without_etcd_there_are_rates_and_no_ratios() {
-        let mut pairs: [Pair; SHAPES.len()] = Default::default();
-        pairs[2].note(&outcome(5.0), None);
-        let figures = figures(&pairs, &Pair::default());
+        let mut comparisons: [Comparison; WORKLOADS.len()] = Default::default();
+        comparisons[2].record(&outcome(5.0), None);
+        let figures = figures(&comparisons, &Comparison::default());
         let goals: Vec<&str> = figures.iter().map(|figure| figure.goal).collect();
         assert_eq!(goals, ["raft.write.per_s.c256"]);
     }

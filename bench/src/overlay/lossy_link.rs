@@ -1,7 +1,7 @@
 //! A link with packet loss or delay. Many kernels lack netem, so a thread forwards between two TUN devices, using
 //! the same shaper as a lab's links. It forwards packets one at a time, and is slower than a veth.
 
-use super::place::{Machine, WIRE_MTU};
+use super::topology::{LINK_MTU, Machine};
 use anyhow::{Context, Result};
 use rswarm_chaos::lab::{Link, Shaper};
 use rswarm_netoverlay::device::tun::{self, VNET_HEADER_LEN};
@@ -15,52 +15,52 @@ use std::time::Instant;
 
 const DEVICE: &str = "w0";
 /// The maximum number of packets read from one end per iteration.
-const READS: usize = 64;
+const READ_BATCH_MAX: usize = 64;
 
-/// A wire, which carries packets until this value is dropped.
+/// An emulated link, which carries packets until this value is dropped.
 pub struct LossyLink {
     _alive: PipeWriter,
 }
 
 impl LossyLink {
-    /// Joins two machines, which get these addresses. Both directions have the faults of `link`, but for jitter.
-    pub fn lay(machines: &[Machine; 2], [one, two]: [Ipv4Addr; 2], link: Link) -> Result<Self> {
-        let ends = [plug(&machines[0], one)?, plug(&machines[1], two)?];
+    /// Joins two machines, which get these addresses. Both directions have the faults of `link`, except jitter.
+    pub fn connect(machines: &[Machine; 2], [one, two]: [Ipv4Addr; 2], link: Link) -> Result<Self> {
+        let endpoints = [create_tun(&machines[0], one)?, create_tun(&machines[1], two)?];
         let shaper = Shaper::new([((one, two), link), ((two, one), link)].into());
-        let (dropped, _alive) = std::io::pipe().context("cannot make a pipe")?;
+        let (dropped, _alive) = std::io::pipe().context("cannot create a pipe")?;
         std::thread::spawn(move || {
-            if let Err(error) = carry(&ends, shaper, &dropped) {
-                tracing::warn!(%error, "a wire of the benchmark is broken");
+            if let Err(error) = forward(&endpoints, shaper, &dropped) {
+                tracing::warn!(%error, "the emulated link failed");
             }
         });
         Ok(Self { _alive })
     }
 }
 
-fn plug(machine: &Machine, address: Ipv4Addr) -> Result<OwnedFd> {
+fn create_tun(machine: &Machine, address: Ipv4Addr) -> Result<OwnedFd> {
     let options = tun::Options { persist: false, offload: false, ..tun::Options::default() };
-    let end = tun::open(&machine.netns, DEVICE, options)?.pop().context("a device has a queue")?;
+    let end = tun::open(&machine.netns, DEVICE, options)?.pop().context("the TUN device has no queue")?;
     machine.with_links(async move |links| {
-        links.ensure_mtu(DEVICE, WIRE_MTU).await?;
+        links.ensure_mtu(DEVICE, LINK_MTU).await?;
         links.ensure_address(DEVICE, address.into(), 24).await?;
         Ok(links.set_up(DEVICE).await?)
     })?;
     Ok(end)
 }
 
-fn carry(ends: &[OwnedFd; 2], mut shaper: Shaper, dropped: &PipeReader) -> rustix::io::Result<()> {
+fn forward(endpoints: &[OwnedFd; 2], mut shaper: Shaper, dropped: &PipeReader) -> rustix::io::Result<()> {
     // All packets take equally long, so they are due in the order in which they came.
     let mut waiting = VecDeque::<(Instant, &OwnedFd, Vec<u8>)>::new();
-    let mut buffer = [0; VNET_HEADER_LEN + WIRE_MTU as usize];
+    let mut buffer = [0; VNET_HEADER_LEN + LINK_MTU as usize];
     loop {
         let now = Instant::now();
         while let Some((_, to, packet)) = waiting.pop_front_if(|(due, ..)| *due <= now) {
-            // A packet that the kernel does not take is lost, as on any wire.
+            // A packet that the kernel does not take is lost, as on any link.
             let _ = rustix::io::write(to, &packet);
         }
         let pause = waiting.front().map(|(due, ..)| due.saturating_duration_since(Instant::now()));
         let pause = pause.and_then(|pause| Timespec::try_from(pause).ok());
-        let [one, two] = ends.each_ref().map(|end| PollFd::new(end, PollFlags::IN));
+        let [one, two] = endpoints.each_ref().map(|end| PollFd::new(end, PollFlags::IN));
         let mut ready = [one, two, PollFd::new(dropped, PollFlags::IN)];
         match poll(&mut ready, pause.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
@@ -69,8 +69,8 @@ fn carry(ends: &[OwnedFd; 2], mut shaper: Shaper, dropped: &PipeReader) -> rusti
         if !ready[2].revents().is_empty() {
             return Ok(());
         }
-        for (from, to) in [(&ends[0], &ends[1]), (&ends[1], &ends[0])] {
-            for _ in 0..READS {
+        for (from, to) in [(&endpoints[0], &endpoints[1]), (&endpoints[1], &endpoints[0])] {
+            for _ in 0..READ_BATCH_MAX {
                 let Ok(length) = rustix::io::read(from, &mut buffer) else { break };
                 let packet = &buffer[..length];
                 let times = shaper.take(packet.get(VNET_HEADER_LEN..).unwrap_or_default(), Instant::now());
@@ -82,21 +82,21 @@ fn carry(ends: &[OwnedFd; 2], mut shaper: Shaper, dropped: &PipeReader) -> rusti
 
 #[cfg(test)]
 mod tests {
-    use super::super::flow::Ends;
+    use super::super::flow::Endpoints;
     use super::*;
     use std::time::Duration;
 
     #[test]
-    fn a_question_and_its_answer_are_each_delayed() {
+    fn both_directions_are_delayed() {
         let (Ok(one), Ok(two)) = (Machine::new(), Machine::new()) else {
             return rswarm_testing::skip!("no network namespaces");
         };
         let addresses = [1, 2].map(|last| Ipv4Addr::new(172, 30, 0, last));
-        let ends = Ends { from: one.netns.clone(), to: two.netns.clone(), address: addresses[1] };
+        let endpoints = Endpoints { from: one.netns.clone(), to: two.netns.clone(), address: addresses[1] };
         let link = Link { delay_us: 5_000, ..Link::default() };
         let machines = [one, two];
-        let _wire = LossyLink::lay(&machines, addresses, link).unwrap();
-        let trips = ends.round_trips(Duration::from_millis(50)).unwrap();
+        let _link = LossyLink::connect(&machines, addresses, link).unwrap();
+        let trips = endpoints.round_trips(Duration::from_millis(50)).unwrap();
         assert!(!trips.is_empty() && trips.iter().all(|us| *us >= 10_000.0), "{trips:?}");
     }
 }

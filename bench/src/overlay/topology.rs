@@ -23,17 +23,17 @@ use tokio::sync::{mpsc, watch};
 const CLUSTER: &str = "bench";
 const ALPN: &[u8] = b"rswarm-data/1";
 const PORT: u16 = 2377;
-/// The MTU of the wires between machines.
-pub const WIRE_MTU: u32 = 1500;
+/// The MTU of the links between machines.
+pub const LINK_MTU: u32 = 1500;
 /// How long certificates are valid.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// How long nodes may take to connect to each other.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A new network namespace, which ends with its last handle.
-pub fn fresh() -> Result<Netns> {
+/// A new network namespace, which is destroyed when its last handle is dropped.
+pub fn new_netns() -> Result<Netns> {
     std::thread::spawn(|| {
-        unshare(CloneFlags::CLONE_NEWNET).context("cannot make a network namespace; this needs root")?;
+        unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace; this needs root")?;
         anyhow::Ok(Netns::current()?)
     })
     .join()
@@ -49,7 +49,7 @@ pub struct Machine {
 impl Machine {
     /// A new machine with only a loopback device. It forwards packets.
     pub fn new() -> Result<Self> {
-        let netns = fresh()?;
+        let netns = new_netns()?;
         netns.set_sysctls(&[("net/ipv4/ip_forward", "1")])?;
         let machine = Self { runtime: flow::runtime(&netns)?, netns };
         machine.with_links(async |links| Ok(links.set_up("lo").await?))?;
@@ -73,7 +73,7 @@ impl Machine {
 
 /// Joins two namespaces by a veth pair; each end has a name, an address and a prefix length. Returns when the
 /// pair is up.
-pub fn join(
+pub fn connect_veth(
     machine: &Machine,
     (near, near_name, near_address): (&Netns, &str, Option<(Ipv4Addr, u8)>),
     (far, far_name, far_address): (&Netns, &str, Option<(Ipv4Addr, u8)>),
@@ -95,8 +95,8 @@ pub fn join(
     })
 }
 
-/// Makes the default route of `netns` lead to `gateway`.
-pub fn default_route(machine: &Machine, netns: &Netns, gateway: Ipv4Addr) -> Result<()> {
+/// Sets the default route of `netns` to `gateway`.
+pub fn set_default_route(machine: &Machine, netns: &Netns, gateway: Ipv4Addr) -> Result<()> {
     let netns = netns.clone();
     machine.with_links(async move |_| {
         Ok(Links::open(&netns)?.ensure_route(&Route::default_via(gateway.into())).await?)
@@ -118,14 +118,14 @@ impl TestCa {
         let certificate =
             self.0.sign(&csr, node.as_str(), CLUSTER, SystemTime::now(), CERTIFICATE_LIFETIME)?;
         let credentials = tls::Credentials::new(&certificate, &self.0.cert_pem, &key)?;
-        let whose = |chain: &[CertificateDer<'_>]| Some(NodeId::new(ca::parse_subject(chain.first()?)?.1));
+        let identify = |chain: &[CertificateDer<'_>]| Some(NodeId::new(ca::parse_subject(chain.first()?)?.1));
         Ok(peer::Config {
             node: node.clone(),
             listen,
             server: tls::mutual_tls_server(credentials.clone(), ALPN)?,
             client: tls::client(credentials, ALPN)?,
             server_name: ca::any_node_name(CLUSTER),
-            identity: Arc::new(whose),
+            identity: Arc::new(identify),
             reset_key: Some(random_bytes()),
             underlay: ethernet(),
         })
@@ -133,25 +133,25 @@ impl TestCa {
 }
 
 /// The directory of all namespace pins, with a directory for each node.
-pub struct Pins {
+pub struct NetnsPins {
     path: PathBuf,
     nodes: AtomicUsize,
 }
 
-impl Pins {
-    /// Makes a new directory below `/run`.
+impl NetnsPins {
+    /// Creates a directory under `/run`.
     pub fn new() -> Result<Self> {
         let path = Path::new("/run").join(format!("rswarm-bench-overlay-{}", std::process::id()));
-        std::fs::create_dir_all(&path).with_context(|| format!("cannot make {}", path.display()))?;
+        std::fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self { path, nodes: AtomicUsize::new(0) })
     }
 
-    fn of_next_node(&self) -> PathBuf {
+    fn next_node_dir(&self) -> PathBuf {
         self.path.join(self.nodes.fetch_add(1, Ordering::Relaxed).to_string())
     }
 }
 
-impl Drop for Pins {
+impl Drop for NetnsPins {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
             tracing::warn!(%error, path = %self.path.display(), "cannot remove the directory of namespace pins");
@@ -171,14 +171,14 @@ impl Node {
     /// Starts the overlay on `machine`, at `underlay`.
     pub fn start(
         machine: Machine,
-        authority: &TestCa,
+        test_ca: &TestCa,
         id: &NodeId,
         underlay: Ipv4Addr,
-        pins: &Pins,
+        pins: &NetnsPins,
     ) -> Result<Self> {
         let config = Config {
-            mesh: authority.mesh(id, (underlay, PORT).into())?,
-            run_dir: pins.of_next_node(),
+            mesh: test_ca.mesh(id, (underlay, PORT).into())?,
+            run_dir: pins.next_node_dir(),
             ingress: underlay.into(),
             upstreams: watch::channel(Vec::new()).1,
             uplink: false,
@@ -189,7 +189,7 @@ impl Node {
     }
 
     /// Applies the table and attaches a container; returns its namespace.
-    pub fn join(&self, table: &Table, container: &str, address: Ipv4Addr) -> Result<Netns> {
+    pub fn attach(&self, table: &Table, container: &str, address: Ipv4Addr) -> Result<Netns> {
         let networks = table.networks.iter().map(|network| (network.id, address)).collect();
         let attach = AttachRequest { sandbox: container.to_owned(), networks, upstreams: Vec::new() };
         let pin = self.machine.block_on(async {
@@ -200,7 +200,7 @@ impl Node {
     }
 
     /// Waits until this node is connected to `peers` nodes.
-    pub fn connected(&self, peers: usize) -> Result<()> {
+    pub fn wait_for_peers(&self, peers: usize) -> Result<()> {
         self.machine.block_on(async {
             let deadline = Instant::now() + WAIT_TIMEOUT;
             loop {
@@ -208,7 +208,7 @@ impl Node {
                 if status.peers.iter().filter(|peer| peer.connected).count() == peers {
                     return Ok(());
                 }
-                anyhow::ensure!(Instant::now() < deadline, "the nodes do not find each other");
+                anyhow::ensure!(Instant::now() < deadline, "timed out waiting for the nodes to connect");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         })?
@@ -219,7 +219,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         let purged = self.machine.block_on(self.overlay.purge());
         if let Err(error) = purged.and_then(|purged| Ok(purged?)) {
-            tracing::warn!(%error, "cannot remove everything of a node of the benchmark");
+            tracing::warn!(%error, "cannot clean up a benchmark node");
         }
     }
 }
@@ -228,14 +228,14 @@ pub fn id(number: usize) -> NodeId {
     NodeId::new(format!("n{number}"))
 }
 
-/// An underlay with the MTU of the wires.
+/// An underlay with the MTU of the links.
 fn ethernet() -> Underlay {
-    Underlay::with_mtu(WIRE_MTU, Ipv4Addr::UNSPECIFIED.into())
+    Underlay::with_mtu(LINK_MTU, Ipv4Addr::UNSPECIFIED.into())
 }
 
 /// A table of one network, with one container on each of these nodes: `10.50.0.10`, `10.50.0.11`, …
 pub fn table(underlays: &[Ipv4Addr]) -> Result<Table> {
-    let network = table::NetworkId::new(0x50).context("it has 24 bits")?;
+    let network = table::NetworkId::new(0x50).context("the network ID does not fit in 24 bits")?;
     let nodes = underlays.iter().enumerate();
     Ok(Table {
         generation: 1,
@@ -244,12 +244,12 @@ pub fn table(underlays: &[Ipv4Addr]) -> Result<Table> {
             mtu: ethernet().packet_max(),
             ..table::Network::new(network, [10, 50, 0, 0], 24)
         }],
-        endpoints: nodes.map(|(n, _)| table::Endpoint::new(network, container(n), id(n))).collect(),
+        endpoints: nodes.map(|(n, _)| table::Endpoint::new(network, container_address(n), id(n))).collect(),
         ..Table::default()
     })
 }
 
 /// The address of the container on the node with this number.
-pub fn container(number: usize) -> Ipv4Addr {
+pub fn container_address(number: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 50, 0, 10 + number as u8)
 }

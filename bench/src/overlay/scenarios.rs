@@ -1,10 +1,10 @@
 //! Compares overlay and VXLAN throughput under controlled conditions: with every thread pinned to a CPU, with the
 //! congestion control of most distributions, with parallel streams, and on links with loss or delay. The kernel's
-//! CPU placement can change the throughput of the same binary by half, so small improvements show in the first row.
+//! CPU placement can change the throughput of the same binary by half, so small improvements show in the pinned case.
 
 use super::flow::Conditions;
-use crate::figure::{Figure, Of, Samples};
-use crate::note;
+use crate::figure::{Figure, Samples, Stat};
+use crate::log_progress;
 use anyhow::{Context, Result, ensure};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
@@ -19,7 +19,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The throughput and CPU cost of a stream.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Stream {
+pub struct StreamResult {
     /// Megabits a second.
     pub mbit: f64,
     /// CPU seconds per gigabyte.
@@ -27,78 +27,87 @@ pub struct Stream {
 }
 
 /// Measurements under the same conditions.
-pub struct Row {
+pub struct Scenario {
     /// A human-readable description.
     pub name: &'static str,
     pub conditions: Conditions,
-    /// The faults of the wire, in each direction.
+    /// The faults of the link, in each direction.
     pub link: Link,
     /// The name and the description of each figure: speed, then CPU time.
     figures: [(&'static str, &'static str); 2],
     samples: [Samples; 2],
 }
 
-impl Row {
+impl Scenario {
     fn new(name: &'static str, conditions: Conditions, figures: [(&'static str, &'static str); 2]) -> Self {
         Self { name, conditions, link: Link::default(), figures, samples: Default::default() }
     }
 
     /// Adds a measurement of the overlay, and one of VXLAN from the same round.
-    pub fn push(&mut self, overlay: Stream, vxlan: Stream) {
+    pub fn push(&mut self, overlay: StreamResult, vxlan: StreamResult) {
         let values = [overlay.mbit / vxlan.mbit, overlay.cpu_s_per_gb / vxlan.cpu_s_per_gb];
         self.samples.iter_mut().zip(values).for_each(|(samples, value)| samples.push(value));
     }
 
     pub fn figures(&self) -> impl Iterator<Item = Figure> {
         let both = self.figures.into_iter().zip(&self.samples);
-        both.filter_map(|((goal, what), samples)| Figure::new(goal, what, Of::Median, samples, "x"))
+        both.filter_map(|((goal, description), samples)| {
+            Figure::new(goal, description, Stat::Median, samples, "x")
+        })
     }
 }
 
-/// The rows that this machine can measure.
-pub fn rows() -> Result<Vec<Row>> {
-    let mut rows = Vec::new();
+/// The scenarios that this machine can measure.
+pub fn supported() -> Result<Vec<Scenario>> {
+    let mut scenarios = Vec::new();
     match two_cpus()? {
-        Some(cpus) => rows.push(Row::new(
+        Some(cpus) => scenarios.push(Scenario::new(
             "pinned",
             Conditions { cpus: Some(cpus), ..Conditions::default() },
             [
-                ("overlay.pinned.tcp1.vs_vxlan", "one TCP stream / VXLAN's, neighbours on two processors"),
-                ("overlay.pinned.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
+                ("overlay.pinned.tcp1.vs_vxlan", "one TCP stream / VXLAN's, threads pinned to two CPUs"),
+                ("overlay.pinned.cpu.vs_vxlan", "CPU time per GB / VXLAN's, same conditions"),
             ],
         )),
-        None => note("overlay: not measured with pinned threads (there is only one CPU)"),
+        None => log_progress("overlay: not measured with pinned threads (there is only one CPU)"),
     }
     let cubic = Conditions { congestion_control: Some("cubic"), ..Conditions::default() };
-    let has_cubic = cubic.are_possible();
+    let has_cubic = cubic.are_supported();
     if has_cubic {
         let figures = [
             ("overlay.cubic.tcp1.vs_vxlan", "one TCP stream / VXLAN's, containers use cubic"),
-            ("overlay.cubic.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
+            ("overlay.cubic.cpu.vs_vxlan", "CPU time per GB / VXLAN's, same conditions"),
         ];
-        rows.push(Row::new("cubic", cubic, figures));
+        scenarios.push(Scenario::new("cubic", cubic, figures));
     } else {
-        note("overlay: not measured with cubic (this kernel lacks it)");
+        log_progress("overlay: not measured with cubic (this kernel lacks it)");
     }
     let figures = [
         ("overlay.tcp4.vs_vxlan", "four TCP streams at once / VXLAN's"),
-        ("overlay.tcp4.cpu.vs_vxlan", "processor time for a GB / VXLAN's, likewise"),
+        ("overlay.tcp4.cpu.vs_vxlan", "CPU time per GB / VXLAN's, same conditions"),
     ];
-    rows.push(Row::new("four streams", Conditions { more_streams: 3, ..Conditions::default() }, figures));
+    scenarios.push(Scenario::new(
+        "four streams",
+        Conditions { extra_streams: 3, ..Conditions::default() },
+        figures,
+    ));
 
     let default = if has_cubic { cubic } else { Conditions::default() };
     let figures = [
-        ("overlay.loss.tcp1.vs_vxlan", "one TCP stream / VXLAN's, the wire loses 1 % of the packets"),
-        ("overlay.loss.cpu.vs_vxlan", "processor time for a GB / VXLAN's, with that of the wire"),
+        ("overlay.loss.tcp1.vs_vxlan", "one TCP stream / VXLAN's, 1% packet loss"),
+        ("overlay.loss.cpu.vs_vxlan", "CPU time per GB / VXLAN's, including the link emulation"),
     ];
-    rows.push(Row { link: Link { loss: 100, ..Link::default() }, ..Row::new("1 % lost", default, figures) });
+    scenarios.push(Scenario {
+        link: Link { loss: 100, ..Link::default() },
+        ..Scenario::new("1% loss", default, figures)
+    });
     let figures = [
-        ("overlay.delay.tcp1.vs_vxlan", "one TCP stream / VXLAN's, the wire takes 20 ms each way"),
-        ("overlay.delay.cpu.vs_vxlan", "processor time for a GB / VXLAN's, with that of the wire"),
+        ("overlay.delay.tcp1.vs_vxlan", "one TCP stream / VXLAN's, 20 ms delay each way"),
+        ("overlay.delay.cpu.vs_vxlan", "CPU time per GB / VXLAN's, including the link emulation"),
     ];
     let link = Link { delay_us: 20_000, ..Link::default() };
-    rows.push(Row { link, ..Row::new("20 ms late", default, figures) });
-    Ok(rows)
+    scenarios.push(Scenario { link, ..Scenario::new("20 ms delay", default, figures) });
+    Ok(scenarios)
 }
 
 /// The first two CPUs that this process may use.
@@ -123,11 +132,11 @@ impl<'t> Pinned<'t> {
     /// never share one. Does nothing if `conditions` specifies no CPUs.
     pub fn new(threads: &'t [Pid], conditions: &Conditions) -> Result<Self> {
         let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
-        let Some([of_sender, of_receiver]) = conditions.cpus else {
+        let Some([sender_cpu, receiver_cpu]) = conditions.cpus else {
             return Ok(Self { threads: &[], all });
         };
         let pinned = Self { threads, all };
-        for (thread, cpu) in threads.iter().zip([of_receiver, of_sender].iter().cycle()) {
+        for (thread, cpu) in threads.iter().zip([receiver_cpu, sender_cpu].iter().cycle()) {
             sched_setaffinity(*thread, cpu).context("cannot set a data thread's CPU affinity")?;
         }
         Ok(pinned)
@@ -138,7 +147,7 @@ impl Drop for Pinned<'_> {
     fn drop(&mut self) {
         for thread in self.threads {
             if let Err(error) = sched_setaffinity(*thread, &self.all) {
-                tracing::warn!(%error, "cannot let a data thread return to all processors");
+                tracing::warn!(%error, "cannot restore a data thread's CPU affinity");
             }
         }
     }
@@ -173,15 +182,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_compares_measurements_of_the_same_round() {
-        let mut rows = rows().unwrap();
-        let Some(row) = rows.first_mut() else { return };
+    fn a_scenario_compares_measurements_of_the_same_round() {
+        let mut scenarios = supported().unwrap();
+        let Some(scenario) = scenarios.first_mut() else { return };
         for speed in [10.0, 20.0, 30.0] {
-            let vxlan = Stream { mbit: speed, cpu_s_per_gb: 1.0 };
-            let overlay = Stream { mbit: speed / 2.0, cpu_s_per_gb: 1.5 };
-            row.push(overlay, vxlan);
+            let vxlan = StreamResult { mbit: speed, cpu_s_per_gb: 1.0 };
+            let overlay = StreamResult { mbit: speed / 2.0, cpu_s_per_gb: 1.5 };
+            scenario.push(overlay, vxlan);
         }
-        let values: Vec<f64> = row.figures().map(|figure| figure.value).collect();
+        let values: Vec<f64> = scenario.figures().map(|figure| figure.value).collect();
         assert_eq!(values, [0.5, 1.5]);
     }
 
@@ -198,7 +207,7 @@ mod tests {
         let conditions = Conditions { cpus: Some(cpus), ..Conditions::default() };
         let threads = [thread];
         let pinned = Pinned::new(&threads, &conditions).unwrap();
-        assert_eq!(sched_getaffinity(thread).unwrap(), cpus[1], "beside the sender's");
+        assert_eq!(sched_getaffinity(thread).unwrap(), cpus[1], "the thread is not on the sender's CPU");
         drop(pinned);
         assert_eq!(sched_getaffinity(thread).unwrap(), before);
         drop(stop);

@@ -13,12 +13,12 @@ pub struct CpuSplit {
 
 impl CpuSplit {
     /// Reserves the first CPU for the proxy. If there is only one, everything shares it.
-    pub fn divide() -> Result<Self> {
+    pub fn new() -> Result<Self> {
         let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
         let (mut proxy, mut others) = (CpuSet::new(), CpuSet::new());
         let numbers = (0..CpuSet::count()).filter(|number| all.is_set(*number).unwrap_or(false));
-        for (place, number) in numbers.enumerate() {
-            if place == 0 { proxy.set(number)? } else { others.set(number)? }
+        for (index, number) in numbers.enumerate() {
+            if index == 0 { proxy.set(number)? } else { others.set(number)? }
         }
         if others == CpuSet::new() {
             others = proxy;
@@ -26,20 +26,20 @@ impl CpuSplit {
         Ok(Self { all, proxy, others })
     }
 
-    /// Calls `act` on the proxy's CPU. Processes that it starts inherit the affinity.
-    pub fn of_proxy<T>(&self, act: impl FnOnce() -> T) -> Result<T> {
-        self.on(&self.proxy, act)
+    /// Calls `action` on the proxy's CPU. Processes that it starts inherit the affinity.
+    pub fn on_proxy_cpu<T>(&self, action: impl FnOnce() -> T) -> Result<T> {
+        self.with_affinity(&self.proxy, action)
     }
 
-    /// Calls `act` on the other CPUs. Threads that it starts inherit the affinity.
-    pub fn of_others<T>(&self, act: impl FnOnce() -> T) -> Result<T> {
-        self.on(&self.others, act)
+    /// Calls `action` on the other CPUs. Threads that it starts inherit the affinity.
+    pub fn on_other_cpus<T>(&self, action: impl FnOnce() -> T) -> Result<T> {
+        self.with_affinity(&self.others, action)
     }
 
-    fn on<T>(&self, cpus: &CpuSet, act: impl FnOnce() -> T) -> Result<T> {
+    fn with_affinity<T>(&self, cpus: &CpuSet, action: impl FnOnce() -> T) -> Result<T> {
         let this = Pid::from_raw(0);
         sched_setaffinity(this, cpus).context("cannot set the CPU affinity")?;
-        let result = act();
+        let result = action();
         sched_setaffinity(this, &self.all).context("cannot restore the CPU affinity")?;
         Ok(result)
     }

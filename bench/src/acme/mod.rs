@@ -2,8 +2,8 @@
 //! validates challenges like a real CA: HTTP-01 on port 80, TLS-ALPN-01 on port 443, or DNS-01 against records that
 //! the caller provides.
 
-mod answers;
-mod handshake;
+mod responses;
+mod tls_alpn;
 
 use anyhow::{Context as _, Result};
 use base64::Engine as _;
@@ -42,20 +42,20 @@ pub struct AcmeServer {
     /// The machine that all hosts resolve to.
     machine: Ipv4Addr,
     has_record: HasRecord,
-    known: Mutex<ServerState>,
+    state: Mutex<ServerState>,
 }
 
 #[derive(Default)]
 struct ServerState {
     /// The thumbprint of the account key, which is the suffix of every key authorization.
-    thumb: String,
+    thumbprint: String,
     orders: Vec<Order>,
     /// Whether responses to authorization requests are withheld.
-    is_silent: bool,
+    is_stalled: bool,
     /// The number of authorization requests received.
-    asked: usize,
+    authorization_requests: usize,
     /// If set, orders are rejected with a `Retry-After` of this many seconds.
-    busy_secs: Option<u64>,
+    retry_after_secs: Option<u64>,
 }
 
 struct Order {
@@ -64,7 +64,7 @@ struct Order {
     chain: String,
 }
 
-/// The URL of its directory.
+/// The URL of the ACME directory.
 pub fn directory() -> String {
     url("directory")
 }
@@ -78,18 +78,18 @@ impl AcmeServer {
     /// records contain the challenge response.
     ///
     /// # Errors
-    /// If no key can be made.
+    /// If the root key or certificate cannot be generated.
     pub fn new(
         machine: Ipv4Addr,
         has_record: impl Fn(&str, &str) -> bool + Send + Sync + 'static,
     ) -> Result<Self> {
         let key = KeyPair::generate().context("cannot generate a key")?;
         let mut root = CertificateParams::default();
-        root.distinguished_name.push(DnType::CommonName, "authority of a test");
+        root.distinguished_name.push(DnType::CommonName, "rswarm test CA");
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let root_pem = root.self_signed(&key).context("cannot create a root certificate")?.pem();
         let has_record = Box::new(has_record);
-        Ok(Self { root, root_pem, key, machine, has_record, known: Mutex::default() })
+        Ok(Self { root, root_pem, key, machine, has_record, state: Mutex::default() })
     }
 
     /// Serves daemons on [`PORT`] of one network, forever.
@@ -104,7 +104,7 @@ impl AcmeServer {
         }
     }
 
-    /// Its root certificate.
+    /// The root certificate, in PEM format.
     pub fn root_pem(&self) -> &str {
         &self.root_pem
     }
@@ -117,38 +117,38 @@ impl AcmeServer {
         let key = KeyPair::generate().context("cannot generate a key")?;
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).context("a host is not valid")?;
-        limit(&mut params);
+        set_validity(&mut params);
         let certificate = params.signed_by(&key, &Issuer::from_params(&self.root, &self.key));
         Ok((certificate.context("cannot create a certificate")?.pem(), key.serialize_pem()))
     }
 
-    /// The hosts for which it has accepted orders.
+    /// The hosts of all accepted orders.
     pub fn orders(&self) -> Vec<String> {
-        self.known().orders.iter().map(|order| order.host.clone()).collect()
+        self.state().orders.iter().map(|order| order.host.clone()).collect()
     }
 
     /// Withholds responses to authorization requests, or resumes them.
-    pub fn silence(&self, is_silent: bool) {
-        self.known().is_silent = is_silent;
+    pub fn stall_authorizations(&self, is_stalled: bool) {
+        self.state().is_stalled = is_stalled;
     }
 
     /// Whether a client has requested an authorization.
-    pub fn was_asked(&self) -> bool {
-        self.known().asked > 0
+    pub fn has_authorization_request(&self) -> bool {
+        self.state().authorization_requests > 0
     }
 
     /// Invalidates all orders, as if they had expired.
-    pub fn give_up(&self) {
-        self.known().orders.iter_mut().for_each(|order| order.status = "invalid");
+    pub fn invalidate_orders(&self) {
+        self.state().orders.iter_mut().for_each(|order| order.status = "invalid");
     }
 
-    /// Makes it reject orders and ask clients to retry after `seconds`.
-    pub fn be_busy(&self, seconds: u64) {
-        self.known().busy_secs = Some(seconds);
+    /// Rejects new orders, and tells clients to retry after `seconds`.
+    pub fn rate_limit_orders(&self, seconds: u64) {
+        self.state().retry_after_secs = Some(seconds);
     }
 
-    fn known(&self) -> MutexGuard<'_, ServerState> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, ServerState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
@@ -158,56 +158,56 @@ impl AcmeServer {
         let number: usize = number.parse().unwrap_or_default();
         match kind {
             "account" => {
-                let thumb = thumb(&part(&body, "protected")["jwk"]);
-                self.known().thumb = thumb;
+                let thumbprint = thumbprint(&decode_jws_field(&body, "protected")["jwk"]);
+                self.state().thumbprint = thumbprint;
             }
-            "authorization" => self.hesitate().await,
-            "challenge" | "handshake" | "record" => self.check(kind, number).await,
+            "authorization" => self.wait_while_stalled().await,
+            "challenge" | "handshake" | "record" => self.validate_challenge(kind, number).await,
             _ => {}
         }
-        let reply = self.answer(kind, number, &part(&body, "payload"));
-        let (status, fields, body) = reply.unwrap_or_else(|| (400, vec![], String::new()));
+        let reply = self.route(kind, number, &decode_jws_field(&body, "payload"));
+        let (status, headers, body) = reply.unwrap_or_else(|| (400, vec![], String::new()));
         let mut response = Response::builder().status(status).header("replay-nonce", "nonce");
-        for (name, value) in fields {
+        for (name, value) in headers {
             response = response.header(name, value);
         }
-        response.body(Full::new(body.into())).expect("the status and all fields are valid")
+        response.body(Full::new(body.into())).expect("the status and all headers are valid")
     }
 
     /// Waits while responses are withheld.
-    async fn hesitate(&self) {
-        self.known().asked += 1;
-        while self.known().is_silent {
+    async fn wait_while_stalled(&self) {
+        self.state().authorization_requests += 1;
+        while self.state().is_stalled {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
     /// Validates the challenge at an order's host, and records the result.
-    async fn check(&self, kind: &str, number: usize) {
-        let host = self.known().orders.get(number).map(|order| order.host.clone());
+    async fn validate_challenge(&self, kind: &str, number: usize) {
+        let host = self.state().orders.get(number).map(|order| order.host.clone());
         let Some(host) = host else { return };
-        let expected = format!("{}.{}", token(number), self.known().thumb);
-        let proven = match kind {
-            "handshake" => handshake::proves(self.machine, &host, &expected).await,
+        let expected = format!("{}.{}", token(number), self.state().thumbprint);
+        let is_valid = match kind {
+            "handshake" => tls_alpn::validate(self.machine, &host, &expected).await,
             "record" => Ok((self.has_record)(&host, &expected)),
-            _ => proves(self.machine, &host, &token(number), &expected).await,
+            _ => validate_http(self.machine, &host, &token(number), &expected).await,
         };
-        let status = if proven.unwrap_or_default() { "ready" } else { "invalid" };
-        if let Some(order) = self.known().orders.get_mut(number) {
+        let status = if is_valid.unwrap_or_default() { "ready" } else { "invalid" };
+        if let Some(order) = self.state().orders.get_mut(number) {
             order.status = status;
         }
     }
 }
 
-/// A part of a signed request; null if that is empty.
-fn part(body: &[u8], name: &str) -> Value {
+/// Decodes a field of a JWS request body. Returns null if the field is empty.
+fn decode_jws_field(body: &[u8], name: &str) -> Value {
     let signed: Value = serde_json::from_slice(body).unwrap_or_default();
     let part = URL_SAFE_NO_PAD.decode(signed[name].as_str().unwrap_or_default()).unwrap_or_default();
     serde_json::from_slice(&part).unwrap_or_default()
 }
 
 /// The JWK thumbprint of a public key (RFC 7638).
-fn thumb(key: &Value) -> String {
+fn thumbprint(key: &Value) -> String {
     let text = |name: &str| key[name].as_str().unwrap_or_default().to_owned();
     let (crv, kty, x, y) = (text("crv"), text("kty"), text("x"), text("y"));
     let canonical = format!(r#"{{"crv":"{crv}","kty":"{kty}","x":"{x}","y":"{y}"}}"#);
@@ -219,14 +219,14 @@ fn token(number: usize) -> String {
 }
 
 /// Sets a certificate's validity period, starting now.
-fn limit(params: &mut CertificateParams) {
+fn set_validity(params: &mut CertificateParams) {
     let now = SystemTime::now();
     params.not_before = (now - Duration::from_secs(3600)).into();
     params.not_after = (now + CERTIFICATE_LIFETIME).into();
 }
 
 /// Whether a machine serves the expected HTTP-01 response for this token and host.
-async fn proves(machine: Ipv4Addr, host: &str, token: &str, expected: &str) -> io::Result<bool> {
+async fn validate_http(machine: Ipv4Addr, host: &str, token: &str, expected: &str) -> io::Result<bool> {
     let mut stream = TcpStream::connect((machine, 80)).await?;
     let path = format!("/.well-known/acme-challenge/{token}");
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");

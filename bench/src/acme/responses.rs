@@ -1,6 +1,6 @@
 //! The responses of an [`AcmeServer`] to ACME requests (RFC 8555).
 
-use super::{AcmeServer, Order, limit, token, url};
+use super::{AcmeServer, Order, set_validity, token, url};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{CertificateSigningRequestParams, Issuer};
@@ -11,7 +11,7 @@ type HttpResponse = (u16, Vec<(&'static str, String)>, String);
 
 impl AcmeServer {
     /// The response to a request about an order. `None` if the request is invalid.
-    pub(super) fn answer(&self, kind: &str, number: usize, payload: &Value) -> Option<HttpResponse> {
+    pub(super) fn route(&self, kind: &str, number: usize, payload: &Value) -> Option<HttpResponse> {
         let body = match kind {
             "directory" => {
                 let urls = json!({
@@ -20,41 +20,41 @@ impl AcmeServer {
                 urls.to_string()
             }
             "account" => {
-                let fields = vec![("location", url(&format!("account/{number}")))];
-                return Some((201, fields, json!({ "status": "valid" }).to_string()));
+                let headers = vec![("location", url(&format!("account/{number}")))];
+                return Some((201, headers, json!({ "status": "valid" }).to_string()));
             }
-            "new-order" => return self.take(payload),
-            "authorization" => authorization(&self.known().orders.get(number)?.host, number),
+            "new-order" => return self.create_order(payload),
+            "authorization" => authorization(&self.state().orders.get(number)?.host, number),
             "challenge" => challenge("http-01", "processing", kind, number).to_string(),
             "handshake" => challenge("tls-alpn-01", "processing", kind, number).to_string(),
             "record" => challenge("dns-01", "processing", kind, number).to_string(),
             "finalize" => {
                 let chain = self.sign(payload["csr"].as_str()?)?;
-                let mut known = self.known();
-                let order = known.orders.get_mut(number)?;
+                let mut state = self.state();
+                let order = state.orders.get_mut(number)?;
                 (order.status, order.chain) = ("valid", chain);
-                described(order, number)
+                order_json(order, number)
             }
-            "order" => described(self.known().orders.get(number)?, number),
-            "certificate" => self.known().orders.get(number)?.chain.clone(),
+            "order" => order_json(self.state().orders.get(number)?, number),
+            "certificate" => self.state().orders.get(number)?.chain.clone(),
             // Every response carries a nonce.
             _ => String::new(),
         };
         Some((200, vec![], body))
     }
 
-    fn take(&self, payload: &Value) -> Option<HttpResponse> {
-        let mut known = self.known();
-        if let Some(seconds) = known.busy_secs {
+    fn create_order(&self, payload: &Value) -> Option<HttpResponse> {
+        let mut state = self.state();
+        if let Some(seconds) = state.retry_after_secs {
             let problem = json!({
                 "type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many orders", "status": 429,
             });
             return Some((429, vec![("retry-after", seconds.to_string())], problem.to_string()));
         }
         let host = payload["identifiers"][0]["value"].as_str()?.to_owned();
-        let (number, order) = (known.orders.len(), Order { host, status: "pending", chain: String::new() });
-        let body = described(&order, number);
-        known.orders.push(order);
+        let (number, order) = (state.orders.len(), Order { host, status: "pending", chain: String::new() });
+        let body = order_json(&order, number);
+        state.orders.push(order);
         Some((201, vec![("location", url(&format!("order/{number}")))], body))
     }
 
@@ -62,7 +62,7 @@ impl AcmeServer {
     fn sign(&self, csr: &str) -> Option<String> {
         let csr = URL_SAFE_NO_PAD.decode(csr).ok()?;
         let mut csr = CertificateSigningRequestParams::from_der(&csr.into()).ok()?;
-        limit(&mut csr.params);
+        set_validity(&mut csr.params);
         let certificate = csr.signed_by(&Issuer::from_params(&self.root, &self.key)).ok()?;
         Some(format!("{}{}", certificate.pem(), self.root_pem))
     }
@@ -90,16 +90,16 @@ fn challenge(name: &str, status: &str, path: &str, number: usize) -> Value {
     json!({ "type": name, "status": status, "url": url, "token": token(number) })
 }
 
-fn described(order: &Order, number: usize) -> String {
-    let at = |kind: &str| url(&format!("{kind}/{number}"));
-    let mut described = json!({
+fn order_json(order: &Order, number: usize) -> String {
+    let url_for = |kind: &str| url(&format!("{kind}/{number}"));
+    let mut body = json!({
         "status": order.status,
         "identifiers": [{ "type": "dns", "value": order.host }],
-        "authorizations": [at("authorization")],
-        "finalize": at("finalize"),
+        "authorizations": [url_for("authorization")],
+        "finalize": url_for("finalize"),
     });
     if order.status == "valid" {
-        described["certificate"] = at("certificate").into();
+        body["certificate"] = url_for("certificate").into();
     }
-    described.to_string()
+    body.to_string()
 }

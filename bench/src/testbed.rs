@@ -17,17 +17,17 @@ use tonic::Code;
 /// How long the cluster may take to recover, a service to run, and the like.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long one status call may take.
-const CALL: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two status calls while waiting outside of measurements.
-const PAUSE: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The usual number of nodes: three managers and a worker.
+/// The default number of nodes: three managers and a worker.
 pub const NODES: u8 = 4;
 /// How many nodes are managers, if there are enough nodes.
 const MANAGERS: u8 = 3;
 
 /// A lab of three managers and some workers, or of one node.
-pub struct Site {
+pub struct Testbed {
     lab: Arc<Lab>,
     names: Vec<String>,
     managers: usize,
@@ -36,8 +36,8 @@ pub struct Site {
     ids: BTreeMap<String, String>,
 }
 
-impl Site {
-    /// Makes the lab. It is removed with its last clone.
+impl Testbed {
+    /// Creates the lab, which is removed when the last reference to it is dropped.
     ///
     /// # Errors
     /// If there already is a lab of this name, or this process is not root.
@@ -47,12 +47,12 @@ impl Site {
             name: name.into(),
             nodes,
             managers,
-            ..Options::new(std::env::current_exe().context("cannot find the file of this program")?)
+            ..Options::new(std::env::current_exe().context("cannot find the current executable")?)
         };
         let lab = blocking(move || {
             Lab::up_with(
                 &options,
-                &mut |node, message| super::note(&format!("{node}: {message}")),
+                &mut |node, message| super::log_progress(&format!("{node}: {message}")),
                 &interrupted,
             )
         });
@@ -60,11 +60,11 @@ impl Site {
         let names = lab.names()?;
         let addresses =
             names.iter().map(|name| Ok((name.clone(), lab.node(name).address()?))).collect::<Result<_>>()?;
-        let mut site = Self { lab, names, managers: managers.into(), addresses, ids: BTreeMap::new() };
-        let nodes = site.client("n1").await?.nodes().await?.nodes;
-        site.ids = nodes.into_iter().map(|node| (node.hostname, node.id)).collect();
-        site.whole().await?;
-        Ok(site)
+        let mut testbed = Self { lab, names, managers: managers.into(), addresses, ids: BTreeMap::new() };
+        let nodes = testbed.client("n1").await?.nodes().await?.nodes;
+        testbed.ids = nodes.into_iter().map(|node| (node.hostname, node.id)).collect();
+        testbed.wait_until_healthy().await?;
+        Ok(testbed)
     }
 
     /// The directory of the lab's files.
@@ -93,48 +93,49 @@ impl Site {
         self.ids.get(node).map(String::as_str).with_context(|| format!("there is no node {node}"))
     }
 
-    /// Runs an operation on the lab that blocks.
-    pub async fn with<T: Send + 'static>(
+    /// Runs a blocking operation on the lab.
+    pub async fn with_lab<T: Send + 'static>(
         &self,
         node: &str,
-        act: impl FnOnce(&Lab, &str) -> Result<T> + Send + 'static,
+        action: impl FnOnce(&Lab, &str) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let (lab, node) = (self.lab.clone(), node.to_owned());
-        blocking(move || act(&lab, &node)).await
+        blocking(move || action(&lab, &node)).await
     }
 
     /// The process id of a node's daemon on this machine.
-    pub fn daemon(&self, node: &str) -> Result<i32> {
-        let state = self.state(node);
+    pub fn daemon_pid(&self, node: &str) -> Result<i32> {
+        let state = self.state_dir(node);
         let daemon =
-            with_argument(|words| words.windows(2).any(|two| two[0] == "--state-dir" && two[1] == state));
-        daemon.first().copied().with_context(|| format!("the daemon of {node} does not run"))
+            find_processes(|args| args.windows(2).any(|pair| pair[0] == "--state-dir" && pair[1] == state));
+        daemon.first().copied().with_context(|| format!("the daemon of {node} is not running"))
     }
 
     /// The cgroup of the whole lab, relative to the root of the hierarchies.
-    pub fn control_group(&self) -> Result<String> {
-        let line = std::fs::read(format!("/proc/{}/cmdline", self.daemon("n1")?)).context("n1 has ended")?;
-        let words = split(&line);
-        let at = words.iter().position(|word| word == "--cgroup-parent").context("n1 has no cgroup")?;
-        let own = words.get(at + 1).context("n1 has no cgroup")?;
-        let (lab, _) = own.trim_matches('/').rsplit_once('/').context("n1 has no lab above its group")?;
+    pub fn cgroup(&self) -> Result<String> {
+        let cmdline =
+            std::fs::read(format!("/proc/{}/cmdline", self.daemon_pid("n1")?)).context("n1 has exited")?;
+        let args = split(&cmdline);
+        let at = args.iter().position(|arg| arg == "--cgroup-parent").context("n1 has no cgroup")?;
+        let own = args.get(at + 1).context("n1 has no cgroup")?;
+        let (lab, _) = own.trim_matches('/').rsplit_once('/').context("the cgroup of n1 has no parent")?;
         Ok(lab.to_owned())
     }
 
     /// The process ids of a node's shims on this machine.
-    pub fn shims(&self, node: &str) -> Vec<i32> {
-        let containers = format!("{}/containers/", self.state(node));
-        with_argument(|words| words.get(1).is_some_and(|word| word.starts_with(&containers)))
+    pub fn shim_pids(&self, node: &str) -> Vec<i32> {
+        let containers = format!("{}/containers/", self.state_dir(node));
+        find_processes(|args| args.get(1).is_some_and(|arg| arg.starts_with(&containers)))
     }
 
     /// The directory of a node's state, as text.
-    pub fn state(&self, node: &str) -> String {
+    pub fn state_dir(&self, node: &str) -> String {
         self.lab.directory().join(node).join("state").display().to_string()
     }
 
-    /// A client of a node's daemon, which works until the daemon ends.
+    /// A client of a node's daemon, which works until the daemon exits.
     pub async fn client(&self, node: &str) -> Result<Client> {
-        let socket = PathBuf::from(format!("/proc/{}/root{}", self.daemon(node)?, DEFAULT_SOCKET));
+        let socket = PathBuf::from(format!("/proc/{}/root{}", self.daemon_pid(node)?, DEFAULT_SOCKET));
         rswarm_client::connect(&socket, None).await.with_context(|| format!("cannot reach {node}"))
     }
 
@@ -143,7 +144,7 @@ impl Site {
     pub fn listen(&self, mut port: u16) -> Result<Vec<tokio::net::TcpListener>> {
         let mut listeners = Vec::new();
         for node in &self.names {
-            let netns = Netns::open(&PathBuf::from(format!("/proc/{}/ns/net", self.daemon(node)?)))?;
+            let netns = Netns::open(&PathBuf::from(format!("/proc/{}/ns/net", self.daemon_pid(node)?)))?;
             let listener = netns.run(|| TcpListener::bind((Ipv4Addr::LOCALHOST, port)))?;
             let listener = listener.with_context(|| format!("cannot listen on {node}"))?;
             port = listener.local_addr()?.port();
@@ -155,27 +156,28 @@ impl Site {
 
     /// Waits until every node is ready, and every manager votes, follows the same leader and has applied the
     /// same entries. Returns the leader.
-    pub async fn whole(&self) -> Result<String> {
-        let mut why = String::new();
-        let end = Instant::now() + WAIT_TIMEOUT;
-        while Instant::now() < end {
-            match self.wanting().await {
+    pub async fn wait_until_healthy(&self) -> Result<String> {
+        let mut last_error = String::new();
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while Instant::now() < deadline {
+            match self.check_health().await {
                 Ok(leader) => return Ok(leader),
-                Err(error) => why = format!("{error:#}"),
+                Err(error) => last_error = format!("{error:#}"),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        bail!("the cluster is not healthy after {} s: {why}", WAIT_TIMEOUT.as_secs())
+        bail!("the cluster is not healthy after {} s: {last_error}", WAIT_TIMEOUT.as_secs())
     }
 
-    /// The leader of a complete cluster, or an error that says what is missing.
-    async fn wanting(&self) -> Result<String> {
+    /// The leader of a healthy cluster, or an error that says what is missing.
+    async fn check_health(&self) -> Result<String> {
         let mut leader = String::new();
         let mut applied = 0;
         for (number, name) in self.managers().iter().enumerate() {
-            let status = within(CALL, async { Ok(self.client(name).await?.status().await?) }).await?;
+            let status =
+                with_timeout(CALL_TIMEOUT, async { Ok(self.client(name).await?.status().await?) }).await?;
             let voters = status.managers.iter().filter(|manager| manager.voter && manager.reachable).count();
-            ensure!(voters == self.managers().len(), "{name} counts {voters} voters");
+            ensure!(voters == self.managers().len(), "{name} reports {voters} voters");
             if number == 0 {
                 leader.clone_from(&status.leader_id);
                 applied = status.applied;
@@ -185,14 +187,14 @@ impl Site {
             }
             ensure!(status.applied >= applied, "{name} has not caught up");
             let ready = pb::NodeStatus::Ready;
-            let away = status.nodes.iter().find(|node| node.status() != ready);
-            if let Some(away) = away {
-                bail!("{name} takes {} for {:?}", away.hostname, away.status());
+            let not_ready = status.nodes.iter().find(|node| node.status() != ready);
+            if let Some(not_ready) = not_ready {
+                bail!("{name} reports {} as {:?}", not_ready.hostname, not_ready.status());
             }
-            ensure!(status.nodes.len() == self.names.len(), "{name} knows {} nodes", status.nodes.len());
+            ensure!(status.nodes.len() == self.names.len(), "{name} reports {} nodes", status.nodes.len());
         }
         let name = self.ids.iter().find(|(_, id)| **id == leader).map(|(name, _)| name.clone());
-        name.context("the leader is a stranger")
+        name.context("the leader is not a node of this lab")
     }
 
     pub async fn create(&self, node: &str, spec: &ServiceSpec) -> Result<()> {
@@ -204,7 +206,7 @@ impl Site {
                 created => created.map(drop).context("cannot create a service"),
             }
         };
-        patiently(create).await
+        retry_while_unavailable(create).await
     }
 
     /// Removes a service, and waits until all its tasks are gone.
@@ -228,42 +230,44 @@ impl Site {
             while progress.message().await.context("cannot watch a service")?.is_some() {}
             Ok(())
         };
-        within(WAIT_TIMEOUT, patiently(remove)).await
+        with_timeout(WAIT_TIMEOUT, retry_while_unavailable(remove)).await
     }
 
     /// Changes a service's replicas, and waits until they run.
     pub async fn scale(&self, node: &str, service: &str, replicas: u32) -> Result<()> {
         self.update(node, service, |spec| spec.mode = Mode::Replicated { replicas }).await?;
-        self.runs(node, service, replicas).await
+        self.wait_for_replicas(node, service, replicas).await
     }
 
     pub async fn update(&self, node: &str, service: &str, change: impl Fn(&mut ServiceSpec)) -> Result<()> {
         let update = || async {
             let mut client = self.client(node).await?;
-            let known = client.services(&[service.to_owned()]).await?.services;
-            let known = known.into_iter().next().with_context(|| format!("there is no service {service}"))?;
+            let existing = client.services(&[service.to_owned()]).await?.services;
+            let existing =
+                existing.into_iter().next().with_context(|| format!("there is no service {service}"))?;
             let mut spec: ServiceSpec =
-                rswarm_client::decode_one(known.spec.context("a service has a spec")?)?;
+                rswarm_client::decode_one(existing.spec.context("the service has no spec")?)?;
             change(&mut spec);
             let request = pb::UpdateServiceRequest {
-                service: known.id,
+                service: existing.id,
                 spec: Some((&spec).into()),
                 ..Default::default()
             };
             client.control.update_service(request).await.map(drop).context("cannot update a service")
         };
-        patiently(update).await
+        retry_while_unavailable(update).await
     }
 
-    /// Waits until the service has as many running tasks as wanted, and no others that have not ended.
-    pub async fn runs(&self, node: &str, service: &str, replicas: u32) -> Result<()> {
+    /// Waits until the service has `replicas` running tasks, and all its other tasks have stopped.
+    pub async fn wait_for_replicas(&self, node: &str, service: &str, replicas: u32) -> Result<()> {
         let mut client = self.client(node).await?;
-        let mut left = Vec::new();
-        let end = Instant::now() + WAIT_TIMEOUT;
-        while Instant::now() < end {
+        let mut states = Vec::new();
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while Instant::now() < deadline {
             let request = pb::ListTasksRequest { services: vec![service.into()], ..Default::default() };
-            let Ok(list) = within(CALL, async { Ok(client.tasks(request).await?) }).await else {
-                tokio::time::sleep(PAUSE).await;
+            let Ok(list) = with_timeout(CALL_TIMEOUT, async { Ok(client.tasks(request).await?) }).await
+            else {
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
             let tasks = list.tasks;
@@ -273,56 +277,56 @@ impl Site {
             {
                 return Ok(());
             }
-            left = live.iter().map(|task| format!("{:?}", task.observed())).collect();
-            tokio::time::sleep(PAUSE).await;
+            states = live.iter().map(|task| format!("{:?}", task.observed())).collect();
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         bail!(
             "{service} does not have {replicas} tasks after {} s: {}",
             WAIT_TIMEOUT.as_secs(),
-            left.join(", ")
+            states.join(", ")
         )
     }
 }
 
-async fn blocking<T: Send + 'static>(act: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(act).await.context("a thread has panicked")?
+async fn blocking<T: Send + 'static>(action: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(action).await.context("a thread has panicked")?
 }
 
 /// Waits for a future with a time limit.
-pub async fn within<T>(bound: Duration, future: impl Future<Output = Result<T>>) -> Result<T> {
-    match tokio::time::timeout(bound, future).await {
+pub async fn with_timeout<T>(timeout: Duration, future: impl Future<Output = Result<T>>) -> Result<T> {
+    match tokio::time::timeout(timeout, future).await {
         Ok(result) => result,
-        Err(_) => bail!("no response within {} ms", bound.as_millis()),
+        Err(_) => bail!("no response within {} ms", timeout.as_millis()),
     }
 }
 
 /// Tries again while there is no leader, or the leader has just changed.
-async fn patiently<T, F: Future<Output = Result<T>>>(act: impl Fn() -> F) -> Result<T> {
-    let end = Instant::now() + WAIT_TIMEOUT;
+async fn retry_while_unavailable<T, F: Future<Output = Result<T>>>(action: impl Fn() -> F) -> Result<T> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let error = match act().await {
+        let error = match action().await {
             Ok(done) => return Ok(done),
             Err(error) => error,
         };
         let status = error.chain().find_map(|cause| cause.downcast_ref::<tonic::Status>());
-        if Instant::now() > end || !status.is_some_and(|status| status.code() == Code::Unavailable) {
+        if Instant::now() > deadline || !status.is_some_and(|status| status.code() == Code::Unavailable) {
             return Err(error);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The processes whose command line fits.
-fn with_argument(fits: impl Fn(&[String]) -> bool) -> Vec<i32> {
+/// The processes whose command line matches.
+fn find_processes(predicate: impl Fn(&[String]) -> bool) -> Vec<i32> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     pids.filter(|pid| {
-        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        fits(&split(&line))
+        let cmdline = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        predicate(&split(&cmdline))
     })
     .collect()
 }
 
-fn split(line: &[u8]) -> Vec<String> {
-    line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect()
+fn split(cmdline: &[u8]) -> Vec<String> {
+    cmdline.split(|byte| *byte == 0).map(|arg| String::from_utf8_lossy(arg).into_owned()).collect()
 }

@@ -2,7 +2,7 @@
 
 use crate::browser::Browser;
 use crate::figure::Samples;
-use crate::note;
+use crate::log_progress;
 use anyhow::{Context, Result, ensure};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use std::time::Duration;
 
 /// Records the durations of slow frames in each document. Simulated nodes have no logs or history, and nothing listens
 /// at their addresses, so those requests are stubbed out. Logs are replaced by 200,000 lines, chunked as by the server.
-const WATCH: &str = r"
+const INSTRUMENT_SCRIPT: &str = r"
     window.slow = [];
     window.watcher = new PerformanceObserver((list) => slow.push(...list.getEntries()));
     watcher.observe({ type: 'long-animation-frame', buffered: true });
-    const ask = window.fetch;
+    const realFetch = window.fetch;
     const output = () => {
         let written = 0;
         const line = () => JSON.stringify([Date.now(), 'web.1', 'id', 'out', `request ${written += 1} took 12 ms`, false]) + '\n';
@@ -27,25 +27,25 @@ const WATCH: &str = r"
     };
     window.fetch = async (to, options) => {
         if (String(to).startsWith('/history')) throw new Error('not measured');
-        return String(to).startsWith('/logs') ? output() : ask(to, options);
+        return String(to).startsWith('/logs') ? output() : realFetch(to, options);
     };
 ";
-/// Searches the output.
-const SEARCH: &str = "(() => {
+/// Searches the logs.
+const SEARCH_SCRIPT: &str = "(() => {
     const field = document.getElementById('search');
     field.value = '/request .*7 took/';
     field.dispatchEvent(new Event('input'));
 })()";
-/// The longest frame since the last time, in milliseconds.
-const LONGEST: &str =
+/// The longest frame since the last evaluation, in milliseconds.
+const LONGEST_FRAME_SCRIPT: &str =
     "Math.max(0, ...slow.splice(0).concat(watcher.takeRecords()).map((frame) => frame.duration))";
 /// The browser reports only frames that take at least this long.
 const SLOW_MS: f64 = 50.0;
-/// The time in which changes arrive at each screen.
-const WATCHED: Duration = Duration::from_secs(6);
+/// How long each screen is observed while updates arrive.
+const WATCH_DURATION: Duration = Duration::from_secs(6);
 
-/// Everything that the browser needs.
-pub(super) struct Course {
+/// The configuration of a tour.
+pub(super) struct Tour {
     pub(super) profile: PathBuf,
     /// The URL of the web UI, with its one-time token.
     pub(super) address: String,
@@ -61,13 +61,13 @@ pub(super) struct Frames {
     pub(super) heap_mb: Samples,
 }
 
-impl Course {
+impl Tour {
     /// Goes through the screens. Blocks.
     pub(super) fn run(&self) -> Result<Frames> {
         let mut browser = Browser::start(&self.profile)?;
-        browser.prepare(WATCH)?;
+        browser.prepare(INSTRUMENT_SCRIPT)?;
         let mut frames = Frames::default();
-        let (server, _) = self.address.split_once("/#").context("the address has no word")?;
+        let (server, _) = self.address.split_once("/#").context("the address has no login token")?;
         for trial in 0..self.trials {
             // The token works once; then the browser has a cookie. A different URL forces a reload.
             browser.open(&if trial == 0 { self.address.clone() } else { format!("{server}/?{trial}") })?;
@@ -83,8 +83,8 @@ impl Course {
                 ))?;
                 self.watch(&mut browser, &screen, &mut frames)?;
                 if screen.starts_with("#/logs/") {
-                    browser.evaluate(SEARCH)?;
-                    self.watch(&mut browser, "a search in the output", &mut frames)?;
+                    browser.evaluate(SEARCH_SCRIPT)?;
+                    self.watch(&mut browser, "log search", &mut frames)?;
                 }
             }
             let heap = browser.evaluate("performance.memory.usedJSHeapSize / 1e6")?;
@@ -93,18 +93,20 @@ impl Course {
         Ok(frames)
     }
 
-    /// Notes the longest frame until now, and the longest while changes arrive.
+    /// Records the longest frame until now, and the longest while changes arrive.
     fn watch(&self, browser: &mut Browser, screen: &str, frames: &mut Frames) -> Result<()> {
         ensure!(!self.interrupted.load(Ordering::Relaxed), "interrupted");
         let mut longest = || -> Result<f64> {
-            let longest =
-                browser.evaluate(LONGEST)?.as_f64().context("the browser does not report frame times")?;
+            let longest = browser
+                .evaluate(LONGEST_FRAME_SCRIPT)?
+                .as_f64()
+                .context("the browser does not report frame times")?;
             Ok(longest.max(SLOW_MS))
         };
         let opened = longest()?;
-        std::thread::sleep(WATCHED);
+        std::thread::sleep(WATCH_DURATION);
         let changed = longest()?;
-        note(&format!("{screen}: at most {opened:.0} ms a frame, then {changed:.0} ms"));
+        log_progress(&format!("{screen}: at most {opened:.0} ms a frame, then {changed:.0} ms"));
         frames.opened.push(opened);
         frames.changed.push(changed);
         Ok(())

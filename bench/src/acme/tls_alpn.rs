@@ -11,27 +11,27 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-const PROTOCOL: &[u8] = b"acme-tls/1";
+const ALPN_PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// Whether the certificate that a machine presents for a host contains the challenge response.
-pub async fn proves(machine: Ipv4Addr, host: &str, response: &str) -> io::Result<bool> {
+pub async fn validate(machine: Ipv4Addr, host: &str, response: &str) -> io::Result<bool> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
     let config = config.map_err(io::Error::other)?.dangerous();
     let mut config = config
         .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
         .with_no_client_auth();
-    config.alpn_protocols = vec![PROTOCOL.to_vec()];
+    config.alpn_protocols = vec![ALPN_PROTOCOL.to_vec()];
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let stream = TcpStream::connect((machine, 443)).await?;
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
     let (_, session) = stream.get_ref();
-    let rendered =
-        session.peer_certificates().and_then(|rendered| rendered.first()).map(|rendered| rendered.to_vec());
+    let certificate =
+        session.peer_certificates().and_then(|chain| chain.first()).map(|certificate| certificate.to_vec());
     let expected = digest(&SHA256, response.as_bytes());
     let expected: &[u8] = expected.as_ref();
-    let is_there = rendered.unwrap_or_default().windows(expected.len()).any(|part| part == expected);
-    Ok(is_there && session.alpn_protocol() == Some(PROTOCOL))
+    let has_digest = certificate.unwrap_or_default().windows(expected.len()).any(|part| part == expected);
+    Ok(has_digest && session.alpn_protocol() == Some(ALPN_PROTOCOL))
 }
 
 /// Accepts any server certificate, because the challenge certificate is self-signed.

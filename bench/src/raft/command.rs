@@ -9,8 +9,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 #[derive(Clone, Debug, PartialEq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub enum Order {
+#[allow(missing_docs, reason = "the fields are self-explanatory")]
+pub enum MemberCommand {
     /// Propose for a while, from several writers in this process. Responds with the successes, the failures, and the
     /// median and 99th percentile latency in milliseconds.
     Propose { writers: usize, window: Window },
@@ -22,11 +22,11 @@ pub enum Order {
     MemberStatus,
 }
 
-impl fmt::Display for Order {
+impl fmt::Display for MemberCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Propose { writers, window } => {
-                write!(f, "propose {writers} {} {}", window.warm.as_millis(), window.counted.as_millis())
+                write!(f, "propose {writers} {} {}", window.warm_up.as_millis(), window.measured.as_millis())
             }
             Self::Fill { keys, bytes } => write!(f, "fill {keys} {bytes}"),
             Self::Add { number, addr } => write!(f, "add {number} {addr}"),
@@ -35,35 +35,35 @@ impl fmt::Display for Order {
     }
 }
 
-impl FromStr for Order {
+impl FromStr for MemberCommand {
     type Err = anyhow::Error;
 
     fn from_str(line: &str) -> Result<Self> {
-        let wrong = || format!("not understood: {line}");
-        let mut words = line.split(' ');
-        let verb = words.next();
-        let mut word = || words.next().with_context(wrong);
-        let order = match verb {
+        let invalid = || format!("invalid command: {line}");
+        let mut tokens = line.split(' ');
+        let verb = tokens.next();
+        let mut next_token = || tokens.next().with_context(invalid);
+        let command = match verb {
             Some("propose") => Self::Propose {
-                writers: word()?.parse().with_context(wrong)?,
+                writers: next_token()?.parse().with_context(invalid)?,
                 window: Window {
-                    warm: Duration::from_millis(word()?.parse().with_context(wrong)?),
-                    counted: Duration::from_millis(word()?.parse().with_context(wrong)?),
+                    warm_up: Duration::from_millis(next_token()?.parse().with_context(invalid)?),
+                    measured: Duration::from_millis(next_token()?.parse().with_context(invalid)?),
                 },
             },
             Some("fill") => Self::Fill {
-                keys: word()?.parse().with_context(wrong)?,
-                bytes: word()?.parse().with_context(wrong)?,
+                keys: next_token()?.parse().with_context(invalid)?,
+                bytes: next_token()?.parse().with_context(invalid)?,
             },
             Some("add") => Self::Add {
-                number: word()?.parse().with_context(wrong)?,
-                addr: word()?.parse().with_context(wrong)?,
+                number: next_token()?.parse().with_context(invalid)?,
+                addr: next_token()?.parse().with_context(invalid)?,
             },
             Some("stand") => Self::MemberStatus,
-            _ => anyhow::bail!(wrong()),
+            _ => anyhow::bail!(invalid()),
         };
-        anyhow::ensure!(words.next().is_none(), wrong());
-        Ok(order)
+        anyhow::ensure!(tokens.next().is_none(), invalid());
+        Ok(command)
     }
 }
 
@@ -101,23 +101,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_is_read_as_it_is_written() {
-        let window = Window { warm: Duration::from_millis(300), counted: Duration::from_secs(2) };
+    fn commands_round_trip_through_text() {
+        let window = Window { warm_up: Duration::from_millis(300), measured: Duration::from_secs(2) };
         let addr = SocketAddr::from(([127, 0, 0, 1], 4));
-        for order in [
-            Order::Propose { writers: 256, window },
-            Order::Fill { keys: 200_000, bytes: 1000 },
-            Order::Add { number: 4, addr },
-            Order::MemberStatus,
+        for command in [
+            MemberCommand::Propose { writers: 256, window },
+            MemberCommand::Fill { keys: 200_000, bytes: 1000 },
+            MemberCommand::Add { number: 4, addr },
+            MemberCommand::MemberStatus,
         ] {
-            assert_eq!(order.to_string().parse::<Order>().unwrap(), order);
+            assert_eq!(command.to_string().parse::<MemberCommand>().unwrap(), command);
         }
         for line in
             ["", "propose", "propose 1 2", "propose x 1 2", "fill 1", "add 4 here", "stand up", "sing"]
         {
-            assert!(line.parse::<Order>().is_err(), "{line}");
+            assert!(line.parse::<MemberCommand>().is_err(), "{line}");
         }
-        let stand = MemberStatus { leader: 1, term: 2, applied: 3, snapshot: 4, voters: 5, keys: 6 };
-        assert_eq!(MemberStatus::read(&stand.numbers().map(|number| number as f64)), stand);
+        let member_status = MemberStatus { leader: 1, term: 2, applied: 3, snapshot: 4, voters: 5, keys: 6 };
+        assert_eq!(MemberStatus::read(&member_status.numbers().map(|number| number as f64)), member_status);
     }
 }
