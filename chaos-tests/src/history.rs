@@ -6,8 +6,8 @@ use std::fmt;
 
 /// A register operation with its result. Registers start at 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub enum Act {
+#[allow(missing_docs, reason = "the fields are self-explanatory")]
+pub enum RegisterOp {
     /// The client read this value.
     Read(u64),
     /// The client wrote this value.
@@ -17,16 +17,16 @@ pub enum Act {
     Swap { expected: u64, new: u64, done: Option<bool> },
 }
 
-impl Act {
+impl RegisterOp {
     /// The new value, if the operation is consistent with the previous one.
     fn apply(self, value: u64) -> Option<u64> {
         match self {
             Self::Read(seen) => (seen == value).then_some(value),
             Self::Write(new) => Some(new),
             Self::Swap { expected, new, done } => {
-                let fits = value == expected;
-                let after = if fits { new } else { value };
-                done.is_none_or(|done| done == fits).then_some(after)
+                let matches_expected = value == expected;
+                let after = if matches_expected { new } else { value };
+                done.is_none_or(|done| done == matches_expected).then_some(after)
             }
         }
     }
@@ -43,13 +43,13 @@ pub struct Operation {
     /// Such reads are best omitted.
     pub answered: Option<u64>,
     /// The request.
-    pub act: Act,
+    pub act: RegisterOp,
 }
 
 /// The reason why a history is not accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types say it")]
-pub enum Verdict {
+#[allow(missing_docs, reason = "the fields are self-explanatory")]
+pub enum CheckError {
     /// The history is not linearizable.
     Impossible {
         register: u64,
@@ -64,14 +64,16 @@ pub enum Verdict {
     Undecided { register: u64 },
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for CheckError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Impossible { register, explained, of, stuck } => write!(
                 f,
-                "register {register}: only {explained} of {of} acts can be put in an order; {stuck:?} fits nowhere"
+                "register {register}: only {explained} of {of} operations can be linearized; {stuck:?} cannot"
             ),
-            Self::Undecided { register } => write!(f, "register {register}: too much to try"),
+            Self::Undecided { register } => {
+                write!(f, "register {register}: the search exceeded its state limit")
+            }
         }
     }
 }
@@ -84,7 +86,7 @@ const STATES_MAX: usize = 3_000_000;
 ///
 /// # Errors
 /// The first register for which there is no such order.
-pub fn check(history: &[Operation]) -> Result<(), Verdict> {
+pub fn check(history: &[Operation]) -> Result<(), CheckError> {
     let mut registers: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
     for operation in history {
         registers.entry(operation.register).or_default().push(*operation);
@@ -98,7 +100,7 @@ struct Events {
     /// For each event: its operation, and whether it is the response.
     of: Vec<(usize, bool)>,
     /// The position of each operation's response.
-    answer: Vec<usize>,
+    responses: Vec<usize>,
     next: Vec<usize>,
     previous: Vec<usize>,
 }
@@ -116,15 +118,15 @@ impl Events {
         let count = sorted.len() + 1;
         let mut response = vec![END; operations.len()];
         let mut of = vec![(usize::MAX, false)];
-        for (_, is_answer, operation) in sorted {
-            if is_answer {
+        for (_, is_response, operation) in sorted {
+            if is_response {
                 response[operation] = of.len();
             }
-            of.push((operation, is_answer));
+            of.push((operation, is_response));
         }
         let next = (1..=count).map(|at| at % count).collect();
         let previous = (0..count).map(|at| (at + count - 1) % count).collect();
-        Self { of, answer: response, next, previous }
+        Self { of, responses: response, next, previous }
     }
 
     fn unlink(&mut self, at: usize) {
@@ -139,41 +141,41 @@ impl Events {
         self.previous[next] = at;
     }
 
-    fn take_out(&mut self, requested: usize) {
+    fn remove_operation(&mut self, requested: usize) {
         self.unlink(requested);
-        self.unlink(self.answer[self.of[requested].0]);
+        self.unlink(self.responses[self.of[requested].0]);
     }
 
-    fn put_back(&mut self, requested: usize) {
-        self.relink(self.answer[self.of[requested].0]);
+    fn restore_operation(&mut self, requested: usize) {
+        self.relink(self.responses[self.of[requested].0]);
         self.relink(requested);
     }
 }
 
-fn check_register(register: u64, operations: &[Operation]) -> Result<(), Verdict> {
+fn check_register(register: u64, operations: &[Operation]) -> Result<(), CheckError> {
     let mut events = Events::new(operations);
     let mut done = vec![0_u64; operations.len().div_ceil(64)];
-    let mut tried: HashSet<(Vec<u64>, u64)> = HashSet::new();
+    let mut visited: HashSet<(Vec<u64>, u64)> = HashSet::new();
     let mut order: Vec<(usize, u64)> = Vec::new();
     let mut value = 0;
     let mut at = events.next[END];
     let mut best = (0, usize::MAX);
     while events.next[END] != END {
-        let (operation, is_answer) = events.of[at];
-        if !is_answer {
+        let (operation, is_response) = events.of[at];
+        if !is_response {
             let after = operations[operation].act.apply(value);
             done[operation / 64] ^= 1 << (operation % 64);
-            if let Some(after) = after.filter(|after| tried.insert((done.clone(), *after))) {
+            if let Some(after) = after.filter(|after| visited.insert((done.clone(), *after))) {
                 order.push((at, value));
                 value = after;
-                events.take_out(at);
+                events.remove_operation(at);
                 at = events.next[END];
             } else {
                 done[operation / 64] ^= 1 << (operation % 64);
                 at = events.next[at];
             }
-            if tried.len() > STATES_MAX {
-                return Err(Verdict::Undecided { register });
+            if visited.len() > STATES_MAX {
+                return Err(CheckError::Undecided { register });
             }
             continue;
         }
@@ -183,12 +185,12 @@ fn check_register(register: u64, operations: &[Operation]) -> Result<(), Verdict
         }
         let Some((last, before)) = order.pop() else {
             let stuck = operations[best.1];
-            return Err(Verdict::Impossible { register, explained: best.0, of: operations.len(), stuck });
+            return Err(CheckError::Impossible { register, explained: best.0, of: operations.len(), stuck });
         };
         let undone = events.of[last].0;
         done[undone / 64] ^= 1 << (undone % 64);
         value = before;
-        events.put_back(last);
+        events.restore_operation(last);
         at = events.next[last];
     }
     Ok(())
@@ -198,75 +200,79 @@ fn check_register(register: u64, operations: &[Operation]) -> Result<(), Verdict
 mod tests {
     use super::*;
 
-    fn act(requested: u64, answered: u64, act: Act) -> Operation {
+    fn act(requested: u64, answered: u64, act: RegisterOp) -> Operation {
         Operation { register: 0, asked: requested, answered: Some(answered), act }
     }
 
-    fn lost(requested: u64, act: Act) -> Operation {
+    fn unanswered(requested: u64, act: RegisterOp) -> Operation {
         Operation { register: 0, asked: requested, answered: None, act }
     }
 
-    fn swap(expected: u64, new: u64, done: bool) -> Act {
-        Act::Swap { expected, new, done: Some(done) }
+    fn swap(expected: u64, new: u64, done: bool) -> RegisterOp {
+        RegisterOp::Swap { expected, new, done: Some(done) }
     }
 
-    fn possible(history: &[Operation]) -> bool {
+    fn is_linearizable(history: &[Operation]) -> bool {
         check(history).is_ok()
     }
 
     #[test]
     fn overlapping_requests_may_take_effect_in_either_order() {
-        let write = act(0, 10, Act::Write(1));
-        assert!(possible(&[write, act(5, 6, Act::Read(0)), act(7, 8, Act::Read(1))]));
-        assert!(!possible(&[write, act(5, 6, Act::Read(1)), act(7, 8, Act::Read(0))]));
+        let write = act(0, 10, RegisterOp::Write(1));
+        assert!(is_linearizable(&[write, act(5, 6, RegisterOp::Read(0)), act(7, 8, RegisterOp::Read(1))]));
+        assert!(!is_linearizable(&[write, act(5, 6, RegisterOp::Read(1)), act(7, 8, RegisterOp::Read(0))]));
     }
 
     #[test]
-    fn a_stale_read_is_noticed() {
-        assert!(!possible(&[act(0, 3, Act::Write(1)), act(5, 6, Act::Read(0))]));
-        assert!(possible(&[act(0, 3, Act::Write(1)), act(5, 6, Act::Read(1))]));
+    fn a_stale_read_is_detected() {
+        assert!(!is_linearizable(&[act(0, 3, RegisterOp::Write(1)), act(5, 6, RegisterOp::Read(0))]));
+        assert!(is_linearizable(&[act(0, 3, RegisterOp::Write(1)), act(5, 6, RegisterOp::Read(1))]));
     }
 
     #[test]
     fn unanswered_requests_may_take_effect_late_or_never() {
-        let write = lost(0, Act::Write(1));
-        assert!(possible(&[write, act(5, 6, Act::Read(0)), act(7, 8, Act::Read(1))]));
-        assert!(possible(&[write, act(5, 6, Act::Read(0))]));
-        assert!(!possible(&[write, act(5, 6, Act::Read(1)), act(7, 8, Act::Read(0))]));
-        let swap = lost(0, Act::Swap { expected: 7, new: 8, done: None });
-        assert!(possible(&[swap, act(1, 2, Act::Read(0))]));
-        assert!(!possible(&[swap, act(1, 2, Act::Read(8))]));
+        let write = unanswered(0, RegisterOp::Write(1));
+        assert!(is_linearizable(&[write, act(5, 6, RegisterOp::Read(0)), act(7, 8, RegisterOp::Read(1))]));
+        assert!(is_linearizable(&[write, act(5, 6, RegisterOp::Read(0))]));
+        assert!(!is_linearizable(&[write, act(5, 6, RegisterOp::Read(1)), act(7, 8, RegisterOp::Read(0))]));
+        let swap = unanswered(0, RegisterOp::Swap { expected: 7, new: 8, done: None });
+        assert!(is_linearizable(&[swap, act(1, 2, RegisterOp::Read(0))]));
+        assert!(!is_linearizable(&[swap, act(1, 2, RegisterOp::Read(8))]));
     }
 
     #[test]
-    fn two_cannot_swap_the_same_value() {
-        assert!(!possible(&[act(0, 9, swap(0, 1, true)), act(0, 9, swap(0, 2, true))]));
-        assert!(possible(&[act(0, 9, swap(0, 1, true)), act(0, 9, swap(1, 2, true))]));
-        assert!(possible(&[act(0, 9, swap(0, 1, true)), act(0, 9, swap(0, 2, false))]));
-        assert!(!possible(&[act(0, 1, swap(0, 1, false))]));
+    fn two_clients_cannot_swap_the_same_value() {
+        assert!(!is_linearizable(&[act(0, 9, swap(0, 1, true)), act(0, 9, swap(0, 2, true))]));
+        assert!(is_linearizable(&[act(0, 9, swap(0, 1, true)), act(0, 9, swap(1, 2, true))]));
+        assert!(is_linearizable(&[act(0, 9, swap(0, 1, true)), act(0, 9, swap(0, 2, false))]));
+        assert!(!is_linearizable(&[act(0, 1, swap(0, 1, false))]));
     }
 
     #[test]
-    fn a_lost_write_is_named() {
-        let mut history = vec![act(0, 1, Act::Write(1)), act(2, 3, Act::Write(2)), act(4, 5, Act::Read(1))];
-        let verdict = check(&history).unwrap_err();
-        let Verdict::Impossible { explained, of, stuck, .. } = &verdict else { panic!("{verdict}") };
-        assert_eq!((*explained, *of, stuck.act), (2, 3, Act::Read(1)));
-        // An act on another register proves nothing about this one.
+    fn a_lost_write_is_reported() {
+        let mut history = vec![
+            act(0, 1, RegisterOp::Write(1)),
+            act(2, 3, RegisterOp::Write(2)),
+            act(4, 5, RegisterOp::Read(1)),
+        ];
+        let error = check(&history).unwrap_err();
+        let CheckError::Impossible { explained, of, stuck, .. } = &error else { panic!("{error}") };
+        assert_eq!((*explained, *of, stuck.act), (2, 3, RegisterOp::Read(1)));
+        // An operation on another register proves nothing about this one.
         history[1].register = 1;
-        assert!(possible(&history));
+        assert!(is_linearizable(&history));
     }
 
     #[test]
-    fn many_at_once_are_decided() {
+    fn highly_concurrent_histories_are_decided() {
         let mut history = Vec::new();
         for round in 0..200 {
             let from = round * 10;
-            history.extend((0..6).map(|n| act(from + n, from + 9, Act::Write(round * 10 + n))));
-            history.push(act(from + 9, from + 9, Act::Read(round * 10 + 3)));
+            history.extend((0..6).map(|n| act(from + n, from + 9, RegisterOp::Write(round * 10 + n))));
+            history.push(act(from + 9, from + 9, RegisterOp::Read(round * 10 + 3)));
         }
-        assert!(possible(&history));
-        history.push(act(3000, 3001, Act::Read(1)));
-        assert!(!possible(&history));
+        assert!(is_linearizable(&history));
+        history.push(act(3000, 3001, RegisterOp::Read(1)));
+        assert!(!is_linearizable(&history));
     }
 }

@@ -1,7 +1,7 @@
 //! The invariants of every cluster, simulated or real, each with a one-sentence description.
 //!
 //! Safety is checked after every step, and convergence once faults have stopped and the cluster has had time to
-//! settle. Invariants that only an observer of the individual steps can check are marked [`Check::Watched`]: the
+//! settle. Invariants that only an observer of the individual steps can check are marked [`Check::Harness`]: the
 //! harness that runs the cluster reports violations under the name defined here.
 
 mod certificates;
@@ -20,40 +20,40 @@ use rswarm_control::{Change, NetworkId, NodeId, Proposal, ServiceId, State, Task
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// Something that must hold.
+/// A property that must always hold.
 #[derive(Debug)]
 pub struct Invariant {
-    /// Short, for tables and for tests.
+    /// A short name, used in reports and in the names of saved seed files.
     pub name: &'static str,
     /// The guarantee, in one sentence.
-    pub sentence: &'static str,
+    pub guarantee: &'static str,
     /// How it is checked.
     pub check: Check,
 }
 
 /// The result of a check; an error describes the violation.
-pub type Finding = Result<(), String>;
+pub type CheckResult = Result<(), String>;
 
 /// How, and when, an invariant is checked.
 #[derive(Debug)]
 pub enum Check {
     /// After each applied entry, on the state.
-    State(fn(&State) -> Finding),
+    State(fn(&State) -> CheckResult),
     /// After each applied entry, on what it did.
-    Step(fn(&Step<'_>) -> Finding),
+    Step(fn(&Step<'_>) -> CheckResult),
     /// Whenever a container was started, on what really runs.
-    Facts(fn(&Scene<'_>) -> Finding),
+    Containers(fn(&ClusterView<'_>) -> CheckResult),
     /// After faults have stopped and the cluster has converged.
-    Rest(fn(&Scene<'_>) -> Finding),
+    Converged(fn(&ClusterView<'_>) -> CheckResult),
     /// By the code that runs the cluster.
-    Watched,
+    Harness,
 }
 
 /// One applied entry.
 #[derive(Debug)]
 pub struct Step<'a> {
     /// The state that its proposer saw; other entries may have been applied since.
-    pub drawn_from: &'a State,
+    pub planned_from: &'a State,
     /// The state before it.
     pub before: &'a State,
     /// The applied changes.
@@ -64,20 +64,20 @@ pub struct Step<'a> {
 
 /// The replicated state together with the containers that actually run.
 #[derive(Debug)]
-pub struct Scene<'a> {
+pub struct ClusterView<'a> {
     /// The replicated state.
     pub state: &'a State,
     /// The containers on all nodes.
-    pub containers: &'a [Fact],
+    pub containers: &'a [ContainerInfo],
     /// Tasks whose node was marked down at some point, so a second container in their slot is expected.
-    pub excused: &'a BTreeSet<TaskId>,
+    pub exempt_tasks: &'a BTreeSet<TaskId>,
     /// Services whose containers fail on any node.
-    pub hopeless: &'a BTreeSet<ServiceId>,
+    pub failing_services: &'a BTreeSet<ServiceId>,
 }
 
 /// One container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fact {
+pub struct ContainerInfo {
     /// Its task.
     pub task: TaskId,
     /// Its node.
@@ -91,143 +91,159 @@ pub struct Fact {
     /// Whether its node stops it when it cannot reach the managers.
     pub fenced: bool,
     /// Whether its probes, if any, have reported it healthy or ready at least once.
-    pub was_well: bool,
+    pub was_healthy: bool,
 }
 
 macro_rules! invariants {
-    ($($id:ident = $name:literal, $sentence:literal, $check:expr;)*) => {
-        $(#[doc = $sentence] pub const $id: &Invariant =
-            &Invariant { name: $name, sentence: $sentence, check: $check };)*
-        /// All of them.
+    ($($id:ident = $name:literal, $guarantee:literal, $check:expr;)*) => {
+        $(#[doc = $guarantee] pub const $id: &Invariant =
+            &Invariant { name: $name, guarantee: $guarantee, check: $check };)*
+        /// All invariants.
         pub const ALL: &[&Invariant] = &[$($id),*];
     };
 }
 
 invariants! {
     REPLICAS_AGREE = "replicas agree",
-        "Managers that have applied the same entries hold the same state.", Check::Watched;
-    SNAPSHOT_WHOLE = "snapshot whole",
-        "A state restored from its snapshot is the state.", Check::Watched;
-    ACKNOWLEDGED_STAYS = "acknowledged stays",
-        "A request that was answered with yes has been carried out.", Check::Watched;
+        "Managers that have applied the same entries hold the same state.", Check::Harness;
+    SNAPSHOT_ROUND_TRIPS = "snapshot whole",
+        "A state restored from its snapshot equals the original.", Check::Harness;
+    ACKNOWLEDGED_IS_APPLIED = "acknowledged stays",
+        "An acknowledged request has been applied.", Check::Harness;
     IDS_NEVER_REPEAT = "ids never repeat",
-        "No object gets an id that another object has had.", Check::Watched;
+        "No object gets an id that another object has had.", Check::Harness;
     STATES_MOVE_FORWARD = "states move forward",
-        "The observed and the desired state of a task only move forward.", Check::Step(forward);
-    PLACED_WELL = "placed well",
-        "A task is assigned only to a node that is ready, active and meets its constraints, and to its own if it has one.", Check::Step(placed);
-    RULES_ARE_KEPT = "rules are kept",
-        "A task is given to no node that sends it away, has its share of the service, or a task it keeps apart from.",
-        Check::Step(rules::neighbours);
-    ONE_WANTED = "one wanted task",
-        "A slot has at most one live task that is told to run, save where a node is or was lost.",
-        Check::Facts(one_wanted);
-    ONE_RUNS = "one container runs",
-        "A slot has at most one running container, save where a node was given up.", Check::Facts(one_runs);
+        "The observed and the desired state of a task only move forward.", Check::Step(check_states_move_forward);
+    PLACEMENT_IS_VALID = "placed well",
+        "A task is assigned only to a node that is ready, active and meets its constraints, and to its own if it has one.",
+        Check::Step(check_placement);
+    PLACEMENT_RULES_HOLD = "rules are kept",
+        "No assignment violates a taint, the limit of replicas per node or an anti-affinity rule.",
+        Check::Step(rules::check_colocation);
+    ONE_DESIRED_TASK = "one wanted task",
+        "A slot has at most one live task whose desired state is running, unless a node is or was lost.",
+        Check::Containers(check_one_desired_task);
+    ONE_RUNNING_CONTAINER = "one container runs",
+        "A slot has at most one running container, unless a node was marked down.",
+        Check::Containers(check_one_running_container);
     FENCED_RUNS_ONCE = "fenced runs once",
         "A slot has at most one running container of tasks that are fenced, whatever happens to nodes that are members.",
-        Check::Facts(fenced_once);
-    PLACES_ARE_KEPT = "places are kept",
-        "A slot whose task waits for its lost node, or has not certainly stopped there, gets no other.",
-        Check::Step(places_kept);
+        Check::Containers(check_fencing);
+    SLOTS_STAY_RESERVED = "places are kept",
+        "A slot whose task waits for its lost node, or has not certainly stopped there, gets no replacement.",
+        Check::Step(check_slots_reserved);
     WITHIN_CAPACITY = "within capacity",
-        "The reservations of a node's live tasks do not exceed its capacity.", Check::State(capacity);
-    GIVEN_ONCE = "given once",
-        "No node gives its tasks more of a kind than it has, and no named thing to two.", Check::State(rules::generic);
-    BYTES_ARE_KEPT = "bytes are kept",
-        "The bytes of every version exist, and those that a service, a revision, a release or a live task names.",
-        Check::State(contents::exist);
-    BYTES_ARE_DELIVERED = "bytes are delivered",
+        "The reservations of a node's live tasks do not exceed its capacity.", Check::State(check_capacity);
+    RESOURCES_CLAIMED_ONCE = "given once",
+        "No generic resource is overcommitted, and no named resource is assigned twice.",
+        Check::State(rules::check_generic_resources);
+    PAYLOADS_EXIST = "bytes are kept",
+        "Every payload that a version, a service, a revision, a release or a live task references exists.",
+        Check::State(contents::check_payloads_exist);
+    PAYLOADS_ARE_DELIVERED = "bytes are delivered",
         "A node's assignment names the secrets, configs and credentials that its live tasks and its gateway need, and no others.",
-        Check::State(contents::delivered);
-    FILES_FOLLOW = "files follow",
-        "A node has the bytes that its containers need, and at rest no others; each container has those its task names.",
-        Check::Watched;
-    ORDERS_GO_ON = "orders go on",
-        "An order that an authority has taken goes on under the next leader, until it is carried out or has failed.",
-        Check::Step(certificates::go_on);
+        Check::State(contents::check_payloads_delivered);
+    FILES_MATCH_TASKS = "files follow",
+        "A node has the payloads that its containers need and, once converged, no others; files match their task's spec.",
+        Check::Harness;
+    ORDERS_RESUME = "orders go on",
+        "The next leader resumes an order that the CA has accepted, until it completes or fails.",
+        Check::Step(certificates::check_orders_resume);
     CERTIFICATES_STAY = "certificates stay",
-        "A host with a route keeps its certificate until that ends.", Check::Step(certificates::stay);
-    AUTHORITY_IS_SPARED = "authority is spared",
-        "An authority gets no more orders than it allows, and hardly any while it wants none.", Check::Watched;
+        "A host with a route keeps its certificate until it expires.", Check::Step(certificates::check_retained);
+    ACME_LIMITS_RESPECTED = "authority is spared",
+        "The CA receives no more orders than it allows, and almost none while it is rate-limiting.", Check::Harness;
     HOSTS_ARE_CERTIFIED = "hosts are certified",
-        "At rest, each host of a route has a certificate, which the nodes with a gateway have, and no others.",
-        Check::Watched;
+        "Once converged, each host of a route has a certificate, which exactly the nodes with a gateway hold.",
+        Check::Harness;
     ADDRESSES_UNIQUE = "addresses unique",
-        "An address of a network has one holder and lies in the network's subnet.", Check::State(addresses);
+        "An address of a network has one holder and lies in the network's subnet.", Check::State(check_addresses);
     PORTS_UNIQUE = "ports unique",
         "A port published on every node belongs to one service; one on a task's node to one task there.",
-        Check::State(ports);
-    NETWORKS_APART = "networks apart",
-        "No two networks share a subnet, a number or a name.", Check::State(networks);
-    ROUTES_LEAD_SOMEWHERE = "routes lead somewhere",
-        "A table offers new connections only tasks that run, are wanted, well and ready, and whose node is not given up.",
-        Check::State(routes);
-    ROUTED_WHEN_WELL = "routed when well",
-        "Nobody is sent to a container that its probes have never found well.", Check::Facts(routed_when_well);
+        Check::State(check_ports);
+    NETWORKS_DISJOINT = "networks apart",
+        "No two networks share a subnet, a VNI or a name.", Check::State(check_networks);
+    BACKENDS_ARE_VALID = "routes lead somewhere",
+        "Every backend is a desired, running, healthy and ready task on a node that is not marked down.",
+        Check::State(check_routes);
+    ROUTED_WHEN_HEALTHY = "routed when well",
+        "No traffic is routed to a container that has never passed a probe.",
+        Check::Containers(check_routed_only_when_healthy);
     NOT_RUN_AGAIN = "not run again",
-        "A slot of a job that has come to a good end is not run again, and no more are at work than may be.",
-        Check::Step(not_again);
+        "A completed slot of a job is not run again, and a job stays within its concurrency limit.",
+        Check::Step(check_jobs_not_rerun);
     WAITS_ONCE = "waits once",
-        "A new service that waits for others has no task, and is never held back again once it has started.",
-        Check::Step(waits_once);
+        "A new service that waits for dependencies has no task, and is never blocked again once it has started.",
+        Check::Step(check_dependency_wait);
     FAILURES_STOP = "failures stop updates",
-        "An update with more failures than it allows replaces no further slot.", Check::Step(failures_stop);
+        "An update with more failures than it allows replaces no further slot.",
+        Check::Step(check_failures_stop_updates);
     PLAN_IS_FIXPOINT = "plan is a fixpoint",
-        "A plan can be applied to the state it was drawn from, and leaves nothing to plan.", Check::Watched;
-    MEMORY_MATTERS_NOT = "memory matters not",
-        "A leader that remembers what it looked at comes to the same plan as one that remembers nothing.",
-        Check::Watched;
-    TOLD_WHAT_CONCERNS = "told what concerns it",
-        "A node whose assignment or table an entry changes is among those that the entry is said to concern.",
-        Check::Watched;
+        "A plan can be applied to the state it was computed from, and leaves nothing to plan.", Check::Harness;
+    INCREMENTAL_PLAN_MATCHES = "memory matters not",
+        "Incremental reconciliation produces the same plan as reconciliation from scratch.",
+        Check::Harness;
+    AFFECTED_NODES_COMPLETE = "told what concerns it",
+        "A node whose assignment or table an entry changes is reported as affected by that entry.",
+        Check::Harness;
     STARTED_ONCE = "started once",
-        "No task's container is started twice.", Check::Watched;
+        "No task's container is started twice.", Check::Harness;
     RUNS_ONLY_ASSIGNED = "runs only what was assigned",
-        "A node starts only tasks that were assigned to it.", Check::Watched;
-    ALL_UNDERSTAND = "all understand",
-        "Nothing is written that a manager of this cluster does not know yet.", Check::Watched;
-    ANY_ONE_MAY_BE_LOST = "any one may be lost",
-        "With three managers or more, after operations that said they were done, any one may be lost, and writes go on.",
-        Check::Watched;
-    NOTHING_PANICS = "nothing panics", "No decision panics, whatever happened before it.", Check::Watched;
-    COMES_TO_REST = "comes to rest",
-        "After faults have ended the cluster converges in bounded time.", Check::Watched;
-    IDLE_IS_SILENT = "idle is silent", "A cluster at rest proposes nothing.", Check::Watched;
+        "A node starts only tasks that were assigned to it.", Check::Harness;
+    FEATURE_LEVEL_RESPECTED = "all understand",
+        "Nothing is written that a manager of this cluster does not support yet.", Check::Harness;
+    TOLERATES_MANAGER_LOSS = "any one may be lost",
+        "With three managers or more, writes survive the loss of any one after operations have completed.",
+        Check::Harness;
+    NOTHING_PANICS = "nothing panics", "No decision panics, whatever happened before it.", Check::Harness;
+    CONVERGES_IN_TIME = "comes to rest",
+        "After faults have ended the cluster converges in bounded time.", Check::Harness;
+    IDLE_WRITES_NOTHING = "idle is silent", "A converged cluster proposes nothing.", Check::Harness;
     REPLACED_IN_TIME = "replaced in time",
-        "Tasks of a silent node are replaced within 3 s, 4 s if it led, and the time it takes to start them.",
-        Check::Watched;
-    BELIEF_IS_FACT = "belief is fact",
-        "At rest, the tasks that are believed to run are the containers that run.", Check::Rest(belief);
-    NOTHING_LEFT = "nothing left over",
-        "At rest, no node holds anything of a task that nobody knows.", Check::Rest(leftovers);
+        "Tasks of an unresponsive node are replaced within 3 s (4 s for the leader), plus their start time.",
+        Check::Harness;
+    STATE_MATCHES_CONTAINERS = "belief is fact",
+        "Once converged, the tasks recorded as running match the running containers.",
+        Check::Converged(check_state_matches_containers);
+    NO_ORPHANS = "nothing left over",
+        "Once converged, no node has a container of an unknown task.", Check::Converged(check_no_orphans);
     CONVERGED = "converged",
-        "At rest, each slot of each service runs, is given up by its policy, or says why it waits.",
-        Check::Rest(converged);
+        "Once converged, each slot of each service runs, has exhausted its restart policy, or reports why it is pending.",
+        Check::Converged(check_converged);
     PENDING_FOR_A_REASON = "pending for a reason",
-        "At rest, a task waits for a node only if no node could take it.", Check::Rest(pending);
+        "Once converged, a task waits for a node only if no node could take it.", Check::Converged(check_pending_tasks);
     DRAINED_IS_EMPTY = "drained is empty",
-        "At rest, nothing runs on a drained node that is heard from.", Check::Rest(drained);
+        "Once converged, nothing runs on a drained node that is ready.", Check::Converged(check_drained_nodes);
     HISTORY_IS_BOUNDED = "history is bounded",
-        "At rest, no slot remembers more ended tasks than the settings and its policy ask for.",
-        Check::Rest(history);
+        "Once converged, no slot retains more terminated tasks than the settings and its restart policy require.",
+        Check::Converged(check_history_limit);
 }
 
-fn fail(text: String) -> Finding {
+fn fail(text: String) -> CheckResult {
     Err(text)
 }
 
-fn forward(step: &Step<'_>) -> Finding {
+fn check_states_move_forward(step: &Step<'_>) -> CheckResult {
     for after in step.after.tasks() {
         let Some(before) = step.before.task(after.id) else { continue };
         if after.observed < before.observed {
             return fail(format!("{} went from {} to {}", after.name(), before.observed, after.observed));
         }
         if before.observed.is_terminal() && after.observed != before.observed {
-            return fail(format!("{} had ended {}, now {}", after.name(), before.observed, after.observed));
+            return fail(format!(
+                "{} left the terminal state {} for {}",
+                after.name(),
+                before.observed,
+                after.observed
+            ));
         }
         if after.desired < before.desired {
-            return fail(format!("{} was wanted {}, now {}", after.name(), before.desired, after.desired));
+            return fail(format!(
+                "the desired state of {} went from {} back to {}",
+                after.name(),
+                before.desired,
+                after.desired
+            ));
         }
         if before.node.is_some() && after.node != before.node {
             return fail(format!("{} changed its node", after.name()));
@@ -236,19 +252,23 @@ fn forward(step: &Step<'_>) -> Finding {
     Ok(())
 }
 
-fn placed(step: &Step<'_>) -> Finding {
+fn check_placement(step: &Step<'_>) -> CheckResult {
     for change in &step.proposal.changes {
         let Change::Assign { task, node, .. } = change else { continue };
         // Within the same entry it may have been marked for removal, never forgotten.
         let (Some(task), Some(node)) = (step.after.task(*task), step.after.node(*node)) else { continue };
         if node.status != NodeStatus::Ready || node.availability != Availability::Active {
-            return fail(format!("{} was given to {}, which takes none", task.name(), node.hostname));
+            return fail(format!(
+                "{} was assigned to {}, which accepts no tasks",
+                task.name(),
+                node.hostname
+            ));
         }
         if task.slot.node().is_some_and(|own| own != node.id) {
-            return fail(format!("{} was given to {}", task.name(), node.hostname));
+            return fail(format!("{} was assigned to {}", task.name(), node.hostname));
         }
         if let Some(unmet) = task.spec.placement.constraints.iter().find(|c| !meets(node, c)) {
-            return fail(format!("{} was given to {} against {unmet:?}", task.name(), node.hostname));
+            return fail(format!("{} was assigned to {} against {unmet:?}", task.name(), node.hostname));
         }
     }
     Ok(())
@@ -278,17 +298,17 @@ fn meets(node: &Node, constraint: &Constraint) -> bool {
     constraint.values.iter().any(one) == (constraint.op == ConstraintOp::Equal)
 }
 
-fn one_wanted(scene: &Scene<'_>) -> Finding {
+fn check_one_desired_task(view: &ClusterView<'_>) -> CheckResult {
     let mut holders = BTreeMap::new();
-    for task in scene.state.tasks() {
+    for task in view.state.tasks() {
         let running = task.is_live() && task.desired == Desired::Running;
-        if !running || is_lost(scene.state, task) || scene.excused.contains(&task.id) {
+        if !running || is_lost(view.state, task) || view.exempt_tasks.contains(&task.id) {
             continue;
         }
         if let Some(other) = holders.insert((task.service, task.slot), task.id)
-            && !may_overlap(scene.state, other, task.id)
+            && !may_overlap(view.state, other, task.id)
         {
-            return fail(format!("{} is wanted twice: {other} and {}", task.name(), task.id));
+            return fail(format!("{} has two desired tasks: {other} and {}", task.name(), task.id));
         }
     }
     Ok(())
@@ -300,46 +320,49 @@ fn may_overlap(state: &State, one: TaskId, other: TaskId) -> bool {
     let (Some(one), Some(_)) = (state.task(one), state.task(other)) else { return true };
     let Some(service) = state.service(one.service) else { return true };
     let specs = service.previous.iter().map(|revision| &revision.spec).chain([&service.spec]);
-    let mut ways = specs.flat_map(|spec| [&spec.update, &spec.rollback]);
-    ways.any(|way| way.order == UpdateOrder::StartFirst)
+    let mut update_configs = specs.flat_map(|spec| [&spec.update, &spec.rollback]);
+    update_configs.any(|config| config.order == UpdateOrder::StartFirst)
 }
 
 fn is_lost(state: &State, task: &Task) -> bool {
     task.node.is_some_and(|node| state.node(node).is_none_or(|node| node.status.is_lost()))
 }
 
-fn one_runs(scene: &Scene<'_>) -> Finding {
+fn check_one_running_container(view: &ClusterView<'_>) -> CheckResult {
     let mut holders = BTreeMap::new();
-    for fact in scene.containers {
-        if !fact.running || scene.excused.contains(&fact.task) {
+    for container in view.containers {
+        if !container.running || view.exempt_tasks.contains(&container.task) {
             continue;
         }
-        if let Some(other) = holders.insert((fact.service, fact.slot), fact.task)
-            && !may_overlap(scene.state, other, fact.task)
+        if let Some(other) = holders.insert((container.service, container.slot), container.task)
+            && !may_overlap(view.state, other, container.task)
         {
             return fail(format!(
                 "slot {} of {} runs twice: {other} and {}",
-                fact.slot, fact.service, fact.task
+                container.slot, container.service, container.task
             ));
         }
     }
     Ok(())
 }
 
-fn fenced_once(scene: &Scene<'_>) -> Finding {
+fn check_fencing(view: &ClusterView<'_>) -> CheckResult {
     let mut holders = BTreeMap::new();
-    let member =
-        |fact: &&Fact| scene.state.node(fact.node).is_some_and(|node| node.status != NodeStatus::Left);
-    for fact in scene.containers.iter().filter(|fact| fact.running && fact.fenced).filter(member) {
-        if let Some(other) = holders.insert((fact.service, fact.slot), fact.task) {
-            let (slot, service, task) = (fact.slot, fact.service, fact.task);
+    let member = |container: &&ContainerInfo| {
+        view.state.node(container.node).is_some_and(|node| node.status != NodeStatus::Left)
+    };
+    for container in
+        view.containers.iter().filter(|container| container.running && container.fenced).filter(member)
+    {
+        if let Some(other) = holders.insert((container.service, container.slot), container.task) {
+            let (slot, service, task) = (container.slot, container.service, container.task);
             return fail(format!("fenced slot {slot} of {service} runs twice: {other} and {task}"));
         }
     }
     Ok(())
 }
 
-fn places_kept(step: &Step<'_>) -> Finding {
+fn check_slots_reserved(step: &Step<'_>) -> CheckResult {
     for change in &step.proposal.changes {
         let Change::CreateTask(new) = change else { continue };
         let (Some(before), Some(after)) = (step.before.service(new.service), step.after.service(new.service))
@@ -364,7 +387,7 @@ fn places_kept(step: &Step<'_>) -> Finding {
                 && step.after.task(task.id).is_some_and(|task| kept(step.after, task))
         };
         if let Some(task) = step.before.tasks_of(new.service).find(kept).filter(|_| holds) {
-            return fail(format!("{} is replaced, though {} keeps its place", task.name(), task.id));
+            return fail(format!("{} is replaced, though {} still reserves the slot", task.name(), task.id));
         }
     }
     Ok(())
@@ -380,7 +403,7 @@ fn reserved(state: &State, node: NodeId) -> Resources {
     })
 }
 
-fn capacity(state: &State) -> Finding {
+fn check_capacity(state: &State) -> CheckResult {
     for node in state.nodes() {
         let (used, capacity) = (reserved(state, node.id), node.description.capacity);
         if used.nano_cpus > capacity.nano_cpus || used.memory_bytes > capacity.memory_bytes {
@@ -390,7 +413,7 @@ fn capacity(state: &State) -> Finding {
     Ok(())
 }
 
-fn addresses(state: &State) -> Finding {
+fn check_addresses(state: &State) -> CheckResult {
     let mut held: BTreeSet<(NetworkId, Ipv4Addr)> = BTreeSet::new();
     let tasks = state.tasks().filter(|task| task.is_live());
     let of_tasks =
@@ -416,11 +439,11 @@ fn addresses(state: &State) -> Finding {
     Ok(())
 }
 
-fn ports(state: &State) -> Finding {
-    let mut everywhere: BTreeMap<(u16, Protocol), ServiceId> = BTreeMap::new();
+fn check_ports(state: &State) -> CheckResult {
+    let mut ingress_ports: BTreeMap<(u16, Protocol), ServiceId> = BTreeMap::new();
     for service in state.services() {
         for port in service.endpoint.ports.iter().filter(|port| port.mode == PortMode::Ingress) {
-            if everywhere.insert((port.published, port.protocol), service.id).is_some() {
+            if ingress_ports.insert((port.published, port.protocol), service.id).is_some() {
                 return fail(format!(
                     "port {} is published twice, once by {}",
                     port.published, service.spec.name
@@ -431,20 +454,20 @@ fn ports(state: &State) -> Finding {
     Ok(())
 }
 
-fn networks(state: &State) -> Finding {
+fn check_networks(state: &State) -> CheckResult {
     let all: Vec<_> = state.networks().collect();
     for (position, one) in all.iter().enumerate() {
         let clash = |other: &&std::sync::Arc<rswarm_control::model::Network>| {
             other.subnet.overlaps(one.subnet) || other.vni == one.vni || other.name == one.name
         };
         if let Some(other) = all[..position].iter().find(|other| clash(other)) {
-            return fail(format!("{} and {} are not apart", one.name, other.name));
+            return fail(format!("{} and {} share a subnet, a VNI or a name", one.name, other.name));
         }
     }
     Ok(())
 }
 
-fn routes(state: &State) -> Finding {
+fn check_routes(state: &State) -> CheckResult {
     // One table of each kind is enough: they differ only in what they omit.
     let Some(node) = state.nodes().nth(state.applied_index() as usize % state.nodes().count().max(1)) else {
         return Ok(());
@@ -465,77 +488,89 @@ fn routes(state: &State) -> Finding {
         };
         let Some(task) = task else {
             return fail(format!(
-                "{} is told to connect to {}, where nobody is",
+                "{} routes to {}, which belongs to no task",
                 node.hostname, backend.address
             ));
         };
-        let away = backend.node != node.id && is_lost(state, task);
-        let well = matches!(task.status.health, Health::Unchecked | Health::Healthy) && !task.status.unready;
-        if !well {
+        let is_unavailable = backend.node != node.id && is_lost(state, task);
+        let is_healthy =
+            matches!(task.status.health, Health::Unchecked | Health::Healthy) && !task.status.unready;
+        if !is_healthy {
             return fail(format!(
-                "{} is told to connect to {}, which is not well",
+                "{} routes to {}, which is unhealthy or not ready",
                 node.hostname,
                 task.name()
             ));
         }
-        if task.observed != Observed::Running || !task.is_wanted() || task.node != Some(backend.node) || away
+        if task.observed != Observed::Running
+            || !task.is_wanted()
+            || task.node != Some(backend.node)
+            || is_unavailable
         {
-            return fail(format!("{} is told to connect to {}", node.hostname, task.name()));
+            return fail(format!("{} routes to {}", node.hostname, task.name()));
         }
     }
     Ok(())
 }
 
-fn routed_when_well(scene: &Scene<'_>) -> Finding {
-    for fact in scene.containers.iter().filter(|fact| fact.running && !fact.was_well) {
-        let Some(service) = scene.state.service(fact.service) else { continue };
-        if endpoints::routable_tasks(scene.state, service, fact.node).iter().any(|task| task.id == fact.task)
+fn check_routed_only_when_healthy(view: &ClusterView<'_>) -> CheckResult {
+    for container in view.containers.iter().filter(|container| container.running && !container.was_healthy) {
+        let Some(service) = view.state.service(container.service) else { continue };
+        if endpoints::routable_tasks(view.state, service, container.node)
+            .iter()
+            .any(|task| task.id == container.task)
         {
-            return fail(format!("{} is routed to, though no probe has found it well", fact.task));
+            return fail(format!("{} receives traffic but has never passed a probe", container.task));
         }
     }
     Ok(())
 }
 
-fn belief(scene: &Scene<'_>) -> Finding {
-    let heard = |task: &&std::sync::Arc<Task>| {
-        task.node.and_then(|node| scene.state.node(node)).is_some_and(|node| node.status == NodeStatus::Ready)
+fn check_state_matches_containers(view: &ClusterView<'_>) -> CheckResult {
+    let is_on_ready_node = |task: &&std::sync::Arc<Task>| {
+        task.node.and_then(|node| view.state.node(node)).is_some_and(|node| node.status == NodeStatus::Ready)
     };
-    let believed: BTreeSet<TaskId> = scene
+    let recorded: BTreeSet<TaskId> = view
         .state
         .tasks()
         .filter(|task| matches!(task.observed, Observed::Running | Observed::Starting))
-        .filter(heard)
+        .filter(is_on_ready_node)
         .map(|task| task.id)
         .collect();
-    let facts: BTreeSet<TaskId> =
-        scene.containers.iter().filter(|fact| fact.running).map(|fact| fact.task).collect();
-    let calm = |task: &TaskId| {
-        let service = scene.state.task(*task).map(|task| task.service);
-        service.is_none_or(|service| !scene.hopeless.contains(&service))
+    let actual_containers: BTreeSet<TaskId> = view
+        .containers
+        .iter()
+        .filter(|container| container.running)
+        .map(|container| container.task)
+        .collect();
+    let is_stable = |task: &TaskId| {
+        let service = view.state.task(*task).map(|task| task.service);
+        service.is_none_or(|service| !view.failing_services.contains(&service))
     };
-    match believed.symmetric_difference(&facts).find(|task| calm(task)) {
+    match recorded.symmetric_difference(&actual_containers).find(|task| is_stable(task)) {
         None => Ok(()),
-        Some(task) if facts.contains(task) => fail(format!("{task} runs, and nobody believes it")),
-        Some(task) => fail(format!("{task} is believed to run, and does not")),
+        Some(task) if actual_containers.contains(task) => {
+            fail(format!("{task} is running but is not recorded as running"))
+        }
+        Some(task) => fail(format!("{task} is recorded as running but is not running")),
     }
 }
 
-fn leftovers(scene: &Scene<'_>) -> Finding {
-    match scene.containers.iter().find(|fact| scene.state.task(fact.task).is_none()) {
+fn check_no_orphans(view: &ClusterView<'_>) -> CheckResult {
+    match view.containers.iter().find(|container| view.state.task(container.task).is_none()) {
         None => Ok(()),
-        Some(fact) => {
-            fail(format!("node {} holds a container of {}, which nobody knows", fact.node, fact.task))
+        Some(container) => {
+            fail(format!("node {} holds a container of the unknown task {}", container.node, container.task))
         }
     }
 }
 
-fn converged(scene: &Scene<'_>) -> Finding {
-    let state = scene.state;
-    for service in state.services().filter(|service| !scene.hopeless.contains(&service.id)) {
+fn check_converged(view: &ClusterView<'_>) -> CheckResult {
+    let state = view.state;
+    for service in state.services().filter(|service| !view.failing_services.contains(&service.id)) {
         let name = &service.spec.name;
         if service.held {
-            waits_for_a_reason(state, service)?;
+            check_blocked_service(state, service)?;
             continue;
         }
         let mut slots: BTreeMap<_, Vec<&std::sync::Arc<Task>>> = BTreeMap::new();
@@ -548,83 +583,84 @@ fn converged(scene: &Scene<'_>) -> Finding {
             }
             Mode::Replicated { .. } => {}
             Mode::ReplicatedJob { .. } | Mode::GlobalJob { .. } => {
-                job_at_rest(state, service, &slots)?;
+                check_job_converged(state, service, &slots)?;
                 continue;
             }
             Mode::Global => {
                 if let Some(node) =
-                    state.nodes().find(|n| may_have(n, service) && !slots.contains_key(&Slot::Node(n.id)))
+                    state.nodes().find(|n| is_eligible(n, service) && !slots.contains_key(&Slot::Node(n.id)))
                 {
                     return fail(format!("{name} has no slot on {}", node.hostname));
                 }
                 // A task may keep running on a node where it could not start, but is not required to.
                 slots.retain(|slot, _| {
-                    slot.node().and_then(|n| state.node(n)).is_some_and(|n| may_have(n, service))
+                    slot.node().and_then(|n| state.node(n)).is_some_and(|n| is_eligible(n, service))
                 });
             }
         }
         for (slot, mut tasks) in slots {
             tasks.sort_by_key(|task| task.meta.number);
-            let seen = |task: &Task| !is_lost(state, task) && task.is_live() && task.is_wanted();
-            let runs = tasks.iter().any(|task| seen(task) && task.observed == Observed::Running);
-            let waits = tasks.iter().any(|task| seen(task) && task.node.is_none() && !task.note.is_empty());
+            let is_active = |task: &Task| !is_lost(state, task) && task.is_live() && task.is_wanted();
+            let runs = tasks.iter().any(|task| is_active(task) && task.observed == Observed::Running);
+            let waits =
+                tasks.iter().any(|task| is_active(task) && task.node.is_none() && !task.note.is_empty());
             let policy = &service.spec.task.restart;
-            let given_up = tasks.iter().all(|task| !task.is_live())
+            let restarts_exhausted = tasks.iter().all(|task| !task.is_live())
                 && (policy.condition != RestartCondition::Any || policy.max_attempts.is_some());
-            if !(runs || waits || given_up) {
+            if !(runs || waits || restarts_exhausted) {
                 let last = tasks.last().map(|task| (task.observed, task.desired, task.start_at));
-                return fail(format!("{name}.{slot} neither runs nor says why: {last:?}"));
+                return fail(format!("{name}.{slot} is not running and reports no reason: {last:?}"));
             }
         }
     }
     for task in state.tasks().filter(|task| state.service(task.service).is_none()) {
         if !is_lost(state, task) {
-            return fail(format!("{} is left of a service that was removed: {}", task.name(), task.observed));
+            return fail(format!("{} outlives its removed service: {}", task.name(), task.observed));
         }
     }
     Ok(())
 }
 
 /// Checks that a job has finished, or that each remaining slot is running, waiting for a reason, or abandoned.
-fn job_at_rest(
+fn check_job_converged(
     state: &State,
     service: &Service,
     slots: &BTreeMap<Slot, Vec<&std::sync::Arc<Task>>>,
-) -> Finding {
+) -> CheckResult {
     let name = &service.spec.name;
     let done =
         |tasks: &Vec<&std::sync::Arc<Task>>| tasks.iter().any(|task| task.observed == Observed::Completed);
-    let seen = |task: &Task| task.is_live() && task.is_wanted() && !is_lost(state, task);
-    let mut idle = slots.values().filter(|tasks| !done(tasks) && !tasks.iter().any(|task| seen(task)));
+    let is_active = |task: &Task| task.is_live() && task.is_wanted() && !is_lost(state, task);
+    let mut idle = slots.values().filter(|tasks| !done(tasks) && !tasks.iter().any(|task| is_active(task)));
     if service.expired_at.is_some() {
-        let runs = slots.values().flatten().find(|task| seen(task));
+        let runs = slots.values().flatten().find(|task| is_active(task));
         return runs.map_or(Ok(()), |task| fail(format!("{} outlives its job's deadline", task.name())));
     }
     let complete = match service.spec.mode {
         Mode::ReplicatedJob { completions, .. } => slots.len() == completions as usize,
-        _ => state.nodes().all(|n| !may_have(n, service) || slots.contains_key(&Slot::Node(n.id))),
+        _ => state.nodes().all(|n| !is_eligible(n, service) || slots.contains_key(&Slot::Node(n.id))),
     };
-    let late = !service.spec.mode.deadline().is_zero();
-    if late && !slots.values().all(done) {
+    let has_deadline = !service.spec.mode.deadline().is_zero();
+    if has_deadline && !slots.values().all(done) {
         return fail(format!("{name} is not over yet, and its deadline is still to come"));
     }
-    let at_work = slots.values().any(|tasks| tasks.iter().any(|task| seen(task)));
-    if !complete && !at_work && !late {
-        return fail(format!("{name} has {} slots, and nothing is at work", slots.len()));
+    let active = slots.values().any(|tasks| tasks.iter().any(|task| is_active(task)));
+    if !complete && !active && !has_deadline {
+        return fail(format!("{name} has {} slots, and no task is active", slots.len()));
     }
     let policy = &service.spec.task.restart;
     let may_give_up = policy.condition == RestartCondition::None || policy.max_attempts.is_some();
-    let away = |tasks: &Vec<&std::sync::Arc<Task>>| {
+    let is_unavailable = |tasks: &Vec<&std::sync::Arc<Task>>| {
         let node = tasks.first().and_then(|task| task.slot.node()).and_then(|node| state.node(node));
-        node.is_some_and(|node| !may_have(node, service))
+        node.is_some_and(|node| !is_eligible(node, service))
     };
-    match idle.find(|tasks| !may_give_up && !away(tasks)) {
+    match idle.find(|tasks| !may_give_up && !is_unavailable(tasks)) {
         None => Ok(()),
-        Some(tasks) => fail(format!("{name} does nothing about {:?}", tasks.last().map(|task| task.slot))),
+        Some(tasks) => fail(format!("{name} does not restart slot {:?}", tasks.last().map(|task| task.slot))),
     }
 }
 
-fn not_again(step: &Step<'_>) -> Finding {
+fn check_jobs_not_rerun(step: &Step<'_>) -> CheckResult {
     for change in &step.proposal.changes {
         let Change::CreateTask(new) = change else { continue };
         let Some(service) = step.after.service(new.service).filter(|service| service.spec.mode.is_job())
@@ -640,22 +676,25 @@ fn not_again(step: &Step<'_>) -> Finding {
         if of_run(step.before).iter().any(done) {
             return fail(format!("{}.{} is run again", service.spec.name, new.slot));
         }
-        let at_work = |state: &State| {
+        let active = |state: &State| {
             let live = of_run(state).into_iter().filter(|task| task.is_live() && task.is_wanted());
             live.filter(|task| !is_lost(state, task)).map(|task| task.slot).collect::<BTreeSet<_>>().len()
         };
-        let (before, after) = (at_work(step.before), at_work(step.after));
+        let (before, after) = (active(step.before), active(step.after));
         if let Mode::ReplicatedJob { max_concurrent: max @ 1.., .. } = service.spec.mode
             && after > before
             && after > max as usize
         {
-            return fail(format!("{after} tasks of {} are at work, which allows {max}", service.spec.name));
+            return fail(format!(
+                "{after} tasks of {} are active, but the limit is {max}",
+                service.spec.name
+            ));
         }
     }
     Ok(())
 }
 
-fn waits_once(step: &Step<'_>) -> Finding {
+fn check_dependency_wait(step: &Step<'_>) -> CheckResult {
     for service in step.after.services().filter(|service| service.held) {
         let name = &service.spec.name;
         if step.before.service(service.id).is_some_and(|before| !before.held) {
@@ -669,7 +708,7 @@ fn waits_once(step: &Step<'_>) -> Finding {
 }
 
 /// Checks that a service waits only while one of its dependencies is not fully running.
-fn waits_for_a_reason(state: &State, service: &Service) -> Finding {
+fn check_blocked_service(state: &State, service: &Service) -> CheckResult {
     let runs = |name: &str| {
         let other = state.service_by_name(name)?;
         let tasks = state.tasks_of(other.id).filter(|task| task.is_serving() && task.is_wanted());
@@ -679,22 +718,22 @@ fn waits_for_a_reason(state: &State, service: &Service) -> Finding {
     };
     let mut others = service.spec.depends_on.iter();
     match others.all(|(name, condition)| *condition != Condition::Completed && runs(name) == Some(true)) {
-        true => fail(format!("{} waits, though all run for which it does", service.spec.name)),
+        true => fail(format!("{} is blocked although all its dependencies are running", service.spec.name)),
         false => Ok(()),
     }
 }
 
-fn failures_stop(step: &Step<'_>) -> Finding {
+fn check_failures_stop_updates(step: &Step<'_>) -> CheckResult {
     // A failure that is reported while a plan is in flight stops only the next plan.
-    let before = step.drawn_from;
+    let before = step.planned_from;
     for change in &step.proposal.changes {
         let Change::CreateTask(new) = change else { continue };
         let Some(service) = before.service(new.service) else { continue };
         let Some(status) = service.update_status.as_ref().filter(|status| status.state.is_moving()) else {
             continue;
         };
-        let pace = if status.state.is_rollback() { &service.spec.rollback } else { &service.spec.update };
-        if pace.failure_action == FailureAction::Continue || new.spec_version != service.spec_version {
+        let config = if status.state.is_rollback() { &service.spec.rollback } else { &service.spec.update };
+        if config.failure_action == FailureAction::Continue || new.spec_version != service.spec_version {
             continue;
         }
         // What is replaced because of the update, and not because its node is lost, drained or changed.
@@ -704,58 +743,61 @@ fn failures_stop(step: &Step<'_>) -> Finding {
                 && task.spec_version != service.spec_version
                 && task.is_live()
                 && task.is_wanted()
-                && node.is_some_and(|node| may_have(node, service))
+                && node.is_some_and(|node| is_eligible(node, service))
         });
         let mut touched: BTreeMap<Slot, bool> = BTreeMap::new();
         for task in before.tasks_of(service.id).filter(|task| task.desired != Desired::Remove) {
-            let made = task.spec_version == service.spec_version && task.meta.created_at >= status.since;
+            let is_new = task.spec_version == service.spec_version && task.meta.created_at >= status.since;
             let ended = matches!(task.observed, Observed::Completed | Observed::Failed | Observed::Rejected);
             let ran = task.status.running_at.map(|started_at| task.status.at.since(started_at));
-            let failed = made && ended && ran.is_none_or(|ran| ran < pace.monitor);
+            let failed = is_new && ended && ran.is_none_or(|ran| ran < config.monitor);
             let outdated = task.is_live() && task.spec_version != service.spec_version;
-            if made || outdated {
+            if is_new || outdated {
                 *touched.entry(task.slot).or_default() |= failed;
             }
         }
         let failures = touched.values().filter(|failed| **failed).count();
-        if replaced && failures * 1000 > touched.len() * usize::from(pace.max_failure_permille) {
+        if replaced && failures * 1000 > touched.len() * usize::from(config.max_failure_permille) {
             let of = touched.len();
-            return fail(format!("{} goes on with {failures} failures in {of} slots", service.spec.name));
+            return fail(format!(
+                "{} keeps updating with {failures} failures in {of} slots",
+                service.spec.name
+            ));
         }
     }
     Ok(())
 }
 
 /// Whether a global service is to have a task on a node.
-fn may_have(node: &Node, service: &Service) -> bool {
+fn is_eligible(node: &Node, service: &Service) -> bool {
     node.status == NodeStatus::Ready
         && node.availability == Availability::Active
         && !rules::is_tainted(node, &service.spec.task.placement, &[Effect::NoExecute, Effect::NoSchedule])
         && service.spec.task.placement.constraints.iter().all(|constraint| meets(node, constraint))
 }
 
-fn pending(scene: &Scene<'_>) -> Finding {
-    let state = scene.state;
+fn check_pending_tasks(view: &ClusterView<'_>) -> CheckResult {
+    let state = view.state;
     let host_ports = |task: &Task| -> BTreeSet<(u16, Protocol)> {
         let service = state.service(task.service);
         let ports = service.into_iter().flat_map(|service| &service.endpoint.ports);
         ports.filter(|port| port.mode == PortMode::Host).map(|port| (port.published, port.protocol)).collect()
     };
     let waits = |task: &&std::sync::Arc<Task>| task.observed == Observed::Pending && task.is_wanted();
-    for task in state.tasks().filter(|task| waits(task) && !rules::minds_others(state, task)) {
+    for task in state.tasks().filter(|task| waits(task) && !rules::has_affinity_rules(state, task)) {
         let (requested, ports) = (task.spec.resources.reservations, host_ports(task));
-        let takes = |node: &&std::sync::Arc<Node>| {
+        let fits = |node: &&std::sync::Arc<Node>| {
             let (used, capacity) = (reserved(state, node.id), node.description.capacity);
             node.status == NodeStatus::Ready
                 && node.availability == Availability::Active
                 && task.slot.node().is_none_or(|own| own == node.id)
-                && rules::allow(state, node, task)
+                && rules::allows_placement(state, node, task)
                 && task.spec.placement.constraints.iter().all(|constraint| meets(node, constraint))
                 && used.nano_cpus + requested.nano_cpus <= capacity.nano_cpus
                 && used.memory_bytes + requested.memory_bytes <= capacity.memory_bytes
                 && state.tasks_on(node.id).filter(|t| t.is_live()).all(|t| host_ports(t).is_disjoint(&ports))
         };
-        if let Some(node) = state.nodes().find(takes) {
+        if let Some(node) = state.nodes().find(fits) {
             return fail(format!(
                 "{} waits ({}), though {} could take it",
                 task.name(),
@@ -767,32 +809,35 @@ fn pending(scene: &Scene<'_>) -> Finding {
     Ok(())
 }
 
-fn drained(scene: &Scene<'_>) -> Finding {
+fn check_drained_nodes(view: &ClusterView<'_>) -> CheckResult {
     // A task that cannot be scheduled elsewhere blocks the other tasks of its service.
-    let held_up = |service| {
-        scene.state.tasks_of(service).any(|task| task.is_live() && task.is_wanted() && !task.note.is_empty())
+    let is_blocked = |service| {
+        view.state.tasks_of(service).any(|task| task.is_live() && task.is_wanted() && !task.note.is_empty())
     };
-    let runs =
-        |fact: &&Fact| fact.running && !held_up(fact.service) && !scene.hopeless.contains(&fact.service);
-    for fact in scene.containers.iter().filter(runs) {
-        let node = scene.state.node(fact.node);
+    let runs = |container: &&ContainerInfo| {
+        container.running
+            && !is_blocked(container.service)
+            && !view.failing_services.contains(&container.service)
+    };
+    for container in view.containers.iter().filter(runs) {
+        let node = view.state.node(container.node);
         if node.is_some_and(|n| n.availability == Availability::Drain && n.status == NodeStatus::Ready) {
-            return fail(format!("{} runs on node {}, which is drained", fact.task, fact.node));
+            return fail(format!("{} runs on node {}, which is drained", container.task, container.node));
         }
     }
     Ok(())
 }
 
-fn history(scene: &Scene<'_>) -> Finding {
-    let limit = scene.state.cluster().map_or(0, |cluster| cluster.settings.task_history_limit);
+fn check_history_limit(view: &ClusterView<'_>) -> CheckResult {
+    let limit = view.state.cluster().map_or(0, |cluster| cluster.settings.task_history_limit);
     let mut ended: BTreeMap<_, u32> = BTreeMap::new();
-    for task in scene.state.tasks().filter(|task| !task.is_live()) {
+    for task in view.state.tasks().filter(|task| !task.is_live()) {
         let policy = &task.spec.restart;
         let counted = policy.max_attempts.filter(|_| !policy.window.is_zero()).map_or(0, |max| max + 1);
         let count = ended.entry((task.service, task.slot)).or_default();
         *count += 1;
         if *count > limit.max(counted).max(1) {
-            return fail(format!("{} ended tasks of {} are remembered", count, task.name()));
+            return fail(format!("{} terminated tasks of {} are retained", count, task.name()));
         }
     }
     Ok(())

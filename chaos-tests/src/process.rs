@@ -34,15 +34,15 @@ pub fn usage(pid: i32) -> Result<Usage> {
         rss_bytes: kilobytes("Rss")? * 1024,
         private_bytes: (kilobytes("Private_Clean")? + kilobytes("Private_Dirty")?) * 1024,
         written_bytes: field(&io, "write_bytes")
-            .with_context(|| format!("process {pid} counts no writes"))?,
-        ticks: ticks(&read("stat")?).with_context(|| format!("process {pid} counts no time"))?,
+            .with_context(|| format!("process {pid} has no write_bytes counter"))?,
+        ticks: ticks(&read("stat")?).with_context(|| format!("process {pid} has no CPU time counters"))?,
         wakeups: wakeups(pid),
     })
 }
 
 fn wakeups(pid: i32) -> u64 {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return 0 };
-    // A thread may end meanwhile.
+    // A thread may exit during the scan.
     let status = threads.flatten().filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok());
     status.filter_map(|status| field(&status, "voluntary_ctxt_switches")).sum()
 }
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_uses_something() {
+    fn this_process_has_nonzero_memory_usage() {
         let used = usage(std::process::id() as i32).unwrap();
         assert!(used.rss_bytes >= used.private_bytes && used.private_bytes > 0);
     }

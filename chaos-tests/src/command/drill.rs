@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::drill::{self, Drill, Ground, Report, Trials};
+use crate::drill::{self, Drill, Environment, Report, Trials};
 use crate::lab::{self, Caller, Lab, Options};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
@@ -18,7 +18,7 @@ use super::lab::{INTERRUPTED, own_program, watch_for_interrupts};
 /// The maximum number of fault rounds in one load run.
 const ROUNDS_MAX: u32 = 25;
 /// The name of the temporary lab that drills create.
-const LAB: &str = "drill";
+const LAB_NAME: &str = "drill";
 
 /// Run chaos tests: inject faults into a lab under load and measure its recovery
 ///
@@ -124,7 +124,7 @@ impl Command {
             Verb::Run(run) => run.run(socket, out),
             Verb::Card { reports, output, keep } => write_scorecard(&reports, &output, keep),
             Verb::Soak { lab, minutes, seed, report } => {
-                let run = Run { lab, report, seed: Some(seed.unwrap_or_else(fresh_seed)), ..Run::default() };
+                let run = Run { lab, report, seed: Some(seed.unwrap_or_else(random_seed)), ..Run::default() };
                 soak(&run, minutes, out)
             }
         }
@@ -188,14 +188,14 @@ fn soak(run: &Run, minutes: u64, out: &mut impl Write) -> Result<ExitCode> {
     for iteration in 0_u64.. {
         is_last |= Instant::now() >= end;
         ensure!(!INTERRUPTED.load(Ordering::Relaxed), "interrupted");
-        let chance = drill::chance(seed, iteration);
+        let round_seed = drill::derive_seed(seed, iteration);
         let (drill, rounds) = match iteration % 3 {
             _ if is_last => (last, 1),
             0 => (pairs, PAIRS.1),
             1 => (operations, OPERATIONS.1),
-            _ => (drills[chance as usize % drills.len()], 1),
+            _ => (drills[round_seed as usize % drills.len()], 1),
         };
-        let report = run_drill(drill, Ground::Lab(&lab), chance, rounds);
+        let report = run_drill(drill, Environment::Lab(&lab), round_seed, rounds);
         writeln!(out, "\n{report}")?;
         out.flush()?;
         trials.add(&report);
@@ -214,15 +214,15 @@ fn soak(run: &Run, minutes: u64, out: &mut impl Write) -> Result<ExitCode> {
 }
 
 /// The number of rounds to count as completed. A failed drill uses up all of `rounds`.
-fn done(report: &Report, rounds: u32) -> u32 {
+fn completed_rounds(report: &Report, rounds: u32) -> u32 {
     if report.passed() { report.rounds } else { rounds }
 }
 
 /// Runs one drill, and prints its progress.
-fn run_drill(drill: &Drill, ground: Ground<'_>, seed: u64, rounds: u32) -> Report {
+fn run_drill(drill: &Drill, environment: Environment<'_>, seed: u64, rounds: u32) -> Report {
     eprintln!("{}, seed {seed}", drill.name);
     let mut progress = |at: Duration, message: &str| eprintln!("{:6.1}s  {message}", at.as_secs_f32());
-    drill.run(ground, seed, rounds, &INTERRUPTED, &mut progress)
+    drill.run(environment, seed, rounds, &INTERRUPTED, &mut progress)
 }
 
 impl Run {
@@ -247,7 +247,7 @@ impl Run {
         let all = || drill::ALL.iter().filter(|drill| drill.for_clusters || !self.cluster).collect();
         let drills: Vec<&Drill> = if self.all { all() } else { self.names.clone() };
         let (mut reports, mut trials) = (Vec::new(), Trials::default());
-        let done = self.each(&drills, socket, &mut |report| {
+        let done = self.run_drills(&drills, socket, &mut |report| {
             if self.json {
                 for line in &report.lines {
                     writeln!(out, "{}", serde_json::to_string(line).context("cannot encode JSON")?)?;
@@ -272,7 +272,7 @@ impl Run {
     }
 
     /// Runs the requested trials of every drill. Drills that need the same lab topology share a lab.
-    fn each(
+    fn run_drills(
         &self,
         drills: &[&Drill],
         socket: PathBuf,
@@ -282,8 +282,8 @@ impl Run {
             let here = Caller::Here { program: own_program()?, socket };
             return drills.iter().try_for_each(|drill| {
                 self.run_trials(drill, &mut |seed, rounds| {
-                    let report = run_drill(drill, Ground::Cluster(&here), seed, rounds);
-                    let done = done(&report, rounds);
+                    let report = run_drill(drill, Environment::Cluster(&here), seed, rounds);
+                    let done = completed_rounds(&report, rounds);
                     on_report(report).map(|()| done)
                 })
             });
@@ -300,8 +300,8 @@ impl Run {
                         Some(lab) => lab,
                         None => self.open(nodes, managers, disk)?,
                     };
-                    let report = run_drill(drill, Ground::Lab(&lab), seed, rounds);
-                    let (passed, done) = (report.passed(), done(&report, rounds));
+                    let report = run_drill(drill, Environment::Lab(&lab), seed, rounds);
+                    let (passed, done) = (report.passed(), completed_rounds(&report, rounds));
                     on_report(report)?;
                     // After a failure, the next drill gets a new lab so that leftover damage cannot affect it.
                     if passed || self.lab.is_some() {
@@ -320,7 +320,7 @@ impl Run {
         let (mut remaining, mut part) = (u32::from(self.trials), 0);
         while remaining > 0 {
             ensure!(!INTERRUPTED.load(Ordering::Relaxed), "interrupted before {} finished", drill.name);
-            let seed = self.seed.map_or_else(fresh_seed, |seed| seed.wrapping_add(part));
+            let seed = self.seed.map_or_else(random_seed, |seed| seed.wrapping_add(part));
             remaining = remaining.saturating_sub(run(seed, remaining.min(ROUNDS_MAX))?.max(1));
             part += 1;
         }
@@ -339,7 +339,7 @@ impl Run {
         }
         let program = own_program()?;
         let disks = disk.map(|size| (None, size)).into_iter().collect();
-        let options = Options { name: LAB.into(), nodes, managers, disks, ..Options::new(program) };
+        let options = Options { name: LAB_NAME.into(), nodes, managers, disks, ..Options::new(program) };
         Lab::up_with(&options, &mut |node, message| eprintln!("        {node} {message}"), &INTERRUPTED)
     }
 
@@ -362,7 +362,7 @@ impl Run {
     }
 }
 
-fn fresh_seed() -> u64 {
+fn random_seed() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).subsec_nanos().into()
 }
 

@@ -44,16 +44,16 @@ struct Run {
     #[arg(long, value_name = "SEED")]
     seed: Replay,
     #[command(flatten)]
-    storm: FaultArgs,
+    faults: FaultArgs,
 }
 
 #[derive(Debug, Args)]
 struct Search {
     /// Seeds to run
-    #[arg(long, value_name = "A..B", default_value = "0..1000", value_parser = seeds)]
+    #[arg(long, value_name = "A..B", default_value = "0..1000", value_parser = parse_seeds)]
     seeds: Range<u64>,
     #[command(flatten)]
-    storm: FaultArgs,
+    faults: FaultArgs,
     /// Stop after this many failures
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     failures: u32,
@@ -68,19 +68,19 @@ struct Search {
 #[derive(Debug, Args)]
 struct FaultArgs {
     /// Duration of fault injection, in simulated minutes [default: 2]
-    #[arg(long, value_parser = minutes)]
+    #[arg(long, value_parser = parse_minutes)]
     minutes: Option<f64>,
     /// Maximum number of runs to spend shrinking a failure; 0 disables shrinking
     #[arg(long, default_value_t = 300)]
     shrink: u32,
 }
 
-fn minutes(text: &str) -> Result<f64, String> {
+fn parse_minutes(text: &str) -> Result<f64, String> {
     let minutes = text.parse::<f64>().ok().filter(|minutes| (0.01..=10_000.0).contains(minutes));
     minutes.ok_or_else(|| "expected a number from 0.01 to 10000".into())
 }
 
-fn seeds(text: &str) -> Result<Range<u64>, String> {
+fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     let (from, to) = text.split_once("..").ok_or("expected FROM..TO, for example 0..1000")?;
     let number = |text: &str| text.parse::<u64>().map_err(|_| format!("`{text}` is not a seed"));
     let range = number(from)?..number(to)?;
@@ -90,8 +90,9 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
 impl FaultArgs {
     fn options(&self) -> Options {
         let default = Options::default();
-        let storm = self.minutes.map_or(default.storm, |minutes| Duration::from_secs_f64(minutes * 60.0));
-        Options { storm, ..default }
+        let fault_duration =
+            self.minutes.map_or(default.fault_duration, |minutes| Duration::from_secs_f64(minutes * 60.0));
+        Options { fault_duration, ..default }
     }
 }
 
@@ -111,8 +112,8 @@ impl Command {
 impl Run {
     fn run(self, out: &mut impl Write) -> Result<bool> {
         let mut replay = self.seed;
-        if self.storm.minutes.is_some() {
-            replay.options.storm = self.storm.options().storm;
+        if self.faults.minutes.is_some() {
+            replay.options.fault_duration = self.faults.options().fault_duration;
         }
         let start = Instant::now();
         let outcome = world::run(replay.seed, &replay.options);
@@ -122,16 +123,16 @@ impl Run {
             outcome.steps,
             outcome.entries,
             outcome.faults,
-            outcome.wishes,
+            outcome.user_requests,
             outcome.simulated,
             start.elapsed(),
             outcome.trace_hash,
         )?;
-        if outcome.held() {
+        if outcome.passed() {
             writeln!(out, "{outcome}")?;
             return Ok(true);
         }
-        let minimal = shrink_failure(&replay, outcome, self.storm.shrink);
+        let minimal = shrink_failure(&replay, outcome, self.faults.shrink);
         print_failure(&minimal, out)?;
         Ok(false)
     }
@@ -150,7 +151,7 @@ fn shrink_failure(replay: &Replay, outcome: Outcome, runs_max: u32) -> Shrunk {
 fn print_failure(minimal: &Shrunk, out: &mut impl Write) -> Result<()> {
     let Shrunk { replay, outcome, runs } = minimal;
     writeln!(out, "\nSmallest failing run ({runs} tried). Faults and operations:")?;
-    for action in &outcome.deeds {
+    for action in &outcome.actions {
         writeln!(out, "  {action}")?;
     }
     writeln!(out, "Last events:")?;
@@ -183,8 +184,8 @@ impl Search {
         let failed = totals.failed.into_inner().unwrap_or_else(PoisonError::into_inner);
         let passed = failed.is_empty();
         for (seed, outcome) in failed {
-            let replay = Replay { seed, options: self.storm.options() };
-            let minimal = shrink_failure(&replay, outcome, self.storm.shrink);
+            let replay = Replay { seed, options: self.faults.options() };
+            let minimal = shrink_failure(&replay, outcome, self.faults.shrink);
             print_failure(&minimal, out)?;
             let path = save_failure(&keep, &minimal)?;
             writeln!(out, "  saved to: {}", path.display())?;
@@ -194,7 +195,7 @@ impl Search {
 
     fn search(&self, start: Instant) -> Totals {
         let totals = Totals { next: AtomicU64::new(self.seeds.start), ..Totals::default() };
-        let options = self.storm.options();
+        let options = self.faults.options();
         let jobs = self
             .jobs
             .map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), usize::from);
@@ -242,7 +243,7 @@ impl Totals {
     fn count(&self, outcome: Outcome, failures_max: u32) {
         let simulated = u64::try_from(outcome.simulated.as_millis()).unwrap_or(u64::MAX);
         self.simulated.fetch_add(simulated, Ordering::Relaxed);
-        if !outcome.held() {
+        if !outcome.passed() {
             let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
             failed.insert(outcome.seed, outcome);
             if failed.len() >= failures_max as usize {
@@ -256,7 +257,7 @@ impl Totals {
 /// Saves a failure as a regression seed, which is replayed before all other seeds.
 fn save_failure(directory: &Path, minimal: &Shrunk) -> Result<PathBuf> {
     let Shrunk { replay, outcome, .. } = minimal;
-    let Verdict::Broken { invariant, detail, .. } = &outcome.verdict else {
+    let Verdict::Violated { invariant, detail, .. } = &outcome.verdict else {
         bail!("cannot save a passing run as a failure");
     };
     let path = directory.join(format!("{}-{}.txt", invariant.name.replace(' ', "-"), replay.seed));
@@ -275,8 +276,8 @@ mod tests {
     use super::*;
     use crate::command::arguments;
 
-    fn parse(summary: &[&str]) -> Result<Verb, clap::Error> {
-        arguments([&["sim"], summary].concat()).map(|command: Command| command.verb)
+    fn parse(args: &[&str]) -> Result<Verb, clap::Error> {
+        arguments([&["sim"], args].concat()).map(|command: Command| command.verb)
     }
 
     #[test]
@@ -284,40 +285,44 @@ mod tests {
         let Ok(Verb::Run(run)) = parse(&["run", "--seed", "7 30 without-faults=2"]) else {
             panic!("not a run")
         };
-        assert_eq!((run.seed.seed, run.seed.options.storm.as_secs()), (7, 30));
-        assert!(run.seed.options.left_out.faults.contains(&2));
+        assert_eq!((run.seed.seed, run.seed.options.fault_duration.as_secs()), (7, 30));
+        assert!(run.seed.options.skipped.faults.contains(&2));
     }
 
     #[test]
-    fn nonsense_is_refused() {
-        for summary in [
+    fn invalid_arguments_are_rejected() {
+        for args in [
             &["run"][..],
             &["run", "--seed", "x"],
             &["search", "--seeds", "5..5"],
             &["search", "--seeds", "5"],
             &["search", "--minutes", "0"],
         ] {
-            assert!(parse(summary).is_err(), "{summary:?}");
+            assert!(parse(args).is_err(), "{args:?}");
         }
     }
 
     #[test]
-    fn a_run_that_holds_says_so_and_succeeds() {
+    fn a_passing_run_reports_success() {
         let Ok(Verb::Run(run)) = parse(&["run", "--seed", "1", "--minutes", "0.1"]) else {
             panic!("not a run")
         };
         let mut out = Vec::new();
         assert!(run.run(&mut out).unwrap());
-        assert!(String::from_utf8(out).unwrap().contains("everything held"));
+        assert!(String::from_utf8(out).unwrap().contains("all invariants held"));
     }
 
     #[test]
     fn a_recorded_failure_can_be_replayed() {
-        let storm = Duration::from_secs(30);
-        let planted = Options { planted: Some(world::Planted::StartsAgain), storm, ..Options::default() };
-        let minimal = (0..400).find_map(|seed| world::shrink(&Replay { seed, options: planted.clone() }, 5));
+        let fault_duration = Duration::from_secs(30);
+        let options = Options {
+            injected_bug: Some(world::InjectedBug::StartsAgain),
+            fault_duration,
+            ..Options::default()
+        };
+        let minimal = (0..400).find_map(|seed| world::shrink(&Replay { seed, options: options.clone() }, 5));
         let directory = tempfile::tempdir().unwrap();
-        let path = save_failure(directory.path(), &minimal.expect("a planted mistake is caught")).unwrap();
+        let path = save_failure(directory.path(), &minimal.expect("the injected bug is caught")).unwrap();
         let text = fs::read_to_string(path).unwrap();
         let line = text.lines().find(|line| !line.starts_with('#')).unwrap();
         assert!(line.parse::<Replay>().is_ok(), "{text}");

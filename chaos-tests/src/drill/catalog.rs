@@ -2,18 +2,18 @@
 
 use anyhow::{Context, Result};
 
-use super::phases::Scene;
+use super::phases::DrillContext;
 use super::{
     DEFAULT_LOAD, Drill, clocks, containers, disks, http_updates, joins, machines, operations, overlap,
     roots, stalls, updates, volumes,
 };
 
-/// Most drills run on three managers and two workers, with the usual load.
+/// Most drills run on three managers and two workers, with the default load.
 const fn drill(
     name: &'static str,
     promise: &'static str,
-    victims: fn(&mut Scene<'_>) -> Result<Vec<String>>,
-    act: fn(&mut Scene<'_>) -> Result<()>,
+    victims: fn(&mut DrillContext<'_>) -> Result<Vec<String>>,
+    inject: fn(&mut DrillContext<'_>) -> Result<()>,
 ) -> Drill {
     Drill {
         name,
@@ -25,14 +25,14 @@ const fn drill(
         needs_namespaces: None,
         load: DEFAULT_LOAD,
         victims,
-        act,
+        inject,
     }
 }
 
 impl Drill {
     /// Marks a drill that cannot run on VM nodes.
-    const fn needs_namespaces(mut self, why: &'static str) -> Self {
-        self.needs_namespaces = Some(why);
+    const fn needs_namespaces(mut self, reason: &'static str) -> Self {
+        self.needs_namespaces = Some(reason);
         self
     }
 
@@ -84,7 +84,7 @@ pub const ALL: &[Drill] = &[
     drill(
         "packet-loss",
         "With 5% packet loss, no node is marked down and no task is rescheduled.",
-        nobody,
+        no_nodes,
         machines::packet_loss,
     ),
     drill(
@@ -105,7 +105,7 @@ pub const ALL: &[Drill] = &[
         ..drill(
             "random-stalls",
             "After daemons freeze at random for 10 ms to 3 s, every pair of nodes exchanges traffic, and no daemon spins.",
-            nobody,
+            no_nodes,
             stalls::random_stalls,
         )
         .needs_namespaces("it signals the daemons with millisecond precision")
@@ -125,7 +125,7 @@ pub const ALL: &[Drill] = &[
     drill(
         "operations-and-faults",
         "After rotations, restarts, drains, joins and deployments, with faults among them, each container has its files, \
-         and without any one manager writes go on.",
+         and writes survive the loss of any one manager.",
         a_manager,
         operations::operations_and_faults,
     )
@@ -133,7 +133,7 @@ pub const ALL: &[Drill] = &[
     drill(
         "whole-cluster-power-loss",
         "When all nodes lose power, writes resume within three seconds of power-on, and none is lost.",
-        nobody,
+        no_nodes,
         machines::whole_power_loss,
     ),
     drill(
@@ -145,13 +145,13 @@ pub const ALL: &[Drill] = &[
     drill(
         "daemon-crash",
         "A killed daemon reattaches to all of its containers without disrupting them.",
-        nobody,
+        no_nodes,
         machines::daemon_crash,
     ),
     drill(
         "daemon-upgrade",
         "Stopping and starting the daemons one after another, as an upgrade does, stops no container and fails no request.",
-        nobody,
+        no_nodes,
         machines::daemon_upgrade,
     ),
     drill(
@@ -186,7 +186,7 @@ pub const ALL: &[Drill] = &[
     drill(
         "certificate-expiry",
         "Certificates are renewed before they expire, and the expiry of the old ones causes no disruption.",
-        nobody,
+        no_nodes,
         clocks::certificate_expiry,
     )
     .needs_namespaces("it reads the certificates on the nodes' disks"),
@@ -200,7 +200,7 @@ pub const ALL: &[Drill] = &[
     drill(
         "join-storm",
         "Eight nodes that join at once are ready within five seconds, without disrupting the cluster.",
-        nobody,
+        no_nodes,
         joins::join_storm,
     )
     .needs_namespaces("eight more VMs would take minutes to boot"),
@@ -214,35 +214,35 @@ pub const ALL: &[Drill] = &[
     drill(
         "crash-loop",
         "Crash-looping tasks are restarted with backoff, without affecting other tasks.",
-        nobody,
+        no_nodes,
         containers::crash_loop,
     )
     .for_clusters(),
     drill(
         "container-oom",
         "A container that exceeds its memory limit is killed and replaced, without affecting other containers.",
-        nobody,
+        no_nodes,
         containers::container_oom,
     )
     .for_clusters(),
     drill(
         "fork-bomb",
         "A fork bomb is stopped by the PID limit, without affecting other containers.",
-        nobody,
+        no_nodes,
         containers::fork_bomb,
     )
     .for_clusters(),
     drill(
         "log-flood",
         "A container that floods its log does not fill the disk or affect other containers.",
-        nobody,
+        no_nodes,
         containers::log_flood,
     )
     .needs_namespaces("it measures the disk usage of a container's log"),
     drill(
         "registry-down",
         "With the registry down, tasks keep running, local images start, and tasks with a missing image report why.",
-        nobody,
+        no_nodes,
         containers::registry_down,
     )
     .for_clusters(),
@@ -251,8 +251,8 @@ pub const ALL: &[Drill] = &[
         ..drill(
             "rolling-update-under-load",
             "An update of ten tasks under 500 requests per second drops no request, with start-first or stop-first order.",
-            nobody,
-            updates::undisturbed,
+            no_nodes,
+            updates::without_faults,
         )
         .needs_namespaces("it sends 500 requests per second from inside a container")
     },
@@ -262,7 +262,7 @@ pub const ALL: &[Drill] = &[
             "update-with-node-loss",
             "When a node loses power during an update, only the connections to its own tasks fail.",
             any_node,
-            updates::with_a_loss,
+            updates::with_node_loss,
         )
         .needs_namespaces("it sends 500 requests per second from inside a container")
     },
@@ -281,33 +281,33 @@ pub const ALL: &[Drill] = &[
         ..drill(
             "volume-move-under-load",
             "Ten volume moves lose no acknowledged row, even though the source, the target and the leader are each killed once.",
-            nobody,
+            no_nodes,
             volumes::move_under_load,
         )
     },
 ];
 
-fn nobody(_: &mut Scene<'_>) -> Result<Vec<String>> {
+fn no_nodes(_: &mut DrillContext<'_>) -> Result<Vec<String>> {
     Ok(Vec::new())
 }
 
-fn the_leader(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    Ok(vec![scene.leader()?])
+fn the_leader(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    Ok(vec![ctx.leader()?])
 }
 
-fn all_workers(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    let managers = scene.site.managers()?;
-    Ok(scene.site.nodes()?.into_iter().filter(|node| !managers.contains(node)).collect())
+fn all_workers(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    let managers = ctx.cluster.managers()?;
+    Ok(ctx.cluster.nodes()?.into_iter().filter(|node| !managers.contains(node)).collect())
 }
 
-fn a_worker(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    let mut workers = all_workers(scene)?;
+fn a_worker(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    let mut workers = all_workers(ctx)?;
     // A worker that failed in an earlier round has no tasks to lose until another one fails.
-    let busy = scene.busy_nodes();
+    let busy = ctx.busy_nodes();
     if workers.iter().any(|worker| busy.contains(worker)) {
         workers.retain(|worker| busy.contains(worker));
     }
-    let chosen = scene.chance(workers.len());
+    let chosen = ctx.random_below(workers.len());
     Ok(vec![
         workers
             .get(chosen)
@@ -316,54 +316,54 @@ fn a_worker(scene: &mut Scene<'_>) -> Result<Vec<String>> {
     ])
 }
 
-fn any_node(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    let nodes = scene.site.nodes()?;
-    let chosen = scene.chance(nodes.len());
+fn any_node(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    let nodes = ctx.cluster.nodes()?;
+    let chosen = ctx.random_below(nodes.len());
     Ok(vec![nodes[chosen].clone()])
 }
 
-fn any_two(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    let mut nodes = scene.site.nodes()?;
+fn any_two(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    let mut nodes = ctx.cluster.nodes()?;
     let mut chosen = Vec::new();
     while chosen.len() < 2 && nodes.len() > 1 {
-        chosen.push(nodes.remove(scene.chance(nodes.len())));
+        chosen.push(nodes.remove(ctx.random_below(nodes.len())));
     }
     Ok(chosen)
 }
 
-fn the_leader_and_a_worker(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    Ok([the_leader(scene)?, a_worker(scene)?].concat())
+fn the_leader_and_a_worker(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    Ok([the_leader(ctx)?, a_worker(ctx)?].concat())
 }
 
-fn a_manager(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    let managers = scene.site.managers()?;
-    let chosen = scene.chance(managers.len());
+fn a_manager(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    let managers = ctx.cluster.managers()?;
+    let chosen = ctx.random_below(managers.len());
     Ok(vec![managers.get(chosen).context("the lab has no manager")?.clone()])
 }
 
-fn followers(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    let leader = scene.leader()?;
-    Ok(scene.site.managers()?.into_iter().filter(|node| *node != leader).collect())
+fn followers(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    let leader = ctx.leader()?;
+    Ok(ctx.cluster.managers()?.into_iter().filter(|node| *node != leader).collect())
 }
 
-fn a_follower(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    let followers = followers(scene)?;
-    let chosen = scene.chance(followers.len());
+fn a_follower(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    let followers = followers(ctx)?;
+    let chosen = ctx.random_below(followers.len());
     Ok(vec![followers.get(chosen).context("the lab has only one manager")?.clone()])
 }
 
-fn a_minority(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    Ok([a_follower(scene)?, a_worker(scene)?].concat())
+fn a_minority(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    Ok([a_follower(ctx)?, a_worker(ctx)?].concat())
 }
 
 /// The leader and another manager: one is left.
-fn two_managers(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    Ok([the_leader(scene)?, a_follower(scene)?].concat())
+fn two_managers(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    Ok([the_leader(ctx)?, a_follower(ctx)?].concat())
 }
 
 /// More nodes than may fail at once.
-fn most_nodes(scene: &mut Scene<'_>) -> Result<Vec<String>> {
-    Ok([a_follower(scene)?, all_workers(scene)?].concat())
+fn most_nodes(ctx: &mut DrillContext<'_>) -> Result<Vec<String>> {
+    Ok([a_follower(ctx)?, all_workers(ctx)?].concat())
 }
 
 #[cfg(test)]
@@ -371,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_one_each_and_promises_are_sentences() {
+    fn names_are_unique_and_guarantees_are_sentences() {
         for (number, drill) in ALL.iter().enumerate() {
             assert!(drill.promise.ends_with('.'), "{}", drill.name);
             assert!(ALL[number + 1..].iter().all(|other| other.name != drill.name), "{}", drill.name);

@@ -6,89 +6,94 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::machines::{LONG, expect_lead, moved, wanted};
-use super::phases::Scene;
+use super::machines::{WAIT_TIMEOUT, count_replaced, desired_task_ids, ensure_leader};
+use super::phases::DrillContext;
 
-const MINUTE: i64 = 60_000;
-const DAY: i64 = 24 * 60 * MINUTE;
+const MINUTE_MS: i64 = 60_000;
+const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
 
 /// Skews the clocks of the leader and a worker in opposite directions.
-pub fn clock_jump(scene: &mut Scene<'_>) -> Result<()> {
+pub fn clock_jump(ctx: &mut DrillContext<'_>) -> Result<()> {
     // Certificates are backdated by an hour.
-    const JUMP: i64 = 45 * MINUTE;
+    const JUMP_MS: i64 = 45 * MINUTE_MS;
     const OBSERVATION_PERIOD: Duration = Duration::from_secs(5);
-    let wrong = scene.victims.clone();
-    expect_lead(scene, &wrong[0])?;
-    let (site, before, nodes) = (scene.site, wanted(scene)?, scene.site.nodes()?.len());
-    let term = site.account(&scene.manager()?)?.term;
-    let (mut given_up, mut first) = (0, None);
-    for (ahead, message) in [(JUMP, "forward"), (-JUMP, "back")] {
-        let since = scene.harm(&format!("the clocks of {} jump 45 minutes {message}", wrong.join(" and ")));
+    let skewed = ctx.victims.clone();
+    ensure_leader(ctx, &skewed[0])?;
+    let (cluster, before, nodes) = (ctx.cluster, desired_task_ids(ctx)?, ctx.cluster.nodes()?.len());
+    let term = cluster.manager_view(&ctx.manager()?)?.term;
+    let (mut not_ready, mut first) = (0, None);
+    for (offset_ms, message) in [(JUMP_MS, "forward"), (-JUMP_MS, "back")] {
+        let since =
+            ctx.record_fault(&format!("the clocks of {} jump 45 minutes {message}", skewed.join(" and ")));
         first = first.or(Some(since));
-        for node in &wrong {
-            site.lab()?.set_clock(node, ahead)?;
+        for node in &skewed {
+            cluster.lab()?.set_clock(node, offset_ms)?;
         }
-        while scene.now() - since < OBSERVATION_PERIOD {
-            if let Ok(account) = site.account(&scene.manager()?) {
-                given_up += nodes.saturating_sub(account.ready.len());
+        while ctx.now() - since < OBSERVATION_PERIOD {
+            if let Ok(view) = cluster.manager_view(&ctx.manager()?) {
+                not_ready += nodes.saturating_sub(view.ready.len());
             }
             thread::sleep(Duration::from_millis(200));
         }
-        let report =
-            site.act(&scene.manager()?, &["network", "doctor"]).unwrap_or_else(|error| format!("{error:#}"));
-        scene.expect(
+        let report = cluster
+            .execute(&ctx.manager()?, &["network", "doctor"])
+            .unwrap_or_else(|error| format!("{error:#}"));
+        ctx.expect(
             report.contains("its clock is"),
             format!("no clock skew was detected: the fault was not injected: {report}"),
         );
         // The restarted daemon must reconnect despite the clock skew, and rediscover its containers.
-        let worker = &wrong[1];
-        site.lab()?.daemon_kill(worker)?;
-        site.lab()?.daemon_start(worker)?;
-        site.whole(LONG)?;
-        scene.flows(20)?;
+        let worker = &skewed[1];
+        cluster.lab()?.daemon_kill(worker)?;
+        cluster.lab()?.daemon_start(worker)?;
+        cluster.wait_until_healthy(WAIT_TIMEOUT)?;
+        ctx.wait_for_successes(20)?;
     }
     let since = first.context("no clock was set")?;
-    let terms = site.account(&scene.manager()?)?.term - term;
-    scene.measure("seen_not_ready", given_up as f64, "count", Some(0.0), Some(0.0));
-    let moved = moved(scene, &before)?;
-    scene.measure("tasks_replaced", moved as f64, "count", Some(0.0), Some(0.0));
-    scene.measure("new_terms", terms as f64, "count", Some(0.0), None);
-    scene.failures(since, 0.0, 1.0);
-    scene.restarts(&[])
+    let terms = cluster.manager_view(&ctx.manager()?)?.term - term;
+    ctx.measure("seen_not_ready", not_ready as f64, "count", Some(0.0), Some(0.0));
+    let moved = count_replaced(ctx, &before)?;
+    ctx.measure("tasks_replaced", moved as f64, "count", Some(0.0), Some(0.0));
+    ctx.measure("new_terms", terms as f64, "count", Some(0.0), None);
+    ctx.measure_failures(since, 0.0, 1.0);
+    ctx.count_restarts(&[])
 }
 
 /// Advances all clocks by months to force certificate renewal, and then past the expiry of the original
 /// certificates. Then resets the clocks, to a time before any current certificate was issued.
-pub fn certificate_expiry(scene: &mut Scene<'_>) -> Result<()> {
+pub fn certificate_expiry(ctx: &mut DrillContext<'_>) -> Result<()> {
     // Certificates are valid for 90 days, and renewed after 72 at the latest.
-    const DUE: i64 = 80 * DAY;
-    const OVER: i64 = 95 * DAY;
-    let first = scene.site.identities("cert_pem")?;
-    let begun = scene.now();
-    set_all(scene, DUE, "80 days later")?;
-    restart_each(scene)?;
-    let second = renewed(scene, &first)?;
-    let took = scene.now() - begun;
-    scene.measure_time("renewed_after", took, 30_000.0, 120_000.0);
-    set_all(scene, OVER, "95 days later; the first certificates are no longer valid")?;
-    restart_each(scene)?;
-    scene.flows(20)?;
-    let corrected = scene.now();
-    set_all(scene, 0, "today again; no certificate is valid yet")?;
-    restart_each(scene)?;
-    renewed(scene, &second)?;
-    let took = scene.now() - corrected;
-    scene.measure_time("renewed_after_correction", took, 60_000.0, 120_000.0);
-    scene.flows(20)?;
-    scene.failures_inside(begun, 0.0, 1.0);
-    scene.restarts(&[])
+    const RENEWAL_DUE_MS: i64 = 80 * DAY_MS;
+    const EXPIRED_MS: i64 = 95 * DAY_MS;
+    let first = ctx.cluster.identities("cert_pem")?;
+    let started_at = ctx.now();
+    set_all_clocks(ctx, RENEWAL_DUE_MS, "80 days later")?;
+    restart_daemons(ctx)?;
+    let second = wait_for_renewal(ctx, &first)?;
+    let elapsed = ctx.now() - started_at;
+    ctx.measure_time("renewed_after", elapsed, 30_000.0, 120_000.0);
+    set_all_clocks(ctx, EXPIRED_MS, "95 days later; the first certificates are no longer valid")?;
+    restart_daemons(ctx)?;
+    ctx.wait_for_successes(20)?;
+    let corrected = ctx.now();
+    set_all_clocks(ctx, 0, "today again; no certificate is valid yet")?;
+    restart_daemons(ctx)?;
+    wait_for_renewal(ctx, &second)?;
+    let elapsed = ctx.now() - corrected;
+    ctx.measure_time("renewed_after_correction", elapsed, 60_000.0, 120_000.0);
+    ctx.wait_for_successes(20)?;
+    ctx.measure_vip_failures(started_at, 0.0, 1.0);
+    ctx.count_restarts(&[])
 }
 
 /// Waits until all certificates have been replaced.
-fn renewed(scene: &Scene<'_>, before: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
+fn wait_for_renewal(
+    ctx: &DrillContext<'_>,
+    before: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>> {
     let mut now = BTreeMap::new();
-    scene.site.until("all certificates are renewed", LONG, || {
-        now = scene.site.identities("cert_pem")?;
+    ctx.cluster.wait_until("all certificates are renewed", WAIT_TIMEOUT, || {
+        now = ctx.cluster.identities("cert_pem")?;
         let old = before.iter().filter(|(node, cert)| now.get(*node) == Some(cert));
         let old: Vec<&String> = old.map(|(node, _)| node).collect();
         ensure!(old.is_empty(), "not yet renewed on {old:?}");
@@ -97,17 +102,19 @@ fn renewed(scene: &Scene<'_>, before: &BTreeMap<String, String>) -> Result<BTree
     Ok(now)
 }
 
-fn set_all(scene: &mut Scene<'_>, ahead: i64, message: &str) -> Result<()> {
-    scene.harm(&format!("all clocks are set to {message}"));
-    scene.site.nodes()?.iter().try_for_each(|node| scene.site.lab()?.set_clock(node, ahead))
+fn set_all_clocks(ctx: &mut DrillContext<'_>, offset_ms: i64, message: &str) -> Result<()> {
+    ctx.record_fault(&format!("all clocks are set to {message}"));
+    ctx.cluster.nodes()?.iter().try_for_each(|node| ctx.cluster.lab()?.set_clock(node, offset_ms))
 }
 
 /// Restarts each daemon, so that all connections are made again.
-fn restart_each(scene: &mut Scene<'_>) -> Result<()> {
-    for node in scene.site.nodes()? {
-        scene.site.lab()?.daemon_stop(&node)?;
-        scene.site.lab()?.daemon_start(&node)?;
-        scene.site.whole(LONG).with_context(|| format!("after a restart of the daemon of {node}"))?;
+fn restart_daemons(ctx: &mut DrillContext<'_>) -> Result<()> {
+    for node in ctx.cluster.nodes()? {
+        ctx.cluster.lab()?.daemon_stop(&node)?;
+        ctx.cluster.lab()?.daemon_start(&node)?;
+        ctx.cluster
+            .wait_until_healthy(WAIT_TIMEOUT)
+            .with_context(|| format!("after a restart of the daemon of {node}"))?;
     }
     Ok(())
 }

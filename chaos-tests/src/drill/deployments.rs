@@ -8,15 +8,15 @@ use std::io::ErrorKind;
 
 use anyhow::{Context, Result, ensure};
 
-use super::machines::LONG;
-use super::site::{Site, Task};
+use super::cluster::{Task, TestCluster};
+use super::machines::WAIT_TIMEOUT;
 
 const CONFIG: &str = "drill-conf";
 const SECRET: &str = "drill-key";
 const SERVICE: &str = "drill-files";
 const STACK: &str = "drill-shop";
 /// The prefix of every payload that the drill stores, because the lab's own services may have secrets too.
-const MARK: &str = "drill text";
+const PAYLOAD_PREFIX: &str = "drill text";
 
 /// A file that each task of a service has.
 #[derive(Debug, Clone, Copy)]
@@ -28,12 +28,12 @@ pub(super) struct File {
     text: &'static str,
 }
 
-/// The files that [`new_versions`] leaves.
+/// The files that [`update_config_and_secret`] leaves.
 pub(super) const UPDATED: [File; 2] = [
     File { service: SERVICE, tasks: 2, path: "drill-conf", text: "drill text, config 2" },
     File { service: SERVICE, tasks: 2, path: "run/secrets/drill-key", text: "drill text, secret 2" },
 ];
-/// The file that [`stack`] leaves.
+/// The file that [`deploy_and_roll_back`] leaves.
 pub(super) const DEPLOYED: [File; 1] =
     [File { service: "drill-shop_web", tasks: 3, path: "site", text: "drill text, stack 1" }];
 
@@ -56,79 +56,86 @@ configs:
 ";
 
 /// Attaches a config and a secret to a service, and then updates both: one update replaces the tasks, the other only
-/// the file. No task runs on the node `troubled`, because its faults would also replace tasks.
-pub(super) fn new_versions(site: Site<'_>, managers: &[String], troubled: &str) -> Result<()> {
+/// the file. No task runs on the node `faulty_node`, because its faults would also replace tasks.
+pub(super) fn update_config_and_secret(
+    cluster: TestCluster<'_>,
+    managers: &[String],
+    faulty_node: &str,
+) -> Result<()> {
     let [config, secret] = UPDATED;
     let old_config = File { text: "drill text, config 1", ..config };
     let old_secret = File { text: "drill text, secret 1", ..secret };
     for (kind, name, file) in [("config", CONFIG, old_config), ("secret", SECRET, old_secret)] {
-        with_file(site, file.text, |path| create(site, managers, kind, name, &[kind, "create", name, path]))?;
+        with_file(cluster, file.text, |path| {
+            create(cluster, managers, kind, name, &[kind, "create", name, path])
+        })?;
     }
-    let place = format!("node.hostname!={troubled}");
-    let report = format!("source={SECRET},on-change=signal=HUP");
-    let words =
-        ["service", "create", "--detach", "--name", SERVICE, "--replicas", "2", "--constraint", &place];
-    let files = ["--config", CONFIG, "--secret", &report, "--update-monitor", "300ms", "rswarm/demo"];
-    create(site, managers, "service", SERVICE, &[&words[..], &files].concat())?;
-    have(site, managers, &[old_config, old_secret])?;
+    let constraint = format!("node.hostname!={faulty_node}");
+    let secret_option = format!("source={SECRET},on-change=signal=HUP");
+    let args =
+        ["service", "create", "--detach", "--name", SERVICE, "--replicas", "2", "--constraint", &constraint];
+    let files = ["--config", CONFIG, "--secret", &secret_option, "--update-monitor", "300ms", "rswarm/demo"];
+    create(cluster, managers, "service", SERVICE, &[&args[..], &files].concat())?;
+    wait_for_files(cluster, managers, &[old_config, old_secret])?;
 
     let update = |kind: &str, name: &str, file: File| {
-        with_file(site, file.text, |path| {
-            retry_command(site, managers, &[kind, "update", name, path], || false)
+        with_file(cluster, file.text, |path| {
+            retry_command(cluster, managers, &[kind, "update", name, path], || false)
         })
     };
     update("config", CONFIG, config)?;
-    have(site, managers, &[config, old_secret])?;
-    let before = site.runs(managers, SERVICE, config.tasks, LONG)?;
+    wait_for_files(cluster, managers, &[config, old_secret])?;
+    let before = cluster.wait_for_running(managers, SERVICE, config.tasks, WAIT_TIMEOUT)?;
     update("secret", SECRET, secret)?;
-    have(site, managers, &UPDATED)?;
-    let after = site.runs(managers, SERVICE, config.tasks, LONG)?;
+    wait_for_files(cluster, managers, &UPDATED)?;
+    let after = cluster.wait_for_running(managers, SERVICE, config.tasks, WAIT_TIMEOUT)?;
     let ids = |tasks: &[Task]| tasks.iter().map(|task| task.id.clone()).collect::<BTreeSet<_>>();
     ensure!(ids(&before) == ids(&after), "tasks were replaced for a secret that changes in place");
     Ok(())
 }
 
 /// Deploys a stack, changes it, and returns to its first release.
-pub(super) fn stack(site: Site<'_>, managers: &[String]) -> Result<()> {
+pub(super) fn deploy_and_roll_back(cluster: TestCluster<'_>, managers: &[String]) -> Result<()> {
     let [first] = DEPLOYED;
     for file in [first, File { text: "drill text, stack 2", ..first }] {
-        with_file(site, &COMPOSE.replace("TEXT", file.text), |path| {
-            retry_command(site, managers, &["stack", "deploy", "--compose-file", path, STACK], || false)
+        with_file(cluster, &COMPOSE.replace("TEXT", file.text), |path| {
+            retry_command(cluster, managers, &["stack", "deploy", "--compose-file", path, STACK], || false)
         })?;
-        have(site, managers, &[file])?;
-        let setup = site.tasks(managers, "drill-shop_setup")?;
+        wait_for_files(cluster, managers, &[file])?;
+        let setup = cluster.tasks(managers, "drill-shop_setup")?;
         let is_done = setup.iter().any(|task| task.current_state.starts_with("Complete"));
         ensure!(is_done, "the web servers did not wait for the job: {setup:?}");
     }
-    retry_command(site, managers, &["stack", "rollback", "--to", "1", STACK], || false)?;
-    have(site, managers, &DEPLOYED)
+    retry_command(cluster, managers, &["stack", "rollback", "--to", "1", STACK], || false)?;
+    wait_for_files(cluster, managers, &DEPLOYED)
 }
 
 /// Waits until the running tasks have these files, and each node holds only the payloads of its own tasks. The
 /// stack's latest release, if any, must be the rollback to the first.
-pub(super) fn hold(site: Site<'_>, managers: &[String], files: &[File]) -> Result<()> {
+pub(super) fn verify_payloads(cluster: TestCluster<'_>, managers: &[String], files: &[File]) -> Result<()> {
     if files.iter().any(|file| file.service == DEPLOYED[0].service) {
-        let releases = site.run_on_any(managers, &["stack", "history", "--format", "{{.Origin}}", STACK])?;
+        let releases =
+            cluster.run_on_any(managers, &["stack", "history", "--format", "{{.Origin}}", STACK])?;
         ensure!(releases.lines().next() == Some("release 1"), "the releases come from {releases:?}");
     }
-    site.until("each node has only the secrets and configs of its tasks", LONG, || {
-        let needed = texts(site, managers, files)?;
-        for node in site.nodes()? {
-            let held = held_by(site, &node)?;
+    cluster.wait_until("each node has only the secrets and configs of its tasks", WAIT_TIMEOUT, || {
+        let needed = check_files(cluster, managers, files)?;
+        for node in cluster.nodes()? {
+            let stored = payloads_on(cluster, &node)?;
             let needed = needed.get(&node).cloned().unwrap_or_default();
-            ensure!(held == needed, "{node} has {held:?}, and its tasks need {needed:?}");
+            ensure!(stored == needed, "{node} has {stored:?}, and its tasks need {needed:?}");
         }
         Ok(())
     })
 }
 
-/// Removes everything that these operations have made.
-pub(super) fn clear(site: Site<'_>, managers: &[String]) -> Result<()> {
+/// Removes everything that these operations created.
+pub(super) fn clear(cluster: TestCluster<'_>, managers: &[String]) -> Result<()> {
     // Secrets and configs can be removed when no service uses them.
     for (kind, name) in [("stack", STACK), ("service", SERVICE), ("config", CONFIG), ("secret", SECRET)] {
-        if is_listed(site, managers, kind, name)? {
-            retry_command(site, managers, &[kind, "rm", name], || {
-                is_listed(site, managers, kind, name).is_ok_and(|is_there| !is_there)
+        if is_listed(cluster, managers, kind, name)? {
+            retry_command(cluster, managers, &[kind, "rm", name], || {
+                is_listed(cluster, managers, kind, name).is_ok_and(|exists| !exists)
             })?;
         }
     }
@@ -136,18 +143,30 @@ pub(super) fn clear(site: Site<'_>, managers: &[String]) -> Result<()> {
 }
 
 /// Waits until all tasks run with these files.
-fn have(site: Site<'_>, managers: &[String], files: &[File]) -> Result<()> {
-    site.until("the tasks have their files", LONG, || texts(site, managers, files).map(drop))
+fn wait_for_files(cluster: TestCluster<'_>, managers: &[String], files: &[File]) -> Result<()> {
+    cluster.wait_until("the tasks have their files", WAIT_TIMEOUT, || {
+        check_files(cluster, managers, files).map(drop)
+    })
 }
 
 /// Checks the files of the running tasks. Returns their texts, by node.
-fn texts(site: Site<'_>, managers: &[String], files: &[File]) -> Result<BTreeMap<String, BTreeSet<String>>> {
-    let processes = site.containers()?;
+fn check_files(
+    cluster: TestCluster<'_>,
+    managers: &[String],
+    files: &[File],
+) -> Result<BTreeMap<String, BTreeSet<String>>> {
+    let processes = cluster.containers()?;
     let mut texts = BTreeMap::<String, BTreeSet<String>>::new();
     for file in files {
-        let mut tasks = site.tasks(managers, file.service)?;
+        let mut tasks = cluster.tasks(managers, file.service)?;
         tasks.retain(Task::runs);
-        ensure!(tasks.len() == file.tasks, "{} of {} run {}", tasks.len(), file.tasks, file.service);
+        ensure!(
+            tasks.len() == file.tasks,
+            "{} of {} tasks of {} are running",
+            tasks.len(),
+            file.tasks,
+            file.service
+        );
         for task in tasks {
             let process = processes.get(&task.id).with_context(|| format!("{} has no process", task.name))?;
             let path = format!("/proc/{process}/root/{}", file.path);
@@ -160,46 +179,52 @@ fn texts(site: Site<'_>, managers: &[String], files: &[File]) -> Result<BTreeMap
 }
 
 /// The drill's payloads that a node holds for its tasks. A powered-off node has none.
-fn held_by(site: Site<'_>, node: &str) -> Result<BTreeSet<String>> {
-    let Ok(root) = site.lab()?.node(node).root() else { return Ok(BTreeSet::new()) };
+fn payloads_on(cluster: TestCluster<'_>, node: &str) -> Result<BTreeSet<String>> {
+    let Ok(root) = cluster.lab()?.node(node).root() else { return Ok(BTreeSet::new()) };
     let entries = match fs::read_dir(root.join("run/rswarm/payloads")) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
         entries => entries.with_context(|| format!("cannot read the secrets and configs on {node}"))?,
     };
     // Files may be removed during the scan.
     let texts = entries.flatten().filter_map(|entry| fs::read_to_string(entry.path()).ok());
-    Ok(texts.filter(|text| text.starts_with(MARK)).collect())
+    Ok(texts.filter(|text| text.starts_with(PAYLOAD_PREFIX)).collect())
 }
 
-/// Calls `act` with the path of a file that has this text.
-fn with_file(site: Site<'_>, text: &str, act: impl FnOnce(&str) -> Result<()>) -> Result<()> {
-    let path = site.lab()?.directory().join("drill.text");
+/// Calls `action` with the path of a file that has this text.
+fn with_file(cluster: TestCluster<'_>, text: &str, action: impl FnOnce(&str) -> Result<()>) -> Result<()> {
+    let path = cluster.lab()?.directory().join("drill.text");
     fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    let done = act(path.to_str().context("the lab's path is not valid UTF-8")?);
+    let done = action(path.to_str().context("the lab's path is not valid UTF-8")?);
     fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
     done
 }
 
-/// Runs a command that makes an object of this kind and name.
-fn create(site: Site<'_>, managers: &[String], kind: &str, name: &str, words: &[&str]) -> Result<()> {
-    retry_command(site, managers, words, || is_listed(site, managers, kind, name).unwrap_or(false))
+/// Runs a command that creates an object of this kind and name.
+fn create(
+    cluster: TestCluster<'_>,
+    managers: &[String],
+    kind: &str,
+    name: &str,
+    args: &[&str],
+) -> Result<()> {
+    retry_command(cluster, managers, args, || is_listed(cluster, managers, kind, name).unwrap_or(false))
 }
 
 /// Retries a command until it succeeds or `is_done` holds: the response to an earlier attempt may have been lost.
 fn retry_command(
-    site: Site<'_>,
+    cluster: TestCluster<'_>,
     managers: &[String],
-    words: &[&str],
+    args: &[&str],
     is_done: impl Fn() -> bool,
 ) -> Result<()> {
-    let mut turn = managers.iter().cycle();
-    site.until(&format!("`rswarm {}` succeeds", words.join(" ")), LONG, || {
-        let response = site.act(turn.next().context("there is no manager")?, words);
+    let mut rotation = managers.iter().cycle();
+    cluster.wait_until(&format!("`rswarm {}` succeeds", args.join(" ")), WAIT_TIMEOUT, || {
+        let response = cluster.execute(rotation.next().context("there is no manager")?, args);
         if response.is_err() && is_done() { Ok(()) } else { response.map(drop) }
     })
 }
 
-fn is_listed(site: Site<'_>, managers: &[String], kind: &str, name: &str) -> Result<bool> {
-    let listed = site.run_on_any(managers, &[kind, "ls", "--format", "{{.Name}}"])?;
+fn is_listed(cluster: TestCluster<'_>, managers: &[String], kind: &str, name: &str) -> Result<bool> {
+    let listed = cluster.run_on_any(managers, &[kind, "ls", "--format", "{{.Name}}"])?;
     Ok(listed.lines().any(|line| line == name))
 }

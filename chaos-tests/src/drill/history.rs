@@ -8,37 +8,37 @@ use anyhow::Result;
 
 /// Writes of names, each written once, and reads of all of them.
 #[derive(Debug, Default)]
-pub struct History(Mutex<Account>);
+pub struct History(Mutex<Records>);
 
 #[derive(Debug, Default)]
-struct Account {
+struct Records {
     /// The record of each name, by its number.
-    names: Vec<Name>,
+    names: Vec<WriteRecord>,
     numbers: HashMap<String, usize>,
     reads: Vec<Read>,
 }
 
 #[derive(Debug)]
-struct Name {
+struct WriteRecord {
     name: String,
     /// When its write was requested, if it ever was.
-    asked: Option<Instant>,
+    requested_at: Option<Instant>,
     /// When its write was acknowledged. A write without acknowledgement may have happened or not.
     acknowledged: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct Read {
-    begun: Instant,
-    ended: Instant,
-    found: Numbers,
+    started_at: Instant,
+    finished_at: Instant,
+    found: BitSet,
 }
 
 /// A bitset, because thousands of reads of thousands of names are stored.
 #[derive(Debug, Default)]
-struct Numbers(Vec<u64>);
+struct BitSet(Vec<u64>);
 
-impl Numbers {
+impl BitSet {
     fn insert(&mut self, number: usize) {
         if self.0.len() <= number / 64 {
             self.0.resize(number / 64 + 1, 0);
@@ -59,20 +59,20 @@ impl Numbers {
     }
 }
 
-impl Account {
+impl Records {
     fn number(&mut self, name: &str) -> usize {
         if let Some(number) = self.numbers.get(name) {
             return *number;
         }
         let number = self.names.len();
-        self.names.push(Name { name: name.to_owned(), asked: None, acknowledged: None });
+        self.names.push(WriteRecord { name: name.to_owned(), requested_at: None, acknowledged: None });
         self.numbers.insert(name.to_owned(), number);
         number
     }
 }
 
 impl History {
-    fn account(&self) -> MutexGuard<'_, Account> {
+    fn records(&self) -> MutexGuard<'_, Records> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -84,91 +84,96 @@ impl History {
         Ok(())
     }
 
-    /// Notes that the write of a name begins.
+    /// Records that the write of a name begins.
     pub fn asked(&self, name: &str) {
-        let mut account = self.account();
-        let number = account.number(name);
-        account.names[number].asked = Some(Instant::now());
+        let mut records = self.records();
+        let number = records.number(name);
+        records.names[number].requested_at = Some(Instant::now());
     }
 
-    /// Notes that the write of a name has just been acknowledged.
+    /// Records that the write of a name has just been acknowledged.
     pub fn acknowledged(&self, name: &str) {
-        let mut account = self.account();
-        let number = account.number(name);
-        account.names[number].acknowledged = Some(Instant::now());
+        let mut records = self.records();
+        let number = records.number(name);
+        records.names[number].acknowledged = Some(Instant::now());
     }
 
     /// Reads all names.
     pub fn read(&self, read: impl FnOnce() -> Result<BTreeSet<String>>) -> Result<()> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let names = read()?;
-        self.seen(begun, &names);
+        self.seen(started_at, &names);
         Ok(())
     }
 
-    /// Notes that a read that began at `begun` has just returned these names.
-    pub fn seen(&self, begun: Instant, names: &BTreeSet<String>) {
-        let ended = Instant::now();
-        let mut account = self.account();
-        let mut found = Numbers::default();
-        names.iter().for_each(|name| found.insert(account.number(name)));
-        account.reads.push(Read { begun, ended, found });
+    /// Records that a read that began at `started_at` has just returned these names.
+    pub fn seen(&self, started_at: Instant, names: &BTreeSet<String>) {
+        let finished_at = Instant::now();
+        let mut records = self.records();
+        let mut found = BitSet::default();
+        names.iter().for_each(|name| found.insert(records.number(name)));
+        records.reads.push(Read { started_at, finished_at, found });
     }
 
     /// The name whose write was acknowledged last.
     pub fn newest(&self) -> Option<String> {
-        let account = self.account();
-        account
+        let records = self.records();
+        records
             .names
             .iter()
-            .filter_map(|one| Some((one.acknowledged?, &one.name)))
+            .filter_map(|entry| Some((entry.acknowledged?, &entry.name)))
             .max()
             .map(|(_, name)| name.clone())
     }
 
     /// The numbers of acknowledged writes and of reads.
     pub fn counts(&self) -> (usize, usize) {
-        let account = self.account();
-        (account.names.iter().filter(|one| one.acknowledged.is_some()).count(), account.reads.len())
+        let records = self.records();
+        (records.names.iter().filter(|entry| entry.acknowledged.is_some()).count(), records.reads.len())
     }
 
     /// The acknowledged names that are missing in `last`, the final set.
     pub fn lost(&self, last: &BTreeSet<String>) -> Vec<String> {
-        let account = self.account();
-        let lost = account.names.iter().filter(|one| one.acknowledged.is_some() && !last.contains(&one.name));
-        lost.map(|one| one.name.clone()).collect()
+        let records = self.records();
+        let lost =
+            records.names.iter().filter(|entry| entry.acknowledged.is_some() && !last.contains(&entry.name));
+        lost.map(|entry| entry.name.clone()).collect()
     }
 
     /// The violations of linearizability. For a set that only grows, in which each name is written once, this
     /// check is exact: a read contains every name acknowledged before it and no name whose write was not requested,
     /// and of any two reads, one is a superset of the other (the later of the earlier).
     pub fn violations(&self) -> Vec<String> {
-        let account = self.account();
-        let mut wrong = Vec::new();
-        for read in &account.reads {
-            for (number, Name { name, asked: requested, acknowledged }) in account.names.iter().enumerate() {
+        let records = self.records();
+        let mut violations = Vec::new();
+        for read in &records.reads {
+            for (number, WriteRecord { name, requested_at: requested, acknowledged }) in
+                records.names.iter().enumerate()
+            {
                 match (read.found.contains(number), requested) {
-                    (false, _) if acknowledged.is_some_and(|at| at < read.begun) => {
-                        wrong.push(format!("a read misses {name}, acknowledged before it"));
+                    (false, _) if acknowledged.is_some_and(|at| at < read.started_at) => {
+                        violations.push(format!("a read misses {name}, acknowledged before it"));
                     }
-                    (true, None) => wrong.push(format!("a read holds {name}, which nobody asked for")),
-                    (true, Some(requested)) if *requested > read.ended => {
-                        wrong.push(format!("a read holds {name} before it was asked for"));
+                    (true, None) => {
+                        violations.push(format!("a read contains {name}, which was never written"))
+                    }
+                    (true, Some(requested)) if *requested > read.finished_at => {
+                        violations.push(format!("a read contains {name} before its write began"));
                     }
                     _ => {}
                 }
             }
         }
-        let mut ordered: Vec<&Read> = account.reads.iter().collect();
+        let mut ordered: Vec<&Read> = records.reads.iter().collect();
         ordered.sort_by_key(|read| read.found.len());
-        for two in ordered.windows(2) {
-            if !two[0].found.is_subset(&two[1].found) {
-                wrong.push("two reads each hold what the other misses".to_owned());
-            } else if two[0].found.len() < two[1].found.len() && two[1].ended < two[0].begun {
-                wrong.push("a later read holds less than an earlier one".to_owned());
+        for pair in ordered.windows(2) {
+            if !pair[0].found.is_subset(&pair[1].found) {
+                violations.push("two reads diverge: each contains a name that the other lacks".to_owned());
+            } else if pair[0].found.len() < pair[1].found.len() && pair[1].finished_at < pair[0].started_at {
+                violations.push("a later read contains fewer names than an earlier one".to_owned());
             }
         }
-        wrong
+        violations
     }
 }
 
@@ -201,28 +206,28 @@ mod tests {
     #[test]
     fn unacknowledged_writes_may_exist_or_not() {
         let history = History::default();
-        let failed = history.write("a", || anyhow::bail!("no answer"));
+        let failed = history.write("a", || anyhow::bail!("no response"));
         assert!(failed.is_err() && history.lost(&set(&[])).is_empty());
         history.read(|| Ok(set(&[]))).unwrap();
         history.read(|| Ok(set(&["a"]))).unwrap();
         assert!(history.violations().is_empty());
         history.read(|| Ok(set(&[]))).unwrap();
-        assert!(!history.violations().is_empty(), "it was there, and is gone");
+        assert!(!history.violations().is_empty(), "a name that was read has disappeared");
     }
 
     #[test]
-    fn a_phantom_and_a_fork_are_seen() {
+    fn phantom_and_divergent_reads_are_detected() {
         let history = History::default();
         history.read(|| Ok(set(&["x"]))).unwrap();
-        assert!(history.violations()[0].contains("nobody asked for"));
+        assert!(history.violations()[0].contains("never written"));
 
         let fork = History::default();
         for name in ["a", "b"] {
-            let _ = fork.write(name, || anyhow::bail!("no answer"));
+            let _ = fork.write(name, || anyhow::bail!("no response"));
         }
         fork.read(|| Ok(set(&["a"]))).unwrap();
         fork.read(|| Ok(set(&["b"]))).unwrap();
-        assert!(fork.violations()[0].contains("what the other misses"));
+        assert!(fork.violations()[0].contains("two reads diverge"));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use super::result::{Mark, Report, Verdict, rounded};
+use super::result::{Report, TimelineEvent, Verdict, rounded};
 
 /// The size of a chart, in pixels.
 const WIDTH: f64 = 860.0;
@@ -31,14 +31,14 @@ pub fn page(reports: &[Report]) -> String {
          <h1>rswarm drills</h1>\n"
     );
     let passed = reports.iter().filter(|report| report.passed()).count();
-    let _ = writeln!(html, "<p>{passed} of {} promises kept.</p><table>", reports.len());
+    let _ = writeln!(html, "<p>{passed} of {} drills passed.</p><table>", reports.len());
     for report in reports {
         let _ = writeln!(
             html,
             "<tr><td>{}</td><td><a href=\"#{1}\">{1}</a></td><td>{2}</td></tr>",
             verdict(report),
-            escaped(report.drill),
-            escaped(report.promise)
+            escape(report.drill),
+            escape(report.promise)
         );
     }
     html.push_str("</table>\n");
@@ -55,14 +55,14 @@ fn section(report: &Report, html: &mut String) {
     let _ = writeln!(
         html,
         "<h2 id=\"{0}\">{0}: {1}</h2><p>{2}</p>",
-        escaped(report.drill),
+        escape(report.drill),
         verdict(report),
-        escaped(report.promise)
+        escape(report.promise)
     );
     if let Verdict::Failed(reasons) = &report.verdict {
         html.push_str("<ul class=\"failed\">");
         reasons.iter().for_each(|reason| {
-            let _ = write!(html, "<li>{}</li>", escaped(reason));
+            let _ = write!(html, "<li>{}</li>", escape(reason));
         });
         html.push_str("</ul>\n");
     }
@@ -84,25 +84,25 @@ fn section(report: &Report, html: &mut String) {
         let _ = writeln!(
             html,
             "<tr><td>{}</td><td class=\"n\">{value}</td><td>{}</td><td>{target}</td></tr>",
-            escaped(goal),
-            escaped(&measured.unit)
+            escape(goal),
+            escape(&measured.unit)
         );
     }
     html.push_str("</table>\n");
     charts(report, html);
-    html.push_str("<h3>What happened</h3><table>");
+    html.push_str("<h3>Timeline</h3><table>");
     for mark in &report.timeline {
-        let class = if mark.harm { " class=\"harm\"" } else { "" };
+        let class = if mark.is_fault { " class=\"harm\"" } else { "" };
         let _ = writeln!(
             html,
             "<tr{class}><td class=\"n\">{:.2} s</td><td>{}</td></tr>",
             mark.at_ms as f64 / 1e3,
-            escaped(&mark.message)
+            escape(&mark.message)
         );
     }
     html.push_str("</table>\n");
     for (message, count) in &report.errors {
-        let _ = writeln!(html, "<p>{count} requests failed: {}</p>", escaped(message));
+        let _ = writeln!(html, "<p>{count} requests failed: {}</p>", escape(message));
     }
 }
 
@@ -114,25 +114,25 @@ fn charts(report: &Report, html: &mut String) {
     let mut rate: Vec<Series> = Vec::new();
     let mut failed: Vec<(u64, f64)> = vec![(0, 0.0); (end / BIN_MS + 1) as usize];
     let mut latency: Vec<Series> = Vec::new();
-    for (way, requests) in &report.requests {
-        let mut answered = vec![0.0; failed.len()];
+    for (stream_name, requests) in &report.requests {
+        let mut succeeded = vec![0.0; failed.len()];
         let mut slowest = vec![None::<f64>; failed.len()];
-        for (at, took, ok) in requests {
-            let bin = ((at / BIN_MS) as usize).min(answered.len() - 1);
+        for (at, elapsed, ok) in requests {
+            let bin = ((at / BIN_MS) as usize).min(succeeded.len() - 1);
             if *ok {
-                answered[bin] += 1000.0 / BIN_MS as f64;
-                slowest[bin] = Some(slowest[bin].unwrap_or(0.0).max(*took));
+                succeeded[bin] += 1000.0 / BIN_MS as f64;
+                slowest[bin] = Some(slowest[bin].unwrap_or(0.0).max(*elapsed));
             } else {
                 failed[bin].1 += 1000.0 / BIN_MS as f64;
             }
         }
         let at = |bin: usize| bin as u64 * BIN_MS;
         rate.push((
-            (*way).to_owned(),
-            answered.iter().enumerate().map(|(bin, value)| (at(bin), *value)).collect(),
+            (*stream_name).to_owned(),
+            succeeded.iter().enumerate().map(|(bin, value)| (at(bin), *value)).collect(),
         ));
         let points = slowest.iter().enumerate().filter_map(|(bin, value)| Some((at(bin), (*value)?)));
-        latency.push(((*way).to_owned(), points.collect()));
+        latency.push(((*stream_name).to_owned(), points.collect()));
     }
     failed.iter_mut().enumerate().for_each(|(bin, point)| point.0 = bin as u64 * BIN_MS);
     rate.push(("failed".to_owned(), failed));
@@ -152,16 +152,16 @@ fn charts(report: &Report, html: &mut String) {
     chart("Raft term", &[("term".to_owned(), terms)], &report.timeline, end, html);
 }
 
-fn chart(title: &str, series: &[Series], marks: &[Mark], end: u64, html: &mut String) {
+fn chart(title: &str, series: &[Series], marks: &[TimelineEvent], end: u64, html: &mut String) {
     let top = series.iter().flat_map(|(_, points)| points).map(|(_, value)| *value).fold(1.0, f64::max);
     let x = |at: u64| MARGIN_LEFT + (WIDTH - MARGIN_LEFT - 8.0) * at.min(end) as f64 / end as f64;
     let y = |value: f64| HEIGHT - 18.0 - (HEIGHT - 30.0) * value / top;
-    let _ = write!(html, "<h3>{}</h3><div class=\"key\">", escaped(title));
-    let colour = |number: usize, name: &str| {
+    let _ = write!(html, "<h3>{}</h3><div class=\"key\">", escape(title));
+    let color = |number: usize, name: &str| {
         if name == "failed" { "#dc2626" } else { COLORS[number % COLORS.len()] }
     };
     for (number, (name, _)) in series.iter().enumerate() {
-        let _ = write!(html, "<span style=\"color:{}\">{}</span>", colour(number, name), escaped(name));
+        let _ = write!(html, "<span style=\"color:{}\">{}</span>", color(number, name), escape(name));
     }
     let _ = write!(html, "</div>\n<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" width=\"100%\" role=\"img\">");
     for share in [0.0, 0.5, 1.0] {
@@ -184,14 +184,14 @@ fn chart(title: &str, series: &[Series], marks: &[Mark], end: u64, html: &mut St
             HEIGHT - 4.0
         );
     }
-    for mark in marks.iter().filter(|mark| mark.harm) {
+    for mark in marks.iter().filter(|mark| mark.is_fault) {
         let at = x(mark.at_ms);
         let _ = write!(
             html,
             "<line x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"6\" y2=\"{}\" stroke=\"#dc2626\" stroke-dasharray=\"4 3\">\
              <title>{}</title></line>",
             HEIGHT - 18.0,
-            escaped(&mark.message)
+            escape(&mark.message)
         );
     }
     for (number, (name, points)) in series.iter().enumerate() {
@@ -201,13 +201,13 @@ fn chart(title: &str, series: &[Series], marks: &[Mark], end: u64, html: &mut St
             html,
             "<polyline points=\"{}\" fill=\"none\" stroke=\"{}\" stroke-width=\"1.6\"/>",
             line.join(" "),
-            colour(number, name)
+            color(number, name)
         );
     }
     html.push_str("</svg>\n");
 }
 
-fn escaped(text: &str) -> String {
+fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
@@ -217,7 +217,7 @@ mod tests {
     use crate::drill::Sample;
 
     #[test]
-    fn a_page_needs_nothing_but_itself() {
+    fn the_page_is_self_contained() {
         let report = Report {
             drill: "leader-kill",
             promise: "Writes <go> on.",
@@ -225,7 +225,7 @@ mod tests {
             rounds: 1,
             machine: "this one".into(),
             lines: Vec::new(),
-            timeline: vec![Mark { at_ms: 1500, message: "harm".into(), harm: true }],
+            timeline: vec![TimelineEvent { at_ms: 1500, message: "harm".into(), is_fault: true }],
             samples: vec![Sample { at_ms: 100, term: 3, tasks: [("n1".to_owned(), 2)].into() }],
             requests: [("write", vec![(10, 4.5, true), (1600, 900.0, false)])].into(),
             errors: Default::default(),

@@ -4,60 +4,60 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::phases::Scene;
+use super::phases::DrillContext;
 
 /// The number of new nodes.
 const NEW_NODES: u8 = 8;
-const LONG: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Lets new nodes join all at once, gives them tasks, and removes them again.
-pub fn join_storm(scene: &mut Scene<'_>) -> Result<()> {
-    let (site, askable) = (scene.site, scene.askable.clone());
-    let there = site.nodes()?.len();
-    let names = site.lab()?.grow(NEW_NODES)?;
-    let done = storm(scene, there, &names);
-    scene.note(&format!("{} leave", names.join(", ")));
-    let gone = names.iter().try_for_each(|name| -> Result<()> {
+/// Joins new nodes all at once, gives them tasks, and removes them again.
+pub fn join_storm(ctx: &mut DrillContext<'_>) -> Result<()> {
+    let (cluster, query_managers) = (ctx.cluster, ctx.query_managers.clone());
+    let existing = cluster.nodes()?.len();
+    let names = cluster.lab()?.grow(NEW_NODES)?;
+    let done = join_and_measure(ctx, existing, &names);
+    ctx.note(&format!("{} leave", names.join(", ")));
+    let removed = names.iter().try_for_each(|name| -> Result<()> {
         // A node that has not joined cannot leave.
-        let _ = site.act(name, &["leave", "--force"]);
-        scene.site.until(&format!("{name} is removed from the cluster"), LONG, || {
-            let known = site.run_on_any(&askable, &["node", "ls", "--format", "{{.Hostname}}"])?;
-            if known.lines().any(|node| node == name) {
-                site.act(&askable[0], &["node", "rm", "--force", name])?;
+        let _ = cluster.execute(name, &["leave", "--force"]);
+        ctx.cluster.wait_until(&format!("{name} is removed from the cluster"), WAIT_TIMEOUT, || {
+            let listed = cluster.run_on_any(&query_managers, &["node", "ls", "--format", "{{.Hostname}}"])?;
+            if listed.lines().any(|node| node == name) {
+                cluster.execute(&query_managers[0], &["node", "rm", "--force", name])?;
             }
             Ok(())
         })
     });
-    let shrunk = site.lab()?.shrink(&names);
-    done.and(gone).and(shrunk)
+    let shrunk = cluster.lab()?.shrink(&names);
+    done.and(removed).and(shrunk)
 }
 
-fn storm(scene: &mut Scene<'_>, there: usize, names: &[String]) -> Result<()> {
+fn join_and_measure(ctx: &mut DrillContext<'_>, existing: usize, names: &[String]) -> Result<()> {
     const NAME: &str = "drill-everywhere";
-    let (site, askable) = (scene.site, scene.askable.clone());
-    let since = scene.harm(&format!("{} join at once", names.join(", ")));
+    let (cluster, query_managers) = (ctx.cluster, ctx.query_managers.clone());
+    let since = ctx.record_fault(&format!("{} join at once", names.join(", ")));
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    site.lab()?.join_at_once(&names)?;
-    let all = there + names.len();
-    scene.site.until("all are ready", LONG, || {
-        let ready = site.account(askable.first().context("there is no manager")?)?.ready.len();
+    cluster.lab()?.join_at_once(&names)?;
+    let all = existing + names.len();
+    ctx.cluster.wait_until("all nodes are ready", WAIT_TIMEOUT, || {
+        let ready = cluster.manager_view(query_managers.first().context("there is no manager")?)?.ready.len();
         ensure!(ready == all, "{ready} of {all}");
         Ok(())
     })?;
-    let took = scene.now() - since;
-    scene.measure_time("all_ready_after", took, 5_000.0, 60_000.0);
-    scene.note(&format!("all are ready after {took:.1?}"));
-    scene.failures(since, 0.0, 1.0);
+    let elapsed = ctx.now() - since;
+    ctx.measure_time("all_ready_after", elapsed, 5_000.0, 60_000.0);
+    ctx.note(&format!("all nodes are ready after {elapsed:.1?}"));
+    ctx.measure_failures(since, 0.0, 1.0);
     // Count failures separately from here on: all nodes build an image of this binary at once, on one machine.
-    let since = scene.now();
-    let manager = scene.manager()?;
-    site.act(
+    let since = ctx.now();
+    let manager = ctx.manager()?;
+    cluster.execute(
         &manager,
         &["service", "create", "--detach", "--name", NAME, "--mode", "global", "rswarm/demo"],
     )?;
-    site.runs(&askable, NAME, all, LONG)?;
-    scene.note(&format!("the new nodes run tasks {:.1?} later", scene.now() - since));
-    site.act(&manager, &["service", "rm", NAME])?;
-    scene.failures_while("first_work", since, 0.0, 1.0);
-    scene.restarts(&[])
+    cluster.wait_for_running(&query_managers, NAME, all, WAIT_TIMEOUT)?;
+    ctx.note(&format!("the new nodes run tasks {:.1?} later", ctx.now() - since));
+    cluster.execute(&manager, &["service", "rm", NAME])?;
+    ctx.measure_phase_failures("first_work", since, 0.0, 1.0);
+    ctx.count_restarts(&[])
 }

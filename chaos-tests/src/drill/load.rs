@@ -14,19 +14,19 @@ use anyhow::{Context, Result, ensure};
 use super::requests::RequestPlan;
 
 /// The request timeout. It allows for the fourth retransmission of a lost packet, which comes after three seconds.
-pub(super) const REQUEST: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for in-flight requests, each of which also has its own timeout.
-pub(super) const SETTLE: Duration = Duration::from_secs(15);
+pub(super) const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The maximum number of distinct error messages to keep.
 const ERRORS_MAX: usize = 20;
 
 /// One request.
 #[derive(Debug, Clone, Copy)]
-pub struct Shot {
+pub struct RequestRecord {
     /// When it was sent, relative to the start of the drill.
     pub at: Duration,
     /// How long it took.
-    pub took: Duration,
+    pub elapsed: Duration,
     /// Whether it succeeded.
     pub ok: bool,
     /// When its own connection was established, if it ever was.
@@ -35,10 +35,10 @@ pub struct Shot {
     pub port: u16,
 }
 
-impl Shot {
+impl RequestRecord {
     /// Whether it ended at that time or later.
     pub fn ends_after(&self, time: Duration) -> bool {
-        self.at + self.took >= time
+        self.at + self.elapsed >= time
     }
 
     /// Whether its connection was open at some time between these.
@@ -49,55 +49,55 @@ impl Shot {
 
 /// The results of requests.
 #[derive(Debug, Default)]
-pub struct Account {
-    shots: Mutex<Vec<Shot>>,
+pub struct Recorder {
+    records: Mutex<Vec<RequestRecord>>,
     errors: Mutex<BTreeMap<String, usize>>,
     stop: AtomicBool,
-    numbers: AtomicU64,
+    next_sequence: AtomicU64,
     /// In-flight requests, by send time and sequence number.
     open: Mutex<BTreeSet<(Duration, u64)>>,
     ended: Condvar,
 }
 
 /// A guard that marks a request as in flight until it is dropped.
-pub struct Open {
-    account: Arc<Account>,
+pub struct InFlightGuard {
+    recorder: Arc<Recorder>,
     key: (Duration, u64),
 }
 
-impl Drop for Open {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        held(&self.account.open).remove(&self.key);
-        self.account.ended.notify_all();
+        lock(&self.recorder.open).remove(&self.key);
+        self.recorder.ended.notify_all();
     }
 }
 
-impl Account {
+impl Recorder {
     /// Records that a request is sent at `at`, relative to the start of the drill.
-    pub fn open(self: &Arc<Self>, at: Duration) -> Open {
-        let key = (at, self.numbers.fetch_add(1, Ordering::Relaxed));
-        held(&self.open).insert(key);
-        Open { account: self.clone(), key }
+    pub fn open(self: &Arc<Self>, at: Duration) -> InFlightGuard {
+        let key = (at, self.next_sequence.fetch_add(1, Ordering::Relaxed));
+        lock(&self.open).insert(key);
+        InFlightGuard { recorder: self.clone(), key }
     }
 
     /// Waits until every request sent until `at` has ended.
-    fn settled(&self, at: Duration, bound: Duration) -> Result<()> {
-        let is_open =
+    fn wait_for_in_flight(&self, at: Duration, max_wait: Duration) -> Result<()> {
+        let has_pending =
             |open: &mut BTreeSet<(Duration, u64)>| open.first().is_some_and(|(sent, _)| *sent <= at);
         let (open, _) = self
             .ended
-            .wait_timeout_while(held(&self.open), bound, is_open)
+            .wait_timeout_while(lock(&self.open), max_wait, has_pending)
             .unwrap_or_else(PoisonError::into_inner);
         let left = open.iter().filter(|(sent, _)| *sent <= at).count();
-        ensure!(left == 0, "{left} requests are still pending after {} s", bound.as_secs());
+        ensure!(left == 0, "{left} requests are still pending after {} s", max_wait.as_secs());
         Ok(())
     }
 
     /// Records a request, with the reason if it failed.
-    pub fn note(&self, shot: Shot, why: Option<&str>) {
-        held(&self.shots).push(shot);
-        if let Some(message) = why {
-            let mut errors = held(&self.errors);
+    pub fn push(&self, record: RequestRecord, reason: Option<&str>) {
+        lock(&self.records).push(record);
+        if let Some(message) = reason {
+            let mut errors = lock(&self.errors);
             if errors.len() < ERRORS_MAX || errors.contains_key(message) {
                 *errors.entry(message.to_owned()).or_default() += 1;
             }
@@ -110,85 +110,96 @@ impl Account {
     }
 }
 
-pub(super) fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A stream of requests, until it is dropped.
 #[derive(Debug)]
 pub struct Stream {
-    zero: Instant,
-    account: Arc<Account>,
+    drill_start: Instant,
+    recorder: Arc<Recorder>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Stream {
-    /// Starts `width` threads, each of which sends a request every `pace`, or as fast as responses allow.
+    /// Starts `concurrency` threads, each of which sends a request every `interval`, or as fast as responses allow.
     pub fn start(
-        zero: Instant,
-        width: usize,
-        pace: Duration,
+        drill_start: Instant,
+        concurrency: usize,
+        interval: Duration,
         request: impl Fn(u64) -> Result<()> + Send + Sync + 'static,
     ) -> Self {
-        let account = Arc::new(Account::default());
+        let recorder = Arc::new(Recorder::default());
         let request = Arc::new(request);
-        let threads = (0..width.max(1)).map(|_| {
-            let (account, request) = (account.clone(), request.clone());
+        let threads = (0..concurrency.max(1)).map(|_| {
+            let (recorder, request) = (recorder.clone(), request.clone());
             thread::spawn(move || {
-                while !account.is_closed() {
+                while !recorder.is_closed() {
                     let started_at = Instant::now();
-                    let open = account.open(started_at - zero);
+                    let open = recorder.open(started_at - drill_start);
                     let response = request(open.key.1);
-                    let took = started_at.elapsed();
-                    let shot =
-                        Shot { at: started_at - zero, took, ok: response.is_ok(), opened: None, port: 0 };
-                    account.note(shot, response.err().map(|error| format!("{error:#}")).as_deref());
+                    let elapsed = started_at.elapsed();
+                    let record = RequestRecord {
+                        at: started_at - drill_start,
+                        elapsed,
+                        ok: response.is_ok(),
+                        opened: None,
+                        port: 0,
+                    };
+                    recorder.push(record, response.err().map(|error| format!("{error:#}")).as_deref());
                     drop(open);
-                    thread::sleep(pace.saturating_sub(took));
+                    thread::sleep(interval.saturating_sub(elapsed));
                 }
             })
         });
         let threads = threads.collect();
-        Self { zero, account, threads }
+        Self { drill_start, recorder, threads }
     }
 
     /// Starts requests over HTTP.
-    pub fn requests(zero: Instant, aim: RequestPlan) -> Self {
-        let account = Arc::new(Account::default());
-        let kept = account.clone();
-        Self { zero, account, threads: vec![thread::spawn(move || aim.shoot(zero, &kept))] }
+    pub fn requests(drill_start: Instant, plan: RequestPlan) -> Self {
+        let recorder = Arc::new(Recorder::default());
+        let shared = recorder.clone();
+        Self {
+            drill_start,
+            recorder,
+            threads: vec![thread::spawn(move || plan.send_until_closed(drill_start, &shared))],
+        }
     }
 
     /// The requests that have ended so far.
-    pub fn shots(&self) -> Vec<Shot> {
-        held(&self.account.shots).clone()
+    pub fn records(&self) -> Vec<RequestRecord> {
+        lock(&self.recorder.records).clone()
     }
 
-    /// The reasons of failed requests, with the number of each.
+    /// The error messages of failed requests, with their counts.
     pub fn errors(&self) -> BTreeMap<String, usize> {
-        held(&self.account.errors).clone()
+        lock(&self.recorder.errors).clone()
     }
 
     /// Waits until every request sent so far has ended.
     ///
     /// # Errors
-    /// If one does not within `bound`, although each has a limit of its own.
-    pub fn settled(&self, bound: Duration) -> Result<()> {
-        self.account.settled(self.zero.elapsed(), bound)
+    /// If one does not within `max_wait`, although each has a limit of its own.
+    pub fn wait_for_in_flight(&self, max_wait: Duration) -> Result<()> {
+        self.recorder.wait_for_in_flight(self.drill_start.elapsed(), max_wait)
     }
 
     /// Waits until `count` requests sent from now on have succeeded.
     ///
     /// # Errors
-    /// If they do not within `bound`, with the last reason: a drill without load proves nothing.
-    pub fn flows(&self, count: usize, bound: Duration) -> Result<()> {
-        let since = self.zero.elapsed();
-        let end = Instant::now() + bound;
-        while held(&self.account.shots).iter().filter(|shot| shot.ok && shot.at >= since).count() < count {
+    /// If they do not within `max_wait`, with the last reason: a drill without load proves nothing.
+    pub fn wait_for_successes(&self, count: usize, max_wait: Duration) -> Result<()> {
+        let since = self.drill_start.elapsed();
+        let end = Instant::now() + max_wait;
+        while lock(&self.recorder.records).iter().filter(|record| record.ok && record.at >= since).count()
+            < count
+        {
             ensure!(
                 Instant::now() < end,
                 "fewer than {count} requests succeeded within {} s: {:?}",
-                bound.as_secs(),
+                max_wait.as_secs(),
                 self.errors()
             );
             thread::sleep(Duration::from_millis(10));
@@ -197,8 +208,8 @@ impl Stream {
     }
 
     /// Stops the stream and waits for in-flight requests.
-    pub fn end(&mut self) {
-        self.account.stop.store(true, Ordering::Relaxed);
+    pub fn stop(&mut self) {
+        self.recorder.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             // A request that panicked shows up as a missing record.
             let _ = thread.join();
@@ -208,7 +219,7 @@ impl Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        self.end();
+        self.stop();
     }
 }
 
@@ -219,12 +230,12 @@ pub fn get(address: IpAddr, port: u16) -> Result<String> {
 
 /// Like [`get`], for any path.
 pub fn get_path(address: IpAddr, port: u16, path: &str) -> Result<String> {
-    let mut stream =
-        TcpStream::connect_timeout(&SocketAddr::from((address, port)), REQUEST).context("cannot connect")?;
-    stream.set_read_timeout(Some(REQUEST))?;
-    stream.set_write_timeout(Some(REQUEST))?;
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), REQUEST_TIMEOUT)
+        .context("cannot connect")?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: drill\r\nConnection: close\r\n\r\n")
-        .context("cannot ask")?;
+        .context("cannot send the request")?;
     let mut response = String::new();
     stream.take(1 << 20).read_to_string(&mut response).context("cannot read the response")?;
     ensure!(
@@ -236,16 +247,16 @@ pub fn get_path(address: IpAddr, port: u16, path: &str) -> Result<String> {
 }
 
 /// The longest time from `since` on in which nothing succeeded.
-pub fn gap(shots: &[Shot], since: Duration) -> Duration {
-    let mut ends: Vec<Duration> = shots
+pub fn longest_gap(records: &[RequestRecord], since: Duration) -> Duration {
+    let mut ends: Vec<Duration> = records
         .iter()
-        .filter(|shot| shot.ok)
-        .map(|shot| shot.at + shot.took)
+        .filter(|record| record.ok)
+        .map(|record| record.at + record.elapsed)
         .filter(|end| *end >= since)
         .collect();
     ends.push(since);
     ends.sort();
-    ends.windows(2).map(|two| two[1] - two[0]).max().unwrap_or_default()
+    ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -254,30 +265,31 @@ mod tests {
 
     #[test]
     fn open_requests_are_waited_for_and_later_ones_are_not() {
-        let (account, at) = (Arc::new(Account::default()), Duration::from_millis);
-        let (early, late) = (account.open(at(10)), account.open(at(30)));
-        let waits = account.clone();
-        let waiting = thread::spawn(move || waits.settled(at(20), SETTLE));
-        let shot = Shot { at: at(10), took: at(1), ok: false, opened: None, port: 0 };
-        account.note(shot, None);
+        let (recorder, at) = (Arc::new(Recorder::default()), Duration::from_millis);
+        let (early, late) = (recorder.open(at(10)), recorder.open(at(30)));
+        let waits = recorder.clone();
+        let waiting = thread::spawn(move || waits.wait_for_in_flight(at(20), IN_FLIGHT_TIMEOUT));
+        let record = RequestRecord { at: at(10), elapsed: at(1), ok: false, opened: None, port: 0 };
+        recorder.push(record, None);
         drop(early);
         waiting.join().unwrap().unwrap();
-        assert!(!held(&account.open).is_empty());
+        assert!(!lock(&recorder.open).is_empty());
         drop(late);
-        account.settled(at(40), SETTLE).unwrap();
+        recorder.wait_for_in_flight(at(40), IN_FLIGHT_TIMEOUT).unwrap();
     }
 
     #[test]
     fn a_gap_is_the_longest_time_without_success() {
-        let shot = |at, took, ok| Shot {
+        let record = |at, elapsed, ok| RequestRecord {
             at: Duration::from_millis(at),
-            took: Duration::from_millis(took),
+            elapsed: Duration::from_millis(elapsed),
             ok,
             opened: None,
             port: 0,
         };
-        let shots = [shot(0, 5, true), shot(100, 5, true), shot(200, 400, false), shot(700, 5, true)];
-        assert_eq!(gap(&shots, Duration::from_millis(50)), Duration::from_millis(600));
-        assert_eq!(gap(&shots, Duration::from_millis(650)), Duration::from_millis(55));
+        let records =
+            [record(0, 5, true), record(100, 5, true), record(200, 400, false), record(700, 5, true)];
+        assert_eq!(longest_gap(&records, Duration::from_millis(50)), Duration::from_millis(600));
+        assert_eq!(longest_gap(&records, Duration::from_millis(650)), Duration::from_millis(55));
     }
 }

@@ -5,6 +5,7 @@
 
 mod catalog;
 mod clocks;
+mod cluster;
 mod containers;
 mod deployments;
 mod disks;
@@ -12,8 +13,8 @@ mod history;
 mod html;
 mod http_updates;
 mod joins;
-mod lasting_connections;
 mod load;
+mod long_lived_connections;
 mod machines;
 mod operations;
 mod overlap;
@@ -22,7 +23,6 @@ mod requests;
 mod result;
 mod roots;
 mod scorecard;
-mod site;
 mod stalls;
 mod updates;
 mod volumes;
@@ -33,21 +33,21 @@ use std::time::Duration;
 use anyhow::Result;
 
 pub use catalog::ALL;
+pub use cluster::{Environment, Task, TestCluster};
 pub use deployments::COMPOSE;
 pub use history::History;
 pub use html::page;
-pub use load::{Shot, Stream};
-pub use phases::Scene;
-pub use result::{Line, Mark, Report, Sample, Verdict, commit, machine};
+pub use load::{RequestRecord, Stream};
+pub use phases::DrillContext;
+pub use result::{Measurement, Report, Sample, TimelineEvent, Verdict, commit, machine};
 pub use scorecard::{Trials, render as scorecard};
-pub use site::{Ground, Site, Task};
 
 /// A drill.
 #[derive(Debug, Clone, Copy)]
 pub struct Drill {
     /// The name by which it is run.
     pub name: &'static str,
-    /// The claim that it proves.
+    /// The guarantee that it verifies.
     pub promise: &'static str,
     /// The number of nodes.
     pub nodes: u8,
@@ -61,9 +61,9 @@ pub struct Drill {
     pub needs_namespaces: Option<&'static str>,
     load: Load,
     /// Chooses the nodes to inject faults into, before load is put on the others.
-    victims: fn(&mut Scene<'_>) -> Result<Vec<String>>,
+    victims: fn(&mut DrillContext<'_>) -> Result<Vec<String>>,
     /// Injects the fault and takes measurements.
-    act: fn(&mut Scene<'_>) -> Result<()>,
+    inject: fn(&mut DrillContext<'_>) -> Result<()>,
 }
 
 /// The load on the cluster before and during the fault.
@@ -71,15 +71,15 @@ pub struct Drill {
 pub struct Load {
     /// The number of the service's tasks.
     replicas: usize,
-    /// More options of that service.
+    /// Extra options for that service.
     options: &'static str,
-    /// More options of its network.
+    /// Extra options for its network.
     network: &'static str,
-    /// Requests a second to its virtual IP.
+    /// Requests per second to its virtual IP.
     virtual_ip: u32,
     /// Requests per second to its published port, across all unaffected nodes.
     published: u32,
-    /// Requests a second to its route, at the gateways of these nodes; none without a route.
+    /// Requests per second to its route, at the gateways of these nodes; none without a route.
     gateways: u32,
     /// The pause between two writes of one writer; there are two writers.
     write_pause: Duration,
@@ -102,9 +102,9 @@ pub fn find(name: &str) -> Option<&'static Drill> {
     ALL.iter().find(|drill| drill.name == name)
 }
 
-/// A pseudorandom number derived from `seed` and the counter `turn`.
-pub fn chance(seed: u64, turn: u64) -> u64 {
-    crate::world::rng::Rng::new(seed.wrapping_add(turn.wrapping_mul(0x9e37_79b9))).next() >> 32
+/// A pseudorandom number derived from `seed` and the counter `index`.
+pub fn derive_seed(seed: u64, index: u64) -> u64 {
+    crate::world::rng::Rng::new(seed.wrapping_add(index.wrapping_mul(0x9e37_79b9))).next() >> 32
 }
 
 impl Drill {
@@ -115,12 +115,12 @@ impl Drill {
     /// Errors are in the report: a drill that could not be carried out has failed.
     pub fn run(
         &self,
-        ground: Ground<'_>,
+        environment: Environment<'_>,
         seed: u64,
         rounds: u32,
         stop: &AtomicBool,
         report: &mut dyn FnMut(Duration, &str),
     ) -> Report {
-        phases::run(self, ground, seed, rounds, stop, report)
+        phases::run(self, environment, seed, rounds, stop, report)
     }
 }

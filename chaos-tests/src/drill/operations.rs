@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::cluster::TestCluster;
 use super::deployments::{self, File};
-use super::machines::LONG;
+use super::machines::WAIT_TIMEOUT;
 use super::overlap::Fault;
-use super::phases::Scene;
-use super::site::Site;
+use super::phases::DrillContext;
 
 /// How many operations come one after the other.
 const OPERATIONS: usize = 5;
 /// The faults injected into the manager during an operation. Each can be repaired independently.
-const FAULTS: [Fault; 4] = [Fault::DaemonKilled, Fault::PowerOff, Fault::StandStill, Fault::CutOff];
+const FAULTS: [Fault; 4] = [Fault::DaemonKilled, Fault::PowerOff, Fault::Freeze, Fault::Partition];
 
 /// A routine cluster operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,14 +26,14 @@ enum Operation {
     /// The daemons of these nodes are stopped and started, as an upgrade does.
     Restart(Vec<String>),
     /// A worker becomes a manager, and a worker again.
-    PromoteForAWhile(String),
+    PromoteTemporarily(String),
     /// A manager becomes a worker, and a manager again.
-    DemoteForAWhile(String),
+    DemoteTemporarily(String),
     /// A node is drained, power-cycled and made active again.
-    Service(String),
+    Maintenance(String),
     Backup,
     /// A machine joins, and leaves.
-    Guest,
+    JoinAndLeave,
     /// A config and a secret get new versions, in tasks that do not run on this node.
     NewVersions(String),
     /// A stack is deployed, changed and rolled back.
@@ -45,11 +45,11 @@ impl std::fmt::Display for Operation {
         match self {
             Self::Rotate => f.write_str("the root certificate is rotated"),
             Self::Restart(nodes) => write!(f, "the daemons of {} are restarted", nodes.join(", ")),
-            Self::PromoteForAWhile(node) => write!(f, "{node} is temporarily promoted"),
-            Self::DemoteForAWhile(node) => write!(f, "{node} is temporarily demoted"),
-            Self::Service(node) => write!(f, "{node} is drained, switched off and on, and activated"),
+            Self::PromoteTemporarily(node) => write!(f, "{node} is temporarily promoted"),
+            Self::DemoteTemporarily(node) => write!(f, "{node} is temporarily demoted"),
+            Self::Maintenance(node) => write!(f, "{node} is drained, switched off and on, and activated"),
             Self::Backup => f.write_str("a backup is made"),
-            Self::Guest => f.write_str("a machine joins and leaves"),
+            Self::JoinAndLeave => f.write_str("a machine joins and leaves"),
             Self::NewVersions(_) => f.write_str("a config and a secret get new versions"),
             Self::Stack => f.write_str("a stack is deployed, changed and rolled back"),
         }
@@ -57,111 +57,111 @@ impl std::fmt::Display for Operation {
 }
 
 /// Runs five operations interleaved with faults, and then powers off a manager.
-pub fn operations_and_faults(scene: &mut Scene<'_>) -> Result<()> {
-    let (site, managers) = (scene.site, scene.askable.clone());
+pub fn operations_and_faults(ctx: &mut DrillContext<'_>) -> Result<()> {
+    let (cluster, managers) = (ctx.cluster, ctx.query_managers.clone());
     // An earlier failed drill may have left resources in this lab.
-    deployments::clear(site, &managers).context("before the operations")?;
-    let done = course(scene);
+    deployments::clear(cluster, &managers).context("before the operations")?;
+    let done = run_operations(ctx);
     if done.is_err() {
         // The original error is more useful than a cleanup error.
-        let _ = deployments::clear(site, &managers);
+        let _ = deployments::clear(cluster, &managers);
     }
     done
 }
 
-fn course(scene: &mut Scene<'_>) -> Result<()> {
-    let (site, victim) = (scene.site, scene.victims[0].clone());
-    let mut left = draw(scene, &victim)?;
+fn run_operations(ctx: &mut DrillContext<'_>) -> Result<()> {
+    let (cluster, victim) = (ctx.cluster, ctx.victims[0].clone());
+    let mut remaining = choose_operations(ctx, &victim)?;
     let mut files = Vec::<File>::new();
-    let started_at = scene.now();
-    while let Some(operation) = left.pop() {
-        let fault = (scene.chance(2) == 0).then(|| FAULTS[scene.chance(FAULTS.len())]);
-        let before = Duration::from_millis(scene.chance(1_500) as u64);
-        let lasting = Duration::from_millis(500 + scene.chance(3_000) as u64);
-        let managers = scene.askable.clone();
-        scene.harm(&operation.to_string());
+    let started_at = ctx.now();
+    while let Some(operation) = remaining.pop() {
+        let fault = (ctx.random_below(2) == 0).then(|| FAULTS[ctx.random_below(FAULTS.len())]);
+        let before = Duration::from_millis(ctx.random_below(1_500) as u64);
+        let duration = Duration::from_millis(500 + ctx.random_below(3_000) as u64);
+        let managers = ctx.query_managers.clone();
+        ctx.record_fault(&operation.to_string());
         thread::scope(|scope| {
-            let done = scope.spawn(|| operation.execute(site, &managers));
-            let troubled = match fault {
+            let done = scope.spawn(|| operation.execute(cluster, &managers));
+            let fault_result = match fault {
                 Some(fault) => {
                     thread::sleep(before);
-                    scene.harm(&format!("{victim} {}", fault.message()));
-                    let befallen = fault.inject(scene, &victim);
-                    thread::sleep(lasting);
-                    scene.note(&format!("{victim} has recovered"));
-                    befallen.and_then(|()| undo(fault, site, &victim))
+                    ctx.record_fault(&format!("{victim} {}", fault.message()));
+                    let injected = fault.inject(ctx, &victim);
+                    thread::sleep(duration);
+                    ctx.note(&format!("{victim} has recovered"));
+                    injected.and_then(|()| undo(fault, cluster, &victim))
                 }
                 None => Ok(()),
             };
             let done = done.join().map_err(|_| anyhow::anyhow!("the operation has panicked"))?;
-            troubled.and(done)
+            fault_result.and(done)
         })
         .with_context(|| operation.to_string())?;
-        site.whole(LONG).with_context(|| format!("after this: {operation}"))?;
+        cluster.wait_until_healthy(WAIT_TIMEOUT).with_context(|| format!("after this: {operation}"))?;
         files.extend(operation.files());
     }
-    let took = scene.now() - started_at;
-    scene.measure("operations_done_after", took.as_secs_f64() * 1e3, "ms", None, None);
-    let managers = scene.askable.clone();
-    deployments::hold(site, &managers, &files).context("after all operations")?;
-    scene.flows(10)?;
+    let elapsed = ctx.now() - started_at;
+    ctx.measure("operations_done_after", elapsed.as_secs_f64() * 1e3, "ms", None, None);
+    let managers = ctx.query_managers.clone();
+    deployments::verify_payloads(cluster, &managers, &files).context("after all operations")?;
+    ctx.wait_for_successes(10)?;
 
-    let since = scene.harm(&format!("{victim} loses power"));
-    site.lab()?.kill(&victim)?;
-    scene.writable(since, 1_000.0, 10_000.0)?;
-    deployments::clear(site, &managers)?;
-    deployments::hold(site, &managers, &[]).context("after the removal of all tasks with files")
+    let since = ctx.record_fault(&format!("{victim} loses power"));
+    cluster.lab()?.kill(&victim)?;
+    ctx.measure_write_outage(since, 1_000.0, 10_000.0)?;
+    deployments::clear(cluster, &managers)?;
+    deployments::verify_payloads(cluster, &managers, &[]).context("after the removal of all tasks with files")
 }
 
 /// Chooses the operations, last one first: a root rotation, restarts, one that involves secrets and configs, and
 /// others chosen by the seed, in random order.
-fn draw(scene: &mut Scene<'_>, victim: &str) -> Result<Vec<Operation>> {
-    let (nodes, managers) = (scene.site.nodes()?, scene.site.managers()?);
+fn choose_operations(ctx: &mut DrillContext<'_>, victim: &str) -> Result<Vec<Operation>> {
+    let (nodes, managers) = (ctx.cluster.nodes()?, ctx.cluster.managers()?);
     let others = |of: &[String]| of.iter().filter(|node| *node != victim).cloned().collect::<Vec<_>>();
     let workers: Vec<String> = nodes.iter().filter(|node| !managers.contains(node)).cloned().collect();
     // The first unaffected node is the source of the requests.
-    let mut emptied = others(&nodes);
-    emptied.retain(|node| *node != scene.steady[0]);
-    let mut one_of = |some: Vec<String>| {
-        let chosen = scene.chance(some.len());
-        some.get(chosen).cloned().context("the lab has too few nodes")
+    let mut drainable = others(&nodes);
+    drainable.retain(|node| *node != ctx.unaffected[0]);
+    let mut one_of = |candidates: Vec<String>| {
+        let chosen = ctx.random_below(candidates.len());
+        candidates.get(chosen).cloned().context("the lab has too few nodes")
     };
     let mut more = vec![
-        Operation::PromoteForAWhile(one_of(workers)?),
-        Operation::DemoteForAWhile(one_of(others(&managers))?),
-        Operation::Service(one_of(emptied)?),
+        Operation::PromoteTemporarily(one_of(workers)?),
+        Operation::DemoteTemporarily(one_of(others(&managers))?),
+        Operation::Maintenance(one_of(drainable)?),
         Operation::Backup,
-        Operation::Guest,
+        Operation::JoinAndLeave,
         Operation::Rotate,
     ];
     let mut chosen = vec![Operation::Rotate];
     // Restart some managers, but rarely all, so that long-lived in-memory state is tested too.
     let mut restarted = others(&nodes);
-    restarted.retain(|_| scene.chance(2) == 0);
+    restarted.retain(|_| ctx.random_below(2) == 0);
     if restarted.is_empty() {
         restarted.extend(others(&managers).pop());
     }
     chosen.push(Operation::Restart(restarted));
-    chosen.push(match scene.chance(2) {
+    chosen.push(match ctx.random_below(2) {
         0 => Operation::NewVersions(victim.to_owned()),
         _ => Operation::Stack,
     });
     while chosen.len() < OPERATIONS {
-        chosen.push(more.remove(scene.chance(more.len())));
+        chosen.push(more.remove(ctx.random_below(more.len())));
     }
     for last in (1..chosen.len()).rev() {
-        chosen.swap(last, scene.chance(last + 1));
+        chosen.swap(last, ctx.random_below(last + 1));
     }
     Ok(chosen)
 }
 
 /// Repairs the fault on one node only, because others may be in the middle of an intentional restart.
-fn undo(fault: Fault, site: Site<'_>, node: &str) -> Result<()> {
-    let lab = site.lab()?;
+fn undo(fault: Fault, cluster: TestCluster<'_>, node: &str) -> Result<()> {
+    let lab = cluster.lab()?;
     match fault {
         Fault::DaemonKilled => lab.daemon_start(node),
         Fault::PowerOff => lab.start(node),
-        Fault::StandStill => lab.resume(node),
+        Fault::Freeze => lab.resume(node),
         _ => lab.heal(),
     }
 }
@@ -169,52 +169,58 @@ fn undo(fault: Fault, site: Site<'_>, node: &str) -> Result<()> {
 impl Operation {
     /// Runs the operation through the CLI, and returns once the commands report completion. Requests that are
     /// rejected because there is no leader are retried.
-    fn execute(&self, site: Site<'_>, managers: &[String]) -> Result<()> {
-        let insist = |words: &[&str]| {
-            let mut turn = managers.iter().cycle();
-            site.until(&format!("`rswarm {}` succeeds", words.join(" ")), LONG, || {
-                site.act(turn.next().context("there is no manager")?, words).map(drop)
+    fn execute(&self, cluster: TestCluster<'_>, managers: &[String]) -> Result<()> {
+        let retry = |args: &[&str]| {
+            let mut rotation = managers.iter().cycle();
+            cluster.wait_until(&format!("`rswarm {}` succeeds", args.join(" ")), WAIT_TIMEOUT, || {
+                cluster.execute(rotation.next().context("there is no manager")?, args).map(drop)
             })
         };
         match self {
-            Self::Rotate => insist(&["ca", "--rotate", "--quiet", "--timeout", "60s"]),
+            Self::Rotate => retry(&["ca", "--rotate", "--quiet", "--timeout", "60s"]),
             Self::Restart(nodes) => nodes.iter().try_for_each(|node| {
-                site.lab()?.daemon_stop(node)?;
-                site.lab()?.daemon_start(node)?;
-                is_ready(site, managers, node)
+                cluster.lab()?.daemon_stop(node)?;
+                cluster.lab()?.daemon_start(node)?;
+                wait_until_ready(cluster, managers, node)
             }),
-            Self::PromoteForAWhile(node) => {
-                insist(&["node", "promote", node])?;
-                votes(site, managers, node, true)?;
-                insist(&["node", "demote", node])?;
-                votes(site, managers, node, false)
+            Self::PromoteTemporarily(node) => {
+                retry(&["node", "promote", node])?;
+                wait_for_voter_status(cluster, managers, node, true)?;
+                retry(&["node", "demote", node])?;
+                wait_for_voter_status(cluster, managers, node, false)
             }
-            Self::DemoteForAWhile(node) => {
-                insist(&["node", "demote", node])?;
-                votes(site, managers, node, false)?;
-                insist(&["node", "promote", node])?;
-                votes(site, managers, node, true)
+            Self::DemoteTemporarily(node) => {
+                retry(&["node", "demote", node])?;
+                wait_for_voter_status(cluster, managers, node, false)?;
+                retry(&["node", "promote", node])?;
+                wait_for_voter_status(cluster, managers, node, true)
             }
-            Self::Service(node) => {
-                insist(&["node", "update", "--availability", "drain", node])?;
-                site.until(&format!("{node} is drained"), LONG, || {
-                    let words = ["node", "ps", node, "--filter", "desired-state=running", "-q"];
-                    let left = site.run_on_any(managers, &words)?;
-                    ensure!(left.trim().is_empty(), "it has {} tasks", left.lines().count());
+            Self::Maintenance(node) => {
+                retry(&["node", "update", "--availability", "drain", node])?;
+                cluster.wait_until(&format!("{node} is drained"), WAIT_TIMEOUT, || {
+                    let args = ["node", "ps", node, "--filter", "desired-state=running", "-q"];
+                    let remaining = cluster.run_on_any(managers, &args)?;
+                    ensure!(
+                        remaining.trim().is_empty(),
+                        "the node still has {} tasks",
+                        remaining.lines().count()
+                    );
                     Ok(())
                 })?;
-                site.lab()?.reset(node)?;
-                is_ready(site, managers, node)?;
-                insist(&["node", "update", "--availability", "active", node])
+                cluster.lab()?.reset(node)?;
+                wait_until_ready(cluster, managers, node)?;
+                retry(&["node", "update", "--availability", "active", node])
             }
             Self::Backup => {
-                let file = site.lab()?.directory().join("drill.backup");
-                insist(&["backup", "--output", file.to_str().context("the lab's path is not valid UTF-8")?])?;
+                let file = cluster.lab()?.directory().join("drill.backup");
+                retry(&["backup", "--output", file.to_str().context("the lab's path is not valid UTF-8")?])?;
                 fs::remove_file(&file).with_context(|| format!("there is no {}", file.display()))
             }
-            Self::Guest => guest(site, managers),
-            Self::NewVersions(troubled) => deployments::new_versions(site, managers, troubled),
-            Self::Stack => deployments::stack(site, managers),
+            Self::JoinAndLeave => join_and_leave(cluster, managers),
+            Self::NewVersions(faulty_node) => {
+                deployments::update_config_and_secret(cluster, managers, faulty_node)
+            }
+            Self::Stack => deployments::deploy_and_roll_back(cluster, managers),
         }
     }
 
@@ -229,37 +235,46 @@ impl Operation {
 }
 
 /// Waits until a node is ready and, if it is a manager, knows the leader.
-fn is_ready(site: Site<'_>, managers: &[String], node: &str) -> Result<()> {
-    let manages = site.managers()?.iter().any(|manager| manager == node);
-    site.until(&format!("{node} is ready"), LONG, || {
-        ensure!(!manages || site.account(node)?.leader.is_some(), "it knows no leader");
-        let words = ["node", "ls", "--filter", "status=ready", "--format", "{{.Hostname}}"];
-        let ready = site.run_on_any(managers, &words)?;
+fn wait_until_ready(cluster: TestCluster<'_>, managers: &[String], node: &str) -> Result<()> {
+    let is_manager = cluster.managers()?.iter().any(|manager| manager == node);
+    cluster.wait_until(&format!("{node} is ready"), WAIT_TIMEOUT, || {
+        ensure!(!is_manager || cluster.manager_view(node)?.leader.is_some(), "the manager has no leader");
+        let args = ["node", "ls", "--filter", "status=ready", "--format", "{{.Hostname}}"];
+        let ready = cluster.run_on_any(managers, &args)?;
         ensure!(ready.lines().any(|name| name == node), "ready nodes: {ready:?}");
         Ok(())
     })
 }
 
 /// Waits until a node is a Raft voter, or is not, according to `wanted`.
-fn votes(site: Site<'_>, managers: &[String], node: &str, wanted: bool) -> Result<()> {
-    site.until(&format!("{node} {}", if wanted { "is a voter" } else { "is not a voter" }), LONG, || {
-        let printed = site.run_on_any(managers, &["status", "--format", "json"])?;
-        let status: serde_json::Value = serde_json::from_str(&printed).context("status is not JSON")?;
-        let all = status["Managers"].as_array().cloned().unwrap_or_default();
-        let votes = all.iter().any(|manager| manager["Hostname"] == node && manager["Voter"] == true);
-        ensure!(votes == wanted, "the managers are {all:?}");
-        Ok(())
-    })
+fn wait_for_voter_status(
+    cluster: TestCluster<'_>,
+    managers: &[String],
+    node: &str,
+    wanted: bool,
+) -> Result<()> {
+    cluster.wait_until(
+        &format!("{node} {}", if wanted { "is a voter" } else { "is not a voter" }),
+        WAIT_TIMEOUT,
+        || {
+            let stdout = cluster.run_on_any(managers, &["status", "--format", "json"])?;
+            let status: serde_json::Value = serde_json::from_str(&stdout).context("status is not JSON")?;
+            let all = status["Managers"].as_array().cloned().unwrap_or_default();
+            let is_voter = all.iter().any(|manager| manager["Hostname"] == node && manager["Voter"] == true);
+            ensure!(is_voter == wanted, "the managers are {all:?}");
+            Ok(())
+        },
+    )
 }
 
-fn guest(site: Site<'_>, managers: &[String]) -> Result<()> {
-    let names = site.lab()?.grow(1)?;
-    let name = names.first().context("the lab has not grown")?;
-    let visited = site.until(&format!("{name} has joined"), LONG, || {
+fn join_and_leave(cluster: TestCluster<'_>, managers: &[String]) -> Result<()> {
+    let names = cluster.lab()?.grow(1)?;
+    let name = names.first().context("no node was added to the lab")?;
+    let joined = cluster.wait_until(&format!("{name} has joined"), WAIT_TIMEOUT, || {
         for manager in managers {
-            let token = site.ask(manager, &["join-token", "worker", "-q"])?;
-            let meeting_point = format!("{}:2377", site.address(manager)?);
-            match site.act(name, &["join", "--token", token.trim(), &meeting_point]) {
+            let token = cluster.query(manager, &["join-token", "worker", "-q"])?;
+            let manager_address = format!("{}:2377", cluster.address(manager)?);
+            match cluster.execute(name, &["join", "--token", token.trim(), &manager_address]) {
                 Err(error) if manager == &managers[managers.len() - 1] => return Err(error),
                 Err(_) => {}
                 Ok(_) => return Ok(()),
@@ -267,15 +282,15 @@ fn guest(site: Site<'_>, managers: &[String]) -> Result<()> {
         }
         Ok(())
     });
-    let visited = visited.and_then(|()| is_ready(site, managers, name));
-    let gone = site.act(name, &["leave", "--force"]).map(drop).and_then(|()| {
-        site.until(&format!("{name} is removed from the cluster"), LONG, || {
-            let known = site.run_on_any(managers, &["node", "ls", "--format", "{{.Hostname}}"])?;
+    let joined = joined.and_then(|()| wait_until_ready(cluster, managers, name));
+    let gone = cluster.execute(name, &["leave", "--force"]).map(drop).and_then(|()| {
+        cluster.wait_until(&format!("{name} is removed from the cluster"), WAIT_TIMEOUT, || {
+            let known = cluster.run_on_any(managers, &["node", "ls", "--format", "{{.Hostname}}"])?;
             if known.lines().any(|node| node == name) {
-                site.act(&managers[0], &["node", "rm", "--force", name])?;
+                cluster.execute(&managers[0], &["node", "rm", "--force", name])?;
             }
             Ok(())
         })
     });
-    visited.and(gone).and(site.lab()?.shrink(&names))
+    joined.and(gone).and(cluster.lab()?.shrink(&names))
 }

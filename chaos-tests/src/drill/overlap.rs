@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::phases::Scene;
+use super::phases::DrillContext;
 use super::updates;
 use crate::lab::{Disk, Link};
 
@@ -14,60 +14,62 @@ use crate::lab::{Disk, Link};
 pub(super) enum Fault {
     DaemonKilled,
     PowerOff,
-    StandStill,
-    CutOff,
-    Deaf,
+    Freeze,
+    Partition,
+    InboundBlocked,
     BadLinks,
     SlowDisk,
-    WrongClock,
+    ClockSkew,
 }
 
 impl Fault {
     const ALL: [Self; 8] = [
         Self::DaemonKilled,
         Self::PowerOff,
-        Self::StandStill,
-        Self::CutOff,
-        Self::Deaf,
+        Self::Freeze,
+        Self::Partition,
+        Self::InboundBlocked,
         Self::BadLinks,
         Self::SlowDisk,
-        Self::WrongClock,
+        Self::ClockSkew,
     ];
 
     pub(super) fn message(self) -> &'static str {
         match self {
             Self::DaemonKilled => "loses its daemon",
             Self::PowerOff => "loses power",
-            Self::StandStill => "stands still",
-            Self::CutOff => "is cut off",
-            Self::Deaf => "can send but not receive",
+            Self::Freeze => "is frozen",
+            Self::Partition => "is cut off",
+            Self::InboundBlocked => "can send but not receive",
             Self::BadLinks => "has 10% packet loss and added latency",
             Self::SlowDisk => "has a disk limited to two writes per second",
-            Self::WrongClock => "has a clock that is 40 minutes ahead",
+            Self::ClockSkew => "has a clock that is 40 minutes ahead",
         }
     }
 
     /// Whether a manager with this fault cannot vote meanwhile.
-    fn silences(self) -> bool {
+    fn prevents_voting(self) -> bool {
         match self {
-            Self::DaemonKilled | Self::PowerOff | Self::StandStill | Self::CutOff | Self::Deaf => true,
-            Self::BadLinks | Self::SlowDisk | Self::WrongClock => false,
+            Self::DaemonKilled | Self::PowerOff | Self::Freeze | Self::Partition | Self::InboundBlocked => {
+                true
+            }
+            Self::BadLinks | Self::SlowDisk | Self::ClockSkew => false,
         }
     }
 
-    pub(super) fn inject(self, scene: &Scene<'_>, node: &str) -> Result<()> {
-        let lab = scene.site.lab()?;
+    pub(super) fn inject(self, ctx: &DrillContext<'_>, node: &str) -> Result<()> {
+        let lab = ctx.cluster.lab()?;
         let others = || -> Result<Vec<String>> {
-            Ok(scene.site.nodes()?.into_iter().filter(|other| other != node).collect())
+            Ok(ctx.cluster.nodes()?.into_iter().filter(|other| other != node).collect())
         };
         match self {
             Self::DaemonKilled => lab.daemon_kill(node),
             Self::PowerOff => lab.kill(node),
-            Self::StandStill => lab.pause(node),
-            Self::CutOff => others()?
+            Self::Freeze => lab.pause(node),
+            Self::Partition => others()?
                 .iter()
                 .try_for_each(|other| lab.cut(other, node).and_then(|()| lab.cut(node, other))),
-            Self::Deaf => others()?.iter().try_for_each(|other| lab.cut(other, node)),
+            Self::InboundBlocked => others()?.iter().try_for_each(|other| lab.cut(other, node)),
             Self::BadLinks => {
                 let both =
                     |other: &String| [(node.to_owned(), other.clone()), (other.clone(), node.to_owned())];
@@ -75,42 +77,43 @@ impl Fault {
                 lab.links(&ends, Link { loss: 1_000, delay_us: 30_000, jitter_us: 10_000, ..Link::default() })
             }
             Self::SlowDisk => lab.set_disk(node, Disk::Slow(2)),
-            Self::WrongClock => lab.set_clock(node, 40 * 60 * 1000),
+            Self::ClockSkew => lab.set_clock(node, 40 * 60 * 1000),
         }
     }
 }
 
 /// Injects a fault into each of the two victims, every other time during an update.
-pub fn overlapping_faults(scene: &mut Scene<'_>) -> Result<()> {
-    const LASTING: Duration = Duration::from_secs(6);
-    let (victims, managers) = (scene.victims.clone(), scene.site.managers()?);
-    let updated = scene.chance(2) == 0;
+pub fn overlapping_faults(ctx: &mut DrillContext<'_>) -> Result<()> {
+    const FAULT_DURATION: Duration = Duration::from_secs(6);
+    let (victims, managers) = (ctx.victims.clone(), ctx.cluster.managers()?);
+    let updated = ctx.random_below(2) == 0;
     if updated {
-        let order = updates::ORDERS[scene.chance(updates::ORDERS.len())];
-        updates::begin(scene, order)?;
+        let order = updates::ORDERS[ctx.random_below(updates::ORDERS.len())];
+        updates::start_update(ctx, order)?;
     }
-    let (mut silent, mut harmed) = (0, 0);
+    let (mut non_voting, mut faulty) = (0, 0);
     for node in &victims {
-        let fault = Fault::ALL[scene.chance(Fault::ALL.len())];
-        scene.harm(&format!("{node} {}", fault.message()));
-        fault.inject(scene, node)?;
-        harmed += usize::from(managers.contains(node));
-        silent += usize::from(fault.silences() && managers.contains(node));
+        let fault = Fault::ALL[ctx.random_below(Fault::ALL.len())];
+        ctx.record_fault(&format!("{node} {}", fault.message()));
+        fault.inject(ctx, node)?;
+        faulty += usize::from(managers.contains(node));
+        non_voting += usize::from(fault.prevents_voting() && managers.contains(node));
     }
-    let since = scene.now();
-    let are_quorum = |some: usize| some > managers.len() / 2;
-    if are_quorum(managers.len() - harmed) {
-        scene.writable(since, 5_000.0, 30_000.0)?;
+    let since = ctx.now();
+    let are_quorum = |count: usize| count > managers.len() / 2;
+    if are_quorum(managers.len() - faulty) {
+        ctx.measure_write_outage(since, 5_000.0, 30_000.0)?;
     } else {
         // If the quorum needs a manager that can vote but has a fault, writes may succeed or not.
-        thread::sleep(LASTING);
-        if !are_quorum(managers.len() - silent) {
-            let wrong = scene.shots("write").iter().filter(|shot| shot.ok && shot.at > since).count();
-            scene.measure("acknowledged_without_quorum", wrong as f64, "count", Some(0.0), Some(0.0));
+        thread::sleep(FAULT_DURATION);
+        if !are_quorum(managers.len() - non_voting) {
+            let acknowledged =
+                ctx.records("write").iter().filter(|record| record.ok && record.at > since).count();
+            ctx.measure("acknowledged_without_quorum", acknowledged as f64, "count", Some(0.0), Some(0.0));
         }
         // Without a healthy quorum, managers need not be able to list tasks.
         return Ok(());
     }
     // An update replaces containers, which does not count as restarts.
-    if updated { Ok(()) } else { scene.restarts(&victims).context("after two faults") }
+    if updated { Ok(()) } else { ctx.count_restarts(&victims).context("after two faults") }
 }

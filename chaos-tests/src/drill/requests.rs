@@ -15,10 +15,10 @@ use tokio::net::TcpStream;
 use tokio::task::LocalSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::load::{Account, Shot};
+use super::load::{Recorder, RequestRecord};
 
 /// The maximum number of in-flight requests.
-const OPEN_MAX: usize = 2000;
+const IN_FLIGHT_MAX: usize = 2000;
 /// The interval between checks for a change of source network.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a network could not be entered.
@@ -36,63 +36,71 @@ pub struct RequestPlan {
     /// Used round-robin.
     pub targets: Targets,
     /// The network to send from; `None` is this machine's.
-    pub place: Option<SourceNetwork>,
-    /// Requests a second.
+    pub source_network: Option<SourceNetwork>,
+    /// Requests per second.
     pub rate: u32,
     /// The timeout of each request.
     pub time_limit: Duration,
 }
 
 impl RequestPlan {
-    /// Sends requests until `account` is closed.
-    pub fn shoot(&self, zero: Instant, account: &Arc<Account>) {
-        while !account.is_closed() {
-            let place = self.place();
-            let done = match &place {
+    /// Sends requests until `recorder` is closed.
+    pub fn send_until_closed(&self, drill_start: Instant, recorder: &Arc<Recorder>) {
+        while !recorder.is_closed() {
+            let source_network = self.source_network();
+            let done = match &source_network {
                 _ if self.target(0).is_none() => Err("there is no target".to_owned()),
-                Ok(None) => self.volley(zero, account, None),
-                Ok(Some(inside)) => {
-                    let shot = inside.run(|| self.volley(zero, account, Some(inside)));
-                    shot.map_err(|error| error.to_string()).and_then(|done| done)
+                Ok(None) => self.send_from(drill_start, recorder, None),
+                Ok(Some(netns)) => {
+                    let record = netns.run(|| self.send_from(drill_start, recorder, Some(netns)));
+                    record.map_err(|error| error.to_string()).and_then(|done| done)
                 }
-                Err(why) => Err(why.clone()),
+                Err(reason) => Err(reason.clone()),
             };
-            if let Err(why) = done {
-                let at = zero.elapsed();
-                account.note(Shot { at, took: Duration::ZERO, ok: false, opened: None, port: 0 }, Some(&why));
+            if let Err(reason) = done {
+                let at = drill_start.elapsed();
+                recorder.push(
+                    RequestRecord { at, elapsed: Duration::ZERO, ok: false, opened: None, port: 0 },
+                    Some(&reason),
+                );
                 std::thread::sleep(RETRY_DELAY);
             }
         }
     }
 
-    fn target(&self, turn: usize) -> Option<SocketAddr> {
+    fn target(&self, index: usize) -> Option<SocketAddr> {
         let targets = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
-        targets.get(turn % targets.len().max(1)).copied()
+        targets.get(index % targets.len().max(1)).copied()
     }
 
-    fn place(&self) -> Result<Option<Netns>, String> {
-        let Some(place) = &self.place else { return Ok(None) };
-        let inside = place.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        inside.map(Some).ok_or_else(|| "there is no probe".to_owned())
+    fn source_network(&self) -> Result<Option<Netns>, String> {
+        let Some(source_network) = &self.source_network else { return Ok(None) };
+        let netns = source_network.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        netns.map(Some).ok_or_else(|| "there is no probe".to_owned())
     }
 
     /// Sends requests until the source network changes, and then waits for those in flight.
-    fn volley(&self, zero: Instant, account: &Arc<Account>, from: Option<&Netns>) -> Result<(), String> {
+    fn send_from(
+        &self,
+        drill_start: Instant,
+        recorder: &Arc<Recorder>,
+        from: Option<&Netns>,
+    ) -> Result<(), String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
         let open = Rc::new(Cell::new(0));
         LocalSet::new().block_on(&runtime, async {
-            let mut turns = interval(Duration::from_secs(1) / self.rate.max(1));
-            turns.set_missed_tick_behavior(MissedTickBehavior::Burst);
-            let mut looked = Instant::now();
-            for turn in 0.. {
-                turns.tick().await;
-                if account.is_closed() {
+            let mut ticker = interval(Duration::from_secs(1) / self.rate.max(1));
+            ticker.set_missed_tick_behavior(MissedTickBehavior::Burst);
+            let mut last_poll = Instant::now();
+            for index in 0.. {
+                ticker.tick().await;
+                if recorder.is_closed() {
                     break;
                 }
-                if looked.elapsed() > POLL_INTERVAL {
-                    looked = Instant::now();
-                    let same = match (from, self.place()) {
+                if last_poll.elapsed() > POLL_INTERVAL {
+                    last_poll = Instant::now();
+                    let same = match (from, self.source_network()) {
                         (Some(from), Ok(Some(now))) => from.is_same(&now),
                         (None, Ok(None)) => true,
                         _ => false,
@@ -101,14 +109,14 @@ impl RequestPlan {
                         break;
                     }
                 }
-                let Some(target) = self.target(turn) else { break };
-                if open.get() >= OPEN_MAX {
+                let Some(target) = self.target(index) else { break };
+                if open.get() >= IN_FLIGHT_MAX {
                     continue;
                 }
                 open.set(open.get() + 1);
-                let (account, open, timeout) = (account.clone(), open.clone(), self.time_limit);
+                let (recorder, open, timeout) = (recorder.clone(), open.clone(), self.time_limit);
                 tokio::task::spawn_local(async move {
-                    one(zero, target, timeout, &account).await;
+                    send_request(drill_start, target, timeout, &recorder).await;
                     open.set(open.get() - 1);
                 });
             }
@@ -121,20 +129,25 @@ impl RequestPlan {
 }
 
 /// Makes one request, and records its result.
-async fn one(zero: Instant, target: SocketAddr, time_limit: Duration, account: &Arc<Account>) {
-    let at = zero.elapsed();
-    let _open = account.open(at);
+async fn send_request(
+    drill_start: Instant,
+    target: SocketAddr,
+    time_limit: Duration,
+    recorder: &Arc<Recorder>,
+) {
+    let at = drill_start.elapsed();
+    let _open = recorder.open(at);
     let (mut opened, mut port) = (None, 0);
     let response = async {
         let mut stream =
             TcpStream::connect(target).await.map_err(describe_error).context("cannot connect")?;
         port = stream.local_addr()?.port();
-        opened = Some(zero.elapsed());
+        opened = Some(drill_start.elapsed());
         stream
             .write_all(b"GET / HTTP/1.1\r\nHost: drill\r\nConnection: close\r\n\r\n")
             .await
             .map_err(describe_error)
-            .context("cannot ask")?;
+            .context("cannot send the request")?;
         let mut response = Vec::new();
         let read = stream.take(RESPONSE_MAX).read_to_end(&mut response).await;
         read.map_err(describe_error).context("cannot read the response")?;
@@ -150,9 +163,11 @@ async fn one(zero: Instant, target: SocketAddr, time_limit: Duration, account: &
         Ok(response) => response.map_err(|error| format!("{error:#}")),
         Err(_) => Err(format!("no response within {} s", time_limit.as_secs())),
     };
-    let took = zero.elapsed() - at;
-    let why = response.err().map(|why| if opened.is_some() { why } else { format!("not connected: {why}") });
-    account.note(Shot { at, took, ok: why.is_none(), opened, port }, why.as_deref());
+    let elapsed = drill_start.elapsed() - at;
+    let reason = response
+        .err()
+        .map(|reason| if opened.is_some() { reason } else { format!("not connected: {reason}") });
+    recorder.push(RequestRecord { at, elapsed, ok: reason.is_none(), opened, port }, reason.as_deref());
 }
 
 /// The error without the addresses in it, so that equal errors have equal texts.
@@ -172,30 +187,33 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn the_rate_is_kept_without_answers_and_results_are_distinguished() {
-        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-        let aim = |listener: &TcpListener, rate| RequestPlan {
+    fn the_rate_holds_without_responses_and_each_result_is_recorded() {
+        let unresponsive = TcpListener::bind("127.0.0.1:0").unwrap();
+        let plan = |listener: &TcpListener, rate| RequestPlan {
             targets: Arc::new(Mutex::new(vec![listener.local_addr().unwrap()])),
-            place: None,
+            source_network: None,
             rate,
             time_limit: Duration::from_secs(3),
         };
-        let mut stream = Stream::requests(Instant::now(), aim(&silent, 100));
+        let mut stream = Stream::requests(Instant::now(), plan(&unresponsive, 100));
         let served = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut answered = Stream::requests(Instant::now(), aim(&served, 20));
+        let mut answered = Stream::requests(Instant::now(), plan(&served, 20));
         for _ in 0..5 {
             let (mut connection, _) = served.accept().unwrap();
             let _ = connection.read(&mut [0; 512]).unwrap();
             connection.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
         }
         drop(served);
-        answered.end();
-        assert!(answered.shots().iter().filter(|shot| shot.ok).count() >= 5);
-        assert!(answered.shots().iter().filter(|shot| shot.ok).all(|shot| shot.opened.is_some()));
+        answered.stop();
+        assert!(answered.records().iter().filter(|record| record.ok).count() >= 5);
+        assert!(answered.records().iter().filter(|record| record.ok).all(|record| record.opened.is_some()));
 
-        stream.end();
-        let shots = stream.shots();
-        assert!(shots.len() >= 10 && shots.iter().all(|shot| !shot.ok), "{}", shots.len());
-        assert!(shots.iter().any(|shot| shot.opened.is_some() && shot.port != 0), "taken by the kernel");
+        stream.stop();
+        let records = stream.records();
+        assert!(records.len() >= 10 && records.iter().all(|record| !record.ok), "{}", records.len());
+        assert!(
+            records.iter().any(|record| record.opened.is_some() && record.port != 0),
+            "no connection was accepted"
+        );
     }
 }

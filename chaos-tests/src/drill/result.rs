@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::load::Shot;
+use super::load::RequestRecord;
 use crate::lab::Lab;
 
 /// One measured result.
 #[derive(Debug, Clone, Serialize)]
-pub struct Line {
+pub struct Measurement {
     /// Its name: the drill's, a dot, and what was measured.
     pub goal: String,
     /// The value, in `unit`.
@@ -32,14 +32,15 @@ pub struct Line {
 
 /// An event, at a time from the drill's beginning.
 #[derive(Debug, Clone, Serialize)]
-pub struct Mark {
+pub struct TimelineEvent {
     /// When, in milliseconds.
     pub at_ms: u64,
     /// Its description.
     #[serde(rename = "words")]
     pub message: String,
     /// Whether this is the fault injection, which charts mark.
-    pub harm: bool,
+    #[serde(rename = "harm")]
+    pub is_fault: bool,
 }
 
 /// The cluster at one moment.
@@ -74,33 +75,33 @@ pub struct Report {
     /// The machine on which the drill was run.
     pub machine: String,
     /// The measured values.
-    pub lines: Vec<Line>,
+    pub lines: Vec<Measurement>,
     /// The events.
-    pub timeline: Vec<Mark>,
+    pub timeline: Vec<TimelineEvent>,
     /// The cluster over time.
     pub samples: Vec<Sample>,
     /// Requests, by their path: when they were sent, how long they took, in milliseconds, and whether they
     /// succeeded.
     pub requests: BTreeMap<&'static str, Vec<(u64, f64, bool)>>,
-    /// The reasons of failed requests, with the number of each.
+    /// The error messages of failed requests, with their counts.
     pub errors: BTreeMap<String, usize>,
 }
 
 /// The values measured for one result, in all rounds.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Measured {
+pub struct Distribution {
     /// Sorted.
     values: Vec<f64>,
-    /// See [`Line::unit`].
+    /// See [`Measurement::unit`].
     pub unit: String,
-    /// See [`Line::target`].
+    /// See [`Measurement::target`].
     pub target: Option<f64>,
 }
 
-impl Measured {
+impl Distribution {
     pub fn add(&mut self, value: f64, unit: &str, target: Option<f64>) {
-        let place = self.values.partition_point(|known| *known <= value);
-        self.values.insert(place, value);
+        let index = self.values.partition_point(|known| *known <= value);
+        self.values.insert(index, value);
         (self.unit, self.target) = (unit.to_owned(), target);
     }
 
@@ -116,8 +117,8 @@ impl Measured {
 
     /// Whether the target was met: by all values or, for durations, by the 99th percentile. `None` without a target.
     pub fn met(&self) -> Option<bool> {
-        let counts = if self.unit == "ms" { 99 } else { 100 };
-        self.target.map(|target| self.percentile(counts) <= target)
+        let percent = if self.unit == "ms" { 99 } else { 100 };
+        self.target.map(|target| self.percentile(percent) <= target)
     }
 }
 
@@ -128,15 +129,15 @@ pub fn rounded(value: f64) -> f64 {
 
 impl Report {
     /// The results in the order in which they were first measured.
-    pub fn results(&self) -> Vec<(&str, Measured)> {
-        let mut found: Vec<(&str, Measured)> = Vec::new();
+    pub fn results(&self) -> Vec<(&str, Distribution)> {
+        let mut found: Vec<(&str, Distribution)> = Vec::new();
         for line in &self.lines {
             let known = found.iter().position(|(goal, _)| *goal == line.goal);
-            let place = known.unwrap_or_else(|| {
-                found.push((&line.goal, Measured::default()));
+            let index = known.unwrap_or_else(|| {
+                found.push((&line.goal, Distribution::default()));
                 found.len() - 1
             });
-            found[place].1.add(line.value, line.unit, line.target);
+            found[index].1.add(line.value, line.unit, line.target);
         }
         found
     }
@@ -148,13 +149,15 @@ impl Report {
 }
 
 /// Requests in the form of a report.
-pub fn plain(shots: &[Shot]) -> Vec<(u64, f64, bool)> {
-    let mut plain: Vec<_> = shots
+pub fn request_rows(records: &[RequestRecord]) -> Vec<(u64, f64, bool)> {
+    let mut request_rows: Vec<_> = records
         .iter()
-        .map(|shot| (millis(shot.at), (shot.took.as_secs_f64() * 10_000.0).round() / 10.0, shot.ok))
+        .map(|record| {
+            (millis(record.at), (record.elapsed.as_secs_f64() * 10_000.0).round() / 10.0, record.ok)
+        })
         .collect();
-    plain.sort_by_key(|(at, ..)| *at);
-    plain
+    request_rows.sort_by_key(|(at, ..)| *at);
+    request_rows
 }
 
 pub fn millis(time: Duration) -> u64 {
@@ -177,8 +180,8 @@ impl fmt::Display for Report {
             let name = goal.strip_prefix(self.drill).unwrap_or(goal).trim_start_matches('.');
             write!(f, "  {name:<28} {:>10} {:<8}", rounded(measured.percentile(50)), measured.unit)?;
             if measured.count() > 1 {
-                let most = rounded(measured.percentile(100));
-                write!(f, "{most} at most in {} ", measured.count())?;
+                let max = rounded(measured.percentile(100));
+                write!(f, "{max} at most in {} ", measured.count())?;
             }
             match (measured.target, measured.met()) {
                 (Some(target), Some(true)) => writeln!(f, "at most {target}: met")?,
@@ -220,7 +223,9 @@ pub fn machine_of(lab: &Lab) -> String {
     let kernel = match (lab.backend().is_ok_and(|backend| backend.is_vm()), lab.pace().unwrap_or(1)) {
         (false, _) => String::new(),
         (true, 1) => ", nodes with a kernel of their own".to_owned(),
-        (true, pace) => format!(", nodes on emulated processors that may take {pace} times longer"),
+        (true, time_scale) => {
+            format!(", nodes on emulated processors that may take {time_scale} times longer")
+        }
     };
     format!("{}{runs}{kernel}", machine())
 }
@@ -229,17 +234,16 @@ pub fn machine_of(lab: &Lab) -> String {
 pub fn commit() -> String {
     let read = |path: &Path| std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
     let here = std::env::current_dir().unwrap_or_default();
-    let found =
-        here.ancestors().map(|place| place.join(".git")).find(|place| place.exists()).and_then(|git| {
-            let own = if git.is_dir() { git } else { read(&git)?.strip_prefix("gitdir: ")?.into() };
-            // A linked worktree shares the refs of the main one.
-            let common = read(&own.join("commondir")).map_or_else(|| own.clone(), |common| own.join(common));
-            let head = read(&own.join("HEAD"))?;
-            let Some(name) = head.strip_prefix("ref: ") else { return Some(head) };
-            read(&common.join(name)).or_else(|| {
-                let packed = read(&common.join("packed-refs"))?;
-                packed.lines().find_map(|line| Some(line.strip_suffix(name)?.trim().to_owned()))
-            })
-        });
+    let found = here.ancestors().map(|path| path.join(".git")).find(|path| path.exists()).and_then(|git| {
+        let own = if git.is_dir() { git } else { read(&git)?.strip_prefix("gitdir: ")?.into() };
+        // A linked worktree shares the refs of the main one.
+        let common = read(&own.join("commondir")).map_or_else(|| own.clone(), |common| own.join(common));
+        let head = read(&own.join("HEAD"))?;
+        let Some(name) = head.strip_prefix("ref: ") else { return Some(head) };
+        read(&common.join(name)).or_else(|| {
+            let packed = read(&common.join("packed-refs"))?;
+            packed.lines().find_map(|line| Some(line.strip_suffix(name)?.trim().to_owned()))
+        })
+    });
     found.map_or_else(|| "unknown".to_owned(), |commit| commit.chars().take(12).collect())
 }

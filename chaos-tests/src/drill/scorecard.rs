@@ -6,12 +6,12 @@ use std::fmt::Write as _;
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-use super::result::{Measured, Report, Verdict, rounded};
+use super::result::{Distribution, Report, Verdict, rounded};
 
 /// The aggregate of many reports.
 #[derive(Debug, Default)]
 pub struct Trials {
-    drills: BTreeMap<String, Drilled>,
+    drills: BTreeMap<String, DrillSummary>,
     /// The output of `rswarm bench`, by name.
     figures: BTreeMap<String, Vec<Figure>>,
     commits: BTreeSet<String>,
@@ -26,22 +26,22 @@ const TABLES: [&str; 3] = [
     "| result | target | median | 99 % | largest | unit | n |",
     "| result | target | value | unit | n |",
 ];
-const COMMIT: &str = "Commit ";
-const MACHINES: &str = "Measured on: ";
+const COMMIT_PREFIX: &str = "Commit ";
+const MACHINES_PREFIX: &str = "Measured on: ";
 
 #[derive(Debug, Default)]
-struct Drilled {
+struct DrillSummary {
     promise: String,
     trials: u32,
     failed: usize,
     seeds: BTreeSet<u64>,
-    results: BTreeMap<String, Measured>,
+    results: BTreeMap<String, Distribution>,
 }
 
 impl Trials {
     /// Adds a report.
     pub fn add(&mut self, report: &Report) {
-        let line = |line: &super::Line| Written {
+        let line = |line: &super::Measurement| ResultFields {
             goal: line.goal.clone(),
             value: line.value,
             unit: line.unit.to_owned(),
@@ -65,15 +65,13 @@ impl Trials {
     /// If it is neither.
     pub fn read(&mut self, json: &str) -> Result<()> {
         if json.trim_start().starts_with('[') {
-            let report: Vec<ReportFields> =
-                serde_json::from_str(json).context("this is no report of drills")?;
+            let report: Vec<ReportFields> = serde_json::from_str(json).context("not a drill report")?;
             report.into_iter().for_each(|report| self.count(report));
             return Ok(());
         }
         let lines = json.lines().filter(|line| !line.trim().is_empty()).map(serde_json::from_str);
-        let figures: Vec<Figure> = lines
-            .collect::<Result<_, _>>()
-            .context("this is neither a report of drills nor of `rswarm bench`")?;
+        let figures: Vec<Figure> =
+            lines.collect::<Result<_, _>>().context("neither a drill report nor output of `rswarm bench`")?;
         for figure in figures {
             self.commits.insert(figure.commit.clone());
             self.machines.insert(figure.machine.clone());
@@ -85,8 +83,8 @@ impl Trials {
     /// Keeps the rows of an earlier page for drills and benchmarks without new results.
     pub fn keep(&mut self, page: &str) {
         let mut table = None;
-        let each = |list: &str, between| {
-            list.trim_end_matches('.').split(between).map(str::to_owned).collect::<Vec<_>>()
+        let each = |list: &str, separator| {
+            list.trim_end_matches('.').split(separator).map(str::to_owned).collect::<Vec<_>>()
         };
         for line in page.lines() {
             let row = line.strip_prefix("| ").and_then(|row| row.split_once(" |"));
@@ -94,9 +92,9 @@ impl Trials {
                 table = Some(at);
             } else if let (Some(table), Some((name, _))) = (table, row) {
                 self.kept[table].push((name.to_owned(), line.to_owned()));
-            } else if let Some(commits) = line.strip_prefix(COMMIT) {
+            } else if let Some(commits) = line.strip_prefix(COMMIT_PREFIX) {
                 self.commits.extend(each(commits, ", "));
-            } else if let Some(machines) = line.strip_prefix(MACHINES) {
+            } else if let Some(machines) = line.strip_prefix(MACHINES_PREFIX) {
                 self.machines.extend(each(machines, "; "));
             }
         }
@@ -122,16 +120,16 @@ impl Trials {
     }
 
     fn count(&mut self, report: ReportFields) {
-        let drilled = self.drills.entry(report.drill).or_default();
-        drilled.promise = report.promise;
+        let summary = self.drills.entry(report.drill).or_default();
+        summary.promise = report.promise;
         // A drill that failed before injecting its fault still counts as a trial.
-        drilled.trials += report.rounds.max(1);
-        drilled.failed += usize::from(report.verdict != Verdict::Passed);
+        summary.trials += report.rounds.max(1);
+        summary.failed += usize::from(report.verdict != Verdict::Passed);
         self.machines.insert(report.machine);
         for line in report.lines {
             self.commits.insert(line.commit);
-            drilled.seeds.insert(line.seed);
-            drilled.results.entry(line.goal).or_default().add(line.value, &line.unit, line.target);
+            summary.seeds.insert(line.seed);
+            summary.results.entry(line.goal).or_default().add(line.value, &line.unit, line.target);
         }
     }
 }
@@ -148,16 +146,16 @@ struct ReportFields {
     /// Reports of earlier versions lack this.
     #[serde(default = "unknown")]
     machine: String,
-    lines: Vec<Written>,
+    lines: Vec<ResultFields>,
 }
 
 fn unknown() -> String {
-    "a machine that is not told".into()
+    "an unknown machine".into()
 }
 
 /// The result fields that the scorecard uses.
 #[derive(Debug, Deserialize)]
-struct Written {
+struct ResultFields {
     goal: String,
     value: f64,
     unit: String,
@@ -191,32 +189,33 @@ impl Figure {
     }
 }
 
-/// The page.
+/// Renders the scorecard as Markdown.
 pub fn render(trials: &Trials) -> String {
-    let mut text = "# Scorecard\n\nWritten by `rswarm drill`, never by hand. Each row is one thing measured in a drill, \
-                    over all its trials. A target is met if all meet it, one of milliseconds if 99 of a hundred do; a \
-                    99th percentile of fewer trials is the largest.\n"
-        .to_owned();
-    let listed = |all: &BTreeSet<String>, between| all.iter().cloned().collect::<Vec<_>>().join(between);
+    let mut text =
+        "# Scorecard\n\nGenerated by `rswarm drill`; do not edit. Each row is one measurement of a drill, \
+                    over all its trials. A target is met if all trials meet it, or 99% for durations. The \
+                    99th percentile of fewer than 100 trials is the maximum.\n"
+            .to_owned();
+    let listed = |all: &BTreeSet<String>, separator| all.iter().cloned().collect::<Vec<_>>().join(separator);
     let (commits, machines) = (listed(&trials.commits, ", "), listed(&trials.machines, "; "));
-    let _ = writeln!(text, "\n{COMMIT}{commits}.\n{MACHINES}{machines}.\n");
-    let drills = trials.drills.iter().map(|(name, drilled)| {
+    let _ = writeln!(text, "\n{COMMIT_PREFIX}{commits}.\n{MACHINES_PREFIX}{machines}.\n");
+    let drills = trials.drills.iter().map(|(name, summary)| {
         let kept =
-            if drilled.failed == 0 { "yes".to_owned() } else { format!("**no**, {} failed", drilled.failed) };
-        let seeds: Vec<String> = drilled.seeds.iter().map(u64::to_string).collect();
-        let (promise, count, seeds) = (&drilled.promise, drilled.trials, seeds.join(", "));
+            if summary.failed == 0 { "yes".to_owned() } else { format!("**no**, {} failed", summary.failed) };
+        let seeds: Vec<String> = summary.seeds.iter().map(u64::to_string).collect();
+        let (promise, count, seeds) = (&summary.promise, summary.trials, seeds.join(", "));
         (name.clone(), format!("| {name} | {promise} | {kept} | {count} | {seeds} |"))
     });
     text.push_str(&trials.table(0, drills));
-    let results = trials.drills.values().flat_map(|drilled| &drilled.results).map(|(goal, measured)| {
+    let results = trials.drills.values().flat_map(|summary| &summary.results).map(|(goal, measured)| {
         let target = match (measured.target, measured.met()) {
             (None, _) => "-".to_owned(),
             (Some(target), Some(true)) => format!("≤ {target}"),
             (Some(target), _) => format!("≤ {target}, **missed**"),
         };
-        let [middle, most, all] = [50, 99, 100].map(|percent| rounded(measured.percentile(percent)));
+        let [median, p99, all] = [50, 99, 100].map(|percent| rounded(measured.percentile(percent)));
         let (unit, count) = (&measured.unit, measured.count());
-        (goal.clone(), format!("| {goal} | {target} | {middle} | {most} | {all} | {unit} | {count} |"))
+        (goal.clone(), format!("| {goal} | {target} | {median} | {p99} | {all} | {unit} | {count} |"))
     });
     text.push('\n');
     text.push_str(&trials.table(1, results));
@@ -231,7 +230,7 @@ pub fn render(trials: &Trials) -> String {
     });
     let figures = trials.table(2, figures);
     if !figures.is_empty() {
-        text.push_str("\nBy `rswarm bench`; where there were several runs, the value of each:\n\n");
+        text.push_str("\nResults of `rswarm bench`, with one value per run:\n\n");
         text.push_str(&figures);
     }
     text
@@ -240,10 +239,10 @@ pub fn render(trials: &Trials) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::drill::result::Line;
+    use crate::drill::result::Measurement;
 
     fn report(value: f64, verdict: Verdict) -> Report {
-        let line = Line {
+        let line = Measurement {
             goal: "leader-kill.writable_after".into(),
             value,
             unit: "ms",
@@ -256,7 +255,7 @@ mod tests {
             rounds: 1,
             machine: "two processors".into(),
             drill: "leader-kill",
-            promise: "Writes go on.",
+            promise: "Writes continue.",
             verdict,
             lines: vec![line],
             timeline: Vec::new(),
@@ -267,13 +266,13 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_and_a_missed_target_are_seen() {
+    fn a_failure_and_a_missed_target_are_shown() {
         let mut trials = Trials::default();
         for value in [400.0, 700.0, 500.0] {
             trials.add(&report(value, Verdict::Passed));
         }
         let page = render(&trials);
-        assert!(page.contains("| leader-kill | Writes go on. | yes | 3 | 7 |"), "{page}");
+        assert!(page.contains("| leader-kill | Writes continue. | yes | 3 | 7 |"), "{page}");
         assert!(
             page.contains("| leader-kill.writable_after | ≤ 1000 | 500 | 700 | 700 | ms | 3 |"),
             "{page}"
@@ -294,13 +293,13 @@ mod tests {
         trials.add(&report(400.0, Verdict::Passed));
         let other = Report { drill: "node-flap", ..report(900.0, Verdict::Passed) };
         trials.add(&Report {
-            lines: vec![Line { goal: "node-flap.moved".into(), ..other.lines[0].clone() }],
+            lines: vec![Measurement { goal: "node-flap.moved".into(), ..other.lines[0].clone() }],
             ..other
         });
         let page = render(&trials);
-        let mut anew = Trials::default();
-        anew.keep(&page);
-        assert_eq!(render(&anew), page, "nothing is new");
+        let mut merged = Trials::default();
+        merged.keep(&page);
+        assert_eq!(render(&merged), page, "nothing is new");
         let row = "| both.do | - | 1 | 1 | 1 | ms | 1 |\n";
         let twice =
             page.replace("| leader-kill.writable_after", &format!("{row}{row}| leader-kill.writable_after"));
@@ -308,9 +307,9 @@ mod tests {
         same.keep(&twice);
         assert_eq!(render(&same), twice, "two drills may have measured the same thing");
 
-        let line = Line { commit: "def".into(), ..report(600.0, Verdict::Passed).lines[0].clone() };
-        anew.add(&Report { lines: vec![line], ..report(0.0, Verdict::Passed) });
-        let page = render(&anew);
+        let line = Measurement { commit: "def".into(), ..report(600.0, Verdict::Passed).lines[0].clone() };
+        merged.add(&Report { lines: vec![line], ..report(0.0, Verdict::Passed) });
+        let page = render(&merged);
         assert!(
             page.contains("| leader-kill.writable_after | ≤ 1000 | 600 | 600 | 600 | ms | 1 |"),
             "{page}"
@@ -322,9 +321,9 @@ mod tests {
     }
 
     #[test]
-    fn one_of_a_hundred_may_be_late_but_none_may_be_lost() {
-        let mut times = Measured::default();
-        let mut losses = Measured::default();
+    fn durations_are_judged_by_p99_and_counts_by_their_maximum() {
+        let mut times = Distribution::default();
+        let mut losses = Distribution::default();
         for number in 0..100 {
             times.add(if number == 40 { 5_000.0 } else { f64::from(number) }, "ms", Some(1000.0));
             losses.add(if number == 40 { 1.0 } else { 0.0 }, "count", Some(0.0));
@@ -336,11 +335,11 @@ mod tests {
         assert_eq!((times.met(), losses.met()), (Some(true), Some(false)));
         times.add(5_000.0, "ms", Some(1000.0));
         assert_eq!(times.met(), Some(false));
-        assert_eq!(Measured::default().percentile(99), 0.0);
+        assert_eq!(Distribution::default().percentile(99), 0.0);
     }
 
     #[test]
-    fn benchmarks_are_on_the_card_run_by_run() {
+    fn the_scorecard_lists_each_benchmark_run() {
         let mut trials = Trials::default();
         let line = |goal: &str, value: f64, target: &str| {
             format!(

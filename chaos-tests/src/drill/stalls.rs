@@ -14,8 +14,8 @@ use anyhow::{Context, Result, ensure};
 use rswarm_netoverlay::device::netns::Netns;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use super::phases::{NETWORK, Scene};
-use super::site::{Site, local_addresses};
+use super::cluster::{TestCluster, local_addresses};
+use super::phases::{DrillContext, NETWORK};
 use super::{DEFAULT_LOAD, Load};
 
 /// A light load, so that a spinning thread stands out.
@@ -40,50 +40,50 @@ const DATA_THREAD: &str = "overlay";
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Freezes the daemons independently of each other, then provokes the race between an old and a new connection.
-pub fn random_stalls(scene: &mut Scene<'_>) -> Result<()> {
-    let site = scene.site;
+pub fn random_stalls(ctx: &mut DrillContext<'_>) -> Result<()> {
+    let cluster = ctx.cluster;
     let create =
         format!("service create --detach --name {SERVICE} --mode global --network {NETWORK} rswarm/demo");
-    site.act_line(&scene.manager()?, &create)?;
+    cluster.execute_line(&ctx.manager()?, &create)?;
     // In the order of their ids: the node with the lower id dials.
     let by_id: BTreeMap<String, String> =
-        site.identities("node")?.into_iter().map(|(node, id)| (id, node)).collect();
-    let daemons = by_id.values().map(|node| Daemon::find(site, node)).collect::<Result<Vec<_>>>()?;
-    site.until("all pairs exchange traffic before the stalls", TIMEOUT, || check_pairs(scene))?;
+        cluster.identities("node")?.into_iter().map(|(node, id)| (id, node)).collect();
+    let daemons = by_id.values().map(|node| Daemon::find(cluster, node)).collect::<Result<Vec<_>>>()?;
+    cluster.wait_until("all pairs exchange traffic before the stalls", TIMEOUT, || check_pairs(ctx))?;
 
-    let schedule = schedule(scene, &daemons);
+    let schedule = schedule(ctx, &daemons);
     let started = Instant::now();
     for (at_ms, daemon, signal) in schedule {
         sleep(Duration::from_millis(at_ms).saturating_sub(started.elapsed()));
         daemons[daemon].signal(signal)?;
     }
     for _ in 0..RACES {
-        let dialer = scene.chance(daemons.len() - 1);
-        let peer = dialer + 1 + scene.chance(daemons.len() - 1 - dialer);
-        scene.harm(&format!("{} resumes while {} dials it", daemons[peer].node, daemons[dialer].node));
+        let dialer = ctx.random_below(daemons.len() - 1);
+        let peer = dialer + 1 + ctx.random_below(daemons.len() - 1 - dialer);
+        ctx.record_fault(&format!("{} resumes while {} dials it", daemons[peer].node, daemons[dialer].node));
         race(&daemons[dialer], &daemons[peer])?;
     }
 
-    let resumed = scene.now();
+    let resumed = ctx.now();
     let busiest = busiest_data_thread(&daemons)?;
-    scene.measure("data_thread_cpu", busiest, "percent", Some(20.0), Some(50.0));
-    site.until("all pairs exchange traffic", TIMEOUT, || check_pairs(scene))?;
-    scene.measure_time("all_pairs_checked_after", scene.now() - resumed, 5_000.0, 30_000.0);
+    ctx.measure("data_thread_cpu", busiest, "percent", Some(20.0), Some(50.0));
+    cluster.wait_until("all pairs exchange traffic", TIMEOUT, || check_pairs(ctx))?;
+    ctx.measure_time("all_pairs_checked_after", ctx.now() - resumed, 5_000.0, 30_000.0);
     Ok(())
 }
 
 /// The signals for all daemons in the order of their times. Lengths are log-uniform, so that short stalls are common.
-fn schedule(scene: &mut Scene<'_>, daemons: &[Daemon]) -> Vec<(u64, usize, Signal)> {
+fn schedule(ctx: &mut DrillContext<'_>, daemons: &[Daemon]) -> Vec<(u64, usize, Signal)> {
     let mut signals = Vec::new();
     for (index, daemon) in daemons.iter().enumerate() {
-        let (mut at_ms, mut stalls) = (scene.chance(800) as u64, Vec::new());
+        let (mut at_ms, mut stalls) = (ctx.random_below(800) as u64, Vec::new());
         while at_ms < WINDOW_MS {
-            let length_ms = (STALL_MIN_MS * STALL_SPREAD.powf(scene.chance(1001) as f64 / 1000.0)) as u64;
+            let length_ms = (STALL_MIN_MS * STALL_SPREAD.powf(ctx.random_below(1001) as f64 / 1000.0)) as u64;
             signals.extend([(at_ms, index, Signal::STOP), (at_ms + length_ms, index, Signal::CONT)]);
             stalls.push(format!("{length_ms} ms at {at_ms}"));
-            at_ms += length_ms + 1 + scene.chance(600) as u64;
+            at_ms += length_ms + 1 + ctx.random_below(600) as u64;
         }
-        scene.harm(&format!("the daemon of {} stalls for {}", daemon.node, stalls.join(", ")));
+        ctx.record_fault(&format!("the daemon of {} stalls for {}", daemon.node, stalls.join(", ")));
     }
     signals.sort_by_key(|(at_ms, ..)| *at_ms);
     signals
@@ -112,17 +112,17 @@ fn race(dialer: &Daemon, peer: &Daemon) -> Result<()> {
 }
 
 /// Requests a page from every node's task in the container of every other node's task.
-fn check_pairs(scene: &Scene<'_>) -> Result<()> {
-    let (site, mut ends) = (scene.site, Vec::new());
-    let containers = site.containers()?;
-    for task in site.tasks(&scene.askable, SERVICE)?.into_iter().filter(|task| task.runs()) {
+fn check_pairs(ctx: &DrillContext<'_>) -> Result<()> {
+    let (cluster, mut ends) = (ctx.cluster, Vec::new());
+    let containers = cluster.containers()?;
+    for task in cluster.tasks(&ctx.query_managers, SERVICE)?.into_iter().filter(|task| task.runs()) {
         let pid = containers.get(&task.id).with_context(|| format!("{} has no container", task.name))?;
         let routes = fs::read_to_string(format!("/proc/{pid}/net/fib_trie"))?;
         let address = local_addresses(&routes).into_iter().find(|address| !address.is_loopback());
         let netns = Netns::open(Path::new(&format!("/proc/{pid}/ns/net")))?;
         ends.push((task.node, netns, address.context("a container has no address")?));
     }
-    ensure!(ends.len() == site.nodes()?.len(), "only {} nodes run a task", ends.len());
+    ensure!(ends.len() == cluster.nodes()?.len(), "only {} nodes run a task", ends.len());
     for (from, netns, _) in &ends {
         for (to, _, address) in ends.iter().filter(|(to, ..)| to != from) {
             netns.run(|| get(*address))?.with_context(|| format!("{from} does not reach {to}"))?;
@@ -162,7 +162,7 @@ struct Daemon {
 }
 
 impl Daemon {
-    fn find(site: Site<'_>, node: &str) -> Result<Self> {
+    fn find(cluster: TestCluster<'_>, node: &str) -> Result<Self> {
         let with_data_thread = |pid: i32| {
             let mut threads =
                 fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten().map(|entry| entry.path());
@@ -171,9 +171,9 @@ impl Daemon {
             };
             Some((Pid::from_raw(pid)?, threads.find(is_it)?))
         };
-        let found = site.lab()?.processes_of(node)?.into_iter().find_map(with_data_thread);
+        let found = cluster.lab()?.processes_of(node)?.into_iter().find_map(with_data_thread);
         let (pid, data_thread) = found.with_context(|| format!("{node} runs no daemon"))?;
-        let log = site.lab()?.node(node).log();
+        let log = cluster.lab()?.node(node).log();
         Ok(Self { node: node.to_owned(), pidfd: pidfd_open(pid, PidfdFlags::empty())?, data_thread, log })
     }
 

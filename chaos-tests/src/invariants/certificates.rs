@@ -1,6 +1,6 @@
 //! Invariants of the certificates that the cluster obtains through ACME.
 
-use super::{Finding, Step, fail};
+use super::{CheckResult, Step, fail};
 use rswarm_control::model::{HTTP_LABEL, HostCertificate, Node, NodeStatus};
 use rswarm_control::{Change, State, level};
 
@@ -8,7 +8,7 @@ use rswarm_control::{Change, State, level};
 pub(crate) fn has_gateway(node: &Node) -> bool {
     node.status != NodeStatus::Left
         && level::reported_by_node(&node.description) >= level::HTTP_ROUTES
-        && node.labels.get(HTTP_LABEL).is_none_or(|answers| answers != "false")
+        && node.labels.get(HTTP_LABEL).is_none_or(|value| value != "false")
 }
 
 fn is_routed(state: &State, host: &str) -> bool {
@@ -17,27 +17,27 @@ fn is_routed(state: &State, host: &str) -> bool {
 }
 
 /// Checks that no order that the CA has accepted is abandoned for another.
-pub(super) fn go_on(step: &Step<'_>) -> Finding {
+pub(super) fn check_orders_resume(step: &Step<'_>) -> CheckResult {
     for change in &step.proposal.changes {
         let Change::SetCertificate { host, certificate: Some(next), .. } = change else { continue };
         let former = step.before.certificate(host).and_then(|known| known.order.as_ref());
         let Some(former) = former.filter(|order| !order.url.is_empty()) else { continue };
         if next.order.as_ref().is_some_and(|order| order.key != former.key) {
-            return fail(format!("{} for {host} is given up for another order", former.url));
+            return fail(format!("{} for {host} was abandoned for another order", former.url));
         }
     }
     Ok(())
 }
 
 /// Checks that a host with a route keeps its certificate until it expires.
-pub(super) fn stay(step: &Step<'_>) -> Finding {
-    let is_there = |state: &State, known: &HostCertificate| {
+pub(super) fn check_retained(step: &Step<'_>) -> CheckResult {
+    let has_secret = |state: &State, known: &HostCertificate| {
         known.secret.is_some_and(|secret| state.content(secret).is_some())
     };
     for known in step.before.certificates() {
-        let stays = step.after.certificate(&known.host).is_some_and(|known| is_there(step.after, known));
-        let is_valid = is_there(step.before, known) && known.expires_at > step.proposal.proposed_at;
-        if !stays && is_valid && is_routed(step.drawn_from, &known.host) {
+        let stays = step.after.certificate(&known.host).is_some_and(|known| has_secret(step.after, known));
+        let is_valid = has_secret(step.before, known) && known.expires_at > step.proposal.proposed_at;
+        if !stays && is_valid && is_routed(step.planned_from, &known.host) {
             return fail(format!("{} has lost its certificate", known.host));
         }
     }

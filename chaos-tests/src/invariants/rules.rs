@@ -1,6 +1,6 @@
 //! The newer placement rules, deliberately reimplemented: a check that calls the code under test finds nothing.
 
-use super::{Finding, Step, fail};
+use super::{CheckResult, Step, fail};
 use rswarm_control::model::{AffinityRule, Effect, GenericResource, Node, Placement, Task};
 use rswarm_control::{Change, NodeId, ServiceId, State, level};
 use std::collections::BTreeSet;
@@ -17,36 +17,41 @@ pub(super) fn is_tainted(node: &Node, placement: &Placement, effects: &[Effect])
     })
 }
 
-/// The number of a service's tasks that stay on a node, without `but`.
-fn others(state: &State, node: NodeId, service: ServiceId, but: &Task) -> usize {
+/// The number of a service's tasks that stay on a node, without `except`.
+fn count_other_tasks(state: &State, node: NodeId, service: ServiceId, except: &Task) -> usize {
     let stays = |task: &&std::sync::Arc<Task>| {
-        task.service == service && task.id != but.id && task.is_live() && task.is_wanted()
+        task.service == service && task.id != except.id && task.is_live() && task.is_wanted()
     };
     state.tasks_on(node).filter(stays).count()
 }
 
 /// Checks a newly placed task's rules about colocated tasks, limited to those whose inputs only the leader can
 /// have changed since its decision.
-pub(super) fn neighbours(step: &Step<'_>) -> Finding {
+pub(super) fn check_colocation(step: &Step<'_>) -> CheckResult {
     let state = step.after;
     for change in &step.proposal.changes {
         let Change::Assign { task, node, .. } = change else { continue };
         let (Some(task), Some(node)) = (state.task(*task), state.node(*node)) else { continue };
         let placement = &task.spec.placement;
         if is_tainted(node, placement, &[Effect::NoExecute]) {
-            return fail(format!("{} was given to {}, which is tainted", task.name(), node.hostname));
+            return fail(format!("{} was assigned to {}, which is tainted", task.name(), node.hostname));
         }
         let max = placement.max_per_node as usize;
-        let same = others(state, node.id, task.service, task);
+        let same = count_other_tasks(state, node.id, task.service, task);
         if max > 0 && same >= max {
-            return fail(format!("{} is number {} on {}, of {max}", task.name(), same + 1, node.hostname));
+            return fail(format!(
+                "{} is replica {} on {}, but the limit per node is {max}",
+                task.name(),
+                same + 1,
+                node.hostname
+            ));
         }
         let hard = |rule: &&rswarm_control::model::Affinity| {
             rule.rule == AffinityRule::Apart && rule.weight.is_none() && rule.topology_key.is_none()
         };
         for rule in placement.affinities.iter().filter(hard) {
             let Some(target) = state.service_by_name(&rule.service) else { continue };
-            if others(state, node.id, target.id, task) > 0 {
+            if count_other_tasks(state, node.id, target.id, task) > 0 {
                 let (name, host) = (&rule.service, &node.hostname);
                 return fail(format!("{} is on {host}, beside {name}", task.name()));
             }
@@ -56,24 +61,24 @@ pub(super) fn neighbours(step: &Step<'_>) -> Finding {
 }
 
 /// How much of a resource the node's live tasks have.
-fn held(state: &State, node: NodeId, kind: &str) -> u64 {
+fn amount_in_use(state: &State, node: NodeId, kind: &str) -> u64 {
     let live = state.tasks_on(node).filter(|task| task.is_live());
     live.filter_map(|task| task.spec.resources.generic.get(kind)).sum()
 }
 
 /// Checks that no node is overcommitted, and that no named resource is assigned twice.
-pub(super) fn generic(state: &State) -> Finding {
+pub(super) fn check_generic_resources(state: &State) -> CheckResult {
     for node in state.nodes() {
-        for (kind, stock) in &node.description.generic {
-            let (used, all) = (held(state, node.id, kind), stock.len());
+        for (kind, inventory) in &node.description.generic {
+            let (used, all) = (amount_in_use(state, node.id, kind), inventory.len());
             if used > all {
-                return fail(format!("{} has {all} {kind}, of which {used} are given", node.hostname));
+                return fail(format!("{} has {all} {kind}, of which {used} are claimed", node.hostname));
             }
-            let GenericResource::Named(names) = stock else { continue };
-            let mut given = BTreeSet::new();
+            let GenericResource::Named(names) = inventory else { continue };
+            let mut claimed = BTreeSet::new();
             for task in state.tasks_on(node.id).filter(|task| task.is_live()) {
                 for name in task.claims.get(kind).into_iter().flatten() {
-                    if !names.contains(name) || !given.insert(name) {
+                    if !names.contains(name) || !claimed.insert(name) {
                         return fail(format!("{} was given {kind} {name} of {}", task.name(), node.hostname));
                     }
                 }
@@ -84,21 +89,21 @@ pub(super) fn generic(state: &State) -> Finding {
 }
 
 /// Whether these rules, apart from those between services, allow a waiting task on a node.
-pub(super) fn allow(state: &State, node: &Node, task: &Task) -> bool {
+pub(super) fn allows_placement(state: &State, node: &Node, task: &Task) -> bool {
     let placement = &task.spec.placement;
     let max = placement.max_per_node as usize;
     // An older daemon would leave out options that it does not know, such as a secret.
     level::reported_by_node(&node.description) >= level::required_by_task(&task.spec)
         && !is_tainted(node, placement, &[Effect::NoExecute, Effect::NoSchedule])
-        && (max == 0 || others(state, node.id, task.service, task) < max)
+        && (max == 0 || count_other_tasks(state, node.id, task.service, task) < max)
         && task.spec.resources.generic.iter().all(|(kind, count)| {
             let all = node.description.generic.get(kind).map_or(0, GenericResource::len);
-            held(state, node.id, kind) + count <= all
+            amount_in_use(state, node.id, kind) + count <= all
         })
 }
 
 /// Whether a task may have to wait because of other services.
-pub(super) fn minds_others(state: &State, task: &Task) -> bool {
+pub(super) fn has_affinity_rules(state: &State, task: &Task) -> bool {
     let keeps_apart =
         |placement: &Placement| placement.affinities.iter().any(|rule| rule.service == task.service_name);
     !task.spec.placement.affinities.is_empty()

@@ -12,9 +12,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// In seconds.
-const DAY: u64 = 86_400;
+const DAY_SECONDS: u64 = 86_400;
 /// The maximum number of orders for one host while rate-limited: leaders may fail before they record the limit.
-const EARLY_MAX: u32 = 3;
+const ORDERS_WHILE_LIMITED_MAX: u32 = 3;
 /// The probability of a fault at each step of an order, in percent.
 const FAULT_PERCENT: u64 = 20;
 
@@ -29,11 +29,11 @@ pub(super) struct AcmeServer {
     /// The orders whose records are in DNS.
     records: BTreeSet<String>,
     /// The hosts whose orders have hit a fault. Each gets only one, so that no host waits long after faults stop.
-    troubled: BTreeSet<String>,
+    faulted_hosts: BTreeSet<String>,
     /// No orders are accepted before this time.
-    closed_until: u64,
+    rate_limited_until: u64,
     /// The number of orders placed for each host despite the rate limit.
-    early: BTreeMap<String, u32>,
+    orders_while_limited: BTreeMap<String, u32>,
     /// When orders were placed for each host.
     placed: BTreeMap<String, Vec<u64>>,
 }
@@ -46,9 +46,9 @@ struct Order {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Status {
-    Open,
-    Proven,
-    Rejected,
+    Pending,
+    Valid,
+    Invalid,
 }
 
 /// A certificate, with its key.
@@ -76,64 +76,72 @@ impl AcmeServer {
         format!("key {}", self.number)
     }
 
-    /// Accepts an order and returns its URL. If `calm`, no faults are injected.
-    pub(super) fn place(&mut self, host: &str, now: u64, calm: bool) -> Result<String, OrderError> {
+    /// Accepts an order and returns its URL. If `faults_stopped`, no faults are injected.
+    pub(super) fn place_order(
+        &mut self,
+        host: &str,
+        now: u64,
+        faults_stopped: bool,
+    ) -> Result<String, OrderError> {
         self.placed.entry(host.to_owned()).or_default().push(now);
-        if now < self.closed_until {
-            *self.early.entry(host.to_owned()).or_default() += 1;
-        } else if self.should_fail(host, calm) {
-            self.closed_until = now + self.rng.between(5_000, 40_000);
-            self.early.clear();
+        if now < self.rate_limited_until {
+            *self.orders_while_limited.entry(host.to_owned()).or_default() += 1;
+        } else if self.should_fail(host, faults_stopped) {
+            self.rate_limited_until = now + self.rng.between(5_000, 40_000);
+            self.orders_while_limited.clear();
         } else {
             self.number += 1;
             let url = format!("https://ca.test/order/{}", self.number);
-            let order = Order { host: host.to_owned(), status: Status::Open, certificate: None };
+            let order = Order { host: host.to_owned(), status: Status::Pending, certificate: None };
             self.orders.insert(url.clone(), order);
             return Ok(url);
         }
-        let pause = Some(Duration::from_millis(self.closed_until - now));
+        let pause = Some(Duration::from_millis(self.rate_limited_until - now));
         Err(OrderError { message: "too many orders".into(), pause, for_all: true, ..OrderError::default() })
     }
 
     /// The limit that the orders for a host exceed, if they exceed one.
-    pub(super) fn exceeded(&self, host: &str, now: u64) -> Option<String> {
-        let day = |at: &&u64| **at + DAY * 1_000 > now;
+    pub(super) fn exceeded_limit(&self, host: &str, now: u64) -> Option<String> {
+        let day = |at: &&u64| **at + DAY_SECONDS * 1_000 > now;
         let today = self.placed.get(host)?.iter().filter(day).count();
-        let early = self.early.get(host).copied().unwrap_or_default();
-        let is_exceeded = today > HOST_ORDERS_MAX || early > EARLY_MAX;
-        is_exceeded.then(|| format!("{today} orders for {host} in a day, {early} while no orders were taken"))
+        let orders_while_limited = self.orders_while_limited.get(host).copied().unwrap_or_default();
+        let is_exceeded = today > HOST_ORDERS_MAX || orders_while_limited > ORDERS_WHILE_LIMITED_MAX;
+        is_exceeded
+            .then(|| format!("{today} orders for {host} in a day, {orders_while_limited} while rate-limited"))
     }
 
     /// Whether the host of an order is already validated.
-    pub(super) fn is_proven(&mut self, url: &str, calm: bool) -> Result<bool, OrderError> {
+    pub(super) fn is_validated(&mut self, url: &str, faults_stopped: bool) -> Result<bool, OrderError> {
         let host = self.order(url)?.host.clone();
-        if self.should_fail(&host, calm) {
+        if self.should_fail(&host, faults_stopped) {
             self.orders.remove(url);
         }
         match self.order(url)?.status {
-            Status::Open => Ok(false),
-            Status::Proven => Ok(true),
-            Status::Rejected => Err(refused("the host was not proven")),
+            Status::Pending => Ok(false),
+            Status::Valid => Ok(true),
+            Status::Invalid => Err(permanent_error("the host failed validation")),
         }
     }
 
     /// Validates the challenge at one of the gateways. `gateways` says whether each has the challenge response.
-    pub(super) fn check(&mut self, url: &str, gateways: &[bool], calm: bool) -> Result<(), OrderError> {
+    pub(super) fn check(
+        &mut self,
+        url: &str,
+        gateways: &[bool],
+        faults_stopped: bool,
+    ) -> Result<(), OrderError> {
         let host = self.order(url)?.host.clone();
-        if self.should_fail(&host, calm) {
-            return Err(OrderError {
-                message: "the authority takes too long".into(),
-                ..OrderError::default()
-            });
+        if self.should_fail(&host, faults_stopped) {
+            return Err(OrderError { message: "the CA timed out".into(), ..OrderError::default() });
         }
         let found = self.rng.pick(gateways).unwrap_or(false);
         let order = self.order(url)?;
-        if order.status == Status::Open {
-            order.status = if found { Status::Proven } else { Status::Rejected };
+        if order.status == Status::Pending {
+            order.status = if found { Status::Valid } else { Status::Invalid };
         }
         match order.status {
-            Status::Rejected => Err(refused("the answer is not there")),
-            Status::Open | Status::Proven => Ok(()),
+            Status::Invalid => Err(permanent_error("the challenge response was not found")),
+            Status::Pending | Status::Valid => Ok(()),
         }
     }
 
@@ -143,9 +151,9 @@ impl AcmeServer {
     }
 
     /// Validates an order's DNS record and then removes it. A previous leader may already have done so.
-    pub(super) fn check_record(&mut self, url: &str, calm: bool) -> Result<(), OrderError> {
+    pub(super) fn check_record(&mut self, url: &str, faults_stopped: bool) -> Result<(), OrderError> {
         let found = self.records.remove(url);
-        self.check(url, &[found], calm)
+        self.check(url, &[found], faults_stopped)
     }
 
     /// Issues the certificate of an order. A repeated request returns the same certificate.
@@ -159,32 +167,32 @@ impl AcmeServer {
     /// A certificate that is valid for `days`, starting at the second `from`.
     pub(super) fn certify(&mut self, host: &str, from: u64, days: u64) -> Certificate {
         self.number += 1;
-        Certificate { number: self.number, host: host.to_owned(), valid: from..from + days * DAY }
+        Certificate { number: self.number, host: host.to_owned(), valid: from..from + days * DAY_SECONDS }
     }
 
     fn order(&mut self, url: &str) -> Result<&mut Order, OrderError> {
-        self.orders.get_mut(url).ok_or_else(|| refused("there is no such order"))
+        self.orders.get_mut(url).ok_or_else(|| permanent_error("there is no such order"))
     }
 
-    fn should_fail(&mut self, host: &str, calm: bool) -> bool {
-        !calm
-            && !self.troubled.contains(host)
+    fn should_fail(&mut self, host: &str, faults_stopped: bool) -> bool {
+        !faults_stopped
+            && !self.faulted_hosts.contains(host)
             && self.rng.percent(FAULT_PERCENT)
-            && self.troubled.insert(host.to_owned())
+            && self.faulted_hosts.insert(host.to_owned())
     }
 }
 
-fn refused(message: &str) -> OrderError {
+fn permanent_error(message: &str) -> OrderError {
     OrderError { message: message.to_owned(), is_final: true, ..OrderError::default() }
 }
 
-/// Whether these bytes are a certificate with its key, or the key for one. Nobody uses them as a file.
+/// Whether these bytes are a certificate with its key, or the key for one. No task mounts them.
 pub(super) fn is_secret(bytes: &[u8]) -> bool {
     bytes.starts_with(b"key ") || bytes.starts_with(b"certificate ")
 }
 
 /// The challenge response that the CA expects.
-pub(super) fn answer(host: &str, url: &str, by_tls: bool) -> ChallengeResponse {
+pub(super) fn challenge_response(host: &str, url: &str, by_tls: bool) -> ChallengeResponse {
     let (token, text) = (format!("{url}/{by_tls}"), format!("answer for {url}"));
     ChallengeResponse { host: host.to_owned(), token, text, by_tls }
 }
@@ -200,8 +208,8 @@ impl fmt::Display for Certificate {
 impl Certificate {
     /// The certificate in these bytes, if they are one.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
-        let words: Vec<&str> = std::str::from_utf8(bytes).ok()?.split(' ').collect();
-        let ["certificate", number, host, start, end] = words[..] else { return None };
+        let fields: Vec<&str> = std::str::from_utf8(bytes).ok()?.split(' ').collect();
+        let ["certificate", number, host, start, end] = fields[..] else { return None };
         let valid = start.parse().ok()?..end.parse().ok()?;
         Some(Self { number: number.parse().ok()?, host: host.to_owned(), valid })
     }

@@ -10,68 +10,70 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The cluster has converged if no order is due within this time.
-const REST: Duration = Duration::from_secs(300);
+const IDLE_HORIZON: Duration = Duration::from_secs(300);
 
 impl World {
     /// How long the cluster will back off from ordering for some host after failed orders, in milliseconds.
-    pub(super) fn pause_of_orders(&self) -> u64 {
-        let now = Timestamp(self.now).max(self.log.truth.cluster_time());
-        let failures = self.log.truth.certificates().filter_map(|known| known.failure.as_ref());
+    pub(super) fn order_backoff_ms(&self) -> u64 {
+        let now = Timestamp(self.now).max(self.log.committed_state.cluster_time());
+        let failures = self.log.committed_state.certificates().filter_map(|record| record.failure.as_ref());
         failures.map(|failure| failure.next_at().0.saturating_sub(now.0)).max().unwrap_or_default()
     }
 
     /// Describes any pending certificate work, or a host or node that lacks a certificate.
-    pub(super) fn uncertified(&self) -> Option<String> {
-        let state = &self.log.truth;
+    pub(super) fn certificate_problem(&self) -> Option<String> {
+        let state = &self.log.committed_state;
         if self.http.is_none() || state.feature_level() < level::ACME_CERTIFICATES {
             return None;
         }
         if state.cluster()?.settings.acme.is_none() {
-            return Some("the cluster knows no authority".into());
+            return Some("no ACME server is configured".into());
         }
-        let (now, own) = (Timestamp(self.now).max(state.cluster_time()), brought(state));
+        let (now, own) = (Timestamp(self.now).max(state.cluster_time()), user_managed_hosts(state));
         let due = certificates::due_work(state, &own, now, Duration::ZERO);
-        let is_soon = due.next.is_some_and(|next| next.since(now) < REST);
+        let is_soon = due.next.is_some_and(|next| next.since(now) < IDLE_HORIZON);
         if is_soon || !due.hosts_to_order.is_empty() || !due.hosts_to_delete.is_empty() {
-            return Some(format!("there is work on certificates: {due:?}"));
+            return Some(format!("certificate work is pending: {due:?}"));
         }
         for route in state.services().flat_map(|service| &service.spec.endpoint.http) {
             let host = route.address.split('/').next().unwrap_or_default();
             let is_certified = |name: &str| {
-                let secret = state.certificate(name).and_then(|known| state.content(known.secret?));
+                let secret = state.certificate(name).and_then(|record| state.content(record.secret?));
                 let certificate = secret.and_then(|secret| Certificate::of(state, secret));
                 certificate.is_some_and(|certificate| {
                     certificate.host == name && certificate.valid.contains(&(self.now / 1_000))
                 })
             };
             let domain = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
-            let is_provable =
+            let can_validate =
                 !host.starts_with("*.") || certificates::dns::find_solver(state, host).is_some();
             let is_covered = own.contains(host) || domain.is_some_and(|domain| is_certified(&domain));
-            if is_provable && !is_covered && !is_certified(host) {
+            if can_validate && !is_covered && !is_certified(host) {
                 return Some(format!("{host} has no certificate: {:?}", state.certificate(host)));
             }
         }
-        self.misplaced_key()
+        self.key_mismatch()
     }
 
     /// A node with a gateway that lacks a certificate, or another one that has the key, if there is one.
-    fn misplaced_key(&self) -> Option<String> {
-        let state = &self.log.truth;
+    fn key_mismatch(&self) -> Option<String> {
+        let state = &self.log.committed_state;
         let keys = state.contents().filter(|content| content.is_certificate());
         let keys: Vec<PayloadId> = keys.map(|content| content.current_version().1.payload).collect();
         self.machines.iter().enumerate().find_map(|(m, machine)| {
             let node = state.node(machine.node?).filter(|node| node.status == NodeStatus::Ready)?;
             let is_wrong = |key: &&PayloadId| machine.payloads.contains(*key) != has_gateway(node);
             let wrong = keys.iter().find(is_wrong)?;
-            let is_there = machine.power == Power::On && !machine.leaving;
-            is_there.then(|| format!("m{m} has {:?}, which is wrong about the key {wrong}", machine.payloads))
+            let is_active = machine.power == Power::On && !machine.leaving;
+            is_active.then(|| {
+                format!("m{m} has {:?}, which wrongly includes or omits the key {wrong}", machine.payloads)
+            })
         })
     }
 }
 
 /// The hosts for which users have supplied their own certificates.
-pub(super) fn brought(state: &State) -> BTreeSet<String> {
+pub(super) fn user_managed_hosts(state: &State) -> BTreeSet<String> {
     let own = state
         .contents()
         .filter(|content| content.is_certificate() && !content.labels.contains_key(ACME_LABEL));

@@ -3,13 +3,13 @@
 //! they use their raw clocks, which are off by seconds.
 
 use super::rng::Rng;
-use super::{Event, M, Options, Planted, World};
+use super::{Event, InjectedBug, MachineIndex, Options, World};
 use rswarm_control::{State, Timestamp, level, monotonic};
 use std::time::Duration;
 
 const HOUR: i64 = 3_600_000;
 /// How long after boot the cluster time follows a machine's clock steps immediately.
-const JUST_STARTED: u64 = 600_000;
+const BOOT_WINDOW_MS: u64 = 600_000;
 
 /// A machine's clock state.
 #[derive(Clone, Debug, Default)]
@@ -17,65 +17,65 @@ pub(super) struct Clock {
     /// When the machine was switched on.
     up_since: u64,
     /// Whether NTP has synchronized it since then.
-    is_right: bool,
+    is_synchronized: bool,
     /// The cluster time that its daemon last reported, in microseconds, and when.
-    pub told: Option<(u64, u64)>,
+    pub last_reported: Option<(u64, u64)>,
 }
 
 /// The time that a manager reads.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Reading {
+pub(super) enum ClockReading {
     /// Its clock, which may be behind the cluster's time.
     Wall(u64),
     /// The cluster's time.
-    Steady(Timestamp),
+    Monotonic(Timestamp),
 }
 
-impl Reading {
+impl ClockReading {
     /// The time of the next proposal.
-    pub(super) fn after(self, state: &State) -> Timestamp {
+    pub(super) fn proposal_time(self, state: &State) -> Timestamp {
         match self {
             Self::Wall(wall) => Timestamp(wall).max(state.cluster_time()),
-            Self::Steady(time) => time,
+            Self::Monotonic(time) => time,
         }
     }
 }
 
 /// The random generator for clock faults, in runs where clocks are off by hours.
-pub(super) fn chance(seed: u64, options: &Options) -> Option<Rng> {
-    let is_here = match options.planted {
+pub(super) fn fault_rng(seed: u64, options: &Options) -> Option<Rng> {
+    let is_enabled = match options.injected_bug {
         None => options.operations && seed % 16 == 13,
-        Some(planted) => planted == Planted::TimeStops,
+        Some(injected_bug) => injected_bug == InjectedBug::TimeStops,
     };
-    is_here.then(|| Rng::new(seed ^ 0x000c_10c4))
+    is_enabled.then(|| Rng::new(seed ^ 0x000c_10c4))
 }
 
 impl World {
     /// Whether managers derive the cluster time as the daemon does.
-    fn is_steady(&self) -> bool {
-        self.clocks.is_some() && self.options.planted != Some(Planted::TimeStops)
+    fn is_monotonic(&self) -> bool {
+        self.clocks.is_some() && self.options.injected_bug != Some(InjectedBug::TimeStops)
     }
 
     /// Reads the time on a manager.
-    pub(super) fn reading(&mut self, m: M) -> Reading {
-        let (now, wall, is_steady) = (self.now, self.wall(m), self.is_steady());
+    pub(super) fn read_clock(&mut self, m: MachineIndex) -> ClockReading {
+        let (now, wall, is_monotonic) = (self.now, self.wall_clock(m), self.is_monotonic());
         let machine = &mut self.machines[m];
-        let Some(replica) = machine.replica.as_ref().filter(|_| is_steady) else {
-            return Reading::Wall(wall);
+        let Some(replica) = machine.replica.as_ref().filter(|_| is_monotonic) else {
+            return ClockReading::Wall(wall);
         };
         let (seen, clock) = (replica.state.cluster_time(), &mut machine.clock);
-        let can_go_back = clock.is_right && replica.state.feature_level() >= level::CLOCK_CORRECTION;
-        let is_right: &dyn Fn() -> bool = &|| can_go_back;
-        let just_started = (now - clock.up_since < JUST_STARTED).then_some(is_right);
-        let last = clock.told.map(|(then, report)| (Duration::from_millis(now - then), report));
+        let can_go_back = clock.is_synchronized && replica.state.feature_level() >= level::CLOCK_CORRECTION;
+        let is_synchronized: &dyn Fn() -> bool = &|| can_go_back;
+        let just_started = (now - clock.up_since < BOOT_WINDOW_MS).then_some(is_synchronized);
+        let last = clock.last_reported.map(|(then, reported)| (Duration::from_millis(now - then), reported));
         let time = monotonic::cluster_time_us(last, Timestamp(wall), seen, just_started);
-        clock.told = Some((now, time));
-        Reading::Steady(Timestamp(time / 1_000))
+        clock.last_reported = Some((now, time));
+        ClockReading::Monotonic(Timestamp(time / 1_000))
     }
 
     /// The offset that a machine's clock adds to the time it reports.
-    pub(super) fn offset(&self, m: M) -> i64 {
-        if self.is_steady() { 0 } else { self.machines[m].clock_offset }
+    pub(super) fn offset(&self, m: MachineIndex) -> i64 {
+        if self.is_monotonic() { 0 } else { self.machines[m].clock_offset }
     }
 
     /// Extends `time` to allow for the cluster time running up to an eighth slower.
@@ -86,34 +86,35 @@ impl World {
     /// Sets the clock of a machine in use.
     pub(super) fn set_clock(&mut self) {
         let leader = self.log.leader;
-        let Some(rng) = self.clocks.as_mut().filter(|_| !self.quiet) else { return };
-        let (pause, offset) = (rng.between(2_000, 15_000), wrong(rng));
+        let Some(rng) = self.clocks.as_mut().filter(|_| !self.faults_stopped) else { return };
+        let (pause, offset) = (rng.between(2_000, 15_000), random_offset(rng));
         let any = rng.below(self.machines.len() as u64) as usize;
         let m = leader.filter(|_| rng.percent(50)).unwrap_or(any);
-        self.after(pause, Event::Clock);
+        self.schedule(pause, Event::Clock);
         self.note(|| format!("the clock of m{m} is set, and is {} h ahead", offset / HOUR));
         let machine = &mut self.machines[m];
         // The kernel no longer trusts a clock that was set by hand.
-        (machine.clock_offset, machine.clock.is_right) = (offset, false);
+        (machine.clock_offset, machine.clock.is_synchronized) = (offset, false);
     }
 
     /// Starts a machine's clock, which may be wrong until NTP corrects it.
-    pub(super) fn start_clock(&mut self, m: M) {
+    pub(super) fn start_clock(&mut self, m: MachineIndex) {
         let (up_since, power) = (self.now, self.machines[m].outages);
-        self.machines[m].clock = Clock { up_since, is_right: self.quiet, told: None };
-        let Some(rng) = self.clocks.as_mut().filter(|_| !self.quiet) else { return };
-        let (offset, response) = (wrong(rng), rng.between(3_000, 60_000));
+        self.machines[m].clock =
+            Clock { up_since, is_synchronized: self.faults_stopped, last_reported: None };
+        let Some(rng) = self.clocks.as_mut().filter(|_| !self.faults_stopped) else { return };
+        let (offset, ntp_delay) = (random_offset(rng), rng.between(3_000, 60_000));
         self.note(|| format!("m{m} starts with a clock that is {} h ahead", offset / HOUR));
         self.machines[m].clock_offset = offset;
-        self.after(response, Event::TimeServer { m, power });
+        self.schedule(ntp_delay, Event::TimeServer { m, power });
     }
 
     /// Corrects a machine's clock by NTP, unless it was powered off since the request.
-    pub(super) fn correct_clock(&mut self, m: M, power: u64) {
+    pub(super) fn correct_clock(&mut self, m: MachineIndex, power: u64) {
         let machine = &mut self.machines[m];
         if machine.outages == power {
-            (machine.clock_offset, machine.clock.is_right) = (0, true);
-            self.note(|| format!("a time server answers m{m}"));
+            (machine.clock_offset, machine.clock.is_synchronized) = (0, true);
+            self.note(|| format!("NTP corrects the clock of m{m}"));
         }
     }
 
@@ -126,6 +127,6 @@ impl World {
 }
 
 /// An offset of some hours in either direction, or none.
-fn wrong(rng: &mut Rng) -> i64 {
+fn random_offset(rng: &mut Rng) -> i64 {
     (rng.below(17) as i64 - 8) * HOUR
 }

@@ -5,7 +5,7 @@
 use super::acme;
 use super::machine::Power;
 use super::rng::Rng;
-use super::{M, Planted, World};
+use super::{InjectedBug, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::admission::{ContentSpec, Request};
 use rswarm_control::images::DOCKER_HUB;
@@ -19,22 +19,23 @@ use std::sync::Arc;
 impl World {
     /// Uploads a payload, removes a secret, config or credential, or changes a service's files. `false` if it did none.
     pub(super) fn change_contents(&mut self) -> bool {
-        let mut rng = Rng::new(self.aside().next());
+        let mut rng = Rng::new(self.request_rng().next());
         match rng.below(100) {
             0..=9 => {
                 let bytes = format!("bytes {}", rng.below(8));
                 self.request(Request::AddPayload(RedactedBytes(bytes.as_bytes().into())), None);
             }
             10..=11 => {
-                let known = self.log.truth.contents().filter(|content| !content.is_certificate());
-                let known: Vec<_> = known.collect();
-                let Some(content) = rng.pick(&known) else { return false };
+                let existing =
+                    self.log.committed_state.contents().filter(|content| !content.is_certificate());
+                let existing: Vec<_> = existing.collect();
+                let Some(content) = rng.pick(&existing) else { return false };
                 let (kind, content) = (content.kind, content.name.clone());
                 self.request(Request::RemoveContent { kind, content }, None);
             }
             12..=17 => {
-                let known: Vec<_> = self.log.truth.services().collect();
-                let Some(service) = rng.pick(&known) else { return false };
+                let existing: Vec<_> = self.log.committed_state.services().collect();
+                let Some(service) = rng.pick(&existing) else { return false };
                 let mut spec = service.spec.clone();
                 self.choose_files(&mut rng, &mut spec);
                 let service = spec.name.clone();
@@ -51,7 +52,7 @@ impl World {
     /// Attaches some of the existing secrets and configs to a service.
     fn choose_files(&self, rng: &mut Rng, spec: &mut ServiceSpec) {
         let (mut secrets, mut configs) = (Vec::new(), Vec::new());
-        for content in self.log.truth.contents().filter(|content| !content.is_certificate()) {
+        for content in self.log.committed_state.contents().filter(|content| !content.is_certificate()) {
             let on_change = match rng.below(3) {
                 0 => OnChange::Restart,
                 1 => OnChange::Signal("HUP".into()),
@@ -64,12 +65,12 @@ impl World {
                 _ => {}
             }
         }
-        let profile = &mut Arc::make_mut(&mut spec.task).containers[0].options;
-        (profile.secrets, profile.configs) = (secrets, configs);
+        let options = &mut Arc::make_mut(&mut spec.task).containers[0].options;
+        (options.secrets, options.configs) = (secrets, configs);
     }
 
     /// References an uploaded payload from a new or existing secret, config or credential.
-    pub(super) fn name_payload(&mut self, payload: PayloadId) {
+    pub(super) fn reference_payload(&mut self, payload: PayloadId) {
         if let Some(imported) = self.import(payload) {
             return self.request(imported, None);
         }
@@ -80,8 +81,8 @@ impl World {
             ContentKind::Credential => DOCKER_HUB.to_owned(),
             ContentKind::Config | ContentKind::Secret => format!("content.{}", rng.below(3)),
         };
-        let request = match self.log.truth.content_by_name(kind, &name) {
-            None => Request::CreateContent(described(kind, name, payload)),
+        let request = match self.log.committed_state.content_by_name(kind, &name) {
+            None => Request::CreateContent(content_spec(kind, name, payload)),
             Some(content) => Request::UpdateContent {
                 kind,
                 content: name,
@@ -94,73 +95,81 @@ impl World {
     }
 
     /// References all orphaned payloads, which would otherwise be garbage-collected while the cluster should be idle.
-    pub(super) fn name_left_payloads(&mut self) {
-        let contents = self.log.truth.contents();
-        let mut named: BTreeSet<PayloadId> =
+    pub(super) fn reference_orphaned_payloads(&mut self) {
+        let contents = self.log.committed_state.contents();
+        let mut referenced: BTreeSet<PayloadId> =
             contents.flat_map(|content| content.versions.values().map(|version| version.payload)).collect();
-        named.extend(self.log.truth.certificates().filter_map(|known| Some(known.order.as_ref()?.key)));
-        let left = self.log.truth.payloads().map(|payload| payload.id).find(|id| !named.contains(id));
-        if let Some(payload) = left.filter(|_| self.requests.is_empty()) {
-            let name = format!("left.{}", self.fresh());
-            let spec = described(ContentKind::Config, name, payload);
+        referenced.extend(
+            self.log.committed_state.certificates().filter_map(|existing| Some(existing.order.as_ref()?.key)),
+        );
+        let orphan =
+            self.log.committed_state.payloads().map(|payload| payload.id).find(|id| !referenced.contains(id));
+        if let Some(payload) = orphan.filter(|_| self.requests.is_empty()) {
+            let name = format!("left.{}", self.next_id());
+            let spec = content_spec(ContentKind::Config, name, payload);
             self.request(Request::CreateContent(spec), None);
         }
     }
 
     /// The contents of an apply set: a config with one of the existing payloads.
     pub(super) fn declared_contents(&self, owner: &str) -> Vec<ContentSpec> {
-        let mut rng = Rng::new(self.aside().next());
-        let known = self.log.truth.payloads().filter(|payload| !acme::is_secret(&payload.bytes.0));
-        let known: Vec<PayloadId> = known.map(|payload| payload.id).collect();
-        let payload = rng.pick(&known).filter(|_| rng.percent(70));
+        let mut rng = Rng::new(self.request_rng().next());
+        let existing =
+            self.log.committed_state.payloads().filter(|payload| !acme::is_secret(&payload.bytes.0));
+        let existing: Vec<PayloadId> = existing.map(|payload| payload.id).collect();
+        let payload = rng.pick(&existing).filter(|_| rng.percent(70));
         payload
-            .map(|payload| described(ContentKind::Config, format!("{owner}.conf"), payload))
+            .map(|payload| content_spec(ContentKind::Config, format!("{owner}.conf"), payload))
             .into_iter()
             .collect()
     }
 
     /// Stores the payloads that a machine receives.
-    pub(super) fn take_payloads<'a>(&mut self, m: M, sent: impl IntoIterator<Item = &'a PayloadId>) {
-        if self.options.planted != Some(Planted::LosesBytes) {
+    pub(super) fn store_payloads<'a>(
+        &mut self,
+        m: MachineIndex,
+        sent: impl IntoIterator<Item = &'a PayloadId>,
+    ) {
+        if self.options.injected_bug != Some(InjectedBug::LosesBytes) {
             self.machines[m].payloads.extend(sent);
         }
     }
 
     /// Checks that a machine has the payloads for a container.
-    pub(super) fn needs_bytes(&mut self, m: M, task: TaskId, files: &[PayloadId]) {
-        let held = &self.machines[m].payloads;
-        if let Some(missing) = files.iter().find(|file| !held.contains(*file)) {
+    pub(super) fn check_payloads(&mut self, m: MachineIndex, task: TaskId, files: &[PayloadId]) {
+        let stored = &self.machines[m].payloads;
+        if let Some(missing) = files.iter().find(|file| !stored.contains(*file)) {
             self.fail(
-                invariants::FILES_FOLLOW,
+                invariants::FILES_MATCH_TASKS,
                 format!("m{m} needs {missing} for {task}, and was not sent it"),
             );
         }
     }
 
-    /// Gives a container the present versions of its files.
-    pub(super) fn give_files(&mut self, m: M, task: TaskId, files: Vec<PayloadId>) {
-        self.needs_bytes(m, task, &files);
+    /// Gives a container the current versions of its files.
+    pub(super) fn set_files(&mut self, m: MachineIndex, task: TaskId, files: Vec<PayloadId>) {
+        self.check_payloads(m, task, &files);
         if let Some(container) = self.machines[m].containers.get_mut(&task) {
             container.files = files;
         }
     }
 
     /// Describes any container whose files differ from its task's, or node whose payloads differ from what its tasks
-    /// need. Tasks of `hopeless` services restart forever.
-    pub(super) fn misplaced_bytes(&self, hopeless: &BTreeSet<ServiceId>) -> Option<String> {
-        let state = &self.log.truth;
+    /// need. Tasks of `failing_services` services restart forever.
+    pub(super) fn payload_mismatch(&self, failing_services: &BTreeSet<ServiceId>) -> Option<String> {
+        let state = &self.log.committed_state;
         for (m, machine) in self.machines.iter().enumerate() {
             let node = machine.node.and_then(|node| state.node(node));
-            let is_heard = machine.power == Power::On && !machine.leaving;
-            let Some(node) = node.filter(|node| is_heard && node.status == NodeStatus::Ready) else {
+            let is_active = machine.power == Power::On && !machine.leaving;
+            let Some(node) = node.filter(|node| is_active && node.status == NodeStatus::Ready) else {
                 continue;
             };
             let needed = assignment::for_node(state, node.id).payload_ids;
-            if hopeless.is_empty() && machine.payloads != needed {
+            if failing_services.is_empty() && machine.payloads != needed {
                 return Some(format!("m{m} has {:?}, and its tasks need {needed:?}", machine.payloads));
             }
-            for (id, container) in machine.containers.iter().filter(|(_, container)| container.runs()) {
-                let task = state.task(*id).filter(|task| !hopeless.contains(&task.service));
+            for (id, container) in machine.containers.iter().filter(|(_, container)| container.is_running()) {
+                let task = state.task(*id).filter(|task| !failing_services.contains(&task.service));
                 let differs = |spec: &TaskSpec| !spec.payload_ids().eq(container.files.iter().copied());
                 if let Some(task) = task.filter(|task| differs(&task.spec)) {
                     return Some(format!("{} has {:?} on m{m}", task.name(), container.files));
@@ -171,7 +180,7 @@ impl World {
     }
 }
 
-fn described(kind: ContentKind, name: String, payload: PayloadId) -> ContentSpec {
+fn content_spec(kind: ContentKind, name: String, payload: PayloadId) -> ContentSpec {
     ContentSpec { kind, name, labels: Labels::new(), template: false, payload }
 }
 

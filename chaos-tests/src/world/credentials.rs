@@ -3,8 +3,8 @@
 //! A root is modeled as a name, and a signature as the name of the signing root. Peers verify each other only
 //! during the handshake: an established connection stays open whatever happens to the certificates afterward.
 
-use super::machine::{Power, Up};
-use super::{Event, M, Planted, World};
+use super::machine::{NodeMessage, Power};
+use super::{Event, InjectedBug, MachineIndex, World};
 use rswarm_control::level;
 use rswarm_control::model::{Cluster, JoinTokens, SecretString};
 use rswarm_control::root_ca::{self, NextRoot};
@@ -29,7 +29,7 @@ pub(super) struct Credentials {
     /// The root that has signed the certificate.
     issuer: String,
     /// The root that cross-signed the issuer, if any.
-    voucher: Option<String>,
+    cross_signer: Option<String>,
     /// In seconds since the epoch.
     valid: Range<u64>,
     /// The roots whose certificates it accepts.
@@ -46,7 +46,7 @@ pub(super) struct Roots {
 
 /// The purpose of a connection: each has its own rule for expired certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Line {
+pub(super) enum ConnectionKind {
     /// From a manager to another, for the log.
     Log,
     /// From a node to the leader.
@@ -57,10 +57,10 @@ pub(super) enum Line {
 
 /// An open Raft connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wire {
+pub(super) struct RaftConnection {
     /// The boot numbers of the daemons at its two ends when it was made.
     boots: (u64, u64),
-    heard: u64,
+    last_active_at: u64,
 }
 
 /// The digest by which nodes name a root.
@@ -90,30 +90,30 @@ impl Credentials {
         Self {
             serial,
             issuer: signer.cert_pem.to_owned(),
-            voucher: signer.cross_pem.map(str::to_owned),
+            cross_signer: signer.cross_pem.map(str::to_owned),
             valid: now - BACKDATE..now + cluster.settings.cert_expiry.as_secs(),
             trusted: trusted.map(str::to_owned).collect(),
         }
     }
 
-    fn has_ended(&self, now: u64) -> bool {
+    fn has_expired(&self, now: u64) -> bool {
         self.valid.end <= now / 1000
     }
 
     /// Whether this machine accepts the certificate of `other`. A certificate that is not valid yet only shows
     /// that a clock is wrong.
-    fn takes(&self, other: &Self, now: u64, may_have_ended: bool) -> bool {
-        let is_known = self.trusted.contains(&other.issuer)
-            || other.voucher.as_ref().is_some_and(|voucher| self.trusted.contains(voucher));
-        is_known && (may_have_ended || !other.has_ended(now))
+    fn accepts(&self, other: &Self, now: u64, allow_expired: bool) -> bool {
+        let is_trusted = self.trusted.contains(&other.issuer)
+            || other.cross_signer.as_ref().is_some_and(|cross_signer| self.trusted.contains(cross_signer));
+        is_trusted && (allow_expired || !other.has_expired(now))
     }
 }
 
 impl World {
     /// A root that is to replace the cluster's.
     pub(super) fn next_root(&mut self) -> Option<NextRoot> {
-        let replaces = self.log.truth.cluster()?.ca_cert_pem.clone();
-        let number = self.fresh();
+        let replaces = self.log.committed_state.cluster()?.ca_cert_pem.clone();
+        let number = self.next_id();
         let (cert_pem, secret) =
             (format!("root {number}"), |letter| SecretString(format!("{letter}{number}")));
         Some(NextRoot {
@@ -132,57 +132,60 @@ impl World {
     }
 
     /// Issues the first certificate of a machine that joins or bootstraps the cluster.
-    pub(super) fn equip(&mut self, m: M, issuer: M) {
-        let (serial, now) = (self.next_serial(), self.wall(issuer));
-        let Some(cluster) = self.log.truth.cluster() else { return };
+    pub(super) fn issue_first_certificate(&mut self, m: MachineIndex, issuer: MachineIndex) {
+        let (serial, now) = (self.next_serial(), self.wall_clock(issuer));
+        let Some(cluster) = self.log.committed_state.cluster() else { return };
         self.machines[m].credentials = Some(Credentials::issue(serial, cluster, now));
     }
 
     /// Whether two machines that reach each other can make a connection: each must trust the other's
     /// certificate.
-    pub(super) fn handshake(&self, from: M, to: M, line: Line) -> bool {
+    pub(super) fn handshake(&self, from: MachineIndex, to: MachineIndex, line: ConnectionKind) -> bool {
         if from == to {
             return true;
         }
-        let (dialler, listener) = (&self.machines[from], &self.machines[to]);
-        let frozen = dialler.frozen_dialer.as_ref().filter(|_| line == Line::Log);
-        let Some(caller) = frozen.or(dialler.credentials.as_ref()) else { return false };
+        let (dialer, listener) = (&self.machines[from], &self.machines[to]);
+        let frozen = dialer.frozen_dialer.as_ref().filter(|_| line == ConnectionKind::Log);
+        let Some(caller) = frozen.or(dialer.credentials.as_ref()) else { return false };
         let Some(called) = listener.credentials.as_ref() else { return false };
         // An expired certificate still allows its own renewal and, between managers, the log: otherwise a
         // cluster that was off for longer than its certificates are valid would never recover.
-        let may_have_ended = line != Line::Session && self.options.planted != Some(Planted::ExpiredIsShutOut);
-        caller.takes(called, self.wall(from), may_have_ended)
-            && called.takes(caller, self.wall(to), may_have_ended)
+        let allow_expired = line != ConnectionKind::Session
+            && self.options.injected_bug != Some(InjectedBug::ExpiredIsShutOut);
+        caller.accepts(called, self.wall_clock(from), allow_expired)
+            && called.accepts(caller, self.wall_clock(to), allow_expired)
     }
 
     /// Whether a manager can send another one entries of the log, or ask for its vote.
-    pub(super) fn has_wire(&self, from: M, to: M) -> bool {
+    pub(super) fn can_replicate(&self, from: MachineIndex, to: MachineIndex) -> bool {
         let boots = (self.machines[from].boot, self.machines[to].boot);
-        self.wires.get(&(from, to)).is_some_and(|wire| wire.boots == boots)
-            || self.handshake(from, to, Line::Log)
+        self.raft_connections.get(&(from, to)).is_some_and(|connection| connection.boots == boots)
+            || self.handshake(from, to, ConnectionKind::Log)
     }
 
     /// Keeps the connections of a leader to its followers, as long as packets arrive.
-    pub(super) fn keep_wires(&mut self, leader: M, group: &[M]) {
-        let mut wires = std::mem::take(&mut self.wires);
-        for ((from, to), wire) in &mut wires {
-            if self.acts(*from) && self.acts(*to) && self.reach_each_other(*from, *to) {
-                wire.heard = self.now;
+    pub(super) fn maintain_connections(&mut self, leader: MachineIndex, group: &[MachineIndex]) {
+        let mut raft_connections = std::mem::take(&mut self.raft_connections);
+        for ((from, to), connection) in &mut raft_connections {
+            if self.is_running(*from) && self.is_running(*to) && self.reach_each_other(*from, *to) {
+                connection.last_active_at = self.now;
             }
         }
-        wires.retain(|(from, to), wire| {
-            wire.boots == (self.machines[*from].boot, self.machines[*to].boot)
-                && self.now - wire.heard <= IDLE_TIMEOUT
+        raft_connections.retain(|(from, to), connection| {
+            connection.boots == (self.machines[*from].boot, self.machines[*to].boot)
+                && self.now - connection.last_active_at <= IDLE_TIMEOUT
         });
         for to in group.iter().copied().filter(|to| *to != leader) {
             let boots = (self.machines[leader].boot, self.machines[to].boot);
-            wires.entry((leader, to)).or_insert(Wire { boots, heard: self.now });
+            raft_connections
+                .entry((leader, to))
+                .or_insert(RaftConnection { boots, last_active_at: self.now });
         }
-        self.wires = wires;
+        self.raft_connections = raft_connections;
     }
 
     /// Applies the leader's roots on a node, which reports its progress while a root is replaced.
-    pub(super) fn follow_roots(&mut self, m: M, roots: Roots) {
+    pub(super) fn apply_roots(&mut self, m: MachineIndex, roots: Roots) {
         let Some(own) = self.machines[m].credentials.as_mut() else { return };
         if roots.trusted.is_empty() {
             return;
@@ -190,7 +193,7 @@ impl World {
         let rotates = roots.trusted.len() > 1;
         own.trusted = roots.trusted;
         if own.trusted.first() == Some(&own.issuer) {
-            own.voucher = None;
+            own.cross_signer = None;
         }
         self.machines[m].agent.wanted_root = roots.wanted;
         if rotates {
@@ -199,69 +202,71 @@ impl World {
         }
     }
 
-    fn renew_if_wanted(&mut self, m: M) {
+    fn renew_if_wanted(&mut self, m: MachineIndex) {
         let machine = &self.machines[m];
         let Some(own) = machine.credentials.as_ref() else { return };
         if machine.agent.wanted_root.as_ref().is_some_and(|wanted| *wanted != digest(&own.issuer)) {
             let (boot, delay) = (machine.boot, 5 + own.serial % 20);
-            self.after(delay, Event::Renew { m, boot });
+            self.schedule(delay, Event::Renew { m, boot });
         }
     }
 
-    fn report_certificate(&mut self, m: M) {
+    fn report_certificate(&mut self, m: MachineIndex) {
         let Some(own) = self.machines[m].credentials.as_ref() else { return };
         let (trusts, issuer) = (own.trusted.iter().map(|root| digest(root)).collect(), digest(&own.issuer));
-        self.report_to_leader(m, Up::Papers { trusts, issuer });
+        self.report_to_leader(m, NodeMessage::CertificateReport { trusts, issuer });
     }
 
-    /// Lets a node ask for a new certificate, repeatedly until it gets one.
-    pub(super) fn renew(&mut self, m: M, boot: u64) {
+    /// Requests a new certificate for a node, and retries until one is issued.
+    pub(super) fn renew(&mut self, m: MachineIndex, boot: u64) {
         let machine = &self.machines[m];
         if machine.boot != boot || machine.power != Power::On || machine.agent.finished {
             return;
         }
         let Some(node) = machine.node else { return };
         let Some((leader, cluster)) = self.issuer_for(m, node) else {
-            return self.after(RETRY_DELAY, Event::Renew { m, boot });
+            return self.schedule(RETRY_DELAY, Event::Renew { m, boot });
         };
-        let (serial, now) = (self.next_serial(), self.wall(leader));
+        let (serial, now) = (self.next_serial(), self.wall_clock(leader));
         let trusted = self.machines[m].credentials.take().map(|old| old.trusted);
         let mut new = Credentials::issue(serial, &cluster, now);
         new.trusted = trusted.unwrap_or(new.trusted);
         if new.trusted.first() == Some(&new.issuer) {
-            new.voucher = None;
+            new.cross_signer = None;
         }
         self.note(|| format!("m{m} has certificate {serial} of {}", new.issuer));
         self.machines[m].credentials = Some(new);
         self.report_certificate(m);
-        self.renew_in_time(m, RENEWAL_INTERVAL_MIN);
+        self.schedule_renewal(m, RENEWAL_INTERVAL_MIN);
     }
 
     /// The leader and its signing key, if a node can reach the leader, directly or through another manager.
-    fn issuer_for(&self, m: M, node: NodeId) -> Option<(M, std::sync::Arc<Cluster>)> {
-        let leader = self.log.leader.filter(|leader| self.leads_for_certain(*leader, self.log.term))?;
-        let calls = |from: M, to: M| {
-            self.acts(to) && self.reach_each_other(from, to) && self.handshake(from, to, Line::Renewal)
+    fn issuer_for(&self, m: MachineIndex, node: NodeId) -> Option<(MachineIndex, std::sync::Arc<Cluster>)> {
+        let leader = self.log.leader.filter(|leader| self.is_confirmed_leader(*leader, self.log.term))?;
+        let can_call = |from: MachineIndex, to: MachineIndex| {
+            self.is_running(to)
+                && self.reach_each_other(from, to)
+                && self.handshake(from, to, ConnectionKind::Renewal)
         };
-        let mut known = self.machines[m].agent.known.iter().copied().chain([leader]);
-        known.find(|via| calls(m, *via) && calls(*via, leader))?;
+        let mut known_managers = self.machines[m].agent.known_managers.iter().copied().chain([leader]);
+        known_managers.find(|via| can_call(m, *via) && can_call(*via, leader))?;
         let state = &self.machines[leader].replica.as_ref()?.state;
         // Only nodes that are still members get a certificate.
         state.node(node)?;
         Some((leader, state.cluster()?.clone()))
     }
 
-    /// Schedules the renewal of a certificate before it expires, but not sooner than `soonest`.
-    pub(super) fn renew_in_time(&mut self, m: M, soonest: u64) {
+    /// Schedules the renewal of a certificate before it expires, but not sooner than `delay_min`.
+    pub(super) fn schedule_renewal(&mut self, m: MachineIndex, delay_min: u64) {
         let machine = &self.machines[m];
         let Some(own) = machine.credentials.as_ref() else { return };
-        let due = root_ca::time_until_renewal(&own.valid, own.serial % 1000, Timestamp(self.wall(m)));
+        let due = root_ca::time_until_renewal(&own.valid, own.serial % 1000, Timestamp(self.wall_clock(m)));
         // A later renewal needs no event: by then the run has ended, or the whole cluster was powered off and its
         // daemons restart.
         if due < Duration::from_secs(3600) {
             let (boot, delay) =
-                (machine.boot, u64::try_from(due.as_millis()).unwrap_or(soonest).max(soonest));
-            self.after(delay, Event::Renew { m, boot });
+                (machine.boot, u64::try_from(due.as_millis()).unwrap_or(delay_min).max(delay_min));
+            self.schedule(delay, Event::Renew { m, boot });
         }
     }
 }

@@ -5,7 +5,7 @@
 use super::acme::{AcmeServer, Certificate};
 use super::orders::secret_of;
 use super::rng::Rng;
-use super::{Event, Options, Planted, World};
+use super::{Event, InjectedBug, Options, World};
 use crate::invariants::has_gateway;
 use rswarm_control::admission::{ContentSpec, NodeUpdate, Request};
 use rswarm_control::certificates::dns::WRITER_LABEL;
@@ -16,34 +16,36 @@ use rswarm_control::model::{
 use rswarm_control::{PayloadId, level};
 
 /// The service that always has routes, unless the user has just removed it.
-const FRONT: &str = "front";
+const FRONT_SERVICE: &str = "front";
 /// Hosts that no service has at the beginning.
-const OTHERS: [&str; 3] = ["old.test", "other.test", OWN];
+const EXTRA_HOSTS: [&str; 3] = ["old.test", "other.test", USER_MANAGED_HOST];
 /// The host for which the user has a certificate that the cluster does not renew.
-const OWN: &str = "own.test";
+const USER_MANAGED_HOST: &str = "own.test";
 /// The bytes of the token for the provider's API, and the secret's name.
 const TOKEN: (&str, &str) = ("token for records", "dns");
 /// The age and the total lifetime of an imported certificate, in days.
-const IMPORTED: (u64, u64) = (10, 90);
+const IMPORTED_DAYS: (u64, u64) = (10, 90);
 
 /// The CA, and the random generator for the user's changes.
 pub(super) struct Http {
     rng: Rng,
     pub acme_server: AcmeServer,
     /// Whether the cluster can use the DNS-01 challenge.
-    has_records: bool,
+    has_dns_provider: bool,
 }
 
 impl Http {
     /// The HTTP state of a run, if the run includes HTTP changes.
     pub(super) fn of(seed: u64, options: &Options) -> Option<Self> {
-        let is_here = match options.planted {
+        let is_enabled = match options.injected_bug {
             None => options.operations && matches!(seed % 16, 5 | 13),
-            Some(planted) => matches!(planted, Planted::OrdersAnew | Planted::IgnoresPauses),
+            Some(injected_bug) => {
+                matches!(injected_bug, InjectedBug::OrdersAnew | InjectedBug::IgnoresPauses)
+            }
         };
         let mut rng = Rng::new(seed ^ 0x0443_0080);
         let acme_server = AcmeServer::new(Rng::new(rng.next()));
-        is_here.then_some(Self { rng, acme_server, has_records: seed % 32 == 21 })
+        is_enabled.then_some(Self { rng, acme_server, has_dns_provider: seed % 32 == 21 })
     }
 }
 
@@ -52,11 +54,11 @@ impl World {
     pub(super) fn change_http(&mut self) {
         let Some(http) = self.http.as_mut() else { return };
         let (pause, mut rng) = (http.rng.between(300, 5_000), Rng::new(http.rng.next()));
-        if self.quiet {
+        if self.faults_stopped {
             return;
         }
-        self.after(pause, Event::Http);
-        if self.name_authority() || self.make_front() || self.bring_token() {
+        self.schedule(pause, Event::Http);
+        if self.configure_acme() || self.create_front_service() || self.upload_dns_token() {
             return;
         }
         match rng.below(100) {
@@ -68,16 +70,17 @@ impl World {
     }
 
     fn change_settings(&mut self, change: impl FnOnce(&mut Settings)) {
-        let Some(cluster) = self.log.truth.cluster() else { return };
+        let Some(cluster) = self.log.committed_state.cluster() else { return };
         let mut settings = cluster.settings.clone();
         change(&mut settings);
         self.request(Request::UpdateSettings { version: None, settings }, None);
     }
 
     /// Configures the ACME server if the cluster supports one and has none. `false` if there is nothing to do.
-    fn name_authority(&mut self) -> bool {
-        let has_one = self.log.truth.cluster().is_none_or(|cluster| cluster.settings.acme.is_some());
-        if has_one || self.log.truth.feature_level() < level::ACME_CERTIFICATES {
+    fn configure_acme(&mut self) -> bool {
+        let has_one =
+            self.log.committed_state.cluster().is_none_or(|cluster| cluster.settings.acme.is_some());
+        if has_one || self.log.committed_state.feature_level() < level::ACME_CERTIFICATES {
             return false;
         }
         let acme = Acme {
@@ -89,15 +92,15 @@ impl World {
         true
     }
 
-    /// Makes the service with routes if there is none. `false` if there is nothing to do.
-    fn make_front(&mut self) -> bool {
-        let state = &self.log.truth;
-        if state.feature_level() < level::HTTP_ROUTES || state.service_by_name(FRONT).is_some() {
+    /// Creates the service with routes if there is none. `false` if there is nothing to do.
+    fn create_front_service(&mut self) -> bool {
+        let state = &self.log.committed_state;
+        if state.feature_level() < level::HTTP_ROUTES || state.service_by_name(FRONT_SERVICE).is_some() {
             return false;
         }
-        let mut spec = ServiceSpec::new(FRONT, 2, ContainerSpec::new("steady:0"));
+        let mut spec = ServiceSpec::new(FRONT_SERVICE, 2, ContainerSpec::new("steady:0"));
         spec.endpoint.http = ["front.test", "front.test/api", "www.front.test"].map(route).into();
-        if self.http.as_ref().is_some_and(|http| http.has_records) {
+        if self.http.as_ref().is_some_and(|http| http.has_dns_provider) {
             spec.endpoint.http.push(route("*.front.test"));
         }
         self.request(Request::CreateService { spec, networks: Vec::new() }, None);
@@ -106,9 +109,9 @@ impl World {
 
     /// Uploads the DNS provider token if one is needed. [`Self::import`] makes it a secret. `false` if there is nothing
     /// to do.
-    fn bring_token(&mut self) -> bool {
-        let (state, (bytes, name)) = (&self.log.truth, TOKEN);
-        let is_wanted = self.http.as_ref().is_some_and(|http| http.has_records)
+    fn upload_dns_token(&mut self) -> bool {
+        let (state, (bytes, name)) = (&self.log.committed_state, TOKEN);
+        let is_wanted = self.http.as_ref().is_some_and(|http| http.has_dns_provider)
             && state.feature_level() >= level::ACME_CERTIFICATES
             && state.content_by_name(ContentKind::Secret, name).is_none();
         if is_wanted {
@@ -119,17 +122,17 @@ impl World {
 
     /// Adds a certificate from elsewhere. [`Self::import`] makes it a secret.
     fn import_certificate(&mut self, rng: &mut Rng) {
-        let host = rng.pick(&OTHERS).unwrap_or(OWN);
-        let (age, life) = IMPORTED;
+        let host = rng.pick(&EXTRA_HOSTS).unwrap_or(USER_MANAGED_HOST);
+        let (age, lifetime) = IMPORTED_DAYS;
         let from = (self.now / 1_000).saturating_sub(age * 86_400);
         let Some(http) = self.http.as_mut() else { return };
-        let certificate = http.acme_server.certify(host, from, life).to_string();
+        let certificate = http.acme_server.certify(host, from, lifetime).to_string();
         self.request(Request::AddPayload(RedactedBytes(certificate.as_bytes().into())), None);
     }
 
     /// The follow-up request after uploading an imported certificate or the token; `None` for other payloads.
     pub(super) fn import(&self, payload: PayloadId) -> Option<Request> {
-        let (bytes, (token, name)) = (&self.log.truth.payload(payload)?.bytes.0, TOKEN);
+        let (bytes, (token, name)) = (&self.log.committed_state.payload(payload)?.bytes.0, TOKEN);
         if **bytes == *token.as_bytes() {
             let labels = Labels::from([(WRITER_LABEL.to_owned(), "cloudflare".to_owned())]);
             let (kind, name) = (ContentKind::Secret, name.to_owned());
@@ -138,8 +141,8 @@ impl World {
         }
         let certificate = Certificate::read(bytes)?;
         let mut secret = secret_of(&certificate.host, payload);
-        if certificate.host == OWN {
-            secret.name = OWN.into();
+        if certificate.host == USER_MANAGED_HOST {
+            secret.name = USER_MANAGED_HOST.into();
             secret.labels.remove(ACME_LABEL);
         }
         Some(Request::CreateContent(secret))
@@ -147,10 +150,10 @@ impl World {
 
     /// Gives a service another route, takes one away, or gives it one by labels.
     fn change_routes(&mut self, rng: &mut Rng) {
-        let services: Vec<_> = self.log.truth.services().collect();
+        let services: Vec<_> = self.log.committed_state.services().collect();
         let Some(service) = rng.pick(&services) else { return };
         let mut spec = service.spec.clone();
-        let host = rng.pick(&OTHERS).unwrap_or(OWN);
+        let host = rng.pick(&EXTRA_HOSTS).unwrap_or(USER_MANAGED_HOST);
         match rng.below(4) {
             0 => drop(spec.endpoint.http.pop()),
             1 => {
@@ -165,11 +168,11 @@ impl World {
     }
 
     /// After faults stop, ensures that the cluster has an ACME server, and a gateway that the server can reach.
-    pub(super) fn want_certificates(&mut self) {
-        if self.http.is_none() || !self.requests.is_empty() || self.name_authority() {
+    pub(super) fn ensure_acme_setup(&mut self) {
+        if self.http.is_none() || !self.requests.is_empty() || self.configure_acme() {
             return;
         }
-        let ready = || self.log.truth.nodes().filter(|node| node.status == NodeStatus::Ready);
+        let ready = || self.log.committed_state.nodes().filter(|node| node.status == NodeStatus::Ready);
         let node = ready().next().filter(|_| !ready().any(|node| has_gateway(node)));
         if let Some(node) = node.map(|node| node.id.to_string()) {
             let labels_add = Labels::from([(HTTP_LABEL.to_owned(), "true".to_owned())]);

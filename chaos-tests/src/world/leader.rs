@@ -1,11 +1,11 @@
 //! The leader's side: one term of a leader with its heartbeats, the nodes' sessions, and the leader's three
 //! tasks: to plan, to send assignments, and to propose reports.
 
-use super::clocks::Reading;
+use super::clocks::ClockReading;
 use super::credentials::Roots;
-use super::machine::{Down, Up};
+use super::machine::{ManagerMessage, NodeMessage};
 use super::orders::Step;
-use super::{Event, M, Planted, World};
+use super::{Event, InjectedBug, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::admission::{self, Rejection, Request, RequestResult, SessionRequest};
 use rswarm_control::assignment::Assignment;
@@ -25,7 +25,7 @@ const SLEEP_MAX: u64 = 5_000;
 const FOREVER: u64 = 1 << 40;
 /// A leader that woke this much later than planned, or whose clock jumped as much, has received nothing
 /// meanwhile.
-const ABSENT: u64 = 500;
+const STALL_THRESHOLD_MS: u64 = 500;
 /// A leader that has had no quorum for this long closes its nodes' sessions.
 const QUORUM_LOSS_TIMEOUT: u64 = 1_500;
 /// Once quorum is restored, the nodes have this long to reconnect.
@@ -36,209 +36,223 @@ const RECONNECT_GRACE: u64 = 3_000;
 pub(super) struct Leadership {
     pub term: u64,
     /// The number of entries that must be applied before the leader decides anything.
-    seat_at: usize,
-    pub seated: bool,
-    heard: Heartbeats,
+    ready_at_entry: usize,
+    pub is_ready: bool,
+    heartbeats: Heartbeats,
     control_loop: ControlLoop,
     pub tickets: BTreeMap<u64, Ticket>,
-    pub sessions: BTreeMap<NodeId, Served>,
+    pub sessions: BTreeMap<NodeId, NodeSession>,
     reports: BTreeMap<(TaskId, NodeId), Report>,
-    pumping: bool,
-    thinking: bool,
+    proposing_reports: bool,
+    reconciling: bool,
     pushing: bool,
-    turn: u64,
+    pass: u64,
     due: u64,
     /// When a quorum last confirmed the leadership.
     quorum_at: u64,
     /// Whether the sessions were closed for lack of a quorum.
-    sent_away: bool,
+    sessions_closed: bool,
     /// The work on certificates, by host.
     pub orders: BTreeMap<String, Step>,
     /// The wall clock's offset from the true time at the last check.
     offset: i64,
     /// The time of the last reconcile pass, and the cluster time at that point.
-    looked: Option<(u64, Timestamp)>,
+    last_pass: Option<(u64, Timestamp)>,
 }
 
 /// The sender that waits for the result of a proposal.
 #[derive(Clone, Debug)]
 pub(super) enum Ticket {
-    Think,
-    Pump,
+    Reconcile,
+    ProposeReports,
     Open { stream: u64, node: NodeId, tries: u32, epoch: u64 },
-    User { request: u64, answer: RequestResult },
-    Papers { node: NodeId },
+    User { request: u64, response: RequestResult },
+    CertificateReport { node: NodeId },
     Order { host: String, next: Option<Step> },
 }
 
 /// A node's session.
-pub(super) struct Served {
+pub(super) struct NodeSession {
     pub stream: u64,
     epoch: u64,
-    held: Option<Assignment>,
-    known: Option<EndpointTable>,
-    listed: Option<(Vec<M>, Option<M>, Roots)>,
+    sent_assignment: Option<Assignment>,
+    sent_table: Option<EndpointTable>,
+    sent_managers: Option<(Vec<MachineIndex>, Option<MachineIndex>, Roots)>,
     /// The node's last report on its certificate: the digests of the roots it trusts, and of its issuer.
-    papers: Option<(Vec<String>, String)>,
+    certificate_report: Option<(Vec<String>, String)>,
     /// An earlier assignment, for runs with an injected bug.
     old: Option<Assignment>,
 }
 
 impl Leadership {
-    pub(super) fn new(term: u64, seat_at: usize) -> Self {
-        Self { term, seat_at, due: u64::MAX, ..Self::default() }
+    pub(super) fn new(term: u64, ready_at_entry: usize) -> Self {
+        Self { term, ready_at_entry, due: u64::MAX, ..Self::default() }
     }
 
     /// Compensates for a jump in the cluster time since the last reconcile pass, as the daemon does, so that no node
     /// appears unresponsive for the skipped time and no heartbeat lies in the future.
-    fn follow_clock(&mut self, now: u64, at: Timestamp, clock: Timestamp) {
-        let (then, report) = self.looked.replace((now, at)).unwrap_or((now, at));
-        let expected = report.after(Duration::from_millis(now - then));
+    fn compensate_clock_jump(&mut self, now: u64, at: Timestamp, clock: Timestamp) {
+        let (then, reported) = self.last_pass.replace((now, at)).unwrap_or((now, at));
+        let expected = reported.after(Duration::from_millis(now - then));
         if expected.max(clock).is_ahead_of(at) {
-            self.heard.set_back(at);
+            self.heartbeats.set_back(at);
         }
-        if at.since(expected) > Duration::from_millis(ABSENT) {
-            self.heard.record_leader_resume(at);
+        if at.since(expected) > Duration::from_millis(STALL_THRESHOLD_MS) {
+            self.heartbeats.record_leader_resume(at);
         }
     }
 }
 
 impl World {
-    pub(super) fn leadership(&mut self, m: M, term: u64) -> Option<&mut Leadership> {
-        self.machines[m].leadership.as_mut().filter(|leadership| leadership.term == term && leadership.seated)
+    pub(super) fn leadership(&mut self, m: MachineIndex, term: u64) -> Option<&mut Leadership> {
+        self.machines[m]
+            .leadership
+            .as_mut()
+            .filter(|leadership| leadership.term == term && leadership.is_ready)
     }
 
     /// Begins to lead, once all entries committed by earlier leaders are applied.
-    pub(super) fn member_id(&mut self, m: M) {
+    pub(super) fn activate_leader(&mut self, m: MachineIndex) {
         let committed = self.log.entries.len();
         let Some(leadership) = self.machines[m].leadership.as_ref() else { return };
-        if leadership.seated || committed < leadership.seat_at {
+        if leadership.is_ready || committed < leadership.ready_at_entry {
             return;
         }
         self.apply(m, committed);
-        let (clock, offset) = (self.reading(m), self.offset(m));
+        let (clock, offset) = (self.read_clock(m), self.offset(m));
         let machine = &mut self.machines[m];
         let (Some(leadership), Some(replica)) = (machine.leadership.as_mut(), machine.replica.as_ref())
         else {
             return;
         };
-        let at = clock.after(&replica.state);
-        leadership.heard = Heartbeats::new(at);
-        leadership.looked = Some((self.now, at));
+        let at = clock.proposal_time(&replica.state);
+        leadership.heartbeats = Heartbeats::new(at);
+        leadership.last_pass = Some((self.now, at));
         leadership.offset = offset;
-        leadership.seated = true;
+        leadership.is_ready = true;
         leadership.quorum_at = self.now;
         let term = leadership.term;
-        self.note(|| format!("m{m} takes up office, term {term}"));
-        self.look_again(m);
+        self.note(|| format!("m{m} is ready to lead term {term}"));
+        self.schedule_reconcile(m);
     }
 
     /// Ends the leadership: waiting callers get no response, or their streams are closed.
-    pub(super) fn step_down(&mut self, m: M) {
+    pub(super) fn step_down(&mut self, m: MachineIndex) {
         let Some(leadership) = self.machines[m].leadership.take() else { return };
         for ticket in leadership.tickets.into_values() {
             match ticket {
-                Ticket::User { request, .. } => self.unanswered(request),
-                Ticket::Open { stream, .. } => self.hang_up(stream),
-                Ticket::Think | Ticket::Pump | Ticket::Papers { .. } | Ticket::Order { .. } => {}
+                Ticket::User { request, .. } => self.on_lost_response(request),
+                Ticket::Open { stream, .. } => self.close_stream(stream),
+                Ticket::Reconcile
+                | Ticket::ProposeReports
+                | Ticket::CertificateReport { .. }
+                | Ticket::Order { .. } => {}
             }
         }
-        for served in leadership.sessions.into_values() {
-            self.hang_up(served.stream);
+        for session in leadership.sessions.into_values() {
+            self.close_stream(session.stream);
         }
     }
 
     /// Schedules the leader's next reconcile pass, because its state has changed or a node is responsive again.
-    pub(super) fn look_again(&mut self, m: M) {
-        let (think, push) = (self.rng.below(3), self.rng.between(1, 15));
+    pub(super) fn schedule_reconcile(&mut self, m: MachineIndex) {
+        let (reconcile_delay, push) = (self.rng.below(3), self.rng.between(1, 15));
         let now = self.now;
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return };
         let term = leadership.term;
-        let (thinking, pushing) = (leadership.thinking, std::mem::replace(&mut leadership.pushing, true));
-        if !thinking {
-            leadership.turn += 1;
-            leadership.due = now + think;
-            let turn = leadership.turn;
-            self.after(think, Event::Think { m, term, turn });
+        let (reconciling, pushing) =
+            (leadership.reconciling, std::mem::replace(&mut leadership.pushing, true));
+        if !reconciling {
+            leadership.pass += 1;
+            leadership.due = now + reconcile_delay;
+            let pass = leadership.pass;
+            self.schedule(reconcile_delay, Event::Reconcile { m, term, pass });
         }
         if !pushing {
-            self.after(push, Event::Push { m, term });
+            self.schedule(push, Event::Push { m, term });
         }
     }
 
-    pub(super) fn think(&mut self, m: M, term: u64, turn: u64) {
-        let (now, clock, offset) = (self.now, self.reading(m), self.offset(m));
-        let is_followed = self.is_followed(m, term);
+    pub(super) fn reconcile(&mut self, m: MachineIndex, term: u64, pass: u64) {
+        let (now, clock, offset) = (self.now, self.read_clock(m), self.offset(m));
+        let has_recent_quorum = self.has_recent_quorum(m, term);
         let machine = &mut self.machines[m];
         let (Some(leadership), Some(replica)) = (machine.leadership.as_mut(), machine.replica.as_ref())
         else {
             return;
         };
-        if leadership.term != term || leadership.turn != turn || leadership.thinking || !leadership.seated {
+        if leadership.term != term
+            || leadership.pass != pass
+            || leadership.reconciling
+            || !leadership.is_ready
+        {
             return;
         }
-        let at = clock.after(&replica.state);
-        if let Reading::Steady(_) = clock {
-            leadership.follow_clock(now, at, replica.state.cluster_time());
+        let at = clock.proposal_time(&replica.state);
+        if let ClockReading::Monotonic(_) = clock {
+            leadership.compensate_clock_jump(now, at, replica.state.cluster_time());
         }
-        if now > leadership.due.saturating_add(ABSENT) || leadership.offset.abs_diff(offset) > ABSENT {
-            leadership.heard.record_leader_resume(at);
+        if now > leadership.due.saturating_add(STALL_THRESHOLD_MS)
+            || leadership.offset.abs_diff(offset) > STALL_THRESHOLD_MS
+        {
+            leadership.heartbeats.record_leader_resume(at);
         }
         leadership.offset = offset;
-        if is_followed && std::mem::take(&mut leadership.sent_away) {
-            leadership.heard.record_leader_resume(at.after(Duration::from_millis(RECONNECT_GRACE)));
+        if has_recent_quorum && std::mem::take(&mut leadership.sessions_closed) {
+            leadership.heartbeats.record_leader_resume(at.after(Duration::from_millis(RECONNECT_GRACE)));
         }
         let state = replica.state.clone();
-        let believed = match self.options.planted {
-            Some(Planted::OneFailureMore) => one_failure_more(&state),
+        let planning_state = match self.options.injected_bug {
+            Some(InjectedBug::OneFailureMore) => allow_one_more_failure(&state),
             _ => state.clone(),
         };
-        let plan = leadership.control_loop.reconcile(&believed, &leadership.heard, at);
-        let heard = leadership.heard.clone();
-        let afresh = tick(&believed, &heard, at);
-        if plan != afresh {
-            self.fail(invariants::MEMORY_MATTERS_NOT, format!("{plan:?} is not {afresh:?}"));
+        let plan = leadership.control_loop.reconcile(&planning_state, &leadership.heartbeats, at);
+        let heartbeats = leadership.heartbeats.clone();
+        let from_scratch = tick(&planning_state, &heartbeats, at);
+        if plan != from_scratch {
+            self.fail(invariants::INCREMENTAL_PLAN_MATCHES, format!("{plan:?} is not {from_scratch:?}"));
         }
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return };
         if plan.changes.is_empty() {
-            let nap = plan.wake_at.map_or(SLEEP_MAX, |wake| wake.0.saturating_sub(at.0)).clamp(1, SLEEP_MAX);
-            let asleep = self.options.planted == Some(Planted::LostWakeUp) && term > 1;
-            let nap = if asleep { FOREVER } else { nap };
-            leadership.turn += 1;
-            leadership.due = now + nap;
-            let turn = leadership.turn;
-            return self.after(nap, Event::Think { m, term, turn });
+            let sleep_ms =
+                plan.wake_at.map_or(SLEEP_MAX, |wake| wake.0.saturating_sub(at.0)).clamp(1, SLEEP_MAX);
+            let asleep = self.options.injected_bug == Some(InjectedBug::LostWakeUp) && term > 1;
+            let sleep_ms = if asleep { FOREVER } else { sleep_ms };
+            leadership.pass += 1;
+            leadership.due = now + sleep_ms;
+            let pass = leadership.pass;
+            return self.schedule(sleep_ms, Event::Reconcile { m, term, pass });
         }
         let proposal = Proposal { changes: plan.changes, proposed_at: at };
         let mut next = state.clone();
         if let Err(stale) = next.apply(state.applied_index() + 1, &proposal) {
             self.fail(invariants::PLAN_IS_FIXPOINT, format!("{stale}: {:?}", proposal.changes));
         }
-        let again = match self.options.planted {
-            Some(Planted::OneFailureMore) => rswarm_control::Plan::default(),
-            _ => tick(&next, &heard, at),
+        let again = match self.options.injected_bug {
+            Some(InjectedBug::OneFailureMore) => rswarm_control::Plan::default(),
+            _ => tick(&next, &heartbeats, at),
         };
         if !again.changes.is_empty() {
             let detail = format!("{:?} is left after {:?}", again.changes, proposal.changes);
             self.fail(invariants::PLAN_IS_FIXPOINT, detail);
         }
-        let proposal = self.blunder(&state, proposal);
+        let proposal = self.inject_bug(&state, proposal);
         if let Some(leadership) = self.machines[m].leadership.as_mut() {
-            leadership.thinking = true;
+            leadership.reconciling = true;
         }
-        self.propose(m, proposal, Ticket::Think);
+        self.propose(m, proposal, Ticket::Reconcile);
     }
 
     /// Applies the injected bug, if it affects the leader.
-    fn blunder(&mut self, state: &State, mut proposal: Proposal) -> Proposal {
-        match self.options.planted {
-            Some(Planted::DeafToSilence) => proposal
+    fn inject_bug(&mut self, state: &State, mut proposal: Proposal) -> Proposal {
+        match self.options.injected_bug {
+            Some(InjectedBug::DeafToSilence) => proposal
                 .changes
                 .retain(|change| !matches!(change, Change::SetNodeStatus { status: NodeStatus::Down, .. })),
-            Some(Planted::NeverStops) => proposal.changes.retain(
+            Some(InjectedBug::NeverStops) => proposal.changes.retain(
                 |change| !matches!(change, Change::SetDesired { desired, .. } if *desired >= Desired::Shutdown),
             ),
-            Some(Planted::KeepsSurplus) => {
+            Some(InjectedBug::KeepsSurplus) => {
                 let has_other = |id: &TaskId| {
                     let task = state.task(*id);
                     task.is_some_and(|task| {
@@ -251,7 +265,7 @@ impl World {
                     !matches!(change, Change::SetDesired { task, desired } if *desired >= Desired::Shutdown && has_other(task))
                 });
             }
-            Some(Planted::DoubleCreate) => {
+            Some(InjectedBug::DoubleCreate) => {
                 let last = proposal.changes.iter().rev().find_map(|change| match change {
                     Change::CreateTask(new) => Some(new.clone()),
                     _ => None,
@@ -262,7 +276,7 @@ impl World {
                     proposal.changes.push(Change::CreateTask(new));
                 }
             }
-            Some(Planted::RunsAgain) => {
+            Some(InjectedBug::RunsAgain) => {
                 let done = state.tasks().find(|task| {
                     let service = state.service(task.service);
                     task.observed == Observed::Completed
@@ -287,7 +301,7 @@ impl World {
                     }));
                 }
             }
-            Some(Planted::AnyNode) => {
+            Some(InjectedBug::AnyNode) => {
                 let nodes: Vec<NodeId> = state.nodes().map(|node| node.id).collect();
                 for change in &mut proposal.changes {
                     if let Change::Assign { node, .. } = change {
@@ -301,42 +315,44 @@ impl World {
     }
 
     /// Handles an entry that this leader proposed and has now applied.
-    pub(super) fn committed(&mut self, m: M, ticket: u64) {
+    pub(super) fn on_committed(&mut self, m: MachineIndex, ticket: u64) {
         let stale = self.log.entries.last().is_some_and(super::log::Entry::is_stale);
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return };
         let term = leadership.term;
         match leadership.tickets.remove(&ticket) {
             None => {}
-            Some(Ticket::Think) => {
-                leadership.thinking = false;
-                self.look_again(m);
+            Some(Ticket::Reconcile) => {
+                leadership.reconciling = false;
+                self.schedule_reconcile(m);
             }
-            Some(Ticket::Pump) => {
-                leadership.pumping = false;
+            Some(Ticket::ProposeReports) => {
+                leadership.proposing_reports = false;
                 if !leadership.reports.is_empty() {
-                    leadership.pumping = true;
-                    self.after(1, Event::Pump { m, term });
+                    leadership.proposing_reports = true;
+                    self.schedule(1, Event::ProposeReports { m, term });
                 }
             }
-            Some(Ticket::Open { stream, node, tries, .. }) if stale => self.open(m, stream, node, tries + 1),
-            Some(Ticket::Open { stream, node, epoch, .. }) => self.opened(m, stream, node, epoch),
-            Some(Ticket::User { request, .. }) if stale => self.after(0, Event::Ask { request }),
-            Some(Ticket::User { request, answer: response }) => self.answered(request, response),
-            Some(Ticket::Papers { node }) => self.note_papers(m, node),
+            Some(Ticket::Open { stream, node, tries, .. }) if stale => {
+                self.open_session(m, stream, node, tries + 1)
+            }
+            Some(Ticket::Open { stream, node, epoch, .. }) => self.on_session_opened(m, stream, node, epoch),
+            Some(Ticket::User { request, .. }) if stale => self.schedule(0, Event::SendRequest { request }),
+            Some(Ticket::User { request, response }) => self.on_response(request, response),
+            Some(Ticket::CertificateReport { node }) => self.record_certificate_report(m, node),
             Some(Ticket::Order { host, next }) => self.order_written(m, term, host, next, stale),
         }
     }
 
-    fn open(&mut self, m: M, stream: u64, node: NodeId, tries: u32) {
+    fn open_session(&mut self, m: MachineIndex, stream: u64, node: NodeId, tries: u32) {
         let Some(peer) = self.streams.get(&stream).map(|stream| stream.node) else { return };
-        let clock = self.reading(m);
+        let clock = self.read_clock(m);
         let (hostname, addr) = (self.machines[peer].name.clone(), self.machines[peer].addr.clone());
         let description: Description = self.machines[peer].description.clone();
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
-        let at = clock.after(&replica.state);
+        let at = clock.proposal_time(&replica.state);
         let request = Request::OpenSession(SessionRequest { node, hostname, addr, description });
         match admission::admit(&replica.state, &request, at) {
-            _ if tries > 16 => self.hang_up(stream),
+            _ if tries > 16 => self.close_stream(stream),
             Ok((changes, RequestResult::Session { epoch })) => {
                 self.propose(
                     m,
@@ -347,28 +363,36 @@ impl World {
             // A leader that was replaced without noticing may not know a node that has joined since: only a
             // node that was removed is told so.
             Err(Rejection::Denied(_)) if replica.state.removed_at(node).is_some() => {
-                self.send_down(stream, Down::Removed);
+                self.send_to_node(stream, ManagerMessage::Removed);
             }
-            Ok(_) | Err(_) => self.hang_up(stream),
+            Ok(_) | Err(_) => self.close_stream(stream),
         }
     }
 
-    fn opened(&mut self, m: M, stream: u64, node: NodeId, epoch: u64) {
+    fn on_session_opened(&mut self, m: MachineIndex, stream: u64, node: NodeId, epoch: u64) {
         if !self.streams.contains_key(&stream) {
             return;
         }
-        self.hear(m, node);
-        let served = Served { stream, epoch, held: None, known: None, listed: None, papers: None, old: None };
+        self.record_heartbeat(m, node);
+        let session = NodeSession {
+            stream,
+            epoch,
+            sent_assignment: None,
+            sent_table: None,
+            sent_managers: None,
+            certificate_report: None,
+            old: None,
+        };
         if let Some(leadership) = self.machines[m].leadership.as_mut() {
-            leadership.sessions.insert(node, served);
+            leadership.sessions.insert(node, session);
         }
-        self.send_down(stream, Down::Welcome);
-        self.look_again(m);
+        self.send_to_node(stream, ManagerMessage::Welcome);
+        self.schedule_reconcile(m);
     }
 
     /// Whether a quorum has recently confirmed this leader.
-    fn is_followed(&mut self, m: M, term: u64) -> bool {
-        let (now, certain) = (self.now, self.leads_for_certain(m, term));
+    fn has_recent_quorum(&mut self, m: MachineIndex, term: u64) -> bool {
+        let (now, certain) = (self.now, self.is_confirmed_leader(m, term));
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return false };
         if certain {
             leadership.quorum_at = now;
@@ -376,90 +400,102 @@ impl World {
         now - leadership.quorum_at < QUORUM_LOSS_TIMEOUT
     }
 
-    fn hear(&mut self, m: M, node: NodeId) {
-        let clock = self.reading(m);
+    fn record_heartbeat(&mut self, m: MachineIndex, node: NodeId) {
+        let clock = self.read_clock(m);
         let machine = &mut self.machines[m];
         let (Some(leadership), Some(replica)) = (machine.leadership.as_mut(), machine.replica.as_ref())
         else {
             return;
         };
-        leadership.heard.record_heartbeat(node, clock.after(&replica.state));
+        leadership.heartbeats.record_heartbeat(node, clock.proposal_time(&replica.state));
         if replica.state.node(node).is_some_and(|node| node.status != NodeStatus::Ready) {
-            self.look_again(m);
+            self.schedule_reconcile(m);
         }
     }
 
-    pub(super) fn take(&mut self, m: M, stream: u64, node: NodeId, message: Up) {
-        let Some(leadership) = self.machines[m].leadership.as_mut().filter(|leadership| leadership.seated)
+    pub(super) fn receive_from_node(
+        &mut self,
+        m: MachineIndex,
+        stream: u64,
+        node: NodeId,
+        message: NodeMessage,
+    ) {
+        let Some(leadership) = self.machines[m].leadership.as_mut().filter(|leadership| leadership.is_ready)
         else {
             let leader = self.machines[m].replica.as_ref().and_then(|replica| replica.leader);
             return match message {
-                Up::Hello => self.send_down(stream, Down::NotLeader(leader.filter(|leader| *leader != m))),
-                _ => self.hang_up(stream),
+                NodeMessage::Hello => {
+                    self.send_to_node(stream, ManagerMessage::NotLeader(leader.filter(|leader| *leader != m)))
+                }
+                _ => self.close_stream(stream),
             };
         };
         let term = leadership.term;
-        if !self.is_followed(m, term) {
+        if !self.has_recent_quorum(m, term) {
             if let Some(leadership) = self.machines[m].leadership.as_mut() {
-                leadership.sent_away = true;
-                leadership.sessions.retain(|_, served| served.stream != stream);
+                leadership.sessions_closed = true;
+                leadership.sessions.retain(|_, session| session.stream != stream);
             }
-            return self.send_down(stream, Down::NotLeader(None));
+            return self.send_to_node(stream, ManagerMessage::NotLeader(None));
         }
         let Some(leadership) = self.leadership(m, term) else { return };
         match message {
-            Up::Hello => self.open(m, stream, node, 0),
-            Up::Beat(output) => {
-                self.hear(m, node);
-                let confirmed = self.leads_for_certain(m, term).then_some(output);
-                self.send_down(stream, Down::Reply(confirmed));
+            NodeMessage::Hello => self.open_session(m, stream, node, 0),
+            NodeMessage::Heartbeat(sent_at) => {
+                self.record_heartbeat(m, node);
+                let confirmed = self.is_confirmed_leader(m, term).then_some(sent_at);
+                self.send_to_node(stream, ManagerMessage::Reply(confirmed));
             }
-            Up::Reports(reports) => {
+            NodeMessage::Reports(reports) => {
                 for report in reports {
                     let key = (report.task, report.node);
                     match leadership.reports.get(&key) {
-                        Some(known) if known.observed > report.observed => {}
+                        Some(existing) if existing.observed > report.observed => {}
                         _ => drop(leadership.reports.insert(key, report)),
                     }
                 }
-                if !std::mem::replace(&mut leadership.pumping, true) {
-                    self.after(BATCH_WINDOW, Event::Pump { m, term });
+                if !std::mem::replace(&mut leadership.proposing_reports, true) {
+                    self.schedule(BATCH_WINDOW, Event::ProposeReports { m, term });
                 }
-                self.hear(m, node);
+                self.record_heartbeat(m, node);
             }
-            Up::Papers { trusts, issuer } => {
-                if let Some(served) = leadership.sessions.get_mut(&node) {
-                    served.papers = Some((trusts, issuer));
+            NodeMessage::CertificateReport { trusts, issuer } => {
+                if let Some(session) = leadership.sessions.get_mut(&node) {
+                    session.certificate_report = Some((trusts, issuer));
                 }
-                self.note_papers(m, node);
+                self.record_certificate_report(m, node);
             }
         }
     }
 
     /// Records a node's progress while a root is replaced.
-    fn note_papers(&mut self, m: M, node: NodeId) {
-        let (clock, machine) = (self.reading(m), &self.machines[m]);
+    fn record_certificate_report(&mut self, m: MachineIndex, node: NodeId) {
+        let (clock, machine) = (self.read_clock(m), &self.machines[m]);
         let (Some(leadership), Some(replica)) = (machine.leadership.as_ref(), machine.replica.as_ref())
         else {
             return;
         };
-        let output = leadership.sessions.get(&node).and_then(|served| served.papers.as_ref());
-        let Some((trusts, issuer)) = output else { return };
+        let report = leadership.sessions.get(&node).and_then(|session| session.certificate_report.as_ref());
+        let Some((trusts, issuer)) = report else { return };
         if let Some(note) = root_ca::record_certificate_report(&replica.state, node, trusts, issuer) {
-            let at = clock.after(&replica.state);
-            self.propose(m, Proposal { changes: vec![note], proposed_at: at }, Ticket::Papers { node });
+            let at = clock.proposal_time(&replica.state);
+            self.propose(
+                m,
+                Proposal { changes: vec![note], proposed_at: at },
+                Ticket::CertificateReport { node },
+            );
         }
     }
 
-    pub(super) fn pump(&mut self, m: M, term: u64) {
-        let (clock, twice) = (self.reading(m), self.rng.percent(2) && !self.quiet);
+    pub(super) fn propose_reports(&mut self, m: MachineIndex, term: u64) {
+        let (clock, twice) = (self.read_clock(m), self.rng.percent(2) && !self.faults_stopped);
         let Some(leadership) = self.leadership(m, term) else { return };
         let reports = std::mem::take(&mut leadership.reports);
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
-        let (state, at) = (&replica.state, clock.after(&replica.state));
+        let (state, at) = (&replica.state, clock.proposal_time(&replica.state));
         let update = reports.values().map(|report| report.clone().downgrade_to_level(state.feature_level()));
         let mut update: Vec<Report> = update.filter(|report| is_change(state, report) || twice).collect();
-        if self.options.planted == Some(Planted::RunsTooSoon) {
+        if self.options.injected_bug == Some(InjectedBug::RunsTooSoon) {
             for report in update.iter_mut().filter(|report| report.observed == Observed::Starting) {
                 (report.observed, report.health) = (Observed::Running, Health::Healthy);
             }
@@ -467,7 +503,7 @@ impl World {
         let changes: Vec<Change> = update.into_iter().map(Change::Report).collect();
         if changes.is_empty() {
             if let Some(leadership) = self.leadership(m, term) {
-                leadership.pumping = false;
+                leadership.proposing_reports = false;
             }
             return;
         }
@@ -475,58 +511,62 @@ impl World {
         if twice && let Some(leadership) = self.leadership(m, term) {
             leadership.reports = reports;
         }
-        self.propose(m, Proposal { changes, proposed_at: at }, Ticket::Pump);
+        self.propose(m, Proposal { changes, proposed_at: at }, Ticket::ProposeReports);
     }
 
     /// Sends every node its changes.
-    pub(super) fn push(&mut self, m: M, term: u64) {
+    pub(super) fn push_updates(&mut self, m: MachineIndex, term: u64) {
         let Some(leadership) = self.leadership(m, term) else { return };
         leadership.pushing = false;
         let mut sessions = std::mem::take(&mut leadership.sessions);
-        sessions.retain(|_, served| self.streams.contains_key(&served.stream));
+        sessions.retain(|_, session| self.streams.contains_key(&session.stream));
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
         let state = replica.state.clone();
         let managers: Vec<NodeId> =
             state.nodes().filter(|node| node.role == Role::Manager).map(|node| node.id).collect();
-        let places = |node: &NodeId| self.machines.iter().position(|machine| machine.node == Some(*node));
-        let managers: Vec<M> = managers.iter().filter_map(places).collect();
+        let machine_index =
+            |node: &NodeId| self.machines.iter().position(|machine| machine.node == Some(*node));
+        let managers: Vec<MachineIndex> = managers.iter().filter_map(machine_index).collect();
         let roots = state.cluster().map(|cluster| Roots::of(cluster)).unwrap_or_default();
         let mut ended = Vec::new();
-        for (node, served) in &mut sessions {
+        for (node, session) in &mut sessions {
             match state.node(*node) {
                 None => {
-                    self.send_down(served.stream, Down::Removed);
+                    self.send_to_node(session.stream, ManagerMessage::Removed);
                     ended.push(*node);
                     continue;
                 }
-                Some(known) if known.session > served.epoch => {
-                    self.hang_up(served.stream);
+                Some(existing) if existing.session > session.epoch => {
+                    self.close_stream(session.stream);
                     ended.push(*node);
                     continue;
                 }
                 Some(_) => {}
             }
             let list = (managers.clone(), Some(m), roots.clone());
-            if served.listed.as_ref() != Some(&list) {
-                self.send_down(served.stream, Down::Managers(list.0.clone(), list.1, list.2.clone()));
-                served.listed = Some(list);
+            if session.sent_managers.as_ref() != Some(&list) {
+                self.send_to_node(
+                    session.stream,
+                    ManagerMessage::Managers(list.0.clone(), list.1, list.2.clone()),
+                );
+                session.sent_managers = Some(list);
             }
             let table = endpoints::table_for_node(&state, *node);
-            if served.known.as_ref() != Some(&table) {
-                self.send_down(served.stream, Down::Table(Box::new(table.clone())));
-                served.known = Some(table);
+            if session.sent_table.as_ref() != Some(&table) {
+                self.send_to_node(session.stream, ManagerMessage::Table(Box::new(table.clone())));
+                session.sent_table = Some(table);
             }
-            let mut hold = served.held.clone().unwrap_or_default();
-            let update = hold.update(&state, *node);
-            match &served.held {
-                None => self.send_down(served.stream, Down::Full(Box::new(hold.clone()))),
+            let mut current = session.sent_assignment.clone().unwrap_or_default();
+            let update = current.update(&state, *node);
+            match &session.sent_assignment {
+                None => self.send_to_node(session.stream, ManagerMessage::Full(Box::new(current.clone()))),
                 Some(_) if update.is_empty() => {}
-                Some(_) => self.send_down(served.stream, Down::Difference(Box::new(update))),
+                Some(_) => self.send_to_node(session.stream, ManagerMessage::Delta(Box::new(update))),
             }
-            if self.options.planted == Some(Planted::StaleAssignment) {
-                self.repeat_old(served, &hold);
+            if self.options.injected_bug == Some(InjectedBug::StaleAssignment) {
+                self.resend_old_assignment(session, &current);
             }
-            served.held = Some(hold);
+            session.sent_assignment = Some(current);
         }
         for node in ended {
             sessions.remove(&node);
@@ -536,25 +576,25 @@ impl World {
         }
     }
 
-    /// Sends an old assignment once more, then the present one.
-    fn repeat_old(&mut self, served: &mut Served, hold: &Assignment) {
+    /// Sends an old assignment once more, then the current one.
+    fn resend_old_assignment(&mut self, session: &mut NodeSession, current: &Assignment) {
         let wanted = |old: &Assignment| {
             old.tasks
                 .iter()
-                .any(|(id, task)| task.is_wanted() && !task.was_started && !hold.tasks.contains_key(id))
+                .any(|(id, task)| task.is_wanted() && !task.was_started && !current.tasks.contains_key(id))
         };
-        match &served.old {
+        match &session.old {
             Some(old) if wanted(old) => {
-                self.send_down(served.stream, Down::Full(Box::new(old.clone())));
+                self.send_to_node(session.stream, ManagerMessage::Full(Box::new(old.clone())));
                 self.note(|| "an old assignment is sent once more".into());
-                served.old = None;
-                // The present assignment follows much later.
-                served.held = None;
+                session.old = None;
+                // The current assignment follows much later.
+                session.sent_assignment = None;
             }
             Some(_) => {}
             None => {
-                served.old =
-                    hold.tasks.values().any(|t| t.is_wanted() && !t.was_started).then(|| hold.clone())
+                session.old =
+                    current.tasks.values().any(|t| t.is_wanted() && !t.was_started).then(|| current.clone())
             }
         }
     }
@@ -565,7 +605,7 @@ fn is_change(state: &State, report: &Report) -> bool {
 }
 
 /// A copy of the state that allows each update one failure more than requested.
-fn one_failure_more(state: &State) -> State {
+fn allow_one_more_failure(state: &State) -> State {
     let moves = |service: &rswarm_control::model::Service| {
         service.update_status.as_ref().is_some_and(|status| status.state.is_moving())
     };

@@ -2,7 +2,7 @@
 //! uncommitted one may be, and its proposer may never learn the outcome.
 
 use super::leader::{Leadership, Ticket};
-use super::{Event, M, Planted, World};
+use super::{Event, InjectedBug, MachineIndex, World};
 use crate::invariants::{self, Check, Step};
 use rswarm_control::model::Rebalance;
 use rswarm_control::state::{EventKind, Object};
@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// How often leases are checked.
-const WATCH: u64 = 50;
+const LEASE_CHECK_INTERVAL_MS: u64 = 50;
 /// How long followers trust a leader that they do not hear from: the maximum election timeout.
-const LEASE: u64 = 400;
+const LEASE_MS: u64 = 400;
 /// The number of recent states kept for comparing replicas.
-const RECENT: usize = 64;
+const RECENT_STATES_MAX: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Log {
@@ -26,13 +26,13 @@ pub(super) struct Log {
     pub entries: Vec<Entry>,
     /// Proposals of the leader that are not committed yet.
     tail: VecDeque<Pending>,
-    pub voters: BTreeMap<RaftId, M>,
-    pub leader: Option<M>,
+    pub voters: BTreeMap<RaftId, MachineIndex>,
+    pub leader: Option<MachineIndex>,
     lease_from: u64,
     election_at: Option<u64>,
     membership_at: u64,
     /// The state after all that is committed.
-    pub truth: State,
+    pub committed_state: State,
     recent: VecDeque<State>,
 }
 
@@ -52,9 +52,9 @@ struct Pending {
     proposal: Arc<Proposal>,
     ticket: u64,
     /// The managers that have written it.
-    holders: BTreeSet<M>,
+    holders: BTreeSet<MachineIndex>,
     /// The last entry that its author had applied when it was decided.
-    drawn_at: u64,
+    planned_at: u64,
 }
 
 /// A manager's copy.
@@ -62,20 +62,20 @@ pub(super) struct Replica {
     pub state: State,
     pub applied: usize,
     /// Entries on its disk.
-    pub held: usize,
+    pub persisted: usize,
     /// The machine that it believes to be the leader.
-    pub leader: Option<M>,
+    pub leader: Option<MachineIndex>,
 }
 
 impl World {
     /// Bootstraps the log on the first manager.
-    pub(super) fn found_log(&mut self, m: M, proposal: Proposal) {
+    pub(super) fn bootstrap_log(&mut self, m: MachineIndex, proposal: Proposal) {
         self.log.voters.insert(RaftId::FIRST, m);
         self.machines[m].replica =
-            Some(Replica { state: State::default(), applied: 0, held: 0, leader: None });
+            Some(Replica { state: State::default(), applied: 0, persisted: 0, leader: None });
         self.commit(Arc::new(proposal), 0);
         self.apply(m, 1);
-        self.after(0, Event::Raft);
+        self.schedule(0, Event::Raft);
     }
 
     fn quorum(&self) -> usize {
@@ -83,98 +83,100 @@ impl World {
     }
 
     /// Whether a quorum would confirm that this manager leads.
-    pub(super) fn leads_for_certain(&self, m: M, term: u64) -> bool {
-        self.log.leader == Some(m) && self.log.term == term && self.group(m).len() >= self.quorum()
+    pub(super) fn is_confirmed_leader(&self, m: MachineIndex, term: u64) -> bool {
+        self.log.leader == Some(m) && self.log.term == term && self.reachable_voters(m).len() >= self.quorum()
     }
 
     /// The voters that a voter can reach in both directions, including itself.
-    fn group(&self, m: M) -> Vec<M> {
-        let hears =
-            |other: &M| self.acts(*other) && self.reach_each_other(m, *other) && self.has_wire(m, *other);
-        self.log.voters.values().copied().filter(hears).collect()
+    fn reachable_voters(&self, m: MachineIndex) -> Vec<MachineIndex> {
+        let is_reachable = |other: &MachineIndex| {
+            self.is_running(*other) && self.reach_each_other(m, *other) && self.can_replicate(m, *other)
+        };
+        self.log.voters.values().copied().filter(is_reachable).collect()
     }
 
-    pub(super) fn raft(&mut self) {
-        self.after(WATCH, Event::Raft);
+    pub(super) fn tick_raft(&mut self) {
+        self.schedule(LEASE_CHECK_INTERVAL_MS, Event::Raft);
         if let Some(leader) = self.log.leader
-            && self.acts(leader)
-            && self.office_of_term(leader)
+            && self.is_running(leader)
+            && self.leads_current_term(leader)
         {
-            let group = self.group(leader);
+            let group = self.reachable_voters(leader);
             if group.len() >= self.quorum() && group.contains(&leader) {
                 self.log.lease_from = self.now;
                 self.log.election_at = None;
-                self.keep_wires(leader, &group);
+                self.maintain_connections(leader, &group);
                 self.catch_up(leader, &group);
-                self.follow_roles(leader);
+                self.reconcile_membership(leader);
             }
         }
-        if self.now.saturating_sub(self.log.lease_from) > LEASE {
+        if self.now.saturating_sub(self.log.lease_from) > LEASE_MS {
             let wait = self.rng.between(200, 400);
-            let at = *self.log.election_at.get_or_insert(self.now.saturating_sub(WATCH) + wait);
+            let at =
+                *self.log.election_at.get_or_insert(self.now.saturating_sub(LEASE_CHECK_INTERVAL_MS) + wait);
             if at <= self.now {
                 self.elect(None);
             }
         }
-        self.depose();
+        self.depose_stale_leaders();
     }
 
-    fn office_of_term(&self, m: M) -> bool {
+    fn leads_current_term(&self, m: MachineIndex) -> bool {
         self.machines[m].leadership.as_ref().is_some_and(|leadership| leadership.term == self.log.term)
     }
 
     /// Makes stale leaders step down as soon as they reach a manager that knows of a later term.
-    fn depose(&mut self) {
-        let old: Vec<M> = (0..self.machines.len())
+    fn depose_stale_leaders(&mut self) {
+        let old: Vec<MachineIndex> = (0..self.machines.len())
             .filter(|m| {
                 self.machines[*m]
                     .leadership
                     .as_ref()
                     .is_some_and(|leadership| leadership.term < self.log.term)
             })
-            .filter(|m| self.acts(*m))
+            .filter(|m| self.is_running(*m))
             .collect();
         for m in old {
-            let knows = self.log.leader.into_iter().chain(self.log.voters.values().copied());
-            let report = knows.into_iter().any(|other| {
-                other != m && self.acts(other) && self.reach_each_other(m, other) && {
+            let peers = self.log.leader.into_iter().chain(self.log.voters.values().copied());
+            let sees_new_leader = peers.into_iter().any(|other| {
+                other != m && self.is_running(other) && self.reach_each_other(m, other) && {
                     let replica = self.machines[other].replica.as_ref();
                     replica.is_some_and(|replica| replica.leader == self.log.leader)
                 }
             });
-            if report {
+            if sees_new_leader {
                 self.note(|| format!("m{m} learns that it no longer leads"));
                 self.step_down(m);
             }
         }
     }
 
-    fn catch_up(&mut self, leader: M, group: &[M]) {
+    fn catch_up(&mut self, leader: MachineIndex, group: &[MachineIndex]) {
         let len = self.log.entries.len();
         for m in group.iter().copied() {
             let Some(replica) = self.machines[m].replica.as_mut() else { continue };
             replica.leader = Some(leader);
             if replica.applied < len && m != leader {
                 let (delay, boot) = (self.rng.between(1, 40), self.machines[m].boot);
-                self.after(delay, Event::Deliver { m, boot, upto: len });
+                self.schedule(delay, Event::Deliver { m, boot, upto: len });
             }
         }
     }
 
-    /// Elects a new leader: `wished` if it is eligible, otherwise any eligible voter.
-    pub(super) fn elect(&mut self, wished: Option<M>) {
-        let key = |m: &M| {
-            let held = self.machines[*m].replica.as_ref().map_or(0, |replica| replica.held);
+    /// Elects a new leader: `preferred` if it is eligible, otherwise any eligible voter.
+    pub(super) fn elect(&mut self, preferred: Option<MachineIndex>) {
+        let key = |m: &MachineIndex| {
+            let persisted = self.machines[*m].replica.as_ref().map_or(0, |replica| replica.persisted);
             let tail = self.log.tail.iter().take_while(|pending| pending.holders.contains(m)).count();
-            (held, tail)
+            (persisted, tail)
         };
-        let able = |m: &M| {
-            let group = self.group(*m);
+        let is_eligible = |m: &MachineIndex| {
+            let group = self.reachable_voters(*m);
             let behind = group.iter().filter(|other| key(other) <= key(m)).count();
-            self.acts(*m) && self.machines[*m].replica.is_some() && behind >= self.quorum()
+            self.is_running(*m) && self.machines[*m].replica.is_some() && behind >= self.quorum()
         };
-        let candidates: Vec<M> = self.log.voters.values().copied().filter(able).collect();
-        let chosen = wished.filter(|wished| candidates.contains(wished));
+        let candidates: Vec<MachineIndex> = self.log.voters.values().copied().filter(is_eligible).collect();
+        let chosen = preferred.filter(|preferred| candidates.contains(preferred));
         let Some(winner) = chosen.or_else(|| self.rng.pick(&candidates)) else {
             self.log.election_at = None;
             return;
@@ -182,13 +184,13 @@ impl World {
         self.log.term += 1;
         let term = self.log.term;
         // The winner keeps the entries on its disk; the rest were never committed and are lost.
-        let carried = key_tail(&self.log.tail, winner);
+        let carried = persisted_tail_len(&self.log.tail, winner);
         let lost = self.log.tail.len() - carried;
         self.log.tail.truncate(carried);
         for pending in &mut self.log.tail {
             (pending.ticket, pending.holders) = (0, BTreeSet::from([winner]));
         }
-        self.note(|| format!("m{winner} leads term {term}; {carried} carried on, {lost} lost"));
+        self.note(|| format!("m{winner} leads term {term}; {carried} entries kept, {lost} lost"));
         self.log.leader = Some(winner);
         (self.log.lease_from, self.log.election_at) = (self.now, None);
         if self.machines[winner].leadership.is_some() {
@@ -196,19 +198,19 @@ impl World {
         }
         let leadership = Leadership::new(term, self.log.entries.len() + carried);
         self.machines[winner].leadership = Some(leadership);
-        self.after(2, Event::Round { m: winner, term });
+        self.schedule(2, Event::Replicate { m: winner, term });
     }
 
     /// Proposes an entry. The ticket's holder learns the outcome if this manager is still the leader by then.
-    pub(super) fn propose(&mut self, m: M, proposal: Proposal, ticket: Ticket) {
+    pub(super) fn propose(&mut self, m: MachineIndex, proposal: Proposal, ticket: Ticket) {
         let replica = self.machines[m].replica.as_ref();
         if let Some(level) = replica.and_then(|replica| replica.state.unmet_feature_level(&proposal.changes))
         {
-            self.fail(invariants::ALL_UNDERSTAND, format!("level {level}: {:?}", proposal.changes));
+            self.fail(invariants::FEATURE_LEVEL_RESPECTED, format!("level {level}: {:?}", proposal.changes));
         }
-        let number = self.fresh();
+        let number = self.next_id();
         let current = self.log.term;
-        let drawn_at = self.machines[m].replica.as_ref().map_or(0, |replica| replica.state.applied_index());
+        let planned_at = self.machines[m].replica.as_ref().map_or(0, |replica| replica.state.applied_index());
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return };
         let term = leadership.term;
         leadership.tickets.insert(number, ticket);
@@ -218,57 +220,57 @@ impl World {
         }
         let idle = self.log.tail.is_empty();
         let (proposal, holders) = (Arc::new(proposal), BTreeSet::from([m]));
-        self.log.tail.push_back(Pending { proposal, ticket: number, holders, drawn_at });
+        self.log.tail.push_back(Pending { proposal, ticket: number, holders, planned_at });
         if idle {
             let delay = self.rng.between(1, 6);
-            self.after(delay, Event::Round { m, term });
+            self.schedule(delay, Event::Replicate { m, term });
         }
     }
 
-    pub(super) fn round(&mut self, m: M, term: u64) {
-        if self.log.term != term || !self.office_of_term(m) || !self.acts(m) {
+    pub(super) fn replicate(&mut self, m: MachineIndex, term: u64) {
+        if self.log.term != term || !self.leads_current_term(m) || !self.is_running(m) {
             return;
         }
-        let group = self.group(m);
-        let (quorum, seats) = (self.quorum(), self.log.voters.len());
+        let group = self.reachable_voters(m);
+        let (quorum, voter_count) = (self.quorum(), self.log.voters.len());
         while let Some(front) = self.log.tail.front() {
             let acknowledged = group.iter().filter(|voter| front.holders.contains(voter)).count();
-            if acknowledged < quorum.min(seats) {
+            if acknowledged < quorum.min(voter_count) {
                 break;
             }
             let Some(pending) = self.log.tail.pop_front() else { break };
-            self.commit(pending.proposal, pending.drawn_at);
+            self.commit(pending.proposal, pending.planned_at);
             let len = self.log.entries.len();
             for voter in pending.holders {
                 if let Some(replica) = self.machines[voter].replica.as_mut() {
-                    replica.held = len;
+                    replica.persisted = len;
                 }
             }
             self.apply(m, len);
-            self.committed(m, pending.ticket);
+            self.on_committed(m, pending.ticket);
         }
-        if !self.office_of_term(m) {
+        if !self.leads_current_term(m) {
             return;
         }
         for voter in group {
             let flaky = self.rng.percent(5);
-            let held = self.machines[voter].replica.as_ref().map_or(0, |replica| replica.held);
-            if voter != m && (flaky || held < self.log.entries.len()) {
+            let persisted = self.machines[voter].replica.as_ref().map_or(0, |replica| replica.persisted);
+            if voter != m && (flaky || persisted < self.log.entries.len()) {
                 continue;
             }
             for pending in &mut self.log.tail {
                 pending.holders.insert(voter);
             }
         }
-        self.member_id(m);
+        self.activate_leader(m);
         if !self.log.tail.is_empty() {
             let delay = self.rng.between(2, 8);
-            self.after(delay, Event::Round { m, term });
+            self.schedule(delay, Event::Replicate { m, term });
         }
     }
 
     /// Entry `upto` and all before it are on a follower's disk.
-    pub(super) fn deliver_entries(&mut self, m: M, boot: u64, upto: usize) {
+    pub(super) fn deliver_entries(&mut self, m: MachineIndex, boot: u64, upto: usize) {
         let machine = &mut self.machines[m];
         let reached = self
             .log
@@ -278,47 +280,47 @@ impl World {
             return;
         }
         let Some(replica) = machine.replica.as_mut() else { return };
-        replica.held = replica.held.max(upto);
+        replica.persisted = replica.persisted.max(upto);
         self.apply(m, upto);
     }
 
-    fn commit(&mut self, proposal: Arc<Proposal>, drawn_at: u64) {
-        let before = self.log.truth.clone();
+    fn commit(&mut self, proposal: Arc<Proposal>, planned_at: u64) {
+        let before = self.log.committed_state.clone();
         let index = before.applied_index() + 1;
-        let applied = self.log.truth.apply(index, &proposal);
+        let applied = self.log.committed_state.apply(index, &proposal);
         match &applied {
             Ok(applied) => {
-                let message = proposal.changes.iter().map(brief).collect::<Vec<_>>().join(", ");
+                let message = proposal.changes.iter().map(summarize).collect::<Vec<_>>().join(", ");
                 self.note(|| format!("#{index} {message}"));
-                self.account(&before, &proposal, drawn_at, applied);
+                self.check_entry(&before, &proposal, planned_at, applied);
             }
             Err(stale) => self.note(|| format!("#{index} {stale}")),
         }
         self.log.entries.push(Entry { proposal, stale: applied.err() });
-        if self.log.recent.len() == RECENT {
+        if self.log.recent.len() == RECENT_STATES_MAX {
             self.log.recent.pop_front();
         }
-        self.log.recent.push_back(self.log.truth.clone());
+        self.log.recent.push_back(self.log.committed_state.clone());
     }
 
     /// Updates the bookkeeping, and checks the invariants that must hold after each entry.
-    fn account(
+    fn check_entry(
         &mut self,
         before: &State,
         proposal: &Proposal,
-        drawn_at: u64,
+        planned_at: u64,
         applied: &rswarm_control::ApplyResult,
     ) {
-        let touched = affected_nodes::affected_between(before, &self.log.truth);
-        let is_change = !endpoints::deltas_between(before, &self.log.truth).is_empty();
+        let touched = affected_nodes::affected_between(before, &self.log.committed_state);
+        let is_change = !endpoints::deltas_between(before, &self.log.committed_state).is_empty();
         for node in before.nodes().map(|node| node.id) {
-            let held = |state| assignment::for_node(state, node);
-            let known = |state| endpoints::table_for_node(state, node);
-            if !touched.contains(node) && held(before) != held(&self.log.truth)
-                || !is_change && known(before) != known(&self.log.truth)
+            let assignment_in = |state| assignment::for_node(state, node);
+            let table_in = |state| endpoints::table_for_node(state, node);
+            if !touched.contains(node) && assignment_in(before) != assignment_in(&self.log.committed_state)
+                || !is_change && table_in(before) != table_in(&self.log.committed_state)
             {
-                let detail = format!("node {node} does not hear of {:?}", proposal.changes);
-                self.broken.get_or_insert((invariants::TOLD_WHAT_CONCERNS, detail));
+                let detail = format!("node {node} is not notified of {:?}", proposal.changes);
+                self.violation.get_or_insert((invariants::AFFECTED_NODES_COMPLETE, detail));
             }
         }
         for event in &applied.events {
@@ -336,44 +338,45 @@ impl World {
             if let (Object::Task(id), Some(task)) = (
                 event.object,
                 match event.object {
-                    Object::Task(id) => self.log.truth.task(id),
+                    Object::Task(id) => self.log.committed_state.task(id),
                     _ => None,
                 },
             ) {
-                self.of.insert(id, (task.service, task.slot));
+                self.task_slots.insert(id, (task.service, task.slot));
                 if let Some(node) = task.node {
                     self.assigned.insert(id, node);
                 }
-                self.facts_stale = true;
+                self.containers_changed = true;
             }
             if let Object::Node(id) = event.object {
-                let lost = self.log.truth.node(id).is_none_or(|node| node.status.is_lost());
+                let lost = self.log.committed_state.node(id).is_none_or(|node| node.status.is_lost());
                 if lost {
                     let tasks = before.tasks_on(id).filter(|task| task.is_live()).map(|task| task.id);
-                    self.excused.extend(tasks.collect::<Vec<_>>());
+                    self.exempt_tasks.extend(tasks.collect::<Vec<_>>());
                 }
             }
         }
         let first = self.log.recent.front().map_or(0, State::applied_index);
-        let drawn_from = drawn_at.checked_sub(first).and_then(|place| self.log.recent.get(place as usize));
-        let drawn_from = drawn_from.unwrap_or(before);
-        let step = Step { drawn_from, before, proposal, after: &self.log.truth };
-        let broken = invariants::ALL.iter().find_map(|invariant| {
+        let planned_from =
+            planned_at.checked_sub(first).and_then(|index| self.log.recent.get(index as usize));
+        let planned_from = planned_from.unwrap_or(before);
+        let step = Step { planned_from, before, proposal, after: &self.log.committed_state };
+        let violation = invariants::ALL.iter().find_map(|invariant| {
             let finding = match invariant.check {
-                Check::State(check) => check(&self.log.truth),
+                Check::State(check) => check(&self.log.committed_state),
                 Check::Step(check) => check(&step),
                 _ => Ok(()),
             };
             finding.err().map(|detail| (*invariant, detail))
         });
-        if let Some((invariant, detail)) = broken {
+        if let Some((invariant, detail)) = violation {
             self.fail(invariant, detail);
         }
     }
 
     /// Applies entries to a manager's replica, up to `upto`.
-    pub(super) fn apply(&mut self, m: M, upto: usize) {
-        let planted = self.options.planted == Some(Planted::SkipsEntry);
+    pub(super) fn apply(&mut self, m: MachineIndex, upto: usize) {
+        let injected_bug = self.options.injected_bug == Some(InjectedBug::SkipsEntry);
         let machine = &mut self.machines[m];
         let Some(replica) = machine.replica.as_mut() else { return };
         let mut moved = false;
@@ -381,19 +384,19 @@ impl World {
             let entry = &self.log.entries[replica.applied];
             replica.applied += 1;
             let index = replica.applied as u64;
-            if planted && !self.once && index > 40 && self.log.leader != Some(m) {
-                self.once = true;
+            if injected_bug && !self.has_skipped_entry && index > 40 && self.log.leader != Some(m) {
+                self.has_skipped_entry = true;
                 continue;
             }
             let before = replica.state.cluster_time();
             let stale = replica.state.apply(index, &entry.proposal).err();
             if before.is_ahead_of(replica.state.cluster_time()) {
-                machine.clock.told = None;
+                machine.clock.last_reported = None;
             }
             if stale != entry.stale {
                 let detail =
                     format!("entry {index} is {stale:?} on {}, {:?} elsewhere", machine.name, entry.stale);
-                self.broken.get_or_insert((invariants::REPLICAS_AGREE, detail));
+                self.violation.get_or_insert((invariants::REPLICAS_AGREE, detail));
                 return;
             }
             moved = true;
@@ -403,36 +406,36 @@ impl World {
         if moved && index.is_multiple_of(8) && index >= first {
             let expected = self.log.recent.get((index - first) as usize);
             if expected.is_some_and(|expected| *expected != replica.state) {
-                let detail = format!("{} holds something else after entry {index}", machine.name);
-                self.broken.get_or_insert((invariants::REPLICAS_AGREE, detail));
+                let detail = format!("{} has a different state after entry {index}", machine.name);
+                self.violation.get_or_insert((invariants::REPLICAS_AGREE, detail));
             }
         }
-        if moved && machine.leadership.as_ref().is_some_and(|leadership| leadership.seated) {
-            self.look_again(m);
+        if moved && machine.leadership.as_ref().is_some_and(|leadership| leadership.is_ready) {
+            self.schedule_reconcile(m);
         }
     }
 
     /// Reconciles Raft membership with the managers' roles, one member at a time.
-    fn follow_roles(&mut self, leader: M) {
+    fn reconcile_membership(&mut self, leader: MachineIndex) {
         let leadership = self.machines[leader].leadership.as_ref();
-        if self.now < self.log.membership_at || !leadership.is_some_and(|leadership| leadership.seated) {
+        if self.now < self.log.membership_at || !leadership.is_some_and(|leadership| leadership.is_ready) {
             return;
         }
         self.log.membership_at = self.now + 500;
         let Some(replica) = self.machines[leader].replica.as_ref() else { return };
         let state = &replica.state;
-        let member_id = |(member_id, m): (&RaftId, &M)| {
+        let to_member = |(member_id, m): (&RaftId, &MachineIndex)| {
             let node = self.machines[*m].node.unwrap_or(NodeId(0));
             let addr = state.node(node).map(|node| node.addr.clone()).unwrap_or_default();
             (*member_id, membership::RaftMember { node, addr })
         };
-        let voters = self.log.voters.iter().map(member_id).collect();
+        let voters = self.log.voters.iter().map(to_member).collect();
         for step in membership::membership_changes(state, &voters) {
             let done = match step {
-                membership::MembershipChange::Add(member_id, place) => {
-                    self.give_seat(leader, member_id, place.node)
+                membership::MembershipChange::Add(member_id, member) => {
+                    self.add_voter(leader, member_id, member.node)
                 }
-                membership::MembershipChange::Remove(member_id) => self.take_seat(leader, member_id),
+                membership::MembershipChange::Remove(member_id) => self.remove_voter(leader, member_id),
             };
             if done {
                 return;
@@ -441,10 +444,11 @@ impl World {
     }
 
     /// Adds a voter, if its machine can be reached.
-    fn give_seat(&mut self, leader: M, member_id: RaftId, node: NodeId) -> bool {
+    fn add_voter(&mut self, leader: MachineIndex, member_id: RaftId, node: NodeId) -> bool {
         let machine = (0..self.machines.len()).find(|m| self.machines[*m].node == Some(node));
-        let is_reached =
-            |m: &M| self.acts(*m) && self.reach_each_other(leader, *m) && self.has_wire(leader, *m);
+        let is_reached = |m: &MachineIndex| {
+            self.is_running(*m) && self.reach_each_other(leader, *m) && self.can_replicate(leader, *m)
+        };
         let Some(m) = machine.filter(is_reached) else { return false };
         // A manager that was just demoted still has its old member ID.
         let Some(replica) =
@@ -454,30 +458,34 @@ impl World {
         };
         let state = State::restore(replica.state.snapshot());
         let (applied, same) = (replica.applied, state == replica.state);
-        self.note(|| format!("m{m} takes seat {member_id}"));
-        self.machines[m].replica = Some(Replica { state, applied, held: applied, leader: Some(leader) });
+        self.note(|| format!("m{m} becomes Raft member {member_id}"));
+        self.machines[m].replica = Some(Replica { state, applied, persisted: applied, leader: Some(leader) });
         self.log.voters.insert(member_id, m);
         if !same {
-            self.fail(invariants::SNAPSHOT_WHOLE, format!("at entry {applied}"));
+            self.fail(invariants::SNAPSHOT_ROUND_TRIPS, format!("at entry {applied}"));
         }
         true
     }
 
     /// Removes a voter, if the others can continue without it.
-    fn take_seat(&mut self, leader: M, member_id: RaftId) -> bool {
+    fn remove_voter(&mut self, leader: MachineIndex, member_id: RaftId) -> bool {
         let Some(m) = self.log.voters.get(&member_id).copied() else { return false };
-        let left = self.log.voters.len() - 1;
-        let reached = self.group(leader).iter().filter(|other| **other != m).count();
-        if left == 0 || reached < left / 2 + 1 {
+        let remaining = self.log.voters.len() - 1;
+        let reached = self.reachable_voters(leader).iter().filter(|other| **other != m).count();
+        if remaining == 0 || reached < remaining / 2 + 1 {
             return false;
         }
         // Those that stay must hold the committed entries.
         let len = self.log.entries.len();
-        let holds = |m: &M| self.machines[*m].replica.as_ref().is_some_and(|replica| replica.held == len);
-        if self.group(leader).iter().filter(|other| **other != m && holds(other)).count() < left / 2 + 1 {
+        let holds = |m: &MachineIndex| {
+            self.machines[*m].replica.as_ref().is_some_and(|replica| replica.persisted == len)
+        };
+        if self.reachable_voters(leader).iter().filter(|other| **other != m && holds(other)).count()
+            < remaining / 2 + 1
+        {
             return false;
         }
-        self.note(|| format!("m{m} loses seat {member_id}"));
+        self.note(|| format!("m{m} is no longer Raft member {member_id}"));
         self.log.voters.remove(&member_id);
         if self.machines[m].leadership.is_some() {
             self.step_down(m);
@@ -485,18 +493,18 @@ impl World {
         self.machines[m].replica = None;
         if self.log.leader == Some(m) {
             self.log.leader = None;
-            self.log.lease_from = self.now.saturating_sub(LEASE);
+            self.log.lease_from = self.now.saturating_sub(LEASE_MS);
         }
         true
     }
 }
 
-fn key_tail(tail: &VecDeque<Pending>, m: M) -> usize {
+fn persisted_tail_len(tail: &VecDeque<Pending>, m: MachineIndex) -> usize {
     tail.iter().take_while(|pending| pending.holders.contains(&m)).count()
 }
 
-/// A change in a few words, for the trace.
-fn brief(change: &Change) -> String {
+/// A short description of a change, for the trace.
+fn summarize(change: &Change) -> String {
     match change {
         Change::Init(_) => "init".into(),
         Change::SetTokens { .. } => "tokens".into(),
@@ -533,10 +541,10 @@ fn brief(change: &Change) -> String {
         Change::Allocate { task, .. } => format!("allocate {task}"),
         Change::Assign { task, node, .. } => format!("{task}→{node}"),
         Change::Note { task, note, .. } => format!("{task} waits: {note}"),
-        Change::SetDesired { task, desired } => format!("{task} wanted {desired}"),
+        Change::SetDesired { task, desired } => format!("{task} desired {desired}"),
         Change::Report(report) => format!("{} is {}", report.task, report.observed),
         Change::EndTask { task, observed, .. } => format!("{task} ends {observed}"),
-        Change::RemoveTask { task } => format!("{task} forgotten"),
+        Change::RemoveTask { task } => format!("{task} removed"),
         short => format!("{short:?}"),
     }
 }

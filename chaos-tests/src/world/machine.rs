@@ -2,10 +2,10 @@
 //! to the leader.
 
 use super::clocks::Clock;
-use super::credentials::{Credentials, Line, Roots};
+use super::credentials::{ConnectionKind, Credentials, Roots};
 use super::leader::Leadership;
 use super::log::Replica;
-use super::{Event, M, Planted, World};
+use super::{Event, InjectedBug, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::assignment::{AssignedTask, Assignment, AssignmentDelta};
 use rswarm_control::endpoints::EndpointTable;
@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// The interval of a node's heartbeats.
-const HEARTBEAT: u64 = 250;
+const HEARTBEAT_INTERVAL_MS: u64 = 250;
 /// After this long without a response from the leader, a node searches for it again.
 const LEADER_TIMEOUT: u64 = 1_500;
 /// The exit code of a container that its shim killed because its lease expired.
-const LEASE_OVER: i32 = 1_000;
+const LEASE_EXPIRED_EXIT_CODE: i32 = 1_000;
 /// Time for a session to open.
 const SESSION_OPEN_TIMEOUT: u64 = 3_000;
 
@@ -68,14 +68,14 @@ pub(super) struct Machine {
 #[derive(Clone, Debug)]
 pub(super) struct Container {
     image: Image,
-    state: Life,
+    state: ContainerState,
     pid: u32,
     /// When the shim of a fenced task stops it.
     lease: Option<u64>,
     /// When the container reaches the state that its image is named after.
-    turns_at: u64,
+    health_changes_at: u64,
     /// Whether a probe has ever succeeded.
-    pub was_well: bool,
+    pub was_healthy: bool,
     /// The bytes of its secrets and configs.
     pub files: Vec<PayloadId>,
     /// Whether a shutdown of its machine has marked it on disk.
@@ -83,7 +83,7 @@ pub(super) struct Container {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Life {
+enum ContainerState {
     Created,
     Running,
     Exited(i32),
@@ -91,8 +91,8 @@ enum Life {
 }
 
 impl Container {
-    pub(super) fn runs(&self) -> bool {
-        self.state == Life::Running
+    pub(super) fn is_running(&self) -> bool {
+        self.state == ContainerState::Running
     }
 
     pub(super) fn is_fenced(&self) -> bool {
@@ -101,17 +101,23 @@ impl Container {
 
     fn started(&self) -> Observation {
         let pid = self.pid;
-        if self.image.is_checked() { Observation::Starting { pid } } else { Observation::Running { pid } }
+        if self.image.has_health_check() {
+            Observation::Starting { pid }
+        } else {
+            Observation::Running { pid }
+        }
     }
 
-    fn seen(&self) -> Observation {
+    fn observation(&self) -> Observation {
         match self.state {
-            Life::Created => Observation::Prepared,
-            Life::Running => self.started(),
-            Life::Exited(LEASE_OVER) => Observation::Lost("its lease ran out".into()),
-            Life::Exited(code) if self.evicted => Observation::Interrupted(Some(code)),
-            Life::Exited(code) => Observation::Ended { exit_code: Some(code), error: String::new() },
-            Life::Lost => Observation::Lost("its machine was restarted".into()),
+            ContainerState::Created => Observation::Prepared,
+            ContainerState::Running => self.started(),
+            ContainerState::Exited(LEASE_EXPIRED_EXIT_CODE) => Observation::Lost("its lease ran out".into()),
+            ContainerState::Exited(code) if self.evicted => Observation::Interrupted(Some(code)),
+            ContainerState::Exited(code) => {
+                Observation::Ended { exit_code: Some(code), error: String::new() }
+            }
+            ContainerState::Lost => Observation::Lost("its machine was restarted".into()),
         }
     }
 }
@@ -127,11 +133,11 @@ pub(super) enum Image {
     Missing,
     Unstartable,
     /// Has a health check, and becomes healthy late.
-    Late,
+    SlowToHealthy,
     /// Has a health check, and becomes unhealthy.
-    Sick,
+    TurnsUnhealthy,
     /// Has a readiness probe whose result changes.
-    Moody,
+    FlappingReadiness,
 }
 
 impl Image {
@@ -145,33 +151,33 @@ impl Image {
             Some("done") => Self::Done,
             Some("missing") => Self::Missing,
             Some("unstartable") => Self::Unstartable,
-            Some("late") => Self::Late,
-            Some("sick") => Self::Sick,
-            Some("moody") => Self::Moody,
+            Some("late") => Self::SlowToHealthy,
+            Some("sick") => Self::TurnsUnhealthy,
+            Some("moody") => Self::FlappingReadiness,
             _ => Self::Steady,
         }
     }
 
     /// Whether it runs until it is stopped.
-    pub(super) fn stays(self) -> bool {
-        matches!(self, Self::Steady | Self::Slow | Self::Late | Self::Moody)
+    pub(super) fn runs_forever(self) -> bool {
+        matches!(self, Self::Steady | Self::Slow | Self::SlowToHealthy | Self::FlappingReadiness)
     }
 
     fn is_probed(self) -> bool {
-        self.is_checked() || self == Self::Moody
+        self.has_health_check() || self == Self::FlappingReadiness
     }
 
     /// Whether it has a health check.
-    fn is_checked(self) -> bool {
-        matches!(self, Self::Late | Self::Sick)
+    fn has_health_check(self) -> bool {
+        matches!(self, Self::SlowToHealthy | Self::TurnsUnhealthy)
     }
 }
 
-/// The end of a step of the executor.
+/// An executor step that is about to complete.
 #[derive(Clone, Debug)]
 pub(super) enum Done {
     Prepare(Box<AssignedTask>),
-    /// With the present versions of the container's files.
+    /// With the current versions of the container's files.
     Start(Vec<PayloadId>),
     /// As [`Done::Start`].
     UpdateInPlace(Vec<PayloadId>),
@@ -188,9 +194,9 @@ pub(super) struct Agent {
     unsent: BTreeSet<TaskId>,
     link: Link,
     steps: BTreeMap<TaskId, u64>,
-    leader: Option<M>,
+    leader: Option<MachineIndex>,
     /// Stored on disk.
-    pub known: Vec<M>,
+    pub known_managers: Vec<MachineIndex>,
     /// Whether the cluster has removed this node.
     pub finished: bool,
     /// The root by which its certificate is to be signed, if the leader has named one.
@@ -206,41 +212,41 @@ enum Link {
 
 /// A connection between a node and a manager: each direction delivers in order, or not at all.
 pub(super) struct Stream {
-    pub node: M,
+    pub node: MachineIndex,
     boot: u64,
-    pub manager: M,
-    up: VecDeque<(u64, Up)>,
-    down: VecDeque<(u64, Down)>,
+    pub manager: MachineIndex,
+    up: VecDeque<(u64, NodeMessage)>,
+    down: VecDeque<(u64, ManagerMessage)>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Up {
+pub(super) enum NodeMessage {
     Hello,
     /// When it was sent, by the node's clock.
-    Beat(u64),
+    Heartbeat(u64),
     Reports(Vec<Report>),
     /// The digests of the roots it trusts, and of the one that has signed its certificate.
-    Papers {
+    CertificateReport {
         trusts: Vec<String>,
         issuer: String,
     },
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Down {
+pub(super) enum ManagerMessage {
     Welcome,
-    NotLeader(Option<M>),
+    NotLeader(Option<MachineIndex>),
     Removed,
-    Managers(Vec<M>, Option<M>, Roots),
+    Managers(Vec<MachineIndex>, Option<MachineIndex>, Roots),
     Table(Box<EndpointTable>),
     Full(Box<Assignment>),
-    Difference(Box<AssignmentDelta>),
+    Delta(Box<AssignmentDelta>),
     /// The heartbeat's time, if the leader is certain to lead.
     Reply(Option<u64>),
 }
 
 impl Machine {
-    pub(super) fn new(number: M, capacity: Resources) -> Self {
+    pub(super) fn new(number: MachineIndex, capacity: Resources) -> Self {
         let (os, arch, level) = ("linux".into(), "x86_64".into(), level::LATEST);
         let names = |names: [&str; 2]| GenericResource::Named(names.map(str::to_owned).into());
         let generic = match number % 4 {
@@ -280,8 +286,8 @@ impl Machine {
 /// The state of its session, for messages.
 impl std::fmt::Display for Agent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { link, leader, known, finished, .. } = self;
-        write!(f, "{link:?}, leader {leader:?}, managers {known:?}, finished {finished}")
+        let Self { link, leader, known_managers, finished, .. } = self;
+        write!(f, "{link:?}, leader {leader:?}, managers {known_managers:?}, finished {finished}")
     }
 }
 
@@ -291,7 +297,7 @@ impl Agent {
         matches!(self.link, Link::Open { .. })
     }
 
-    fn new(node: NodeId, found: BTreeMap<TaskId, Observation>, known: Vec<M>) -> Self {
+    fn new(node: NodeId, found: BTreeMap<TaskId, Observation>, known_managers: Vec<MachineIndex>) -> Self {
         Self {
             worker: Worker::new(node, found),
             assignment: Assignment::default(),
@@ -301,7 +307,7 @@ impl Agent {
             link: Link::Looking,
             steps: BTreeMap::new(),
             leader: None,
-            known,
+            known_managers,
             finished: false,
             wanted_root: None,
         }
@@ -310,7 +316,7 @@ impl Agent {
 
 impl World {
     /// Starts a daemon, which finds its containers and looks for the leader.
-    pub(super) fn boot(&mut self, m: M, power: bool) {
+    pub(super) fn boot(&mut self, m: MachineIndex, power: bool) {
         if self.machines[m].power == Power::On || (self.machines[m].power == Power::Off && !power) {
             return;
         }
@@ -321,47 +327,48 @@ impl World {
         self.start_daemon(m);
     }
 
-    pub(super) fn start_daemon(&mut self, m: M) {
-        let again = self.options.planted == Some(Planted::StartsAgain);
+    pub(super) fn start_daemon(&mut self, m: MachineIndex) {
+        let again = self.options.injected_bug == Some(InjectedBug::StartsAgain);
         let machine = &mut self.machines[m];
         machine.power = Power::On;
         machine.boot += 1;
         machine.frozen_dialer = None;
         machine.description.shutting_down = false;
-        machine.clock.told = None;
+        machine.clock.last_reported = None;
         let Some(node) = machine.node else { return };
-        let found = machine.containers.iter().map(|(task, container)| (*task, container.seen())).collect();
-        let known = std::mem::take(&mut machine.agent.known);
-        machine.agent = Agent::new(node, found, known);
+        let found =
+            machine.containers.iter().map(|(task, container)| (*task, container.observation())).collect();
+        let known_managers = std::mem::take(&mut machine.agent.known_managers);
+        machine.agent = Agent::new(node, found, known_managers);
         let (boot, leaving) = (machine.boot, machine.leaving);
         let runs: Vec<TaskId> = machine
             .containers
             .iter()
-            .filter(|(_, container)| container.runs())
+            .filter(|(_, container)| container.is_running())
             .map(|(task, _)| *task)
             .collect();
         if leaving {
-            self.clear(m);
+            self.remove_all_tasks(m);
             return;
         }
         if let Some(task) = runs.first().filter(|_| again) {
             self.count_start(m, *task);
         }
         for task in &runs {
-            self.probe_from(m, boot, *task);
+            self.start_probing(m, boot, *task);
             // The previous daemon died during a shutdown.
             if self.machines[m].containers[task].evicted {
                 let power = self.machines[m].outages;
-                self.after(100, Event::Exit { m, power, task: *task, code: 143 });
+                self.schedule(100, Event::Exit { m, power, task: *task, code: 143 });
             }
         }
-        self.after(1, Event::Look { m, boot, tries: 0 });
-        self.after(HEARTBEAT, Event::Beat { m, boot });
-        self.renew_in_time(m, 1);
+        self.schedule(1, Event::FindLeader { m, boot, tries: 0 });
+        self.schedule(HEARTBEAT_INTERVAL_MS, Event::Heartbeat { m, boot });
+        self.schedule_renewal(m, 1);
     }
 
     /// Kills the daemon, or cuts the machine's power.
-    pub(super) fn stop_daemon(&mut self, m: M, power_too: bool) {
+    pub(super) fn stop_daemon(&mut self, m: MachineIndex, power_too: bool) {
         self.note(|| format!("m{m} {}", if power_too { "loses power" } else { "loses its daemon" }));
         self.step_down(m);
         let machine = &mut self.machines[m];
@@ -372,14 +379,14 @@ impl World {
             machine.outages += 1;
             machine.payloads.clear();
             machine.containers.values_mut().for_each(|container| container.files.clear());
-            for container in machine.containers.values_mut().filter(|container| container.runs()) {
-                container.state = Life::Lost;
+            for container in machine.containers.values_mut().filter(|container| container.is_running()) {
+                container.state = ContainerState::Lost;
             }
         }
     }
 
     /// Stops and removes all containers.
-    pub(super) fn clear(&mut self, m: M) {
+    pub(super) fn remove_all_tasks(&mut self, m: MachineIndex) {
         let agent = &mut self.machines[m].agent;
         agent.finished = true;
         agent.link = Link::Looking;
@@ -387,42 +394,43 @@ impl World {
     }
 
     /// Switches a machine that has left off, once it is empty.
-    pub(super) fn gone(&mut self, m: M) {
+    pub(super) fn power_off_if_empty(&mut self, m: MachineIndex) {
         let machine = &self.machines[m];
         if machine.power == Power::On && machine.containers.is_empty() && machine.replica.is_none() {
-            self.note(|| format!("m{m} is switched off for good"));
+            self.note(|| format!("m{m} is powered off permanently"));
             self.machines[m].power = Power::Off;
             return;
         }
-        self.after(1_000, Event::Gone { m });
+        self.schedule(1_000, Event::Gone { m });
     }
 
-    pub(super) fn look(&mut self, m: M, boot: u64, tries: u64) {
+    pub(super) fn find_leader(&mut self, m: MachineIndex, boot: u64, tries: u64) {
         let machine = &self.machines[m];
         let agent = &machine.agent;
         if machine.boot != boot || agent.link != Link::Looking || agent.finished || machine.power != Power::On
         {
             return;
         }
-        let turn = agent.known.get(tries as usize % agent.known.len().max(1)).copied();
-        let Some(manager) = agent.leader.or(turn) else { return };
+        let next_manager =
+            agent.known_managers.get(tries as usize % agent.known_managers.len().max(1)).copied();
+        let Some(manager) = agent.leader.or(next_manager) else { return };
         let wait = if agent.leader.is_some() { 50 } else { (50 << tries.min(5)).min(1_000) };
         let reached = self.reach_each_other(m, manager)
             && self.machines[manager].power == Power::On
-            && self.handshake(m, manager, Line::Session);
+            && self.handshake(m, manager, ConnectionKind::Session);
         if !reached || self.machines[manager].replica.is_none() {
             self.machines[m].agent.leader = None;
-            return self.after(wait, Event::Look { m, boot, tries: tries + 1 });
+            return self.schedule(wait, Event::FindLeader { m, boot, tries: tries + 1 });
         }
-        let (stream, now) = (self.fresh(), self.now);
+        let (stream, now) = (self.next_id(), self.now);
         let (up, down) = (VecDeque::new(), VecDeque::new());
         self.streams.insert(stream, Stream { node: m, boot, manager, up, down });
         self.machines[m].agent.link = Link::Opening { stream, since: now };
-        self.send_up(stream, Up::Hello);
+        self.send_to_manager(stream, NodeMessage::Hello);
     }
 
     /// Ends the node's side of a session, and looks for the leader again.
-    pub(super) fn session_over(&mut self, m: M, forget: bool) {
+    pub(super) fn close_session(&mut self, m: MachineIndex, forget: bool) {
         let boot = self.machines[m].boot;
         let agent = &mut self.machines[m].agent;
         if let Link::Opening { stream, .. } | Link::Open { stream, .. } = agent.link {
@@ -433,42 +441,42 @@ impl World {
             agent.leader = None;
         }
         let (wait, tries) = (self.rng.between(30, 80), self.rng.below(8));
-        self.after(wait, Event::Look { m, boot, tries });
+        self.schedule(wait, Event::FindLeader { m, boot, tries });
     }
 
-    pub(super) fn beat(&mut self, m: M, boot: u64) {
+    pub(super) fn heartbeat(&mut self, m: MachineIndex, boot: u64) {
         if self.machines[m].boot != boot || self.machines[m].agent.finished {
             return;
         }
         match self.machines[m].agent.link {
             Link::Looking => {}
             Link::Opening { since, .. } if self.now - since > SESSION_OPEN_TIMEOUT => {
-                self.session_over(m, true)
+                self.close_session(m, true)
             }
             Link::Opening { .. } => {}
-            Link::Open { heard, .. } if self.now - heard > LEADER_TIMEOUT => self.session_over(m, true),
+            Link::Open { heard, .. } if self.now - heard > LEADER_TIMEOUT => self.close_session(m, true),
             Link::Open { stream, .. } => {
-                let output = self.uptime(m);
-                self.send_up(stream, Up::Beat(output));
+                let sent_at = self.uptime(m);
+                self.send_to_manager(stream, NodeMessage::Heartbeat(sent_at));
             }
         }
-        if self.options.planted != Some(Planted::IgnoresLease) {
+        if self.options.injected_bug != Some(InjectedBug::IgnoresLease) {
             let now = Timestamp(self.uptime(m));
             let effects = self.machines[m].agent.worker.enforce_lease(now);
             self.execute(m, effects);
         }
-        self.after(HEARTBEAT, Event::Beat { m, boot });
+        self.schedule(HEARTBEAT_INTERVAL_MS, Event::Heartbeat { m, boot });
     }
 
     /// The machine's monotonic time since its creation, including clock drift.
-    fn uptime(&self, m: M) -> u64 {
+    fn uptime(&self, m: MachineIndex) -> u64 {
         self.now.saturating_add_signed(self.now as i64 * self.machines[m].drift_permille / 1_000)
     }
 
     /// Extends the leases of fenced tasks, in the daemon and in their shims.
-    fn confirmed(&mut self, m: M, output: u64) {
+    fn renew_leases(&mut self, m: MachineIndex, sent_at: u64) {
         let now = Timestamp(self.uptime(m));
-        let effects = self.machines[m].agent.worker.renew(Timestamp(output), now);
+        let effects = self.machines[m].agent.worker.renew(Timestamp(sent_at), now);
         let leased: Vec<TaskId> = self.machines[m].agent.worker.leased_tasks().collect();
         let Some(until) = self.machines[m].agent.worker.lease_expiry() else { return };
         for task in leased {
@@ -477,67 +485,72 @@ impl World {
         self.execute(m, effects);
     }
 
-    fn lease(&mut self, m: M, task: TaskId, until: u64) {
+    fn lease(&mut self, m: MachineIndex, task: TaskId, until: u64) {
         let (uptime, machine) = (self.uptime(m), &mut self.machines[m]);
-        let Some(container) = machine.containers.get_mut(&task).filter(|container| container.runs()) else {
+        let Some(container) = machine.containers.get_mut(&task).filter(|container| container.is_running())
+        else {
             return;
         };
         let Some(lease) = container.lease.as_mut() else { return };
         *lease = until.max(*lease);
         let power = machine.outages;
-        self.after(until.saturating_sub(uptime), Event::Lease { m, power, task });
+        self.schedule(until.saturating_sub(uptime), Event::Lease { m, power, task });
     }
 
     /// Checks a container's lease in its shim, which works without a daemon, too.
-    pub(super) fn check_lease(&mut self, m: M, power: u64, task: TaskId) {
+    pub(super) fn check_lease(&mut self, m: MachineIndex, power: u64, task: TaskId) {
         let uptime = self.uptime(m);
         let lease = self.machines[m].containers.get(&task).and_then(|container| container.lease);
         let Some(left) = lease.map(|until| until.saturating_sub(uptime)) else { return };
-        if self.options.planted == Some(Planted::IgnoresLease) {
+        if self.options.injected_bug == Some(InjectedBug::IgnoresLease) {
             return;
         }
         match left {
-            0 => self.exit(m, power, task, LEASE_OVER),
+            0 => self.exit(m, power, task, LEASE_EXPIRED_EXIT_CODE),
             // A lease that was extended has a later check of its own. A slow clock checks too early.
-            left if left < 1_000 => self.after(left.max(1), Event::Lease { m, power, task }),
+            left if left < 1_000 => self.schedule(left.max(1), Event::Lease { m, power, task }),
             _ => {}
         }
     }
 
-    fn send_up(&mut self, stream: u64, message: Up) {
+    fn send_to_manager(&mut self, stream: u64, message: NodeMessage) {
         let delay = self.latency();
         let at = self.now + delay;
         if let Some(open) = self.streams.get_mut(&stream) {
             open.up.push_back((at, message));
-            self.after(delay, Event::Flush { stream, up: true });
+            self.schedule(delay, Event::Flush { stream, up: true });
         }
     }
 
-    pub(super) fn send_down(&mut self, stream: u64, message: Down) {
+    pub(super) fn send_to_node(&mut self, stream: u64, message: ManagerMessage) {
         let delay = self.latency();
         let at = self.now + delay;
         if let Some(open) = self.streams.get_mut(&stream) {
             open.down.push_back((at, message));
-            self.after(delay, Event::Flush { stream, up: false });
+            self.schedule(delay, Event::Flush { stream, up: false });
         }
     }
 
     fn latency(&mut self) -> u64 {
         match self.rng.below(100) {
-            0 if !self.quiet => self.rng.between(50, 600),
+            0 if !self.faults_stopped => self.rng.between(50, 600),
             1..10 => self.rng.between(5, 40),
             _ => self.rng.between(1, 5),
         }
     }
 
     /// Closes the manager's end of a stream; the node notices it if packets arrive there.
-    pub(super) fn hang_up(&mut self, stream: u64) {
+    pub(super) fn close_stream(&mut self, stream: u64) {
         let Some(closed) = self.streams.remove(&stream) else { return };
         let m = closed.node;
         let agent = &self.machines[m].agent;
-        let mine = matches!(agent.link, Link::Opening { stream: s, .. } | Link::Open { stream: s, .. } if s == stream);
-        if mine && self.machines[m].boot == closed.boot && self.acts(m) && self.reaches(closed.manager, m) {
-            self.session_over(m, true);
+        let is_own = matches!(agent.link, Link::Opening { stream: s, .. } | Link::Open { stream: s, .. } if s == stream);
+        if is_own
+            && self.machines[m].boot == closed.boot
+            && self.is_running(m)
+            && self.reaches(closed.manager, m)
+        {
+            self.close_session(m, true);
         }
     }
 
@@ -559,73 +572,73 @@ impl World {
                 return;
             }
             if !self.reaches(from, to) {
-                return self.after(100, Event::Flush { stream, up });
+                return self.schedule(100, Event::Flush { stream, up });
             }
             if self.machines[to].paused_until > self.now {
                 let rest = self.machines[to].paused_until - self.now;
-                return self.after(rest, Event::Flush { stream, up });
+                return self.schedule(rest, Event::Flush { stream, up });
             }
             let Some(open) = self.streams.get_mut(&stream) else { return };
             if up {
                 let Some((_, message)) = open.up.pop_front() else { return };
                 let Some(id) = self.machines[node].node else { return };
-                self.take(manager, stream, id, message);
+                self.receive_from_node(manager, stream, id, message);
             } else {
                 let Some((_, message)) = open.down.pop_front() else { return };
-                self.take_down(node, stream, message);
+                self.receive_from_manager(node, stream, message);
             }
         }
     }
 
-    fn take_down(&mut self, m: M, stream: u64, message: Down) {
+    fn receive_from_manager(&mut self, m: MachineIndex, stream: u64, message: ManagerMessage) {
         let now = self.now;
         let agent = &mut self.machines[m].agent;
         match &mut agent.link {
-            Link::Open { stream: mine, heard } if *mine == stream => *heard = now,
-            Link::Opening { stream: mine, .. } if *mine == stream => {}
+            Link::Open { stream: current, heard } if *current == stream => *heard = now,
+            Link::Opening { stream: current, .. } if *current == stream => {}
             _ => return,
         }
         match message {
-            Down::Welcome => {
+            ManagerMessage::Welcome => {
                 agent.link = Link::Open { stream, heard: now };
                 for report in agent.worker.all_reports() {
                     agent.latest.insert(report.task, report);
                 }
                 agent.unsent = agent.latest.keys().copied().collect();
-                self.say(m);
+                self.send_reports(m);
             }
-            Down::NotLeader(leader) => {
+            ManagerMessage::NotLeader(leader) => {
                 agent.leader = leader;
-                self.session_over(m, false);
+                self.close_session(m, false);
             }
-            Down::Removed => {
-                self.note(|| format!("m{m} hears that it was removed"));
-                self.clear(m);
+            ManagerMessage::Removed => {
+                self.note(|| format!("m{m} learns that it was removed"));
+                self.remove_all_tasks(m);
             }
-            Down::Managers(known, leader, roots) => {
+            ManagerMessage::Managers(known_managers, leader, roots) => {
                 agent.leader = leader;
-                if !known.is_empty() {
-                    agent.known = known;
+                if !known_managers.is_empty() {
+                    agent.known_managers = known_managers;
                 }
-                self.follow_roots(m, roots);
+                self.apply_roots(m, roots);
             }
-            Down::Table(table) => agent.table = Some(*table),
-            Down::Full(assignment) => {
-                self.take_payloads(m, &assignment.payload_ids);
+            ManagerMessage::Table(table) => agent.table = Some(*table),
+            ManagerMessage::Full(assignment) => {
+                self.store_payloads(m, &assignment.payload_ids);
                 self.assign(m, *assignment);
             }
-            Down::Difference(difference) => {
+            ManagerMessage::Delta(delta) => {
                 let mut assignment = std::mem::take(&mut agent.assignment);
-                self.take_payloads(m, &difference.payloads);
-                assignment.apply_delta(*difference);
+                self.store_payloads(m, &delta.payloads);
+                assignment.apply_delta(*delta);
                 self.assign(m, assignment);
             }
-            Down::Reply(None) => {}
-            Down::Reply(Some(output)) => self.confirmed(m, output),
+            ManagerMessage::Reply(None) => {}
+            ManagerMessage::Reply(Some(sent_at)) => self.renew_leases(m, sent_at),
         }
     }
 
-    fn assign(&mut self, m: M, assignment: Assignment) {
+    fn assign(&mut self, m: MachineIndex, assignment: Assignment) {
         let Machine { agent, payloads, .. } = &mut self.machines[m];
         let effects = agent.worker.set_assignment(&assignment);
         payloads.retain(|payload| assignment.payload_ids.contains(payload));
@@ -635,12 +648,12 @@ impl World {
         self.execute(m, effects);
     }
 
-    fn observe(&mut self, m: M, task: TaskId, seen: Observation) {
-        let effects = self.machines[m].agent.worker.handle_observation(task, seen);
+    fn observe(&mut self, m: MachineIndex, task: TaskId, observation: Observation) {
+        let effects = self.machines[m].agent.worker.handle_observation(task, observation);
         self.execute(m, effects);
     }
 
-    pub(super) fn execute(&mut self, m: M, effects: Vec<SequencedAction>) {
+    pub(super) fn execute(&mut self, m: MachineIndex, effects: Vec<SequencedAction>) {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         for effect in effects {
             let generation = effect.generation;
@@ -659,7 +672,7 @@ impl World {
                 }
                 Action::Prepare(task) => {
                     let files: Vec<PayloadId> = task.spec.payload_ids().collect();
-                    self.needs_bytes(m, task.id, &files);
+                    self.check_payloads(m, task.id, &files);
                     let slow = Image::of(&task.spec.containers[0].image) == Image::Slow;
                     let delay = if slow || self.slow_pulls && self.rng.percent(50) {
                         self.rng.between(2_000, 20_000)
@@ -685,20 +698,20 @@ impl World {
             let machine = &mut self.machines[m];
             machine.agent.steps.insert(task, generation);
             let boot = machine.boot;
-            self.after(delay, Event::Step { m, boot, task, generation, done });
+            self.schedule(delay, Event::Step { m, boot, task, generation, done });
         }
-        self.say(m);
+        self.send_reports(m);
     }
 
     /// Sends a message in the node's session, if it has one.
-    pub(super) fn report_to_leader(&mut self, m: M, message: Up) {
+    pub(super) fn report_to_leader(&mut self, m: MachineIndex, message: NodeMessage) {
         if let Link::Open { stream, .. } = self.machines[m].agent.link {
-            self.send_up(stream, message);
+            self.send_to_manager(stream, message);
         }
     }
 
     /// Sends the reports that are waiting.
-    fn say(&mut self, m: M) {
+    fn send_reports(&mut self, m: MachineIndex) {
         let agent = &mut self.machines[m].agent;
         let Link::Open { stream, .. } = agent.link else { return };
         if agent.unsent.is_empty() {
@@ -706,76 +719,88 @@ impl World {
         }
         let unsent = std::mem::take(&mut agent.unsent);
         let reports = unsent.iter().filter_map(|task| agent.latest.get(task).cloned()).collect();
-        self.send_up(stream, Up::Reports(reports));
+        self.send_to_manager(stream, NodeMessage::Reports(reports));
     }
 
-    pub(super) fn step(&mut self, m: M, boot: u64, task: TaskId, generation: u64, done: Done) {
+    pub(super) fn step(&mut self, m: MachineIndex, boot: u64, task: TaskId, generation: u64, done: Done) {
         let machine = &mut self.machines[m];
         if machine.boot != boot || machine.agent.steps.get(&task) != Some(&generation) {
             return;
         }
         machine.agent.steps.remove(&task);
-        let life = machine.containers.get(&task).map(|container| container.state.clone());
-        let over = |error: &str| Some(Observation::Ended { exit_code: None, error: error.into() });
-        let seen = match done {
+        let container_state = machine.containers.get(&task).map(|container| container.state.clone());
+        let exited = |error: &str| Some(Observation::Ended { exit_code: None, error: error.into() });
+        let observation = match done {
             Done::Prepare(task) => match Image::of(&task.spec.containers[0].image) {
                 Image::Missing => Some(Observation::Unpreparable("no such image".into())),
                 image => {
                     let pid = 100 + (task.id.0 % 30_000) as u32;
                     let lease = task.spec.is_fenced().then_some(0);
-                    let turns_at = u64::MAX;
-                    let was_well = !image.is_probed();
-                    let (state, files) = (Life::Created, task.spec.payload_ids().collect());
-                    let new =
-                        Container { image, state, pid, lease, turns_at, was_well, files, evicted: false };
+                    let health_changes_at = u64::MAX;
+                    let was_healthy = !image.is_probed();
+                    let (state, files) = (ContainerState::Created, task.spec.payload_ids().collect());
+                    let new = Container {
+                        image,
+                        state,
+                        pid,
+                        lease,
+                        health_changes_at,
+                        was_healthy,
+                        files,
+                        evicted: false,
+                    };
                     machine.containers.entry(task.id).or_insert(new);
                     Some(Observation::Prepared)
                 }
             },
-            Done::Start(files) => match life {
-                Some(Life::Created) => {
-                    self.give_files(m, task, files);
+            Done::Start(files) => match container_state {
+                Some(ContainerState::Created) => {
+                    self.set_files(m, task, files);
                     self.start(m, task)
                 }
-                Some(_) => over("it has been started before"),
-                None => over("no such container"),
+                Some(_) => exited("it has been started before"),
+                None => exited("no such container"),
             },
-            Done::UpdateInPlace(files) => match life {
-                Some(Life::Running) => {
-                    self.give_files(m, task, files);
+            Done::UpdateInPlace(files) => match container_state {
+                Some(ContainerState::Running) => {
+                    self.set_files(m, task, files);
                     Some(Observation::UpdatedInPlace)
                 }
                 _ => Some(Observation::UpdateRejected("it does not run".into())),
             },
-            Done::Stop(grace) => match life {
-                Some(Life::Running) if self.options.planted == Some(Planted::DeafToStop) => over(""),
-                Some(Life::Running) => {
+            Done::Stop(grace) => match container_state {
+                Some(ContainerState::Running)
+                    if self.options.injected_bug == Some(InjectedBug::DeafToStop) =>
+                {
+                    exited("")
+                }
+                Some(ContainerState::Running) => {
                     let (wait, power) = (self.rng.between(20, 2_500).min(grace), machine.outages);
-                    self.after(wait, Event::Exit { m, power, task, code: 143 });
+                    self.schedule(wait, Event::Exit { m, power, task, code: 143 });
                     None
                 }
-                Some(Life::Exited(_) | Life::Lost) => None,
-                Some(Life::Created) | None => over(""),
+                Some(ContainerState::Exited(_) | ContainerState::Lost) => None,
+                Some(ContainerState::Created) | None => exited(""),
             },
             Done::Remove => {
                 machine.containers.remove(&task);
                 Some(Observation::Gone)
             }
         };
-        if let Some(seen) = seen {
-            self.observe(m, task, seen);
+        if let Some(observation) = observation {
+            self.observe(m, task, observation);
         }
     }
 
-    fn start(&mut self, m: M, task: TaskId) -> Option<Observation> {
+    fn start(&mut self, m: MachineIndex, task: TaskId) -> Option<Observation> {
         self.count_start(m, task);
         let (boot, power) = (self.machines[m].boot, self.machines[m].outages);
         let container = self.machines[m].containers.get_mut(&task)?;
         if container.image == Image::Unstartable {
-            container.state = Life::Exited(127);
+            container.state = ContainerState::Exited(127);
             return Some(Observation::Ended { exit_code: Some(127), error: "no such program".into() });
         }
-        container.state = Life::Running;
+        container.state = ContainerState::Running;
         let (image, leased) = (container.image, container.lease.is_some());
         let started = container.started();
         self.note(|| format!("m{m} runs {task}"));
@@ -783,91 +808,106 @@ impl World {
             let until = self.uptime(m) + u64::try_from(LEASE_GRACE.as_millis()).unwrap_or(0);
             self.lease(m, task, until);
         }
-        let report = self.rng.between(0, 10);
-        self.after(report, Event::Notice { m, boot, task, seen: started });
+        let delay = self.rng.between(0, 10);
+        self.schedule(delay, Event::Observe { m, boot, task, observation: started });
         match image {
             Image::Crash => {
                 let wait = self.rng.between(1, 3_000);
-                self.after(wait, Event::Exit { m, power, task, code: 1 });
+                self.schedule(wait, Event::Exit { m, power, task, code: 1 });
             }
-            Image::Done => self.after(2_000, Event::Exit { m, power, task, code: 0 }),
-            Image::Late | Image::Sick | Image::Moody => self.probe_from(m, boot, task),
+            Image::Done => self.schedule(2_000, Event::Exit { m, power, task, code: 0 }),
+            Image::SlowToHealthy | Image::TurnsUnhealthy | Image::FlappingReadiness => {
+                self.start_probing(m, boot, task)
+            }
             Image::Steady | Image::Slow | Image::Missing | Image::Unstartable => {}
         }
         None
     }
 
     /// Begins to probe a container.
-    fn probe_from(&mut self, m: M, boot: u64, task: TaskId) {
-        let turns_at = self.now + self.rng.between(500, 8_000);
+    fn start_probing(&mut self, m: MachineIndex, boot: u64, task: TaskId) {
+        let health_changes_at = self.now + self.rng.between(500, 8_000);
         let Some(container) = self.machines[m].containers.get_mut(&task) else { return };
         if container.image.is_probed() {
-            container.turns_at = container.turns_at.min(turns_at);
+            container.health_changes_at = container.health_changes_at.min(health_changes_at);
             let delay = self.rng.between(100, 1_500);
-            self.after(delay, Event::Probe { m, boot, task });
+            self.schedule(delay, Event::Probe { m, boot, task });
         }
     }
 
-    pub(super) fn probe(&mut self, m: M, boot: u64, task: TaskId) {
-        let (now, calm, chance) = (self.now, self.quiet, self.rng.percent(60));
+    pub(super) fn probe(&mut self, m: MachineIndex, boot: u64, task: TaskId) {
+        let (now, faults_stopped, succeeds) = (self.now, self.faults_stopped, self.rng.percent(60));
         let machine = &mut self.machines[m];
-        let container = machine.containers.get_mut(&task).filter(|container| container.runs());
+        let container = machine.containers.get_mut(&task).filter(|container| container.is_running());
         let Some(container) = container.filter(|_| machine.boot == boot) else { return };
         let output = || "no answer".to_owned();
-        let (seen, again) = match container.image {
-            Image::Late if now < container.turns_at => (Observation::StartupProbeFailed(output()), true),
-            Image::Late => (Observation::Healthy, false),
-            Image::Sick if now >= container.turns_at => (Observation::Unhealthy(output()), false),
-            Image::Sick if chance => (Observation::Healthy, true),
-            Image::Sick => (Observation::StartupProbeFailed(output()), true),
-            Image::Moody if chance || calm => (Observation::Ready, true),
-            Image::Moody => (Observation::Unready(output()), true),
+        let (observation, again) = match container.image {
+            Image::SlowToHealthy if now < container.health_changes_at => {
+                (Observation::StartupProbeFailed(output()), true)
+            }
+            Image::SlowToHealthy => (Observation::Healthy, false),
+            Image::TurnsUnhealthy if now >= container.health_changes_at => {
+                (Observation::Unhealthy(output()), false)
+            }
+            Image::TurnsUnhealthy if succeeds => (Observation::Healthy, true),
+            Image::TurnsUnhealthy => (Observation::StartupProbeFailed(output()), true),
+            Image::FlappingReadiness if succeeds || faults_stopped => (Observation::Ready, true),
+            Image::FlappingReadiness => (Observation::Unready(output()), true),
             _ => return,
         };
-        container.was_well |= matches!(seen, Observation::Healthy | Observation::Ready);
-        self.facts_stale = true;
-        self.observe(m, task, seen);
+        container.was_healthy |= matches!(observation, Observation::Healthy | Observation::Ready);
+        self.containers_changed = true;
+        self.observe(m, task, observation);
         if again {
             let delay = self.rng.between(500, 3_000);
-            self.after(delay, Event::Probe { m, boot, task });
+            self.schedule(delay, Event::Probe { m, boot, task });
         }
     }
 
-    fn count_start(&mut self, m: M, task: TaskId) {
-        self.facts_stale = true;
+    fn count_start(&mut self, m: MachineIndex, task: TaskId) {
+        self.containers_changed = true;
         if !self.started.insert(task) {
             self.fail(invariants::STARTED_ONCE, format!("m{m} starts {task}, which was started before"));
         }
         let node = self.machines[m].node;
         if self.assigned.get(&task).copied() != node {
-            self.fail(invariants::RUNS_ONLY_ASSIGNED, format!("m{m} starts {task}, which is not its own"));
+            self.fail(
+                invariants::RUNS_ONLY_ASSIGNED,
+                format!("m{m} starts {task}, which is not assigned to it"),
+            );
         }
     }
 
-    pub(super) fn notice(&mut self, m: M, boot: u64, task: TaskId, seen: Observation) {
+    pub(super) fn deliver_observation(
+        &mut self,
+        m: MachineIndex,
+        boot: u64,
+        task: TaskId,
+        observation: Observation,
+    ) {
         if self.machines[m].boot == boot {
-            self.observe(m, task, seen);
+            self.observe(m, task, observation);
         }
     }
 
-    pub(super) fn exit(&mut self, m: M, power: u64, task: TaskId, code: i32) {
+    pub(super) fn exit(&mut self, m: MachineIndex, power: u64, task: TaskId, code: i32) {
         let machine = &mut self.machines[m];
         let Some(container) = machine.containers.get_mut(&task) else { return };
-        if machine.outages != power || !container.runs() {
+        if machine.outages != power || !container.is_running() {
             return;
         }
-        container.state = Life::Exited(code);
-        let (seen, boot) = (container.seen(), machine.boot);
+        container.state = ContainerState::Exited(code);
+        let (observation, boot) = (container.observation(), machine.boot);
         self.note(|| format!("{task} on m{m} exits with {code}"));
         let delay = self.rng.between(1, 20);
-        self.after(delay, Event::Notice { m, boot, task, seen });
+        self.schedule(delay, Event::Observe { m, boot, task, observation });
     }
 
     /// The running containers, with their machines.
-    pub(super) fn running(&self) -> Vec<(M, TaskId)> {
+    pub(super) fn running(&self) -> Vec<(MachineIndex, TaskId)> {
         let machines = self.machines.iter().enumerate();
-        let on = |(m, machine): (M, &'_ Machine)| {
-            let runs = machine.containers.iter().filter(|(_, container)| container.runs());
+        let on = |(m, machine): (MachineIndex, &'_ Machine)| {
+            let runs = machine.containers.iter().filter(|(_, container)| container.is_running());
             runs.map(|(task, _)| (m, *task)).collect::<Vec<_>>()
         };
         machines.flat_map(on).collect()

@@ -1,11 +1,11 @@
 //! Routine cluster operations, run in sequence during fault injection. Each consists of a few steps that report
 //! their completion. Afterward, the cluster must tolerate the loss of any one manager.
 
-use super::credentials::Line;
+use super::credentials::ConnectionKind;
 use super::machine::Power;
 use super::rng::Rng;
 use super::user::MACHINES_MAX;
-use super::{Event, M, World};
+use super::{Event, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::admission::{NetworkSpec, NodeUpdate, Request};
 use rswarm_control::model::{Availability, Node, NodeStatus, Role};
@@ -28,15 +28,15 @@ enum Step {
     /// The root certificate is rotated.
     Rotate,
     /// A daemon is stopped, and the latest version started.
-    Upgrade(M),
+    Upgrade(MachineIndex),
     /// A machine shuts down gracefully and boots again.
-    Reboot(M),
-    Role(M, Role),
-    Availability(M, Availability),
+    Reboot(MachineIndex),
+    Role(MachineIndex, Role),
+    Availability(MachineIndex, Availability),
     Join(Role),
-    Leave(M),
+    Leave(MachineIndex),
     /// A node gets a new certificate, as it does every few weeks.
-    Renew(M),
+    Renew(MachineIndex),
     /// Everything is switched off, and on again after some days or a year.
     Holiday,
 }
@@ -48,7 +48,7 @@ impl Step {
     }
 }
 
-struct Begun {
+struct ActiveStep {
     step: Step,
     at: u64,
     /// The request that it sent to the cluster.
@@ -67,7 +67,7 @@ pub(super) struct Operator {
     /// The feature level of the currently installed daemons.
     pub level: u32,
     steps: VecDeque<Step>,
-    begun: Option<Begun>,
+    active: Option<ActiveStep>,
     /// How many operations were due.
     pub due: u32,
     /// How many have reported completion.
@@ -76,9 +76,9 @@ pub(super) struct Operator {
 
 impl Operator {
     /// Some clusters are bootstrapped by the previous version.
-    pub(super) fn new(seed: u64, operates: bool) -> Self {
+    pub(super) fn new(seed: u64, enabled: bool) -> Self {
         let mut rng = Rng::new(seed ^ 0x0be7_a7e5);
-        let is_old = operates && rng.percent(30);
+        let is_old = enabled && rng.percent(30);
         let level = if is_old { level::LATEST - 1 } else { level::LATEST };
         Self { rng, level, ..Self::default() }
     }
@@ -87,103 +87,110 @@ impl Operator {
 impl World {
     /// Advances the current operation, or starts another.
     pub(super) fn operate(&mut self) {
-        let Some(begun) = self.operator.begun.take() else { return self.next_step() };
-        if self.is_done(&begun) {
+        let Some(active) = self.operator.active.take() else { return self.next_step() };
+        if self.is_done(&active) {
             if self.operator.steps.is_empty() {
                 self.operator.done += 1;
-                self.note(|| format!("{:?} is done", begun.step));
+                self.note(|| format!("{:?} is done", active.step));
             }
             self.next_step();
-        } else if (!self.quiet || begun.step.may_never_end()) && self.now - begun.at > STEP_TIMEOUT {
-            self.note(|| format!("{:?} is given up", begun.step));
+        } else if (!self.faults_stopped || active.step.may_never_end()) && self.now - active.at > STEP_TIMEOUT
+        {
+            self.note(|| format!("{:?} timed out", active.step));
             self.operator.steps.clear();
-            self.after(POLL_INTERVAL, Event::Operate);
+            self.schedule(POLL_INTERVAL, Event::Operate);
         } else {
-            self.operator.begun = Some(begun);
-            self.after(POLL_INTERVAL, Event::Operate);
+            self.operator.active = Some(active);
+            self.schedule(POLL_INTERVAL, Event::Operate);
         }
     }
 
     /// Describes the pending step, if any.
-    pub(super) fn operates(&self) -> Option<String> {
-        let begun = self.operator.begun.as_ref()?;
-        let away: Vec<_> = (0..self.machines.len()).filter(|m| !self.is_back(*m, begun.entries)).collect();
+    pub(super) fn pending_operation(&self) -> Option<String> {
+        let active = self.operator.active.as_ref()?;
+        let away: Vec<_> =
+            (0..self.machines.len()).filter(|m| !self.has_rejoined(*m, active.entries)).collect();
         let steps = &self.operator.steps;
-        Some(format!("{:?}, with {steps:?} to come, is not done; not back are {away:?}", begun.step))
+        Some(format!(
+            "{:?}, followed by {steps:?}, is incomplete; machines {away:?} have not rejoined",
+            active.step
+        ))
     }
 
     fn next_step(&mut self) {
         if let Some(step) = self.operator.steps.pop_front() {
-            self.doing(|world| world.begin(step));
-            return self.after(POLL_INTERVAL, Event::Operate);
+            self.record_action(|world| world.begin_step(step));
+            return self.schedule(POLL_INTERVAL, Event::Operate);
         }
-        if self.quiet {
+        if self.faults_stopped {
             return;
         }
         let pause = self.operator.rng.between(200, 5_000);
-        self.after(pause, Event::Operate);
+        self.schedule(pause, Event::Operate);
         let number = self.operator.due;
         self.operator.due += 1;
-        let steps = self.choose();
-        if !self.options.left_out.operations.contains(&number) {
+        let steps = self.choose_operation();
+        if !self.options.skipped.operations.contains(&number) {
             self.operator.steps = steps;
         }
     }
 
     /// The machines in the cluster, with their node objects.
-    fn members(&self) -> Vec<(M, Arc<Node>)> {
+    fn members(&self) -> Vec<(MachineIndex, Arc<Node>)> {
         let machines = self.machines.iter().enumerate().filter(|(_, machine)| !machine.leaving);
-        let known = |(m, machine): (M, &super::Machine)| {
-            let node = self.log.truth.node(machine.node?)?;
+        let with_node = |(m, machine): (MachineIndex, &super::Machine)| {
+            let node = self.log.committed_state.node(machine.node?)?;
             (node.status != NodeStatus::Left).then(|| (m, node.clone()))
         };
-        machines.filter_map(known).collect()
+        machines.filter_map(with_node).collect()
     }
 
-    fn choose(&mut self) -> VecDeque<Step> {
+    fn choose_operation(&mut self) -> VecDeque<Step> {
         let members = self.members();
-        let (managers, workers): (Vec<M>, Vec<M>) = {
+        let (managers, workers): (Vec<MachineIndex>, Vec<MachineIndex>) = {
             let of = |role| members.iter().filter(move |(_, node)| node.role == role).map(|(m, _)| *m);
             (of(Role::Manager).collect(), of(Role::Worker).collect())
         };
-        let all: Vec<M> = members.iter().map(|(m, _)| *m).collect();
+        let all: Vec<MachineIndex> = members.iter().map(|(m, _)| *m).collect();
         let rng = &mut self.operator.rng;
         let (any, worker) = (rng.pick(&all).unwrap_or(0), rng.pick(&workers));
-        let dice = rng.below(100);
-        let serviced = |m, then: &[Step]| {
+        let roll = rng.below(100);
+        let drain_then = |m, then: &[Step]| {
             let drained = [Step::Availability(m, Availability::Drain)];
             drained.into_iter().chain(then.iter().copied()).collect()
         };
-        match (dice, worker) {
+        match (roll, worker) {
             (0..=24, _) => VecDeque::from([Step::Rotate]),
             (25..=34, _) => all.into_iter().map(Step::Reboot).collect(),
             (35..=54, _) => all.into_iter().map(Step::Upgrade).collect(),
             (55..=64, Some(worker)) if managers.len() < 4 => [Step::Role(worker, Role::Manager)].into(),
             (55..=64, _) if managers.len() > 3 => [Step::Role(managers[0], Role::Worker)].into(),
             (65..=74, _) => {
-                serviced(any, &[Step::Reboot(any), Step::Availability(any, Availability::Active)])
+                drain_then(any, &[Step::Reboot(any), Step::Availability(any, Availability::Active)])
             }
             (75..=82, _) if self.machines.len() < MACHINES_MAX => {
                 let role = if managers.len() < 3 { Role::Manager } else { Role::Worker };
                 [Step::Join(role)].into()
             }
-            (83..=88, Some(worker)) if all.len() > 4 => serviced(worker, &[Step::Leave(worker)]),
+            (83..=88, Some(worker)) if all.len() > 4 => drain_then(worker, &[Step::Leave(worker)]),
             (89..=96, _) => [Step::Renew(any)].into(),
             (97..=99, _) => [Step::Holiday].into(),
             _ => VecDeque::new(),
         }
     }
 
-    fn begin(&mut self, step: Step) {
-        self.note(|| format!("somebody begins: {step:?}"));
-        let node_of = |world: &Self, m: M| world.machines[m].node.unwrap_or(NodeId(0));
-        let serial = |world: &Self, m: M| world.machines[m].credentials.as_ref().map_or(0, |own| own.serial);
+    fn begin_step(&mut self, step: Step) {
+        self.note(|| format!("the operator begins: {step:?}"));
+        let node_of = |world: &Self, m: MachineIndex| world.machines[m].node.unwrap_or(NodeId(0));
+        let serial = |world: &Self, m: MachineIndex| {
+            world.machines[m].credentials.as_ref().map_or(0, |own| own.serial)
+        };
         let entries = self.log.entries.len();
-        let mut begun = Begun { step, at: self.now, request: None, entries, serial: 0, boot: 0 };
+        let mut active = ActiveStep { step, at: self.now, request: None, entries, serial: 0, boot: 0 };
         match step {
             Step::Rotate => {
                 let next = self.next_root().map(Request::RotateRoot);
-                begun.request = next.map(|next| self.numbered_request(next, None));
+                active.request = next.map(|next| self.numbered_request(next, None));
             }
             Step::Upgrade(m) => {
                 self.operator.level = level::LATEST;
@@ -191,49 +198,49 @@ impl World {
                 if self.machines[m].power == Power::On {
                     self.stop_daemon(m, false);
                     let wait = self.operator.rng.between(10, 500);
-                    self.after(wait, Event::Boot { m, power: false });
+                    self.schedule(wait, Event::Boot { m, power: false });
                 }
             }
             Step::Reboot(m) => self.reboot(m),
             Step::Role(m, role) => {
                 let node = node_of(self, m).to_string();
                 let update = NodeUpdate { node, role: Some(role), ..NodeUpdate::default() };
-                begun.request = Some(self.numbered_request(Request::UpdateNode(update), None));
+                active.request = Some(self.numbered_request(Request::UpdateNode(update), None));
             }
             Step::Availability(m, availability) => {
                 let node = node_of(self, m).to_string();
                 let update = NodeUpdate { node, availability: Some(availability), ..NodeUpdate::default() };
-                begun.request = Some(self.numbered_request(Request::UpdateNode(update), None));
+                active.request = Some(self.numbered_request(Request::UpdateNode(update), None));
             }
-            Step::Join(role) => begun.request = Some(self.numbered_join(role).1),
+            Step::Join(role) => active.request = Some(self.numbered_join(role).1),
             Step::Leave(m) => {
                 let request = Request::Leave { node: node_of(self, m), force: false };
-                begun.request = Some(self.numbered_request(request, Some(m)));
+                active.request = Some(self.numbered_request(request, Some(m)));
             }
             Step::Renew(m) => {
-                (begun.serial, begun.boot) = (serial(self, m), self.machines[m].boot);
-                self.after(1, Event::Renew { m, boot: begun.boot });
+                (active.serial, active.boot) = (serial(self, m), self.machines[m].boot);
+                self.schedule(1, Event::Renew { m, boot: active.boot });
             }
             Step::Holiday => {
-                self.holiday();
-                begun.at = self.now;
+                self.power_off_for_days();
+                active.at = self.now;
             }
         }
-        self.operator.begun = Some(begun);
+        self.operator.active = Some(active);
     }
 
     /// Whether a step has reported completion.
-    fn is_done(&self, begun: &Begun) -> bool {
-        let state = &self.log.truth;
-        if begun.request.is_some_and(|request| self.requests.contains_key(&request)) {
+    fn is_done(&self, active: &ActiveStep) -> bool {
+        let state = &self.log.committed_state;
+        if active.request.is_some_and(|request| self.requests.contains_key(&request)) {
             return false;
         }
-        match begun.step {
+        match active.step {
             Step::Rotate => root_ca::rotation_progress(state).is_none(),
-            Step::Upgrade(m) | Step::Reboot(m) => self.is_back(m, begun.entries),
+            Step::Upgrade(m) | Step::Reboot(m) => self.has_rejoined(m, active.entries),
             Step::Role(..) => {
-                let seats = membership::raft_membership(state);
-                seats.keys().eq(self.log.voters.keys())
+                let members = membership::raft_membership(state);
+                members.keys().eq(self.log.voters.keys())
             }
             Step::Availability(m, Availability::Drain) => {
                 let node = self.machines[m].node.and_then(|node| state.node(node));
@@ -249,17 +256,17 @@ impl World {
                 let machine = &self.machines[m];
                 // A daemon that restarted in the meantime renews when the certificate is due.
                 machine.agent.finished
-                    || machine.boot != begun.boot
-                    || machine.credentials.as_ref().is_some_and(|own| own.serial > begun.serial)
+                    || machine.boot != active.boot
+                    || machine.credentials.as_ref().is_some_and(|own| own.serial > active.serial)
             }
-            Step::Holiday => self.members().iter().all(|(m, _)| self.is_back(*m, begun.entries)),
+            Step::Holiday => self.members().iter().all(|(m, _)| self.has_rejoined(*m, active.entries)),
         }
     }
 
     /// Whether a machine has rejoined and caught up to `entries`, provided that it is part of the cluster.
-    fn is_back(&self, m: M, entries: usize) -> bool {
+    fn has_rejoined(&self, m: MachineIndex, entries: usize) -> bool {
         let machine = &self.machines[m];
-        let node = machine.node.and_then(|node| self.log.truth.node(node));
+        let node = machine.node.and_then(|node| self.log.committed_state.node(node));
         let Some(node) = node.filter(|node| node.status != NodeStatus::Left && !machine.leaving) else {
             return true;
         };
@@ -271,28 +278,28 @@ impl World {
     }
 
     /// Powers everything off for up to a year, which is longer than certificates are valid.
-    fn holiday(&mut self) {
+    fn power_off_for_days(&mut self) {
         let away = self.operator.rng.between(1, 400) * DAY;
         for m in 0..self.machines.len() {
             if self.machines[m].power != Power::Off {
                 self.stop_daemon(m, true);
             }
         }
-        self.note(|| format!("all is off for {} days", away / DAY));
+        self.note(|| format!("all machines are off for {} days", away / DAY));
         let queue = std::mem::take(&mut self.queue);
         self.queue = queue.into_iter().map(|((at, number), event)| ((at + away, number), event)).collect();
-        (self.now, self.dark) = (self.now + away, self.dark + away);
+        (self.now, self.powered_off_ms) = (self.now + away, self.powered_off_ms + away);
         for m in 0..self.machines.len() {
             let machine = &self.machines[m];
             if !machine.leaving || !machine.containers.is_empty() {
                 let wait = self.operator.rng.between(500, 8_000);
-                self.after(wait, Event::Boot { m, power: true });
+                self.schedule(wait, Event::Boot { m, power: true });
             }
         }
     }
 
     /// Ensures that there are three managers.
-    pub(super) fn want_three_managers(&mut self) {
+    pub(super) fn ensure_three_managers(&mut self) {
         let members = self.members();
         let managers = members.iter().filter(|(_, node)| node.role == Role::Manager).count();
         let workers = members.into_iter().filter(|(_, node)| node.role == Role::Worker);
@@ -305,41 +312,42 @@ impl World {
     /// Performs the cleanup that needs an administrator: nodes that have no machine (or never had one, because the join
     /// response was lost), and machines removed during a root rotation, which no manager can notify.
     pub(super) fn tidy_up(&mut self) {
-        let is_one =
+        let has_machine =
             |node| self.machines.iter().any(|machine| machine.node == Some(node) && !machine.leaving);
-        let is_gone = |node: &&Arc<Node>| node.status != NodeStatus::Left && !is_one(node.id);
-        let lost = self.log.truth.nodes().find(is_gone).map(|node| node.id.to_string());
+        let is_gone = |node: &&Arc<Node>| node.status != NodeStatus::Left && !has_machine(node.id);
+        let lost = self.log.committed_state.nodes().find(is_gone).map(|node| node.id.to_string());
         if let Some(node) = lost.filter(|_| self.requests.is_empty()) {
             self.request(Request::RemoveNode { node, force: true }, None);
         }
-        self.name_left_payloads();
-        self.want_certificates();
-        self.rejoin_the_forgotten();
+        self.reference_orphaned_payloads();
+        self.ensure_acme_setup();
+        self.rejoin_stranded_nodes();
         for m in 0..self.machines.len() {
             let machine = &self.machines[m];
-            let is_removed = machine.node.is_some_and(|node| self.log.truth.node(node).is_none());
+            let is_removed = machine.node.is_some_and(|node| self.log.committed_state.node(node).is_none());
             if is_removed && machine.power == Power::On && !machine.leaving && !machine.agent.finished {
                 let leader = self.log.leader.unwrap_or(m);
-                if !self.handshake(m, leader, Line::Session) {
-                    self.note(|| format!("m{m} is told by hand that it was removed"));
-                    self.clear(m);
+                if !self.handshake(m, leader, ConnectionKind::Session) {
+                    self.note(|| format!("m{m} is cleaned up manually after its removal"));
+                    self.remove_all_tasks(m);
                 }
             }
         }
     }
 
     /// Runs `rswarm rejoin` on machines whose known managers have all left the cluster.
-    fn rejoin_the_forgotten(&mut self) {
+    fn rejoin_stranded_nodes(&mut self) {
         let Some(leader) = self.log.leader else { return };
-        let managers: Vec<M> = self.log.voters.values().copied().collect();
+        let managers: Vec<MachineIndex> = self.log.voters.values().copied().collect();
         for m in 0..self.machines.len() {
             let machine = &self.machines[m];
             let agent = &machine.agent;
-            let is_member = machine.node.is_some_and(|node| self.log.truth.node(node).is_some());
-            let is_lost = !agent.has_session() && !agent.known.iter().any(|known| managers.contains(known));
+            let is_member = machine.node.is_some_and(|node| self.log.committed_state.node(node).is_some());
+            let is_lost = !agent.has_session()
+                && !agent.known_managers.iter().any(|manager| managers.contains(manager));
             if is_member && is_lost && machine.power == Power::On && !machine.leaving && !agent.finished {
-                self.note(|| format!("m{m} is told by hand where a manager is"));
-                self.machines[m].agent.known = vec![leader];
+                self.note(|| format!("m{m} is rejoined manually"));
+                self.machines[m].agent.known_managers = vec![leader];
             }
         }
     }
@@ -347,34 +355,36 @@ impl World {
     /// Takes down each manager in turn: the others must accept a write, and it must rejoin.
     pub(super) fn lose_each_manager(&mut self) {
         // The oldest member goes last, because taking it down discards the in-memory state it has had since the start.
-        let managers: Vec<M> = self.log.voters.values().rev().copied().collect();
+        let managers: Vec<MachineIndex> = self.log.voters.values().rev().copied().collect();
         if managers.len() < 3 {
             return;
         }
         for m in managers {
             self.stop_daemon(m, false);
-            let number = self.fresh();
+            let number = self.next_id();
             let network = NetworkSpec::new(format!("written-without-m{m}-{number}"));
             let name = network.name.clone();
             self.request(Request::CreateNetwork(network), None);
-            let is_written = |world: &Self| world.log.truth.networks().any(|network| network.name == name);
-            if !self.comes_true(WRITE_TIMEOUT, is_written) {
-                return self.fail(invariants::ANY_ONE_MAY_BE_LOST, format!("no write succeeds without m{m}"));
+            let is_written =
+                |world: &Self| world.log.committed_state.networks().any(|network| network.name == name);
+            if !self.run_until(WRITE_TIMEOUT, is_written) {
+                return self
+                    .fail(invariants::TOLERATES_MANAGER_LOSS, format!("no write succeeds without m{m}"));
             }
             self.boot(m, false);
             let entries = self.log.entries.len();
-            if !self.comes_true(REJOIN_TIMEOUT, |world| world.is_back(m, entries)) {
-                return self.fail(invariants::ANY_ONE_MAY_BE_LOST, format!("m{m} does not come back"));
+            if !self.run_until(REJOIN_TIMEOUT, |world| world.has_rejoined(m, entries)) {
+                return self.fail(invariants::TOLERATES_MANAGER_LOSS, format!("m{m} did not rejoin"));
             }
         }
     }
 
-    /// Lets time pass until something holds, or the time is over.
-    fn comes_true(&mut self, time: u64, holds: impl Fn(&Self) -> bool) -> bool {
+    /// Advances the simulation until the condition holds or `time` has elapsed.
+    fn run_until(&mut self, time: u64, holds: impl Fn(&Self) -> bool) -> bool {
         let until = self.now + time;
-        while self.broken.is_none() && self.now < until && !holds(self) {
+        while self.violation.is_none() && self.now < until && !holds(self) {
             self.run_for(50);
         }
-        self.broken.is_some() || holds(self)
+        self.violation.is_some() || holds(self)
     }
 }

@@ -2,10 +2,10 @@
 //! that a new leader can resume; everything else is lost with the leadership.
 
 use super::acme::{self, Certificate};
-use super::certified::brought;
+use super::certified::user_managed_hosts;
 use super::leader::Ticket;
 use super::machine::Power;
-use super::{Event, M, Planted, World};
+use super::{Event, InjectedBug, MachineIndex, World};
 use crate::invariants::{self, has_gateway};
 use rswarm_control::admission::{self, ContentSpec, Request, RequestResult};
 use rswarm_control::certificates::{self, ChallengeMethod, OrderError};
@@ -34,9 +34,9 @@ pub(super) enum Step {
     /// Place the order.
     Place,
     /// Fetch the challenge for the host.
-    Prove { url: String },
+    FetchChallenge { url: String },
     /// Ask the CA to validate the challenge, once the gateways have the response.
-    Check { url: String, answer: ChallengeResponse, since: u64 },
+    Check { url: String, response: ChallengeResponse, since: u64 },
     /// Ask the CA to validate the DNS record.
     CheckRecord { url: String },
     /// Fetch the certificate.
@@ -44,7 +44,7 @@ pub(super) enum Step {
     /// Store the certificate, whose payload has been uploaded.
     Store { payload: PayloadId, certificate: Certificate },
     /// Record the certificate in this secret.
-    Keep { secret: ContentId, certificate: Certificate },
+    RecordCertificate { secret: ContentId, certificate: Certificate },
     /// Record a failure.
     Fail(OrderError),
     /// Forget a host that has no route.
@@ -52,7 +52,7 @@ pub(super) enum Step {
 }
 
 /// The result of a step, with the next one.
-enum Taken {
+enum StepResult {
     /// These changes are proposed. The next step begins when they are in the state.
     Wrote(Vec<Change>, Option<Step>),
     /// A request was sent to the CA.
@@ -60,62 +60,64 @@ enum Taken {
 }
 
 impl World {
-    /// Lets leaders begin the work that is due.
+    /// Starts the certificate work that is due on each leader.
     pub(super) fn check_certificates(&mut self) {
-        self.after(POLL_INTERVAL, Event::Certificates);
+        self.schedule(POLL_INTERVAL, Event::Certificates);
         for m in 0..self.machines.len() {
-            if self.acts(m) {
+            if self.is_running(m) {
                 self.begin_orders(m);
             }
         }
     }
 
-    fn begin_orders(&mut self, m: M) {
-        let clock = self.reading(m);
+    fn begin_orders(&mut self, m: MachineIndex) {
+        let clock = self.read_clock(m);
         let machine = &self.machines[m];
-        let leadership = machine.leadership.as_ref().filter(|leadership| leadership.seated);
+        let leadership = machine.leadership.as_ref().filter(|leadership| leadership.is_ready);
         let (Some(leadership), Some(replica)) = (leadership, machine.replica.as_ref()) else { return };
         let (term, state) = (leadership.term, replica.state.clone());
-        let now = clock.after(&state);
-        let hurries = self.options.planted == Some(Planted::IgnoresPauses);
+        let now = clock.proposal_time(&state);
+        let ignores_backoff = self.options.injected_bug == Some(InjectedBug::IgnoresPauses);
         let due = certificates::due_work(
             &state,
-            &brought(&state),
-            if hurries { now.after(DAY) } else { now },
+            &user_managed_hosts(&state),
+            if ignores_backoff { now.after(DAY) } else { now },
             Duration::ZERO,
         );
-        let gone = due.hosts_to_delete.into_iter().map(|host| (host, Step::Forget));
+        let to_delete = due.hosts_to_delete.into_iter().map(|host| (host, Step::Forget));
         let begun = due.hosts_to_order.into_iter().map(|host| (host, Step::Begin));
-        for (host, step) in imported(&state).into_iter().chain(gone).chain(begun) {
+        for (host, step) in imported(&state).into_iter().chain(to_delete).chain(begun) {
             let Some(leadership) = self.leadership(m, term) else { return };
             if leadership.orders.len() < CONCURRENCY_MAX && !leadership.orders.contains_key(&host) {
                 leadership.orders.insert(host.clone(), step);
-                self.after(1, Event::Order { m, term, host });
+                self.schedule(1, Event::Order { m, term, host });
             }
         }
     }
 
     /// Takes the next step of the work on a host's certificate.
-    pub(super) fn order(&mut self, m: M, term: u64, host: String) {
-        let clock = self.reading(m);
+    pub(super) fn order(&mut self, m: MachineIndex, term: u64, host: String) {
+        let clock = self.read_clock(m);
         let step = self.leadership(m, term).and_then(|leadership| leadership.orders.get(&host).cloned());
         let (Some(step), Some(replica)) = (step, self.machines[m].replica.as_ref()) else { return };
         let state = replica.state.clone();
-        let at = clock.after(&state);
-        let taken = self.take_step(&state, at, &host, step);
+        let at = clock.proposal_time(&state);
+        let result = self.take_step(&state, at, &host, step);
         let http = self.http.as_ref();
-        if let Some(message) = http.and_then(|http| http.acme_server.exceeded(&host, self.now)) {
-            self.fail(invariants::AUTHORITY_IS_SPARED, message);
+        if let Some(message) = http.and_then(|http| http.acme_server.exceeded_limit(&host, self.now)) {
+            self.fail(invariants::ACME_LIMITS_RESPECTED, message);
         }
-        match taken {
-            Ok(Taken::Requested(next)) => self.follow(m, term, host, Some(next)),
-            Ok(Taken::Wrote(changes, next)) if changes.is_empty() => self.follow(m, term, host, next),
-            Ok(Taken::Wrote(changes, next)) => {
+        match result {
+            Ok(StepResult::Requested(next)) => self.schedule_order_step(m, term, host, Some(next)),
+            Ok(StepResult::Wrote(changes, next)) if changes.is_empty() => {
+                self.schedule_order_step(m, term, host, next)
+            }
+            Ok(StepResult::Wrote(changes, next)) => {
                 self.propose(m, Proposal { changes, proposed_at: at }, Ticket::Order { host, next });
             }
             Err(failure) => {
                 self.note(|| format!("the order for {host} fails: {}", failure.message));
-                self.follow(m, term, host, Some(Step::Fail(failure)));
+                self.schedule_order_step(m, term, host, Some(Step::Fail(failure)));
             }
         }
     }
@@ -123,7 +125,7 @@ impl World {
     /// Continues once a step's changes have been applied, or have turned out to be stale.
     pub(super) fn order_written(
         &mut self,
-        m: M,
+        m: MachineIndex,
         term: u64,
         host: String,
         next: Option<Step>,
@@ -133,24 +135,28 @@ impl World {
         let next = match step {
             _ if !is_stale => next,
             Some(
-                Step::Record(_) | Step::Place | Step::Prove { .. } | Step::Check { .. } | Step::Keep { .. },
+                Step::Record(_)
+                | Step::Place
+                | Step::FetchChallenge { .. }
+                | Step::Check { .. }
+                | Step::RecordCertificate { .. },
             ) => {
                 let message = "another leader has changed the order".into();
                 Some(Step::Fail(OrderError { message, ..OrderError::default() }))
             }
             again => again,
         };
-        self.follow(m, term, host, next);
+        self.schedule_order_step(m, term, host, next);
     }
 
-    fn follow(&mut self, m: M, term: u64, host: String, next: Option<Step>) {
+    fn schedule_order_step(&mut self, m: MachineIndex, term: u64, host: String, next: Option<Step>) {
         let Some(delay) = self.http.as_mut().map(|http| http.acme_server.delay()) else { return };
         let Some(leadership) = self.leadership(m, term) else { return };
         match next {
             None => drop(leadership.orders.remove(&host)),
             Some(next) => {
                 leadership.orders.insert(host.clone(), next);
-                self.after(delay, Event::Order { m, term, host });
+                self.schedule(delay, Event::Order { m, term, host });
             }
         }
     }
@@ -161,93 +167,95 @@ impl World {
         at: Timestamp,
         host: &str,
         step: Step,
-    ) -> Result<Taken, OrderError> {
+    ) -> Result<StepResult, OrderError> {
         let gateways = match &step {
-            Step::Check { answer: response, .. } => self.gateways(response),
+            Step::Check { response, .. } => self.gateways(response),
             _ => Vec::new(),
         };
-        let (now, calm) = (self.now, self.quiet);
-        let goes_on = self.options.planted != Some(Planted::OrdersAnew);
-        let known = state.certificate(host).map(|known| HostCertificate::clone(known));
-        let known = known.unwrap_or_else(|| HostCertificate::new(host));
+        let (now, faults_stopped) = (self.now, self.faults_stopped);
+        let resumes = self.options.injected_bug != Some(InjectedBug::OrdersAnew);
+        let record = state.certificate(host).map(|record| HostCertificate::clone(record));
+        let record = record.unwrap_or_else(|| HostCertificate::new(host));
         let Some(http) = self.http.as_mut() else { return Err(OrderError::default()) };
         let acme_server = &mut http.acme_server;
         Ok(match step {
             Step::Begin => {
-                let begun = known.order.filter(|order| goes_on && !order.url.is_empty());
+                let begun = record.order.filter(|order| resumes && !order.url.is_empty());
                 match begun {
-                    Some(begun) => Taken::Requested(Step::Prove { url: begun.url }),
+                    Some(begun) => StepResult::Requested(Step::FetchChallenge { url: begun.url }),
                     None => {
-                        let (changes, key) = add(state, &acme_server.key(), at)?;
-                        Taken::Wrote(changes, Some(Step::Record(key)))
+                        let (changes, key) = add_payload(state, &acme_server.key(), at)?;
+                        StepResult::Wrote(changes, Some(Step::Record(key)))
                     }
                 }
             }
-            Step::Record(key) => Taken::Wrote(vec![known.begin(key, at).into_change()], Some(Step::Place)),
-            Step::Place => {
-                let url = acme_server.place(host, now, calm)?;
-                let accepted = known.accept(&url, Vec::new()).into_change();
-                Taken::Wrote(vec![accepted], Some(Step::Prove { url }))
+            Step::Record(key) => {
+                StepResult::Wrote(vec![record.begin(key, at).into_change()], Some(Step::Place))
             }
-            Step::Prove { url } => {
-                if acme_server.is_proven(&url, calm)? {
-                    return Ok(Taken::Requested(Step::Fetch { url }));
+            Step::Place => {
+                let url = acme_server.place_order(host, now, faults_stopped)?;
+                let accepted = record.accept(&url, Vec::new()).into_change();
+                StepResult::Wrote(vec![accepted], Some(Step::FetchChallenge { url }))
+            }
+            Step::FetchChallenge { url } => {
+                if acme_server.is_validated(&url, faults_stopped)? {
+                    return Ok(StepResult::Requested(Step::Fetch { url }));
                 }
                 let by_tls = match certificates::challenge_method(state, host) {
                     Some(ChallengeMethod::Dns(_)) => {
                         acme_server.write_record(&url);
-                        return Ok(Taken::Requested(Step::CheckRecord { url }));
+                        return Ok(StepResult::Requested(Step::CheckRecord { url }));
                     }
-                    Some(proof) => proof == ChallengeMethod::Tls,
+                    Some(method) => method == ChallengeMethod::Tls,
                     None => {
-                        let message = "nobody writes records for this domain".into();
+                        let message = "no DNS provider is configured for this domain".into();
                         return Err(OrderError { message, ..OrderError::default() });
                     }
                 };
-                let response = acme::answer(host, &url, by_tls);
-                let accepted = known.accept(&url, vec![response.clone()]).into_change();
-                Taken::Wrote(vec![accepted], Some(Step::Check { url, answer: response, since: now }))
+                let response = acme::challenge_response(host, &url, by_tls);
+                let accepted = record.accept(&url, vec![response.clone()]).into_change();
+                StepResult::Wrote(vec![accepted], Some(Step::Check { url, response, since: now }))
             }
-            Step::Check { url, answer: response, since } => {
+            Step::Check { url, response, since } => {
                 if now < since + PROPAGATION_TIMEOUT && gateways.contains(&false) {
-                    return Ok(Taken::Requested(Step::Check { url, answer: response, since }));
+                    return Ok(StepResult::Requested(Step::Check { url, response, since }));
                 }
-                acme_server.check(&url, &gateways, calm)?;
-                Taken::Requested(Step::Fetch { url })
+                acme_server.check(&url, &gateways, faults_stopped)?;
+                StepResult::Requested(Step::Fetch { url })
             }
             Step::CheckRecord { url } => {
-                acme_server.check_record(&url, calm)?;
-                Taken::Requested(Step::Fetch { url })
+                acme_server.check_record(&url, faults_stopped)?;
+                StepResult::Requested(Step::Fetch { url })
             }
             Step::Fetch { url } => {
                 let certificate = acme_server.issue(&url, now)?;
-                let (changes, payload) = add(state, &certificate.to_string(), at)?;
-                Taken::Wrote(changes, Some(Step::Store { payload, certificate }))
+                let (changes, payload) = add_payload(state, &certificate.to_string(), at)?;
+                StepResult::Wrote(changes, Some(Step::Store { payload, certificate }))
             }
             Step::Store { payload, certificate } => {
-                let (changes, secret) = store(state, &known, payload, at)?;
-                Taken::Wrote(changes, Some(Step::Keep { secret, certificate }))
+                let (changes, secret) = store(state, &record, payload, at)?;
+                StepResult::Wrote(changes, Some(Step::RecordCertificate { secret, certificate }))
             }
-            Step::Keep { secret, certificate } => {
+            Step::RecordCertificate { secret, certificate } => {
                 let renew_at = certificates::renewal_time(host, &certificate.valid, None);
                 let expires_at = Timestamp(certificate.valid.end * 1_000);
-                Taken::Wrote(vec![known.issue(secret, expires_at, renew_at, at).into_change()], None)
+                StepResult::Wrote(vec![record.issue(secret, expires_at, renew_at, at).into_change()], None)
             }
-            Step::Fail(failure) => Taken::Wrote(
+            Step::Fail(failure) => StepResult::Wrote(
                 vec![
-                    known.with_failure(&failure, at).downgrade_to_level(state.feature_level()).into_change(),
+                    record.with_failure(&failure, at).downgrade_to_level(state.feature_level()).into_change(),
                 ],
                 None,
             ),
-            Step::Forget => match known.secret.filter(|secret| state.content(*secret).is_some()) {
+            Step::Forget => match record.secret.filter(|secret| state.content(*secret).is_some()) {
                 Some(secret) => {
                     let (kind, content) = (ContentKind::Secret, secret.to_string());
                     let (changes, _) = admit(state, &Request::RemoveContent { kind, content }, at)?;
-                    Taken::Wrote(changes, Some(Step::Forget))
+                    StepResult::Wrote(changes, Some(Step::Forget))
                 }
                 None => {
-                    let HostCertificate { host, version, .. } = known;
-                    Taken::Wrote(vec![Change::SetCertificate { host, version, certificate: None }], None)
+                    let HostCertificate { host, version, .. } = record;
+                    StepResult::Wrote(vec![Change::SetCertificate { host, version, certificate: None }], None)
                 }
             },
         })
@@ -255,17 +263,17 @@ impl World {
 
     /// For each gateway that the CA may contact, whether it has the challenge response.
     fn gateways(&self, response: &ChallengeResponse) -> Vec<bool> {
-        let answers = self.machines.iter().filter_map(|machine| {
-            let node = self.log.truth.node(machine.node?).filter(|node| has_gateway(node));
-            let is_asked = machine.power == Power::On
+        let responses = self.machines.iter().filter_map(|machine| {
+            let node = self.log.committed_state.node(machine.node?).filter(|node| has_gateway(node));
+            let is_reachable = machine.power == Power::On
                 && !machine.leaving
                 // After faults stop, every gateway receives the challenge response in time.
-                && (!self.quiet || machine.agent.has_session());
+                && (!self.faults_stopped || machine.agent.has_session());
             let table = machine.agent.table.as_ref();
-            node.filter(|_| is_asked)
+            node.filter(|_| is_reachable)
                 .map(|_| table.is_some_and(|table| table.challenge_responses.contains(response)))
         });
-        answers.collect()
+        responses.collect()
     }
 }
 
@@ -274,7 +282,7 @@ fn imported(state: &State) -> Vec<(String, Step)> {
     let of = |content: &Arc<Content>| {
         let host = content.labels.get(ACME_LABEL).filter(|host| state.certificate(host).is_none())?;
         let certificate = Certificate::of(state, content)?;
-        Some((host.clone(), Step::Keep { secret: content.id, certificate }))
+        Some((host.clone(), Step::RecordCertificate { secret: content.id, certificate }))
     };
     state.contents().filter_map(of).collect()
 }
@@ -291,23 +299,23 @@ fn admit(
     admission::admit(state, request, at).map_err(rejected)
 }
 
-fn add(state: &State, text: &str, at: Timestamp) -> Result<(Vec<Change>, PayloadId), OrderError> {
+fn add_payload(state: &State, text: &str, at: Timestamp) -> Result<(Vec<Change>, PayloadId), OrderError> {
     match admit(state, &Request::AddPayload(RedactedBytes(text.as_bytes().into())), at)? {
         (changes, RequestResult::Payload(payload)) => Ok((changes, payload)),
-        _ => Err(OrderError { message: "no bytes were added".into(), ..OrderError::default() }),
+        _ => Err(OrderError { message: "the payload was not added".into(), ..OrderError::default() }),
     }
 }
 
 /// Stores a certificate as a new version of its host's secret, or as a new secret.
 fn store(
     state: &State,
-    known: &HostCertificate,
+    record: &HostCertificate,
     payload: PayloadId,
     at: Timestamp,
 ) -> Result<(Vec<Change>, ContentId), OrderError> {
-    let secret = known.secret.and_then(|secret| state.content(secret));
+    let secret = record.secret.and_then(|secret| state.content(secret));
     // A leader that was lost may have stored a certificate, and not recorded it.
-    let is_of_host = |content: &&Arc<Content>| content.labels.get(ACME_LABEL) == Some(&known.host);
+    let is_of_host = |content: &&Arc<Content>| content.labels.get(ACME_LABEL) == Some(&record.host);
     let request = match secret.or_else(|| state.contents().find(is_of_host)) {
         Some(secret) => Request::UpdateContent {
             kind: ContentKind::Secret,
@@ -316,11 +324,11 @@ fn store(
             labels: None,
             payload: Some(payload),
         },
-        None => Request::CreateContent(secret_of(&known.host, payload)),
+        None => Request::CreateContent(secret_of(&record.host, payload)),
     };
     match admit(state, &request, at)? {
         (changes, RequestResult::Content(secret)) => Ok((changes, secret)),
-        _ => Err(OrderError { message: "nothing was stored".into(), ..OrderError::default() }),
+        _ => Err(OrderError { message: "the secret was not stored".into(), ..OrderError::default() }),
     }
 }
 

@@ -7,17 +7,17 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// The maximum duration of fault injection that a line may specify, in seconds.
-const STORM_MAX: u64 = 7 * 86_400;
+const FAULT_SECONDS_MAX: u64 = 7 * 86_400;
 /// The maximum length of a list of skipped events; a search writes shorter ones.
-const LEFT_OUT_MAX: usize = 100_000;
+const SKIPPED_MAX: usize = 100_000;
 
 /// The faults, user requests and operations to skip in a run, by sequence number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LeftOut {
+pub struct SkippedEvents {
     /// Injected faults.
     pub faults: BTreeSet<u32>,
     /// User requests.
-    pub wishes: BTreeSet<u32>,
+    pub user_requests: BTreeSet<u32>,
     /// Operations.
     pub operations: BTreeSet<u32>,
 }
@@ -35,19 +35,19 @@ pub struct Replay {
 impl fmt::Display for Replay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.seed)?;
-        let left_out = &self.options.left_out;
-        let default = self.options.storm == Options::default().storm;
-        if !default || *left_out != LeftOut::default() || !self.options.operations {
-            write!(f, " {}", self.options.storm.as_secs())?;
+        let skipped = &self.options.skipped;
+        let default = self.options.fault_duration == Options::default().fault_duration;
+        if !default || *skipped != SkippedEvents::default() || !self.options.operations {
+            write!(f, " {}", self.options.fault_duration.as_secs())?;
         }
         if !self.options.operations {
             write!(f, " without-operations")?;
         }
-        let LeftOut { faults, wishes, operations } = left_out;
-        for (word, numbers) in [("faults", faults), ("wishes", wishes), ("operations", operations)] {
+        let SkippedEvents { faults, user_requests, operations } = skipped;
+        for (token, numbers) in [("faults", faults), ("wishes", user_requests), ("operations", operations)] {
             if !numbers.is_empty() {
                 let numbers: Vec<String> = ranges(numbers).collect();
-                write!(f, " without-{word}={}", numbers.join(","))?;
+                write!(f, " without-{token}={}", numbers.join(","))?;
             }
         }
         Ok(())
@@ -71,25 +71,26 @@ impl FromStr for Replay {
     type Err = String;
 
     fn from_str(line: &str) -> Result<Self, String> {
-        let mut words = line.split_whitespace();
-        let seed = words.next().ok_or("an empty line names no seed")?;
+        let mut tokens = line.split_whitespace();
+        let seed = tokens.next().ok_or("expected a seed, but the line is empty")?;
         let seed =
             seed.parse().map_err(|_| format!("`{seed}` is not a seed: a line begins with a whole number"))?;
         let mut options = Options::default();
-        for word in words {
-            if let Some(list) = word.strip_prefix("without-faults=") {
-                options.left_out.faults = numbers(list)?;
-            } else if let Some(list) = word.strip_prefix("without-wishes=") {
-                options.left_out.wishes = numbers(list)?;
-            } else if let Some(list) = word.strip_prefix("without-operations=") {
-                options.left_out.operations = numbers(list)?;
-            } else if word == "without-operations" {
+        for token in tokens {
+            if let Some(list) = token.strip_prefix("without-faults=") {
+                options.skipped.faults = numbers(list)?;
+            } else if let Some(list) = token.strip_prefix("without-wishes=") {
+                options.skipped.user_requests = numbers(list)?;
+            } else if let Some(list) = token.strip_prefix("without-operations=") {
+                options.skipped.operations = numbers(list)?;
+            } else if token == "without-operations" {
                 options.operations = false;
             } else {
-                let seconds = word.parse().ok().filter(|seconds| *seconds <= STORM_MAX);
-                let seconds =
-                    seconds.ok_or_else(|| format!("`{word}` is neither seconds of storm nor a list"))?;
-                options.storm = Duration::from_secs(seconds);
+                let seconds = token.parse().ok().filter(|seconds| *seconds <= FAULT_SECONDS_MAX);
+                let seconds = seconds.ok_or_else(|| {
+                    format!("`{token}` is neither a duration in seconds nor a list of events to skip")
+                })?;
+                options.fault_duration = Duration::from_secs(seconds);
             }
         }
         Ok(Self { seed, options })
@@ -100,9 +101,9 @@ fn numbers(list: &str) -> Result<BTreeSet<u32>, String> {
     let mut all = BTreeSet::new();
     for part in list.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let bad = || format!("`{part}` is neither a number nor two with a dash between");
+        let bad = || format!("`{part}` is neither a number nor a range such as 3-7");
         let (first, last): (u32, u32) = (first.parse().map_err(|_| bad())?, last.parse().map_err(|_| bad())?);
-        if last < first || (last - first) as usize >= LEFT_OUT_MAX - all.len() {
+        if last < first || (last - first) as usize >= SKIPPED_MAX - all.len() {
             return Err(bad());
         }
         all.extend(first..=last);
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_read_back_as_the_run_it_was_written_from() {
+    fn a_replay_line_round_trips() {
         for line in [
             "402",
             "7 30",
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_lines_are_rejected() {
         for line in ["", "x", "1 x", "1 2 without-faults=9-1", "1 2 without-faults=0-4000000000", "1 -3"] {
             assert!(line.parse::<Replay>().is_err(), "{line}");
         }

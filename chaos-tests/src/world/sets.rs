@@ -16,8 +16,9 @@ impl World {
         let services = (0..self.rng.below(4)).map(|number| {
             let mut spec = ServiceSpec { name: format!("{owner}-{number}"), ..self.spec() };
             // Each waits for the one before it.
-            let before =
-                number.checked_sub(1).filter(|_| self.log.truth.feature_level() >= level::DEPENDENCIES);
+            let before = number
+                .checked_sub(1)
+                .filter(|_| self.log.committed_state.feature_level() >= level::DEPENDENCIES);
             let before = before.map(|before| (format!("{owner}-{before}"), Condition::Started));
             spec.depends_on = before.into_iter().collect();
             Arc::make_mut(&mut spec.task).containers[0].options.configs.clone_from(&configs);
@@ -37,7 +38,7 @@ impl World {
             owner: owner.into(),
             services: services.collect(),
             networks: vec![NetworkSpec::new(network)],
-            origin: format!("commit {}", self.fresh()),
+            origin: format!("commit {}", self.next_id()),
             prune: self.rng.percent(70),
             ..Default::default()
         };

@@ -8,7 +8,7 @@ use super::{Options, Outcome, Replay, Verdict, run};
 use std::time::Duration;
 
 /// The minimum duration of fault injection, in seconds.
-const STORM_MIN: u64 = 1;
+const FAULT_SECONDS_MIN: u64 = 1;
 
 /// A reduced run that still fails.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub struct Shrunk {
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Fault(u32),
-    Wish(u32),
+    UserRequest(u32),
     Operation(u32),
 }
 
@@ -33,23 +33,24 @@ enum Step {
 /// breaks none.
 pub fn shrink(replay: &Replay, runs_max: u32) -> Option<Shrunk> {
     let outcome = run(replay.seed, &replay.options);
-    let broken = broken(&outcome)?;
-    let mut search = Search { broken, runs_max, best: Shrunk { replay: replay.clone(), outcome, runs: 1 } };
+    let violation = violation(&outcome)?;
+    let mut search =
+        Search { violation, runs_max, best: Shrunk { replay: replay.clone(), outcome, runs: 1 } };
     search.shorten();
-    search.leave_out();
+    search.skip_events();
     search.shorten();
     Some(search.best)
 }
 
-fn broken(outcome: &Outcome) -> Option<&'static str> {
+fn violation(outcome: &Outcome) -> Option<&'static str> {
     match &outcome.verdict {
-        Verdict::Broken { invariant, .. } => Some(invariant.name),
-        Verdict::Held => None,
+        Verdict::Violated { invariant, .. } => Some(invariant.name),
+        Verdict::Passed => None,
     }
 }
 
 struct Search {
-    broken: &'static str,
+    violation: &'static str,
     runs_max: u32,
     best: Shrunk,
 }
@@ -62,8 +63,9 @@ impl Search {
         }
         self.best.runs += 1;
         let outcome = run(self.best.replay.seed, &options);
-        let size = |outcome: &Outcome| (outcome.deeds.len(), outcome.simulated);
-        let better = broken(&outcome) == Some(self.broken) && size(&outcome) <= size(&self.best.outcome);
+        let size = |outcome: &Outcome| (outcome.actions.len(), outcome.simulated);
+        let better =
+            violation(&outcome) == Some(self.violation) && size(&outcome) <= size(&self.best.outcome);
         if better {
             self.best.replay.options = options;
             self.best.outcome = outcome;
@@ -73,31 +75,35 @@ impl Search {
 
     fn shorten(&mut self) {
         // Events after the violation are not needed.
-        let lived = self.best.outcome.simulated.as_secs() + 1;
-        if lived < self.best.replay.options.storm.as_secs() {
-            self.attempt(Options { storm: Duration::from_secs(lived), ..self.best.replay.options.clone() });
+        let elapsed = self.best.outcome.simulated.as_secs() + 1;
+        if elapsed < self.best.replay.options.fault_duration.as_secs() {
+            self.attempt(Options {
+                fault_duration: Duration::from_secs(elapsed),
+                ..self.best.replay.options.clone()
+            });
         }
         loop {
-            let half = self.best.replay.options.storm.as_secs() / 2;
-            let options = Options { storm: Duration::from_secs(half), ..self.best.replay.options.clone() };
-            if half < STORM_MIN || !self.attempt(options) {
+            let half = self.best.replay.options.fault_duration.as_secs() / 2;
+            let options =
+                Options { fault_duration: Duration::from_secs(half), ..self.best.replay.options.clone() };
+            if half < FAULT_SECONDS_MIN || !self.attempt(options) {
                 return;
             }
         }
     }
 
     /// Leaves out halves of the events, then quarters, and so on down to single events.
-    fn leave_out(&mut self) {
-        let mut chunk = self.left().len().div_ceil(2);
+    fn skip_events(&mut self) {
+        let mut chunk = self.remaining().len().div_ceil(2);
         while chunk > 0 {
             let mut at = 0;
-            while let Some(steps) = self.left().get(at..).filter(|rest| !rest.is_empty()) {
+            while let Some(steps) = self.remaining().get(at..).filter(|rest| !rest.is_empty()) {
                 let mut options = self.best.replay.options.clone();
                 for step in &steps[..chunk.min(steps.len())] {
                     match step {
-                        Step::Fault(number) => options.left_out.faults.insert(*number),
-                        Step::Wish(number) => options.left_out.wishes.insert(*number),
-                        Step::Operation(number) => options.left_out.operations.insert(*number),
+                        Step::Fault(number) => options.skipped.faults.insert(*number),
+                        Step::UserRequest(number) => options.skipped.user_requests.insert(*number),
+                        Step::Operation(number) => options.skipped.operations.insert(*number),
                     };
                 }
                 // The events left out are no longer in the list, so the next ones are at the same index.
@@ -113,12 +119,14 @@ impl Search {
     }
 
     /// The events that still happen in the best run, faults first.
-    fn left(&self) -> Vec<Step> {
+    fn remaining(&self) -> Vec<Step> {
         let Shrunk { replay, outcome, .. } = &self.best;
-        let out = &replay.options.left_out;
+        let out = &replay.options.skipped;
         let faults = (0..outcome.faults).filter(|number| !out.faults.contains(number)).map(Step::Fault);
-        let wishes = (0..outcome.wishes).filter(|number| !out.wishes.contains(number)).map(Step::Wish);
+        let user_requests = (0..outcome.user_requests)
+            .filter(|number| !out.user_requests.contains(number))
+            .map(Step::UserRequest);
         let operations = (0..outcome.operations).filter(|number| !out.operations.contains(number));
-        faults.chain(wishes).chain(operations.map(Step::Operation)).collect()
+        faults.chain(user_requests).chain(operations.map(Step::Operation)).collect()
     }
 }

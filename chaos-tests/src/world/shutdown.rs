@@ -1,7 +1,7 @@
 //! A graceful reboot: the machine stops its tasks as its daemon does, and then loses power.
 
 use super::machine::Power;
-use super::{Event, M, World};
+use super::{Event, MachineIndex, World};
 use rswarm_control::shutdown::{DRAIN_TIMEOUT, StopPlan};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ const POLL_INTERVAL: u64 = 100;
 
 impl World {
     /// Begins a graceful reboot. Without a daemon there is only a power cycle.
-    pub(super) fn reboot(&mut self, m: M) {
+    pub(super) fn reboot(&mut self, m: MachineIndex) {
         let machine = &mut self.machines[m];
         if machine.power != Power::On || machine.agent.finished {
             return self.power_cycle(m);
@@ -21,28 +21,28 @@ impl World {
         let effects = agent.worker.shut_down(StopPlan::from_assignment(&agent.assignment), drain_timeout);
         let boot = machine.boot;
         self.note(|| format!("m{m} shuts down"));
-        self.session_over(m, false);
+        self.close_session(m, false);
         self.execute(m, effects);
-        self.after(POLL_INTERVAL, Event::ShutDown { m, boot });
+        self.schedule(POLL_INTERVAL, Event::ShutDown { m, boot });
     }
 
     /// Switches the machine off once its tasks have stopped, unless a fault has ended its daemon meanwhile.
-    pub(super) fn finish_shutdown(&mut self, m: M, boot: u64) {
+    pub(super) fn finish_shutdown(&mut self, m: MachineIndex, boot: u64) {
         let machine = &self.machines[m];
         if machine.boot != boot {
             return;
         }
         match machine.agent.worker.has_shut_down() {
             true => self.power_cycle(m),
-            false => self.after(POLL_INTERVAL, Event::ShutDown { m, boot }),
+            false => self.schedule(POLL_INTERVAL, Event::ShutDown { m, boot }),
         }
     }
 
-    fn power_cycle(&mut self, m: M) {
+    fn power_cycle(&mut self, m: MachineIndex) {
         if self.machines[m].power != Power::Off {
             self.stop_daemon(m, true);
             let wait = self.rng.between(2_000, 20_000);
-            self.after(wait, Event::Boot { m, power: true });
+            self.schedule(wait, Event::Boot { m, power: true });
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::leader::Ticket;
 use super::machine::{Image, Machine, Power};
-use super::{Event, M, Planted, World};
+use super::{Event, InjectedBug, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::admission::{
     self, ClusterInit, JoinRequest, NetworkSpec, NodeUpdate, Rejection, Request, RequestResult,
@@ -23,7 +23,7 @@ const SERVICES_MAX: usize = 8;
 /// The maximum number of machines, including those that have left.
 pub(super) const MACHINES_MAX: usize = 12;
 /// The number of times that an unanswered request is repeated.
-const TRIES: u32 = 40;
+const ATTEMPTS_MAX: u32 = 40;
 
 /// A pending request.
 #[derive(Clone, Debug)]
@@ -31,19 +31,19 @@ pub(super) struct PendingRequest {
     request: Request,
     tries: u32,
     /// The machine that sends the request for itself.
-    machine: Option<M>,
+    machine: Option<MachineIndex>,
 }
 
 impl World {
     /// Bootstraps a cluster on the first machine, and joins others.
-    pub(super) fn found(&mut self) {
+    pub(super) fn bootstrap(&mut self) {
         let managers = self.rng.pick(&[1, 3, 3, 3, 5]).unwrap_or(3);
         let workers = self.rng.below(5);
-        self.found_with(managers, workers);
+        self.bootstrap_with(managers, workers);
     }
 
-    pub(super) fn found_with(&mut self, managers: u64, workers: u64) {
-        let bootstrap_node = self.buy();
+    pub(super) fn bootstrap_with(&mut self, managers: u64, workers: u64) {
+        let bootstrap_node = self.add_machine();
         let secret = |letter: &str| SecretString(letter.repeat(16));
         let init = ClusterInit {
             name: "simulated".into(),
@@ -58,16 +58,18 @@ impl World {
             description: self.machines[bootstrap_node].description.clone(),
         };
         let at = Timestamp(self.now);
-        match admission::init(&self.log.truth, &init, at) {
+        match admission::init(&self.log.committed_state, &init, at) {
             Ok((changes, RequestResult::Node(node))) => {
-                self.found_log(bootstrap_node, Proposal { changes, proposed_at: at });
-                self.enter(bootstrap_node, node, bootstrap_node);
-                if self.options.planted == Some(Planted::FrozenDialer) {
+                self.bootstrap_log(bootstrap_node, Proposal { changes, proposed_at: at });
+                self.register_node(bootstrap_node, node, bootstrap_node);
+                if self.options.injected_bug == Some(InjectedBug::FrozenDialer) {
                     self.machines[bootstrap_node].frozen_dialer =
                         self.machines[bootstrap_node].credentials.clone();
                 }
             }
-            other => self.fail(invariants::NOTHING_PANICS, format!("a cluster cannot be founded: {other:?}")),
+            other => {
+                self.fail(invariants::NOTHING_PANICS, format!("cannot bootstrap the cluster: {other:?}"))
+            }
         }
         for number in 1..managers + workers {
             let role = if number < managers { Role::Manager } else { Role::Worker };
@@ -75,7 +77,7 @@ impl World {
         }
     }
 
-    fn buy(&mut self) -> M {
+    fn add_machine(&mut self) -> MachineIndex {
         let m = self.machines.len();
         let capacity = Resources {
             nano_cpus: self.rng.between(2, 8) * 1_000_000_000,
@@ -92,9 +94,9 @@ impl World {
     }
 
     /// Returns the machine, and the number of its request.
-    pub(super) fn numbered_join(&mut self, role: Role) -> (M, u64) {
-        let m = self.buy();
-        let tokens = self.log.truth.cluster().map(|cluster| cluster.tokens.clone());
+    pub(super) fn numbered_join(&mut self, role: Role) -> (MachineIndex, u64) {
+        let m = self.add_machine();
+        let tokens = self.log.committed_state.cluster().map(|cluster| cluster.tokens.clone());
         let secret = tokens.map(|tokens| if role == Role::Manager { tokens.manager } else { tokens.worker });
         let machine = &self.machines[m];
         let join = JoinRequest {
@@ -108,62 +110,64 @@ impl World {
     }
 
     /// Makes a machine a node.
-    fn enter(&mut self, m: M, node: rswarm_control::NodeId, leader: M) {
+    fn register_node(&mut self, m: MachineIndex, node: rswarm_control::NodeId, leader: MachineIndex) {
         self.machines[m].node = Some(node);
-        self.machines[m].agent.known = vec![leader];
-        self.equip(m, leader);
+        self.machines[m].agent.known_managers = vec![leader];
+        self.issue_first_certificate(m, leader);
         self.note(|| format!("m{m} is node {node}"));
         if self.machines[m].power == Power::On {
             self.start_daemon(m);
         }
     }
 
-    pub(super) fn request(&mut self, request: Request, machine: Option<M>) {
+    pub(super) fn request(&mut self, request: Request, machine: Option<MachineIndex>) {
         self.numbered_request(request, machine);
     }
 
     /// Returns the request's number. It stays in `requests` until it succeeds, is rejected or is abandoned.
-    pub(super) fn numbered_request(&mut self, request: Request, machine: Option<M>) -> u64 {
-        let number = self.fresh();
+    pub(super) fn numbered_request(&mut self, request: Request, machine: Option<MachineIndex>) -> u64 {
+        let number = self.next_id();
         self.requests.insert(number, PendingRequest { request, tries: 0, machine });
-        self.after(1, Event::Ask { request: number });
+        self.schedule(1, Event::SendRequest { request: number });
         number
     }
 
     /// Sends a request to the leader, or to a manager that believes it is the leader.
-    pub(super) fn ask(&mut self, number: u64) {
-        let Some(requested) = self.requests.get_mut(&number) else { return };
-        requested.tries += 1;
-        let (request, tries) = (requested.request.clone(), requested.tries);
-        if tries > TRIES {
+    pub(super) fn send_request(&mut self, number: u64) {
+        let Some(pending) = self.requests.get_mut(&number) else { return };
+        pending.tries += 1;
+        let (request, tries) = (pending.request.clone(), pending.tries);
+        if tries > ATTEMPTS_MAX {
             self.requests.remove(&number);
             return;
         }
-        let leads = |m: &M| self.machines[*m].leadership.as_ref().is_some_and(|o| o.seated) && self.acts(*m);
-        let leaders: Vec<M> = (0..self.machines.len()).filter(leads).collect();
-        let Some(m) = self.rng.pick(&leaders) else {
-            return self.after(500, Event::Ask { request: number });
+        let leads = |m: &MachineIndex| {
+            self.machines[*m].leadership.as_ref().is_some_and(|o| o.is_ready) && self.is_running(*m)
         };
-        let clock = self.reading(m);
+        let leaders: Vec<MachineIndex> = (0..self.machines.len()).filter(leads).collect();
+        let Some(m) = self.rng.pick(&leaders) else {
+            return self.schedule(500, Event::SendRequest { request: number });
+        };
+        let clock = self.read_clock(m);
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
-        let at = clock.after(&replica.state);
+        let at = clock.proposal_time(&replica.state);
         match admission::admit(&replica.state, &request, at) {
-            Ok((changes, response)) if changes.is_empty() => self.answered(number, response),
+            Ok((changes, response)) if changes.is_empty() => self.on_response(number, response),
             Ok((changes, _)) if replica.state.unmet_feature_level(&changes).is_some() => {
-                self.note(|| "refused: some managers do not know that yet".into());
+                self.note(|| "rejected: not all managers support this feature yet".into());
                 self.requests.remove(&number);
             }
             Ok((changes, response)) => {
                 self.propose(
                     m,
                     Proposal { changes, proposed_at: at },
-                    Ticket::User { request: number, answer: response },
+                    Ticket::User { request: number, response },
                 );
             }
             Err(rejected) => {
-                self.note(|| format!("refused: {rejected}"));
+                self.note(|| format!("rejected: {rejected}"));
                 match rejected {
-                    Rejection::Conflict(_) => self.after(100, Event::Ask { request: number }),
+                    Rejection::Conflict(_) => self.schedule(100, Event::SendRequest { request: number }),
                     _ => drop(self.requests.remove(&number)),
                 }
             }
@@ -171,10 +175,10 @@ impl World {
     }
 
     /// Checks that an acknowledged request was carried out.
-    pub(super) fn answered(&mut self, number: u64, response: RequestResult) {
-        let Some(requested) = self.requests.remove(&number) else { return };
-        let state = &self.log.truth;
-        let there = match (&requested.request, response) {
+    pub(super) fn on_response(&mut self, number: u64, response: RequestResult) {
+        let Some(pending) = self.requests.remove(&number) else { return };
+        let state = &self.log.committed_state;
+        let is_applied = match (&pending.request, response) {
             (Request::CreateService { .. }, RequestResult::Service(id)) => state.service(id).is_some(),
             (
                 Request::RemoveService { .. } | Request::RemoveServiceWithin { .. },
@@ -187,66 +191,67 @@ impl World {
             (Request::RemoveNode { .. }, RequestResult::Node(id)) => state.node(id).is_none(),
             _ => true,
         };
-        if !there {
-            self.fail(invariants::ACKNOWLEDGED_STAYS, format!("{:?}", requested.request));
+        if !is_applied {
+            self.fail(invariants::ACKNOWLEDGED_IS_APPLIED, format!("{:?}", pending.request));
         }
-        match (requested.request, response, requested.machine) {
+        match (pending.request, response, pending.machine) {
             (Request::Join(_), RequestResult::Node(node), Some(m)) => {
                 let leader = self.log.leader.unwrap_or(0);
-                self.enter(m, node, leader);
+                self.register_node(m, node, leader);
             }
-            (Request::AddPayload(_), RequestResult::Payload(payload), _) => self.name_payload(payload),
+            (Request::AddPayload(_), RequestResult::Payload(payload), _) => self.reference_payload(payload),
             (Request::Leave { .. }, _, Some(m)) => {
                 self.note(|| format!("m{m} has left"));
                 self.machines[m].leaving = true;
                 if self.machines[m].power == Power::On {
-                    self.clear(m);
+                    self.remove_all_tasks(m);
                 }
-                self.after(1_000, Event::Gone { m });
+                self.schedule(1_000, Event::Gone { m });
             }
             _ => {}
         }
     }
 
     /// Retries a request whose response was lost. The response may then say that it was already applied.
-    pub(super) fn unanswered(&mut self, number: u64) {
+    pub(super) fn on_lost_response(&mut self, number: u64) {
         let wait = self.rng.between(50, 1_000);
-        self.after(wait, Event::Ask { request: number });
+        self.schedule(wait, Event::SendRequest { request: number });
     }
 
     /// Makes the user's next request.
-    pub(super) fn user(&mut self) {
-        if self.quiet {
+    pub(super) fn make_user_request(&mut self) {
+        if self.faults_stopped {
             return;
         }
         let pause = self.rng.between(300, 6_000);
-        self.after(pause, Event::User);
-        let number = self.wishes;
-        self.wishes += 1;
-        if self.options.left_out.wishes.contains(&number) {
+        self.schedule(pause, Event::User);
+        let number = self.user_requests;
+        self.user_requests += 1;
+        if self.options.skipped.user_requests.contains(&number) {
             return;
         }
-        if self.rearrange() || self.options.operations && self.change_contents() {
+        if self.change_placement() || self.options.operations && self.change_contents() {
             return;
         }
-        let state = self.log.truth.clone();
+        let state = self.log.committed_state.clone();
         let services: Vec<_> = state.services().cloned().collect();
-        let some = services.get(self.rng.below(services.len() as u64) as usize).cloned();
-        let name = some.as_ref().map(|service| service.spec.name.clone());
-        let dice = self.rng.below(100);
+        let chosen = services.get(self.rng.below(services.len() as u64) as usize).cloned();
+        let name = chosen.as_ref().map(|service| service.spec.name.clone());
+        let roll = self.rng.below(100);
         // This injected bug shows only in failing updates.
-        if let (Some(Planted::OneFailureMore), Some(old), 25..) = (self.options.planted, &some, dice)
+        if let (Some(InjectedBug::OneFailureMore), Some(old), 25..) =
+            (self.options.injected_bug, &chosen, roll)
             && let Mode::Replicated { replicas: 2.. } = old.spec.mode
         {
-            return self.update_badly(old);
+            return self.request_failing_update(old);
         }
-        if self.options.operations && matches!(dice, 79 | 80) {
+        if self.options.operations && matches!(roll, 79 | 80) {
             return self.apply_set();
         }
-        match (dice, some, name) {
+        match (roll, chosen, name) {
             (0..=24, _, _) | (_, None, _) | (_, _, None) => {
                 if services.len() < SERVICES_MAX {
-                    let (number, spec) = (self.fresh(), self.spec());
+                    let (number, spec) = (self.next_id(), self.spec());
                     let name = format!("s{number}");
                     let (networks, depends_on) = (self.networks(), dependencies(&state, number));
                     let mut spec = ServiceSpec { name, depends_on, ..spec };
@@ -284,7 +289,7 @@ impl World {
                 self.request(Request::RemoveServiceWithin { service, stop_grace }, None);
             }
             (74..=77, _, _) => {
-                let number = self.fresh();
+                let number = self.next_id();
                 self.request(Request::CreateNetwork(NetworkSpec::new(format!("n{number}"))), None);
             }
             (78..=79, _, _) => {
@@ -297,7 +302,7 @@ impl World {
     }
 
     /// Asks for an update that cannot start, and that is to stop at its first failure.
-    fn update_badly(&mut self, old: &rswarm_control::model::Service) {
+    fn request_failing_update(&mut self, old: &rswarm_control::model::Service) {
         let mut spec = old.spec.clone();
         Arc::make_mut(&mut spec.task).containers[0].image = format!("unstartable:{}", self.rng.below(4));
         spec.update = UpdateConfig::default();
@@ -347,9 +352,10 @@ impl World {
     }
 
     fn networks(&mut self) -> Vec<String> {
-        let known: Vec<String> = self.log.truth.networks().map(|network| network.name.clone()).collect();
-        let position = self.rng.below(known.len() as u64) as usize;
-        if self.rng.percent(60) { Vec::new() } else { known.get(position).cloned().into_iter().collect() }
+        let names: Vec<String> =
+            self.log.committed_state.networks().map(|network| network.name.clone()).collect();
+        let position = self.rng.below(names.len() as u64) as usize;
+        if self.rng.percent(60) { Vec::new() } else { names.get(position).cloned().into_iter().collect() }
     }
 
     pub(super) fn spec(&mut self) -> ServiceSpec {
@@ -438,7 +444,7 @@ impl World {
                 task.containers[0].image = format!("done:{version}");
             }
         }
-        self.choose_places(&mut task);
+        self.choose_placement(&mut task);
         let task = Arc::new(task);
         ServiceSpec {
             name: String::new(),
@@ -454,16 +460,16 @@ impl World {
         }
     }
 
-    /// A service of so many steady tasks, for a drill.
-    pub(super) fn plain_service(&mut self, name: &str, replicas: u32) {
+    /// Creates a service of stable tasks, for a drill.
+    pub(super) fn create_plain_service(&mut self, name: &str, replicas: u32) {
         let spec = ServiceSpec::new(name, replicas, ContainerSpec::new("steady"));
         self.request(Request::CreateService { spec, networks: Vec::new() }, None);
     }
 
     /// Gives most services whose tasks keep failing a working image.
     pub(super) fn repair_services(&mut self) {
-        for id in self.hopeless() {
-            let Some(service) = self.log.truth.service(id).cloned() else { continue };
+        for id in self.failing_services() {
+            let Some(service) = self.log.committed_state.service(id).cloned() else { continue };
             let name = service.spec.name.clone();
             if self.rng.percent(30) {
                 self.request(Request::RemoveService { service: name }, None);

@@ -2,7 +2,7 @@
 //! view must be linearizable whatever happens to the managers, and a run must follow from its seed.
 //!
 //! `SEED=17 MANAGERS=5 cargo test -p rswarm-chaos --test consensus one_seed -- --ignored --nocapture` runs
-//! one; `TRACE=1` prints the events, `FLAWS=vote-twice` plants a fault.
+//! one; `TRACE=1` prints the events, `FLAWS=vote-twice` injects a bug.
 //!
 //! `rswarm-raft` runs on one thread with a paused clock. Its feature `sim`, which only this test switches on,
 //! replaces the random numbers of elections, the waits for the disk, the clock of the log's writer, and its
@@ -14,9 +14,9 @@
 
 mod disks;
 mod entropy;
-mod life;
+mod epochs;
+mod failpoints;
 mod network;
-mod points;
 mod record;
 mod registers;
 mod rng;
@@ -28,20 +28,20 @@ use std::time::Duration;
 use world::Plan;
 
 #[derive(Debug, PartialEq, Eq)]
-struct Ran {
+struct RunResult {
     /// A hash of all events with their times.
     hash: u64,
     events: u64,
     /// The number of answered requests of clients.
-    answers: usize,
+    responses: usize,
     /// The violation, if there was one.
-    wrong: Option<String>,
+    violation: Option<String>,
 }
 
 /// Runs a plan in this process, in which it must be the first run: tokio counts its runtimes, and its random
 /// choices depend on that number.
-fn run_here(plan: Plan) -> Ran {
-    let ran = std::thread::spawn(move || {
+fn run_here(plan: Plan) -> RunResult {
+    let handle = std::thread::spawn(move || {
         entropy::seed(plan.seed);
         rswarm_raft::sim::seed(plan.seed);
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -51,44 +51,49 @@ fn run_here(plan: Plan) -> Ran {
             .expect("a runtime starts");
         runtime.block_on(world::run(plan))
     });
-    let outcome = ran.join().expect("the simulation does not panic");
-    let impossible = || history::check(&outcome.history).err().map(|verdict| verdict.to_string());
-    Ran {
+    let outcome = handle.join().expect("the simulation does not panic");
+    let not_linearizable = || history::check(&outcome.history).err().map(|verdict| verdict.to_string());
+    RunResult {
         hash: outcome.hash,
         events: outcome.events,
-        answers: outcome.history.iter().filter(|operation| operation.answered.is_some()).count(),
-        wrong: outcome.violations.first().cloned().or_else(impossible),
+        responses: outcome.history.iter().filter(|operation| operation.answered.is_some()).count(),
+        violation: outcome.violations.first().cloned().or_else(not_linearizable),
     }
 }
 
 /// The prefix of the line with which a process reports the result of its run.
-const SAID: &str = "came of it: ";
+const RESULT_PREFIX: &str = "run result: ";
 
 /// Runs a plan in a process of its own.
-fn run(plan: Plan) -> Ran {
-    let InjectedFaults { ack_before_sync, read_local_state, restore_leader, vote_twice } = plan.flaws;
-    let flaws = [ack_before_sync, read_local_state, restore_leader, vote_twice, plan.forgetful];
-    let flaws: Vec<&str> = FLAWS.into_iter().zip(flaws).filter(|(_, on)| *on).map(|(name, _)| name).collect();
+fn run(plan: Plan) -> RunResult {
+    let InjectedFaults { ack_before_sync, read_local_state, restore_leader, vote_twice } =
+        plan.injected_faults;
+    let injected_faults =
+        [ack_before_sync, read_local_state, restore_leader, vote_twice, plan.forgets_requests];
+    let injected_faults: Vec<&str> =
+        FLAWS.into_iter().zip(injected_faults).filter(|(_, on)| *on).map(|(name, _)| name).collect();
     let output = std::process::Command::new(std::env::current_exe().expect("this program has a path"))
         .args(["--exact", "one_seed", "--ignored", "--nocapture"])
         .env("SEED", plan.seed.to_string())
         .env("MANAGERS", plan.managers.to_string())
-        .env("SECONDS", plan.storm.as_secs().to_string())
-        .env("FLAWS", flaws.join(","))
+        .env("SECONDS", plan.fault_duration.as_secs().to_string())
+        .env("FLAWS", injected_faults.join(","))
         .env("RUST_BACKTRACE", "0")
         .output()
         .expect("this program runs");
-    let message = String::from_utf8_lossy(&output.stdout);
-    let Some(words) = message.lines().find_map(|line| line.split_once(SAID)).map(|(_, words)| words) else {
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let Some(fields) =
+        stdout.lines().find_map(|line| line.split_once(RESULT_PREFIX)).map(|(_, fields)| fields)
+    else {
         panic!("{plan:?} ended early: {}", String::from_utf8_lossy(&output.stderr));
     };
-    let mut words = words.splitn(4, ' ');
-    let mut next = || words.next().expect("four words");
-    Ran {
+    let mut fields = fields.splitn(4, ' ');
+    let mut next = || fields.next().expect("four fields");
+    RunResult {
         hash: next().parse().expect("a hash"),
         events: next().parse().expect("a number"),
-        answers: next().parse().expect("a number"),
-        wrong: Some(next()).filter(|wrong| !wrong.is_empty()).map(str::to_owned),
+        responses: next().parse().expect("a number"),
+        violation: Some(next()).filter(|violation| !violation.is_empty()).map(str::to_owned),
     }
 }
 
@@ -100,128 +105,129 @@ fn plan(seed: u64, managers: u64, seconds: u64) -> Plan {
     Plan {
         seed,
         managers,
-        storm: Duration::from_secs(seconds),
+        fault_duration: Duration::from_secs(seconds),
         snapshot_after: 150,
-        flaws: InjectedFaults::default(),
-        forgetful: false,
+        injected_faults: InjectedFaults::default(),
+        forgets_requests: false,
     }
 }
 
-fn holds(plan: Plan) {
-    let Ran { wrong, answers, .. } = run(plan);
-    let Plan { seed, managers, storm, .. } = plan;
-    let again = format!("SEED={seed} MANAGERS={managers} SECONDS={}", storm.as_secs());
-    assert_eq!(wrong, None, "{again}");
-    assert!(answers > 200, "{again}: a test without load proves nothing: {answers} answers");
+fn assert_linearizable(plan: Plan) {
+    let RunResult { violation, responses, .. } = run(plan);
+    let Plan { seed, managers, fault_duration, .. } = plan;
+    let replay = format!("SEED={seed} MANAGERS={managers} SECONDS={}", fault_duration.as_secs());
+    assert_eq!(violation, None, "{replay}");
+    assert!(responses > 200, "{replay}: a test without load proves nothing: {responses} responses");
 }
 
 #[test]
 fn three_managers_are_linearizable_under_all_faults() {
-    (0..4).for_each(|seed| holds(plan(seed, 3, 30)));
+    (0..4).for_each(|seed| assert_linearizable(plan(seed, 3, 30)));
 }
 
 #[test]
 fn five_managers_are_linearizable_under_all_faults() {
-    (100..102).for_each(|seed| holds(plan(seed, 5, 30)));
+    (100..102).for_each(|seed| assert_linearizable(plan(seed, 5, 30)));
 }
 
 #[test]
 fn seven_managers_are_linearizable_under_all_faults() {
-    (200..201).for_each(|seed| holds(plan(seed, 7, 30)));
+    (200..201).for_each(|seed| assert_linearizable(plan(seed, 7, 30)));
 }
 
 #[test]
-fn a_run_follows_from_its_seed() {
+fn the_same_seed_reproduces_a_run() {
     let [first, second, other] = [1, 1, 2].map(|seed| run(plan(seed, 3, 15)));
     assert_eq!(first, second);
     assert_ne!(first.hash, other.hash);
     assert_eq!(run(plan(7, 5, 10)), run(plan(7, 5, 10)));
 }
 
-/// The number of seeds within which a planted fault must be noticed.
+/// The number of seeds within which an injected bug must be detected.
 const SEEDS: u64 = 20;
 
-fn noticed(flaws: InjectedFaults) {
-    noticed_in(|seed| Plan { flaws, ..plan(seed, 3, 30) });
+fn assert_detected(injected_faults: InjectedFaults) {
+    assert_detected_in(|seed| Plan { injected_faults, ..plan(seed, 3, 30) });
 }
 
-fn noticed_in(plan: impl Fn(u64) -> Plan) {
+fn assert_detected_in(plan: impl Fn(u64) -> Plan) {
     let found = (0..SEEDS).find_map(|seed| {
-        let wrong = run(plan(seed)).wrong?;
-        Some((seed, wrong))
+        let violation = run(plan(seed)).violation?;
+        Some((seed, violation))
     });
-    let (seed, wrong) = found.expect("a planted fault goes unnoticed");
-    println!("noticed with seed {seed}: {wrong}");
+    let (seed, violation) = found.expect("the injected bug is detected");
+    println!("detected with seed {seed}: {violation}");
 }
 
 #[test]
-fn acknowledging_before_the_disk_has_it_is_noticed() {
-    noticed(InjectedFaults { ack_before_sync: true, ..InjectedFaults::default() });
+fn acknowledging_before_sync_is_detected() {
+    assert_detected(InjectedFaults { ack_before_sync: true, ..InjectedFaults::default() });
 }
 
 #[test]
-fn reading_the_leaders_own_state_is_noticed() {
-    noticed(InjectedFaults { read_local_state: true, ..InjectedFaults::default() });
+fn reading_the_leaders_local_state_is_detected() {
+    assert_detected(InjectedFaults { read_local_state: true, ..InjectedFaults::default() });
 }
 
 #[test]
-fn leading_on_after_a_restart_is_noticed() {
-    noticed(InjectedFaults { restore_leader: true, ..InjectedFaults::default() });
+fn keeping_leadership_after_a_restart_is_detected() {
+    assert_detected(InjectedFaults { restore_leader: true, ..InjectedFaults::default() });
 }
 
 #[test]
-fn counting_ones_own_vote_twice_is_noticed() {
-    noticed(InjectedFaults { vote_twice: true, ..InjectedFaults::default() });
+fn counting_a_vote_twice_is_detected() {
+    assert_detected(InjectedFaults { vote_twice: true, ..InjectedFaults::default() });
 }
 
 #[test]
-fn forgetting_completed_requests_is_noticed() {
-    noticed_in(|seed| Plan { forgetful: true, ..plan(seed, 3, 30) });
+fn forgetting_completed_requests_is_detected() {
+    assert_detected_in(|seed| Plan { forgets_requests: true, ..plan(seed, 3, 30) });
 }
 
 #[test]
 fn the_power_may_fail_at_any_point() {
-    let survives = |point: &&str| points::survives(point);
+    let survives = |point: &&str| failpoints::survives(point);
     let failures: Vec<String> =
         rswarm_raft::sim::FAILPOINTS.iter().filter_map(|point| survives(point).err()).collect();
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
 #[test]
-fn a_crash_at_any_point_leaves_the_old_incarnation_of_a_cluster_or_the_new() {
-    let survives = |point: &&str| life::survives(point);
+fn a_crash_at_any_failpoint_leaves_the_old_or_the_new_epoch() {
+    let survives = |point: &&str| epochs::survives(point);
     let failures: Vec<String> =
         rswarm_raft::sim::OFFLINE_FAILPOINTS.iter().filter_map(|point| survives(point).err()).collect();
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
-fn number(name: &str, usual: u64) -> u64 {
-    std::env::var(name).map_or(usual, |text| text.parse().expect("a number"))
+fn env_number(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
 #[test]
-#[ignore = "one seed, to look at: SEED=17 MANAGERS=3 SECONDS=30 cargo test -p rswarm-chaos --test consensus one_seed -- --ignored"]
+#[ignore = "debugs one seed: SEED=17 MANAGERS=3 SECONDS=30 cargo test -p rswarm-chaos --test consensus one_seed -- --ignored"]
 fn one_seed() {
     let named = std::env::var("FLAWS").unwrap_or_default();
     let named: Vec<&str> = named.split(',').filter(|name| !name.is_empty()).collect();
     let unknown = named.iter().find(|name| !FLAWS.contains(name));
     assert_eq!(unknown, None, "FLAWS takes some of {FLAWS:?}");
     let has = |at: usize| named.contains(&FLAWS[at]);
-    let flaws = InjectedFaults {
+    let injected_faults = InjectedFaults {
         ack_before_sync: has(0),
         read_local_state: has(1),
         restore_leader: has(2),
         vote_twice: has(3),
     };
-    let plan = plan(number("SEED", 0), number("MANAGERS", 3), number("SECONDS", 30));
-    let Ran { hash, events, answers, wrong } = run_here(Plan { flaws, forgetful: has(4), ..plan });
-    println!("{SAID}{hash} {events} {answers} {}", wrong.unwrap_or_default());
+    let plan = plan(env_number("SEED", 0), env_number("MANAGERS", 3), env_number("SECONDS", 30));
+    let RunResult { hash, events, responses, violation } =
+        run_here(Plan { injected_faults, forgets_requests: has(4), ..plan });
+    println!("{RESULT_PREFIX}{hash} {events} {responses} {}", violation.unwrap_or_default());
 }
 
 #[test]
 #[ignore = "minutes to hours: SEEDS=1000 cargo test -p rswarm-chaos --test consensus many_seeds -- --ignored"]
 fn many_seeds() {
-    for seed in 1000..1000 + number("SEEDS", 100) {
-        holds(plan(seed, [3, 5, 7][(seed % 3) as usize], 60));
+    for seed in 1000..1000 + env_number("SEEDS", 100) {
+        assert_linearizable(plan(seed, [3, 5, 7][(seed % 3) as usize], 60));
     }
 }

@@ -32,7 +32,7 @@ struct State {
 }
 
 /// The range of a message's delay without faults.
-const ORDINARY: (u64, u64) = (500, 3000);
+const DEFAULT_DELAY_US: (u64, u64) = (500, 3000);
 
 impl Network {
     pub fn new(rng: Rng, record: Record) -> Self {
@@ -41,7 +41,7 @@ impl Network {
             runs: 0,
             cut: BTreeSet::new(),
             loss_percent: 0,
-            delay: ORDINARY,
+            delay: DEFAULT_DELAY_US,
             rng,
             record,
         })))
@@ -52,18 +52,18 @@ impl Network {
     }
 
     /// The transport of the next run of a manager, and the number of that run.
-    pub fn port(&self, me: u64) -> (Arc<dyn Transport>, u64) {
+    pub fn new_transport(&self, me: u64) -> (Arc<dyn Transport>, u64) {
         let mut state = self.state();
         state.runs += 1;
         let run = state.runs;
-        (Arc::new(Port { network: self.clone(), me, run }), run)
+        (Arc::new(SimTransport { network: self.clone(), me, run }), run)
     }
 
-    pub fn plug(&self, id: u64, log: Log, run: u64) {
+    pub fn register(&self, id: u64, log: Log, run: u64) {
         self.state().running.insert(id, (log, run));
     }
 
-    pub fn unplug(&self, id: u64) {
+    pub fn unregister(&self, id: u64) {
         self.state().running.remove(&id);
     }
 
@@ -71,11 +71,11 @@ impl Network {
         self.state().cut.insert((from, to));
     }
 
-    pub fn lose(&self, percent: u64) {
+    pub fn set_loss(&self, percent: u64) {
         self.state().loss_percent = percent;
     }
 
-    pub fn slow(&self, low_ms: u64, high_ms: u64) {
+    pub fn set_delay(&self, low_ms: u64, high_ms: u64) {
         self.state().delay = (low_ms * 1000, high_ms * 1000);
     }
 
@@ -83,18 +83,18 @@ impl Network {
         let mut state = self.state();
         state.cut.clear();
         state.loss_percent = 0;
-        state.delay = ORDINARY;
+        state.delay = DEFAULT_DELAY_US;
     }
 
     /// The delay of this message; `None` if it is lost.
-    fn fate(&self, from: u64, to: u64, bytes: usize) -> Option<Duration> {
+    fn delivery(&self, from: u64, to: u64, bytes: usize) -> Option<Duration> {
         let mut state = self.state();
         let chance = state.loss_percent;
         let lost = state.cut.contains(&(from, to)) || state.rng.percent(chance);
         let (low, high) = state.delay;
         let delay = Duration::from_micros(state.rng.between(low, high));
-        let fate = if lost { "lost" } else { "sent" };
-        state.record.note(format_args!("{from}>{to} {bytes} {fate} {delay:?}"));
+        let delivery = if lost { "lost" } else { "sent" };
+        state.record.note(format_args!("{from}>{to} {bytes} {delivery} {delay:?}"));
         (!lost).then_some(delay)
     }
 
@@ -104,16 +104,16 @@ impl Network {
         let alive = state.running.get(&me).is_some_and(|(_, now)| *now == run);
         match state.running.get(&to).cloned() {
             Some(peer) if alive => Ok(peer),
-            _ => Err(Unreachable::new("nobody is there")),
+            _ => Err(Unreachable::new("the peer is not running")),
         }
     }
 
-    fn runs(&self, id: u64, run: u64) -> bool {
+    fn is_running(&self, id: u64, run: u64) -> bool {
         self.state().running.get(&id).is_some_and(|(_, now)| *now == run)
     }
 
-    /// One direction of a connection. It delivers in order until a message is lost, `me` or `to` ends, or
-    /// `give_up` does; after that it delivers nothing, and reports no error.
+    /// One direction of a connection. It delivers in order until a message is lost or either of the
+    /// `ends` exits; after that it delivers nothing, and reports no error.
     fn wire<T: Send + 'static>(
         &self,
         mut from: impl futures_util::Stream<Item = T> + Send + Unpin + 'static,
@@ -131,9 +131,9 @@ impl Network {
                     item = from.next() => item,
                 };
                 let Some(item) = item else { return };
-                let alive = ends.iter().all(|(id, run)| network.runs(*id, *run));
-                let fate = network.fate(ends[0].0, ends[1].0, bytes(&item)).filter(|_| alive);
-                let Some(delay) = fate else { break };
+                let alive = ends.iter().all(|(id, run)| network.is_running(*id, *run));
+                let delivery = network.delivery(ends[0].0, ends[1].0, bytes(&item)).filter(|_| alive);
+                let Some(delay) = delivery else { break };
                 due = due.max(Instant::now() + delay);
                 if sender.send((due, item)).is_err() {
                     return;
@@ -157,40 +157,40 @@ fn arriving<T: Send + 'static>(
     }))
 }
 
-struct Port {
+struct SimTransport {
     network: Network,
     me: u64,
     run: u64,
 }
 
-impl Port {
+impl SimTransport {
     /// Carries one message; never returns if the message is lost.
-    async fn carry(&self, from: u64, to: u64, bytes: usize) {
-        match self.network.fate(from, to, bytes) {
+    async fn transmit(&self, from: u64, to: u64, bytes: usize) {
+        match self.network.delivery(from, to, bytes) {
             Some(delay) => tokio::time::sleep(delay).await,
             None => std::future::pending().await,
         }
     }
 
-    /// Carries a request and its answer, if both managers still run by then.
+    /// Carries a request and its response, if both managers still run by then.
     async fn exchange<F: Future<Output = Bytes>>(
         &self,
         to: RaftId,
         bytes: usize,
         request: impl FnOnce(Log) -> F,
     ) -> Result<Bytes, Unreachable> {
-        self.carry(self.me, to.0, bytes).await;
+        self.transmit(self.me, to.0, bytes).await;
         let (peer, run) = self.network.reach(self.me, self.run, to.0)?;
         let response = request(peer).await;
-        if !self.network.runs(to.0, run) {
-            return Err(Unreachable::new("it ended"));
+        if !self.network.is_running(to.0, run) {
+            return Err(Unreachable::new("the peer exited"));
         }
-        self.carry(to.0, self.me, response.len()).await;
+        self.transmit(to.0, self.me, response.len()).await;
         Ok(response)
     }
 }
 
-impl Transport for Port {
+impl Transport for SimTransport {
     fn call<'a>(&'a self, to: &'a Member, frame: Bytes, _: Duration) -> Exchange<'a, Bytes> {
         let bytes = frame.len();
         Box::pin(self.exchange(to.id, bytes, |peer| async move { peer.handle_call(frame).await }))
@@ -198,13 +198,13 @@ impl Transport for Port {
 
     fn append<'a>(&'a self, to: &'a Member, frames: Frames) -> Exchange<'a, ResponseStream> {
         Box::pin(async move {
-            self.carry(self.me, to.id.0, 0).await;
+            self.transmit(self.me, to.id.0, 0).await;
             let (peer, run) = self.network.reach(self.me, self.run, to.id.0)?;
             let (here, there) = ((self.me, self.run), (to.id.0, run));
             let there_wire = self.network.wire(frames, [here, there], Bytes::len);
-            let answers = peer.handle_append(arriving(there_wire));
+            let responses = peer.handle_append(arriving(there_wire));
             drop(peer);
-            let back = self.network.wire(answers, [there, here], Bytes::len);
+            let back = self.network.wire(responses, [there, here], Bytes::len);
             Ok(Box::pin(arriving(back).map(Ok)) as ResponseStream)
         })
     }

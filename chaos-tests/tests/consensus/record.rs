@@ -17,10 +17,10 @@ struct State {
     hash: u64,
     events: u64,
     /// Whether events are printed as well.
-    aloud: bool,
+    print_events: bool,
     history: Vec<Operation>,
     /// The command at each index, as the first manager applied it.
-    truth: BTreeMap<u64, Bytes>,
+    commands: BTreeMap<u64, Bytes>,
     violations: Vec<String>,
     /// The index at which each request took effect.
     effects: BTreeMap<RequestId, u64>,
@@ -41,9 +41,9 @@ impl Record {
             began: Instant::now(),
             hash: 0xcbf2_9ce4_8422_2325,
             events: 0,
-            aloud: std::env::var_os("TRACE").is_some(),
+            print_events: std::env::var_os("TRACE").is_some(),
             history: Vec::new(),
-            truth: BTreeMap::new(),
+            commands: BTreeMap::new(),
             violations: Vec::new(),
             effects: BTreeMap::new(),
         })))
@@ -57,14 +57,14 @@ impl Record {
     pub fn took_effect(&self, index: u64, request: RequestId) {
         let first = *self.state().effects.entry(request).or_insert(index);
         if first != index {
-            self.violated(format!("request {request} took effect at {first} and again at {index}"));
+            self.add_violation(format!("request {request} took effect at {first} and again at {index}"));
         }
     }
 
     pub fn note(&self, event: impl Display) {
         let mut state = self.state();
         let text = format!("{:>9} {event}", state.began.elapsed().as_micros());
-        if state.aloud {
+        if state.print_events {
             eprintln!("{text}");
         }
         for byte in text.bytes() {
@@ -73,7 +73,7 @@ impl Record {
         state.events += 1;
     }
 
-    /// A new moment, later than all before it, by which the clients' requests are ordered.
+    /// Advances the logical clock that orders the clients' requests.
     pub fn tick(&self) -> u64 {
         let mut state = self.state();
         state.events += 1;
@@ -81,20 +81,20 @@ impl Record {
     }
 
     /// Records the end of a client's request.
-    pub fn saw(&self, operation: Operation) {
+    pub fn add_operation(&self, operation: Operation) {
         self.note(format_args!("{operation:?}"));
         self.state().history.push(operation);
     }
 
     pub fn applied(&self, index: u64, bytes: &Bytes) {
         let mut state = self.state();
-        let first = state.truth.entry(index).or_insert_with(|| bytes.clone());
+        let first = state.commands.entry(index).or_insert_with(|| bytes.clone());
         if first != bytes {
             state.violations.push(format!("two different commands were applied at index {index}"));
         }
     }
 
-    pub fn violated(&self, what: String) {
+    pub fn add_violation(&self, what: String) {
         self.state().violations.push(what);
     }
 

@@ -3,7 +3,7 @@
 
 use super::record::Record;
 use bytes::Bytes;
-use rswarm_chaos::history::Act;
+use rswarm_chaos::history::RegisterOp;
 use rswarm_control::{RequestCache, RequestId, Timestamp};
 use rswarm_raft::{Entry, Frozen, StateMachine};
 use std::collections::BTreeMap;
@@ -12,11 +12,11 @@ use std::sync::{Arc, Mutex};
 
 /// A command: a register, and a write or a conditional write. The register and the new value make it unique,
 /// and are the request's id as well.
-pub fn encode(register: u64, act: Act) -> Bytes {
+pub fn encode(register: u64, act: RegisterOp) -> Bytes {
     let (kind, expected, new) = match act {
-        Act::Write(new) => (0, 0, new),
-        Act::Swap { expected, new, .. } => (1, expected, new),
-        Act::Read(_) => unreachable!("reads are not proposed"),
+        RegisterOp::Write(new) => (0, 0, new),
+        RegisterOp::Swap { expected, new, .. } => (1, expected, new),
+        RegisterOp::Read(_) => unreachable!("reads are not proposed"),
     };
     [kind, register, expected, new].into_iter().flat_map(u64::to_le_bytes).collect::<Vec<u8>>().into()
 }
@@ -39,18 +39,18 @@ pub struct Registers {
     view: View,
     record: Record,
     requests: RequestCache<bool>,
-    /// A planted fault: requests that were carried out are not remembered.
-    forgetful: bool,
+    /// An injected bug: requests that were carried out are not remembered.
+    forgets_requests: bool,
 }
 
 impl Registers {
-    pub fn new(record: Record, forgetful: bool) -> (Self, View) {
+    pub fn new(record: Record, forgets_requests: bool) -> (Self, View) {
         let view = View::default();
-        (Self { view: view.clone(), record, requests: RequestCache::default(), forgetful }, view)
+        (Self { view: view.clone(), record, requests: RequestCache::default(), forgets_requests }, view)
     }
 }
 
-fn message(bytes: &[u8]) -> Vec<u64> {
+fn decode_words(bytes: &[u8]) -> Vec<u64> {
     bytes.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().unwrap())).collect()
 }
 
@@ -59,37 +59,36 @@ impl StateMachine for Registers {
         let mut registers = self.view.0.lock().unwrap();
         let apply = |entry: Entry| {
             self.record.applied(entry.index, &entry.bytes);
-            let words = message(&entry.bytes);
+            let words = decode_words(&entry.bytes);
             let &[kind, register, expected, new] = &words[..] else { return Bytes::from_static(&[2]) };
             let request = RequestId(u128::from(register) << 64 | u128::from(new));
-            if let Some(fits) = self.requests.stored_response(request) {
-                return Bytes::copy_from_slice(&[(*fits).into()]);
+            if let Some(matches_expected) = self.requests.stored_response(request) {
+                return Bytes::copy_from_slice(&[(*matches_expected).into()]);
             }
-            let fits = kind == 0 || registers.get(&register).copied().unwrap_or(0) == expected;
-            if fits {
+            let matches_expected = kind == 0 || registers.get(&register).copied().unwrap_or(0) == expected;
+            if matches_expected {
                 registers.insert(register, new);
                 self.record.took_effect(entry.index, request);
             }
-            if !self.forgetful {
-                self.requests.record(request, Timestamp(entry.index), fits);
+            if !self.forgets_requests {
+                self.requests.record(request, Timestamp(entry.index), matches_expected);
             }
-            Bytes::copy_from_slice(&[fits.into()])
+            Bytes::copy_from_slice(&[matches_expected.into()])
         };
         entries.into_iter().map(apply).collect()
     }
 
     fn freeze(&self) -> Box<dyn Frozen> {
-        let requests = self
-            .requests
-            .iter()
-            .map(|(id, at, fits)| [(id.0 >> 64) as u64, id.0 as u64, at.0, u64::from(*fits)]);
+        let requests = self.requests.iter().map(|(id, at, matches_expected)| {
+            [(id.0 >> 64) as u64, id.0 as u64, at.0, u64::from(*matches_expected)]
+        });
         Box::new(FrozenRegisters(self.view.all(), requests.collect()))
     }
 
     fn restore(&mut self, _: u64, from: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let words = message(&bytes);
+        let words = decode_words(&bytes);
         let (count, rest) = words.split_first().ok_or(io::ErrorKind::InvalidData)?;
         let (registers, requests) =
             rest.split_at_checked(2 * *count as usize).ok_or(io::ErrorKind::InvalidData)?;

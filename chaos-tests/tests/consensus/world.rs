@@ -4,7 +4,7 @@ use super::network::Network;
 use super::record::{Outcome, Record};
 use super::registers::{Registers, View, encode};
 use super::rng::Rng;
-use rswarm_chaos::history::{Act, Operation};
+use rswarm_chaos::history::{Operation, RegisterOp};
 use rswarm_raft::sim::{Disk, InjectedFaults};
 use rswarm_raft::{ClusterTag, Config, Log, Member, MemberRole, OpenError, ProposeError, RaftId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,19 +19,19 @@ const CLIENTS: u64 = 4;
 /// The number of times that a client repeats a request.
 const ATTEMPTS: u64 = 10;
 /// Time for a repaired cluster to settle.
-const HEALED: Duration = Duration::from_secs(20);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub seed: u64,
     pub managers: u64,
     /// How long faults happen.
-    pub storm: Duration,
+    pub fault_duration: Duration,
     /// Entries between snapshots.
     pub snapshot_after: u64,
-    pub flaws: InjectedFaults,
+    pub injected_faults: InjectedFaults,
     /// Whether the state machine forgets which requests it has carried out.
-    pub forgetful: bool,
+    pub forgets_requests: bool,
 }
 
 struct Manager {
@@ -56,7 +56,7 @@ pub struct World {
     pub known: BTreeSet<u64>,
     rng: Rng,
     /// The duration of a sync on each manager's disk; some are slow.
-    syncs: BTreeMap<u64, Duration>,
+    sync_times: BTreeMap<u64, Duration>,
 }
 
 pub fn member(id: u64) -> Member {
@@ -65,12 +65,12 @@ pub fn member(id: u64) -> Member {
 
 pub async fn run(plan: Plan) -> Outcome {
     let mut world = World::new(plan);
-    world.found().await;
-    let clients: Vec<_> = (1..=CLIENTS).map(|number| tokio::spawn(world.client(number).live())).collect();
+    world.bootstrap().await;
+    let clients: Vec<_> = (1..=CLIENTS).map(|number| tokio::spawn(world.client(number).run())).collect();
     let watching = tokio::spawn(watch(world.managers.clone(), world.record.clone()));
-    let until = Instant::now() + plan.storm;
+    let until = Instant::now() + plan.fault_duration;
     while Instant::now() < until {
-        world.misfortune().await;
+        world.inject_fault().await;
     }
     world.heal().await;
     for client in clients {
@@ -97,7 +97,8 @@ impl World {
             false => tempfile::tempdir(),
         };
         let speeds = [1, 1, 4, 15, 40];
-        let syncs = (1..=plan.managers).map(|id| (id, Duration::from_millis(speeds[rng.below(5) as usize])));
+        let sync_times =
+            (1..=plan.managers).map(|id| (id, Duration::from_millis(speeds[rng.below(5) as usize])));
         Self {
             plan,
             root: root.unwrap(),
@@ -106,7 +107,7 @@ impl World {
             managers: Managers::default(),
             disks: Disks::default(),
             known: BTreeSet::new(),
-            syncs: syncs.collect(),
+            sync_times: sync_times.collect(),
             rng,
         }
     }
@@ -115,13 +116,13 @@ impl World {
         self.root.path().join(id.to_string())
     }
 
-    pub async fn found(&mut self) {
+    pub async fn bootstrap(&mut self) {
         self.boot(1).await;
         let first = self.log(1);
-        first.bootstrap(member(1)).await.expect("it founds a cluster");
+        first.bootstrap(member(1)).await.expect("the cluster bootstraps");
         for id in 2..=self.plan.managers {
             self.boot(id).await;
-            first.add(member(id), MemberRole::Voter, HEALED).await.expect("it joins");
+            first.add(member(id), MemberRole::Voter, RECOVERY_TIMEOUT).await.expect("the manager joins");
         }
     }
 
@@ -141,18 +142,18 @@ impl World {
         config.keep_entries = self.plan.snapshot_after * 2 / 3;
         config.request_timeout = Duration::from_secs(2);
         config.snapshot_timeout = Duration::from_secs(2);
-        let disk = Disk::new(self.syncs.get(&id).copied().unwrap_or(Duration::from_millis(1)));
+        let disk = Disk::new(self.sync_times.get(&id).copied().unwrap_or(Duration::from_millis(1)));
         self.known.insert(id);
         self.disks.lock().unwrap().insert(id, disk.clone());
         config.sim.disk = Some(disk.clone());
-        config.sim.injected_faults = self.plan.flaws;
-        let (registers, view) = Registers::new(self.record.clone(), self.plan.forgetful);
-        let (transport, run) = self.network.port(id);
+        config.sim.injected_faults = self.plan.injected_faults;
+        let (registers, view) = Registers::new(self.record.clone(), self.plan.forgets_requests);
+        let (transport, run) = self.network.new_transport(id);
         let log = match Log::open(config, registers, transport).await {
             Ok(log) => log,
-            // A planted fault may leave a log that cannot be read, which counts as noticed.
+            // An injected bug may leave a log that cannot be read, which counts as detection.
             Err(error @ (OpenError::Damaged { .. } | OpenError::Start { .. })) if !disk.is_dead() => {
-                self.record.violated(format!("manager {id} does not start: {error}"));
+                self.record.add_violation(format!("manager {id} does not start: {error}"));
                 return;
             }
             // The power failed during the start.
@@ -163,17 +164,17 @@ impl World {
             Err(error) => panic!("manager {id}: {error}"),
         };
         self.record.note(format_args!("boot {id}"));
-        self.network.plug(id, log.clone(), run);
+        self.network.register(id, log.clone(), run);
         self.managers.lock().unwrap().insert(id, Manager { log, view, disk });
     }
 
-    /// Ends a manager at once; with `power`, its disk also loses everything that was not synced.
+    /// Kills a manager; with `power`, its disk also loses everything that was not synced.
     pub async fn crash(&mut self, id: u64, power: bool) {
         let Some(manager) = self.managers.lock().unwrap().remove(&id) else { return };
         self.record.note(format_args!("crash {id} {power}"));
-        self.network.unplug(id);
+        self.network.unregister(id);
         match power {
-            true => manager.disk.cut_power(|| self.rng.below(3) as u8).expect("its files are there"),
+            true => manager.disk.cut_power(|| self.rng.below(3) as u8).expect("the disk's files exist"),
             false => manager.disk.stop_writes(),
         }
         manager.log.kill().await;
@@ -194,11 +195,11 @@ impl World {
         sleep(Duration::from_millis(pause)).await;
     }
 
-    fn somebody(&mut self) -> u64 {
+    fn random_manager(&mut self) -> u64 {
         1 + self.rng.below(self.plan.managers)
     }
 
-    async fn misfortune(&mut self) {
+    async fn inject_fault(&mut self) {
         let target = self.leader().unwrap_or(1);
         match self.rng.below(10) {
             0 => {
@@ -212,7 +213,7 @@ impl World {
                 self.pause(0, 60).await;
             }
             4 => {
-                let victim = self.somebody();
+                let victim = self.random_manager();
                 self.crash(victim, true).await;
                 self.pause(0, 1500).await;
             }
@@ -238,17 +239,17 @@ impl World {
                 self.pause(300, 3000).await;
             }
             7 => {
-                let (from, to) = (self.somebody(), self.somebody());
+                let (from, to) = (self.random_manager(), self.random_manager());
                 self.record.note(format_args!("cut {from}>{to}"));
                 self.network.cut(from, to);
                 self.pause(500, 3000).await;
             }
             8 => {
-                self.network.lose(20);
+                self.network.set_loss(20);
                 self.pause(500, 2500).await;
             }
             _ => {
-                self.network.slow(20, 80);
+                self.network.set_delay(20, 80);
                 self.pause(500, 2500).await;
             }
         }
@@ -257,7 +258,7 @@ impl World {
         self.pause(0, 1500).await;
     }
 
-    /// Starts managers that have crashed, and those whose consensus has ended.
+    /// Starts managers that have crashed, and those whose log has failed.
     async fn restart(&mut self) {
         for id in self.ids() {
             let failed = {
@@ -280,7 +281,7 @@ impl World {
 
     /// Checks that a repaired cluster accepts writes and agrees.
     async fn settle(&mut self) {
-        let settled = timeout(HEALED, async {
+        let settled = timeout(RECOVERY_TIMEOUT, async {
             loop {
                 self.restart().await;
                 if self.agrees().await {
@@ -290,13 +291,13 @@ impl World {
             }
         });
         if settled.await.is_err() {
-            self.record.violated("a whole cluster did not settle".into());
+            self.record.add_violation("the repaired cluster did not converge".into());
         }
     }
 
     async fn agrees(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
-        let marker = encode(REGISTERS, Act::Write(1));
+        let marker = encode(REGISTERS, RegisterOp::Write(1));
         let Ok(last) = self.log(leader).propose(marker).await else { return false };
         let all: Vec<(Log, View)> = {
             let managers = self.managers.lock().unwrap();
@@ -312,7 +313,7 @@ impl World {
             }
         }
         if all.windows(2).any(|two| two[0].1.all() != two[1].1.all()) {
-            self.record.violated("managers that applied the same differ".into());
+            self.record.add_violation("managers that applied the same entries have different states".into());
         }
         true
     }
@@ -358,7 +359,7 @@ struct Client {
 }
 
 impl Client {
-    async fn live(mut self) {
+    async fn run(mut self) {
         loop {
             sleep(Duration::from_millis(self.rng.between(1, 25))).await;
             let register = self.rng.below(REGISTERS);
@@ -367,7 +368,7 @@ impl Client {
                 managers.get(&self.target).map(|manager| (manager.log.clone(), manager.view.clone()))
             };
             let Some((log, view)) = found else {
-                self.elsewhere();
+                self.switch_manager();
                 continue;
             };
             match self.rng.below(10) {
@@ -375,11 +376,11 @@ impl Client {
                 3..=6 => {
                     let expected = self.last[register as usize];
                     let new = self.value();
-                    self.write(&log, register, Act::Swap { expected, new, done: None }).await;
+                    self.write(&log, register, RegisterOp::Swap { expected, new, done: None }).await;
                 }
                 _ => {
                     let new = self.value();
-                    self.write(&log, register, Act::Write(new)).await;
+                    self.write(&log, register, RegisterOp::Write(new)).await;
                 }
             }
         }
@@ -390,27 +391,32 @@ impl Client {
         self.number * 1_000_000 + self.written
     }
 
-    fn elsewhere(&mut self) {
+    fn switch_manager(&mut self) {
         self.target = 1 + self.rng.below(self.count);
     }
 
     async fn read(&mut self, log: &Log, view: &View, register: u64) {
         let requested = self.record.tick();
         if log.read_index().await.is_err() {
-            return self.elsewhere();
+            return self.switch_manager();
         }
         let value = view.get(register);
         let answered = Some(self.record.tick());
         self.last[register as usize] = value;
-        self.record.saw(Operation { register, asked: requested, answered, act: Act::Read(value) });
+        self.record.add_operation(Operation {
+            register,
+            asked: requested,
+            answered,
+            act: RegisterOp::Read(value),
+        });
         // Any manager answers reads, so each of them is asked from time to time.
         if self.rng.percent(20) {
-            self.elsewhere();
+            self.switch_manager();
         }
     }
 
     /// Repeats the same request at one manager after the other, until one knows its result.
-    async fn write(&mut self, log: &Log, register: u64, act: Act) {
+    async fn write(&mut self, log: &Log, register: u64, act: RegisterOp) {
         let requested = self.record.tick();
         let request = encode(register, act);
         let mut log = Some(log.clone());
@@ -423,28 +429,37 @@ impl Client {
             match output {
                 Ok(proposed) => {
                     let answered = Some(self.record.tick());
-                    let fits = proposed.response.first() == Some(&1);
+                    let matches_expected = proposed.response.first() == Some(&1);
                     let act = match act {
-                        Act::Swap { expected, new, .. } => Act::Swap { expected, new, done: Some(fits) },
+                        RegisterOp::Swap { expected, new, .. } => {
+                            RegisterOp::Swap { expected, new, done: Some(matches_expected) }
+                        }
                         other => other,
                     };
-                    if let (Act::Write(new) | Act::Swap { new, .. }, true) = (act, fits) {
+                    if let (RegisterOp::Write(new) | RegisterOp::Swap { new, .. }, true) =
+                        (act, matches_expected)
+                    {
                         self.last[register as usize] = new;
                     }
-                    return self.record.saw(Operation { register, asked: requested, answered, act });
+                    return self.record.add_operation(Operation {
+                        register,
+                        asked: requested,
+                        answered,
+                        act,
+                    });
                 }
                 Err(ProposeError::NotLeader { leader: Some(leader) }) => self.target = leader.id.0,
                 Err(ProposeError::Unknown(_)) => {
                     may_be_done = true;
-                    self.elsewhere();
+                    self.switch_manager();
                 }
-                Err(_) => self.elsewhere(),
+                Err(_) => self.switch_manager(),
             }
             sleep(Duration::from_millis(self.rng.between(10, 200))).await;
             log = self.managers.lock().unwrap().get(&self.target).map(|manager| manager.log.clone());
         }
         if may_be_done {
-            self.record.saw(Operation { register, asked: requested, answered: None, act });
+            self.record.add_operation(Operation { register, asked: requested, answered: None, act });
         }
     }
 }

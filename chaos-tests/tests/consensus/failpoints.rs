@@ -1,10 +1,10 @@
 //! The power of all managers fails at the moment when one of them reaches a point in the code. Whatever they
-//! were doing, they come back with every acknowledged write, and go on.
+//! were doing, they come back with every acknowledged write, and keep working.
 
 use super::registers::encode;
 use super::rng::Rng;
 use super::world::{Plan, World, member};
-use rswarm_chaos::history::Act;
+use rswarm_chaos::history::RegisterOp;
 use rswarm_raft::sim::arm;
 use rswarm_raft::{MemberRole, RaftId};
 use std::cell::Cell;
@@ -15,19 +15,19 @@ use tokio::time::{sleep, timeout};
 /// The time limit of every step.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Lets the power fail at `point`.
+/// Simulates a power loss at `point`.
 ///
 /// # Errors
 /// The writes that were lost, or that the point was never reached.
 pub fn survives(point: &str) -> Result<(), String> {
     let owned = point.to_owned();
-    let ran = std::thread::spawn(move || {
+    let handle = std::thread::spawn(move || {
         rswarm_raft::sim::seed(3);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        runtime.expect("a runtime starts").block_on(Scenario::new().tell(&owned))
+        runtime.expect("a runtime starts").block_on(Scenario::new().run_steps(&owned))
     });
-    let output = ran.join().unwrap_or_else(|_| Err("it panicked".into()));
-    output.map_err(|wrong| format!("{point}: {wrong}"))
+    let output = handle.join().unwrap_or_else(|_| Err("the scenario panicked".into()));
+    output.map_err(|violation| format!("{point}: {violation}"))
 }
 
 struct Scenario {
@@ -35,53 +35,53 @@ struct Scenario {
     /// The last value that was acknowledged, and the last that was tried.
     acknowledged: u64,
     tried: u64,
-    struck: Rc<Cell<bool>>,
-    newcomer: u64,
+    triggered: Rc<Cell<bool>>,
+    last_id: u64,
 }
 
 impl Scenario {
     fn new() -> Self {
         let plan = Plan { snapshot_after: 30, ..super::plan(3, 3, 0) };
-        Self { world: World::new(plan), acknowledged: 0, tried: 0, struck: Rc::default(), newcomer: 3 }
+        Self { world: World::new(plan), acknowledged: 0, tried: 0, triggered: Rc::default(), last_id: 3 }
     }
 
-    async fn tell(mut self, point: &str) -> Result<(), String> {
-        self.world.found().await;
+    async fn run_steps(mut self, point: &str) -> Result<(), String> {
+        self.world.bootstrap().await;
         self.write(20).await;
-        let (disks, struck, mut rng) = (self.world.disks.clone(), self.struck.clone(), Rng::new(3, 9));
+        let (disks, triggered, mut rng) = (self.world.disks.clone(), self.triggered.clone(), Rng::new(3, 9));
         arm(point, move || {
-            struck.set(true);
+            triggered.set(true);
             for disk in disks.lock().unwrap().values() {
-                disk.cut_power(|| rng.below(3) as u8).expect("its files are there");
+                disk.cut_power(|| rng.below(3) as u8).expect("the disk's files exist");
             }
         });
         for step in 0..9 {
             match step {
                 0 => self.write(100).await,
                 1 => self.lose_the_leader().await,
-                2 => self.leave_one_behind().await,
-                3 => self.take_back().await,
-                4 => self.come_and_go().await,
+                2 => self.force_snapshot_transfer().await,
+                3 => self.truncate_uncommitted().await,
+                4 => self.add_and_remove_member().await,
                 5 => self.lose_and_regain_a_vote().await,
                 6 => self.replace_the_leader().await,
-                7 => self.replace_the_dead().await,
+                7 => self.replace_dead_member().await,
                 _ => self.write(100).await,
             }
-            if self.struck.get() {
+            if self.triggered.get() {
                 break;
             }
         }
-        if !self.struck.get() {
-            return Err("nobody came by".into());
+        if !self.triggered.get() {
+            return Err("the failpoint was never reached".into());
         }
-        self.after_the_dark().await
+        self.verify_recovery().await
     }
 
     /// Writes one value after the other, until the power fails.
     async fn write(&mut self, count: u64) {
         for _ in 0..count {
             let wrote = timeout(TIMEOUT, self.write_one()).await.is_ok();
-            if self.struck.get() || !wrote {
+            if self.triggered.get() || !wrote {
                 return;
             }
         }
@@ -89,13 +89,13 @@ impl Scenario {
 
     async fn write_one(&mut self) {
         self.tried += 1;
-        while !self.struck.get() {
+        while !self.triggered.get() {
             let log = self.world.leader().and_then(|id| self.world.logs().remove(&id));
             let Some((log, _)) = log else {
                 sleep(Duration::from_millis(5)).await;
                 continue;
             };
-            let requested = log.propose(encode(0, Act::Write(self.tried)));
+            let requested = log.propose(encode(0, RegisterOp::Write(self.tried)));
             if timeout(Duration::from_secs(1), requested).await.is_ok_and(|proposed| proposed.is_ok()) {
                 self.acknowledged = self.tried;
                 return;
@@ -108,19 +108,19 @@ impl Scenario {
         let Some(leader) = self.world.leader() else { return };
         self.world.crash(leader, true).await;
         self.write(5).await;
-        if !self.struck.get() {
+        if !self.triggered.get() {
             self.world.boot(leader).await;
             self.write(20).await;
         }
     }
 
     /// A follower is away for so long that it needs a snapshot.
-    async fn leave_one_behind(&mut self) {
+    async fn force_snapshot_transfer(&mut self) {
         let Some(leader) = self.world.leader() else { return };
         let away = leader % 3 + 1;
         self.world.crash(away, false).await;
         self.write(200).await;
-        if !self.struck.get() {
+        if !self.triggered.get() {
             self.world.boot(away).await;
             sleep(Duration::from_secs(2)).await;
             self.write(50).await;
@@ -128,16 +128,16 @@ impl Scenario {
     }
 
     /// A leader appends entries that it cannot commit, and has to remove them.
-    async fn take_back(&mut self) {
+    async fn truncate_uncommitted(&mut self) {
         let Some(leader) = self.world.leader() else { return };
         for other in 1..=3 {
             self.world.network.cut(leader, other);
             self.world.network.cut(other, leader);
         }
-        let (log, _) = self.world.logs().remove(&leader).expect("it runs");
+        let (log, _) = self.world.logs().remove(&leader).expect("the manager is running");
         for value in 0..3 {
-            // In another register, because it is open whether the write counts.
-            drop(timeout(Duration::from_millis(1), log.propose(encode(1, Act::Write(value)))).await);
+            // In another register, because the write may or may not take effect.
+            drop(timeout(Duration::from_millis(1), log.propose(encode(1, RegisterOp::Write(value)))).await);
         }
         sleep(Duration::from_secs(2)).await;
         self.world.network.heal();
@@ -145,14 +145,14 @@ impl Scenario {
         self.write(20).await;
     }
 
-    async fn come_and_go(&mut self) {
-        self.newcomer += 1;
-        let id = self.newcomer;
+    async fn add_and_remove_member(&mut self) {
+        self.last_id += 1;
+        let id = self.last_id;
         self.world.boot(id).await;
         let Some((log, _)) = self.world.leader().and_then(|id| self.world.logs().remove(&id)) else { return };
         let added = log.add(member(id), MemberRole::Voter, TIMEOUT).await.is_ok();
         self.write(10).await;
-        if added && !self.struck.get() && log.remove(RaftId(id)).await.is_ok() {
+        if added && !self.triggered.get() && log.remove(RaftId(id)).await.is_ok() {
             self.world.crash(id, false).await;
             self.world.known.remove(&id);
         }
@@ -161,10 +161,10 @@ impl Scenario {
     /// A voter becomes a learner, and votes again.
     async fn lose_and_regain_a_vote(&mut self) {
         let Some(leader) = self.world.leader() else { return };
-        let (log, _) = self.world.logs().remove(&leader).expect("it runs");
+        let (log, _) = self.world.logs().remove(&leader).expect("the manager is running");
         let other = leader % 3 + 1;
-        for as_what in [MemberRole::Learner, MemberRole::Voter] {
-            if self.struck.get() || log.add(member(other), as_what, TIMEOUT).await.is_err() {
+        for role in [MemberRole::Learner, MemberRole::Voter] {
+            if self.triggered.get() || log.add(member(other), role, TIMEOUT).await.is_err() {
                 return;
             }
         }
@@ -174,8 +174,8 @@ impl Scenario {
     /// The leader removes itself, and a new manager takes its place.
     async fn replace_the_leader(&mut self) {
         let Some(leader) = self.world.leader() else { return };
-        let (log, _) = self.world.logs().remove(&leader).expect("it runs");
-        if log.remove(RaftId(leader)).await.is_ok() && !self.struck.get() {
+        let (log, _) = self.world.logs().remove(&leader).expect("the manager is running");
+        if log.remove(RaftId(leader)).await.is_ok() && !self.triggered.get() {
             self.world.crash(leader, false).await;
             self.world.known.remove(&leader);
             self.join().await;
@@ -183,21 +183,21 @@ impl Scenario {
     }
 
     /// A manager that never comes back is removed, and a new one takes its place, as after its disk was wiped.
-    async fn replace_the_dead(&mut self) {
+    async fn replace_dead_member(&mut self) {
         let Some(leader) = self.world.leader() else { return };
-        let (log, _) = self.world.logs().remove(&leader).expect("it runs");
+        let (log, _) = self.world.logs().remove(&leader).expect("the manager is running");
         let dead = log.status().voters.iter().map(|voter| voter.id.0).find(|id| *id != leader);
-        let dead = dead.expect("it is not alone");
+        let dead = dead.expect("there is another voter");
         self.world.crash(dead, false).await;
         self.world.known.remove(&dead);
-        if log.remove(RaftId(dead)).await.is_ok() && !self.struck.get() {
+        if log.remove(RaftId(dead)).await.is_ok() && !self.triggered.get() {
             self.join().await;
         }
     }
 
     async fn join(&mut self) {
-        self.newcomer += 1;
-        let id = self.newcomer;
+        self.last_id += 1;
+        let id = self.last_id;
         self.write(1).await;
         self.world.boot(id).await;
         let leader = self.world.leader().and_then(|id| self.world.logs().remove(&id));
@@ -208,7 +208,7 @@ impl Scenario {
     }
 
     /// All managers come back, agree, accept writes, and have every acknowledged one.
-    async fn after_the_dark(&mut self) -> Result<(), String> {
+    async fn verify_recovery(&mut self) -> Result<(), String> {
         let known = self.world.known.clone();
         for id in &known {
             self.world.crash(*id, true).await;
@@ -217,7 +217,7 @@ impl Scenario {
         for id in &known {
             self.world.boot(*id).await;
         }
-        self.struck.set(false);
+        self.triggered.set(false);
         let (acknowledged, tried) = (self.acknowledged, self.tried);
         let back = timeout(TIMEOUT, async {
             loop {
@@ -229,23 +229,25 @@ impl Scenario {
                 sleep(Duration::from_millis(50)).await;
             }
         });
-        let value = back.await.map_err(|_| "nobody can be read again")?;
+        let value = back.await.map_err(|_| "no manager serves reads after the restart")?;
         if !(acknowledged..=tried).contains(&value) {
-            return Err(format!("{acknowledged} was acknowledged and {tried} tried, now it is {value}"));
+            return Err(format!(
+                "{acknowledged} was acknowledged and {tried} tried, but the value is {value}"
+            ));
         }
         let before = self.acknowledged;
         self.write(40).await;
         if self.acknowledged < before + 40 {
-            return Err("it takes no writes again".into());
+            return Err("writes did not resume".into());
         }
         self.agree().await
     }
 
     async fn agree(&self) -> Result<(), String> {
         let logs = self.world.logs();
-        let leader = self.world.leader().ok_or("nobody leads")?;
-        let whole = logs[&leader].0.wait(TIMEOUT, |status| !status.joint).await;
-        let status = whole.ok_or("a change of voters is left half done")?;
+        let leader = self.world.leader().ok_or("there is no leader")?;
+        let stable = logs[&leader].0.wait(TIMEOUT, |status| !status.joint).await;
+        let status = stable.ok_or("the cluster is stuck in joint consensus")?;
         for (id, (log, view)) in logs.iter().filter(|(id, _)| status.member(RaftId(**id)).is_some()) {
             let read = timeout(TIMEOUT, log.read_index()).await;
             read.map_err(|_| format!("{id} does not catch up"))?.map_err(|error| format!("{id}: {error}"))?;

@@ -9,14 +9,14 @@ use rswarm_control::model::{
 };
 
 impl World {
-    /// A random generator for the user's present request.
-    pub(super) fn aside(&self) -> Rng {
-        Rng::new(self.seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ u64::from(self.wishes))
+    /// A random generator for the user's current request.
+    pub(super) fn request_rng(&self) -> Rng {
+        Rng::new(self.seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ u64::from(self.user_requests))
     }
 
     /// Gives some tasks constraints and preferences for their nodes.
-    pub(super) fn choose_places(&self, task: &mut TaskSpec) {
-        let mut rng = self.aside();
+    pub(super) fn choose_placement(&self, task: &mut TaskSpec) {
+        let mut rng = self.request_rng();
         if rng.percent(55) {
             return;
         }
@@ -37,10 +37,11 @@ impl World {
                 .extend(rng.pick(&["gpu", "*"]).and_then(|text| text.parse::<Toleration>().ok()));
         }
         if rng.percent(25) {
-            let names: Vec<String> = self.log.truth.services().map(|s| s.spec.name.clone()).collect();
+            let names: Vec<String> =
+                self.log.committed_state.services().map(|s| s.spec.name.clone()).collect();
             let rule = rng.pick(&[AffinityRule::Apart, AffinityRule::Apart, AffinityRule::Together]);
             let more = rng.pick(&["", ",weight=3", ",over=node.labels.disk,weight=2"]);
-            if let (Some(name), Some(rule), Some(more)) = (one(&mut rng, names), rule, more) {
+            if let (Some(name), Some(rule), Some(more)) = (pick_name(&mut rng, names), rule, more) {
                 placement.affinities.extend(Affinity::parse(rule, &format!("{name}{more}")));
             }
         }
@@ -55,24 +56,26 @@ impl World {
 
     /// Requests a rebalance, toggles automatic rebalancing, or changes taints or the address pools. `false` if the user
     /// did nothing.
-    pub(super) fn rearrange(&mut self) -> bool {
-        let mut rng = self.aside();
+    pub(super) fn change_placement(&mut self) -> bool {
+        let mut rng = self.request_rng();
         match rng.below(100) {
             0..=5 => {
-                let names: Vec<String> = self.log.truth.services().map(|s| s.spec.name.clone()).collect();
-                let name = one(&mut rng, names).filter(|_| rng.percent(50));
+                let names: Vec<String> =
+                    self.log.committed_state.services().map(|s| s.spec.name.clone()).collect();
+                let name = pick_name(&mut rng, names).filter(|_| rng.percent(50));
                 self.request(Request::Rebalance { services: name.into_iter().collect() }, None);
             }
             6..=7 => {
-                let Some(cluster) = self.log.truth.cluster().cloned() else { return false };
+                let Some(cluster) = self.log.committed_state.cluster().cloned() else { return false };
                 let mut settings = cluster.settings.clone();
                 let on = settings.rebalance_since.is_none();
                 settings.rebalance_since = on.then_some(Timestamp(self.now));
                 self.request(Request::UpdateSettings { version: None, settings }, None);
             }
             8..=12 => {
-                let nodes: Vec<String> = self.log.truth.nodes().map(|node| node.id.to_string()).collect();
-                let Some(node) = one(&mut rng, nodes) else { return false };
+                let nodes: Vec<String> =
+                    self.log.committed_state.nodes().map(|node| node.id.to_string()).collect();
+                let Some(node) = pick_name(&mut rng, nodes) else { return false };
                 let mut update = NodeUpdate { node, ..NodeUpdate::default() };
                 let taints = ["gpu:no-schedule", "gpu:prefer-no-schedule", "gpu:no-execute"];
                 if rng.percent(60) {
@@ -83,7 +86,7 @@ impl World {
                 self.request(Request::UpdateNode(update), None);
             }
             13 => {
-                let Some(cluster) = self.log.truth.cluster().cloned() else { return false };
+                let Some(cluster) = self.log.committed_state.cluster().cloned() else { return false };
                 let mut settings = cluster.settings.clone();
                 let pool = rng.pick(&["10.64.0.0/11", "172.24.0.0/14"]).and_then(|pool| pool.parse().ok());
                 settings.address_pools = pool.into_iter().collect();
@@ -99,7 +102,7 @@ impl World {
     }
 }
 
-fn one(rng: &mut Rng, mut names: Vec<String>) -> Option<String> {
+fn pick_name(rng: &mut Rng, mut names: Vec<String>) -> Option<String> {
     let position = rng.below(names.len() as u64) as usize;
     (position < names.len()).then(|| names.swap_remove(position))
 }

@@ -55,7 +55,7 @@ impl Task {
 
 /// A manager's view of the cluster.
 #[derive(Debug, Clone)]
-pub struct Account {
+pub struct ManagerView {
     /// The hostname of the leader that it follows.
     pub leader: Option<String>,
     /// The term of the replicated log.
@@ -70,7 +70,7 @@ pub struct Account {
 
 /// Where the cluster under test runs.
 #[derive(Debug, Clone, Copy)]
-pub enum Ground<'a> {
+pub enum Environment<'a> {
     /// On a lab.
     Lab(&'a Lab),
     /// The cluster that this machine belongs to. All commands go to the daemon here.
@@ -79,97 +79,97 @@ pub enum Ground<'a> {
 
 /// The cluster under test.
 #[derive(Debug, Clone, Copy)]
-pub struct Site<'a> {
+pub struct TestCluster<'a> {
     /// Where it runs.
-    pub ground: Ground<'a>,
+    pub environment: Environment<'a>,
     /// The multiplier for timeouts.
-    pub pace: u32,
+    pub time_scale: u32,
     /// Set when the drill is to stop waiting.
     pub stop: &'a AtomicBool,
 }
 
-impl<'a> Site<'a> {
+impl<'a> TestCluster<'a> {
     /// The lab, for faults that only a lab allows.
     pub fn lab(self) -> Result<&'a Lab> {
-        match self.ground {
-            Ground::Lab(lab) => Ok(lab),
-            Ground::Cluster(_) => bail!("this is supported only on labs"),
+        match self.environment {
+            Environment::Lab(lab) => Ok(lab),
+            Environment::Cluster(_) => bail!("this is supported only on labs"),
         }
     }
 
     /// A client of a node's daemon.
     pub fn caller(self, node: &str) -> Result<Caller> {
-        match self.ground {
-            Ground::Lab(lab) => lab.node(node).caller(),
-            Ground::Cluster(here) => Ok(here.clone()),
+        match self.environment {
+            Environment::Lab(lab) => lab.node(node).caller(),
+            Environment::Cluster(here) => Ok(here.clone()),
         }
     }
 }
 
-impl Site<'_> {
+impl TestCluster<'_> {
     /// The names of all nodes.
     pub fn nodes(&self) -> Result<Vec<String>> {
-        if let Ground::Lab(lab) = self.ground {
+        if let Environment::Lab(lab) = self.environment {
             return lab.names();
         }
-        let printed = self.ask("", &["node", "ls", "--format", "{{.Hostname}}"])?;
-        Ok(printed.lines().map(str::to_owned).collect())
+        let stdout = self.query("", &["node", "ls", "--format", "{{.Hostname}}"])?;
+        Ok(stdout.lines().map(str::to_owned).collect())
     }
 
     /// The names of the nodes that were made managers.
     pub fn managers(&self) -> Result<Vec<String>> {
-        if let Ground::Lab(lab) = self.ground {
+        if let Environment::Lab(lab) = self.environment {
             let nodes = lab.status()?.nodes;
             return Ok(nodes.into_iter().filter(|node| node.manager).map(|node| node.name).collect());
         }
-        let status: Value = serde_json::from_str(&self.ask("", &["status", "--format", "json"])?)?;
+        let status: Value = serde_json::from_str(&self.query("", &["status", "--format", "json"])?)?;
         let managers = status["Managers"].as_array().cloned().unwrap_or_default();
         Ok(managers.iter().filter_map(|manager| manager["Hostname"].as_str().map(String::from)).collect())
     }
 
     /// The address of a node.
     pub fn address(&self, node: &str) -> Result<Ipv4Addr> {
-        if let Ground::Lab(lab) = self.ground {
+        if let Environment::Lab(lab) = self.environment {
             return lab.node(node).address();
         }
-        let printed = self.ask("", &["node", "inspect", node])?;
-        let inspected: Value = serde_json::from_str(&printed).context("inspect is not JSON")?;
-        let address = inspected[0]["Status"]["Addr"].as_str().context("a node without an address")?;
+        let stdout = self.query("", &["node", "inspect", node])?;
+        let inspected: Value = serde_json::from_str(&stdout).context("inspect is not JSON")?;
+        let address = inspected[0]["Status"]["Addr"].as_str().context("the node has no address")?;
         let address = address.rsplit_once(':').map_or(address, |(address, _)| address);
         address.parse().with_context(|| format!("the address of {node}, {address}, is not an IPv4 address"))
     }
 
-    /// Runs a command that only reads on one node.
-    pub fn ask(&self, node: &str, words: &[&str]) -> Result<String> {
-        self.caller(node)?.call(words, QUERY_TIMEOUT * self.pace)?.ok()
+    /// Runs a read-only command on one node.
+    pub fn query(&self, node: &str, args: &[&str]) -> Result<String> {
+        self.caller(node)?.call(args, QUERY_TIMEOUT * self.time_scale)?.ok()
     }
 
     /// Queries the daemons of these nodes in order until one responds.
-    pub fn run_on_any(&self, nodes: &[String], words: &[&str]) -> Result<String> {
-        let mut why = None;
+    pub fn run_on_any(&self, nodes: &[String], args: &[&str]) -> Result<String> {
+        let mut last_error = None;
         for node in nodes {
-            match self.ask(node, words) {
+            match self.query(node, args) {
                 Ok(response) => return Ok(response),
-                Err(error) => why = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(why.context("there is no node to query")?)
+        Err(last_error.context("there is no node to query")?)
     }
 
-    /// Runs a command that changes the cluster on one node, and waits for its end.
-    pub fn act(&self, node: &str, words: &[&str]) -> Result<String> {
-        self.caller(node)?.call(words, COMMAND_TIMEOUT * self.pace)?.ok()
+    /// Runs a command that changes the cluster on one node, and waits for it to exit.
+    pub fn execute(&self, node: &str, args: &[&str]) -> Result<String> {
+        self.caller(node)?.call(args, COMMAND_TIMEOUT * self.time_scale)?.ok()
     }
 
-    /// Like [`Self::act`], for a command line whose arguments contain no spaces.
-    pub fn act_line(&self, node: &str, line: &str) -> Result<String> {
-        self.act(node, &line.split_whitespace().collect::<Vec<_>>())
+    /// Like [`Self::execute`], for a command line whose arguments contain no spaces.
+    pub fn execute_line(&self, node: &str, line: &str) -> Result<String> {
+        self.execute(node, &line.split_whitespace().collect::<Vec<_>>())
     }
 
     /// A manager's view of the cluster.
-    pub fn account(&self, node: &str) -> Result<Account> {
-        let printed = self.ask(node, &["status", "--format", "json"])?;
-        let status: Value = serde_json::from_str(&printed).context("status is not JSON")?;
+    pub fn manager_view(&self, node: &str) -> Result<ManagerView> {
+        let stdout = self.query(node, &["status", "--format", "json"])?;
+        let status: Value = serde_json::from_str(&stdout).context("status is not JSON")?;
         let list = |name: &str| status[name].as_array().cloned().unwrap_or_default();
         let text = |value: &Value| value.as_str().map(String::from);
         let leader = list("Managers").iter().find(|manager| manager["Leader"] == true).cloned();
@@ -179,7 +179,7 @@ impl Site<'_> {
             .filter_map(|node| text(&node["Description"]["Hostname"]))
             .collect();
         let reached = |manager: &&Value| manager["Voter"] == true && manager["Reachable"] == true;
-        Ok(Account {
+        Ok(ManagerView {
             leader: leader.and_then(|leader| text(&leader["Hostname"])),
             term: status["Term"].as_u64().unwrap_or(0),
             applied: status["Applied"].as_u64().unwrap_or(0),
@@ -190,31 +190,36 @@ impl Site<'_> {
 
     /// The leader, as these nodes see it.
     pub fn leader(&self, nodes: &[String]) -> Result<String> {
-        let mut why = None;
+        let mut last_error = None;
         for node in nodes {
-            match self.account(node).map(|account| account.leader) {
+            match self.manager_view(node).map(|view| view.leader) {
                 Ok(Some(leader)) => return Ok(leader),
                 Ok(None) => {}
-                Err(error) => why = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(why.unwrap_or_else(|| anyhow::anyhow!("no node reports a leader")))
+        Err(last_error.unwrap_or_else(|| anyhow::anyhow!("no node reports a leader")))
     }
 
     /// The tasks of a service.
     pub fn tasks(&self, nodes: &[String], service: &str) -> Result<Vec<Task>> {
-        let printed =
-            self.run_on_any(nodes, &["service", "ps", service, "--no-trunc", "--format", "json"])?;
-        printed
+        let stdout = self.run_on_any(nodes, &["service", "ps", service, "--no-trunc", "--format", "json"])?;
+        stdout
             .lines()
             .map(|line| serde_json::from_str(line).with_context(|| format!("not JSON: {line}")))
             .collect()
     }
 
     /// Waits until exactly `count` tasks of a service are running, and no other task should be.
-    pub fn runs(&self, nodes: &[String], service: &str, count: usize, bound: Duration) -> Result<Vec<Task>> {
+    pub fn wait_for_running(
+        &self,
+        nodes: &[String],
+        service: &str,
+        count: usize,
+        max_wait: Duration,
+    ) -> Result<Vec<Task>> {
         let mut found = Vec::new();
-        self.until(&format!("{service} has {count} running tasks"), bound, || {
+        self.wait_until(&format!("{service} has {count} running tasks"), max_wait, || {
             let tasks = self.tasks(nodes, service)?;
             let wanted = tasks.iter().filter(|task| task.is_wanted()).count();
             found = tasks.into_iter().filter(Task::runs).collect();
@@ -225,10 +230,10 @@ impl Site<'_> {
     }
 
     /// Waits until a service has no update in progress: one that a fault delayed would replace tasks afterward.
-    pub fn is_not_updated(&self, nodes: &[String], service: &str, bound: Duration) -> Result<()> {
-        self.until(&format!("the update of {service} is over"), bound, || {
-            let words = ["service", "inspect", service, "--format", "{{json .UpdateStatus}}"];
-            let status = self.run_on_any(nodes, &words)?;
+    pub fn wait_for_update(&self, nodes: &[String], service: &str, max_wait: Duration) -> Result<()> {
+        self.wait_until(&format!("the update of {service} is over"), max_wait, || {
+            let args = ["service", "inspect", service, "--format", "{{json .UpdateStatus}}"];
+            let status = self.run_on_any(nodes, &args)?;
             ensure!(
                 !["\"updating\"", "\"rollback_started\""].iter().any(|state| status.contains(state)),
                 "{status}"
@@ -239,24 +244,20 @@ impl Site<'_> {
 
     /// Waits until every node is ready, and every manager follows the same leader, reaches all voters, and has
     /// caught up.
-    pub fn whole(&self, bound: Duration) -> Result<()> {
+    pub fn wait_until_healthy(&self, max_wait: Duration) -> Result<()> {
         let (nodes, managers) = (self.nodes()?, self.managers()?);
-        self.until("the cluster is healthy", bound, || {
-            let accounts: Vec<Account> =
-                managers.iter().map(|manager| self.account(manager)).collect::<Result<_>>()?;
-            for (manager, account) in managers.iter().zip(&accounts) {
-                ensure!(account.voters == managers.len(), "{manager} reaches {} voters", account.voters);
+        self.wait_until("the cluster is healthy", max_wait, || {
+            let views: Vec<ManagerView> =
+                managers.iter().map(|manager| self.manager_view(manager)).collect::<Result<_>>()?;
+            for (manager, view) in managers.iter().zip(&views) {
+                ensure!(view.voters == managers.len(), "{manager} reaches {} voters", view.voters);
+                ensure!(view.ready.len() == nodes.len(), "{manager} knows {} ready nodes", view.ready.len());
                 ensure!(
-                    account.ready.len() == nodes.len(),
-                    "{manager} knows {} ready nodes",
-                    account.ready.len()
-                );
-                ensure!(
-                    account.leader.is_some() && account.leader == accounts[0].leader,
+                    view.leader.is_some() && view.leader == views[0].leader,
                     "{manager} follows {:?}",
-                    account.leader
+                    view.leader
                 );
-                ensure!(account.applied >= accounts[0].applied, "{manager} has not caught up");
+                ensure!(view.applied >= views[0].applied, "{manager} has not caught up");
             }
             Ok(())
         })
@@ -264,17 +265,17 @@ impl Site<'_> {
 
     /// Undoes all faults of the lab: links, clocks, disks, frozen nodes, power, daemons.
     pub fn repair(&self) -> Result<()> {
-        let Ground::Lab(lab) = self.ground else { return Ok(()) };
+        let Environment::Lab(lab) = self.environment else { return Ok(()) };
         lab.heal()?;
         let nodes = lab.status()?.nodes;
         // If all clocks were advanced, so were the certificates, so reset only the clocks that differ from the
         // others.
         let mut clocks: Vec<i64> = nodes.iter().map(|node| node.clock_ms).collect();
         clocks.sort_unstable();
-        let right = clocks.get(clocks.len() / 2).copied().unwrap_or(0);
+        let median_clock = clocks.get(clocks.len() / 2).copied().unwrap_or(0);
         for node in nodes {
-            if node.clock_ms != right {
-                lab.set_clock(&node.name, right)?;
+            if node.clock_ms != median_clock {
+                lab.set_clock(&node.name, median_clock)?;
             }
             match node.power {
                 Power::Off => lab.start(&node.name)?,
@@ -290,15 +291,20 @@ impl Site<'_> {
     }
 
     /// Waits until a condition holds. On timeout, the error includes the last failure.
-    pub fn until(self, what: &str, bound: Duration, mut holds: impl FnMut() -> Result<()>) -> Result<()> {
-        let (started_at, bound) = (Instant::now(), bound * self.pace);
+    pub fn wait_until(
+        self,
+        what: &str,
+        max_wait: Duration,
+        mut condition: impl FnMut() -> Result<()>,
+    ) -> Result<()> {
+        let (started_at, max_wait) = (Instant::now(), max_wait * self.time_scale);
         loop {
-            let Err(why) = holds() else { return Ok(()) };
+            let Err(last_error) = condition() else { return Ok(()) };
             ensure!(!self.stop.load(Ordering::Relaxed), "interrupted");
             ensure!(
-                started_at.elapsed() <= bound,
-                "timed out after {} s waiting until {what}: {why:#}",
-                bound.as_secs()
+                started_at.elapsed() <= max_wait,
+                "timed out after {} s waiting until {what}: {last_error:#}",
+                max_wait.as_secs()
             );
             thread::sleep(POLL_INTERVAL);
         }
@@ -324,7 +330,8 @@ impl Site<'_> {
                 fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
             let identity: Value =
                 serde_json::from_str(&text).with_context(|| format!("not JSON: {}", path.display()))?;
-            let value = identity[field].as_str().with_context(|| format!("an identity without {field}"))?;
+            let value =
+                identity[field].as_str().with_context(|| format!("the identity file has no {field}"))?;
             Ok((node, value.trim().to_owned()))
         };
         self.nodes()?.into_iter().map(of).collect()
@@ -332,9 +339,9 @@ impl Site<'_> {
 
     /// The init process of each task's container on the lab's nodes, by task ID; empty if the cluster is not a lab.
     pub fn containers(&self) -> Result<BTreeMap<String, i32>> {
-        match self.ground {
-            Ground::Lab(lab) => lab.containers(),
-            Ground::Cluster(_) => Ok(BTreeMap::new()),
+        match self.environment {
+            Environment::Lab(lab) => lab.containers(),
+            Environment::Cluster(_) => Ok(BTreeMap::new()),
         }
     }
 }
@@ -343,8 +350,8 @@ impl Site<'_> {
 /// the next line its kind.
 pub(super) fn local_addresses(table: &str) -> Vec<IpAddr> {
     let lines: Vec<&str> = table.lines().map(str::trim).collect();
-    let own = lines.windows(2).filter(|two| two[1] == "/32 host LOCAL");
-    own.filter_map(|two| two[0].strip_prefix("|-- ")?.parse().ok()).collect()
+    let own = lines.windows(2).filter(|pair| pair[1] == "/32 host LOCAL");
+    own.filter_map(|pair| pair[0].strip_prefix("|-- ")?.parse().ok()).collect()
 }
 
 #[cfg(test)]

@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_netoverlay::device::netns::Netns;
 
-use super::load::held;
+use super::load::lock;
 use super::requests::SourceNetwork;
 
 /// The number of connections held at once.
-const COUNT: usize = 6;
+const CONNECTION_COUNT: usize = 6;
 /// The delay between a response and the next request.
-const PAUSE: Duration = Duration::from_millis(100);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 /// The response timeout. It is long because a temporary link failure must not close a connection.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between checks for a stop request.
@@ -26,68 +26,69 @@ const RESPONSE_MAX: usize = 64 << 10;
 
 /// A connection that closed unexpectedly.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cut {
+pub struct Disconnect {
     /// When it closed, relative to the start of the drill.
     pub at: Duration,
     /// The task at its other end.
     pub task: String,
     /// The reason.
-    pub why: String,
+    pub reason: String,
 }
 
 #[derive(Debug, Default)]
-struct Connection {
+struct SharedState {
     stop: AtomicBool,
     /// When each connection last received a response.
-    heard: Mutex<[Duration; COUNT]>,
-    cuts: Mutex<Vec<Cut>>,
+    last_response: Mutex<[Duration; CONNECTION_COUNT]>,
+    disconnects: Mutex<Vec<Disconnect>>,
 }
 
 /// Connections to the tasks behind an address, until this is dropped.
 #[derive(Debug)]
-pub struct LastingConnections {
-    kept: Arc<Connection>,
+pub struct LongLivedConnections {
+    shared: Arc<SharedState>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl LastingConnections {
-    /// Opens the connections from whichever network namespace `place` currently holds.
-    pub fn start(zero: Instant, place: &SourceNetwork, target: SocketAddr) -> Self {
-        let kept = Arc::new(Connection::default());
-        let threads = (0..COUNT).map(|number| {
-            let (kept, place) = (kept.clone(), place.clone());
+impl LongLivedConnections {
+    /// Opens the connections from whichever network namespace `source_network` currently holds.
+    pub fn start(drill_start: Instant, source_network: &SourceNetwork, target: SocketAddr) -> Self {
+        let shared = Arc::new(SharedState::default());
+        let threads = (0..CONNECTION_COUNT).map(|number| {
+            let (shared, source_network) = (shared.clone(), source_network.clone());
             thread::spawn(move || {
-                while !kept.stop.load(Ordering::Relaxed) {
-                    let inside = held(&place).clone();
+                while !shared.stop.load(Ordering::Relaxed) {
+                    let netns = lock(&source_network).clone();
                     let mut task = None;
-                    let mut heard = || held(&kept.heard)[number] = zero.elapsed();
-                    let done = inside
-                        .as_ref()
-                        .map(|inside| kept.hold(inside, &place, target, &mut task, &mut heard));
+                    let mut on_response = || lock(&shared.last_response)[number] = drill_start.elapsed();
+                    let done = netns.as_ref().map(|netns| {
+                        shared.keep_open(netns, &source_network, target, &mut task, &mut on_response)
+                    });
                     if let (Some(Err(error)), Some(task)) = (done, task) {
-                        let cut = Cut { at: zero.elapsed(), task, why: format!("{error:#}") };
-                        held(&kept.cuts).push(cut);
+                        let cut =
+                            Disconnect { at: drill_start.elapsed(), task, reason: format!("{error:#}") };
+                        lock(&shared.disconnects).push(cut);
                     }
-                    thread::sleep(PAUSE);
+                    thread::sleep(REQUEST_INTERVAL);
                 }
             })
         });
         let threads = threads.collect();
-        Self { kept, threads }
+        Self { shared, threads }
     }
 
     /// Whether every connection received a response after `since`, possibly after reconnecting.
     pub fn all_responded(&self, since: Duration) -> bool {
-        held(&self.kept.heard).iter().all(|heard| *heard >= since)
+        lock(&self.shared.last_response).iter().all(|last_response| *last_response >= since)
     }
 
     /// The connections that were cut after `since`.
-    pub fn cuts(&self, since: Duration) -> Vec<Cut> {
-        held(&self.kept.cuts).iter().filter(|cut| cut.at >= since).cloned().collect()
+    pub fn disconnects(&self, since: Duration) -> Vec<Disconnect> {
+        lock(&self.shared.disconnects).iter().filter(|cut| cut.at >= since).cloned().collect()
     }
 
-    pub fn end(&mut self) {
-        self.kept.stop.store(true, Ordering::Relaxed);
+    pub fn stop(&mut self) {
+        self.shared.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             // A thread that panicked has no result.
             let _ = thread.join();
@@ -95,56 +96,56 @@ impl LastingConnections {
     }
 }
 
-impl Drop for LastingConnections {
+impl Drop for LongLivedConnections {
     fn drop(&mut self) {
-        self.end();
+        self.stop();
     }
 }
 
-impl Connection {
+impl SharedState {
     /// Keeps a connection open until it is stopped or the source network changes. Sets `task` to the name of the
-    /// responding task, and calls `heard` on each response.
-    fn hold(
+    /// responding task, and calls `on_response` on each response.
+    fn keep_open(
         &self,
-        inside: &Netns,
-        place: &SourceNetwork,
+        netns: &Netns,
+        source_network: &SourceNetwork,
         target: SocketAddr,
         task: &mut Option<String>,
-        heard: &mut dyn FnMut(),
+        on_response: &mut dyn FnMut(),
     ) -> Result<()> {
-        let mut stream = inside.run(|| TcpStream::connect_timeout(&target, TIMEOUT))??;
+        let mut stream = netns.run(|| TcpStream::connect_timeout(&target, TIMEOUT))??;
         stream.set_read_timeout(Some(POLL_INTERVAL))?;
         stream.set_nodelay(true)?;
-        let goes_on = || {
-            let now = held(place).clone();
-            !self.stop.load(Ordering::Relaxed) && now.is_some_and(|now| now.is_same(inside))
+        let should_continue = || {
+            let now = lock(source_network).clone();
+            !self.stop.load(Ordering::Relaxed) && now.is_some_and(|now| now.is_same(netns))
         };
-        while goes_on() {
+        while should_continue() {
             stream.write_all(b"GET / HTTP/1.1\r\nHost: drill\r\n\r\n").context("cannot send the request")?;
-            let Some(response) = answer(&mut stream, goes_on)? else { return Ok(()) };
+            let Some(response) = read_response(&mut stream, should_continue)? else { return Ok(()) };
             let name = response.lines().find_map(|line| line.strip_prefix("task: "));
             let name = name.context("the response does not name its task")?;
-            let known = task.get_or_insert_with(|| name.to_owned());
-            ensure!(known == name, "{name} answers in its place");
-            heard();
-            thread::sleep(PAUSE);
+            let expected = task.get_or_insert_with(|| name.to_owned());
+            ensure!(expected == name, "{name} responded instead");
+            on_response();
+            thread::sleep(REQUEST_INTERVAL);
         }
         Ok(())
     }
 }
 
 /// Reads one response, using its `Content-Length`; `None` if canceled.
-fn answer(stream: &mut impl Read, goes_on: impl Fn() -> bool) -> Result<Option<String>> {
+fn read_response(stream: &mut impl Read, should_continue: impl Fn() -> bool) -> Result<Option<String>> {
     let (started_at, mut bytes, mut chunk) = (Instant::now(), Vec::new(), [0; 4096]);
     loop {
-        if let Some(text) = whole(&bytes)? {
+        if let Some(text) = complete_body(&bytes)? {
             return Ok(Some(text));
         }
         match stream.read(&mut chunk) {
             Ok(0) => bail!("connection closed by peer"),
             Ok(length) => bytes.extend(&chunk[..length]),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                if !goes_on() {
+                if !should_continue() {
                     return Ok(None);
                 }
                 ensure!(started_at.elapsed() < TIMEOUT, "no response within {} s", TIMEOUT.as_secs());
@@ -156,7 +157,7 @@ fn answer(stream: &mut impl Read, goes_on: impl Fn() -> bool) -> Result<Option<S
 }
 
 /// The body, once it has arrived completely.
-fn whole(bytes: &[u8]) -> Result<Option<String>> {
+fn complete_body(bytes: &[u8]) -> Result<Option<String>> {
     ensure!(bytes.len() <= RESPONSE_MAX, "the response is too large");
     let text = String::from_utf8_lossy(bytes);
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return Ok(None) };
@@ -165,8 +166,8 @@ fn whole(bytes: &[u8]) -> Result<Option<String>> {
         "unexpected response: {}",
         head.lines().next().unwrap_or("nothing")
     );
-    let mut fields = head.lines().filter_map(|line| line.split_once(':'));
-    let length = fields.find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
+    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+    let length = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
     let length: usize = length.context("the response has no Content-Length")?.1.trim().parse()?;
     Ok((body.len() >= length).then(|| body.to_owned()))
 }
@@ -176,51 +177,55 @@ mod tests {
     use super::*;
     use std::net::TcpListener;
 
-    fn answered(name: &str) -> String {
+    fn response_from(name: &str) -> String {
         let body = format!("hostname: x\ntask: {name}\n");
         format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())
     }
 
-    /// The end of a connection on which these answers are given, each in two pieces, before it is closed.
-    fn cut_after(answers: &[&str]) -> Cut {
+    /// Responds as each of these tasks, in two chunks each, closes the connection, and returns the disconnect.
+    fn cut_after(task_names: &[&str]) -> Disconnect {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let place: SourceNetwork = Arc::new(Mutex::new(Some(Netns::current().unwrap())));
-        let mut talks = LastingConnections::start(Instant::now(), &place, listener.local_addr().unwrap());
+        let source_network: SourceNetwork = Arc::new(Mutex::new(Some(Netns::current().unwrap())));
+        let mut connections =
+            LongLivedConnections::start(Instant::now(), &source_network, listener.local_addr().unwrap());
         let (mut stream, _) = listener.accept().unwrap();
-        for name in answers {
+        for name in task_names {
             assert!(stream.read(&mut [0; 512]).unwrap() > 0);
-            let text = answered(name);
+            let text = response_from(name);
             let (one, other) = text.split_at(text.len() / 2);
             stream.write_all(one.as_bytes()).unwrap();
             stream.write_all(other.as_bytes()).unwrap();
         }
         drop(stream);
-        while talks.cuts(Duration::ZERO).is_empty() {
+        while connections.disconnects(Duration::ZERO).is_empty() {
             thread::sleep(Duration::from_millis(5));
         }
         drop(listener);
-        talks.end();
-        talks.cuts(Duration::ZERO).remove(0)
+        connections.stop();
+        connections.disconnects(Duration::ZERO).remove(0)
     }
 
     #[test]
-    fn a_closed_connection_and_an_answer_by_another_task_are_noticed() {
+    fn a_closed_connection_and_a_response_from_another_task_are_detected() {
         if !nix::unistd::geteuid().is_root() {
-            rswarm_testing::skip!("only root enters a network namespace");
+            rswarm_testing::skip!("entering a network namespace requires root");
             return;
         }
         let cut = cut_after(&["t1", "t1"]);
         assert_eq!(cut.task, "t1");
         let cut = cut_after(&["t1", "t2"]);
-        assert!(cut.task == "t1" && cut.why.contains("t2 answers in its place"), "{cut:?}");
+        assert!(cut.task == "t1" && cut.reason.contains("t2 responded instead"), "{cut:?}");
     }
 
     #[test]
-    fn an_answer_is_complete_when_its_whole_length_has_arrived() {
-        let text = answered("t1");
-        assert_eq!(whole(&text.as_bytes()[..text.len() - 1]).unwrap(), None);
-        assert!(whole(text.as_bytes()).unwrap().unwrap().ends_with("task: t1\n"));
-        assert!(whole(b"HTTP/1.1 500 No\r\n\r\n").is_err() && whole(b"HTTP/1.1 200 OK\r\n\r\n").is_err());
-        assert!(whole(&vec![b'x'; RESPONSE_MAX + 1]).is_err());
+    fn a_response_is_complete_once_its_content_length_has_arrived() {
+        let text = response_from("t1");
+        assert_eq!(complete_body(&text.as_bytes()[..text.len() - 1]).unwrap(), None);
+        assert!(complete_body(text.as_bytes()).unwrap().unwrap().ends_with("task: t1\n"));
+        assert!(
+            complete_body(b"HTTP/1.1 500 No\r\n\r\n").is_err()
+                && complete_body(b"HTTP/1.1 200 OK\r\n\r\n").is_err()
+        );
+        assert!(complete_body(&vec![b'x'; RESPONSE_MAX + 1]).is_err());
     }
 }
