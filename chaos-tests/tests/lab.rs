@@ -1,4 +1,4 @@
-//! The lab under test, with a stand-in for the daemon that answers over TCP.
+//! Tests of the lab itself, with a stub daemon that responds over TCP.
 
 #[path = "lab/vm.rs"]
 mod vm;
@@ -12,7 +12,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use rswarm_chaos::lab::{Backend, CPU_MIN, Capacity, Disk, HostService, Lab, Link, Options, Power, traces};
+use rswarm_chaos::lab::{
+    Backend, CPU_PERCENT_MIN, Capacity, Disk, HostService, Lab, Link, Options, Power, traces,
+};
 use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_lab-stand-in");
@@ -20,35 +22,35 @@ const PORT: &str = "7000";
 
 #[test]
 fn nodes_reach_each_other_and_a_partition_cuts_them() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "hear", 3))?;
     for from in ["n1", "n2", "n3"] {
         for to in ["n1", "n2", "n3"] {
-            expect_heard(&lab, from, to)?;
+            expect_reachable(&lab, from, to)?;
         }
     }
     lab.partition(&[vec!["n1".into(), "n2".into()], vec!["n3".into()]])?;
-    expect_heard(&lab, "n1", "n2")?;
-    expect_silence(&lab, "n1", "n3")?;
-    expect_silence(&lab, "n3", "n2")?;
-    expect_heard_from_here(&lab, "n3")?;
+    expect_reachable(&lab, "n1", "n2")?;
+    expect_unreachable(&lab, "n1", "n3")?;
+    expect_unreachable(&lab, "n3", "n2")?;
+    expect_reachable_from_host(&lab, "n3")?;
 
     lab.partition(&[vec!["n1".into()]])?;
-    expect_heard(&lab, "n2", "n3")?;
-    expect_silence(&lab, "n1", "n2")?;
+    expect_reachable(&lab, "n2", "n3")?;
+    expect_unreachable(&lab, "n1", "n2")?;
 
     lab.heal()?;
     for (from, to) in [("n1", "n3"), ("n3", "n2"), ("n2", "n1")] {
-        expect_heard(&lab, from, to)?;
+        expect_reachable(&lab, from, to)?;
     }
     Ok(())
 }
 
 #[test]
 fn nodes_do_not_probe_the_resolver_of_this_machine() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "egress", 1))?;
-    expect_heard(&lab, "n1", "n1")?;
+    expect_reachable(&lab, "n1", "n1")?;
     // The daemon is the second process of a node.
     for environ in ["/proc/2/environ", "/proc/self/environ"] {
         let variables = lab.node("n1").exec(&["cat", environ])?.ok()?;
@@ -59,54 +61,58 @@ fn nodes_do_not_probe_the_resolver_of_this_machine() -> Result<()> {
 
 #[test]
 fn a_link_is_cut_in_one_direction() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "oneway", 2))?;
     lab.cut("n1", "n2")?;
-    // A connection needs both directions, whichever node begins it.
-    expect_silence(&lab, "n1", "n2")?;
-    expect_silence(&lab, "n2", "n1")?;
+    // A connection needs both directions, whichever node opens it.
+    expect_unreachable(&lab, "n1", "n2")?;
+    expect_unreachable(&lab, "n2", "n1")?;
     let status = lab.status()?;
     ensure!(status.cuts.len() == 1 && status.cuts[0].from == "n1", "{:?}", status.cuts);
     lab.heal()?;
-    expect_heard(&lab, "n1", "n2")
+    expect_reachable(&lab, "n1", "n2")
 }
 
 #[test]
-fn a_link_is_made_late_and_lossy_and_whole_again() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn a_link_can_be_degraded_and_restored() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "worse", 3))?;
-    expect_heard(&lab, "n1", "n2")?;
+    expect_reachable(&lab, "n1", "n2")?;
     lab.link("n1", "n2", Link { delay_us: 300_000, ..Link::default() })?;
-    let began = Instant::now();
-    expect_heard(&lab, "n1", "n2")?;
-    // Both the first packet of a connection and the acknowledgement of its answer are delayed.
-    ensure!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
+    let started_at = Instant::now();
+    expect_reachable(&lab, "n1", "n2")?;
+    // Both the first packet of a connection and the acknowledgment of its response are delayed.
+    ensure!(started_at.elapsed() >= Duration::from_millis(300), "{:?}", started_at.elapsed());
     let status = lab.status()?;
     ensure!(status.links.len() == 1 && status.links[0].to == "n2", "{:?}", status.links);
-    expect_heard(&lab, "n1", "n3")?;
+    expect_reachable(&lab, "n1", "n3")?;
 
     // A link with faults can still be cut, and a cut link can get faults again.
     lab.cut("n1", "n2")?;
-    expect_silence(&lab, "n1", "n2")?;
+    expect_unreachable(&lab, "n1", "n2")?;
     lab.links(&[("n1".into(), "n2".into())], Link { loss: 10_000, ..Link::default() })?;
-    expect_silence(&lab, "n2", "n1")?;
-    let carried = lab.carried()?;
-    ensure!(carried.given > 0 && carried.given == carried.taken, "what was late came: {carried:?}");
+    expect_unreachable(&lab, "n2", "n1")?;
+    let counters = lab.packet_counters()?;
+    ensure!(
+        counters.forwarded > 0 && counters.forwarded == counters.received,
+        "every delayed packet should be forwarded: {counters:?}"
+    );
     let rejected = lab.link("n1", "n1", Link { loss: 1, ..Link::default() }).unwrap_err().to_string();
     ensure!(rejected.contains("a link needs two different nodes"), "{rejected}");
 
     lab.heal()?;
     ensure!(lab.status()?.links.is_empty());
-    expect_heard(&lab, "n1", "n2")?;
+    expect_reachable(&lab, "n1", "n2")?;
     // With losses, duplicates, reordering and a rate limit in both directions, TCP still works.
-    let half = Link { loss: 2_000, duplicate: 2_000, jitter_us: 2_000, rate: 10_000_000, ..Link::default() };
-    lab.links(&[("n1".into(), "n2".into()), ("n2".into(), "n1".into())], half)?;
-    expect_heard(&lab, "n1", "n2")
+    let faults =
+        Link { loss: 2_000, duplicate: 2_000, jitter_us: 2_000, rate: 10_000_000, ..Link::default() };
+    lab.links(&[("n1".into(), "n2".into()), ("n2".into(), "n1".into())], faults)?;
+    expect_reachable(&lab, "n1", "n2")
 }
 
 #[test]
 fn power_off_leaves_nothing_but_the_disk() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "power", 2))?;
     let state = lab.directory().join("n2/state");
     lab.node("n2")
@@ -116,18 +122,18 @@ fn power_off_leaves_nothing_but_the_disk() -> Result<()> {
     let before = processes_in(&lab, "n2");
     ensure!(before.len() >= 3, "init, daemon and sleep should run: {before:?}");
 
-    let began = Instant::now();
+    let started_at = Instant::now();
     lab.kill("n2")?;
-    let took = began.elapsed();
+    let elapsed = started_at.elapsed();
     ensure!(before.iter().all(|pid| !alive(*pid)), "all of {before:?} should be gone");
-    ensure!(took < Duration::from_secs(5), "power off took {took:?}");
-    expect_silence(&lab, "n1", "n2")?;
+    ensure!(elapsed < Duration::from_secs(5), "power off took {elapsed:?}");
+    expect_unreachable(&lab, "n1", "n2")?;
     let rejected = lab.node("n2").exec(&["true"]).unwrap_err().to_string();
     ensure!(rejected.contains("n2 is off"), "{rejected}");
     ensure!(lab.status()?.nodes[1].power == Power::Off);
 
     lab.start("n2")?;
-    expect_heard(&lab, "n1", "n2")?;
+    expect_reachable(&lab, "n1", "n2")?;
     ensure!(fs::read_to_string(state.join("kept"))? == "kept\n");
     ensure!(lab.node("n2").exec(&["cat", "/run/lost"])?.code != 0, "a new boot has a new /run");
     ensure!(lab.status()?.nodes[1].boots == 2);
@@ -136,58 +142,58 @@ fn power_off_leaves_nothing_but_the_disk() -> Result<()> {
 
 #[test]
 fn a_cut_outlives_a_power_cycle() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "cycle", 3))?;
     lab.partition(&[vec!["n2".into()]])?;
     lab.kill("n2")?;
     lab.kill("n3")?;
     lab.start("n2")?;
     lab.start("n3")?;
-    expect_silence(&lab, "n1", "n2")?;
-    expect_heard(&lab, "n1", "n3")?;
+    expect_unreachable(&lab, "n1", "n2")?;
+    expect_reachable(&lab, "n1", "n3")?;
     lab.heal()?;
-    expect_heard(&lab, "n1", "n2")
+    expect_reachable(&lab, "n1", "n2")
 }
 
 #[test]
-fn a_paused_node_does_not_answer() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn a_paused_node_does_not_respond() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "pause", 2))?;
     lab.pause("n2")?;
     ensure!(lab.status()?.nodes[1].power == Power::Paused);
-    expect_silence(&lab, "n1", "n2")?;
+    expect_unreachable(&lab, "n1", "n2")?;
     let rejected = lab.node("n2").exec(&["true"]).unwrap_err().to_string();
     ensure!(rejected.contains("paused"), "{rejected}");
 
     lab.resume("n2")?;
-    expect_heard(&lab, "n1", "n2")?;
+    expect_reachable(&lab, "n1", "n2")?;
     // A frozen node can lose its power, too.
     lab.pause("n2")?;
     lab.kill("n2")?;
     lab.start("n2")?;
-    expect_heard(&lab, "n1", "n2")
+    expect_reachable(&lab, "n1", "n2")
 }
 
 #[test]
-fn a_daemon_dies_alone() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn killing_a_daemon_leaves_other_processes_running() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "daemon", 2))?;
     lab.node("n2").exec(&["sh", "-c", "setsid sleep 1000 > /dev/null 2>&1 & echo $! > /run/pid"])?.ok()?;
     lab.daemon_kill("n2")?;
     ensure!(lab.status()?.nodes[1].daemon == "killed by SIGKILL", "{:?}", lab.status()?.nodes[1]);
     lab.node("n2").exec(&["sh", "-c", "kill -0 $(cat /run/pid)"])?.ok()?;
-    expect_silence(&lab, "n1", "n2")?;
+    expect_unreachable(&lab, "n1", "n2")?;
 
     lab.daemon_start("n2")?;
-    expect_heard(&lab, "n1", "n2")?;
+    expect_reachable(&lab, "n1", "n2")?;
     let again = lab.daemon_start("n2").unwrap_err().to_string();
     ensure!(again.contains("is already running"), "{again}");
     Ok(())
 }
 
 #[test]
-fn a_command_in_a_node_sees_a_machine() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn exec_runs_in_the_nodes_namespaces() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "exec", 2))?;
     let n2 = lab.node("n2");
     ensure!(n2.exec(&["uname", "-n"])?.ok()? == "n2\n");
@@ -204,19 +210,23 @@ fn a_command_in_a_node_sees_a_machine() -> Result<()> {
     ensure!(n2.exec(&["sh", "-c", "kill -9 $$"])?.code == 137);
     ensure!(n2.exec(&["no-such-program"])?.code == 127);
     let here = format!("{}\n", std::env::current_dir()?.display());
-    ensure!(n2.exec(&["pwd"])?.ok()? == here, "relative paths mean what they mean outside");
+    ensure!(n2.exec(&["pwd"])?.ok()? == here, "relative paths should resolve as on the host");
 
-    let began = Instant::now();
-    let late = n2.exec_within(&["sleep", "1000"], Duration::from_millis(300)).unwrap_err().to_string();
-    ensure!(late.contains("did not exit") && began.elapsed() < Duration::from_secs(10), "{late}");
-    eventually("the late command is gone", || {
+    let started_at = Instant::now();
+    let timeout_error =
+        n2.exec_within(&["sleep", "1000"], Duration::from_millis(300)).unwrap_err().to_string();
+    ensure!(
+        timeout_error.contains("did not exit") && started_at.elapsed() < Duration::from_secs(10),
+        "{timeout_error}"
+    );
+    eventually("the timed-out command is gone", || {
         Ok(!n2.exec(&["sh", "-c", "cat /proc/[0-9]*/cmdline"])?.stdout.contains("sleep\x001000"))
     })
 }
 
 #[test]
 fn two_labs_live_side_by_side() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let one = Lab::up(&options(&base, "one", 2))?;
     let two = Lab::up(&options(&base, "two", 2))?;
     ensure!(Lab::list(base.path())? == ["one", "two"]);
@@ -225,18 +235,18 @@ fn two_labs_live_side_by_side() -> Result<()> {
     ensure!(again.contains("already"), "{again}");
 
     drop(one);
-    expect_heard(&two, "n1", "n2")?;
-    expect_heard_from_here(&two, "n2")?;
+    expect_reachable(&two, "n1", "n2")?;
+    expect_reachable_from_host(&two, "n2")?;
     ensure!(Lab::list(base.path())? == ["two"]);
     Ok(())
 }
 
 #[test]
 fn down_leaves_nothing() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let mut lab = Lab::up(&options(&base, "down", 2))?;
     lab.keep();
-    let (directory, link) = (lab.directory().to_path_buf(), link_of(&lab)?);
+    let (directory, link) = (lab.directory().to_path_buf(), host_link_index(&lab)?);
     lab.node("n1")
         .exec(&["sh", "-c", "mkdir /run/m; mount -t tmpfs none /run/m; setsid sleep 1000 &"])?
         .ok()?;
@@ -246,41 +256,44 @@ fn down_leaves_nothing() -> Result<()> {
     ensure!(traces.len() > 4, "a lab that is up leaves traces: {traces:?}");
 
     ensure!(Lab::down(base.path(), "down")?);
-    expect_no_trace(&directory, Some(&link))?;
+    expect_no_leftovers(&directory, Some(&link))?;
     ensure!(!Lab::down(base.path(), "down")?, "a second time there is nothing to remove");
     Ok(())
 }
 
 #[test]
 fn a_node_has_a_clock_and_a_capacity_of_its_own() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let capacities = vec![(None, Capacity { nano_cpus: 1_500_000_000, memory: 1024 })];
     let lab = Lab::up(&Options { capacities, ..options(&base, "clock", 2) })?;
-    let says = |node: &str| lab.node(node).exec(&["sh", "-c", "cat $RSWARM_LAB_CLOCK"])?.ok();
-    ensure!(says("n1")?.is_empty(), "it begins right");
+    let read_offset = |node: &str| lab.node(node).exec(&["sh", "-c", "cat $RSWARM_LAB_CLOCK"])?.ok();
+    ensure!(read_offset("n1")?.is_empty(), "the clock should start without an offset");
     // The node's commands find its clock, and its daemon finds its capacity.
     let daemon = lab.processes_of("n1")?.into_iter().nth(1).context("n1 has a daemon")?;
     let environment = fs::read(format!("/proc/{daemon}/environ"))?;
     ensure!(String::from_utf8_lossy(&environment).contains("RSWARM_LAB_CAPACITY=1500000000 1024"));
     lab.set_clock("n1", -2_700_000)?;
-    ensure!(says("n1")?.trim() == "-2700000" && says("n2")?.is_empty());
+    ensure!(read_offset("n1")?.trim() == "-2700000" && read_offset("n2")?.is_empty());
     lab.kill("n1")?;
     lab.start("n1")?;
-    ensure!(lab.status()?.nodes.iter().map(|node| node.clock_ms).eq([-2_700_000, 0]), "it stays so");
+    ensure!(
+        lab.status()?.nodes.iter().map(|node| node.clock_ms).eq([-2_700_000, 0]),
+        "the offset should persist"
+    );
     lab.set_clock("n1", 0)?;
-    ensure!(lab.status()?.nodes[0].clock_ms == 0 && says("n1")?.trim() == "0");
+    ensure!(lab.status()?.nodes[0].clock_ms == 0 && read_offset("n1")?.trim() == "0");
     Ok(())
 }
 
 #[test]
-fn a_disk_of_its_own_is_small_outlives_a_power_cycle_and_goes_with_the_lab() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn a_node_disk_is_limited_survives_a_power_cycle_and_is_removed_with_the_lab() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     let disks = vec![(Some("n1".to_string()), 300 << 20)];
     let lab = Lab::up(&Options { disks, ..options(&base, "disk", 2) })?;
-    let (directory, link) = (lab.directory().to_path_buf(), link_of(&lab)?);
+    let (directory, link) = (lab.directory().to_path_buf(), host_link_index(&lab)?);
     let size = |node: &str| -> Result<u64> {
-        let there = nix::sys::statvfs::statvfs(&directory.join(node).join("state"))?;
-        Ok(there.blocks() * there.fragment_size())
+        let stats = nix::sys::statvfs::statvfs(&directory.join(node).join("state"))?;
+        Ok(stats.blocks() * stats.fragment_size())
     };
     ensure!(size("n1")? == 300 << 20 && size("n2")? > 1 << 30, "{} {}", size("n1")?, size("n2")?);
     let kept = directory.join("n1/state/kept");
@@ -288,16 +301,16 @@ fn a_disk_of_its_own_is_small_outlives_a_power_cycle_and_goes_with_the_lab() -> 
     lab.kill("n1")?;
     lab.start("n1")?;
     ensure!(lab.node("n1").exec(&["cat", &kept.display().to_string()])?.ok()? == "kept\n");
-    ensure!(lab.node("n2").exec(&["cat", &kept.display().to_string()])?.code != 0, "it is n1's alone");
+    ensure!(lab.node("n2").exec(&["cat", &kept.display().to_string()])?.code != 0, "n2 can read n1's disk");
     let more = format!("head -c 1000000 /dev/zero > {}", directory.join("n1/state/more").display());
     lab.set_disk("n1", Disk::Full)?;
-    ensure!(lab.node("n1").exec(&["sh", "-c", &more])?.code != 0, "there is room on a full disk");
-    lab.set_disk("n1", Disk::Well)?;
+    ensure!(lab.node("n1").exec(&["sh", "-c", &more])?.code != 0, "a write to a full disk succeeded");
+    lab.set_disk("n1", Disk::Healthy)?;
     lab.node("n1").exec(&["sh", "-c", &more])?.ok()?;
     let rejected = lab.set_disk("n2", Disk::Full).unwrap_err().to_string();
     ensure!(rejected.contains("--disk"), "{rejected}");
     ensure!(Lab::down(base.path(), lab.name())?);
-    expect_no_trace(&directory, Some(&link))?;
+    expect_no_leftovers(&directory, Some(&link))?;
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     ensure!(!mounts.contains(&*directory.to_string_lossy()), "{mounts}");
     let rejected =
@@ -307,61 +320,64 @@ fn a_disk_of_its_own_is_small_outlives_a_power_cycle_and_goes_with_the_lab() -> 
 }
 
 #[test]
-fn a_slow_disk_takes_so_many_writes_a_second() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn a_slow_disk_limits_writes_per_second() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "slow", 1))?;
-    if let Err(why) = lab.set_disk("n1", Disk::Slow(3)) {
-        rswarm_testing::skip!("{why:#}");
+    if let Err(reason) = lab.set_disk("n1", Disk::Slow(3)) {
+        rswarm_testing::skip!("{reason:#}");
         return Ok(());
     }
     let file = lab.directory().join("n1/state/file");
     let write = |count: u32| -> Result<Duration> {
-        let message = format!("dd if=/dev/zero of={} bs=4k count={count} oflag=dsync 2>&1", file.display());
-        let began = Instant::now();
-        lab.node("n1").exec(&["sh", "-c", &message])?.ok()?;
-        Ok(began.elapsed())
+        let script = format!("dd if=/dev/zero of={} bs=4k count={count} oflag=dsync 2>&1", file.display());
+        let started_at = Instant::now();
+        lab.node("n1").exec(&["sh", "-c", &script])?.ok()?;
+        Ok(started_at.elapsed())
     };
-    let took = write(8)?;
-    ensure!(took >= Duration::from_millis(2_200), "eight writes at three a second took {took:?}");
-    lab.set_disk("n1", Disk::Well)?;
-    let took = write(8)?;
-    ensure!(took < Duration::from_millis(2_200), "as fast as it can: {took:?}");
+    let elapsed = write(8)?;
+    ensure!(elapsed >= Duration::from_millis(2_200), "eight writes at three a second took {elapsed:?}");
+    lab.set_disk("n1", Disk::Healthy)?;
+    let elapsed = write(8)?;
+    ensure!(elapsed < Duration::from_millis(2_200), "unthrottled writes took {elapsed:?}");
     Ok(())
 }
 
 #[test]
-fn a_slow_processor_is_there_for_a_part_of_the_time() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn a_cpu_limit_throttles_a_node() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "slowed", 1))?;
-    let rejected = lab.set_cpu("n1", Some(CPU_MIN - 1)).unwrap_err().to_string();
+    let rejected = lab.set_cpu("n1", Some(CPU_PERCENT_MIN - 1)).unwrap_err().to_string();
     ensure!(rejected.contains("lab pause"), "{rejected}");
-    if let Err(why) = lab.set_cpu("n1", Some(10)) {
-        rswarm_testing::skip!("{why:#}");
+    if let Err(reason) = lab.set_cpu("n1", Some(10)) {
+        rswarm_testing::skip!("{reason:#}");
         return Ok(());
     }
     // Until the command has used a fifth of a second, by the kernel's accounting.
     let work = "while :; do read -r _ _ _ _ _ _ _ _ _ _ _ _ _ ticks _ < /proc/self/stat; \
                 [ \"$ticks\" -ge 20 ] && break; done";
-    let began = Instant::now();
+    let started_at = Instant::now();
     lab.node("n1").exec(&["sh", "-c", work])?.ok()?;
-    let took = began.elapsed();
-    ensure!(took >= Duration::from_secs(1), "a fifth of a second at a tenth of a processor took {took:?}");
+    let elapsed = started_at.elapsed();
+    ensure!(elapsed >= Duration::from_secs(1), "200 ms of CPU time at a 10% limit took {elapsed:?}");
     lab.set_cpu("n1", None)
 }
 
 #[test]
-fn a_lab_gets_more_nodes_and_fewer() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
-    let mut form = options(&base, "grows", 2);
-    form.daemon_command = None;
-    let lab = Lab::up(&form)?;
+fn nodes_can_be_added_and_removed() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
+    let mut cluster_options = options(&base, "grows", 2);
+    cluster_options.daemon_command = None;
+    let lab = Lab::up(&cluster_options)?;
     ensure!(lab.grow(3)? == ["n3", "n4", "n5"]);
-    ensure!(lab.node("n1").reaches("n2", Duration::from_secs(5))?, "it refuses, and so is heard");
+    ensure!(
+        lab.node("n1").reaches("n2", Duration::from_secs(5))?,
+        "a refused connection counts as reachable"
+    );
     ensure!(lab.node("n1").reaches("n5", Duration::from_secs(5))?);
     lab.cut("n5", "n1")?;
     ensure!(!lab.node("n1").reaches("n5", Duration::from_millis(300))?);
     lab.join_at_once(&["n3", "n4"])?;
-    eventually("they have joined", || {
+    eventually("the new nodes have joined", || {
         Ok(fs::read_to_string(lab.node("n4").log())?.contains("token-of-a-worker"))
     })?;
     lab.shrink(&["n4".into(), "n5".into()])?;
@@ -372,7 +388,7 @@ fn a_lab_gets_more_nodes_and_fewer() -> Result<()> {
 
 #[test]
 fn a_lab_holds_no_files_of_its_caller_open() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let held = base.path().join("held");
     let script = format!("exec 9>{}; exec {PROGRAM} lab-up {} holds", held.display(), base.path().display());
     ensure!(Command::new("sh").args(["-c", &script]).stdout(Stdio::null()).status()?.success());
@@ -381,15 +397,15 @@ fn a_lab_holds_no_files_of_its_caller_open() -> Result<()> {
         let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
         files.filter_map(|file| fs::read_link(file.path()).ok()).any(|file| file == held)
     };
-    let holds: Vec<i32> = pids().filter(|pid| open(*pid)).collect();
+    let holders: Vec<i32> = pids().filter(|pid| open(*pid)).collect();
     ensure!(Lab::down(base.path(), lab.name())?);
-    ensure!(holds.is_empty(), "{holds:?} have it open");
+    ensure!(holders.is_empty(), "{holders:?} have it open");
     Ok(())
 }
 
 #[test]
 fn an_interrupted_lab_is_removed() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     for steps in 0..4 {
         let interrupted = std::sync::atomic::AtomicBool::new(false);
         let mut seen = 0;
@@ -402,60 +418,60 @@ fn an_interrupted_lab_is_removed() -> Result<()> {
             &interrupted,
         );
         ensure!(result.unwrap_err().to_string() == "interrupted");
-        expect_no_trace(&base.path().join("torn"), None)?;
+        expect_no_leftovers(&base.path().join("torn"), None)?;
     }
     Ok(())
 }
 
 #[test]
-fn a_lab_whose_maker_was_killed_is_removed() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn a_lab_whose_creator_was_killed_is_removed() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     for steps in [1, 3, 7] {
-        let mut maker = Command::new(PROGRAM)
+        let mut creator = Command::new(PROGRAM)
             .arg("lab-up")
             .arg(base.path())
             .arg("killed")
             .stdout(Stdio::piped())
             .spawn()?;
-        let output = BufReader::new(maker.stdout.take().context("its output is piped")?);
-        ensure!(output.lines().take(steps).count() == steps, "the maker ended early");
-        maker.kill()?;
-        maker.wait()?;
+        let output = BufReader::new(creator.stdout.take().context("its output is piped")?);
+        ensure!(output.lines().take(steps).count() == steps, "lab-up exited early");
+        creator.kill()?;
+        creator.wait()?;
         ensure!(Lab::down(base.path(), "killed")?);
-        expect_no_trace(&base.path().join("killed"), None)?;
+        expect_no_leftovers(&base.path().join("killed"), None)?;
     }
     Ok(())
 }
 
 #[test]
-fn the_traces_of_a_crash_are_found_without_the_record() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn a_lab_with_a_corrupt_record_is_removed() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     let mut lab = Lab::up(&options(&base, "crashed", 2))?;
     lab.keep();
-    let link = link_of(&lab)?;
+    let link = host_link_index(&lab)?;
     fs::write(lab.directory().join("lab.json"), "{ torn")?;
     ensure!(Lab::down(base.path(), "crashed")?);
-    expect_no_trace(lab.directory(), Some(&link))
+    expect_no_leftovers(lab.directory(), Some(&link))
 }
 
 #[test]
 fn a_lab_that_lost_its_switch_starts_again() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&options(&base, "reboot", 2))?;
     let address = lab.node("n1").address()?;
     // The state after a reboot of the whole machine: files, and a record of processes that are gone.
-    let words = [b"lab-switch".as_slice(), b"lab-init"];
+    let args = [b"lab-switch".as_slice(), b"lab-init"];
     let directory = lab.directory().as_os_str().as_encoded_bytes().to_vec();
-    let mine = |pid: &i32| {
+    let belongs_to_lab = |pid: &i32| {
         let line = command_line(*pid);
         let mut line = line.split(|byte| *byte == 0).skip(1);
-        line.next().is_some_and(|word| words.contains(&word)) && line.next() == Some(&directory)
+        line.next().is_some_and(|arg| args.contains(&arg)) && line.next() == Some(&directory)
     };
-    let running: Vec<i32> = pids().filter(mine).collect();
+    let running: Vec<i32> = pids().filter(belongs_to_lab).collect();
     for pid in &running {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(*pid), nix::sys::signal::Signal::SIGKILL)?;
     }
-    // By number, because an ending process has no command line for a while before it is gone.
+    // By PID, because an exiting process has no command line for a while before it is gone.
     eventually("nothing runs", || Ok(!running.iter().copied().any(alive)))?;
     ensure!(!lab.status()?.switch && lab.status()?.nodes.iter().all(|node| node.power == Power::Off));
     ensure!(format!("{:#}", lab.heal().unwrap_err()).contains("switch"));
@@ -463,25 +479,25 @@ fn a_lab_that_lost_its_switch_starts_again() -> Result<()> {
     lab.start("n1")?;
     lab.start("n2")?;
     ensure!(lab.node("n1").address()? == address, "a node keeps its address");
-    expect_heard(&lab, "n2", "n1")?;
-    expect_heard_from_here(&lab, "n2")
+    expect_reachable(&lab, "n2", "n1")?;
+    expect_reachable_from_host(&lab, "n2")
 }
 
 #[test]
 fn a_cluster_is_formed_by_the_commands_a_user_would_type() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let lab = Lab::up(&Options { daemon_command: None, managers: 2, ..options(&base, "form", 3) })?;
     let n1 = lab.node("n1").address()?;
-    let requested = |node: &str| -> Result<Vec<String>> {
+    let logged_commands = |node: &str| -> Result<Vec<String>> {
         let log = fs::read_to_string(lab.node(node).log())?;
         Ok(log.lines().skip(1).map(String::from).collect())
     };
     let joined = |role: &str| format!("join --token token-of-a-{role} {n1}:2377");
-    eventually("the commands are noted", || {
-        Ok(requested("n1")?
+    eventually("the commands are logged", || {
+        Ok(logged_commands("n1")?
             == [&format!("init --advertise-addr {n1}"), "join-token manager -q", "join-token worker -q"]
-            && requested("n2")? == [joined("manager")]
-            && requested("n3")? == [joined("worker")])
+            && logged_commands("n2")? == [joined("manager")]
+            && logged_commands("n3")? == [joined("worker")])
     })?;
     let daemon = fs::read_to_string(lab.node("n3").log())?;
     let state =
@@ -491,41 +507,41 @@ fn a_cluster_is_formed_by_the_commands_a_user_would_type() -> Result<()> {
 
     let url = lab.demo(&mut |_, _| (), &std::sync::atomic::AtomicBool::new(false))?;
     ensure!(url == format!("http://{n1}:8080"));
-    eventually("the service is noted", || {
+    eventually("the service is logged", || {
         let create = "service create --name=web --replicas=3 --publish=8080:80 rswarm/demo";
-        Ok(requested("n1")?.last().map(String::as_str) == Some(create))
+        Ok(logged_commands("n1")?.last().map(String::as_str) == Some(create))
     })
 }
 
 #[test]
-fn the_end_of_a_daemons_log_is_quoted() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn a_daemons_exit_code_and_log_are_recorded() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     let mut options = options(&base, "dies", 2);
     options.daemon_command = Some(["sh", "-c", "echo no room at the inn; exit 3"].map(String::from).into());
     let lab = Lab::up(&options)?;
-    eventually("the daemon has ended", || Ok(lab.status()?.nodes[1].daemon == "exited 3"))?;
+    eventually("the daemon has exited", || Ok(lab.status()?.nodes[1].daemon == "exited 3"))?;
     ensure!(fs::read_to_string(lab.node("n2").log())? == "no room at the inn\n");
     Ok(())
 }
 
 #[test]
 fn a_node_that_cannot_boot_says_why() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+    let Some(base) = lab_base() else { return Ok(()) };
     let mut options = options(&base, "broken", 1);
     options.daemon_command = Some(vec!["/no/such/daemon".into()]);
     let error = format!("{:#}", Lab::up(&options).unwrap_err());
     ensure!(error.contains("n1") && error.contains("/no/such/daemon"), "{error}");
-    expect_no_trace(&base.path().join("broken"), None)
+    expect_no_leftovers(&base.path().join("broken"), None)
 }
 
 #[test]
-fn impossible_labs_are_refused() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn invalid_options_are_rejected() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     let good = options(&base, "fine", 3);
     let debian =
         Options { backend: Backend::Debian { memory_mib: 1024 }, daemon_command: None, ..good.clone() };
     let two_firewalls = vec![(None, HostService::Ufw), (Some("n2".into()), HostService::Firewalld)];
-    for (bad, why) in [
+    for (bad, reason) in [
         (Options { name: "../x".into(), ..good.clone() }, "invalid lab name"),
         (Options { nodes: 0, ..good.clone() }, "1 to 200 nodes"),
         (Options { managers: 4, ..good.clone() }, "1 to 3 managers"),
@@ -540,13 +556,13 @@ fn impossible_labs_are_refused() -> Result<()> {
         (Options { program: "/no/such/rswarm".into(), ..good.clone() }, "/no/such/rswarm"),
     ] {
         let error = format!("{:#}", Lab::up(&bad).unwrap_err());
-        ensure!(error.contains(why), "{error}");
+        ensure!(error.contains(reason), "{error}");
     }
-    expect_no_trace(&base.path().join("fine"), None)
+    expect_no_leftovers(&base.path().join("fine"), None)
 }
 
-/// A directory for labs, or `None` if there can be none.
-fn workplace() -> Option<TempDir> {
+/// A directory for labs, or `None` if this process cannot create labs.
+fn lab_base() -> Option<TempDir> {
     if let Err(error) = rswarm_chaos::lab::require_root() {
         rswarm_testing::skip!("{error}");
         return None;
@@ -566,32 +582,32 @@ fn options(base: &TempDir, name: &str, nodes: u8) -> Options {
 }
 
 /// The daemon takes a moment to listen, and a repaired link a moment until it is used again.
-fn expect_heard(lab: &Lab, from: &str, to: &str) -> Result<()> {
+fn expect_reachable(lab: &Lab, from: &str, to: &str) -> Result<()> {
     let address = format!("{}:{PORT}", lab.node(to).address()?);
-    eventually(&format!("{from} hears {to}"), || {
+    eventually(&format!("{from} reaches {to}"), || {
         Ok(lab.node(from).rswarm(&["ask", &address])?.stdout == format!("{to}\n"))
     })
 }
 
-fn expect_silence(lab: &Lab, from: &str, to: &str) -> Result<()> {
+fn expect_unreachable(lab: &Lab, from: &str, to: &str) -> Result<()> {
     let address = format!("{}:{PORT}", lab.node(to).address()?);
-    let ran = lab.node(from).rswarm(&["ask", &address])?;
-    ensure!(ran.code == 1 && ran.stdout.is_empty(), "{from} should not hear {to}: {ran:?}");
+    let result = lab.node(from).rswarm(&["ask", &address])?;
+    ensure!(result.code == 1 && result.stdout.is_empty(), "{from} should not reach {to}: {result:?}");
     Ok(())
 }
 
-fn expect_heard_from_here(lab: &Lab, to: &str) -> Result<()> {
+fn expect_reachable_from_host(lab: &Lab, to: &str) -> Result<()> {
     let address = format!("{}:{PORT}", lab.node(to).address()?);
-    eventually(&format!("this machine hears {to}"), || {
+    eventually(&format!("this machine reaches {to}"), || {
         let out = Command::new(PROGRAM).args(["ask", &address]).output()?;
         Ok(out.stdout == format!("{to}\n").as_bytes())
     })
 }
 
 fn eventually(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
-    let end = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(20);
     while !condition()? {
-        ensure!(Instant::now() < end, "waited in vain until {what}");
+        ensure!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
     Ok(())
@@ -616,13 +632,13 @@ fn alive(pid: i32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
 }
 
-/// The number of this machine's end of the cable to the lab, which no later link will have.
-fn link_of(lab: &Lab) -> Result<String> {
+/// The interface index of the host's link to the lab. Unlike the name, it is not reused.
+fn host_link_index(lab: &Lab) -> Result<String> {
     let name = lab.status()?.link.context("a lab that is up has a link")?;
     Ok(fs::read_to_string(format!("/sys/class/net/{name}/ifindex"))?)
 }
 
-fn expect_no_trace(directory: &Path, link: Option<&str>) -> Result<()> {
+fn expect_no_leftovers(directory: &Path, link: Option<&str>) -> Result<()> {
     let traces = traces(directory, link);
     ensure!(traces.is_empty(), "left behind: {traces:#?}");
     Ok(())

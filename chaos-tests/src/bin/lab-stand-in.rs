@@ -18,8 +18,8 @@ fn main() -> ExitCode {
         return code;
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let result = run(&words);
+    let args: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let result = run(&args);
     if let Err(error) = result {
         eprintln!("{error}");
         return ExitCode::FAILURE;
@@ -27,11 +27,11 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn run(words: &[&str]) -> Result<()> {
-    match *words {
-        ["answer", port] => answer(port),
-        ["ask", address] => ask(address),
-        ["keep", path, text, ref how @ ..] => keep(path, text, how),
+fn run(args: &[&str]) -> Result<()> {
+    match *args {
+        ["answer", port] => serve_hostname(port),
+        ["ask", address] => print_response(address),
+        ["keep", path, text, ref options @ ..] => write_file(path, text, options),
         ["show", path] => {
             print!("{}", std::fs::read_to_string(path)?);
             Ok(())
@@ -41,11 +41,11 @@ fn run(words: &[&str]) -> Result<()> {
             println!("{}", now.as_secs());
             Ok(())
         }
-        ["daemon", ..] => daemon(words),
+        ["daemon", ..] => daemon(args),
         ["lab-up", base, name] => lab_up(base, name),
-        ["--socket", socket, ref words @ ..] => client(socket, words),
+        ["--socket", socket, ref args @ ..] => client(socket, args),
         ["init" | "join" | "join-token" | "node" | "service", ..] => {
-            client(&std::env::var("RSWARM_SOCKET")?, words)
+            client(&std::env::var("RSWARM_SOCKET")?, args)
         }
         _ => Err("usage: lab-stand-in answer PORT | ask ADDRESS:PORT | keep PATH TEXT | show PATH | clock | daemon … | init … | join …".into()),
     }
@@ -54,18 +54,18 @@ fn run(words: &[&str]) -> Result<()> {
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// Sends its hostname to every client that connects.
-fn answer(port: &str) -> Result<()> {
+fn serve_hostname(port: &str) -> Result<()> {
     let listener = TcpListener::bind(("0.0.0.0", port.parse()?))?;
     loop {
         let (mut stream, _) = listener.accept()?;
         let name = nix::unistd::gethostname()?;
-        // The caller may be gone already, which does not matter to the next one.
+        // The client may have disconnected already.
         let _ = writeln!(stream, "{}", name.display());
     }
 }
 
 /// Prints the server's response, or fails within two seconds.
-fn ask(address: &str) -> Result<()> {
+fn print_response(address: &str) -> Result<()> {
     let timeout = Duration::from_secs(2);
     let address: SocketAddr = address.parse()?;
     let mut stream = TcpStream::connect_timeout(&address, timeout)?;
@@ -78,20 +78,20 @@ fn ask(address: &str) -> Result<()> {
 
 /// Writes a file and syncs it, unless told to leave it in the page cache. With `if-free`, fails if a process is
 /// listening on that port.
-fn keep(path: &str, text: &str, how: &[&str]) -> Result<()> {
-    if let ["if-free", port] = how {
+fn write_file(path: &str, text: &str, options: &[&str]) -> Result<()> {
+    if let ["if-free", port] = options {
         drop(TcpListener::bind(("0.0.0.0", port.parse()?))?);
     }
     let mut file = std::fs::File::create(path)?;
     file.write_all(text.as_bytes())?;
-    if *how != ["in-memory"] {
+    if *options != ["in-memory"] {
         file.sync_all()?;
         std::fs::File::open(std::path::Path::new(path).parent().ok_or("no directory")?)?.sync_all()?;
     }
     Ok(())
 }
 
-/// Makes a lab of twenty nodes, and prints a line for each step.
+/// Creates a lab of twenty nodes, and prints a line for each step.
 fn lab_up(base: &str, name: &str) -> Result<()> {
     let options = Options {
         name: name.into(),
@@ -106,14 +106,14 @@ fn lab_up(base: &str, name: &str) -> Result<()> {
 }
 
 /// Logs its own command line and those of its clients to standard error.
-fn daemon(words: &[&str]) -> Result<()> {
-    eprintln!("{}", words.join(" "));
-    let socket = words.iter().skip_while(|word| **word != "--socket").nth(1).ok_or("--socket is missing")?;
+fn daemon(args: &[&str]) -> Result<()> {
+    eprintln!("{}", args.join(" "));
+    let socket = args.iter().skip_while(|arg| **arg != "--socket").nth(1).ok_or("--socket is missing")?;
     let socket = UnixListener::bind(socket)?;
     let http = TcpListener::bind(("0.0.0.0", 8080))?;
     thread::spawn(move || {
         for mut stream in http.incoming().flatten() {
-            // The caller may be gone already, which does not matter to the next one.
+            // The client may have disconnected already.
             let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
         }
     });
@@ -126,12 +126,12 @@ fn daemon(words: &[&str]) -> Result<()> {
 }
 
 /// Sends its command line to the daemon, and prints a token where one is expected.
-fn client(socket: &str, words: &[&str]) -> Result<()> {
+fn client(socket: &str, args: &[&str]) -> Result<()> {
     let mut stream = UnixStream::connect(socket)?;
-    writeln!(stream, "{}", words.join(" "))?;
-    match words {
+    writeln!(stream, "{}", args.join(" "))?;
+    match args {
         ["join-token", role, ..] => println!("token-of-a-{role}"),
-        ["join", ..] if words.contains(&"wrong") => return Err("this token is wrong".into()),
+        ["join", ..] if args.contains(&"wrong") => return Err("this token is wrong".into()),
         _ => {}
     }
     Ok(())

@@ -27,11 +27,11 @@ use rswarm_formats::short::{self, parse_bytes, parse_cpus};
 #[derive(Debug, Args)]
 pub struct Command {
     #[command(subcommand)]
-    verb: Verb,
+    action: Action,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Action {
     /// Start nodes and form a cluster
     Up(Up),
     Ui(connect::Ui),
@@ -39,19 +39,19 @@ enum Verb {
     /// List labs on this machine
     Ls {
         #[command(flatten)]
-        format: Format,
+        format: FormatArgs,
     },
     /// Show a lab's nodes and network faults
     Status {
         #[command(flatten)]
-        lab: Name,
+        lab: LabName,
         #[command(flatten)]
-        format: Format,
+        format: FormatArgs,
     },
     /// Run a command inside a node, with rswarm on its PATH
     Exec {
         #[command(flatten)]
-        lab: Name,
+        lab: LabName,
         /// Node to run it in
         node: String,
         /// Command to run
@@ -73,7 +73,7 @@ enum Verb {
     /// Partition the network into groups of nodes; unlisted nodes form one more group
     Partition {
         #[command(flatten)]
-        lab: Name,
+        lab: LabName,
         /// Groups of nodes that can still reach each other, for example: n1,n2 n3
         #[arg(required = true, value_name = "NODE[,NODE…]")]
         groups: Vec<String>,
@@ -81,14 +81,14 @@ enum Verb {
     /// Add packet loss, delay or a rate limit to links, or restore them if no option is given
     Link(link::LinkArgs),
     /// Restore all links
-    Heal(Name),
+    Heal(LabName),
     Clock(machine::Clock),
     Disk(machine::Disk),
     Cpu(machine::Cpu),
     /// Show the last lines of the daemon logs
     Logs {
         #[command(flatten)]
-        lab: Name,
+        lab: LabName,
         /// Number of lines to show from each log
         #[arg(long, short = 'n', default_value_t = 20)]
         lines: usize,
@@ -96,9 +96,9 @@ enum Verb {
         nodes: Vec<String>,
     },
     /// Show the CPU and memory usage of each node, including its containers
-    Top(Name),
+    Top(LabName),
     /// Show the leader, the tasks on each node, and any cut or degraded links
-    Graph(Name),
+    Graph(LabName),
     /// Save a lab to an archive; its nodes must be powered off or frozen
     Save {
         /// Lab to save
@@ -116,13 +116,13 @@ enum Verb {
         name: Option<String>,
     },
     /// Remove a lab, including anything left behind by an interrupted command
-    Down(Name),
+    Down(LabName),
 }
 
 #[derive(Debug, Args)]
 struct Up {
     #[command(flatten)]
-    lab: Name,
+    lab: LabName,
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=i64::from(lab::NODES_MAX)))]
     nodes: u8,
@@ -133,13 +133,13 @@ struct Up {
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..), default_value_t = 1)]
     zones: u8,
     /// Add a label to a node
-    #[arg(long, value_name = "NODE:KEY=VALUE", value_parser = label)]
+    #[arg(long, value_name = "NODE:KEY=VALUE", value_parser = parse_label)]
     label: Vec<(String, String)>,
     /// Give a node, or every node, its own small in-memory disk
-    #[arg(long, value_name = "[NODE:]SIZE", value_parser = disk)]
+    #[arg(long, value_name = "[NODE:]SIZE", value_parser = parse_disk)]
     disk: Vec<(Option<String>, u64)>,
     /// CPUs and memory that a node, or every node, reports, such as n1:2,1g; not enforced
-    #[arg(long, value_name = "[NODE:]CPUS,MEMORY", value_parser = capacity)]
+    #[arg(long, value_name = "[NODE:]CPUS,MEMORY", value_parser = parse_capacity)]
     capacity: Vec<(Option<String>, lab::Capacity)>,
     /// Run the built-in demo service and wait until it responds
     #[arg(long)]
@@ -163,7 +163,7 @@ struct Up {
     #[arg(long, value_enum)]
     distro: Option<Distro>,
     /// Enable ufw, firewalld, nftables or docker on a node, or on every node; needs --distro
-    #[arg(long, value_name = "[NODE:]SERVICE", value_parser = host_service)]
+    #[arg(long, value_name = "[NODE:]SERVICE", value_parser = parse_host_service)]
     enable: Vec<(Option<String>, lab::HostService)>,
     /// Boot the nodes without running `rswarm init` and `rswarm join`
     #[arg(long, conflicts_with_all = ["demo", "managers", "zones", "label"])]
@@ -187,20 +187,20 @@ enum BackendKind {
 #[derive(Debug, Args)]
 struct NodeArgs {
     #[command(flatten)]
-    lab: Name,
+    lab: LabName,
     /// Nodes to act on
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 }
 
 #[derive(Debug, Args)]
-struct Name {
+struct LabName {
     /// Name of the lab
     #[arg(long, default_value = "lab")]
     name: String,
 }
 
-impl Name {
+impl LabName {
     fn open(&self) -> Result<Lab> {
         Lab::open(&lab::base_directory(), &self.name)
     }
@@ -212,14 +212,14 @@ impl Name {
 }
 
 #[derive(Debug, Args)]
-struct Format {
+struct FormatArgs {
     /// Output format
     #[arg(long, default_value = "table")]
-    format: Kind,
+    format: OutputFormat,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Kind {
+enum OutputFormat {
     /// Human-readable table
     Table,
     /// Machine-readable JSON
@@ -229,72 +229,72 @@ enum Kind {
 impl Command {
     /// Runs the command. Blocks, so it must not be called from async code.
     pub fn run(mut self, validate: ValidateConfig, out: &mut impl Write) -> Result<ExitCode> {
-        if let Verb::Load { file, name: name @ None } = &mut self.verb {
+        if let Action::Load { file, name: name @ None } = &mut self.action {
             *name = Some(lab::saved_name(file)?);
         }
-        let config = match &self.verb {
-            Verb::Up(Up { config: Some(path), .. }) => Some(NodeConfig::read(path, validate)?),
+        let config = match &self.action {
+            Action::Up(Up { config: Some(path), .. }) => Some(NodeConfig::read(path, validate)?),
             _ => None,
         };
-        if let Some(code) = rootless::enter_namespaces(self.verb.intent())? {
+        if let Some(code) = rootless::enter_namespaces(self.action.intent())? {
             return Ok(code);
         }
-        match self.verb {
-            Verb::Up(up) => up.run(config, out)?,
-            Verb::Ui(ui) => ui.run()?,
-            Verb::Env(env) => env.run(out)?,
-            Verb::Ls { format } => list(format.format, out)?,
-            Verb::Status { lab, format } => show(&lab.open()?.status()?, format.format, out)?,
-            Verb::Exec { lab, node, command } => {
+        match self.action {
+            Action::Up(up) => up.run(config, out)?,
+            Action::Ui(ui) => ui.run()?,
+            Action::Env(env) => env.run(out)?,
+            Action::Ls { format } => list(format.format, out)?,
+            Action::Status { lab, format } => print_status(&lab.open()?.status()?, format.format, out)?,
+            Action::Exec { lab, node, command } => {
                 let mut command = lab.open()?.node(&node).command(&command)?;
                 // The command replaces this process, so that it has the terminal and gets all signals.
                 return Err(command.exec()).context("cannot enter the node");
             }
-            Verb::Kill(on) => on.each(out, "is off", Lab::kill)?,
-            Verb::Pause(on) => on.each(out, "is paused", Lab::pause)?,
-            Verb::Resume(on) => on.each(out, "has resumed", Lab::resume)?,
-            Verb::Start(on) => on.each(out, "is on", Lab::start)?,
-            Verb::Reset(on) => on.each(out, "was reset", Lab::reset)?,
-            Verb::Reboot(on) => on.each(out, "has rebooted", Lab::reboot)?,
-            Verb::Partition { lab, groups } => {
+            Action::Kill(targets) => targets.for_each_node(out, "is off", Lab::kill)?,
+            Action::Pause(targets) => targets.for_each_node(out, "is paused", Lab::pause)?,
+            Action::Resume(targets) => targets.for_each_node(out, "has resumed", Lab::resume)?,
+            Action::Start(targets) => targets.for_each_node(out, "is on", Lab::start)?,
+            Action::Reset(targets) => targets.for_each_node(out, "was reset", Lab::reset)?,
+            Action::Reboot(targets) => targets.for_each_node(out, "has rebooted", Lab::reboot)?,
+            Action::Partition { lab, groups } => {
                 let groups: Vec<Vec<String>> =
                     groups.iter().map(|group| group.split(',').map(String::from).collect()).collect();
                 lab.open()?.partition(&groups)?;
                 writeln!(out, "network partitioned; run `rswarm lab heal{}` to restore it", lab.flag())?;
             }
-            Verb::Link(link) => link.run(out)?,
-            Verb::Clock(clock) => clock.run(out)?,
-            Verb::Disk(disk) => disk.run(out)?,
-            Verb::Cpu(cpu) => cpu.run(out)?,
-            Verb::Logs { lab, lines, nodes } => inspect::logs(&lab.open()?, &nodes, lines, out)?,
-            Verb::Top(lab) => inspect::top(&lab.open()?, out)?,
-            Verb::Graph(lab) => inspect::graph(&lab.open()?, out)?,
-            Verb::Heal(lab) => {
+            Action::Link(link) => link.run(out)?,
+            Action::Clock(clock) => clock.run(out)?,
+            Action::Disk(disk) => disk.run(out)?,
+            Action::Cpu(cpu) => cpu.run(out)?,
+            Action::Logs { lab, lines, nodes } => inspect::logs(&lab.open()?, &nodes, lines, out)?,
+            Action::Top(lab) => inspect::top(&lab.open()?, out)?,
+            Action::Graph(lab) => inspect::graph(&lab.open()?, out)?,
+            Action::Heal(lab) => {
                 lab.open()?.heal()?;
                 writeln!(out, "all links are healthy")?;
             }
-            Verb::Save { lab, file } => {
+            Action::Save { lab, file } => {
                 Lab::open(&lab::base_directory(), &lab)?.save(&file, &mut |_, _| ())?;
                 let size = std::fs::metadata(&file).map_or(0, |file| file.len());
                 writeln!(out, "saved lab \"{lab}\" to {} ({})", file.display(), short::size(size))?;
             }
-            Verb::Load { file, name } => load(&file, &name.unwrap_or_default(), out)?,
-            Verb::Down(lab) => {
+            Action::Load { file, name } => load(&file, &name.unwrap_or_default(), out)?,
+            Action::Down(lab) => {
                 let removed = Lab::down(&lab::base_directory(), &lab.name)?;
-                let end = if removed { "is removed" } else { "does not exist; nothing to remove" };
-                writeln!(out, "lab \"{}\" {end}", lab.name)?;
+                let outcome = if removed { "is removed" } else { "does not exist; nothing to remove" };
+                writeln!(out, "lab \"{}\" {outcome}", lab.name)?;
             }
         }
         Ok(ExitCode::SUCCESS)
     }
 }
 
-impl Verb {
+impl Action {
     /// The kind of access to labs that the command needs, which matters for users who are not root.
     fn intent(&self) -> Intent<'_> {
         match self {
             Self::Up(up) => Intent::Up(&up.lab.name),
-            Self::Start(on) | Self::Reset(on) => Intent::Start(&on.lab.name),
+            Self::Start(targets) | Self::Reset(targets) => Intent::Start(&targets.lab.name),
             Self::Down(lab) => Intent::Down(&lab.name),
             Self::Load { name: Some(name), .. } => Intent::Up(name),
             Self::Ui(_) | Self::Env(_) => Intent::Connect,
@@ -313,10 +313,15 @@ fn load(file: &Path, name: &str, out: &mut impl Write) -> Result<()> {
 }
 
 impl NodeArgs {
-    fn each(&self, out: &mut impl Write, done: &str, act: impl Fn(&Lab, &str) -> Result<()>) -> Result<()> {
+    fn for_each_node(
+        &self,
+        out: &mut impl Write,
+        done: &str,
+        operation: impl Fn(&Lab, &str) -> Result<()>,
+    ) -> Result<()> {
         let lab = self.lab.open()?;
         for node in &self.nodes {
-            act(&lab, node)?;
+            operation(&lab, node)?;
             writeln!(out, "{node} {done}")?;
         }
         Ok(())
@@ -351,14 +356,14 @@ impl Up {
                 eprintln!("{elapsed}  {subject:<6} {message}");
             }
         };
-        let mut lab = Lab::up_with(&options, &mut progress, &INTERRUPTED).map_err(interrupted)?;
+        let mut lab = Lab::up_with(&options, &mut progress, &INTERRUPTED).map_err(explain_interrupt)?;
         let url = match self.demo {
-            true => Some(lab.demo(&mut progress, &INTERRUPTED).map_err(interrupted)?),
+            true => Some(lab.demo(&mut progress, &INTERRUPTED).map_err(explain_interrupt)?),
             false => None,
         };
 
         if self.no_cluster {
-            let steps = self.first_steps(&lab.status()?)?;
+            let steps = self.format_next_steps(&lab.status()?)?;
             lab.keep();
             return Ok(out.write_all(steps.as_bytes())?);
         }
@@ -381,7 +386,11 @@ impl Up {
                 bail!("--memory needs --backend vm")
             }
             (BackendKind::Vm, memory) => {
-                let default = if self.distro.is_some() { lab::vm::debian::MEMORY } else { lab::vm::MEMORY };
+                let default = if self.distro.is_some() {
+                    lab::vm::debian::DEFAULT_MEMORY_MIB
+                } else {
+                    lab::vm::DEFAULT_MEMORY_MIB
+                };
                 let mib = memory.map_or(u64::from(default), |bytes| bytes >> 20);
                 let memory_mib = u32::try_from(mib).context("--memory is too large")?;
                 Ok(match self.distro {
@@ -393,7 +402,7 @@ impl Up {
     }
 
     /// The commands that form a cluster in a lab without one.
-    fn first_steps(&self, lab: &Status) -> Result<String> {
+    fn format_next_steps(&self, lab: &Status) -> Result<String> {
         let address = lab.nodes.first().and_then(|node| node.address).context("n1 has no address")?;
         let exec = format!("rswarm lab exec{} n1 -- rswarm", self.lab.flag());
         Ok(format!(
@@ -405,7 +414,7 @@ impl Up {
     /// The final summary: the URL to open, rootless limitations, and commands to try.
     fn format_summary(&self, url: Option<String>) -> String {
         let mut text = String::new();
-        let url = match rootless::door() {
+        let url = match rootless::host_address() {
             Some(address) => url.map(|_| format!("http://{address}")),
             None => url,
         };
@@ -415,9 +424,9 @@ impl Up {
                  a different task.\n"
             );
         }
-        if rootless::is_inside() {
+        if rootless::is_in_user_namespace() {
             text += "\nLimitations of a rootless lab:\n";
-            for limitation in rootless::lacks() {
+            for limitation in rootless::limitations() {
                 text += &format!("  - {limitation}\n");
             }
         }
@@ -448,7 +457,7 @@ impl Up {
 }
 
 /// A node's label, such as `n1:ssd=yes`.
-fn label(text: &str) -> Result<(String, String), String> {
+fn parse_label(text: &str) -> Result<(String, String), String> {
     let parts = text.split_once(':').filter(|(node, label)| !node.is_empty() && !label.is_empty());
     let (node, label) = parts.ok_or("expected NODE:KEY=VALUE")?;
     Ok((node.into(), label.into()))
@@ -463,56 +472,56 @@ fn split_node_prefix(text: &str) -> (Option<String>, &str) {
 }
 
 /// The size of a disk: `400m`, or `n2:400m`.
-fn disk(text: &str) -> Result<(Option<String>, u64), String> {
+fn parse_disk(text: &str) -> Result<(Option<String>, u64), String> {
     let (node, size) = split_node_prefix(text);
     Ok((node, parse_bytes(size)?))
 }
 
 /// A service of Debian nodes: `ufw`, or `n2:docker`.
-fn host_service(text: &str) -> Result<(Option<String>, lab::HostService), String> {
+fn parse_host_service(text: &str) -> Result<(Option<String>, lab::HostService), String> {
     let (node, service) = split_node_prefix(text);
     Ok((node, service.parse()?))
 }
 
 /// The capacity of a node: `2,1g`, or `n2:0.5,512m`.
-fn capacity(text: &str) -> Result<(Option<String>, lab::Capacity), String> {
+fn parse_capacity(text: &str) -> Result<(Option<String>, lab::Capacity), String> {
     let (node, value) = split_node_prefix(text);
     let (cpus, memory) = value.split_once(',').ok_or("expected [NODE:]CPUS,MEMORY, such as n1:2,1g")?;
     Ok((node, lab::Capacity { nano_cpus: parse_cpus(cpus)?, memory: parse_bytes(memory)? }))
 }
 
 /// Prints one line for each lab.
-fn list(format: Kind, out: &mut impl Write) -> Result<()> {
+fn list(format: OutputFormat, out: &mut impl Write) -> Result<()> {
     let base = lab::base_directory();
-    let mut all = Vec::new();
+    let mut statuses = Vec::new();
     for name in Lab::list(&base)? {
         match Lab::open(&base, &name).and_then(|lab| lab.status()) {
-            Ok(status) => all.push(status),
+            Ok(status) => statuses.push(status),
             Err(error) => {
                 eprintln!("lab \"{name}\": {error:#}; remove it with `rswarm lab down --name {name}`")
             }
         }
     }
-    if format == Kind::Json {
-        return print_json(&all, out);
+    if format == OutputFormat::Json {
+        return print_json(&statuses, out);
     }
     writeln!(out, "{:<16} {:<7} {:<9} {:<18} DIRECTORY", "NAME", "NODES", "STATE", "NETWORK")?;
-    for lab in &all {
-        let on = lab.nodes.iter().filter(|node| node.power == Power::On).count();
+    for lab in &statuses {
+        let powered_on = lab.nodes.iter().filter(|node| node.power == Power::On).count();
         let state = match () {
             () if !lab.switch => "stopped",
-            () if on == lab.nodes.len() && lab.cuts.is_empty() && lab.links.is_empty() => "whole",
+            () if powered_on == lab.nodes.len() && lab.cuts.is_empty() && lab.links.is_empty() => "whole",
             () => "hurt",
         };
-        let nodes = format!("{on}/{}", lab.nodes.len());
+        let nodes = format!("{powered_on}/{}", lab.nodes.len());
         let network = lab.network.as_deref().unwrap_or("-");
         writeln!(out, "{:<16} {nodes:<7} {state:<9} {network:<18} {}", lab.name, lab.directory.display())?;
     }
     Ok(())
 }
 
-fn show(lab: &Status, format: Kind, out: &mut impl Write) -> Result<()> {
-    if format == Kind::Json {
+fn print_status(lab: &Status, format: OutputFormat, out: &mut impl Write) -> Result<()> {
+    if format == OutputFormat::Json {
         return print_json(lab, out);
     }
     writeln!(
@@ -559,16 +568,16 @@ pub(crate) fn own_program() -> Result<PathBuf> {
 pub(crate) static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// After an interrupt, replaces secondary errors, such as that of an interrupted child process.
-fn interrupted(error: anyhow::Error) -> anyhow::Error {
+fn explain_interrupt(error: anyhow::Error) -> anyhow::Error {
     if INTERRUPTED.load(Ordering::Relaxed) { anyhow!("interrupted; the lab was removed") } else { error }
 }
 
 /// Makes SIGINT, SIGTERM and SIGHUP set [`INTERRUPTED`], so that an unfinished lab can be removed.
 pub(crate) fn watch_for_interrupts() -> Result<()> {
-    extern "C" fn note(_: i32) {
+    extern "C" fn on_interrupt(_: i32) {
         INTERRUPTED.store(true, Ordering::Relaxed);
     }
-    let action = SigAction::new(SigHandler::Handler(note), SaFlags::SA_RESTART, SigSet::empty());
+    let action = SigAction::new(SigHandler::Handler(on_interrupt), SaFlags::SA_RESTART, SigSet::empty());
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
         // SAFETY: the handler does nothing but store to an atomic.
         unsafe { sigaction(signal, &action) }.context("cannot install a signal handler")?;
@@ -582,13 +591,13 @@ mod tests {
 
     use super::*;
 
-    fn parse(line: &str) -> Result<Verb, clap::Error> {
-        arguments(std::iter::once("lab").chain(line.split(' '))).map(|command: Command| command.verb)
+    fn parse(line: &str) -> Result<Action, clap::Error> {
+        arguments(std::iter::once("lab").chain(line.split(' '))).map(|command: Command| command.action)
     }
 
     #[test]
     fn a_command_after_the_dashes_is_left_alone() {
-        let Ok(Verb::Exec { lab, node, command }) = parse("exec --name two n1 -- sh -c --name") else {
+        let Ok(Action::Exec { lab, node, command }) = parse("exec --name two n1 -- sh -c --name") else {
             panic!("not an exec")
         };
         assert_eq!((lab.name.as_str(), node.as_str()), ("two", "n1"));
@@ -597,22 +606,26 @@ mod tests {
 
     #[test]
     fn a_lab_has_three_nodes_by_default() {
-        let Ok(Verb::Up(up)) = parse("up --demo") else { panic!("not an up") };
+        let Ok(Action::Up(up)) = parse("up --demo") else { panic!("not an up") };
         assert_eq!((up.nodes, up.managers, up.demo, up.lab.name.as_str()), (3, None, true, "lab"));
         assert!(parse("up --nodes 0").is_err());
     }
 
     #[test]
-    fn disks_and_capacities_are_of_one_node_or_of_all() {
-        assert_eq!(disk("n2:1g"), Ok((Some("n2".into()), 1 << 30)));
-        assert_eq!(disk("300m"), Ok((None, 300 << 20)));
+    fn disks_and_capacities_apply_to_one_node_or_to_all() {
+        assert_eq!(parse_disk("n2:1g"), Ok((Some("n2".into()), 1 << 30)));
+        assert_eq!(parse_disk("300m"), Ok((None, 300 << 20)));
         let half = lab::Capacity { nano_cpus: 500_000_000, memory: 512 << 20 };
-        assert_eq!(capacity("n1:0.5,512m"), Ok((Some("n1".into()), half)));
-        assert!(capacity("n1:2").is_err() && capacity("2,much").is_err() && disk("n1:").is_err());
+        assert_eq!(parse_capacity("n1:0.5,512m"), Ok((Some("n1".into()), half)));
+        assert!(
+            parse_capacity("n1:2").is_err()
+                && parse_capacity("2,much").is_err()
+                && parse_disk("n1:").is_err()
+        );
     }
 
     #[test]
-    fn every_verb_takes_a_name() {
+    fn every_subcommand_accepts_a_lab_name() {
         for line in [
             "status",
             "ui --node n2 --port 9000",

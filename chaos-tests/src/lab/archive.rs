@@ -24,24 +24,24 @@ use tar::{Archive, Builder, EntryType, Header};
 
 use super::{
     Lab, NodeConfig, Progress, disks,
-    record::{self, Cut, NodeRecord, Record, Subnet, Worse},
+    record::{self, Cut, DegradedLink, NodeRecord, Record, Subnet},
     vm::Backend,
 };
 
 /// The format version, incremented when older binaries could not load a saved lab.
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 /// The first entry, which the others depend on.
 const MANIFEST: &str = "lab.json";
 /// The maximum size of a valid manifest.
 const MANIFEST_MAX: u64 = 4 << 20;
 /// The prefix of extended attributes in the archive. Values are hex-encoded, because the tar reader treats a line
 /// feed as the end of a value.
-const XATTR: &str = "RSWARM.xattr.";
+const XATTR_PREFIX: &str = "RSWARM.xattr.";
 /// Linux's size limit for an extended attribute.
 const XATTR_MAX: usize = 64 << 10;
 /// The chunk size for detecting holes in sparse files.
 const CHUNK_SIZE: usize = 64 << 10;
-const NO_DEBIAN: &str =
+const DEBIAN_UNSUPPORTED: &str =
     "labs of Debian nodes cannot be saved or loaded: their disks depend on a base image on the same machine";
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ struct Manifest {
     subnet: Subnet,
     backend: Backend,
     cuts: BTreeSet<Cut>,
-    links: Vec<Worse>,
+    links: Vec<DegradedLink>,
     nodes: Vec<NodeRecord>,
     #[serde(default)]
     internet: bool,
@@ -63,7 +63,9 @@ struct Manifest {
 pub fn saved_name(from: &Path) -> Result<String> {
     let file = File::open(from).with_context(|| format!("cannot open {}", from.display()))?;
     let mut archive = Archive::new(decoder(file)?);
-    Ok(manifest(&mut archive.entries().context("not a tar archive")?).with_context(|| not_a_lab(from))?.name)
+    Ok(read_manifest(&mut archive.entries().context("not a tar archive")?)
+        .with_context(|| not_a_lab(from))?
+        .name)
 }
 
 fn not_a_lab(path: &Path) -> String {
@@ -74,21 +76,21 @@ fn decoder(file: File) -> Result<impl Read> {
     zstd::stream::read::Decoder::new(BufReader::with_capacity(1 << 20, file)).context("cannot decompress")
 }
 
-fn manifest<R: Read>(entries: &mut tar::Entries<'_, R>) -> Result<Manifest> {
-    let first = entries.next().context("it is empty")??;
+fn read_manifest<R: Read>(entries: &mut tar::Entries<'_, R>) -> Result<Manifest> {
+    let first = entries.next().context("the archive is empty")??;
     ensure!(first.path()?.as_os_str() == MANIFEST, "the first entry is not {MANIFEST}");
     ensure!(first.size() <= MANIFEST_MAX, "{MANIFEST} is too long");
     let manifest: Manifest =
         serde_json::from_reader(first).with_context(|| format!("{MANIFEST} is damaged"))?;
-    ensure!(manifest.format == FORMAT, "it was written by another version of rswarm");
+    ensure!(manifest.format == FORMAT_VERSION, "the archive was written by another version of rswarm");
     record::check_name(&manifest.name)?;
     let mut numbers = BTreeSet::new();
     for node in &manifest.nodes {
-        let named = node.name == format!("n{}", node.number);
-        let fits = (1..=record::NODES_MAX).contains(&node.number) && numbers.insert(node.number);
-        ensure!(named && fits, "invalid node \"{}\"", node.name);
+        let has_valid_name = node.name == format!("n{}", node.number);
+        let has_valid_number = (1..=record::NODES_MAX).contains(&node.number) && numbers.insert(node.number);
+        ensure!(has_valid_name && has_valid_number, "invalid node \"{}\"", node.name);
     }
-    ensure!(!manifest.nodes.is_empty(), "it has no nodes");
+    ensure!(!manifest.nodes.is_empty(), "the archive has no nodes");
     Ok(manifest)
 }
 
@@ -100,20 +102,21 @@ impl Lab {
         if record.daemon.is_some() {
             bail!("cannot save lab \"{}\": its nodes run a command other than the rswarm daemon", self.name);
         }
-        ensure!(!record.backend.is_debian(), "{NO_DEBIAN}");
-        let moves = |node: &&NodeRecord| {
+        ensure!(!record.backend.is_debian(), "{DEBIAN_UNSUPPORTED}");
+        let is_running = |node: &&NodeRecord| {
             node.init.is_some_and(|init| init.is_alive() && !self.is_paused(record.backend, node, init))
         };
-        let moving: Vec<&str> = record.nodes.iter().filter(moves).map(|node| node.name.as_str()).collect();
-        if !moving.is_empty() {
-            let nodes = moving.join(" ");
+        let running: Vec<&str> =
+            record.nodes.iter().filter(is_running).map(|node| node.name.as_str()).collect();
+        if !running.is_empty() {
+            let nodes = running.join(" ");
             bail!(
                 "cannot save running nodes ({nodes}): run `rswarm lab pause --name {} {nodes}` first",
                 self.name
             );
         }
         let manifest = Manifest {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             name: record.name.clone(),
             subnet: record.subnet.context("the lab has no network yet")?,
             backend: record.backend,
@@ -123,23 +126,24 @@ impl Lab {
             config: record.config.clone(),
             nodes: record.nodes.iter().map(|node| NodeRecord { init: None, ..node.clone() }).collect(),
         };
-        let draft = {
+        let temp_path = {
             let mut name = to.file_name().context("the path has no file name")?.to_owned();
             name.push(".part");
             to.with_file_name(name)
         };
-        let written =
-            self.write_archive(&draft, &manifest, progress).and_then(|()| Ok(fs::rename(&draft, to)?));
+        let written = self
+            .write_archive(&temp_path, &manifest, progress)
+            .and_then(|()| Ok(fs::rename(&temp_path, to)?));
         written
             .inspect_err(|_| {
                 // Best effort: half an archive is of no use.
-                let _ = fs::remove_file(&draft);
+                let _ = fs::remove_file(&temp_path);
             })
             .with_context(|| format!("cannot write {}", to.display()))
     }
 
-    fn write_archive(&self, draft: &Path, manifest: &Manifest, progress: Progress<'_>) -> Result<()> {
-        let file = File::options().write(true).create(true).truncate(true).open(draft)?;
+    fn write_archive(&self, temp_path: &Path, manifest: &Manifest, progress: Progress<'_>) -> Result<()> {
+        let file = File::options().write(true).create(true).truncate(true).open(temp_path)?;
         let out = BufWriter::with_capacity(1 << 20, file.try_clone()?);
         let mut encoder = zstd::stream::write::Encoder::new(out, 3)?;
         encoder.include_checksum(true)?;
@@ -151,8 +155,8 @@ impl Lab {
         archive.append_data(&mut header, MANIFEST, text.as_slice())?;
         for node in &manifest.nodes {
             progress(&node.name, "is saved");
-            let mut kept = ArchiveWriter { archive: &mut archive, seen: BTreeMap::new() };
-            kept.tree(&self.directory.join(&node.name), Path::new(&node.name))?;
+            let mut writer = ArchiveWriter { archive: &mut archive, seen: BTreeMap::new() };
+            writer.append_tree(&self.directory.join(&node.name), Path::new(&node.name))?;
         }
         archive.into_inner()?.finish()?.into_inner().map_err(|error| error.into_error())?;
         Ok(file.sync_all()?)
@@ -173,8 +177,8 @@ impl Lab {
         let file = File::open(from).with_context(|| format!("cannot open {}", from.display()))?;
         let mut archive = Archive::new(decoder(file)?);
         let mut entries = archive.entries().context("not a tar archive").with_context(|| not_a_lab(from))?;
-        let manifest = manifest(&mut entries).with_context(|| not_a_lab(from))?;
-        ensure!(!manifest.backend.is_debian(), "{NO_DEBIAN}");
+        let manifest = read_manifest(&mut entries).with_context(|| not_a_lab(from))?;
+        ensure!(!manifest.backend.is_debian(), "{DEBIAN_UNSUPPORTED}");
         manifest.backend.check()?;
         let mut lab = Self::with_directory(base, name)?;
         let lock = lab.lock()?;
@@ -191,15 +195,15 @@ impl Lab {
         (record.internet, record.config) = (manifest.internet, manifest.config);
         record.subnet = Some(manifest.subnet);
         record.nodes = manifest.nodes.into_iter().map(|node| NodeRecord { init: None, ..node }).collect();
-        let known = |node: &String| record.nodes.iter().any(|one| one.name == *node);
-        let cuts = manifest.cuts.into_iter().filter(|cut| known(&cut.from) && known(&cut.to));
-        let links = manifest.links.into_iter().filter(|link| known(&link.from) && known(&link.to));
+        let has_node = |node: &String| record.nodes.iter().any(|one| one.name == *node);
+        let cuts = manifest.cuts.into_iter().filter(|cut| has_node(&cut.from) && has_node(&cut.to));
+        let links = manifest.links.into_iter().filter(|link| has_node(&link.from) && has_node(&link.to));
         (record.cuts, record.links) = (cuts.collect(), links.collect());
         record.write(&lab.directory)?;
         for node in &record.nodes {
             let state = lab.directory.join(&node.name).join("state");
-            record::private_directory(&state)?;
-            disks::insert(&state, node)?;
+            record::create_private_directory(&state)?;
+            disks::ensure_mounted(&state, node)?;
         }
         progress(name, "disks restored");
         if record.internet {
@@ -214,12 +218,13 @@ impl Lab {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
             let mut entry = entry.with_context(|| format!("{} is damaged", from.display()))?;
             let path = entry.path()?.into_owned();
-            let inside = matches!(path.components().next(), Some(Component::Normal(first))
+            let is_in_node = matches!(path.components().next(), Some(Component::Normal(first))
                 if record.nodes.iter().any(|node| first == OsStr::new(&node.name)));
-            ensure!(inside, "{}: unexpected entry {}", not_a_lab(from), path.display());
-            put(&root, &path, &mut entry).with_context(|| format!("cannot write {}", path.display()))?;
+            ensure!(is_in_node, "{}: unexpected entry {}", not_a_lab(from), path.display());
+            extract_entry(&root, &path, &mut entry)
+                .with_context(|| format!("cannot write {}", path.display()))?;
         }
-        lab.plug_in(&mut record, progress)?;
+        lab.restore_network(&mut record, progress)?;
         let names: Vec<String> = record.nodes.iter().map(|node| node.name.clone()).collect();
         lab.boot_all(&mut record, &names, progress, interrupted)?;
         record.write(&lab.directory)?;
@@ -227,8 +232,8 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Connects the lab to the network that was saved, or beside the original lab if that still uses it.
-    fn plug_in(&self, record: &mut Record, progress: Progress<'_>) -> Result<()> {
+    /// Connects the lab to its saved subnet, detached from the host if the original lab still uses that subnet.
+    fn restore_network(&self, record: &mut Record, progress: Progress<'_>) -> Result<()> {
         if let Err(error) = self.connect(record) {
             let Some(switch) = record.switch.filter(|switch| switch.is_alive()) else { return Err(error) };
             record.detached = true;
@@ -236,7 +241,7 @@ impl Lab {
                 &self.name,
                 "its subnet is already in use, so its nodes are reachable only through `rswarm lab exec`",
             );
-            self.lay_cable(record, switch)?;
+            self.connect_switch(record, switch)?;
         }
         record.write(&self.directory)
     }
@@ -249,18 +254,18 @@ struct ArchiveWriter<'a, W: io::Write> {
 }
 
 impl<W: io::Write> ArchiveWriter<'_, W> {
-    fn tree(&mut self, from: &Path, to: &Path) -> Result<()> {
-        self.one(from, to).with_context(|| format!("cannot save {}", from.display()))?;
+    fn append_tree(&mut self, from: &Path, to: &Path) -> Result<()> {
+        self.append_entry(from, to).with_context(|| format!("cannot save {}", from.display()))?;
         if !fs::symlink_metadata(from)?.is_dir() {
             return Ok(());
         }
         let mut names: Vec<_> =
             fs::read_dir(from)?.map(|entry| entry.map(|one| one.file_name())).collect::<Result<_, _>>()?;
         names.sort();
-        names.iter().try_for_each(|name| self.tree(&from.join(name), &to.join(name)))
+        names.iter().try_for_each(|name| self.append_tree(&from.join(name), &to.join(name)))
     }
 
-    fn one(&mut self, from: &Path, to: &Path) -> Result<()> {
+    fn append_entry(&mut self, from: &Path, to: &Path) -> Result<()> {
         let metadata = fs::symlink_metadata(from)?;
         let kind = metadata.file_type();
         if kind.is_socket() {
@@ -277,9 +282,9 @@ impl<W: io::Write> ArchiveWriter<'_, W> {
             }
             self.seen.insert((metadata.dev(), metadata.ino()), to.to_owned());
         }
-        let attributes = attributes(from)?;
+        let attributes = read_xattrs(from)?;
         let named: Vec<(String, String)> =
-            attributes.iter().map(|(name, value)| (format!("{XATTR}{name}"), hex(value))).collect();
+            attributes.iter().map(|(name, value)| (format!("{XATTR_PREFIX}{name}"), hex(value))).collect();
         if !named.is_empty() {
             let pairs = named.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
             self.archive.append_pax_extensions(pairs)?;
@@ -302,7 +307,7 @@ impl<W: io::Write> ArchiveWriter<'_, W> {
     }
 }
 
-fn attributes(path: &Path) -> Result<Vec<(String, Vec<u8>)>> {
+fn read_xattrs(path: &Path) -> Result<Vec<(String, Vec<u8>)>> {
     let mut names = vec![0; XATTR_MAX];
     let length = match rustix::fs::llistxattr(path, &mut names) {
         Ok(length) => length,
@@ -323,18 +328,21 @@ fn attributes(path: &Path) -> Result<Vec<(String, Vec<u8>)>> {
     Ok(found)
 }
 
-/// Writes one entry below `root`, and never elsewhere, whatever its path and the links before it are.
-fn put<R: Read>(root: &OwnedFd, path: &Path, entry: &mut tar::Entry<'_, R>) -> Result<()> {
-    ensure!(path.components().all(|part| matches!(part, Component::Normal(_))), "it leads elsewhere");
-    let (parent, name) = beneath(root, path)?;
+/// Extracts one entry below `root`. Neither its path nor an earlier symlink can make it escape.
+fn extract_entry<R: Read>(root: &OwnedFd, path: &Path, entry: &mut tar::Entry<'_, R>) -> Result<()> {
+    ensure!(
+        path.components().all(|part| matches!(part, Component::Normal(_))),
+        "the path escapes the lab directory"
+    );
+    let (parent, name) = open_parent_beneath(root, path)?;
     let header = entry.header().clone();
     let mode = Mode::from_raw_mode(header.mode()? & 0o7777);
-    let attributes = entry_attributes(entry)?;
+    let attributes = entry_xattrs(entry)?;
     let kind = header.entry_type();
     match kind {
         EntryType::Directory => match rustix::fs::mkdirat(&parent, &name, Mode::RWXU) {
             Err(rustix::io::Errno::EXIST) => {}
-            made => made?,
+            created => created?,
         },
         EntryType::Regular | EntryType::Continuous => {
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -347,9 +355,12 @@ fn put<R: Read>(root: &OwnedFd, path: &Path, entry: &mut tar::Entry<'_, R>) -> R
         }
         EntryType::Link => {
             let to = entry.link_name()?.context("the link has no target")?.into_owned();
-            ensure!(to.components().all(|part| matches!(part, Component::Normal(_))), "it leads elsewhere");
-            let (there, other) = beneath(root, &to)?;
-            return Ok(rustix::fs::linkat(&there, &other, &parent, &name, AtFlags::empty())?);
+            ensure!(
+                to.components().all(|part| matches!(part, Component::Normal(_))),
+                "the path escapes the lab directory"
+            );
+            let (target_parent, other) = open_parent_beneath(root, &to)?;
+            return Ok(rustix::fs::linkat(&target_parent, &other, &parent, &name, AtFlags::empty())?);
         }
         EntryType::Char | EntryType::Block | EntryType::Fifo => {
             let number = |part: Option<u32>| part.unwrap_or(0);
@@ -367,26 +378,26 @@ fn put<R: Read>(root: &OwnedFd, path: &Path, entry: &mut tar::Entry<'_, R>) -> R
     let (uid, gid) = (rustix::fs::Uid::from_raw(uid), rustix::fs::Gid::from_raw(gid));
     rustix::fs::chownat(&parent, &name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
     if kind != EntryType::Symlink {
-        // The file has just been made, so it is no link.
+        // The entry was just created, so it is not a symlink.
         rustix::fs::chmodat(&parent, &name, mode, AtFlags::empty())?;
     }
     if !attributes.is_empty() {
         let dir = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&parent));
-        let place = Path::new(&dir).join(&name);
+        let entry_path = Path::new(&dir).join(&name);
         for (key, value) in attributes {
-            let set = rustix::fs::lsetxattr(&place, key.as_str(), &value, XattrFlags::empty());
+            let set = rustix::fs::lsetxattr(&entry_path, key.as_str(), &value, XattrFlags::empty());
             set.with_context(|| format!("cannot set extended attribute {key}"))?;
         }
     }
     Ok(())
 }
 
-fn entry_attributes<R: Read>(entry: &mut tar::Entry<'_, R>) -> Result<Vec<(String, Vec<u8>)>> {
+fn entry_xattrs<R: Read>(entry: &mut tar::Entry<'_, R>) -> Result<Vec<(String, Vec<u8>)>> {
     let Some(extensions) = entry.pax_extensions()? else { return Ok(Vec::new()) };
     let mut found = Vec::new();
     for extension in extensions {
         let extension = extension?;
-        if let Some(name) = extension.key().ok().and_then(|key| key.strip_prefix(XATTR)) {
+        if let Some(name) = extension.key().ok().and_then(|key| key.strip_prefix(XATTR_PREFIX)) {
             found.push((name.to_owned(), unhex(extension.value_bytes()).context("an attribute is damaged")?));
         }
     }
@@ -406,20 +417,20 @@ fn unhex(digits: &[u8]) -> Option<Vec<u8>> {
     digits.chunks(2).map(pair).collect()
 }
 
-/// Opens the directory that an entry is in, through directories only, and returns it with the entry's name.
-fn beneath(root: &OwnedFd, path: &Path) -> Result<(OwnedFd, PathBuf)> {
+/// Opens an entry's parent directory without following symlinks, and returns it with the entry's name.
+fn open_parent_beneath(root: &OwnedFd, path: &Path) -> Result<(OwnedFd, PathBuf)> {
     let name = path.file_name().context("the entry has no file name")?;
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let way = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
-    let opened = rustix::fs::openat2(root.as_fd(), parent, flags, Mode::empty(), way);
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
+    let opened = rustix::fs::openat2(root.as_fd(), parent, flags, Mode::empty(), resolve);
     Ok((opened.context("cannot open the parent directory")?, name.into()))
 }
 
 /// Skips runs of zeros, because VM disks are mostly empty.
 fn copy_sparse(from: &mut impl Read, to: &mut File) -> Result<()> {
     use std::os::unix::fs::FileExt;
-    let (mut chunk, mut at) = (vec![0; CHUNK_SIZE], 0_u64);
+    let (mut chunk, mut offset) = (vec![0; CHUNK_SIZE], 0_u64);
     loop {
         let mut filled = 0;
         while filled < CHUNK_SIZE {
@@ -428,13 +439,13 @@ fn copy_sparse(from: &mut impl Read, to: &mut File) -> Result<()> {
                 count => filled += count,
             }
         }
-        let some = &chunk[..filled];
-        if some.iter().any(|byte| *byte != 0) {
-            to.write_all_at(some, at)?;
+        let data = &chunk[..filled];
+        if data.iter().any(|byte| *byte != 0) {
+            to.write_all_at(data, offset)?;
         }
-        at += filled as u64;
+        offset += filled as u64;
         if filled < CHUNK_SIZE {
-            return Ok(to.set_len(at)?);
+            return Ok(to.set_len(offset)?);
         }
     }
 }
@@ -454,55 +465,61 @@ mod tests {
         for entry in archive.entries()? {
             let mut entry = entry?;
             let path = entry.path()?.into_owned();
-            put(&root, &path, &mut entry)?;
+            extract_entry(&root, &path, &mut entry)?;
         }
         Ok(())
     }
 
     #[test]
-    fn a_tree_comes_back_as_it_was() {
+    fn a_directory_tree_round_trips() {
         if !nix::unistd::geteuid().is_root() {
             rswarm_testing::skip!("files of other users need root");
             return;
         }
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let own = from.path().join("n1");
-        fs::create_dir_all(own.join("state/deep")).unwrap();
-        fs::write(own.join("state/text"), "words").unwrap();
-        std::os::unix::fs::chown(own.join("state/text"), Some(7), Some(8)).unwrap();
-        fs::set_permissions(own.join("state/text"), fs::Permissions::from_mode(0o4751)).unwrap();
-        fs::hard_link(own.join("state/text"), own.join("state/same")).unwrap();
-        symlink("/etc/passwd", own.join("state/link")).unwrap();
-        let holey = File::create(own.join("disk")).unwrap();
-        holey.write_all_at(b"end", 40 << 20).unwrap();
-        rustix::fs::mknodat(root_of(&own), "gone", FileType::CharacterDevice, Mode::empty(), 0).unwrap();
-        let _socket = std::os::unix::net::UnixListener::bind(own.join("socket")).unwrap();
-        let tagged =
-            rustix::fs::lsetxattr(own.join("state/deep"), "trusted.tag", b"t\0\n\xff", XattrFlags::empty());
+        let node_dir = from.path().join("n1");
+        fs::create_dir_all(node_dir.join("state/deep")).unwrap();
+        fs::write(node_dir.join("state/text"), "words").unwrap();
+        std::os::unix::fs::chown(node_dir.join("state/text"), Some(7), Some(8)).unwrap();
+        fs::set_permissions(node_dir.join("state/text"), fs::Permissions::from_mode(0o4751)).unwrap();
+        fs::hard_link(node_dir.join("state/text"), node_dir.join("state/same")).unwrap();
+        symlink("/etc/passwd", node_dir.join("state/link")).unwrap();
+        let sparse = File::create(node_dir.join("disk")).unwrap();
+        sparse.write_all_at(b"end", 40 << 20).unwrap();
+        rustix::fs::mknodat(root_of(&node_dir), "gone", FileType::CharacterDevice, Mode::empty(), 0).unwrap();
+        let _socket = std::os::unix::net::UnixListener::bind(node_dir.join("socket")).unwrap();
+        let tagged = rustix::fs::lsetxattr(
+            node_dir.join("state/deep"),
+            "trusted.tag",
+            b"t\0\n\xff",
+            XattrFlags::empty(),
+        );
 
         let mut archive = Builder::new(Vec::new());
-        ArchiveWriter { archive: &mut archive, seen: BTreeMap::new() }.tree(&own, Path::new("n1")).unwrap();
+        ArchiveWriter { archive: &mut archive, seen: BTreeMap::new() }
+            .append_tree(&node_dir, Path::new("n1"))
+            .unwrap();
         unpack(&archive.into_inner().unwrap(), to.path()).unwrap();
 
-        let back = to.path().join("n1");
-        let text = fs::metadata(back.join("state/text")).unwrap();
+        let restored = to.path().join("n1");
+        let text = fs::metadata(restored.join("state/text")).unwrap();
         assert_eq!((text.mode() & 0o7777, text.uid(), text.gid(), text.nlink()), (0o4751, 7, 8, 2));
-        assert_eq!(fs::read(back.join("state/same")).unwrap(), b"words");
-        assert_eq!(fs::read_link(back.join("state/link")).unwrap(), Path::new("/etc/passwd"));
-        let disk = fs::metadata(back.join("disk")).unwrap();
+        assert_eq!(fs::read(restored.join("state/same")).unwrap(), b"words");
+        assert_eq!(fs::read_link(restored.join("state/link")).unwrap(), Path::new("/etc/passwd"));
+        let disk = fs::metadata(restored.join("disk")).unwrap();
         assert!(disk.len() == (40 << 20) + 3 && disk.blocks() < 1000, "{} blocks", disk.blocks());
-        assert!(fs::symlink_metadata(back.join("gone")).unwrap().file_type().is_char_device());
-        assert!(!back.join("socket").exists());
+        assert!(fs::symlink_metadata(restored.join("gone")).unwrap().file_type().is_char_device());
+        assert!(!restored.join("socket").exists());
         if tagged.is_ok() {
             assert_eq!(
-                attributes(&back.join("state/deep")).unwrap(),
+                read_xattrs(&restored.join("state/deep")).unwrap(),
                 [("trusted.tag".into(), b"t\0\n\xff".to_vec())]
             );
         }
     }
 
     #[test]
-    fn nothing_is_written_elsewhere() {
+    fn entries_cannot_escape_the_root() {
         let outside = tempfile::tempdir().unwrap();
         let entry = |kind: EntryType, name: &str, link: Option<&Path>| {
             let mut header = Header::new_gnu();
@@ -538,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_lab_is_refused() {
+    fn a_file_that_is_not_a_lab_archive_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("x");
         for bytes in [&b"rubbish"[..], &zstd::encode_all(&b"rubbish"[..], 1).unwrap(), b""] {

@@ -16,18 +16,20 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::Signal;
 
 use super::{
-    Lab, OPERATION_TIMEOUT, Options, Progress, connected, disks, egress, links, machine,
-    orders::{order, order_within, spawn, tail},
+    Lab, OPERATION_TIMEOUT, Options, Progress,
+    control::{send_command, send_command_within, spawn, tail},
+    disks, egress, links, machine,
     process::Process,
     record::{self, NodeRecord, Record},
-    rootless, running, vm,
-    wire::{self, Passing, Port},
+    rootless, running_init,
+    switch::{self, LinkFaults, Port},
+    switch_and_subnet, vm,
 };
 
 /// The number of nodes that are started at a time.
 const BOOT_CONCURRENCY: usize = 8;
 
-/// While waiting for machines, interruptions are checked this often.
+/// How often to check for an interrupt while VMs boot.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Lab {
@@ -59,7 +61,7 @@ impl Lab {
         record.write(&self.directory)?;
         self.connect(&mut record)?;
         record.write(&self.directory)?;
-        let subnet = record.subnet.context("a connected lab has a subnet")?;
+        let subnet = record.subnet.context("the lab has no network yet")?;
         progress(&self.name, &format!("{} nodes on {subnet}", options.nodes));
         let nodes: Vec<String> = record.nodes.iter().map(|node| node.name.clone()).collect();
         self.boot_all(&mut record, &nodes, progress, interrupted)?;
@@ -68,33 +70,33 @@ impl Lab {
 
     /// Makes sure that there is a switch, and that this machine is connected to it.
     pub(super) fn connect(&self, record: &mut Record) -> Result<()> {
-        let groups = self.groups();
-        groups.create()?;
+        let cgroups = self.cgroups();
+        cgroups.create()?;
         let arguments = [self.directory.as_os_str()];
         let log = self.directory.join("switch.log");
         if record.backend.is_debian() && !record.private_network.is_some_and(Process::is_alive) {
-            let command = vm::debian::network::PRIVATE;
+            let command = vm::debian::network::PRIVATE_NETWORK_COMMAND;
             record.private_network = Some(spawn(&record.program, command, &arguments, Stdio::null(), &log)?);
         }
         if record.switch.is_some_and(Process::is_alive) {
             return Ok(());
         }
-        let switch = spawn(&record.program, machine::SWITCH, &arguments, Stdio::null(), &log)?;
+        let switch = spawn(&record.program, machine::SWITCH_COMMAND, &arguments, Stdio::null(), &log)?;
         record.switch = Some(switch);
-        self.lay_cable(record, switch)
+        self.connect_switch(record, switch)
     }
 
     /// Connects this machine to a switch, unless the lab is detached.
-    pub(super) fn lay_cable(&self, record: &mut Record, switch: Process) -> Result<()> {
+    pub(super) fn connect_switch(&self, record: &mut Record, switch: Process) -> Result<()> {
         let subnet = match record.detached {
             true => {
-                wire::without_host(switch)?;
+                switch::create_detached_host_port(switch)?;
                 record.subnet.context("the lab has no network yet")?
             }
-            false => wire::connect_host(switch, record.subnet)?,
+            false => switch::connect_host(switch, record.subnet)?,
         };
         record.subnet = Some(subnet);
-        wire::ready_switch(switch, subnet)
+        switch::set_up_host_port(switch, subnet)
     }
 
     pub(super) fn boot(&self, record: &mut Record, name: &str) -> Result<()> {
@@ -113,80 +115,80 @@ impl Lab {
             vm::prepare_lab(&self.directory, record)?;
         }
         for name in names {
-            let own = self.directory.join(name);
+            let node_dir = self.directory.join(name);
             if record.backend.is_vm() {
-                record::private_directory(&own)?;
-                vm::prepare_node(&own, record.node(name)?, record.backend)?;
+                record::create_private_directory(&node_dir)?;
+                vm::prepare_node(&node_dir, record.node(name)?, record.backend)?;
             } else {
-                let state = own.join("state");
-                record::private_directory(&state)?;
-                disks::insert(&state, record.node(name)?)?;
+                let state = node_dir.join("state");
+                record::create_private_directory(&state)?;
+                disks::ensure_mounted(&state, record.node(name)?)?;
             }
-            self.groups().node(name).create()?;
+            self.cgroups().node(name).create()?;
         }
         // A new boot reads its settings from the record.
         record.write(&self.directory)?;
-        let (switch, subnet) = connected(record)?;
+        let (switch, subnet) = switch_and_subnet(record)?;
         // A command in a rootless lab's namespaces cannot reach the host's network, so its parent does this.
         if !rootless::is_reexecuted() {
             egress::ensure(&self.directory, record)?;
         }
-        for some in names.chunks(BOOT_CONCURRENCY) {
+        for batch in names.chunks(BOOT_CONCURRENCY) {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
             let program = &record.program;
-            let raised = thread::scope(|scope| {
-                let raise = |name: &'_ String| {
-                    let (name, own) = (name.clone(), self.directory.join(name));
+            let results = thread::scope(|scope| {
+                let spawn_init = |name: &'_ String| {
+                    let (name, node_dir) = (name.clone(), self.directory.join(name));
                     scope.spawn(move || {
                         let arguments = [self.directory.as_os_str(), OsStr::new(&name)];
-                        let log = own.join("init.log");
-                        (spawn(program, machine::INIT, &arguments, Stdio::null(), &log), name)
+                        let log = node_dir.join("init.log");
+                        (spawn(program, machine::INIT_COMMAND, &arguments, Stdio::null(), &log), name)
                     })
                 };
-                let threads: Vec<_> = some.iter().map(raise).collect();
+                let threads: Vec<_> = batch.iter().map(spawn_init).collect();
                 threads.into_iter().map(thread::ScopedJoinHandle::join).collect::<Vec<_>>()
             });
             // All started nodes are recorded before any error is returned, so that they can be removed.
-            let mut failed = None;
-            let mut up = Vec::new();
-            for one in raised {
-                let (init, name) = one.map_err(|_| anyhow!("a thread that boots a node panicked"))?;
+            let mut first_error = None;
+            let mut started = Vec::new();
+            for result in results {
+                let (init, name) = result.map_err(|_| anyhow!("a thread that boots a node panicked"))?;
                 match init {
                     Ok(init) => {
                         let node = record.node_mut(&name)?;
                         node.init = Some(init);
                         node.boots += 1;
-                        up.push((init, Port { name, number: node.number }));
+                        started.push((init, Port { name, number: node.number }));
                     }
-                    Err(error) => failed = failed.or(Some(error)),
+                    Err(error) => first_error = first_error.or(Some(error)),
                 }
             }
             record.write(&self.directory)?;
-            if let Some(error) = failed {
+            if let Some(error) = first_error {
                 return Err(error);
             }
-            for (init, port) in up {
+            for (init, port) in started {
                 ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
                 if record.backend.is_vm() {
-                    wire::ready_plugged(switch, &port)?;
+                    switch::set_up_vm_port(switch, &port)?;
                 } else {
-                    wire::plug(switch, init, &port, subnet)?;
+                    switch::plug(switch, init, &port, subnet)?;
                 }
                 if record.internet {
-                    wire::add_default_route(init, subnet)?;
+                    switch::add_default_route(init, subnet)?;
                 }
                 self.link_sockets(&port.name, init)?;
-                let doing = if record.backend.is_vm() { "boots" } else { "up" };
-                progress(&port.name, &format!("{} {doing}", subnet.node(port.number)));
+                let phase = if record.backend.is_vm() { "booting" } else { "up" };
+                progress(&port.name, &format!("{} {phase}", subnet.node(port.number)));
             }
         }
-        self.pass(record)?;
-        self.begin(record, names, progress, interrupted)
+        self.apply_network_faults(record)?;
+        self.start_daemons(record, names, progress, interrupted)
     }
 
     /// Starts the daemons of powered-on nodes as soon as the nodes accept control commands. On Debian nodes, systemd
     /// starts them.
-    pub(super) fn begin(
+    pub(super) fn start_daemons(
         &self,
         record: &Record,
         names: &[String],
@@ -200,13 +202,13 @@ impl Lab {
             return Ok(());
         }
         for name in names {
-            let init = running(record.node(name)?)?;
-            order(init, "start").with_context(|| format!("cannot start the daemon of {name}"))?;
+            let init = running_init(record.node(name)?)?;
+            send_command(init, "start").with_context(|| format!("cannot start the daemon of {name}"))?;
         }
         Ok(())
     }
 
-    /// Waits until machines have booted, and reports how long each took.
+    /// Waits until VMs have booted, and reports how long each took.
     fn await_boots(
         &self,
         record: &Record,
@@ -214,36 +216,37 @@ impl Lab {
         progress: Progress<'_>,
         interrupted: &AtomicBool,
     ) -> Result<()> {
-        let (report, output) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let is_debian = record.backend.is_debian();
         let timeout = if is_debian { vm::debian::TIMEOUT } else { vm::BOOT_TIMEOUT };
-        let end = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         for name in names {
-            let (init, name, report) = (running(record.node(name)?)?, name.clone(), report.clone());
+            let (init, name, sender) = (running_init(record.node(name)?)?, name.clone(), sender.clone());
             let lab = Self { name: self.name.clone(), directory: self.directory.clone(), owned: false };
-            // This thread is not joined: it ends with the machine.
+            // This thread is not joined: it exits when the VM does.
             thread::spawn(move || {
-                let booted = order_within(init, "booted", timeout).and_then(|booted| match is_debian {
-                    true => Ok(format!("{booted}; systemd is {}", vm::debian::finish_boot(&lab, &name)?)),
-                    false => Ok(booted),
-                });
-                let _ = report.send((name, booted));
+                let booted =
+                    send_command_within(init, "booted", timeout).and_then(|booted| match is_debian {
+                        true => Ok(format!("{booted}; systemd is {}", vm::debian::finish_boot(&lab, &name)?)),
+                        false => Ok(booted),
+                    });
+                let _ = sender.send((name, booted));
             });
         }
-        drop(report);
-        let mut left = names.len();
-        while left > 0 {
+        drop(sender);
+        let mut remaining = names.len();
+        while remaining > 0 {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
-            match output.recv_timeout(POLL_INTERVAL) {
+            match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok((name, booted)) => {
                     let log_tail = || {
-                        let console = tail(&self.directory.join(&name).join(vm::CONSOLE), 15);
+                        let console = tail(&self.directory.join(&name).join(vm::CONSOLE_LOG), 15);
                         format!("{name} did not boot; last console output:\n{console}\n")
                     };
                     progress(&name, &booted.with_context(log_tail)?);
-                    left -= 1;
+                    remaining -= 1;
                 }
-                Err(RecvTimeoutError::Timeout) if Instant::now() < end => {}
+                Err(RecvTimeoutError::Timeout) if Instant::now() < deadline => {}
                 Err(_) => bail!("the VMs did not boot within {timeout:?}"),
             }
         }
@@ -252,32 +255,33 @@ impl Lab {
 
     pub(super) fn power_off(&self, record: &Record, node: &NodeRecord) -> Result<()> {
         if let Some(switch) = record.switch.filter(|switch| switch.is_alive()) {
-            wire::unplug(switch, &node.name)?;
+            switch::unplug(switch, &node.name)?;
         }
-        let groups = self.groups().node(&node.name);
+        let cgroups = self.cgroups().node(&node.name);
         if let Some(init) = node.init {
             init.signal(Signal::KILL).context("cannot kill a node's init process")?;
         }
-        groups.kill()?;
+        cgroups.kill()?;
         if let Some(init) = node.init
             && !init.wait(OPERATION_TIMEOUT).context("cannot wait for a node to exit")?
         {
             bail!("the init process of {} (PID {}) did not exit after SIGKILL", node.name, init.pid);
         }
-        groups.remove()
+        cgroups.remove()
     }
 
     /// Sets the switch's routes and faults as in the record.
-    pub(super) fn pass(&self, record: &Record) -> Result<()> {
-        let (switch, subnet) = connected(record)?;
+    pub(super) fn apply_network_faults(&self, record: &Record) -> Result<()> {
+        let (switch, subnet) = switch_and_subnet(record)?;
         let on = record.nodes.iter().filter(|node| node.init.is_some_and(Process::is_alive));
         let ports: Vec<Port> = on.map(|node| Port { name: node.name.clone(), number: node.number }).collect();
-        if !record.links.is_empty() || wire::has(switch, links::DEVICE)? {
+        if !record.links.is_empty() || switch::has_device(switch, links::DEVICE)? {
             // The switch must read the faults before packets are routed to its TUN device.
             record.write(&self.directory)?;
             switch.signal(Signal::HUP).context("cannot signal the switch")?;
         }
-        let worse = record.links.iter().map(|worse| (worse.from.clone(), worse.to.clone())).collect();
-        wire::pass(switch, &ports, &Passing { cuts: &record.cuts, worse }, subnet)
+        let degraded =
+            record.links.iter().map(|degraded| (degraded.from.clone(), degraded.to.clone())).collect();
+        switch::apply_routes(switch, &ports, &LinkFaults { cuts: &record.cuts, degraded }, subnet)
     }
 }

@@ -32,7 +32,7 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The cgroups with one path, in every hierarchy of the host.
 #[derive(Debug, Clone)]
-pub struct Groups {
+pub struct Cgroups {
     /// The path below each hierarchy's root, with a leading slash.
     path: String,
     hierarchies: Hierarchies,
@@ -48,7 +48,7 @@ struct Hierarchies {
     unified: Option<PathBuf>,
 }
 
-impl Groups {
+impl Cgroups {
     pub fn of_lab(lab: &str) -> Self {
         Self { path: format!("/{ROOT}/{lab}"), hierarchies: Hierarchies::mounted() }
     }
@@ -86,27 +86,26 @@ impl Groups {
     /// Moves the calling process into the leaf, and so all its future descendants.
     pub fn enter(&self) -> Result<()> {
         for directory in self.directories() {
-            let list = directory.join(LEAF).join("cgroup.procs");
+            let procs_file = directory.join(LEAF).join("cgroup.procs");
             // Failing to enter the hierarchy of a single controller only loses a limit; the one that freezes
             // and counts processes is needed.
-            match fs::write(&list, "0") {
-                Err(error) if Some(&directory) == self.freezing().as_ref() => {
-                    return Err(error).with_context(|| format!("cannot enter {}", list.display()));
+            match fs::write(&procs_file, "0") {
+                Err(error) if Some(&directory) == self.freezer_directory().as_ref() => {
+                    return Err(error).with_context(|| format!("cannot enter {}", procs_file.display()));
                 }
-                Err(error) => tracing::debug!(list = %list.display(), %error, "cannot join cgroup"),
+                Err(error) => tracing::debug!(list = %procs_file.display(), %error, "cannot join cgroup"),
                 Ok(()) => {}
             }
         }
         Ok(())
     }
 
-    /// Limits how many writes a second the node's own processes make to a disk. `disk` is its number, as
-    /// `254:0`.
+    /// Limits the write IOPS of the node's own processes. `disk` is a device number, such as `254:0`.
     pub fn throttle(&self, disk: &str, writes: u32) -> Result<()> {
-        let (old, new) = self.throttles();
-        let (file, line) = match (old, new) {
-            (Some(old), _) => (old, format!("{disk} {writes}")),
-            (None, Some(new)) => (new, format!("{disk} wiops={writes}")),
+        let (v1, v2) = self.io_limit_files();
+        let (file, line) = match (v1, v2) {
+            (Some(v1), _) => (v1, format!("{disk} {writes}")),
+            (None, Some(v2)) => (v2, format!("{disk} wiops={writes}")),
             (None, None) => {
                 bail!("cannot throttle the disk: neither the blkio nor the io cgroup controller is available")
             }
@@ -114,14 +113,15 @@ impl Groups {
         fs::write(&file, line).with_context(|| format!("cannot write {}", file.display()))
     }
 
-    /// Removes that limit.
+    /// Removes the write IOPS limit.
     pub fn unthrottle(&self) -> Result<()> {
-        let (old, new) = self.throttles();
-        for (file, rest) in [(old, "0"), (new, "wiops=max")] {
+        let (v1, v2) = self.io_limit_files();
+        for (file, unlimited) in [(v1, "0"), (v2, "wiops=max")] {
             let Some(file) = file else { continue };
-            let set = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-            for disk in set.lines().filter_map(|line| line.split(' ').next()) {
-                fs::write(&file, format!("{disk} {rest}"))
+            let limits =
+                fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
+            for disk in limits.lines().filter_map(|line| line.split(' ').next()) {
+                fs::write(&file, format!("{disk} {unlimited}"))
                     .with_context(|| format!("cannot write {}", file.display()))?;
             }
         }
@@ -129,15 +129,15 @@ impl Groups {
     }
 
     /// Limits the node's own processes to `percent` of one CPU in total; `None` removes the limit.
-    pub fn slow_down(&self, percent: Option<u32>) -> Result<()> {
+    pub fn limit_cpu(&self, percent: Option<u32>) -> Result<()> {
         let quota = percent.map(|percent| u64::from(percent) * u64::from(PERIOD_US) / 100);
-        let leaf = |root: &PathBuf| below(root, &self.path).join(LEAF);
-        if let Some(group) =
-            self.hierarchies.v1.iter().map(leaf).find(|group| group.join("cpu.cfs_quota_us").exists())
+        let leaf = |root: &PathBuf| join_under(root, &self.path).join(LEAF);
+        if let Some(cgroup) =
+            self.hierarchies.v1.iter().map(leaf).find(|cgroup| cgroup.join("cpu.cfs_quota_us").exists())
         {
-            set(&group.join("cpu.cfs_period_us"), &PERIOD_US.to_string())?;
-            return set(
-                &group.join("cpu.cfs_quota_us"),
+            write_value(&cgroup.join("cpu.cfs_period_us"), &PERIOD_US.to_string())?;
+            return write_value(
+                &cgroup.join("cpu.cfs_quota_us"),
                 &quota.map_or("-1".into(), |quota| quota.to_string()),
             );
         }
@@ -145,16 +145,16 @@ impl Groups {
         let file = file.into_iter().find(|file| file.exists());
         let file = file.context("cannot limit the CPU: the cpu cgroup controller is not available")?;
         let quota = quota.map_or("max".into(), |quota| quota.to_string());
-        set(&file, &format!("{quota} {PERIOD_US}"))
+        write_value(&file, &format!("{quota} {PERIOD_US}"))
     }
 
     /// The I/O limit files of cgroup v1 and v2, if they exist.
-    fn throttles(&self) -> (Option<PathBuf>, Option<PathBuf>) {
-        let leaf = |root: &PathBuf| below(root, &self.path).join(LEAF);
-        let mut old =
+    fn io_limit_files(&self) -> (Option<PathBuf>, Option<PathBuf>) {
+        let leaf = |root: &PathBuf| join_under(root, &self.path).join(LEAF);
+        let mut v1 =
             self.hierarchies.v1.iter().map(|root| leaf(root).join("blkio.throttle.write_iops_device"));
-        let mut new = self.hierarchies.unified.iter().map(|root| leaf(root).join("io.max"));
-        (old.find(|file| file.exists()), new.find(|file| file.exists()))
+        let mut v2 = self.hierarchies.unified.iter().map(|root| leaf(root).join("io.max"));
+        (v1.find(|file| file.exists()), v2.find(|file| file.exists()))
     }
 
     /// Freezes all processes in the cgroup, and waits until they are frozen.
@@ -168,7 +168,7 @@ impl Groups {
     }
 
     pub fn is_frozen(&self) -> bool {
-        let Some(directory) = self.freezing() else { return false };
+        let Some(directory) = self.freezer_directory() else { return false };
         if self.hierarchies.unified.is_some() {
             fs::read_to_string(directory.join("cgroup.freeze")).is_ok_and(|text| text.trim() == "1")
         } else {
@@ -176,12 +176,12 @@ impl Groups {
         }
     }
 
-    /// The processes in the group and the groups below it.
+    /// The processes in the cgroup and the cgroups below it.
     pub fn processes(&self) -> Vec<i32> {
         let mut pids = Vec::new();
-        for directory in self.freezing().into_iter().chain(self.directories()) {
-            walk(&directory, &mut |group| {
-                let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+        for directory in self.freezer_directory().into_iter().chain(self.directories()) {
+            walk(&directory, &mut |cgroup| {
+                let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
                 pids.extend(text.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 0));
             });
         }
@@ -190,12 +190,12 @@ impl Groups {
         pids
     }
 
-    /// Kills all processes in the group and below, and returns once none is left.
+    /// Kills all processes in the cgroup and below, and returns once none is left.
     pub fn kill(&self) -> Result<()> {
-        let end = Instant::now() + OPERATION_TIMEOUT;
+        let deadline = Instant::now() + OPERATION_TIMEOUT;
         loop {
             if let Some(unified) = &self.hierarchies.unified {
-                let _ = fs::write(below(unified, &self.path).join("cgroup.kill"), "1");
+                let _ = fs::write(join_under(unified, &self.path).join("cgroup.kill"), "1");
             }
             let pids = self.processes();
             for process in pids.iter().filter_map(|pid| super::process::Process::find(*pid)) {
@@ -205,7 +205,7 @@ impl Groups {
             if pids.is_empty() {
                 return Ok(());
             }
-            if Instant::now() > end {
+            if Instant::now() > deadline {
                 bail!(
                     "processes {pids:?} in {} did not exit after SIGKILL; check their state in /proc",
                     self.path
@@ -215,12 +215,12 @@ impl Groups {
         }
     }
 
-    /// Removes the group and all below it. All processes in them must have ended.
+    /// Removes the cgroup and all below it. All processes in them must have exited.
     pub fn remove(&self) -> Result<()> {
-        let end = Instant::now() + OPERATION_TIMEOUT;
+        let deadline = Instant::now() + OPERATION_TIMEOUT;
         for directory in self.directories() {
             while let Err(error) = remove_tree(&directory) {
-                if Instant::now() > end {
+                if Instant::now() > deadline {
                     return Err(error)
                         .with_context(|| format!("cannot remove cgroup {}", directory.display()));
                 }
@@ -230,7 +230,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Removes the directory of all labs where no lab is left in it.
+    /// Removes the parent cgroup of all labs if it is empty.
     pub fn remove_root(&self) {
         for root in self.hierarchies.roots() {
             let _ = fs::remove_dir(root.join(ROOT));
@@ -238,39 +238,39 @@ impl Groups {
     }
 
     fn directories(&self) -> Vec<PathBuf> {
-        self.hierarchies.roots().map(|root| below(root, &self.path)).collect()
+        self.hierarchies.roots().map(|root| join_under(root, &self.path)).collect()
     }
 
-    /// The one directory through which the group is frozen and its processes are counted.
-    fn freezing(&self) -> Option<PathBuf> {
+    /// The one directory through which the cgroup is frozen and its processes are counted.
+    fn freezer_directory(&self) -> Option<PathBuf> {
         let root = self.hierarchies.unified.as_ref().or(self.hierarchies.freezer.as_ref())?;
-        Some(below(root, &self.path))
+        Some(join_under(root, &self.path))
     }
 
     fn set_frozen(&self, frozen: bool) -> Result<()> {
-        let directory = self.freezing().context("this machine has no cgroup freezer")?;
+        let directory = self.freezer_directory().context("this machine has no cgroup freezer")?;
         let unified = self.hierarchies.unified.is_some();
-        let (file, word) = match (unified, frozen) {
+        let (file, value) = match (unified, frozen) {
             (true, true) => ("cgroup.freeze", "1"),
             (true, false) => ("cgroup.freeze", "0"),
             (false, true) => ("freezer.state", "FROZEN"),
             (false, false) => ("freezer.state", "THAWED"),
         };
-        let end = Instant::now() + OPERATION_TIMEOUT;
+        let deadline = Instant::now() + OPERATION_TIMEOUT;
         loop {
             let file = directory.join(file);
-            fs::write(&file, word).with_context(|| format!("cannot write {word} to {}", file.display()))?;
+            fs::write(&file, value).with_context(|| format!("cannot write {value} to {}", file.display()))?;
             let settled = if unified {
                 let events = fs::read_to_string(directory.join("cgroup.events")).unwrap_or_default();
                 events.lines().any(|line| line == if frozen { "frozen 1" } else { "frozen 0" })
             } else {
-                fs::read_to_string(&file).is_ok_and(|state| state.trim() == word)
+                fs::read_to_string(&file).is_ok_and(|state| state.trim() == value)
             };
             if settled {
                 return Ok(());
             }
-            if Instant::now() > end {
-                bail!("{} did not become {word} within {OPERATION_TIMEOUT:?}", directory.display());
+            if Instant::now() > deadline {
+                bail!("{} did not become {value} within {OPERATION_TIMEOUT:?}", directory.display());
             }
             thread::sleep(Duration::from_millis(1));
         }
@@ -279,8 +279,8 @@ impl Groups {
     /// Thaws this cgroup and its descendants, whoever froze them: a process frozen by cgroup v1 cannot be killed.
     fn thaw_everything(&self) -> io::Result<()> {
         for root in self.hierarchies.freezer.iter() {
-            walk(&below(root, &self.path), &mut |group| {
-                let _ = fs::write(group.join("freezer.state"), "THAWED");
+            walk(&join_under(root, &self.path), &mut |cgroup| {
+                let _ = fs::write(cgroup.join("freezer.state"), "THAWED");
             });
         }
         Ok(())
@@ -289,7 +289,7 @@ impl Groups {
 
 impl Hierarchies {
     fn mounted() -> Self {
-        if super::rootless::is_inside() {
+        if super::rootless::is_in_user_namespace() {
             // The hierarchies are visible, but are owned by the host's root user.
             return Self::default();
         }
@@ -297,17 +297,17 @@ impl Hierarchies {
         let mut found = Self::default();
         for line in table.lines() {
             let Some((left, right)) = line.split_once(" - ") else { continue };
-            let Some(point) = left.split(' ').nth(4).map(PathBuf::from) else { continue };
+            let Some(mount_point) = left.split(' ').nth(4).map(PathBuf::from) else { continue };
             let mut right = right.split(' ');
             match right.next() {
-                Some("cgroup2") if found.unified.is_none() => found.unified = Some(point),
+                Some("cgroup2") if found.unified.is_none() => found.unified = Some(mount_point),
                 Some("cgroup") => {
                     let controllers = right.nth(1).unwrap_or_default();
                     if controllers.split(',').any(|name| name == "freezer") {
-                        found.freezer = Some(point.clone());
+                        found.freezer = Some(mount_point.clone());
                     }
                     if controllers.split(',').any(|name| CONTROLLERS.contains(&name)) {
-                        found.v1.push(point);
+                        found.v1.push(mount_point);
                     }
                 }
                 _ => {}
@@ -324,40 +324,40 @@ impl Hierarchies {
 /// Enables every available controller for the children of each cgroup on the path. A controller that cannot be
 /// delegated is skipped: its limits are then not enforced, which the node's executor reports.
 fn delegate(root: &Path, path: &str) {
-    let mut group = root.to_path_buf();
-    for step in path.trim_matches('/').split('/').map(Some).chain([None]) {
-        let controllers = fs::read_to_string(group.join("cgroup.controllers")).unwrap_or_default();
+    let mut cgroup = root.to_path_buf();
+    for component in path.trim_matches('/').split('/').map(Some).chain([None]) {
+        let controllers = fs::read_to_string(cgroup.join("cgroup.controllers")).unwrap_or_default();
         for controller in controllers.split_whitespace() {
-            let _ = fs::write(group.join("cgroup.subtree_control"), format!("+{controller}"));
+            let _ = fs::write(cgroup.join("cgroup.subtree_control"), format!("+{controller}"));
         }
-        if let Some(step) = step {
-            group.push(step);
+        if let Some(component) = component {
+            cgroup.push(component);
         }
     }
 }
 
-fn set(file: &Path, value: &str) -> Result<()> {
+fn write_value(file: &Path, value: &str) -> Result<()> {
     fs::write(file, value).with_context(|| format!("cannot write {value} to {}", file.display()))
 }
 
-fn below(root: &Path, path: &str) -> PathBuf {
+fn join_under(root: &Path, path: &str) -> PathBuf {
     root.join(path.trim_start_matches('/'))
 }
 
-fn walk(group: &Path, visit: &mut dyn FnMut(&Path)) {
-    if !group.is_dir() {
+fn walk(cgroup: &Path, visit: &mut dyn FnMut(&Path)) {
+    if !cgroup.is_dir() {
         return;
     }
-    visit(group);
-    for entry in fs::read_dir(group).into_iter().flatten().flatten() {
+    visit(cgroup);
+    for entry in fs::read_dir(cgroup).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             walk(&entry.path(), visit);
         }
     }
 }
 
-fn remove_tree(group: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(group) {
+fn remove_tree(cgroup: &Path) -> io::Result<()> {
+    let entries = match fs::read_dir(cgroup) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
@@ -366,7 +366,7 @@ fn remove_tree(group: &Path) -> io::Result<()> {
             remove_tree(&entry.path())?;
         }
     }
-    match fs::remove_dir(group) {
+    match fs::remove_dir(cgroup) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }

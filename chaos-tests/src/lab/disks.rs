@@ -18,7 +18,7 @@ use nix::{
 
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 
-use super::{Lab, orders::order, record::NodeRecord, running, vm};
+use super::{Lab, control::send_command, record::NodeRecord, running_init, vm};
 
 /// The minimum disk size of a node, in bytes: enough for its image and two Raft log segments.
 pub const DISK_MIN: u64 = 256 << 20;
@@ -27,8 +27,8 @@ pub const DISK_MIN: u64 = 256 << 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Disk {
     /// Without a fault.
-    Well,
-    /// The node's daemon can make at most so many writes a second.
+    Healthy,
+    /// The node's daemon is limited to this many writes per second.
     Slow(u32),
     /// No space is left.
     Full,
@@ -37,45 +37,44 @@ pub enum Disk {
 }
 
 /// The space that remains on a full disk, in bytes.
-const LEFT: u64 = 64 << 10;
+const FULL_DISK_FREE_BYTES: u64 = 64 << 10;
 /// The file that fills a disk, beside the state directory or in it.
 const BALLAST: &str = "ballast";
 /// `lab-ballast FILE [gone]`: fills the file system of that file, or frees it again.
-pub(super) const FILL: &str = "lab-ballast";
+pub(super) const FILL_COMMAND: &str = "lab-ballast";
 
 impl Lab {
-    /// Sets a node's disk to this state, in place of the last one. Switching the node off ends every fault
-    /// except a full disk.
+    /// Replaces the state of a node's disk. Powering the node off clears every fault except a full disk.
     pub fn set_disk(&self, name: &str, disk: Disk) -> Result<()> {
-        self.change(|record| {
+        self.update_record(|record| {
             let (node, backend) = (record.node(name)?, record.backend);
-            let init = running(node)?;
-            let own = self.directory.join(name);
+            let init = running_init(node)?;
+            let node_dir = self.directory.join(name);
             if disk == Disk::Slow(0) {
                 bail!("the write limit must be at least 1 per second");
             }
             if backend.is_vm() {
                 let writes = if let Disk::Slow(writes) = disk { writes } else { 0 };
-                order(init, &format!("throttle {writes}"))?;
-                order(init, if disk == Disk::Failing { "disk fails" } else { "disk works" })?;
-                let (ballast, note) = (format!("{}/{BALLAST}", vm::inside::DISK_POINT), own.join(BALLAST));
-                let request = |words: &[&str]| self.node(name).rswarm(&[&[FILL, &ballast], words].concat())?.ok();
+                send_command(init, &format!("throttle {writes}"))?;
+                send_command(init, if disk == Disk::Failing { "disk fails" } else { "disk works" })?;
+                let (ballast, marker) = (format!("{}/{BALLAST}", vm::guest_init::DISK_MOUNT_POINT), node_dir.join(BALLAST));
+                let request = |args: &[&str]| self.node(name).rswarm(&[&[FILL_COMMAND, &ballast], args].concat())?.ok();
                 if disk == Disk::Full {
-                    File::create(&note).with_context(|| format!("cannot write {}", note.display()))?;
+                    File::create(&marker).with_context(|| format!("cannot write {}", marker.display()))?;
                     request(&[])?;
-                } else if note.exists() {
+                } else if marker.exists() {
                     request(&["gone"])?;
-                    empty(&note)?;
+                    remove_ballast(&marker)?;
                 }
                 return Ok(());
             }
-            let groups = self.groups().node(name);
-            groups.unthrottle()?;
-            let ballast = own.join("state").join(BALLAST);
-            empty(&ballast)?;
+            let cgroups = self.cgroups().node(name);
+            cgroups.unthrottle()?;
+            let ballast = node_dir.join("state").join(BALLAST);
+            remove_ballast(&ballast)?;
             match disk {
-                Disk::Well => Ok(()),
-                Disk::Slow(writes) => groups.throttle(&disk_of(&own.join("state"))?, writes),
+                Disk::Healthy => Ok(()),
+                Disk::Slow(writes) => cgroups.throttle(&block_device_of(&node_dir.join("state"))?, writes),
                 Disk::Full if node.disk.is_some() => fill(&ballast),
                 Disk::Full => bail!(
                     "cannot fill the disk of {name}, which is shared with the host: create the lab with --disk 1g"
@@ -88,28 +87,28 @@ impl Lab {
     }
 }
 
-/// See [`FILL`].
-pub(super) fn obey(arguments: &[OsString]) -> Result<ExitCode> {
+/// See [`FILL_COMMAND`].
+pub(super) fn run_fill_command(arguments: &[OsString]) -> Result<ExitCode> {
     match arguments {
         [ballast] => fill(Path::new(ballast))?,
-        [ballast, gone] if gone == "gone" => empty(Path::new(ballast))?,
-        _ => bail!("usage: {FILL} FILE [gone]"),
+        [ballast, gone] if gone == "gone" => remove_ballast(Path::new(ballast))?,
+        _ => bail!("usage: {FILL_COMMAND} FILE [gone]"),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fills the file system in which `ballast` lies, except for a little.
+/// Fills the file system that contains `ballast`, leaving [`FULL_DISK_FREE_BYTES`].
 fn fill(ballast: &Path) -> Result<()> {
-    let take = || -> Result<()> {
+    let allocate = || -> Result<()> {
         let file = File::create(ballast)?;
-        let there = fstatvfs(file.as_fd())?;
-        let room = (there.f_bavail * there.f_frsize).saturating_sub(LEFT);
-        Ok(fallocate(file.as_fd(), FallocateFlags::empty(), 0, room)?)
+        let stats = fstatvfs(file.as_fd())?;
+        let size_bytes = (stats.f_bavail * stats.f_frsize).saturating_sub(FULL_DISK_FREE_BYTES);
+        Ok(fallocate(file.as_fd(), FallocateFlags::empty(), 0, size_bytes)?)
     };
-    take().with_context(|| format!("cannot fill the disk with {}", ballast.display()))
+    allocate().with_context(|| format!("cannot fill the disk with {}", ballast.display()))
 }
 
-fn empty(ballast: &Path) -> Result<()> {
+fn remove_ballast(ballast: &Path) -> Result<()> {
     match fs::remove_file(ballast) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(error).with_context(|| format!("cannot remove {}", ballast.display()))
@@ -119,29 +118,30 @@ fn empty(ballast: &Path) -> Result<()> {
 }
 
 /// The device number of the disk that holds a directory. cgroup I/O limits apply to whole disks, not partitions.
-fn disk_of(directory: &Path) -> Result<String> {
+fn block_device_of(directory: &Path) -> Result<String> {
     let device =
         fs::metadata(directory).with_context(|| format!("cannot stat {}", directory.display()))?.dev();
     let number = format!("{}:{}", major(device), minor(device));
-    let known = PathBuf::from(format!("/sys/dev/block/{number}"));
-    if major(device) == 0 || !known.exists() {
+    let sysfs_path = PathBuf::from(format!("/sys/dev/block/{number}"));
+    if major(device) == 0 || !sysfs_path.exists() {
         bail!(
             "cannot throttle {}: it is not on a block device; set RSWARM_LAB_DIR to a directory that is",
             directory.display()
         );
     }
-    if !known.join("partition").exists() {
+    if !sysfs_path.join("partition").exists() {
         return Ok(number);
     }
-    let whole = known.join("../dev");
-    let whole = fs::read_to_string(&whole).with_context(|| format!("cannot read {}", whole.display()))?;
-    Ok(whole.trim().to_owned())
+    let parent_device = sysfs_path.join("../dev");
+    let parent_device = fs::read_to_string(&parent_device)
+        .with_context(|| format!("cannot read {}", parent_device.display()))?;
+    Ok(parent_device.trim().to_owned())
 }
 
-/// Gives a node a disk of its own, if it is to have one and has none yet.
-pub(super) fn insert(state: &Path, node: &NodeRecord) -> Result<()> {
+/// Mounts a node's tmpfs disk, if it is configured with one and it is not mounted yet.
+pub(super) fn ensure_mounted(state: &Path, node: &NodeRecord) -> Result<()> {
     let Some(size) = node.disk else { return Ok(()) };
-    if mounted(state)?.iter().any(|point| point == state) {
+    if mount_points_under(state)?.iter().any(|mount_point| mount_point == state) {
         return Ok(());
     }
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
@@ -150,33 +150,35 @@ pub(super) fn insert(state: &Path, node: &NodeRecord) -> Result<()> {
         .with_context(|| format!("cannot create a {} MiB disk at {}", size >> 20, state.display()))
 }
 
-/// Removes the disks that lie below a directory, with their content.
+/// Unmounts the disks below a directory, which discards their contents.
 pub(super) fn remove(directory: &Path) -> Result<()> {
-    for point in mounted(directory)? {
-        match umount2(&point, MntFlags::MNT_DETACH) {
+    for mount_point in mount_points_under(directory)? {
+        match umount2(&mount_point, MntFlags::MNT_DETACH) {
             Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
-            Err(error) => return Err(error).with_context(|| format!("cannot unmount {}", point.display())),
+            Err(error) => {
+                return Err(error).with_context(|| format!("cannot unmount {}", mount_point.display()));
+            }
         }
     }
     Ok(())
 }
 
 /// The mount points at or below a directory, the innermost first.
-fn mounted(directory: &Path) -> Result<Vec<PathBuf>> {
+fn mount_points_under(directory: &Path) -> Result<Vec<PathBuf>> {
     let table = fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
     let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(PathBuf::from);
-    let mut below: Vec<PathBuf> = points.filter(|point| point.starts_with(directory)).collect();
+    let mut below: Vec<PathBuf> = points.filter(|mount_point| mount_point.starts_with(directory)).collect();
     below.reverse();
     Ok(below)
 }
 
 /// Detaches the disks of other nodes in a node's mount namespace: a copy there would keep them after their
 /// removal.
-pub(super) fn unmount_other_disks(lab: &Path, own: &Path) -> Result<()> {
-    for point in mounted(lab.parent().unwrap_or(lab))? {
-        if !point.starts_with(own) {
+pub(super) fn unmount_other_disks(lab: &Path, node_dir: &Path) -> Result<()> {
+    for mount_point in mount_points_under(lab.parent().unwrap_or(lab))? {
+        if !mount_point.starts_with(node_dir) {
             // Best effort: a disk that stays costs memory for as long as this node runs.
-            let _ = umount2(&point, MntFlags::MNT_DETACH);
+            let _ = umount2(&mount_point, MntFlags::MNT_DETACH);
         }
     }
     Ok(())

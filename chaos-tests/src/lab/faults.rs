@@ -10,23 +10,24 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{
-    Lab, connected, freeze,
-    links::{self, Carried, Link},
-    machine::{CLOCK_FILE, clock_of},
-    orders::{eventually, order},
+    Lab,
+    control::{eventually, send_command},
+    freeze,
+    links::{self, Link, PacketCounters},
+    machine::{CLOCK_FILE, read_clock_offset},
     process::Process,
-    record::{Cut, Worse},
-    running,
+    record::{Cut, DegradedLink},
+    running_init, switch_and_subnet,
 };
 
 /// The lowest CPU limit of a node, in percent of one CPU: the kernel's minimum quota is 1 ms.
-pub const CPU_MIN: u32 = 5;
+pub const CPU_PERCENT_MIN: u32 = 5;
 
 impl Lab {
     /// Powers a node off: its link goes down, then all its processes are killed at once. Only its disk remains.
     /// Does nothing if the node is off.
     pub fn kill(&self, name: &str) -> Result<()> {
-        self.change(|record| {
+        self.update_record(|record| {
             let node = record.node(name)?.clone();
             self.power_off(record, &node)?;
             record.node_mut(name)?.init = None;
@@ -36,25 +37,25 @@ impl Lab {
 
     /// Freezes all processes of a node. Its kernel still responds to packets that need no process.
     pub fn pause(&self, name: &str) -> Result<()> {
-        self.change(|record| {
-            let init = running(record.node(name)?)?;
+        self.update_record(|record| {
+            let init = running_init(record.node(name)?)?;
             if record.backend.is_vm() {
-                return order(init, "pause").map(drop);
+                return send_command(init, "pause").map(drop);
             }
-            let groups = self.groups().node(name);
-            if groups.exist() { groups.freeze() } else { freeze::stop(init) }
+            let cgroups = self.cgroups().node(name);
+            if cgroups.exist() { cgroups.freeze() } else { freeze::stop(init) }
         })
     }
 
     /// Resumes a paused node.
     pub fn resume(&self, name: &str) -> Result<()> {
-        self.change(|record| {
-            let init = running(record.node(name)?)?;
+        self.update_record(|record| {
+            let init = running_init(record.node(name)?)?;
             if record.backend.is_vm() {
-                return order(init, "resume").map(drop);
+                return send_command(init, "resume").map(drop);
             }
-            let groups = self.groups().node(name);
-            if groups.exist() { groups.thaw() } else { freeze::resume_processes(init) }
+            let cgroups = self.cgroups().node(name);
+            if cgroups.exist() { cgroups.thaw() } else { freeze::resume_processes(init) }
         })
     }
 
@@ -62,22 +63,24 @@ impl Lab {
     /// node off.
     ///
     /// # Errors
-    /// If the node is off, if the limit is less than [`CPU_MIN`], or if no cgroup here can enforce it.
+    /// If the node is off, if the limit is less than [`CPU_PERCENT_MIN`], or if no cgroup here can enforce it.
     pub fn set_cpu(&self, name: &str, percent: Option<u32>) -> Result<()> {
-        if percent.is_some_and(|percent| percent < CPU_MIN) {
-            bail!("the CPU limit must be at least {CPU_MIN}%; use `rswarm lab pause` to freeze a node");
+        if percent.is_some_and(|percent| percent < CPU_PERCENT_MIN) {
+            bail!(
+                "the CPU limit must be at least {CPU_PERCENT_MIN}%; use `rswarm lab pause` to freeze a node"
+            );
         }
-        self.change(|record| {
-            running(record.node(name)?)?;
-            self.groups().node(name).slow_down(percent)
+        self.update_record(|record| {
+            running_init(record.node(name)?)?;
+            self.cgroups().node(name).limit_cpu(percent)
         })
     }
 
-    /// Switches on a node that is off: the same disk and address, a new boot.
+    /// Powers on a node that is off: the same disk and address, a new boot.
     ///
     /// After a reboot of this machine, the first node to start brings the switch back as well.
     pub fn start(&self, name: &str) -> Result<()> {
-        self.change(|record| {
+        self.update_record(|record| {
             if record.node(name)?.init.is_some_and(Process::is_alive) {
                 bail!("{name} is already on");
             }
@@ -88,36 +91,36 @@ impl Lab {
 
     /// Resets a node: it boots again at once, with its disk unchanged.
     pub fn reset(&self, name: &str) -> Result<()> {
-        self.change(|record| {
+        self.update_record(|record| {
             let node = record.node(name)?.clone();
-            let init = running(&node)?;
+            let init = running_init(&node)?;
             if !record.backend.is_vm() {
                 self.power_off(record, &node)?;
                 record.node_mut(name)?.init = None;
                 return self.boot(record, name);
             }
-            order(init, "reset")?;
+            send_command(init, "reset")?;
             record.node_mut(name)?.boots += 1;
-            self.begin(record, &[name.to_owned()], &mut |_, _| (), &AtomicBool::new(false))
+            self.start_daemons(record, &[name.to_owned()], &mut |_, _| (), &AtomicBool::new(false))
         })
     }
 
     /// Splits the lab: nodes in different groups cannot reach each other. Nodes that are not named make one
     /// more group. Replaces earlier cuts; this machine reaches all nodes.
     pub fn partition(&self, groups: &[Vec<String>]) -> Result<()> {
-        self.change(|record| {
-            let mut side = std::collections::BTreeMap::new();
+        self.update_record(|record| {
+            let mut group_by_node = std::collections::BTreeMap::new();
             for (number, name) in
                 groups.iter().enumerate().flat_map(|(number, names)| names.iter().map(move |n| (number, n)))
             {
                 record.node(name)?;
-                ensure!(side.insert(name.clone(), number).is_none(), "{name} is named twice");
+                ensure!(group_by_node.insert(name.clone(), number).is_none(), "{name} is named twice");
             }
             let names: Vec<&String> = record.nodes.iter().map(|node| &node.name).collect();
-            let of = |name: &str| side.get(name).copied().unwrap_or(groups.len());
+            let group_of = |name: &str| group_by_node.get(name).copied().unwrap_or(groups.len());
             let mut cuts = BTreeSet::new();
             for from in &names {
-                for to in names.iter().filter(|to| of(from) != of(to)) {
+                for to in names.iter().filter(|to| group_of(from) != group_of(to)) {
                     cuts.insert(Cut { from: from.to_string(), to: to.to_string() });
                 }
             }
@@ -125,16 +128,16 @@ impl Lab {
                 bail!("all nodes would be in one partition; specify a group that excludes at least one node");
             }
             record.cuts = cuts;
-            self.pass(record)
+            self.apply_network_faults(record)
         })
     }
 
     /// Cuts one direction of one link: packets from `from` no longer reach `to`. The other direction stays.
     pub fn cut(&self, from: &str, to: &str) -> Result<()> {
-        self.change(|record| {
+        self.update_record(|record| {
             let (from, to) = (record.node(from)?.name.clone(), record.node(to)?.name.clone());
             record.cuts.insert(Cut { from, to });
-            self.pass(record)
+            self.apply_network_faults(record)
         })
     }
 
@@ -143,50 +146,53 @@ impl Lab {
         self.links(&[(from.to_string(), to.to_string())], link)
     }
 
-    /// The same for many links, each given by its two nodes.
-    pub fn links(&self, ends: &[(String, String)], link: Link) -> Result<()> {
+    /// Like [`Self::link`], for several pairs of sender and receiver.
+    pub fn links(&self, pairs: &[(String, String)], link: Link) -> Result<()> {
         link.check()?;
-        self.change(|record| {
-            for (from, to) in ends {
+        self.update_record(|record| {
+            for (from, to) in pairs {
                 let (from, to) = (record.node(from)?.name.clone(), record.node(to)?.name.clone());
                 ensure!(from != to, "a link needs two different nodes");
-                record.links.retain(|worse| (&worse.from, &worse.to) != (&from, &to));
-                if !link.is_whole() {
-                    record.links.push(Worse { from, to, link });
+                record.links.retain(|degraded| (&degraded.from, &degraded.to) != (&from, &to));
+                if !link.is_healthy() {
+                    record.links.push(DegradedLink { from, to, link });
                 }
             }
-            self.pass(record)
+            self.apply_network_faults(record)
         })
     }
 
-    /// The packets that faulty links have carried and lost, all together, since the switch started.
-    pub fn carried(&self) -> Result<Carried> {
-        let (switch, _) = connected(&self.record()?)?;
+    /// The total packet counts of all degraded links since the switch started.
+    pub fn packet_counters(&self) -> Result<PacketCounters> {
+        let (switch, _) = switch_and_subnet(&self.record()?)?;
         let path = format!("/proc/{}/net/dev", switch.pid);
         let table = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-        Ok(links::carried(&table))
+        Ok(links::parse_counters(&table))
     }
 
     /// Repairs all links.
     pub fn heal(&self) -> Result<()> {
-        self.change(|record| {
+        self.update_record(|record| {
             record.cuts.clear();
             record.links.clear();
-            self.pass(record)
+            self.apply_network_faults(record)
         })
     }
 
     /// Offsets a node's clock from the host's by `ahead_ms`, which may be negative. Its daemon notices immediately.
     /// The offset survives a power cycle. Containers see the host's clock.
     pub fn set_clock(&self, name: &str, ahead_ms: i64) -> Result<()> {
-        self.change(|record| {
+        self.update_record(|record| {
             let node = record.node(name)?;
-            let own = self.directory.join(&node.name);
-            let path = own.join(CLOCK_FILE);
+            let node_dir = self.directory.join(&node.name);
+            let path = node_dir.join(CLOCK_FILE);
             if record.backend.is_vm()
                 && let Some(init) = node.init.filter(|init| init.is_alive())
             {
-                order(init, &format!("clock {}", ahead_ms.saturating_sub(clock_of(&own))))?;
+                send_command(
+                    init,
+                    &format!("clock {}", ahead_ms.saturating_sub(read_clock_offset(&node_dir))),
+                )?;
             }
             // Always of the same length, because the file may be read while it is written.
             let text = format!("{ahead_ms:<21}\n");
@@ -198,35 +204,35 @@ impl Lab {
 
     /// Kills a node's daemon and nothing else, as `kill -9` does, and returns once it is gone.
     pub fn daemon_kill(&self, name: &str) -> Result<()> {
-        self.end_daemon(name, "kill")
+        self.terminate_daemon(name, "kill")
     }
 
     /// Stops a node's daemon gracefully, and waits for it to exit.
     pub fn daemon_stop(&self, name: &str) -> Result<()> {
-        self.end_daemon(name, "stop")
+        self.terminate_daemon(name, "stop")
     }
 
-    /// Starts a node's daemon after it has ended.
+    /// Starts a node's daemon after it has exited.
     pub fn daemon_start(&self, name: &str) -> Result<()> {
-        order(running(self.record()?.node(name)?)?, "start").map(drop)
+        send_command(running_init(self.record()?.node(name)?)?, "start").map(drop)
     }
 
     /// Replaces a node's daemon with one from another binary, as an upgrade does, and waits until the new daemon has
     /// replaced the node's gateway.
     pub fn daemon_upgrade(&self, name: &str) -> Result<()> {
         self.daemon_stop(name)?;
-        let init = running(self.record()?.node(name)?)?;
-        order(init, "upgrade")?;
+        let init = running_init(self.record()?.node(name)?)?;
+        send_command(init, "upgrade")?;
         eventually(&format!("the gateway of {name} runs the new binary"), || {
-            Ok(order(init, "upgraded")? == "yes")
+            Ok(send_command(init, "upgraded")? == "yes")
         })
     }
 
-    fn end_daemon(&self, name: &str, how: &str) -> Result<()> {
-        let init = running(self.record()?.node(name)?)?;
-        order(init, how)?;
+    fn terminate_daemon(&self, name: &str, command: &str) -> Result<()> {
+        let init = running_init(self.record()?.node(name)?)?;
+        send_command(init, command)?;
         eventually(&format!("the daemon of {name} has exited"), || {
-            Ok(!order(init, "status")?.starts_with("running"))
+            Ok(!send_command(init, "status")?.starts_with("running"))
         })
     }
 }

@@ -15,10 +15,10 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{
-    Backend, Lab, OPERATION_TIMEOUT, Options, Progress, Ran,
+    Backend, CommandOutput, Lab, OPERATION_TIMEOUT, Options, Progress,
+    control::{send_command, tail},
     machine::SOCKET,
-    orders::{order, tail},
-    running, vm,
+    running_init, vm,
 };
 
 /// The port of the control plane, on every node.
@@ -37,91 +37,97 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const DEMO_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Lab {
-    /// Waits for the daemons, and makes one cluster of the nodes.
-    pub(super) fn form(&self, progress: Progress<'_>, interrupted: &AtomicBool) -> Result<()> {
+    /// Waits for the daemons, and joins the nodes into one cluster.
+    pub(super) fn form_cluster(&self, progress: Progress<'_>, interrupted: &AtomicBool) -> Result<()> {
         let nodes = self.record()?.nodes;
-        let first = nodes.first().context("a lab has a node")?;
+        let first = nodes.first().context("the lab has no nodes")?;
         for node in &nodes {
             self.await_daemon(&node.name, interrupted)?;
         }
         let started_at = Instant::now();
         let address = self.node(&first.name).address()?;
         self.run(&first.name, &["init", "--advertise-addr", &address.to_string()])?;
-        progress(&first.name, &format!("{address} manager, cluster created in {}", seconds(started_at)));
+        progress(
+            &first.name,
+            &format!("{address} manager, cluster created in {}", format_elapsed(started_at)),
+        );
 
         // Managers join one after the other, because each changes the set of voters. Workers do not affect
         // each other.
         let (managers, workers): (Vec<_>, Vec<_>) = nodes[1..].iter().partition(|node| node.manager);
-        for (role, at_once, nodes) in [("manager", 1, managers), ("worker", JOIN_CONCURRENCY, workers)] {
+        for (role, concurrency, nodes) in [("manager", 1, managers), ("worker", JOIN_CONCURRENCY, workers)] {
             if nodes.is_empty() {
                 continue;
             }
             let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
-            self.join(&names, role, at_once, progress, interrupted)?;
+            self.join(&names, role, concurrency, progress, interrupted)?;
         }
         Ok(())
     }
 
-    /// Lets nodes join as workers, all at the same time.
+    /// Joins nodes as workers, all concurrently.
     pub fn join_at_once(&self, names: &[&str]) -> Result<()> {
         self.join(names, "worker", names.len().max(1), &mut |_, _| (), &AtomicBool::new(false))
     }
 
-    /// Lets nodes join the cluster of the first node.
+    /// Joins nodes to the cluster of the first node.
     pub(super) fn join(
         &self,
         names: &[&str],
         role: &str,
-        at_once: usize,
+        concurrency: usize,
         progress: Progress<'_>,
         interrupted: &AtomicBool,
     ) -> Result<()> {
-        let first = self.record()?.nodes.first().context("a lab has a node")?.name.clone();
-        let meeting_point = format!("{}:{CONTROL_PORT}", self.node(&first).address()?);
+        let first = self.record()?.nodes.first().context("the lab has no nodes")?.name.clone();
+        let manager_address = format!("{}:{CONTROL_PORT}", self.node(&first).address()?);
         let token = self.run(&first, &["join-token", role, "-q"])?;
-        for some in names.chunks(at_once) {
+        for batch in names.chunks(concurrency) {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
-            let (report, output) = mpsc::channel();
+            let (sender, receiver) = mpsc::channel();
             thread::scope(|scope| {
-                for name in some {
-                    let (report, token, meeting_point) = (report.clone(), token.trim(), &meeting_point);
+                for name in batch {
+                    let (sender, token, manager_address) = (sender.clone(), token.trim(), &manager_address);
                     scope.spawn(move || {
                         let started_at = Instant::now();
-                        let joined = self.run(name, &["join", "--token", token, meeting_point]);
+                        let joined = self.run(name, &["join", "--token", token, manager_address]);
                         // The receiver is gone only when another node has failed.
-                        let _ = report.send((*name, joined.map(|_| seconds(started_at))));
+                        let _ = sender.send((*name, joined.map(|_| format_elapsed(started_at))));
                     });
                 }
-                drop(report);
-                let mut all = Ok(());
-                for (name, joined) in output {
-                    match joined.and_then(|took| Ok((self.node(name).address()?, took))) {
-                        Ok((own, took)) => progress(name, &format!("{own} {role}, joined in {took}")),
-                        Err(error) => all = Err(error),
+                drop(sender);
+                let mut result = Ok(());
+                for (name, joined) in receiver {
+                    match joined.and_then(|elapsed| Ok((self.node(name).address()?, elapsed))) {
+                        Ok((address, elapsed)) => {
+                            progress(name, &format!("{address} {role}, joined in {elapsed}"))
+                        }
+                        Err(error) => result = Err(error),
                     }
                 }
-                all
+                result
             })?;
         }
         Ok(())
     }
 
-    /// Labels the nodes: with the zones in turn, and with the labels of the options.
-    pub(super) fn label(&self, options: &Options) -> Result<()> {
+    /// Assigns zone labels round-robin, and adds the labels from the options.
+    pub(super) fn label_nodes(&self, options: &Options) -> Result<()> {
         for (number, node) in self.names()?.into_iter().enumerate() {
             let mut labels = Vec::new();
             if options.zones > 1 {
                 labels.push(format!("zone=z{}", number % usize::from(options.zones) + 1));
             }
-            labels
-                .extend(options.labels.iter().filter(|(of, _)| *of == node).map(|(_, label)| label.clone()));
+            labels.extend(
+                options.labels.iter().filter(|(target, _)| *target == node).map(|(_, label)| label.clone()),
+            );
             if labels.is_empty() {
                 continue;
             }
-            let mut words = vec!["node", "update"];
-            labels.iter().for_each(|label| words.extend(["--label-add", label]));
-            words.push(&node);
-            self.run("n1", &words)?;
+            let mut args = vec!["node", "update"];
+            labels.iter().for_each(|label| args.extend(["--label-add", label]));
+            args.push(&node);
+            self.run("n1", &args)?;
         }
         Ok(())
     }
@@ -130,22 +136,22 @@ impl Lab {
     /// address.
     pub fn demo(&self, progress: Progress<'_>, interrupted: &AtomicBool) -> Result<String> {
         let nodes = self.record()?.nodes;
-        let first = nodes.first().context("a lab has a node")?;
+        let first = nodes.first().context("the lab has no nodes")?;
         let started_at = Instant::now();
         progress("web", "creating, one replica per node");
         let (replicas, publish) =
             (format!("--replicas={}", nodes.len()), format!("--publish={DEMO_PORT}:80"));
-        let words = ["service", "create", "--name=web", &replicas, &publish, "rswarm/demo"];
-        let created = self.node(&first.name).rswarm_within(&words, DEMO_TIMEOUT).and_then(Ran::ok);
+        let args = ["service", "create", "--name=web", &replicas, &publish, "rswarm/demo"];
+        let created = self.node(&first.name).rswarm_within(&args, DEMO_TIMEOUT).and_then(CommandOutput::ok);
         created.with_context(|| self.log_tail(&first.name))?;
         let address = self.node(&first.name).address()?;
         let url = format!("http://{address}:{DEMO_PORT}");
         let mut reason = String::new();
         while started_at.elapsed() < DEMO_TIMEOUT {
             ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
-            match get(address, DEMO_PORT) {
+            match check_http(address, DEMO_PORT) {
                 Ok(()) => {
-                    progress("web", &format!("serving at {url} after {}", seconds(started_at)));
+                    progress("web", &format!("serving at {url} after {}", format_elapsed(started_at)));
                     return Ok(url);
                 }
                 Err(error) => reason = format!("{error:#}"),
@@ -155,13 +161,13 @@ impl Lab {
         bail!("{url} did not respond within {DEMO_TIMEOUT:?}: {reason}")
     }
 
-    fn run(&self, node: &str, words: &[&str]) -> Result<String> {
-        let ran = match self.backend()?.is_debian() {
+    fn run(&self, node: &str, args: &[&str]) -> Result<String> {
+        let result = match self.backend()?.is_debian() {
             // `init` and `join` install and start the daemon, so they have to run in the node.
-            true => self.node(node).rswarm_within(words, vm::debian::TIMEOUT),
-            false => self.node(node).call(words, COMMAND_TIMEOUT),
+            true => self.node(node).rswarm_within(args, vm::debian::TIMEOUT),
+            false => self.node(node).call(args, COMMAND_TIMEOUT),
         };
-        ran.and_then(Ran::ok).with_context(|| self.log_tail(node))
+        result.and_then(CommandOutput::ok).with_context(|| self.log_tail(node))
     }
 
     pub(super) fn await_daemon(&self, name: &str, interrupted: &AtomicBool) -> Result<()> {
@@ -169,20 +175,20 @@ impl Lab {
             // Its daemon does not run before `init` or `join`.
             return Ok(());
         }
-        let init = running(self.record()?.node(name)?)?;
+        let init = running_init(self.record()?.node(name)?)?;
         let socket = format!("/proc/{}/root{SOCKET}", init.pid);
         let is_vm = self.record()?.backend.is_vm();
         // A VM's socket exists before its daemon listens.
-        let listens = || match is_vm {
-            true => order(init, "listens").is_ok_and(|output| output == "yes"),
+        let is_listening = || match is_vm {
+            true => send_command(init, "listens").is_ok_and(|response| response == "yes"),
             false => UnixStream::connect(&socket).is_ok(),
         };
         let timeout = if is_vm { vm::DAEMON_TIMEOUT } else { OPERATION_TIMEOUT };
-        let end = Instant::now() + timeout;
-        while !listens() {
-            let state = order(init, "status")?;
+        let deadline = Instant::now() + timeout;
+        while !is_listening() {
+            let state = send_command(init, "status")?;
             ensure!(state.starts_with("running"), "the daemon of {name} {state}. {}", self.log_tail(name));
-            if Instant::now() > end {
+            if Instant::now() > deadline {
                 bail!(
                     "the daemon of {name} did not start listening within {timeout:?}. {}",
                     self.log_tail(name)
@@ -208,20 +214,20 @@ impl Lab {
     }
 }
 
-/// Succeeds if an HTTP server answers `200` to `GET /`.
-fn get(address: Ipv4Addr, port: u16) -> Result<()> {
-    let bound = Duration::from_secs(2);
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), bound)?;
-    stream.set_read_timeout(Some(bound))?;
-    stream.set_write_timeout(Some(bound))?;
+/// Succeeds if an HTTP server responds with `200` to `GET /`.
+fn check_http(address: Ipv4Addr, port: u16) -> Result<()> {
+    let timeout = Duration::from_secs(2);
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     write!(stream, "GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    let mut head = [0; 12];
-    stream.read_exact(&mut head).context("connected, but received no response")?;
-    let head = String::from_utf8_lossy(&head);
-    ensure!(head.ends_with(" 200"), "unexpected response: {head}");
+    let mut status_line = [0; 12];
+    stream.read_exact(&mut status_line).context("connected, but received no response")?;
+    let status_line = String::from_utf8_lossy(&status_line);
+    ensure!(status_line.ends_with(" 200"), "unexpected response: {status_line}");
     Ok(())
 }
 
-fn seconds(since: Instant) -> String {
+fn format_elapsed(since: Instant) -> String {
     format!("{:.1}s", since.elapsed().as_secs_f32())
 }

@@ -23,39 +23,39 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The processes of the node whose init process is `init`, including `init`.
 pub(super) fn members(init: Process) -> Vec<Process> {
     let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-    let Some(own) = namespace(init.pid).filter(|_| init.is_alive()) else { return Vec::new() };
+    let Some(node_namespace) = namespace(init.pid).filter(|_| init.is_alive()) else { return Vec::new() };
     let all: BTreeMap<i32, Process> = process::all().map(|process| (process.pid, process)).collect();
     let parents: BTreeMap<i32, i32> =
         all.keys().filter_map(|pid| Some((*pid, process::parent(*pid)?))).collect();
-    let mut inside: BTreeSet<i32> =
-        all.keys().copied().filter(|pid| namespace(*pid).as_ref() == Some(&own)).collect();
+    let mut member_pids: BTreeSet<i32> =
+        all.keys().copied().filter(|pid| namespace(*pid).as_ref() == Some(&node_namespace)).collect();
     loop {
-        let more: Vec<i32> = parents
+        let children: Vec<i32> = parents
             .iter()
-            .filter(|(pid, parent)| inside.contains(parent) && !inside.contains(pid))
+            .filter(|(pid, parent)| member_pids.contains(parent) && !member_pids.contains(pid))
             .map(|(pid, _)| *pid)
             .collect();
-        if more.is_empty() {
+        if children.is_empty() {
             break;
         }
-        inside.extend(more);
+        member_pids.extend(children);
     }
-    inside.into_iter().filter_map(|pid| all.get(&pid).copied()).collect()
+    member_pids.into_iter().filter_map(|pid| all.get(&pid).copied()).collect()
 }
 
 /// Stops all processes of a node, and returns once none runs any more.
 pub(super) fn stop(init: Process) -> Result<()> {
-    let end = Instant::now() + OPERATION_TIMEOUT;
+    let deadline = Instant::now() + OPERATION_TIMEOUT;
     loop {
-        let moving: Vec<Process> =
+        let running: Vec<Process> =
             members(init).into_iter().filter(|process| process.is_alive() && !is_stopped(*process)).collect();
-        if moving.is_empty() {
+        if running.is_empty() {
             return Ok(());
         }
-        if Instant::now() > end {
-            bail!("{} processes of the node did not stop within {OPERATION_TIMEOUT:?}", moving.len());
+        if Instant::now() > deadline {
+            bail!("{} processes of the node did not stop within {OPERATION_TIMEOUT:?}", running.len());
         }
-        for process in moving {
+        for process in running {
             process.signal(Signal::STOP).context("cannot stop a process")?;
         }
         thread::sleep(POLL_INTERVAL);

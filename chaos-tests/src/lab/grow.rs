@@ -14,15 +14,15 @@ impl Lab {
     ///
     /// After an error, all of them are removed again.
     pub fn grow(&self, count: u8) -> Result<Vec<String>> {
-        let added = self.change(|record| {
+        let added = self.update_record(|record| {
             let last = record.nodes.iter().map(|node| node.number).max().unwrap_or(0);
-            let Some(end) = last.checked_add(count).filter(|end| *end <= NODES_MAX) else {
+            let Some(new_last) = last.checked_add(count).filter(|new_last| *new_last <= NODES_MAX) else {
                 bail!(
                     "a lab can have at most {NODES_MAX} nodes, but this one would have {}",
                     u16::from(last) + u16::from(count)
                 );
             };
-            let new = (last + 1..=end).map(|number| NodeRecord {
+            let new = (last + 1..=new_last).map(|number| NodeRecord {
                 name: format!("n{number}"),
                 number,
                 ..NodeRecord::default()
@@ -34,26 +34,27 @@ impl Lab {
             Ok((names, booted))
         })?;
         let (names, booted) = added;
-        let waits = |name: &String| self.await_daemon(name, &AtomicBool::new(false));
-        if let Err(error) = booted.and_then(|()| names.iter().try_for_each(waits)) {
+        let wait_for_daemon = |name: &String| self.await_daemon(name, &AtomicBool::new(false));
+        if let Err(error) = booted.and_then(|()| names.iter().try_for_each(wait_for_daemon)) {
             self.shrink(&names)?;
             return Err(error);
         }
         Ok(names)
     }
 
-    /// Removes nodes from the lab, with their disks. The cluster is not told.
+    /// Removes nodes from the lab, with their disks. The cluster is not notified.
     pub fn shrink(&self, names: &[String]) -> Result<()> {
-        self.change(|record| {
+        self.update_record(|record| {
             for name in names {
                 let node = record.node(name)?.clone();
                 self.power_off(record, &node)?;
-                let own = self.directory.join(name);
-                disks::remove(&own)?;
-                fs::remove_dir_all(&own).with_context(|| format!("cannot remove {}", own.display()))?;
+                let node_dir = self.directory.join(name);
+                disks::remove(&node_dir)?;
+                fs::remove_dir_all(&node_dir)
+                    .with_context(|| format!("cannot remove {}", node_dir.display()))?;
                 record.nodes.retain(|node| node.name != *name);
                 record.cuts.retain(|cut| cut.from != *name && cut.to != *name);
-                record.links.retain(|worse| worse.from != *name && worse.to != *name);
+                record.links.retain(|degraded| degraded.from != *name && degraded.to != *name);
             }
             Ok(())
         })

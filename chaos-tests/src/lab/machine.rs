@@ -36,17 +36,17 @@ use nix::{
 use rustix::event::{PollFd, PollFlags, poll};
 
 use super::{
-    cgroup::Groups,
-    disks, egress, groups_of, links,
+    cgroup::Cgroups,
+    cgroups_of, disks, egress, links,
     process::Process,
     program,
     record::{Capacity, NodeRecord, Record},
-    rootless, status, vm, wire,
+    rootless, status, switch, vm,
 };
 
-pub(super) const INIT: &str = "lab-init";
-pub(super) const SWITCH: &str = "lab-switch";
-pub(super) const ENTER: &str = "lab-enter";
+pub(super) const INIT_COMMAND: &str = "lab-init";
+pub(super) const SWITCH_COMMAND: &str = "lab-switch";
+pub(super) const ENTER_COMMAND: &str = "lab-enter";
 
 /// The socket of a node's daemon, inside the node.
 pub(super) const SOCKET: &str = "/run/rswarm/rswarm.sock";
@@ -55,25 +55,25 @@ pub(super) const SOCKET: &str = "/run/rswarm/rswarm.sock";
 pub(super) const DOCKER_SOCKET: &str = "/run/rswarm/docker.sock";
 
 /// The daemon's configuration file, inside the node, if the lab has one.
-const CONFIG: &str = "/run/lab/rswarm.toml";
+const CONFIG_PATH: &str = "/run/lab/rswarm.toml";
 
 /// The control socket of a node's init process, inside the node.
-pub(super) const ORDERS: &str = "/run/lab/init.sock";
+pub(super) const CONTROL_SOCKET: &str = "/run/lab/init.sock";
 
 /// The environment variable that names the file with the clock offset, for the daemon and the CLI in a node.
-const CLOCK: &str = "RSWARM_LAB_CLOCK";
+const CLOCK_VARIABLE: &str = "RSWARM_LAB_CLOCK";
 
 /// The environment variable with the capacity that a daemon reports: nano-CPUs and bytes of memory.
-const CAPACITY: &str = "RSWARM_LAB_CAPACITY";
+const CAPACITY_VARIABLE: &str = "RSWARM_LAB_CAPACITY";
 
 /// The environment variable that tells a daemon whether its lab has Internet access, for hints in its errors.
-const INTERNET: &str = "RSWARM_LAB_INTERNET";
+const INTERNET_VARIABLE: &str = "RSWARM_LAB_INTERNET";
 
 /// The name of the clock's file, in a node's directory.
 pub(super) const CLOCK_FILE: &str = "clock";
 
 /// The directory that holds `rswarm`, inside the node.
-const BIN: &str = "/run/lab/bin";
+const BIN_DIRECTORY: &str = "/run/lab/bin";
 
 /// The search path of root on an ordinary system.
 pub(super) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -91,24 +91,24 @@ const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWNS
 /// Call it at the very beginning of `main`, before there is a second thread, and exit with the code that it
 /// returns.
 pub fn dispatch() -> Option<ExitCode> {
-    if let Some(code) = vm::inside::dispatch() {
+    if let Some(code) = vm::guest_init::dispatch() {
         return Some(code);
     }
     let mut arguments = std::env::args_os().skip(1);
     let command = arguments.next()?;
     let arguments: Vec<OsString> = arguments.collect();
     let result = match command.to_str()? {
-        INIT => init(&arguments),
-        SWITCH => switch(&arguments),
-        ENTER => enter(&arguments),
-        egress::EGRESS => egress::run(&arguments),
-        vm::agent::AGENT => vm::agent::serve(),
-        vm::debian::guest::GUEST => vm::debian::guest::serve(),
-        vm::debian::network::PRIVATE => vm::debian::network::hold(&arguments),
-        disks::FILL => disks::obey(&arguments),
-        status::CONTAINERS => status::print_containers(),
-        rootless::GROUND => rootless::hold_ground(&arguments),
-        rootless::DOOR => rootless::hold_door(&arguments),
+        INIT_COMMAND => init(&arguments),
+        SWITCH_COMMAND => run_switch(&arguments),
+        ENTER_COMMAND => enter(&arguments),
+        egress::EGRESS_COMMAND => egress::run(&arguments),
+        vm::agent::AGENT_COMMAND => vm::agent::serve(),
+        vm::debian::guest::GUEST_COMMAND => vm::debian::guest::serve(),
+        vm::debian::network::PRIVATE_NETWORK_COMMAND => vm::debian::network::run(&arguments),
+        disks::FILL_COMMAND => disks::run_fill_command(&arguments),
+        status::CONTAINERS_COMMAND => status::print_containers(),
+        rootless::HOLDER_COMMAND => rootless::run_holder(&arguments),
+        rootless::FORWARDER_COMMAND => rootless::run_forwarder(&arguments),
         _ => return None,
     };
     Some(result.unwrap_or_else(|error| {
@@ -119,14 +119,14 @@ pub fn dispatch() -> Option<ExitCode> {
 
 /// `lab-switch LAB_DIRECTORY`: holds the switch's network namespace and applies the faults of its links until
 /// it is killed.
-fn switch(arguments: &[OsString]) -> Result<ExitCode> {
-    let [directory] = arguments else { bail!("usage: {SWITCH} LAB_DIRECTORY") };
+fn run_switch(arguments: &[OsString]) -> Result<ExitCode> {
+    let [directory] = arguments else { bail!("usage: {SWITCH_COMMAND} LAB_DIRECTORY") };
     close_inherited()?;
-    leave_caller()?;
-    groups_of(Path::new(directory)).enter()?;
+    detach_from_caller()?;
+    cgroups_of(Path::new(directory)).enter()?;
     unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
-    wire::settle_switch()?;
-    if become_child()? {
+    switch::set_sysctls()?;
+    if fork_and_report()? {
         links::serve(Path::new(directory))?;
     }
     Ok(ExitCode::SUCCESS)
@@ -134,24 +134,24 @@ fn switch(arguments: &[OsString]) -> Result<ExitCode> {
 
 /// `lab-init LAB_DIRECTORY NODE`: boots a node.
 fn init(arguments: &[OsString]) -> Result<ExitCode> {
-    let [directory, name] = arguments else { bail!("usage: {INIT} LAB_DIRECTORY NODE") };
+    let [directory, name] = arguments else { bail!("usage: {INIT_COMMAND} LAB_DIRECTORY NODE") };
     close_inherited()?;
     let (directory, name) = (Path::new(directory), name.to_string_lossy());
-    let record = Record::read(directory)?.context("there is no lab here")?;
+    let record = Record::read(directory)?.context("the directory contains no lab")?;
     let node = record.node(&name)?.clone();
-    let groups = groups_of(directory).node(&name);
+    let cgroups = cgroups_of(directory).node(&name);
     if record.backend.is_vm() {
-        return vm::hold(directory, &record, &node, &groups);
+        return vm::run(directory, &record, &node, &cgroups);
     }
-    leave_caller()?;
-    groups.enter()?;
+    detach_from_caller()?;
+    cgroups.enter()?;
     // The mount namespace follows after the fork, so that the parent keeps this machine's /proc.
     unshare(NAMESPACES.difference(CloneFlags::CLONE_NEWNS)).context("cannot create the node's namespaces")?;
-    if become_child()? {
+    if fork_and_report()? {
         unshare(CloneFlags::CLONE_NEWNS).context("cannot create a mount namespace")?;
-        let mut machine = Machine::boot(directory, &record, &node, &groups)?;
+        let mut node_init = NodeInit::boot(directory, &record, &node, &cgroups)?;
         announce_ready()?;
-        machine.run()?;
+        node_init.run()?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -172,7 +172,7 @@ pub(super) fn close_inherited() -> Result<()> {
 }
 
 /// Detaches this process from the caller's terminal and directory.
-pub(super) fn leave_caller() -> Result<()> {
+pub(super) fn detach_from_caller() -> Result<()> {
     std::env::set_current_dir("/").context("cannot change to /")?;
     // Fails only if this process leads its process group, and then it has a session already.
     let _ = setsid();
@@ -180,7 +180,7 @@ pub(super) fn leave_caller() -> Result<()> {
 }
 
 /// Forks. The parent reports the child on standard output and gets `false`, the child gets `true`.
-pub(super) fn become_child() -> Result<bool> {
+pub(super) fn fork_and_report() -> Result<bool> {
     // SAFETY: `dispatch` runs before any other thread exists, so the child inherits no lock.
     match unsafe { fork() }.context("cannot fork")? {
         ForkResult::Child => Ok(true),
@@ -199,7 +199,7 @@ pub(super) fn announce_ready() -> Result<()> {
 }
 
 /// The state of a node's init process.
-pub(super) struct Machine {
+pub(super) struct NodeInit {
     command: Vec<OsString>,
     /// The file from which the daemon runs after an upgrade.
     next_program: PathBuf,
@@ -209,61 +209,61 @@ pub(super) struct Machine {
     capacity: Option<Capacity>,
     /// Whether the lab has Internet access; `None` in a VM, which cannot have it.
     internet: Option<bool>,
-    daemon: Daemon,
-    orders: UnixListener,
+    daemon: DaemonState,
+    control_listener: UnixListener,
     signals: SignalFd,
 }
 
 /// The destination of the daemon's log.
 pub(super) enum Log {
-    At(PathBuf),
+    Path(PathBuf),
     Open(File),
 }
 
 #[derive(Clone, Copy)]
-enum Daemon {
+enum DaemonState {
     NeverStarted,
     Running(Pid),
-    Ended(WaitStatus),
+    Exited(WaitStatus),
 }
 
-impl Machine {
-    fn boot(directory: &Path, record: &Record, node: &NodeRecord, groups: &Groups) -> Result<Self> {
-        let own = directory.join(&node.name);
+impl NodeInit {
+    fn boot(directory: &Path, record: &Record, node: &NodeRecord, cgroups: &Cgroups) -> Result<Self> {
+        let node_dir = directory.join(&node.name);
         let signals = catch_signals()?;
         sethostname(&node.name).context("cannot set the hostname")?;
         set_up_mounts(directory, record, node)?;
-        let orders = listen()?;
+        let control_listener = listen()?;
         let command = match &record.daemon {
-            Some(words) => words.iter().map(OsString::from).collect(),
-            None => daemon_command(&own, groups, record.config.is_some()),
+            Some(args) => args.iter().map(OsString::from).collect(),
+            None => daemon_command(&node_dir, cgroups, record.config.is_some()),
         };
-        let clock = own.join(CLOCK_FILE);
-        // The daemon opens the file once, and reads it again and again.
+        let clock = node_dir.join(CLOCK_FILE);
+        // The daemon opens the file once, and rereads it.
         File::options()
             .create(true)
             .append(true)
             .open(&clock)
-            .with_context(|| format!("cannot make {}", clock.display()))?;
+            .with_context(|| format!("cannot create {}", clock.display()))?;
         Ok(Self {
             command,
-            next_program: own.join(program::FILE),
-            log: Log::At(own.join("daemon.log")),
+            next_program: node_dir.join(program::FILE),
+            log: Log::Path(node_dir.join("daemon.log")),
             clock: Some(clock),
             capacity: node.capacity,
             internet: Some(record.internet),
-            daemon: Daemon::NeverStarted,
-            orders,
+            daemon: DaemonState::NeverStarted,
+            control_listener,
             signals,
         })
     }
 
     /// The state of the init process in a VM that is already set up.
-    pub(super) fn inside(command: Vec<String>, log: Log, capacity: Option<Capacity>) -> Result<Self> {
+    pub(super) fn for_vm(command: Vec<String>, log: Log, capacity: Option<Capacity>) -> Result<Self> {
         let signals = catch_signals()?;
         let command = command.into_iter().map(OsString::from).collect();
-        let daemon = Daemon::NeverStarted;
-        let next_program = Path::new(vm::inside::DISK_POINT).join(program::FILE);
+        let daemon = DaemonState::NeverStarted;
+        let next_program = Path::new(vm::guest_init::DISK_MOUNT_POINT).join(program::FILE);
         Ok(Self {
             command,
             next_program,
@@ -272,13 +272,13 @@ impl Machine {
             capacity,
             internet: None,
             daemon,
-            orders: listen()?,
+            control_listener: listen()?,
             signals,
         })
     }
 
     /// Clears the child's signal mask, which it would otherwise inherit from the init process.
-    pub(super) fn without_mask(command: &mut Command) -> &mut Command {
+    pub(super) fn clear_signal_mask(command: &mut Command) -> &mut Command {
         // SAFETY: the closure makes one system call and touches no memory of the parent's.
         unsafe { command.pre_exec(|| SigSet::empty().thread_set_mask().map_err(std::io::Error::from)) }
     }
@@ -286,14 +286,16 @@ impl Machine {
     /// Reaps children and handles control commands until told to power off.
     pub(super) fn run(&mut self) -> Result<()> {
         loop {
-            let mut ready =
-                [PollFd::new(&self.signals, PollFlags::IN), PollFd::new(&self.orders, PollFlags::IN)];
+            let mut ready = [
+                PollFd::new(&self.signals, PollFlags::IN),
+                PollFd::new(&self.control_listener, PollFlags::IN),
+            ];
             match poll(&mut ready, None) {
                 Err(rustix::io::Errno::INTR) => continue,
                 polled => polled.context("cannot wait for signals and commands")?,
             };
-            let [signalled, ordered] = ready.map(|fd| fd.revents().contains(PollFlags::IN));
-            if signalled {
+            let [has_signal, has_client] = ready.map(|fd| fd.revents().contains(PollFlags::IN));
+            if has_signal {
                 while let Ok(Some(info)) = self.signals.read_signal() {
                     if info.ssi_signo == Signal::SIGTERM as u32 {
                         self.stop(Signal::SIGTERM);
@@ -302,10 +304,10 @@ impl Machine {
                 }
                 self.reap();
             }
-            if ordered && let Ok((stream, _)) = self.orders.accept() {
+            if has_client && let Ok((stream, _)) = self.control_listener.accept() {
                 // A client that disconnects or sends an invalid command affects only itself.
-                if let Err(error) = self.obey(stream) {
-                    eprintln!("{INIT}: a command failed: {error:#}");
+                if let Err(error) = self.handle_command(stream) {
+                    eprintln!("{INIT_COMMAND}: a command failed: {error:#}");
                 }
             }
         }
@@ -314,41 +316,41 @@ impl Machine {
     fn reap(&mut self) {
         while let Ok(status) = waitpid(None, Some(WaitPidFlag::WNOHANG)) {
             let Some(pid) = status.pid() else { return };
-            if matches!(self.daemon, Daemon::Running(daemon) if daemon == pid) {
-                eprintln!("{INIT}: the daemon exited: {}", ended(status));
-                self.daemon = Daemon::Ended(status);
+            if matches!(self.daemon, DaemonState::Running(daemon) if daemon == pid) {
+                eprintln!("{INIT_COMMAND}: the daemon exited: {}", describe_exit(status));
+                self.daemon = DaemonState::Exited(status);
             }
         }
     }
 
     /// Handles one control command: one request line, one response line.
-    fn obey(&mut self, stream: UnixStream) -> Result<()> {
+    fn handle_command(&mut self, stream: UnixStream) -> Result<()> {
         stream.set_read_timeout(Some(Duration::from_secs(1)))?;
         stream.set_write_timeout(Some(Duration::from_secs(1)))?;
-        let mut order = String::new();
-        BufReader::new((&stream).take(100)).read_line(&mut order)?;
-        let response = match order.trim() {
+        let mut request = String::new();
+        BufReader::new((&stream).take(100)).read_line(&mut request)?;
+        let response = match request.trim() {
             "start" => match self.start() {
-                Ok(()) => self.describe(),
+                Ok(()) => self.daemon_status(),
                 Err(error) => format!("error: {error:#}"),
             },
             "kill" => {
                 self.stop(Signal::SIGKILL);
-                self.describe()
+                self.daemon_status()
             }
             "stop" => {
                 self.stop(Signal::SIGTERM);
-                self.describe()
+                self.daemon_status()
             }
             "upgrade" => match self.upgrade() {
-                Ok(()) => self.describe(),
+                Ok(()) => self.daemon_status(),
                 Err(error) => format!("error: {error:#}"),
             },
             "upgraded" => match program::has_gateway(Path::new(&self.command[0])) {
                 true => "yes".to_string(),
                 false => "no".to_string(),
             },
-            "status" => self.describe(),
+            "status" => self.daemon_status(),
             "listens" => match UnixStream::connect(SOCKET) {
                 Ok(_) => "yes".to_string(),
                 Err(_) => "no".to_string(),
@@ -364,12 +366,12 @@ impl Machine {
     }
 
     fn start(&mut self) -> Result<()> {
-        if let Daemon::Running(pid) = self.daemon {
+        if let DaemonState::Running(pid) = self.daemon {
             bail!("the daemon is already running (PID {pid} in the node)");
         }
         let log = match &self.log {
             Log::Open(log) => log.try_clone().context("cannot duplicate a descriptor")?,
-            Log::At(path) => File::options()
+            Log::Path(path) => File::options()
                 .create(true)
                 .append(true)
                 .open(path)
@@ -377,25 +379,28 @@ impl Machine {
         };
         let program = &self.command[0];
         let mut command = Command::new(program);
-        let child = Self::without_mask(&mut command)
-            .args(&self.command[1..])
-            .env_clear()
-            .envs(environment())
-            .envs(self.clock.as_ref().map(|clock| (CLOCK, clock)))
-            .envs(self.capacity.map(|has| (CAPACITY, format!("{} {}", has.nano_cpus, has.memory))))
-            .envs(self.internet.map(|internet| (INTERNET, internet.to_string())))
-            .current_dir("/")
-            .process_group(0)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().context("cannot duplicate a descriptor")?)
-            .stderr(log)
-            .spawn()
-            .with_context(|| format!("cannot start {}", program.display()))?;
-        self.daemon = Daemon::Running(Pid::from_raw(child.id() as i32));
+        let child =
+            Self::clear_signal_mask(&mut command)
+                .args(&self.command[1..])
+                .env_clear()
+                .envs(environment())
+                .envs(self.clock.as_ref().map(|clock| (CLOCK_VARIABLE, clock)))
+                .envs(self.capacity.map(|capacity| {
+                    (CAPACITY_VARIABLE, format!("{} {}", capacity.nano_cpus, capacity.memory))
+                }))
+                .envs(self.internet.map(|internet| (INTERNET_VARIABLE, internet.to_string())))
+                .current_dir("/")
+                .process_group(0)
+                .stdin(Stdio::null())
+                .stdout(log.try_clone().context("cannot duplicate a descriptor")?)
+                .stderr(log)
+                .spawn()
+                .with_context(|| format!("cannot start {}", program.display()))?;
+        self.daemon = DaemonState::Running(Pid::from_raw(child.id() as i32));
         Ok(())
     }
 
-    /// Starts the daemon from another file than before.
+    /// Starts the daemon from a new copy of its binary.
     fn upgrade(&mut self) -> Result<()> {
         program::copy(Path::new(&self.command[0]), &self.next_program)?;
         self.command[0] = self.next_program.clone().into();
@@ -404,21 +409,21 @@ impl Machine {
 
     fn step_clock(&self, by_ms: &str) -> Result<()> {
         ensure!(self.clock.is_none(), "the node shares the host's clock");
-        vm::inside::step_clock(by_ms.parse().context("invalid number of milliseconds")?)
+        vm::guest_init::step_clock(by_ms.parse().context("invalid number of milliseconds")?)
     }
 
     fn stop(&mut self, signal: Signal) {
-        if let Daemon::Running(pid) = self.daemon {
+        if let DaemonState::Running(pid) = self.daemon {
             // The child has not been reaped, so its PID cannot have been reused.
             let _ = kill(pid, signal);
         }
     }
 
-    fn describe(&self) -> String {
+    fn daemon_status(&self) -> String {
         match self.daemon {
-            Daemon::NeverStarted => "not started".to_string(),
-            Daemon::Running(pid) => format!("running {pid}"),
-            Daemon::Ended(status) => ended(status),
+            DaemonState::NeverStarted => "not started".to_string(),
+            DaemonState::Running(pid) => format!("running {pid}"),
+            DaemonState::Exited(status) => describe_exit(status),
         }
     }
 }
@@ -434,10 +439,10 @@ fn catch_signals() -> Result<SignalFd> {
 }
 
 fn listen() -> Result<UnixListener> {
-    UnixListener::bind(ORDERS).with_context(|| format!("cannot listen on {ORDERS}"))
+    UnixListener::bind(CONTROL_SOCKET).with_context(|| format!("cannot listen on {CONTROL_SOCKET}"))
 }
 
-fn ended(status: WaitStatus) -> String {
+fn describe_exit(status: WaitStatus) -> String {
     match status {
         WaitStatus::Exited(_, code) => format!("exited {code}"),
         WaitStatus::Signaled(_, signal, _) => format!("killed by {signal}"),
@@ -445,106 +450,107 @@ fn ended(status: WaitStatus) -> String {
     }
 }
 
-fn daemon_command(own: &Path, groups: &Groups, has_config: bool) -> Vec<OsString> {
-    let state = own.join("state");
-    let mut words: Vec<OsString> = vec![format!("{BIN}/rswarm").into(), "daemon".into()];
+fn daemon_command(node_dir: &Path, cgroups: &Cgroups, has_config: bool) -> Vec<OsString> {
+    let state = node_dir.join("state");
+    let mut args: Vec<OsString> = vec![format!("{BIN_DIRECTORY}/rswarm").into(), "daemon".into()];
     for (flag, value) in [
         ("--state-dir", state.as_os_str()),
         ("--socket", OsStr::new(SOCKET)),
         ("--run-dir", OsStr::new("/run/rswarm")),
-        ("--cgroup-parent", OsStr::new(groups.path())),
+        ("--cgroup-parent", OsStr::new(cgroups.path())),
         ("--listen-addr", OsStr::new("0.0.0.0:2377")),
     ] {
-        words.extend([flag.into(), value.into()]);
+        args.extend([flag.into(), value.into()]);
     }
     if has_config {
-        words.extend(["--config".into(), CONFIG.into()]);
+        args.extend(["--config".into(), CONFIG_PATH.into()]);
     }
-    words
+    args
 }
 
 /// The clock offset of the node with this directory, in milliseconds.
-pub(super) fn clock_of(own: &Path) -> i64 {
-    let output = fs::read_to_string(own.join(CLOCK_FILE));
+pub(super) fn read_clock_offset(node_dir: &Path) -> i64 {
+    let output = fs::read_to_string(node_dir.join(CLOCK_FILE));
     output.ok().and_then(|output| output.trim().parse().ok()).unwrap_or(0)
 }
 
 /// The variables of this process's environment that nodes inherit: those that control rswarm.
-pub(super) fn kept_environment() -> Vec<(String, String)> {
-    let kept = ["LANG", "TERM", "NO_COLOR", "RUST_LOG", "RUST_BACKTRACE", "FAILPOINTS"];
-    kept.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
+pub(super) fn inherited_environment() -> Vec<(String, String)> {
+    let inherited = ["LANG", "TERM", "NO_COLOR", "RUST_LOG", "RUST_BACKTRACE", "FAILPOINTS"];
+    inherited.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
 }
 
 /// The environment of programs in a node: empty, apart from the variables that control rswarm.
 pub(super) fn environment() -> Vec<(OsString, OsString)> {
-    let kept = kept_environment().into_iter().map(|(name, value)| (name.into(), value.into()));
-    let path = format!("{BIN}:{SYSTEM_PATH}");
-    kept.chain([
-        ("PATH".into(), path.into()),
-        ("HOME".into(), "/root".into()),
-        ("RSWARM_SOCKET".into(), SOCKET.into()),
-        // A lab must not probe this machine's resolver on its own.
-        ("RSWARM_EGRESS_TARGET".into(), "none".into()),
-    ])
-    .collect()
+    let inherited = inherited_environment().into_iter().map(|(name, value)| (name.into(), value.into()));
+    let path = format!("{BIN_DIRECTORY}:{SYSTEM_PATH}");
+    inherited
+        .chain([
+            ("PATH".into(), path.into()),
+            ("HOME".into(), "/root".into()),
+            ("RSWARM_SOCKET".into(), SOCKET.into()),
+            // A lab must not probe this machine's resolver on its own.
+            ("RSWARM_EGRESS_TARGET".into(), "none".into()),
+        ])
+        .collect()
 }
 
-/// Makes the mount namespace of a node: the files that identify a machine are its own, all others are this
-/// machine's.
+/// Sets up a node's mounts: it gets its own copies of the files that identify a machine, and shares all others with
+/// the host.
 fn set_up_mounts(directory: &Path, record: &Record, node: &NodeRecord) -> Result<()> {
-    attach(None, "/", None, MsFlags::MS_REC | MsFlags::MS_PRIVATE)?;
+    mount_at(None, "/", None, MsFlags::MS_REC | MsFlags::MS_PRIVATE)?;
     unmount_namespaces()?;
     disks::unmount_other_disks(directory, &directory.join(&node.name))?;
     let program = File::open(&record.program)
         .with_context(|| format!("cannot open the binary {}", record.program.display()))?;
     let resolv_conf = record.subnet.filter(|_| record.internet).map(egress::node_resolv_conf);
 
-    attach(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV)?;
-    for directory in [BIN, "/run/rswarm", "/run/lock", "/run/lab/cgroup"] {
-        fs::create_dir_all(directory).with_context(|| format!("cannot make {directory}"))?;
+    mount_at(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV)?;
+    for directory in [BIN_DIRECTORY, "/run/rswarm", "/run/lock", "/run/lab/cgroup"] {
+        fs::create_dir_all(directory).with_context(|| format!("cannot create {directory}"))?;
     }
-    let binary = format!("{BIN}/rswarm");
-    File::create(&binary).with_context(|| format!("cannot make {binary}"))?;
-    attach(Some(&format!("/proc/self/fd/{}", program.as_raw_fd())), &binary, None, MsFlags::MS_BIND)?;
+    let binary = format!("{BIN_DIRECTORY}/rswarm");
+    File::create(&binary).with_context(|| format!("cannot create {binary}"))?;
+    mount_at(Some(&format!("/proc/self/fd/{}", program.as_raw_fd())), &binary, None, MsFlags::MS_BIND)?;
 
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    attach(Some("proc"), "/proc", Some("proc"), flags)?;
-    let cgroups = Path::new("/sys/fs/cgroup").is_dir();
-    if cgroups {
-        attach(Some("/sys/fs/cgroup"), "/run/lab/cgroup", None, MsFlags::MS_BIND | MsFlags::MS_REC)?;
+    mount_at(Some("proc"), "/proc", Some("proc"), flags)?;
+    let has_cgroups = Path::new("/sys/fs/cgroup").is_dir();
+    if has_cgroups {
+        mount_at(Some("/sys/fs/cgroup"), "/run/lab/cgroup", None, MsFlags::MS_BIND | MsFlags::MS_REC)?;
     }
-    attach(Some("sysfs"), "/sys", Some("sysfs"), flags)?;
-    if cgroups {
-        attach(Some("/run/lab/cgroup"), "/sys/fs/cgroup", None, MsFlags::MS_MOVE)?;
+    mount_at(Some("sysfs"), "/sys", Some("sysfs"), flags)?;
+    if has_cgroups {
+        mount_at(Some("/run/lab/cgroup"), "/sys/fs/cgroup", None, MsFlags::MS_MOVE)?;
     }
     if Path::new("/dev/shm").is_dir() {
-        attach(Some("tmpfs"), "/dev/shm", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV)?;
+        mount_at(Some("tmpfs"), "/dev/shm", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV)?;
     }
 
     if let Some(config) = &record.config {
-        fs::write(CONFIG, config.text()).with_context(|| format!("cannot write {CONFIG}"))?;
+        fs::write(CONFIG_PATH, config.text()).with_context(|| format!("cannot write {CONFIG_PATH}"))?;
     }
     if let Some(text) = resolv_conf {
-        replace(egress::resolv_conf_mount_point()?, "/run/lab/resolv.conf", &text)?;
+        shadow_file(egress::resolv_conf_mount_point()?, "/run/lab/resolv.conf", &text)?;
     }
     let mut hosts = "127.0.0.1 localhost\n::1 localhost\n".to_string();
     if let Some(subnet) = record.subnet {
         hosts.extend(record.nodes.iter().map(|node| format!("{} {}\n", subnet.node(node.number), node.name)));
     }
-    replace("/etc/hosts", "/run/lab/hosts", &hosts)?;
-    replace("/etc/hostname", "/run/lab/hostname", &format!("{}\n", node.name))
+    shadow_file("/etc/hosts", "/run/lab/hosts", &hosts)?;
+    shadow_file("/etc/hostname", "/run/lab/hostname", &format!("{}\n", node.name))
 }
 
 /// Replaces a file by `text`, in this mount namespace only. A missing file stays missing.
-fn replace(target: &str, source: &str, text: &str) -> Result<()> {
+fn shadow_file(target: &str, source: &str, text: &str) -> Result<()> {
     fs::write(source, text).with_context(|| format!("cannot write {source}"))?;
     if Path::new(target).exists() {
-        attach(Some(source), target, None, MsFlags::MS_BIND)?;
+        mount_at(Some(source), target, None, MsFlags::MS_BIND)?;
     }
     Ok(())
 }
 
-fn attach(source: Option<&str>, target: &str, kind: Option<&str>, flags: MsFlags) -> Result<()> {
+fn mount_at(source: Option<&str>, target: &str, kind: Option<&str>, flags: MsFlags) -> Result<()> {
     let data = (kind == Some("tmpfs")).then_some(if target == "/run" { "mode=755" } else { "mode=1777" });
     mount(source, target, kind, flags, data).with_context(|| format!("cannot mount on {target}"))
 }
@@ -554,11 +560,11 @@ fn attach(source: Option<&str>, target: &str, kind: Option<&str>, flags: MsFlags
 pub(super) fn unmount_namespaces() -> Result<()> {
     let table = fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
     for line in table.lines().filter(|line| line.contains(" - nsfs ")) {
-        if let Some(point) = line.split(' ').nth(4) {
-            match umount2(point, MntFlags::MNT_DETACH) {
+        if let Some(mount_point) = line.split(' ').nth(4) {
+            match umount2(mount_point, MntFlags::MNT_DETACH) {
                 // The pin's owner has removed it since the table was read.
                 Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
-                Err(error) => return Err(error).with_context(|| format!("cannot detach {point}")),
+                Err(error) => return Err(error).with_context(|| format!("cannot detach {mount_point}")),
             }
         }
     }
@@ -568,33 +574,33 @@ pub(super) fn unmount_namespaces() -> Result<()> {
 /// `lab-enter LAB_DIRECTORY NODE -- COMMAND…`: runs a command inside a node, and exits with its code.
 fn enter(arguments: &[OsString]) -> Result<ExitCode> {
     let [directory, name, dashes, program, rest @ ..] = arguments else {
-        bail!("usage: {ENTER} LAB_DIRECTORY NODE -- COMMAND…");
+        bail!("usage: {ENTER_COMMAND} LAB_DIRECTORY NODE -- COMMAND…");
     };
-    ensure!(dashes.as_bytes() == b"--", "usage: {ENTER} LAB_DIRECTORY NODE -- COMMAND…");
+    ensure!(dashes.as_bytes() == b"--", "usage: {ENTER_COMMAND} LAB_DIRECTORY NODE -- COMMAND…");
     let (directory, name) = (Path::new(directory), name.to_string_lossy());
-    let record = Record::read(directory)?.context("there is no lab here")?;
+    let record = Record::read(directory)?.context("the directory contains no lab")?;
     let process = record.node(&name)?.init;
     let init = process.and_then(Process::open);
     let init = init.with_context(|| format!("{name} is off; power it on with `rswarm lab start {name}`"))?;
 
-    if let Some(case) = process.filter(|_| record.backend.is_vm()) {
-        let words = [program].into_iter().chain(rest).map(|word| word.to_str().map(str::to_owned));
-        let words: Option<Vec<String>> = words.collect();
-        return vm::enter::run(case, words.context("a command for a VM node must be valid UTF-8")?);
+    if let Some(supervisor) = process.filter(|_| record.backend.is_vm()) {
+        let args = [program].into_iter().chain(rest).map(|arg| arg.to_str().map(str::to_owned));
+        let args: Option<Vec<String>> = args.collect();
+        return vm::enter::run(supervisor, args.context("a command for a VM node must be valid UTF-8")?);
     }
-    let here = std::env::current_dir();
-    groups_of(directory).node(&name).enter()?;
+    let working_directory = std::env::current_dir();
+    cgroups_of(directory).node(&name).enter()?;
     setns(init, NAMESPACES).with_context(|| format!("cannot enter the namespaces of {name}"))?;
     // The node has the files of this machine, except for those in /run. In a user namespace, /root belongs to
     // another user.
-    let mut places = here.into_iter().chain(["/root".into(), "/".into()]);
-    if !places.any(|place| std::env::set_current_dir(place).is_ok()) {
+    let mut candidates = working_directory.into_iter().chain(["/root".into(), "/".into()]);
+    if !candidates.any(|path| std::env::set_current_dir(path).is_ok()) {
         bail!("cannot change to / in {name}");
     }
 
     let mut command = Command::new(program);
     command.args(rest).env_clear().envs(environment());
-    command.env(CLOCK, directory.join(&*name).join(CLOCK_FILE));
+    command.env(CLOCK_VARIABLE, directory.join(&*name).join(CLOCK_FILE));
     // The program is looked up in this process's own path.
     // SAFETY: there is no other thread that could read the environment meanwhile.
     unsafe { std::env::set_var("PATH", lookup_path()) };
@@ -611,9 +617,9 @@ fn enter(arguments: &[OsString]) -> Result<ExitCode> {
         }
     };
     // Signals from the terminal reach the command directly; this process only waits for it to exit.
-    for typed in [Signal::SIGINT, Signal::SIGQUIT] {
+    for terminal_signal in [Signal::SIGINT, Signal::SIGQUIT] {
         // SAFETY: ignoring a signal installs no code of ours.
-        unsafe { signal(typed, SigHandler::SigIgn) }.context("cannot ignore a signal")?;
+        unsafe { signal(terminal_signal, SigHandler::SigIgn) }.context("cannot ignore a signal")?;
     }
     let status = child.wait().context("cannot wait for the command")?;
     let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));

@@ -11,6 +11,7 @@ mod archive;
 mod boot;
 mod cgroup;
 mod config;
+mod control;
 mod disks;
 mod egress;
 mod faults;
@@ -20,7 +21,6 @@ mod grow;
 mod links;
 mod machine;
 mod node;
-mod orders;
 mod process;
 mod program;
 mod record;
@@ -28,8 +28,8 @@ mod remove;
 pub mod rootless;
 mod sockets;
 mod status;
+mod switch;
 pub mod vm;
-mod wire;
 
 use std::{
     collections::BTreeSet,
@@ -44,15 +44,15 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::fcntl::Flock;
 
 pub use archive::saved_name;
-use cgroup::Groups;
+use cgroup::Cgroups;
 pub use config::{NodeConfig, ValidateConfig};
 pub use disks::{DISK_MIN, Disk};
-pub use faults::CPU_MIN;
-pub use links::{Carried, Link, Shaper};
+pub use faults::CPU_PERCENT_MIN;
+pub use links::{Link, PacketCounters, Shaper};
 pub use machine::dispatch;
-pub use node::{Caller, Node, Ran};
+pub use node::{CommandOutput, DaemonClient, Node};
 use process::Process;
-pub use record::{Capacity, Cut, NODES_MAX, Subnet, Worse, base_directory};
+pub use record::{Capacity, Cut, DegradedLink, NODES_MAX, Subnet, base_directory};
 use record::{NodeRecord, Record};
 pub use remove::traces;
 pub use sockets::Sockets;
@@ -75,12 +75,12 @@ pub struct Options {
     pub zones: u8,
     /// Labels of nodes: the name, and `KEY=VALUE`.
     pub labels: Vec<(String, String)>,
-    /// Sizes of disks in bytes, of one node or, without a name, of all nodes that are not named. By default, a
-    /// node's disk is this machine's.
+    /// Disk sizes in bytes, by node name; `None` applies to all other nodes. By default, nodes share the host's
+    /// disk.
     pub disks: Vec<(Option<String>, u64)>,
-    /// The capacity that nodes report, of one node or, without a name, of all nodes that are not named.
+    /// The reported capacities, by node name; `None` applies to all other nodes.
     pub capacities: Vec<(Option<String>, Capacity)>,
-    /// The kind of the nodes.
+    /// The node backend.
     pub backend: Backend,
     /// The services that Debian nodes enable, on one node or, without a name, on all nodes.
     pub services: Vec<(Option<String>, HostService)>,
@@ -94,8 +94,7 @@ pub struct Options {
     pub program: PathBuf,
     /// The directory that holds labs; not below `/run`, `/proc`, `/sys` or `/dev`.
     pub base: PathBuf,
-    /// The command that nodes run in place of the program's daemon, with the program as `rswarm` on the path.
-    /// Then no cluster is formed.
+    /// A command that nodes run instead of the daemon, with `rswarm` on the `PATH`. If set, no cluster is formed.
     pub daemon_command: Option<Vec<String>>,
 }
 
@@ -130,11 +129,12 @@ impl Options {
     }
 
     fn services_of(&self, name: &str) -> BTreeSet<HostService> {
-        let own = self.services.iter().filter(|(node, _)| node.as_deref().is_none_or(|node| node == name));
-        own.map(|(_, service)| *service).collect()
+        let matching =
+            self.services.iter().filter(|(node, _)| node.as_deref().is_none_or(|node| node == name));
+        matching.map(|(_, service)| *service).collect()
     }
 
-    /// Rejects the settings that the kind of nodes does not support.
+    /// Rejects the settings that the backend does not support.
     fn check_backend(&self) -> Result<()> {
         ensure!(
             !(self.internet && self.backend.is_vm()),
@@ -216,12 +216,12 @@ impl Options {
 }
 
 /// The last value given for a node, or else for all nodes.
-fn setting_for<T: Copy>(output: &[(Option<String>, T)], name: &str) -> Option<T> {
-    let of = |wanted: Option<&str>| output.iter().rev().find(|(node, _)| node.as_deref() == wanted);
-    of(Some(name)).or_else(|| of(None)).map(|(_, what)| *what)
+fn setting_for<T: Copy>(settings: &[(Option<String>, T)], name: &str) -> Option<T> {
+    let lookup = |wanted: Option<&str>| settings.iter().rev().find(|(node, _)| node.as_deref() == wanted);
+    lookup(Some(name)).or_else(|| lookup(None)).map(|(_, value)| *value)
 }
 
-/// Whether labs can be made here; the error says what is missing.
+/// Fails unless this process has the root privileges that labs need.
 pub fn require_root() -> Result<()> {
     if nix::unistd::geteuid().is_root() {
         return Ok(());
@@ -247,7 +247,7 @@ pub struct Lab {
 pub type Progress<'a> = &'a mut dyn FnMut(&str, &str);
 
 impl Lab {
-    /// Makes a lab, boots its nodes and forms a cluster of them. The lab is removed when the value is dropped,
+    /// Creates a lab, boots its nodes and forms a cluster of them. The lab is removed when the value is dropped,
     /// unless [`Lab::keep`] is called. If the thread panics meanwhile, or `RSWARM_LAB_KEEP` is set, its files
     /// stay, so that the logs can be read.
     pub fn up(options: &Options) -> Result<Self> {
@@ -272,8 +272,8 @@ impl Lab {
         lab.build(options, progress, interrupted)?;
         drop(lock);
         if options.forms_cluster && options.daemon_command.is_none() {
-            lab.form(progress, interrupted)?;
-            lab.label(options)?;
+            lab.form_cluster(progress, interrupted)?;
+            lab.label_nodes(options)?;
         }
         Ok(lab)
     }
@@ -314,7 +314,7 @@ impl Lab {
     }
 
     /// Removes all of a lab's processes, links, cgroups and files. Returns whether there were any.
-    /// Works on labs that were half made or half removed.
+    /// Works on labs that were partially created or partially removed.
     pub fn down(base: &Path, name: &str) -> Result<bool> {
         record::check_name(name)?;
         require_root()?;
@@ -331,9 +331,9 @@ impl Lab {
 
     /// A lab that has a directory and nothing else yet.
     fn with_directory(base: &Path, name: &str) -> Result<Self> {
-        record::private_directory(base)?;
+        record::create_private_directory(base)?;
         let mut lab = Self::at(base, name);
-        record::private_directory(&lab.directory)?;
+        record::create_private_directory(&lab.directory)?;
         lab.directory = fs::canonicalize(&lab.directory)
             .with_context(|| format!("cannot resolve {}", lab.directory.display()))?;
         Ok(lab)
@@ -359,12 +359,12 @@ impl Lab {
         &self.directory
     }
 
-    /// The program that its nodes run.
+    /// The binary that its nodes run.
     pub fn program(&self) -> Result<PathBuf> {
         Ok(self.record()?.program)
     }
 
-    /// The kind of its nodes.
+    /// Its node backend.
     pub fn backend(&self) -> Result<Backend> {
         Ok(self.record()?.backend)
     }
@@ -379,8 +379,8 @@ impl Lab {
         Node { lab: self, name }
     }
 
-    fn groups(&self) -> Groups {
-        groups_of(&self.directory)
+    fn cgroups(&self) -> Cgroups {
+        cgroups_of(&self.directory)
     }
 
     fn record(&self) -> Result<Record> {
@@ -389,11 +389,11 @@ impl Lab {
     }
 
     /// Changes the lab's record under its lock.
-    fn change<T>(&self, act: impl FnOnce(&mut Record) -> Result<T>) -> Result<T> {
+    fn update_record<T>(&self, update: impl FnOnce(&mut Record) -> Result<T>) -> Result<T> {
         require_root()?;
         let _lock = self.lock()?;
         let mut record = self.record()?;
-        let result = act(&mut record);
+        let result = update(&mut record);
         record.write(&self.directory)?;
         result
     }
@@ -409,20 +409,20 @@ impl Lab {
 
 /// The cgroups of the lab in this directory. Their name distinguishes labs with the same name in different
 /// directories.
-fn groups_of(directory: &Path) -> Groups {
+fn cgroups_of(directory: &Path) -> Cgroups {
     let bytes = directory.as_os_str().as_bytes();
     let hash =
         bytes.iter().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193));
     let name = directory.file_name().unwrap_or_default().to_string_lossy();
-    Groups::of_lab(&format!("{name}-{hash:08x}"))
+    Cgroups::of_lab(&format!("{name}-{hash:08x}"))
 }
 
-fn running(node: &NodeRecord) -> Result<Process> {
+fn running_init(node: &NodeRecord) -> Result<Process> {
     let init = node.init.filter(|init| init.is_alive());
     init.with_context(|| format!("{0} is off; power it on with `rswarm lab start {0}`", node.name))
 }
 
-fn connected(record: &Record) -> Result<(Process, Subnet)> {
+fn switch_and_subnet(record: &Record) -> Result<(Process, Subnet)> {
     let switch = record.switch.filter(|switch| switch.is_alive());
     let switch = switch.with_context(|| {
         format!(

@@ -14,14 +14,14 @@ use std::{
 use anyhow::{Context, Result, bail};
 use rswarm_netoverlay::device::netns::Netns;
 
-use super::{Lab, form::CONTROL_PORT, machine, process::Process, record::Record, running, vm};
+use super::{Lab, form::CONTROL_PORT, machine, process::Process, record::Record, running_init, vm};
 
 /// The result of a command in a node.
 #[derive(Debug, Clone)]
-pub struct Ran {
+pub struct CommandOutput {
     /// The command line, for messages.
     pub command: String,
-    /// Its exit code; 128 plus the signal if one ended it.
+    /// Its exit code; 128 plus the signal number if it was killed.
     pub code: i32,
     /// Its standard output.
     pub stdout: String,
@@ -29,7 +29,7 @@ pub struct Ran {
     pub stderr: String,
 }
 
-impl Ran {
+impl CommandOutput {
     /// Its standard output if it succeeded, else an error with all its output.
     pub fn ok(self) -> Result<String> {
         if self.code == 0 {
@@ -56,7 +56,7 @@ impl Node<'_> {
     /// Its address.
     pub fn address(&self) -> Result<Ipv4Addr> {
         let record = self.lab.record()?;
-        record.attached()?;
+        record.require_attached()?;
         Ok(record.subnet.context("the lab has no network yet")?.node(record.node(self.name)?.number))
     }
 
@@ -71,76 +71,80 @@ impl Node<'_> {
         if record.backend.is_vm() {
             bail!("{} is a VM, so its files are not accessible from the host", self.name);
         }
-        let init = running(record.node(self.name)?)?;
+        let init = running_init(record.node(self.name)?)?;
         Ok(format!("/proc/{}/root", init.pid).into())
     }
 
-    /// Whether this node can reach another: a connection to its control port is accepted or refused within `bound`.
-    pub fn reaches(&self, other: &str, bound: Duration) -> Result<bool> {
+    /// Whether this node can reach another: a connection to its control port is accepted or refused within `timeout`.
+    pub fn reaches(&self, other: &str, timeout: Duration) -> Result<bool> {
         let record = self.lab.record()?;
-        let init = running(record.node(self.name)?)?;
+        let init = running_init(record.node(self.name)?)?;
         let target = SocketAddr::new(self.lab.node(other).address()?.into(), CONTROL_PORT);
         if record.backend.is_vm() {
-            return vm::enter::reaches(init, target, bound);
+            return vm::enter::reaches(init, target, timeout);
         }
-        let inside = Netns::open(Path::new(&format!("/proc/{}/ns/net", init.pid)))?;
-        let reached = inside.run(|| reach(target, bound))?;
+        let namespace = Netns::open(Path::new(&format!("/proc/{}/ns/net", init.pid)))?;
+        let reached = namespace.run(|| is_reachable(target, timeout))?;
         reached.with_context(|| format!("cannot probe {target} from {}", self.name))
     }
 
-    /// A command that runs `words` inside the node, with `rswarm` on the path and connected to the node's
-    /// daemon. Ends with the code of `words`, or 128 plus its signal.
-    pub fn command<W: AsRef<OsStr>>(&self, words: &[W]) -> Result<Command> {
+    /// A command that runs `args` inside the node, with `rswarm` on the path and connected to the node's
+    /// daemon. Exits with the code of `args`, or 128 plus its signal.
+    pub fn command<W: AsRef<OsStr>>(&self, args: &[W]) -> Result<Command> {
         let record = self.lab.record()?;
         let node = record.node(self.name)?;
-        let init = running(node)?;
+        let init = running_init(node)?;
         if self.lab.is_paused(record.backend, node, init) {
             bail!("{0} is paused; resume it with `rswarm lab resume {0}`", self.name);
         }
         let mut command = Command::new(&record.program);
-        command.arg(machine::ENTER).arg(&self.lab.directory).arg(self.name).arg("--").args(words);
+        command.arg(machine::ENTER_COMMAND).arg(&self.lab.directory).arg(self.name).arg("--").args(args);
         Ok(command)
     }
 
     /// Runs a command inside the node for at most a minute.
-    pub fn exec<W: AsRef<OsStr>>(&self, words: &[W]) -> Result<Ran> {
-        self.exec_within(words, Duration::from_secs(60))
+    pub fn exec<W: AsRef<OsStr>>(&self, args: &[W]) -> Result<CommandOutput> {
+        self.exec_within(args, Duration::from_secs(60))
     }
 
-    /// Runs a command inside the node; it is killed when `bound` has passed.
-    pub fn exec_within<W: AsRef<OsStr>>(&self, words: &[W], bound: Duration) -> Result<Ran> {
-        finish(self.command(words)?, spoken(words, self.name), bound)
+    /// Runs a command inside the node; it is killed when `timeout` has passed.
+    pub fn exec_within<W: AsRef<OsStr>>(&self, args: &[W], timeout: Duration) -> Result<CommandOutput> {
+        run_with_timeout(self.command(args)?, describe_command(args, self.name), timeout)
     }
 
     /// Runs `rswarm` with these arguments on this machine, connected to the node's daemon; it is killed when
-    /// `bound` has passed. Half the work of [`Node::rswarm_within`], which enters the node.
-    pub fn call<W: AsRef<OsStr>>(&self, arguments: &[W], bound: Duration) -> Result<Ran> {
-        self.caller()?.call(arguments, bound)
+    /// `timeout` has passed. Cheaper than [`Node::rswarm_within`], which enters the node.
+    pub fn call<W: AsRef<OsStr>>(&self, arguments: &[W], timeout: Duration) -> Result<CommandOutput> {
+        self.client()?.call(arguments, timeout)
     }
 
-    /// A reusable client of the node's daemon, also after that has restarted.
-    pub fn caller(&self) -> Result<Caller> {
+    /// A reusable client of the node's daemon, which survives daemon restarts.
+    pub fn client(&self) -> Result<DaemonClient> {
         let record = self.lab.record()?;
         record.node(self.name)?;
-        Ok(Caller::Node { directory: self.lab.directory.clone(), name: self.name.to_string() })
+        Ok(DaemonClient::Node { directory: self.lab.directory.clone(), name: self.name.to_string() })
     }
 
     /// Runs `rswarm` with these arguments inside the node for at most a minute.
-    pub fn rswarm<W: AsRef<OsStr>>(&self, arguments: &[W]) -> Result<Ran> {
+    pub fn rswarm<W: AsRef<OsStr>>(&self, arguments: &[W]) -> Result<CommandOutput> {
         self.rswarm_within(arguments, Duration::from_secs(60))
     }
 
-    /// Runs `rswarm` with these arguments inside the node; it is killed when `bound` has passed.
-    pub fn rswarm_within<W: AsRef<OsStr>>(&self, arguments: &[W], bound: Duration) -> Result<Ran> {
-        let words: Vec<OsString> =
+    /// Runs `rswarm` with these arguments inside the node; it is killed when `timeout` has passed.
+    pub fn rswarm_within<W: AsRef<OsStr>>(
+        &self,
+        arguments: &[W],
+        timeout: Duration,
+    ) -> Result<CommandOutput> {
+        let args: Vec<OsString> =
             [OsString::from("rswarm")].into_iter().chain(arguments.iter().map(Into::into)).collect();
-        self.exec_within(&words, bound)
+        self.exec_within(&args, timeout)
     }
 }
 
 /// Whether this address is reachable from here, even if it refuses the connection.
-pub(super) fn reach(target: SocketAddr, bound: Duration) -> std::io::Result<bool> {
-    match TcpStream::connect_timeout(&target, bound) {
+pub(super) fn is_reachable(target: SocketAddr, timeout: Duration) -> std::io::Result<bool> {
+    match TcpStream::connect_timeout(&target, timeout) {
         Ok(_) => Ok(true),
         Err(error) => match error.kind() {
             ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Ok(true),
@@ -150,14 +154,14 @@ pub(super) fn reach(target: SocketAddr, bound: Duration) -> std::io::Result<bool
     }
 }
 
-/// Runs a command to its end, or kills it when `bound` has passed.
-fn finish(mut command: Command, command_line: String, bound: Duration) -> Result<Ran> {
+/// Runs a command to completion, or kills it when `timeout` has passed.
+fn run_with_timeout(mut command: Command, command_line: String, timeout: Duration) -> Result<CommandOutput> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().with_context(|| format!("cannot run {command_line}"))?;
     let stdout = drain(child.stdout.take());
     let stderr = drain(child.stderr.take());
     let process = Process::find(child.id() as i32);
-    let in_time = process.map_or(Ok(true), |process| process.wait(bound));
+    let in_time = process.map_or(Ok(true), |process| process.wait(timeout));
     if !in_time.context("cannot wait for a command")? {
         child.kill().context("cannot kill a command")?;
         let _ = child.wait();
@@ -165,7 +169,7 @@ fn finish(mut command: Command, command_line: String, bound: Duration) -> Result
         let lines: Vec<&str> = output.trim().lines().collect();
         let last = lines[lines.len().saturating_sub(QUOTED_OUTPUT_LINES)..].join("\n");
         bail!(
-            "{command_line} did not exit within {bound:?}{}{last}",
+            "{command_line} did not exit within {timeout:?}{}{last}",
             if last.is_empty() { "" } else { "; last output:\n" }
         );
     }
@@ -173,12 +177,12 @@ fn finish(mut command: Command, command_line: String, bound: Duration) -> Result
     let code = status
         .code()
         .unwrap_or_else(|| 128 + std::os::unix::process::ExitStatusExt::signal(&status).unwrap_or_default());
-    Ok(Ran { command: command_line, code, stdout: collect(&stdout), stderr: collect(&stderr) })
+    Ok(CommandOutput { command: command_line, code, stdout: collect(&stdout), stderr: collect(&stderr) })
 }
 
-fn spoken<W: AsRef<OsStr>>(words: &[W], node: &str) -> String {
-    let words: Vec<_> = words.iter().map(|word| word.as_ref().to_string_lossy()).collect();
-    let line = words.join(" ");
+fn describe_command<W: AsRef<OsStr>>(args: &[W], node: &str) -> String {
+    let args: Vec<_> = args.iter().map(|arg| arg.as_ref().to_string_lossy()).collect();
+    let line = args.join(" ");
     match line.char_indices().nth(QUOTED_COMMAND_MAX) {
         Some((at, _)) => format!("`{} …` on {node}", &line[..at]),
         None => format!("`{line}` on {node}"),
@@ -188,27 +192,27 @@ fn spoken<W: AsRef<OsStr>>(words: &[W], node: &str) -> String {
 /// A client of a daemon on this machine.
 #[derive(Debug, Clone)]
 #[allow(missing_docs, reason = "the fields are self-explanatory")]
-pub enum Caller {
-    /// The present daemon of a lab's node.
+pub enum DaemonClient {
+    /// The current daemon of a lab's node.
     Node { directory: PathBuf, name: String },
     /// The daemon that listens at a socket of this machine.
-    Here { program: PathBuf, socket: PathBuf },
+    Local { program: PathBuf, socket: PathBuf },
 }
 
-impl Caller {
-    /// Runs `rswarm` with these arguments; it is killed when `bound` has passed.
+impl DaemonClient {
+    /// Runs `rswarm` with these arguments; it is killed when `timeout` has passed.
     ///
     /// # Errors
-    /// If the node is off or the time is up. A command that fails is no error.
-    pub fn call<W: AsRef<OsStr>>(&self, arguments: &[W], bound: Duration) -> Result<Ran> {
+    /// If the node is off or the command times out. A nonzero exit code is not an error.
+    pub fn call<W: AsRef<OsStr>>(&self, arguments: &[W], timeout: Duration) -> Result<CommandOutput> {
         let (program, socket, name) = match self {
             Self::Node { directory, name } => {
-                let record = Record::read(directory)?.context("the lab is gone")?;
-                let init = running(record.node(name)?)?;
+                let record = Record::read(directory)?.context("the lab no longer exists")?;
+                let init = running_init(record.node(name)?)?;
                 let socket = format!("/proc/{}/root{}", init.pid, machine::SOCKET);
                 (record.program, socket.into(), name.as_str())
             }
-            Self::Here { program, socket } => (program.clone(), socket.clone(), "this machine"),
+            Self::Local { program, socket } => (program.clone(), socket.clone(), "this machine"),
         };
         let mut command = Command::new(program);
         command.arg("--socket").arg(socket).args(arguments);
@@ -216,7 +220,7 @@ impl Caller {
             // The command runs on this machine, so `init` and `join` would probe this machine's resolver.
             command.env("RSWARM_EGRESS_TARGET", "none");
         }
-        finish(command, spoken(arguments, name), bound)
+        run_with_timeout(command, describe_command(arguments, name), timeout)
     }
 }
 
@@ -255,9 +259,9 @@ fn drain(pipe: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
 }
 
 fn collect(chunks: &mpsc::Receiver<Vec<u8>>) -> String {
-    let end = Instant::now() + OUTPUT_TIMEOUT;
+    let deadline = Instant::now() + OUTPUT_TIMEOUT;
     let mut bytes = Vec::new();
-    while let Ok(chunk) = chunks.recv_timeout(end.saturating_duration_since(Instant::now())) {
+    while let Ok(chunk) = chunks.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
         bytes.extend(chunk);
     }
     String::from_utf8_lossy(&bytes).into_owned()

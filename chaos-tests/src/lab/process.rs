@@ -48,22 +48,23 @@ impl Process {
         }
     }
 
-    /// Waits up to `bound` for it to exit. Returns whether it did.
-    pub fn wait(self, bound: Duration) -> io::Result<bool> {
+    /// Waits up to `timeout` for it to exit. Returns whether it did.
+    pub fn wait(self, timeout: Duration) -> io::Result<bool> {
         match self.open() {
             None => Ok(true),
-            Some(fd) => readable(&fd, bound),
+            Some(fd) => wait_readable(&fd, timeout),
         }
     }
 }
 
-/// Waits until `fd` can be read, or `bound` has passed.
-pub(super) fn readable(fd: &OwnedFd, bound: Duration) -> io::Result<bool> {
-    let end = Instant::now() + bound;
+/// Waits until `fd` can be read, or `timeout` has passed.
+pub(super) fn wait_readable(fd: &OwnedFd, timeout: Duration) -> io::Result<bool> {
+    let deadline = Instant::now() + timeout;
     loop {
-        let left = end.saturating_duration_since(Instant::now());
-        let left = Timespec { tv_sec: left.as_secs() as i64, tv_nsec: left.subsec_nanos().into() };
-        match poll(&mut [PollFd::new(fd, PollFlags::IN)], Some(&left)) {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let remaining =
+            Timespec { tv_sec: remaining.as_secs() as i64, tv_nsec: remaining.subsec_nanos().into() };
+        match poll(&mut [PollFd::new(fd, PollFlags::IN)], Some(&remaining)) {
             Ok(ready) => return Ok(ready > 0),
             Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
@@ -71,13 +72,13 @@ pub(super) fn readable(fd: &OwnedFd, bound: Duration) -> io::Result<bool> {
     }
 }
 
-/// All processes whose command line begins with a program and then exactly `words`.
-pub(super) fn with_arguments(words: &[&[u8]]) -> Vec<Process> {
+/// All processes whose command line begins with a program and then exactly `args`.
+pub(super) fn find_by_arguments(args: &[&[u8]]) -> Vec<Process> {
     all()
         .filter(|process| {
             let line = fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
             let mut arguments = line.split(|byte| *byte == 0).skip(1);
-            words.iter().all(|word| arguments.next() == Some(word))
+            args.iter().all(|arg| arguments.next() == Some(arg))
         })
         .collect()
 }
@@ -106,7 +107,7 @@ struct Stat {
 
 fn stat(pid: i32) -> Option<Stat> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command's name stands in parentheses and may hold any character, parentheses too.
+    // The command's name is in parentheses and may contain any character, parentheses too.
     let mut fields = text.rsplit_once(") ")?.1.split(' ');
     let state = fields.next()?.chars().next()?;
     let parent = fields.next()?.parse().ok()?;
@@ -119,14 +120,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reused_number_is_another_process() {
+    fn a_reused_pid_is_another_process() {
         let me = Process::find(std::process::id() as i32).unwrap();
         assert!(me.is_alive());
         assert!(!Process { started: me.started + 1, ..me }.is_alive());
     }
 
     #[test]
-    fn an_end_is_waited_for() {
+    fn wait_returns_when_the_process_exits() {
         let mut child = std::process::Command::new("/proc/self/exe").arg("--list").spawn().unwrap();
         let process = Process::find(child.id() as i32).unwrap();
         process.signal(Signal::KILL).unwrap();

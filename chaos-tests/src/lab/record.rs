@@ -24,7 +24,7 @@ use super::{
 };
 
 /// The format version, incremented when a binary can no longer read older records.
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// The maximum number of nodes in a lab: their addresses end in 11 to 210.
 pub const NODES_MAX: u8 = 200;
@@ -35,7 +35,7 @@ pub(super) struct Record {
     format: u32,
     pub name: String,
     boot: String,
-    /// The program that nodes run.
+    /// The binary that nodes run.
     pub program: PathBuf,
     /// The command that nodes run instead of the program's daemon, if any.
     pub daemon: Option<Vec<String>>,
@@ -48,9 +48,9 @@ pub(super) struct Record {
     pub cuts: BTreeSet<Cut>,
     /// Directed links with faults.
     #[serde(default)]
-    pub links: Vec<Worse>,
+    pub links: Vec<DegradedLink>,
     pub nodes: Vec<NodeRecord>,
-    /// The kind of the nodes.
+    /// The node backend.
     #[serde(default)]
     pub backend: Backend,
     /// The process that holds the private network of Debian nodes.
@@ -81,7 +81,7 @@ pub(super) struct NodeRecord {
     pub services: BTreeSet<HostService>,
     /// Its init process, while it is powered on.
     pub init: Option<Process>,
-    /// How often it was switched on.
+    /// The number of times it has booted.
     pub boots: u32,
 }
 
@@ -105,7 +105,7 @@ pub struct Cut {
 
 /// A link with faults from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Worse {
+pub struct DegradedLink {
     /// The sending node.
     pub from: String,
     /// The receiving node.
@@ -168,11 +168,11 @@ impl std::fmt::Display for Subnet {
 
 impl Record {
     pub fn new(name: &str, program: PathBuf, daemon: Option<Vec<String>>) -> Result<Self> {
-        let boot = boot()?;
-        Ok(Self { format: FORMAT, name: name.to_string(), boot, program, daemon, ..Self::default() })
+        let boot = read_boot_id()?;
+        Ok(Self { format: FORMAT_VERSION, name: name.to_string(), boot, program, daemon, ..Self::default() })
     }
 
-    /// Reads the record in a lab's directory; `None` if there is none, or none that can be read.
+    /// Reads the record in a lab's directory; `None` if there is none.
     ///
     /// Processes recorded in an earlier boot of this machine are forgotten.
     pub fn read(directory: &Path) -> Result<Option<Self>> {
@@ -184,14 +184,14 @@ impl Record {
         let mut record: Self = serde_json::from_slice(&text).with_context(|| {
             format!("{} is corrupt; remove the lab with `rswarm lab down`", path.display())
         })?;
-        if record.format != FORMAT {
+        if record.format != FORMAT_VERSION {
             bail!(
                 "{} was written by another version of rswarm; use that version to remove the lab",
                 path.display()
             );
         }
-        if record.boot != boot()? {
-            record.boot = boot()?;
+        if record.boot != read_boot_id()? {
+            record.boot = read_boot_id()?;
             record.switch = None;
             record.private_network = None;
             record.nodes.iter_mut().for_each(|node| node.init = None);
@@ -201,18 +201,18 @@ impl Record {
 
     /// Replaces the record in a lab's directory.
     pub fn write(&self, directory: &Path) -> Result<()> {
-        let (path, draft) = (directory.join("lab.json"), directory.join("lab.json.new"));
+        let (path, temp_path) = (directory.join("lab.json"), directory.join("lab.json.new"));
         let write = || -> Result<()> {
-            let mut file = File::create(&draft)?;
+            let mut file = File::create(&temp_path)?;
             file.write_all(&serde_json::to_vec_pretty(self)?)?;
             file.sync_all()?;
-            Ok(fs::rename(&draft, &path)?)
+            Ok(fs::rename(&temp_path, &path)?)
         };
         write().with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Fails if the host has no link to the lab's network.
-    pub fn attached(&self) -> Result<()> {
+    pub fn require_attached(&self) -> Result<()> {
         if self.detached {
             bail!(
                 "lab \"{}\" shares its subnet with another lab on this machine, so its nodes cannot be reached from \
@@ -244,14 +244,14 @@ pub fn base_directory() -> PathBuf {
     match std::env::var_os("RSWARM_LAB_DIR") {
         Some(directory) => directory.into(),
         None if nix::unistd::geteuid().is_root() => "/var/lib/rswarm-lab".into(),
-        None => super::rootless::home(),
+        None => super::rootless::default_base_directory(),
     }
 }
 
-/// Makes a directory that only its owner can read. Does nothing if it exists.
-pub(super) fn private_directory(path: &Path) -> Result<()> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.with_context(|| format!("cannot create directory {}", path.display()))
+/// Creates a directory that only its owner can read. Does nothing if it exists.
+pub(super) fn create_private_directory(path: &Path) -> Result<()> {
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+    created.with_context(|| format!("cannot create directory {}", path.display()))
 }
 
 /// Takes the lock that every command needs to change the lab in this directory.
@@ -266,8 +266,8 @@ pub(super) fn lock(directory: &Path) -> Result<Flock<File>> {
 
 /// Rejects names that are not valid as a directory name, a cgroup name and part of a hostname.
 pub(super) fn check_name(name: &str) -> Result<()> {
-    let fine = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    if name.is_empty() || name.len() > 40 || !name.bytes().all(fine) || name.starts_with('-') {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    if name.is_empty() || name.len() > 40 || !name.bytes().all(is_allowed) || name.starts_with('-') {
         bail!(
             "invalid lab name \"{name}\": use up to 40 characters from a-z, 0-9 and -, not starting with -"
         );
@@ -275,7 +275,7 @@ pub(super) fn check_name(name: &str) -> Result<()> {
     Ok(())
 }
 
-fn boot() -> Result<String> {
+fn read_boot_id() -> Result<String> {
     let path = "/proc/sys/kernel/random/boot_id";
     Ok(fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?.trim().to_string())
 }
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_harmless() {
+    fn unsafe_lab_names_are_rejected() {
         assert!(check_name("lab-2").is_ok());
         for bad in ["", "..", "a/b", "-x", "Ä"] {
             assert!(check_name(bad).is_err(), "{bad}");

@@ -9,7 +9,7 @@ use super::{
     Lab, OPERATION_TIMEOUT, disks, egress, machine,
     process::{self, Process},
     record::Record,
-    rootless, vm, wire,
+    rootless, switch, vm,
 };
 
 impl Lab {
@@ -31,45 +31,50 @@ impl Lab {
         Ok(true)
     }
 
-    /// Ends all processes, and removes everything that the kernel holds for the lab. Files stay.
+    /// Kills all processes, and removes everything that the kernel holds for the lab. Files stay.
     pub(super) fn stop_everything(&self) -> Result<()> {
         let record = Record::read(&self.directory).ok().flatten();
-        let known = record.iter().flat_map(|record| {
+        let recorded = record.iter().flat_map(|record| {
             record.switch.into_iter().chain(record.nodes.iter().filter_map(|node| node.init))
         });
         let directory = self.directory.as_os_str().as_bytes();
-        let found =
-            [machine::SWITCH, machine::INIT, machine::ENTER, vm::debian::network::PRIVATE, egress::EGRESS]
-                .map(|command| process::with_arguments(&[command.as_bytes(), directory]));
+        let found = [
+            machine::SWITCH_COMMAND,
+            machine::INIT_COMMAND,
+            machine::ENTER_COMMAND,
+            vm::debian::network::PRIVATE_NETWORK_COMMAND,
+            egress::EGRESS_COMMAND,
+        ]
+        .map(|command| process::find_by_arguments(&[command.as_bytes(), directory]));
         for switch in &found[0] {
             // If the switch has exited, its veth pair is already gone. In a user namespace, both ends belong to the
             // user and are removed with their namespaces.
-            if let Err(error) = wire::disconnect_host(*switch)
+            if let Err(error) = switch::disconnect_host(*switch)
                 && switch.is_alive()
-                && !rootless::is_inside()
+                && !rootless::is_in_user_namespace()
             {
                 return Err(error);
             }
         }
-        let processes: Vec<Process> = known.chain(found.into_iter().flatten()).collect();
+        let processes: Vec<Process> = recorded.chain(found.into_iter().flatten()).collect();
         for process in &processes {
             process.signal(Signal::KILL).with_context(|| format!("cannot kill process {}", process.pid))?;
         }
-        let groups = self.groups();
-        groups.kill()?;
+        let cgroups = self.cgroups();
+        cgroups.kill()?;
         for process in &processes {
             if !process.wait(OPERATION_TIMEOUT).context("cannot wait for a process to exit")? {
                 bail!("process {} did not exit after SIGKILL; check its state in /proc", process.pid);
             }
         }
-        groups.remove()?;
-        groups.remove_root();
+        cgroups.remove()?;
+        cgroups.remove_root();
         Ok(())
     }
 }
 
-/// All traces on this machine of the lab in `directory` and, if given, of its link, by the number that no
-/// later link will have. None are left after its removal.
+/// Lists the host resources of the lab in `directory`, to check that removal leaves none. `link` is the interface
+/// index of its host link, which, unlike the name, is not reused.
 pub fn traces(directory: &Path, link: Option<&str>) -> BTreeSet<String> {
     let mut traces = BTreeSet::new();
     let text = directory.to_string_lossy();
@@ -85,11 +90,11 @@ pub fn traces(directory: &Path, link: Option<&str>) -> BTreeSet<String> {
         traces.extend(mounts.map(|line| format!("mount in {}: {line}", process.pid)));
     }
     let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
-    let own = format!("{}-", directory.file_name().unwrap_or_default().display());
+    let prefix = format!("{}-", directory.file_name().unwrap_or_default().display());
     for hierarchy in entries(Path::new("/sys/fs/cgroup")) {
-        let groups = entries(&hierarchy.path().join("rswarm-lab"));
-        let of_lab = groups.filter(|group| group.file_name().to_string_lossy().starts_with(&own));
-        traces.extend(of_lab.map(|group| format!("control group {}", group.path().display())));
+        let cgroups = entries(&hierarchy.path().join("rswarm-lab"));
+        let of_lab = cgroups.filter(|group| group.file_name().to_string_lossy().starts_with(&prefix));
+        traces.extend(of_lab.map(|group| format!("cgroup {}", group.path().display())));
     }
     for entry in entries(Path::new("/sys/class/net")) {
         let number = fs::read_to_string(entry.path().join("ifindex")).ok();

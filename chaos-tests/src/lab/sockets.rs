@@ -14,7 +14,7 @@ use super::{
     Lab, freeze,
     process::Process,
     record::{self, NodeRecord},
-    running,
+    running_init,
 };
 
 /// The API sockets of a node, for clients on the host.
@@ -35,7 +35,7 @@ impl Lab {
         let lab = Self::find(base, name)?;
         let record = lab.record()?;
         let usable = |node: &NodeRecord| -> Result<Process> {
-            let init = running(node)?;
+            let init = running_init(node)?;
             // Outside of a rootless lab's user namespace, `is_paused` would look at the host's cgroups.
             let is_paused = freeze::is_stopped(init) || lab.is_paused(record.backend, node, init);
             ensure!(!is_paused, "{0} is paused; resume it with `rswarm lab resume {0}`", node.name);
@@ -67,10 +67,10 @@ impl Lab {
     pub(super) fn link_sockets(&self, node: &str, init: Process) -> Result<()> {
         // The PID may be reused after the node is off. This second symlink exists only in the node, so that the first
         // can never lead to a daemon of the host.
-        let inside = PathBuf::from(format!("/proc/{}/root/run/lab/{}-{node}", init.pid, self.name));
-        replace_symlink(Path::new("../rswarm"), &inside)?;
-        record::private_directory(&self.directory.join("sockets"))?;
-        replace_symlink(&inside, &self.socket_link(node))
+        let inner_link = PathBuf::from(format!("/proc/{}/root/run/lab/{}-{node}", init.pid, self.name));
+        replace_symlink(Path::new("../rswarm"), &inner_link)?;
+        record::create_private_directory(&self.directory.join("sockets"))?;
+        replace_symlink(&inner_link, &self.socket_link(node))
     }
 
     fn socket_link(&self, node: &str) -> PathBuf {

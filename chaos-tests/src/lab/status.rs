@@ -6,21 +6,22 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 
 use super::{
-    Lab, freeze,
-    machine::clock_of,
-    orders::order,
+    Lab,
+    control::send_command,
+    freeze,
+    machine::read_clock_offset,
     process::{self, Process},
-    record::{Cut, NodeRecord, Record, Subnet, Worse},
+    record::{Cut, DegradedLink, NodeRecord, Record, Subnet},
     vm::{self, Backend},
 };
 
 /// The timeout multiplier for emulated CPUs, several of which share the host's CPUs.
-const EMULATED: u32 = 8;
+const EMULATED_TIMEOUT_FACTOR: u32 = 8;
 
 /// `lab-containers`: lists the containers of a VM, whose processes are not visible from the host.
-pub(super) const CONTAINERS: &str = "lab-containers";
+pub(super) const CONTAINERS_COMMAND: &str = "lab-containers";
 
-/// See [`CONTAINERS`].
+/// See [`CONTAINERS_COMMAND`].
 pub(super) fn print_containers() -> Result<ExitCode> {
     let all = process::all().map(|process| process.pid).collect();
     println!("{}", serde_json::to_string(&containers_among(all))?);
@@ -37,13 +38,13 @@ pub fn containers_among(processes: Vec<i32>) -> BTreeMap<String, i32> {
         if let Some(task) = task {
             let task = String::from_utf8_lossy(task).into_owned();
             // A container's first process is the oldest.
-            found.entry(task).and_modify(|known: &mut i32| *known = (*known).min(pid)).or_insert(pid);
+            found.entry(task).and_modify(|lowest: &mut i32| *lowest = (*lowest).min(pid)).or_insert(pid);
         }
     }
     found
 }
 
-/// The present state of a lab.
+/// The current state of a lab.
 #[derive(Debug, Clone, Serialize)]
 pub struct Status {
     /// Its name.
@@ -56,17 +57,17 @@ pub struct Status {
     pub network: Option<String>,
     /// The host's end of the veth pair to its switch, once it exists.
     pub link: Option<String>,
-    /// The kind of its nodes.
+    /// Its node backend.
     pub backend: Backend,
     /// Its nodes.
     pub nodes: Vec<NodeStatus>,
     /// Links that pass no packets.
     pub cuts: Vec<Cut>,
     /// Links with faults.
-    pub links: Vec<Worse>,
+    pub links: Vec<DegradedLink>,
 }
 
-/// The present state of a node.
+/// The current state of a node.
 #[derive(Debug, Clone, Serialize)]
 pub struct NodeStatus {
     /// Its name.
@@ -81,7 +82,7 @@ pub struct NodeStatus {
     pub daemon: String,
     /// How many processes it has, containers included.
     pub processes: usize,
-    /// How often it was switched on.
+    /// The number of times it has booted.
     pub boots: u32,
     /// By how many milliseconds its clock is ahead of this machine's.
     pub clock_ms: i64,
@@ -93,7 +94,7 @@ pub struct NodeStatus {
 pub enum Power {
     /// The node runs.
     On,
-    /// The node was switched off, or died.
+    /// The node was powered off, or died.
     Off,
     /// The node's processes are frozen.
     Paused,
@@ -110,7 +111,7 @@ impl std::fmt::Display for Power {
 }
 
 impl Lab {
-    /// The lab's present state.
+    /// The lab's current state.
     pub fn status(&self) -> Result<Status> {
         let record = self.record()?;
         let nodes = record.nodes.iter().map(|node| self.node_status(&record, node)).collect();
@@ -128,7 +129,7 @@ impl Lab {
     }
 
     fn node_status(&self, record: &Record, node: &NodeRecord) -> NodeStatus {
-        let groups = self.groups().node(&node.name);
+        let cgroups = self.cgroups().node(&node.name);
         let power = match node.init.filter(|init| init.is_alive()) {
             None => Power::Off,
             Some(init) if self.is_paused(record.backend, node, init) => Power::Paused,
@@ -136,11 +137,11 @@ impl Lab {
         };
         let processes = match (power, node.init) {
             (Power::Off, _) | (_, None) => 0,
-            (_, Some(init)) if !groups.exist() => freeze::members(init).len(),
-            _ => groups.processes().len(),
+            (_, Some(init)) if !cgroups.exist() => freeze::members(init).len(),
+            _ => cgroups.processes().len(),
         };
         let daemon = match (power, node.init) {
-            (Power::On, Some(init)) => order(init, "status").unwrap_or_else(|_| "unknown".to_string()),
+            (Power::On, Some(init)) => send_command(init, "status").unwrap_or_else(|_| "unknown".to_string()),
             _ => "-".to_string(),
         };
         NodeStatus {
@@ -151,7 +152,7 @@ impl Lab {
             daemon,
             processes,
             boots: node.boots,
-            clock_ms: clock_of(&self.directory.join(&node.name)),
+            clock_ms: read_clock_offset(&self.directory.join(&node.name)),
         }
     }
 
@@ -176,25 +177,25 @@ impl Lab {
         }
         let mut found = BTreeMap::new();
         for node in record.nodes.iter().filter(|node| node.init.is_some_and(Process::is_alive)) {
-            let printed = self.node(&node.name).rswarm(&[CONTAINERS])?.ok()?;
-            let report: BTreeMap<String, i32> = serde_json::from_str(&printed)
-                .with_context(|| format!("cannot parse the container list of {}: {printed}", node.name))?;
+            let output = self.node(&node.name).rswarm(&[CONTAINERS_COMMAND])?.ok()?;
+            let report: BTreeMap<String, i32> = serde_json::from_str(&output)
+                .with_context(|| format!("cannot parse the container list of {}: {output}", node.name))?;
             found.extend(report);
         }
         Ok(found)
     }
 
     /// The timeout multiplier, which allows for emulated CPUs.
-    pub fn pace(&self) -> Result<u32> {
+    pub fn timeout_factor(&self) -> Result<u32> {
         let is_slow = self.backend()?.is_vm() && vm::is_emulated(&self.directory);
-        Ok(if is_slow { EMULATED } else { 1 })
+        Ok(if is_slow { EMULATED_TIMEOUT_FACTOR } else { 1 })
     }
 
     pub(super) fn is_paused(&self, backend: Backend, node: &NodeRecord, init: Process) -> bool {
         if backend.is_vm() {
-            return order(init, "power").is_ok_and(|power| power == "paused");
+            return send_command(init, "power").is_ok_and(|power| power == "paused");
         }
-        let groups = self.groups().node(&node.name);
-        if groups.exist() { groups.is_frozen() } else { freeze::is_stopped(init) }
+        let cgroups = self.cgroups().node(&node.name);
+        if cgroups.exist() { cgroups.is_frozen() } else { freeze::is_stopped(init) }
     }
 }

@@ -6,23 +6,23 @@ use std::io::{ErrorKind, Read as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Makes the image of an empty ext4 file system of so many bytes, with project quotas if `quotas` is set.
-/// Returns false if the tools are missing.
+/// Creates an empty ext4 image of size `bytes`, with project quotas if `quotas` is set. Returns false if the tools
+/// are missing.
 pub fn format(image: &Path, bytes: u64, quotas: bool) -> Result<bool> {
-    empty(image, bytes)?;
+    create_sparse_file(image, bytes)?;
     let features: &[&str] = if quotas { &["-O", "quota,project", "-E", "quotatype=prjquota"] } else { &[] };
-    let is_there = run(Command::new("mke2fs").args(["-q", "-F", "-t", "ext4"]).args(features).arg(image))?;
-    if is_there && quotas {
+    let is_installed =
+        run(Command::new("mke2fs").args(["-q", "-F", "-t", "ext4"]).args(features).arg(image))?;
+    if is_installed && quotas {
         // Then the file system is always mounted with quotas.
         run(Command::new("tune2fs").args(["-E", "mount_opts=prjquota"]).arg(image))?;
     }
-    Ok(is_there)
+    Ok(is_installed)
 }
 
-/// Makes the image of an empty XFS file system of so many bytes, 300 MB at least. Returns false if the tool is
-/// missing.
+/// Creates an empty XFS image of size `bytes`, which must be at least 300 MB. Returns false if the tool is missing.
 pub fn format_xfs(image: &Path, bytes: u64) -> Result<bool> {
-    empty(image, bytes)?;
+    create_sparse_file(image, bytes)?;
     run(Command::new("mkfs.xfs").args(["-q", "-f"]).arg(image))
 }
 
@@ -34,16 +34,16 @@ pub(super) fn is_xfs(image: &Path) -> Result<bool> {
     Ok(magic == *b"XFSB")
 }
 
-fn empty(image: &Path, bytes: u64) -> Result<()> {
-    let made = File::create(image).and_then(|file| file.set_len(bytes));
-    made.with_context(|| format!("cannot make {}", image.display()))
+fn create_sparse_file(image: &Path, bytes: u64) -> Result<()> {
+    let created = File::create(image).and_then(|file| file.set_len(bytes));
+    created.with_context(|| format!("cannot create {}", image.display()))
 }
 
 fn run(tool: &mut Command) -> Result<bool> {
-    let ended = match tool.stdin(Stdio::null()).stdout(Stdio::null()).status() {
+    let status = match tool.stdin(Stdio::null()).stdout(Stdio::null()).status() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        ended => ended.context("cannot run the file system tool")?,
+        status => status.context("cannot run the file system tool")?,
     };
-    ensure!(ended.success(), "{} failed with {ended}", tool.get_program().display());
+    ensure!(status.success(), "{} failed with {status}", tool.get_program().display());
     Ok(true)
 }

@@ -9,30 +9,30 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::wait::{WaitStatus, wait};
 use rustix::system::{RebootCommand, finit_module, reboot};
 
-use super::DISK;
+use super::DISK_MOUNT_POINT;
 use super::disk::is_xfs;
-use super::image::{COMMAND, MODULES, ORDER};
-use super::qemu::{ENDED, UP};
+use super::image::{COMMAND_FILE, MODULE_LIST_FILE, MODULES};
+use super::qemu::{EXIT_CODE_PREFIX, UP_MESSAGE};
 
 /// The new root. Containers need `pivot_root`, which does not work from the initramfs.
-const HOME: &str = "/mnt";
+const NEW_ROOT: &str = "/mnt";
 /// The disk, if there is one: QEMU's, or that of user-mode Linux.
-const DEVICES: [&str; 2] = ["/dev/vda", "/dev/ubda"];
+const DISK_DEVICES: [&str; 2] = ["/dev/vda", "/dev/ubda"];
 
 pub(super) fn main() -> ExitCode {
-    println!("{UP}");
-    let code = work().unwrap_or_else(|error| {
-        eprintln!("the machine cannot be set up: {error:#}");
+    println!("{UP_MESSAGE}");
+    let code = set_up_and_run().unwrap_or_else(|error| {
+        eprintln!("cannot set up the VM: {error:#}");
         125
     });
-    println!("{ENDED}{code}");
+    println!("{EXIT_CODE_PREFIX}{code}");
     nix::unistd::sync();
     // Returns only on failure; the VM also stops when its init process exits.
     let _ = reboot(RebootCommand::PowerOff);
     ExitCode::FAILURE
 }
 
-fn work() -> Result<i32> {
+fn set_up_and_run() -> Result<i32> {
     switch_root()?;
     mount_all()?;
     let console = File::options().read(true).write(true).open("/dev/console").context("no console")?;
@@ -42,30 +42,30 @@ fn work() -> Result<i32> {
     load_modules()?;
     delegate()?;
     bring_up("lo")?;
-    if let Some(device) = DEVICES.into_iter().find(|device| Path::new(device).exists()) {
-        fs::create_dir_all(DISK)?;
+    if let Some(device) = DISK_DEVICES.into_iter().find(|device| Path::new(device).exists()) {
+        fs::create_dir_all(DISK_MOUNT_POINT)?;
         let (kind, options) = if is_xfs(Path::new(device))? { ("xfs", "prjquota") } else { ("ext4", "") };
-        mount(Some(device), DISK, Some(kind), MsFlags::empty(), Some(options))
+        mount(Some(device), DISK_MOUNT_POINT, Some(kind), MsFlags::empty(), Some(options))
             .with_context(|| format!("cannot mount {device}"))?;
     }
     run()
 }
 
 pub(crate) fn switch_root() -> Result<()> {
-    file_system("tmpfs", HOME, "mode=755")?;
+    mount_file_system("tmpfs", NEW_ROOT, "mode=755")?;
     for entry in fs::read_dir("/").context("cannot list /")?.flatten() {
         let name = entry.file_name();
         if entry.file_type()?.is_dir() {
-            fs::create_dir_all(Path::new(HOME).join(&name))?;
-            let filled = name == "bin" || name == MODULES.trim_start_matches('/');
-            for file in fs::read_dir(entry.path())?.flatten().filter(|_| filled) {
+            fs::create_dir_all(Path::new(NEW_ROOT).join(&name))?;
+            let has_files = name == "bin" || name == MODULES.trim_start_matches('/');
+            for file in fs::read_dir(entry.path())?.flatten().filter(|_| has_files) {
                 move_file(&file.path())?;
             }
         } else if entry.file_type()?.is_file() {
             move_file(&entry.path())?;
         }
     }
-    std::env::set_current_dir(HOME)?;
+    std::env::set_current_dir(NEW_ROOT)?;
     mount(Some("."), "/", None::<&str>, MsFlags::MS_MOVE, None::<&str>).context("cannot move the root")?;
     nix::unistd::chroot(".").context("cannot enter the root")?;
     std::env::set_current_dir("/").context("cannot enter the root")
@@ -73,32 +73,32 @@ pub(crate) fn switch_root() -> Result<()> {
 
 /// Copies a file, and then removes it from the ramdisk to free its memory.
 fn move_file(path: &Path) -> Result<()> {
-    let to = Path::new(HOME).join(path.strip_prefix("/")?);
+    let to = Path::new(NEW_ROOT).join(path.strip_prefix("/")?);
     fs::copy(path, &to).with_context(|| format!("cannot copy {}", path.display()))?;
     fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display()))
 }
 
 pub(crate) fn mount_all() -> Result<()> {
-    file_system("proc", "/proc", "")?;
-    file_system("sysfs", "/sys", "")?;
-    file_system("devtmpfs", "/dev", "")?;
-    for (kind, at, data) in
+    mount_file_system("proc", "/proc", "")?;
+    mount_file_system("sysfs", "/sys", "")?;
+    mount_file_system("devtmpfs", "/dev", "")?;
+    for (kind, target, data) in
         [("devpts", "/dev/pts", ""), ("tmpfs", "/dev/shm", ""), ("tmpfs", "/run", "mode=755")]
     {
-        fs::create_dir_all(at)?;
-        file_system(kind, at, data)?;
+        fs::create_dir_all(target)?;
+        mount_file_system(kind, target, data)?;
     }
-    file_system("cgroup2", "/sys/fs/cgroup", "")?;
+    mount_file_system("cgroup2", "/sys/fs/cgroup", "")?;
     let _ = std::os::unix::fs::symlink("/proc/self/fd", "/dev/fd");
     nix::unistd::sethostname("vm").context("cannot set the hostname")
 }
 
-pub(crate) fn file_system(kind: &str, at: &str, data: &str) -> Result<()> {
-    mount(Some(kind), at, Some(kind), MsFlags::empty(), Some(data))
-        .with_context(|| format!("cannot mount {kind} at {at}"))
+pub(crate) fn mount_file_system(kind: &str, target: &str, data: &str) -> Result<()> {
+    mount(Some(kind), target, Some(kind), MsFlags::empty(), Some(data))
+        .with_context(|| format!("cannot mount {kind} at {target}"))
 }
 
-/// Enables all controllers for new groups, as systemd does for a unit with `Delegate=yes`.
+/// Enables all controllers for new cgroups, as systemd does for a unit with `Delegate=yes`.
 pub(crate) fn delegate() -> Result<()> {
     let controllers = fs::read_to_string("/sys/fs/cgroup/cgroup.controllers")?;
     for controller in controllers.split_whitespace() {
@@ -109,7 +109,7 @@ pub(crate) fn delegate() -> Result<()> {
 }
 
 pub(crate) fn load_modules() -> Result<()> {
-    for name in fs::read_to_string(ORDER).context("cannot read the list of modules")?.lines() {
+    for name in fs::read_to_string(MODULE_LIST_FILE).context("cannot read the list of modules")?.lines() {
         let file = File::open(Path::new(MODULES).join(name)).with_context(|| format!("no module {name}"))?;
         finit_module(&file, c"", 0).with_context(|| format!("cannot load the module {name}"))?;
     }
@@ -126,21 +126,23 @@ fn bring_up(link: &str) -> Result<()> {
 }
 
 fn run() -> Result<i32> {
-    let command = fs::read_to_string(COMMAND).context("cannot read the command")?;
-    let words: Vec<&str> = command.split('\0').collect();
-    ensure!(!words[0].is_empty(), "no command was given");
-    let child = Command::new(words[0])
-        .args(&words[1..])
+    let command = fs::read_to_string(COMMAND_FILE).context("cannot read the command")?;
+    let args: Vec<&str> = command.split('\0').collect();
+    ensure!(!args[0].is_empty(), "no command was given");
+    let child = Command::new(args[0])
+        .args(&args[1..])
         .env("PATH", "/bin")
         .env("HOME", "/")
         .spawn()
-        .with_context(|| format!("cannot run {}", words[0]))?;
+        .with_context(|| format!("cannot run {}", args[0]))?;
     let pid = i32::try_from(child.id())?;
     // The init process must also reap orphans.
     loop {
         match wait().context("cannot wait for the command")? {
-            WaitStatus::Exited(ended, code) if ended.as_raw() == pid => return Ok(code),
-            WaitStatus::Signaled(ended, signal, _) if ended.as_raw() == pid => return Ok(128 + signal as i32),
+            WaitStatus::Exited(exited, code) if exited.as_raw() == pid => return Ok(code),
+            WaitStatus::Signaled(exited, signal, _) if exited.as_raw() == pid => {
+                return Ok(128 + signal as i32);
+            }
             _ => {}
         }
     }

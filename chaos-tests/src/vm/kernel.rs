@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use super::uml;
 
 /// The modules that a node with containers and an overlay needs, where they are not built in.
-pub const NEEDED: [&str; 15] = [
+pub const REQUIRED_MODULES: [&str; 15] = [
     "overlay",
     "veth",
     "tun",
@@ -47,32 +47,33 @@ impl Kernel {
     /// # Errors
     /// If there is none that has modules.
     pub fn find() -> Result<Self> {
-        Self::below(&root())
+        Self::find_under(&root())
     }
 
-    /// A kernel for a machine whose containers need no networks. If QEMU or its kernel is missing, user-mode Linux
-    /// does as well.
+    /// A kernel for a VM whose containers need no networks. Falls back to user-mode Linux if QEMU or its kernel is
+    /// missing.
     ///
     /// # Errors
-    /// If neither is there.
+    /// If neither is installed.
     pub fn without_networks() -> Result<Self> {
-        let Some(why) = super::missing() else { return Self::find() };
-        uml::below(&root()).with_context(|| format!("{why}; Debian's user-mode-linux package also works"))
+        let Some(reason) = super::missing() else { return Self::find() };
+        uml::find_under(&root())
+            .with_context(|| format!("{reason}; Debian's user-mode-linux package also works"))
     }
 
     /// The newest kernel whose image is in `boot/` and whose modules are in `lib/modules/` of a directory.
-    pub fn below(root: &Path) -> Result<Self> {
+    pub fn find_under(root: &Path) -> Result<Self> {
         let names = fs::read_dir(root.join("boot")).into_iter().flatten().flatten();
         let releases =
             names.filter_map(|entry| entry.file_name().to_str()?.strip_prefix("vmlinuz-").map(str::to_owned));
         let modules = |release: &str| root.join("lib/modules").join(release).join("kernel");
         let newest = releases.filter(|release| modules(release).is_dir()).max_by_key(|release| {
-            // A kernel for virtual machines has everything that a machine needs here.
-            (release.contains("cloud"), numbers(release))
+            // Prefer cloud kernels, which have everything that these VMs need.
+            (release.contains("cloud"), version_numbers(release))
         });
         let Some(release) = newest else {
             bail!(
-                "no kernel with modules lies below {}: install one (Debian's package is linux-image-cloud-amd64), or \
+                "no kernel with modules was found under {}: install one (Debian's package is linux-image-cloud-amd64), or \
                  unpack such a package and name the directory in {}",
                 root.display(),
                 super::ROOT_VARIABLE
@@ -94,9 +95,10 @@ impl Kernel {
             .lines()
             .filter_map(|line| module_name(Path::new(line)))
             .collect();
-        let mut closure = Closure { kernel: self, index, built_in, order: Vec::new(), seen: BTreeSet::new() };
-        names.iter().try_for_each(|name| closure.add(name))?;
-        Ok(closure.order)
+        let mut resolver =
+            DependencyResolver { kernel: self, index, built_in, order: Vec::new(), seen: BTreeSet::new() };
+        names.iter().try_for_each(|name| resolver.add(name))?;
+        Ok(resolver.order)
     }
 }
 
@@ -104,7 +106,7 @@ fn root() -> PathBuf {
     std::env::var_os(super::ROOT_VARIABLE).map_or_else(|| PathBuf::from("/"), PathBuf::from)
 }
 
-struct Closure<'a> {
+struct DependencyResolver<'a> {
     kernel: &'a Kernel,
     index: BTreeMap<String, PathBuf>,
     built_in: BTreeSet<String>,
@@ -112,14 +114,14 @@ struct Closure<'a> {
     seen: BTreeSet<String>,
 }
 
-impl Closure<'_> {
+impl DependencyResolver<'_> {
     fn add(&mut self, name: &str) -> Result<()> {
         if self.built_in.contains(name) || !self.seen.insert(name.to_owned()) {
             return Ok(());
         }
         let Some(path) = self.index.get(name).cloned() else {
-            // The modules for networks and for QEMU's devices.
-            if uml::is_program(self.kernel) {
+            // User-mode Linux lacks the modules for networks and for QEMU's devices.
+            if uml::is_uml(self.kernel) {
                 return Ok(());
             }
             bail!("the kernel {} has no module {name}, or a compressed one", self.kernel.release);
@@ -127,7 +129,7 @@ impl Closure<'_> {
         let size = fs::metadata(&path).with_context(|| format!("cannot stat {}", path.display()))?.len();
         anyhow::ensure!(size <= MODULE_BYTES_MAX, "{} is too large for a module", path.display());
         let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        depends(&bytes).iter().try_for_each(|name| self.add(name))?;
+        parse_dependencies(&bytes).iter().try_for_each(|name| self.add(name))?;
         // It requests this algorithm when loaded, and the VM has no modprobe to provide it.
         if name == "libcrc32c" && self.index.contains_key("crc32c_generic") {
             self.add("crc32c_generic")?;
@@ -156,7 +158,7 @@ fn module_name(path: &Path) -> Option<String> {
 }
 
 /// The dependencies in a module's section `.modinfo`, which holds strings that end with a zero byte.
-fn depends(module: &[u8]) -> Vec<String> {
+fn parse_dependencies(module: &[u8]) -> Vec<String> {
     const KEY: &[u8] = b"\0depends=";
     let Some(at) = module.windows(KEY.len()).position(|window| window == KEY) else { return Vec::new() };
     let value = module[at + KEY.len()..].split(|byte| *byte == 0).next().unwrap_or_default();
@@ -165,7 +167,7 @@ fn depends(module: &[u8]) -> Vec<String> {
 }
 
 /// The numbers in a release, so that 6.10 comes after 6.9.
-fn numbers(release: &str) -> Vec<u64> {
+fn version_numbers(release: &str) -> Vec<u64> {
     release.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse().ok()).collect()
 }
 
@@ -190,12 +192,12 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_kernel_is_taken() {
+    fn the_newest_kernel_is_chosen() {
         let root = package(&["6.9.0-1-amd64", "6.10.0-1-amd64"], &[]);
-        let kernel = Kernel::below(root.path()).expect("there are two");
+        let kernel = Kernel::find_under(root.path()).expect("there are two");
         assert_eq!(kernel.release, "6.10.0-1-amd64");
         let none = package(&[], &[]);
-        let error = Kernel::below(none.path()).expect_err("there is none").to_string();
+        let error = Kernel::find_under(none.path()).expect_err("there is none").to_string();
         assert!(error.contains("linux-image-cloud-amd64"), "{error}");
     }
 
@@ -204,7 +206,7 @@ mod tests {
         let modules =
             [("a-top", "b,c-one"), ("b", "c_one"), ("c-one", ""), ("libcrc32c", ""), ("crc32c_generic", "")];
         let root = package(&["6.1"], &modules);
-        let kernel = Kernel::below(root.path()).expect("there is one");
+        let kernel = Kernel::find_under(root.path()).expect("there is one");
         let names = |wanted: &[&str]| -> Result<Vec<String>> {
             let files = kernel.files_of(&wanted.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())?;
             Ok(files.iter().filter_map(|path| module_name(path)).collect())

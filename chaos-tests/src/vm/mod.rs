@@ -20,30 +20,30 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-pub use kernel::{Kernel, NEEDED};
+pub use kernel::{Kernel, REQUIRED_MODULES};
 
 /// The variable with the directory in which [`Kernel::find`] looks for `boot/` and `lib/modules/`, such as an
 /// unpacked kernel package; by default `/`.
 pub const ROOT_VARIABLE: &str = "RSWARM_VM_ROOT";
 
-/// The mount point of a machine's disk.
-pub const DISK: &str = "/var/lib";
+/// The mount point of a VM's disk.
+pub const DISK_MOUNT_POINT: &str = "/var/lib";
 
-/// The settings of a machine.
+/// The settings of a VM.
 #[derive(Debug, Clone)]
 pub struct Machine {
     /// The kernel to boot.
     pub kernel: Kernel,
     /// Its init process: a static binary that calls [`dispatch`].
     pub init: PathBuf,
-    /// Static programs in its `/bin`: their paths here, and their names there.
+    /// Static programs in its `/bin`: their paths on the host, and their names in the VM.
     pub programs: Vec<(PathBuf, String)>,
     /// The modules that it loads before the command; those that they depend on are added.
     pub modules: Vec<String>,
-    /// The image of its disk at [`DISK`], with an ext4 or XFS file system; XFS is mounted with project quotas.
-    /// Data that the machine has not flushed when its power is cut is lost.
+    /// The image of its disk at [`DISK_MOUNT_POINT`], with ext4 or XFS; XFS is mounted with project quotas.
+    /// Data that the VM has not flushed when its power is cut is lost.
     pub disk: Option<PathBuf>,
-    /// Whether it has the card `eth0`. It may use 10.0.2.15, and reaches this host's loopback device at
+    /// Whether it has the interface `eth0`. It may use 10.0.2.15, and reaches this host's loopback device at
     /// 10.0.2.2.
     pub is_networked: bool,
     /// The command that it runs, with `/bin` as its path.
@@ -56,29 +56,29 @@ pub struct Machine {
 
 /// The result of the command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ran {
+pub struct RunResult {
     /// Its exit code, or 128 plus the signal number if it was killed by a signal.
     pub code: i32,
-    /// The output of the machine's console, from its firmware on.
+    /// The output of the VM's console, from its firmware on.
     pub console: String,
     /// Whether the VM used KVM rather than CPU emulation.
     pub accelerated: bool,
 }
 
 impl Machine {
-    /// Boots the machine, runs the command, and switches it off. Each line of the console is passed to `show`.
+    /// Boots the VM, runs the command, and powers it off. Each line of the console is passed to `on_line`.
     ///
     /// # Errors
-    /// If QEMU is not there, the image cannot be made, or the command has not ended within `timeout`.
-    pub fn run(&self, timeout: Duration, mut show: impl FnMut(&str)) -> Result<Ran> {
-        let ran = self.run_until(timeout, |line| {
-            show(line);
+    /// If QEMU is missing, the image cannot be created, or the command does not exit within `timeout`.
+    pub fn run(&self, timeout: Duration, mut on_line: impl FnMut(&str)) -> Result<RunResult> {
+        let result = self.run_until(timeout, |line| {
+            on_line(line);
             ControlFlow::Continue(())
         });
-        ran?.context("the VM lost power unexpectedly")
+        result?.context("the VM lost power unexpectedly")
     }
 
-    /// As [`Self::run`]; if `watch` breaks, the machine's power is cut, and `None` is returned.
+    /// As [`Self::run`]; if `watch` breaks, the VM's power is cut, and `None` is returned.
     ///
     /// # Errors
     /// As for [`Self::run`].
@@ -86,7 +86,7 @@ impl Machine {
         &self,
         timeout: Duration,
         mut watch: impl FnMut(&str) -> ControlFlow<()>,
-    ) -> Result<Option<Ran>> {
+    ) -> Result<Option<RunResult>> {
         let directory = tempfile::tempdir().context("cannot create a directory for the VM image")?;
         let path = directory.path().join("initrd");
         image::write(self, &path).context("cannot create the VM image")?;
@@ -102,6 +102,6 @@ pub fn missing() -> Option<String> {
 
 /// If this is the init process of a [`Machine`], runs it and never returns.
 pub fn dispatch() -> Option<ExitCode> {
-    let first = std::process::id() == 1 && Path::new(image::COMMAND).exists();
-    first.then(init::main)
+    let is_init = std::process::id() == 1 && Path::new(image::COMMAND_FILE).exists();
+    is_init.then(init::main)
 }

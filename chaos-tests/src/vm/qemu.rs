@@ -11,12 +11,12 @@ use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-use super::{Machine, Ran, uml};
+use super::{Machine, RunResult, uml};
 
-/// The line with which a machine reports the end of its command; the exit code follows.
-pub(super) const ENDED: &str = "rswarm-vm: the command ended with ";
-/// The line with which a machine reports that its first process runs.
-pub(crate) const UP: &str = "rswarm-vm: up";
+/// The line with which a VM reports that its command exited; the exit code follows.
+pub(super) const EXIT_CODE_PREFIX: &str = "rswarm-vm: the command ended with ";
+/// The line with which a VM reports that its init process is running.
+pub(crate) const UP_MESSAGE: &str = "rswarm-vm: up";
 /// How long to wait before giving up on KVM: under nested virtualization, it may not support everything that a CPU
 /// does, and then fails or hangs.
 pub(crate) const KVM_TIMEOUT: Duration = Duration::from_secs(20);
@@ -36,12 +36,12 @@ fn find() -> Option<PathBuf> {
 }
 
 nix::ioctl_write_int_bad!(
-    /// Makes a virtual machine, and returns its descriptor.
+    /// Creates a virtual machine, and returns its descriptor.
     kvm_create_vm,
     nix::request_code_none!(0xAE, 0x01)
 );
 
-/// Whether KVM can make virtual machines here. Whether they run is only known when one does.
+/// Whether KVM can create virtual machines here. Whether they run is only known when one does.
 pub(crate) fn has_kvm() -> bool {
     use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
     let Ok(kvm) = std::fs::File::options().read(true).write(true).open("/dev/kvm") else { return false };
@@ -61,38 +61,38 @@ pub(super) fn run(
     image: &Path,
     timeout: Duration,
     watch: &mut dyn FnMut(&str) -> ControlFlow<()>,
-) -> Result<Option<Ran>> {
-    let is_program = uml::is_program(&machine.kernel);
-    if let Some(why) = missing().filter(|_| !is_program) {
-        bail!("{why}");
+) -> Result<Option<RunResult>> {
+    let is_uml = uml::is_uml(&machine.kernel);
+    if let Some(reason) = missing().filter(|_| !is_uml) {
+        bail!("{reason}");
     }
     let deadline = Instant::now() + timeout;
-    let has_kvm = !is_program && has_kvm();
+    let has_kvm = !is_uml && has_kvm();
     for accelerated in [true, false] {
         if accelerated && !has_kvm {
             continue;
         }
         let mut console = String::new();
         match boot(machine, image, accelerated, deadline, &mut console, watch)? {
-            End::Command(code) => return Ok(Some(Ran { code, console, accelerated })),
-            End::PowerCut => return Ok(None),
-            End::Silence if accelerated && !console.contains(UP) => {
-                let _ = watch("KVM does not work here: the processor is emulated");
+            Outcome::Exited(code) => return Ok(Some(RunResult { code, console, accelerated })),
+            Outcome::PowerCut => return Ok(None),
+            Outcome::NoExitCode if accelerated && !console.contains(UP_MESSAGE) => {
+                let _ = watch("KVM does not work here: falling back to CPU emulation");
             }
-            End::Silence if Instant::now() >= deadline => {
+            Outcome::NoExitCode if Instant::now() >= deadline => {
                 bail!("the VM did not finish within {timeout:?}; console output:\n{}", tail(&console));
             }
-            End::Silence => {
-                bail!("the machine stopped before its command ended; its console:\n{}", tail(&console))
+            Outcome::NoExitCode => {
+                bail!("the VM stopped before its command exited; console output:\n{}", tail(&console))
             }
         }
     }
-    bail!("the machine could not be run")
+    bail!("the VM could not be run")
 }
 
 /// The arguments for KVM or CPU emulation. Emulated CPUs share one thread, which is 10% slower: with a thread each,
 /// QEMU 7.2 sometimes left one of two CPUs asleep forever while the other waited for it.
-pub(crate) fn cpu(accelerated: bool) -> [&'static str; 4] {
+pub(crate) fn cpu_args(accelerated: bool) -> [&'static str; 4] {
     if accelerated {
         ["-accel", "kvm", "-cpu", "host"]
     } else {
@@ -102,17 +102,17 @@ pub(crate) fn cpu(accelerated: bool) -> [&'static str; 4] {
 
 /// The kernel parameters. An emulated CPU needs no side-channel mitigations. On a busy host its timer fires late,
 /// which the kernel would treat as a fatal fault.
-pub(crate) fn parameters(accelerated: bool) -> &'static str {
+pub(crate) fn kernel_parameters(accelerated: bool) -> &'static str {
     if accelerated { "" } else { "mitigations=off no_timer_check" }
 }
 
-enum End {
-    /// Its command ended, with this code.
-    Command(i32),
+enum Outcome {
+    /// The command exited with this code.
+    Exited(i32),
     /// The watcher cut its power.
     PowerCut,
-    /// It stopped by itself, or time was up.
-    Silence,
+    /// The VM stopped or timed out without reporting an exit code.
+    NoExitCode,
 }
 
 fn boot(
@@ -122,49 +122,51 @@ fn boot(
     deadline: Instant,
     console: &mut String,
     watch: &mut dyn FnMut(&str) -> ControlFlow<()>,
-) -> Result<End> {
-    let command = match uml::is_program(&machine.kernel) {
+) -> Result<Outcome> {
+    let command = match uml::is_uml(&machine.kernel) {
         true => uml::command(machine, image),
-        false => emulator(machine, image, accelerated),
+        false => qemu_command(machine, image, accelerated),
     };
-    let (child, heard) = start(command)?;
-    let _child = Running(child);
+    let (child, lines) = start(command)?;
+    let _child = KillOnDrop(child);
     let kvm_deadline = deadline.min(Instant::now() + KVM_TIMEOUT);
-    let mut end = End::Silence;
+    let mut outcome = Outcome::NoExitCode;
     loop {
-        let until = if accelerated && !console.contains(UP) { kvm_deadline } else { deadline };
-        match heard.recv_timeout(until.saturating_duration_since(Instant::now())) {
+        let until = if accelerated && !console.contains(UP_MESSAGE) { kvm_deadline } else { deadline };
+        match lines.recv_timeout(until.saturating_duration_since(Instant::now())) {
             Ok(line) => {
                 console.push_str(&line);
                 console.push('\n');
-                if let Some(code) = line.strip_prefix(ENDED).and_then(|code| code.trim().parse().ok()) {
-                    end = End::Command(code);
+                if let Some(code) =
+                    line.strip_prefix(EXIT_CODE_PREFIX).and_then(|code| code.trim().parse().ok())
+                {
+                    outcome = Outcome::Exited(code);
                 }
                 if watch(&line).is_break() {
-                    end = End::PowerCut;
+                    outcome = Outcome::PowerCut;
                     break;
                 }
             }
             Err(RecvTimeoutError::Disconnected | RecvTimeoutError::Timeout) => break,
         }
     }
-    Ok(end)
+    Ok(outcome)
 }
 
-/// The command that boots a machine under QEMU.
-fn emulator(machine: &Machine, image: &Path, accelerated: bool) -> Command {
+/// The command that boots a VM under QEMU.
+fn qemu_command(machine: &Machine, image: &Path, accelerated: bool) -> Command {
     let mut command = Command::new(PROGRAM);
     if let Some(disk) = &machine.disk {
-        command.arg("-drive").arg(format!("file={},format=raw,if=virtio", option(disk)));
+        command.arg("-drive").arg(format!("file={},format=raw,if=virtio", escape_option(disk)));
     }
     if machine.is_networked {
         command.args(["-netdev", "user,id=card", "-device", "virtio-net-pci,netdev=card,romfile="]);
     }
     command
         .args(["-nodefaults", "-no-user-config", "-no-reboot", "-display", "none", "-serial", "stdio"])
-        .args(cpu(accelerated))
+        .args(cpu_args(accelerated))
         .args(["-m", &machine.memory_mib.to_string(), "-smp", &machine.cpus.to_string()])
-        .args(["-append", &format!("console=ttyS0 panic=-1 quiet {}", parameters(accelerated))])
+        .args(["-append", &format!("console=ttyS0 panic=-1 quiet {}", kernel_parameters(accelerated))])
         .arg("-kernel")
         .arg(&machine.kernel.image)
         .arg("-initrd")
@@ -172,8 +174,8 @@ fn emulator(machine: &Machine, image: &Path, accelerated: bool) -> Command {
     command
 }
 
-/// A path in an option: a comma in it would begin another option, and is written twice.
-pub(crate) fn option(path: &Path) -> String {
+/// Escapes a path for a QEMU option by doubling its commas.
+pub(crate) fn escape_option(path: &Path) -> String {
     path.display().to_string().replace(',', ",,")
 }
 
@@ -188,15 +190,15 @@ pub(crate) fn start(mut command: Command) -> Result<(Child, mpsc::Receiver<Strin
         .with_context(|| format!("cannot run {}", command.get_program().display()))?;
     // The `Command` holds write ends of the pipe, which would prevent EOF.
     drop(command);
-    let (lines, heard) = mpsc::channel();
-    std::thread::spawn(move || listen(BufReader::new(reader), &lines));
-    Ok((child, heard))
+    let (sender, lines) = mpsc::channel();
+    std::thread::spawn(move || read_lines(BufReader::new(reader), &sender));
+    Ok((child, lines))
 }
 
 /// Longer lines are split: a faulty machine must not fill our memory.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
-fn listen(mut console: impl BufRead, lines: &mpsc::Sender<String>) {
+fn read_lines(mut console: impl BufRead, lines: &mpsc::Sender<String>) {
     loop {
         let mut line = Vec::new();
         match std::io::Read::take(&mut console, LINE_BYTES_MAX).read_until(b'\n', &mut line) {
@@ -211,11 +213,11 @@ fn listen(mut console: impl BufRead, lines: &mpsc::Sender<String>) {
 }
 
 /// An emulator that is killed on drop.
-struct Running(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // User-mode Linux leads a group with the processes of its machine. Either may have ended by itself.
+        // User-mode Linux leads a process group with its guest's processes. Either may have exited already.
         let _ = killpg(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGKILL);
         let _ = self.0.kill();
         let _ = self.0.wait();

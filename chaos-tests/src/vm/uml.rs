@@ -11,7 +11,7 @@ const PROGRAM: &str = "usr/bin/linux.uml";
 const MODULES: &str = "usr/lib/uml/modules";
 
 /// The kernel below a directory, if it is installed there with its modules.
-pub(super) fn below(root: &Path) -> Option<Kernel> {
+pub(super) fn find_under(root: &Path) -> Option<Kernel> {
     let image = root.join(PROGRAM);
     let modules: Option<PathBuf> =
         fs::read_dir(root.join(MODULES)).ok()?.flatten().map(|entry| entry.path()).max();
@@ -20,12 +20,12 @@ pub(super) fn below(root: &Path) -> Option<Kernel> {
     Some(Kernel { release, image, modules })
 }
 
-/// Whether this kernel is such a program.
-pub(super) fn is_program(kernel: &Kernel) -> bool {
+/// Whether this kernel is user-mode Linux.
+pub(super) fn is_uml(kernel: &Kernel) -> bool {
     kernel.image.ends_with(PROGRAM)
 }
 
-/// The command that boots a machine from `image`.
+/// The command that boots a VM from `image`.
 pub(super) fn command(machine: &Machine, image: &Path) -> Command {
     let mut command = Command::new(&machine.kernel.image);
     command.arg(format!("mem={}M", machine.memory_mib)).arg(format!("initrd={}", image.display())).args([
@@ -38,7 +38,7 @@ pub(super) fn command(machine: &Machine, image: &Path) -> Command {
     if let Some(disk) = &machine.disk {
         command.arg(format!("ubda={}", disk.display()));
     }
-    // The machine's memory is a file in this directory.
+    // The VM's memory is a file in this directory.
     if let Some(directory) = image.parent() {
         command.env("TMPDIR", directory);
     }

@@ -4,42 +4,43 @@ use rswarm_chaos::lab::{Backend, vm};
 
 use super::*;
 
-/// A directory for labs, or `None` if there can be no machines.
-fn workplace() -> Option<TempDir> {
-    if let Some(why) = vm::missing() {
-        rswarm_testing::skip_optional!("{why}");
+/// A directory for labs, or `None` if this host cannot run VMs.
+fn lab_base() -> Option<TempDir> {
+    if let Some(reason) = vm::missing() {
+        rswarm_testing::skip_optional!("{reason}");
         return None;
     }
-    super::workplace()
+    super::lab_base()
 }
 
-fn machines(base: &TempDir, name: &str, nodes: u8) -> Options {
+fn vm_options(base: &TempDir, name: &str, nodes: u8) -> Options {
     Options { backend: Backend::Vm { memory_mib: 384 }, ..options(base, name, nodes) }
 }
 
 #[test]
-fn machines_reach_each_other_and_lose_data_that_was_not_on_disk() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
-    let lab = Lab::up(&machines(&base, "metal", 2))?;
-    let (directory, link) = (lab.directory().to_path_buf(), link_of(&lab)?);
-    expect_heard(&lab, "n1", "n2")?;
-    expect_heard_from_here(&lab, "n2")?;
+fn vms_reach_each_other_and_lose_unsynced_data() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
+    let lab = Lab::up(&vm_options(&base, "metal", 2))?;
+    let (directory, link) = (lab.directory().to_path_buf(), host_link_index(&lab)?);
+    expect_reachable(&lab, "n1", "n2")?;
+    expect_reachable_from_host(&lab, "n2")?;
     ensure!(lab.node("n1").reaches("n2", Duration::from_secs(5))?);
     lab.cut("n1", "n2")?;
-    expect_silence(&lab, "n2", "n1")?;
+    expect_unreachable(&lab, "n2", "n1")?;
     ensure!(!lab.node("n1").reaches("n2", Duration::from_millis(500))?);
     lab.heal()?;
     lab.link("n1", "n2", Link { delay_us: 300_000, ..Link::default() })?;
-    let began = Instant::now();
-    expect_heard(&lab, "n1", "n2")?;
-    ensure!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
+    let started_at = Instant::now();
+    expect_reachable(&lab, "n1", "n2")?;
+    ensure!(started_at.elapsed() >= Duration::from_millis(300), "{:?}", started_at.elapsed());
     lab.heal()?;
 
     let n2 = lab.node("n2");
     ensure!(n2.exec(&["no-such-program"])?.code == 127);
     ensure!(n2.rswarm(&["no-such-verb"])?.code == 1);
-    let late = n2.exec_within(&["rswarm", "answer", "7001"], Duration::from_millis(500)).unwrap_err();
-    ensure!(late.to_string().contains("did not exit"), "{late}");
+    let timeout_error =
+        n2.exec_within(&["rswarm", "answer", "7001"], Duration::from_millis(500)).unwrap_err();
+    ensure!(timeout_error.to_string().contains("did not exit"), "{timeout_error}");
     // The client is gone, and so is its command.
     n2.rswarm(&["keep", "/var/lib/other", "x", "if-free", "7001"])?.ok()?;
 
@@ -51,33 +52,33 @@ fn machines_reach_each_other_and_lose_data_that_was_not_on_disk() -> Result<()> 
     ensure!(!lab.node("n1").reaches("n2", Duration::from_millis(500))?);
     lab.start("n2")?;
     ensure!(n2.rswarm(&["show", "/var/lib/kept"])?.ok()? == "synced");
-    ensure!(n2.rswarm(&["show", "/var/lib/lost"])?.code == 1, "it was in memory only");
-    expect_heard(&lab, "n1", "n2")?;
+    ensure!(n2.rswarm(&["show", "/var/lib/lost"])?.code == 1, "the unsynced file should be lost");
+    expect_reachable(&lab, "n1", "n2")?;
 
     Lab::down(base.path(), "metal")?;
-    expect_no_trace(&directory, Some(&link))
+    expect_no_leftovers(&directory, Some(&link))
 }
 
 #[test]
-fn a_machine_stands_still_and_is_reset_and_has_a_clock_of_its_own() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
-    let lab = Lab::up(&machines(&base, "button", 1))?;
+fn a_vm_supports_pause_reset_disk_faults_and_clock_skew() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
+    let lab = Lab::up(&vm_options(&base, "button", 1))?;
     lab.pause("n1")?;
     expect_power(&lab, "n1", Power::Paused)?;
     let rejected = lab.node("n1").exec(&["rswarm"]).unwrap_err().to_string();
     ensure!(rejected.contains("paused"), "{rejected}");
     lab.resume("n1")?;
     expect_power(&lab, "n1", Power::On)?;
-    let keeps = |text: &str| -> Result<bool> {
+    let can_write = |text: &str| -> Result<bool> {
         Ok(lab.node("n1").rswarm(&["keep", "/var/lib/tried", text])?.code == 0)
     };
     lab.set_disk("n1", Disk::Slow(5))?;
-    ensure!(keeps("late")?);
+    ensure!(can_write("late")?);
     lab.set_disk("n1", Disk::Full)?;
-    ensure!(!keeps(&"x".repeat(100_000))?, "there is room on a full disk");
-    lab.set_disk("n1", Disk::Well)?;
-    ensure!(keeps(&"x".repeat(100_000))?);
-    if is_guarded()? {
+    ensure!(!can_write(&"x".repeat(100_000))?, "a write to a full disk succeeded");
+    lab.set_disk("n1", Disk::Healthy)?;
+    ensure!(can_write(&"x".repeat(100_000))?);
+    if has_apparmor()? {
         let modules = lab.node("n1").rswarm(&["show", "/sys/kernel/security/lsm"])?.ok()?;
         ensure!(modules.contains("apparmor"), "AppArmor is built into its kernel, and off: {modules}");
     }
@@ -85,18 +86,18 @@ fn a_machine_stands_still_and_is_reset_and_has_a_clock_of_its_own() -> Result<()
     lab.set_clock("n1", 3_600_000)?;
     expect_ahead(&lab, 3_600)?;
     lab.node("n1").rswarm(&["keep", "/run/lost", "x"])?.ok()?;
-    // The client of a machine notices that the machine was reset.
+    // A client of a VM notices when the VM is reset.
     let address = format!("{}:7001", lab.node("n1").address()?);
     std::thread::scope(|scope| {
-        let requested = scope
+        let client = scope
             .spawn(|| lab.node("n1").exec_within(&["rswarm", "answer", "7001"], Duration::from_secs(60)));
-        let answers = || Ok(std::net::TcpStream::connect(&address).is_ok());
-        let reset = eventually("the command runs", answers).and_then(|()| lab.reset("n1"));
-        let ran = requested.join().unwrap();
-        reset.and(ran)
+        let is_listening = || Ok(std::net::TcpStream::connect(&address).is_ok());
+        let reset = eventually("the command runs", is_listening).and_then(|()| lab.reset("n1"));
+        let result = client.join().unwrap();
+        reset.and(result)
     })
-    .and_then(|ran| {
-        ensure!(ran.code == 125, "{ran:?}");
+    .and_then(|result| {
+        ensure!(result.code == 125, "{result:?}");
         Ok(())
     })?;
     ensure!(lab.status()?.nodes[0].boots == 2);
@@ -106,15 +107,15 @@ fn a_machine_stands_still_and_is_reset_and_has_a_clock_of_its_own() -> Result<()
     expect_ahead(&lab, 0)?;
 
     lab.set_disk("n1", Disk::Failing)?;
-    ensure!(!keeps("lost")?, "a disk that fails has taken a write");
-    lab.set_disk("n1", Disk::Well)?;
+    ensure!(!can_write("lost")?, "a write to a failing disk succeeded");
+    lab.set_disk("n1", Disk::Healthy)?;
     lab.reset("n1")?;
-    ensure!(keeps("kept")?, "a machine that begins anew can write to its disk again");
+    ensure!(can_write("kept")?, "the disk should be writable after a reset");
     Ok(())
 }
 
 /// Whether AppArmor is built into the kernels that machines here boot.
-fn is_guarded() -> Result<bool> {
+fn has_apparmor() -> Result<bool> {
     let configurations = fs::read_dir("/boot")?
         .flatten()
         .filter(|entry| entry.file_name().to_string_lossy().starts_with("config-"));
@@ -123,8 +124,8 @@ fn is_guarded() -> Result<bool> {
 }
 
 #[test]
-fn a_machine_that_cannot_boot_leaves_nothing_and_reports_its_console() -> Result<()> {
-    let Some(base) = workplace() else { return Ok(()) };
+fn a_vm_that_cannot_boot_leaves_nothing_and_reports_its_console() -> Result<()> {
+    let Some(base) = lab_base() else { return Ok(()) };
     let small = Options { backend: Backend::Vm { memory_mib: 8 }, ..options(&base, "small", 1) };
     let rejected = Lab::up(&small).unwrap_err().to_string();
     ensure!(rejected.contains("256"), "{rejected}");
@@ -132,22 +133,22 @@ fn a_machine_that_cannot_boot_leaves_nothing_and_reports_its_console() -> Result
     let program = base.path().join("script");
     fs::write(&program, format!("#!/bin/sh\nexec {PROGRAM} \"$@\"\n"))?;
     fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
-    let error = format!("{:#}", Lab::up(&Options { program, ..machines(&base, "broken", 1) }).unwrap_err());
+    let error = format!("{:#}", Lab::up(&Options { program, ..vm_options(&base, "broken", 1) }).unwrap_err());
     ensure!(error.contains("n1 did not boot") && error.contains("Kernel panic"), "{error}");
-    expect_no_trace(&base.path().join("broken"), None)
+    expect_no_leftovers(&base.path().join("broken"), None)
 }
 
 fn expect_power(lab: &Lab, node: &str, power: Power) -> Result<()> {
     let nodes = lab.status()?.nodes;
-    let is = nodes.iter().find(|one| one.name == node).context("there is such a node")?.power;
-    ensure!(is == power, "{node} is {is}, not {power}");
+    let actual = nodes.iter().find(|one| one.name == node).context("no such node")?.power;
+    ensure!(actual == power, "{node} is {actual}, not {power}");
     Ok(())
 }
 
-/// Checks that the machine's clock is so many seconds ahead, apart from the time that the question takes.
+/// Checks that the VM's clock is `seconds` ahead, allowing for the latency of the query.
 fn expect_ahead(lab: &Lab, seconds: i64) -> Result<()> {
-    let theirs: i64 = lab.node("n1").rswarm(&["clock"])?.ok()?.trim().parse()?;
-    let ours = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_secs() as i64;
-    ensure!((theirs - ours - seconds).abs() <= 10, "{} s ahead", theirs - ours);
+    let guest_secs: i64 = lab.node("n1").rswarm(&["clock"])?.ok()?.trim().parse()?;
+    let host_secs = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_secs() as i64;
+    ensure!((guest_secs - host_secs - seconds).abs() <= 10, "{} s ahead", guest_secs - host_secs);
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::{io::Write, os::unix::process::CommandExt, process::Command};
 use anyhow::{Context, Result};
 use clap::Args;
 
-use super::{Name, own_program};
+use super::{LabName, own_program};
 use crate::lab::{self, Lab, Sockets, shell_quote};
 
 /// Open the lab's web UI on this machine
@@ -37,7 +37,7 @@ pub struct Env {
 #[derive(Debug, Args)]
 struct Target {
     #[command(flatten)]
-    lab: Name,
+    lab: LabName,
     /// Node to connect to [default: the first running manager]
     #[arg(long)]
     node: Option<String>,

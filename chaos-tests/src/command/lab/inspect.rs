@@ -16,7 +16,7 @@ use rswarm_formats::short::format_memory;
 /// The interval over which CPU usage is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of bytes to read from the end of a log.
-const LOG_MAX: usize = 4 << 20;
+const LOG_BYTES_MAX: usize = 4 << 20;
 /// The timeout for a request to a node's daemon.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -43,8 +43,8 @@ pub fn logs(lab: &Lab, nodes: &[String], lines: usize, out: &mut impl Write) -> 
             true => lab.node(node).journal(lines)?.into_bytes(),
             false => fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?,
         };
-        let end = String::from_utf8_lossy(&text[text.len().saturating_sub(LOG_MAX)..]);
-        let log_lines: Vec<&str> = end.lines().collect();
+        let tail = String::from_utf8_lossy(&text[text.len().saturating_sub(LOG_BYTES_MAX)..]);
+        let log_lines: Vec<&str> = tail.lines().collect();
         for line in &log_lines[log_lines.len().saturating_sub(lines)..] {
             writeln!(out, "{node}  {line}")?;
         }
@@ -55,17 +55,19 @@ pub fn logs(lab: &Lab, nodes: &[String], lines: usize, out: &mut impl Write) -> 
 /// Prints the CPU and memory usage of each node, including its containers.
 pub fn top(lab: &Lab, out: &mut impl Write) -> Result<()> {
     let ticks = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.unwrap_or(100);
-    let before = used(lab)?;
+    let before = usage_by_node(lab)?;
     let start = Instant::now();
     thread::sleep(SAMPLE_INTERVAL);
-    let after = used(lab)?;
+    let after = usage_by_node(lab)?;
     let elapsed_ticks = start.elapsed().as_secs_f64() * ticks as f64;
     writeln!(out, "{:<6} {:<8} {:>8} {:>10} {:>10}", "NODE", "POWER", "CPU", "MEMORY", "PROCESSES")?;
     for node in lab.status()?.nodes {
-        let of = |used: &BTreeMap<String, (u64, u64)>| used.get(&node.name).copied().unwrap_or_default();
-        let spent = of(&after).0.saturating_sub(of(&before).0);
-        let cpu_percent = format!("{:.1}%", 100.0 * spent as f64 / elapsed_ticks);
-        let memory = format_memory(of(&after).1);
+        let node_usage = |usage_by_node: &BTreeMap<String, (u64, u64)>| {
+            usage_by_node.get(&node.name).copied().unwrap_or_default()
+        };
+        let used_ticks = node_usage(&after).0.saturating_sub(node_usage(&before).0);
+        let cpu_percent = format!("{:.1}%", 100.0 * used_ticks as f64 / elapsed_ticks);
+        let memory = format_memory(node_usage(&after).1);
         writeln!(
             out,
             "{:<6} {:<8} {cpu_percent:>8} {memory:>10} {:>10}",
@@ -76,13 +78,16 @@ pub fn top(lab: &Lab, out: &mut impl Write) -> Result<()> {
 }
 
 /// CPU time in clock ticks and memory in bytes, by node. Skips processes that exit during the scan.
-fn used(lab: &Lab) -> Result<BTreeMap<String, (u64, u64)>> {
-    let mut used = BTreeMap::new();
+fn usage_by_node(lab: &Lab) -> Result<BTreeMap<String, (u64, u64)>> {
+    let mut usage_by_node = BTreeMap::new();
     for node in lab.names()? {
-        let each = lab.processes_of(&node)?.into_iter().filter_map(|pid| usage(pid).ok());
-        used.insert(node, each.fold((0, 0), |sum, one| (sum.0 + one.ticks, sum.1 + one.private_bytes)));
+        let usages = lab.processes_of(&node)?.into_iter().filter_map(|pid| usage(pid).ok());
+        usage_by_node.insert(
+            node,
+            usages.fold((0, 0), |sum, process| (sum.0 + process.ticks, sum.1 + process.private_bytes)),
+        );
     }
-    Ok(used)
+    Ok(usage_by_node)
 }
 
 /// Prints the leader, the tasks on each node, and any cut or degraded links.
@@ -91,7 +96,7 @@ pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
     let on = || status.nodes.iter().filter(|node| node.power == Power::On).map(|node| node.name.as_str());
     let managers = || status.nodes.iter().filter(|node| node.manager).map(|node| node.name.as_str());
     let mut leader = None;
-    let mut runs: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut running_tasks: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for node in on().filter(|node| managers().any(|manager| manager == *node)) {
         let Ok(report) = query(lab, node, &["status", "--format", "json"]) else { continue };
         let report: Value = serde_json::from_str(&report).context("status is not JSON")?;
@@ -108,7 +113,7 @@ pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
                 let mut fields = task.split(' ');
                 if let (Some(on), Some(name), Some("Running")) = (fields.next(), fields.next(), fields.next())
                 {
-                    runs.entry(on.to_owned()).or_default().push(name.to_owned());
+                    running_tasks.entry(on.to_owned()).or_default().push(name.to_owned());
                 }
             }
         }
@@ -118,15 +123,15 @@ pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
         writeln!(out, "no running manager reports a leader")?;
     }
     for node in &status.nodes {
-        let mark = match () {
+        let role_name = match () {
             () if leader.as_deref() == Some(node.name.as_str()) => "leader",
             () if node.manager => "manager",
             () => "worker",
         };
         let power = if node.power == Power::On { String::new() } else { format!(", {}", node.power) };
-        let runs = runs.get(&node.name).map(|tasks| tasks.join("  ")).unwrap_or_default();
-        let role = format!("{mark}{power}");
-        writeln!(out, "{:<6} {role:<15} {runs}", node.name)?;
+        let running_tasks = running_tasks.get(&node.name).map(|tasks| tasks.join("  ")).unwrap_or_default();
+        let role = format!("{role_name}{power}");
+        writeln!(out, "{:<6} {role:<15} {running_tasks}", node.name)?;
     }
     let mut links: BTreeMap<(String, String), String> = BTreeMap::new();
     for degraded in &status.links {
@@ -135,12 +140,12 @@ pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
     for cut in &status.cuts {
         links.insert((cut.from.clone(), cut.to.clone()), "cut".into());
     }
-    for ((from, to), fields) in &links {
-        let back = links.get(&(to.clone(), from.clone()));
-        match back {
-            Some(same) if same == fields && from > to => {}
-            Some(same) if same == fields => writeln!(out, "{from} <-> {to}  {fields}")?,
-            _ => writeln!(out, "{from} --> {to}  {fields}")?,
+    for ((from, to), faults) in &links {
+        let reverse = links.get(&(to.clone(), from.clone()));
+        match reverse {
+            Some(same) if same == faults && from > to => {}
+            Some(same) if same == faults => writeln!(out, "{from} <-> {to}  {faults}")?,
+            _ => writeln!(out, "{from} --> {to}  {faults}")?,
         }
     }
     if links.is_empty() {

@@ -6,14 +6,14 @@ use crate::lab::{Lab, Link};
 use anyhow::{Result, bail};
 use clap::Args;
 
-use super::Name;
+use super::LabName;
 use rswarm_formats::short::parse_duration;
 
 /// Add packet loss, delay or a rate limit to links, or restore them if no option is given
 #[derive(Debug, Args)]
 pub struct LinkArgs {
     #[command(flatten)]
-    lab: Name,
+    lab: LabName,
     /// Two nodes, or `all` for the links between all nodes
     #[arg(required = true, num_args = 1..=2, value_name = "NODE")]
     ends: Vec<String>,
@@ -30,7 +30,7 @@ pub struct LinkArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_micros, default_value = "0s")]
     jitter: u32,
     /// Rate limit in bits per second, such as 10mbit
-    #[arg(long, value_name = "RATE", value_parser = rate, default_value = "0")]
+    #[arg(long, value_name = "RATE", value_parser = parse_rate, default_value = "0")]
     rate: u64,
     /// Affect only packets from the first node to the second
     #[arg(long)]
@@ -49,7 +49,7 @@ impl LinkArgs {
             rate: self.rate,
         };
         lab.links(&self.pairs(&lab)?, link)?;
-        if link.is_whole() {
+        if link.is_healthy() {
             writeln!(out, "links restored")?;
         } else {
             writeln!(out, "{link}; run `rswarm lab heal{}` to restore all links", self.lab.flag())?;
@@ -62,11 +62,11 @@ impl LinkArgs {
         match self.ends.as_slice() {
             [all] if all == "all" && !self.one_way => {
                 let names = lab.names()?;
-                let of = |from: &String| {
+                let pairs_from = |from: &String| {
                     let others = names.iter().filter(|to| *to != from).cloned();
                     others.map(|to| (from.clone(), to)).collect::<Vec<_>>()
                 };
-                Ok(names.iter().flat_map(of).collect())
+                Ok(names.iter().flat_map(pairs_from).collect())
             }
             [from, to] => {
                 let mut pairs = vec![(from.clone(), to.clone())];
@@ -96,7 +96,7 @@ fn parse_micros(text: &str) -> Result<u32, String> {
 }
 
 /// A rate in bits per second.
-fn rate(text: &str) -> Result<u64, String> {
+fn parse_rate(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = match &text[digits.len()..] {
         "" | "bit" => 1,
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_and_rates_are_read() {
+    fn percentages_rates_and_delays_are_parsed() {
         assert_eq!(
             (parse_percent("5%"), parse_percent("0.25"), parse_percent("100%")),
             (Ok(500), Ok(25), Ok(10_000))
@@ -122,8 +122,15 @@ mod tests {
         assert!(
             parse_percent("101%").is_err() && parse_percent("-1").is_err() && parse_percent("much").is_err()
         );
-        assert_eq!((rate("10mbit"), rate("64kbit"), rate("9600")), (Ok(10_000_000), Ok(64_000), Ok(9_600)));
-        assert!(rate("10mb").is_err() && rate("fast").is_err() && rate("99999999999999gbit").is_err());
+        assert_eq!(
+            (parse_rate("10mbit"), parse_rate("64kbit"), parse_rate("9600")),
+            (Ok(10_000_000), Ok(64_000), Ok(9_600))
+        );
+        assert!(
+            parse_rate("10mb").is_err()
+                && parse_rate("fast").is_err()
+                && parse_rate("99999999999999gbit").is_err()
+        );
         assert_eq!(parse_micros("20ms"), Ok(20_000));
         assert!(parse_micros("2h").is_err());
     }

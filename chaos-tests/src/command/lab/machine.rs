@@ -7,18 +7,18 @@ use crate::lab;
 use anyhow::Result;
 use clap::Args;
 
-use super::Name;
+use super::LabName;
 use rswarm_formats::short::{self, parse_duration};
 
 /// Skew a node's clock relative to this machine's, or reset it
 #[derive(Debug, Args)]
 pub struct Clock {
     #[command(flatten)]
-    lab: Name,
+    lab: LabName,
     /// Node to change
     node: String,
     /// Offset, such as 45m or -1h; 0 resets the clock
-    #[arg(allow_hyphen_values = true, value_name = "OFFSET", value_parser = offset)]
+    #[arg(allow_hyphen_values = true, value_name = "OFFSET", value_parser = parse_offset)]
     by: i64,
 }
 
@@ -34,17 +34,17 @@ impl Clock {
 #[derive(Debug, Args)]
 pub struct Disk {
     #[command(flatten)]
-    lab: Name,
+    lab: LabName,
     /// Node to change
     node: String,
     /// Maximum writes per second
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..), group = "matter")]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..), group = "fault")]
     writes: Option<u32>,
     /// Fill the disk; requires a lab created with --disk or --backend vm
-    #[arg(long, group = "matter")]
+    #[arg(long, group = "fault")]
     full: bool,
     /// Fail every write; requires a lab created with --backend vm
-    #[arg(long, group = "matter")]
+    #[arg(long, group = "fault")]
     failing: bool,
 }
 
@@ -59,7 +59,7 @@ impl Disk {
             ),
             (_, true, _) => (lab::Disk::Full, "has a full disk".to_owned()),
             (.., true) => (lab::Disk::Failing, "cannot write to its disk until it is powered off".to_owned()),
-            _ => (lab::Disk::Well, "has a healthy disk".to_owned()),
+            _ => (lab::Disk::Healthy, "has a healthy disk".to_owned()),
         };
         self.lab.open()?.set_disk(node, disk)?;
         Ok(writeln!(out, "{node} {message}")?)
@@ -70,11 +70,11 @@ impl Disk {
 #[derive(Debug, Args)]
 pub struct Cpu {
     #[command(flatten)]
-    lab: Name,
+    lab: LabName,
     /// Node to change
     node: String,
     /// CPU limit for the daemon, as a percentage of one CPU; with --backend vm, it applies to the whole VM
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(i64::from(lab::CPU_MIN)..))]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(i64::from(lab::CPU_PERCENT_MIN)..))]
     percent: Option<u32>,
 }
 
@@ -101,7 +101,7 @@ pub fn format_clock_offset(node: &str, ahead_ms: i64) -> String {
 }
 
 /// An offset in milliseconds.
-fn offset(text: &str) -> Result<i64, String> {
+fn parse_offset(text: &str) -> Result<i64, String> {
     let (sign, digits) = match text.split_at_checked(1) {
         Some(("-", rest)) => (-1, rest),
         Some(("+", rest)) => (1, rest),
@@ -121,11 +121,11 @@ mod tests {
     #[test]
     fn a_clock_can_be_ahead_or_behind() {
         assert_eq!(
-            (offset("45m"), offset("+1h"), offset("-90s")),
+            (parse_offset("45m"), parse_offset("+1h"), parse_offset("-90s")),
             (Ok(2_700_000), Ok(3_600_000), Ok(-90_000))
         );
-        assert_eq!((offset("0"), offset("-0")), (Ok(0), Ok(0)));
-        assert!(offset("").is_err() && offset("-").is_err() && offset("soon").is_err());
+        assert_eq!((parse_offset("0"), parse_offset("-0")), (Ok(0), Ok(0)));
+        assert!(parse_offset("").is_err() && parse_offset("-").is_err() && parse_offset("soon").is_err());
         assert!(
             format_clock_offset("n1", -90_000).ends_with("behind")
                 && format_clock_offset("n1", 0).ends_with("in sync")

@@ -22,18 +22,18 @@ use rswarm_netoverlay::device::nft::{
 };
 
 use super::{
-    connected, groups_of,
-    machine::{announce_ready, become_child, close_inherited, leave_caller},
-    orders::spawn,
-    process::with_arguments,
+    cgroups_of,
+    control::spawn,
+    machine::{announce_ready, close_inherited, detach_from_caller, fork_and_report},
+    process::find_by_arguments,
     record::{Record, Subnet},
-    rootless, wire,
+    rootless, switch, switch_and_subnet,
 };
 use proxy::Proxy;
 pub(super) use resolv_conf::{for_node as node_resolv_conf, mount_point as resolv_conf_mount_point};
 
 /// `lab-egress LAB_DIRECTORY SWITCH_PID`: runs the proxy until the switch exits.
-pub(super) const EGRESS: &str = "lab-egress";
+pub(super) const EGRESS_COMMAND: &str = "lab-egress";
 
 const DNS_PORT: u16 = 53;
 /// The port on the switch that receives all redirected TCP connections.
@@ -49,25 +49,28 @@ pub(super) fn ensure(directory: &Path, record: &Record) -> Result<()> {
     };
     // The PID tells this switch's proxy from that of an earlier switch, which may still be exiting.
     let pid = switch.pid.to_string();
-    if with_arguments(&[EGRESS.as_bytes(), directory.as_os_str().as_bytes(), pid.as_bytes()]).is_empty() {
+    if find_by_arguments(&[EGRESS_COMMAND.as_bytes(), directory.as_os_str().as_bytes(), pid.as_bytes()])
+        .is_empty()
+    {
         let arguments = [directory.as_os_str(), OsStr::new(&pid)];
-        spawn(&record.program, EGRESS, &arguments, Stdio::null(), &directory.join("egress.log"))
+        spawn(&record.program, EGRESS_COMMAND, &arguments, Stdio::null(), &directory.join("egress.log"))
             .context("cannot connect the lab to the Internet")?;
     }
     Ok(())
 }
 
-/// Runs the hidden command [`EGRESS`].
+/// Runs the hidden command [`EGRESS_COMMAND`].
 pub(super) fn run(arguments: &[OsString]) -> Result<ExitCode> {
-    let [directory, _switch] = arguments else { bail!("usage: {EGRESS} LAB_DIRECTORY SWITCH_PID") };
+    let [directory, _switch] = arguments else { bail!("usage: {EGRESS_COMMAND} LAB_DIRECTORY SWITCH_PID") };
     let directory = Path::new(directory);
     close_inherited()?;
-    leave_caller()?;
+    detach_from_caller()?;
     rootless::enter_user_namespace(directory.parent().context("the lab directory has no parent")?)?;
-    groups_of(directory).enter()?;
-    if become_child()? {
-        let (switch, subnet) = connected(&Record::read(directory)?.context("there is no lab here")?)?;
-        let network = wire::network_of(switch)?;
+    cgroups_of(directory).enter()?;
+    if fork_and_report()? {
+        let (switch, subnet) =
+            switch_and_subnet(&Record::read(directory)?.context("the directory contains no lab")?)?;
+        let network = switch::network_of(switch)?;
         let proxy = network.run(|| Proxy::bind(subnet))?.context("cannot listen on the switch")?;
         Nft::open(&network)?
             .ensure_table(&redirects(subnet))

@@ -22,19 +22,19 @@ use std::{
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 
-use super::ground;
+use super::holder;
 use crate::lab::{
     OPERATION_TIMEOUT,
+    control::spawn,
     form::DEMO_PORT,
     freeze::is_stopped,
-    machine::{announce_ready, become_child, leave_caller},
-    orders::spawn,
-    process::{Process, with_arguments},
+    machine::{announce_ready, detach_from_caller, fork_and_report},
+    process::{Process, find_by_arguments},
     record::Record,
 };
 
 /// `lab-door BASE NAME`: forwards connections from its standard input, a listening socket, into the lab.
-pub(in crate::lab) const DOOR: &str = "lab-door";
+pub(in crate::lab) const FORWARDER_COMMAND: &str = "lab-door";
 
 /// The maximum number of concurrent connections; further ones wait.
 const CONNECTIONS_MAX: usize = 256;
@@ -48,19 +48,20 @@ const PORTS_TRIED: u16 = 20;
 /// Opens a lab's host port unless it is already open, and returns the port number.
 pub(super) fn ensure(base: &Path, name: &str) -> Result<u16> {
     let base = fs::canonicalize(base).with_context(|| format!("cannot resolve {}", base.display()))?;
-    let note = base.join(name).join("door");
-    let noted = fs::read_to_string(&note).ok().and_then(|text| text.trim().parse::<u16>().ok());
-    if let Some(port) = noted
+    let port_file = base.join(name).join("door");
+    let saved_port = fs::read_to_string(&port_file).ok().and_then(|text| text.trim().parse::<u16>().ok());
+    if let Some(port) = saved_port
         && find(&base, name).is_some()
     {
         return Ok(port);
     }
-    let listener = listen(noted.unwrap_or(DEMO_PORT))?;
+    let listener = listen(saved_port.unwrap_or(DEMO_PORT))?;
     let port = listener.local_addr().context("cannot get the listening port")?.port();
     let log = base.join(name).join("door.log");
-    let words = [base.as_os_str(), name.as_ref()];
-    spawn(&super::own_program()?, DOOR, &words, Stdio::from(OwnedFd::from(listener)), &log)?;
-    fs::write(&note, port.to_string()).with_context(|| format!("cannot write {}", note.display()))?;
+    let args = [base.as_os_str(), name.as_ref()];
+    spawn(&super::own_program()?, FORWARDER_COMMAND, &args, Stdio::from(OwnedFd::from(listener)), &log)?;
+    fs::write(&port_file, port.to_string())
+        .with_context(|| format!("cannot write {}", port_file.display()))?;
     Ok(port)
 }
 
@@ -77,40 +78,42 @@ pub(super) fn close(base: &Path, name: &str) -> Result<()> {
 }
 
 fn find(base: &Path, name: &str) -> Option<Process> {
-    with_arguments(&[DOOR.as_bytes(), base.as_os_str().as_bytes(), name.as_bytes()]).into_iter().next()
+    find_by_arguments(&[FORWARDER_COMMAND.as_bytes(), base.as_os_str().as_bytes(), name.as_bytes()])
+        .into_iter()
+        .next()
 }
 
 /// Listens on the port, one of the next, or any.
 fn listen(port: u16) -> Result<TcpListener> {
-    let mut last = None;
+    let mut last_error = None;
     for port in (port..=port.saturating_add(PORTS_TRIED)).chain([0]) {
         match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
             Ok(listener) => return Ok(listener),
-            Err(error) => last = Some(error),
+            Err(error) => last_error = Some(error),
         }
     }
-    Err(last.unwrap_or_else(|| io::ErrorKind::AddrInUse.into())).context("no free port on 127.0.0.1")
+    Err(last_error.unwrap_or_else(|| io::ErrorKind::AddrInUse.into())).context("no free port on 127.0.0.1")
 }
 
-pub(in crate::lab) fn hold(arguments: &[OsString]) -> Result<ExitCode> {
-    let [base, name] = arguments else { bail!("usage: {DOOR} BASE NAME") };
+pub(in crate::lab) fn run(arguments: &[OsString]) -> Result<ExitCode> {
+    let [base, name] = arguments else { bail!("usage: {FORWARDER_COMMAND} BASE NAME") };
     let (base, directory) = (Path::new(base), Path::new(base).join(name));
-    leave_caller()?;
+    detach_from_caller()?;
     let listener = io::stdin().as_fd().try_clone_to_owned().context("there is no socket to listen on")?;
-    ground::existing(base)?.enter()?;
-    if become_child()? {
+    holder::existing(base)?.enter()?;
+    if fork_and_report()? {
         announce_ready()?;
         serve(&TcpListener::from(listener), &directory);
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Forwards connections for ever.
+/// Forwards connections forever.
 fn serve(listener: &TcpListener, directory: &Path) -> ! {
     let open = Arc::new(AtomicUsize::new(0));
     loop {
-        let Ok((visitor, _)) = listener.accept() else {
-            // Most likely this process is out of descriptors: connections that end free theirs.
+        let Ok((client, _)) = listener.accept() else {
+            // Most likely this process is out of descriptors: closing connections will free some.
             thread::sleep(Duration::from_millis(50));
             continue;
         };
@@ -120,8 +123,8 @@ fn serve(listener: &TcpListener, directory: &Path) -> ! {
         open.fetch_add(1, Ordering::Relaxed);
         let (count, directory) = (Arc::clone(&open), directory.to_path_buf());
         let spawned = thread::Builder::new().spawn(move || {
-            if let Some(node) = any_node(&directory) {
-                carry(visitor, node);
+            if let Some(node) = connect_to_any_node(&directory) {
+                relay(client, node);
             }
             count.fetch_sub(1, Ordering::Relaxed);
         });
@@ -132,26 +135,27 @@ fn serve(listener: &TcpListener, directory: &Path) -> ! {
 }
 
 /// A connection to the first node that accepts one.
-fn any_node(directory: &Path) -> Option<TcpStream> {
+fn connect_to_any_node(directory: &Path) -> Option<TcpStream> {
     let record = Record::read(directory).ok()??;
     let subnet = record.subnet?;
-    let on =
+    let running =
         record.nodes.iter().filter(|node| node.init.is_some_and(|init| init.is_alive() && !is_stopped(init)));
-    on.map(|node| SocketAddr::from((subnet.node(node.number), DEMO_PORT)))
+    running
+        .map(|node| SocketAddr::from((subnet.node(node.number), DEMO_PORT)))
         .find_map(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok())
 }
 
-/// Copies both ways until both sides have ended.
-fn carry(visitor: TcpStream, node: TcpStream) {
+/// Copies both ways until both sides have closed.
+fn relay(client: TcpStream, node: TcpStream) {
     let one_way = |from: &TcpStream, to: &TcpStream| {
         let (mut reader, mut writer) = (from, to);
-        // A side that is reset ends the other.
+        // A side that is reset closes the other.
         let _ = io::copy(&mut reader, &mut writer);
         let _ = to.shutdown(Shutdown::Write);
     };
     thread::scope(|scope| {
-        scope.spawn(|| one_way(&visitor, &node));
-        one_way(&node, &visitor);
-        let _ = visitor.shutdown(Shutdown::Both);
+        scope.spawn(|| one_way(&client, &node));
+        one_way(&node, &client);
+        let _ = client.shutdown(Shutdown::Both);
     });
 }

@@ -5,10 +5,10 @@
 //! and then runs as it would for root. Each lab also has a host port: a socket that listens on the real host and
 //! forwards to the lab's nodes.
 //!
-//! No privileges are needed: [`lacks`] lists what a user namespace cannot provide, and nothing works around it.
+//! No privileges are needed: [`limitations`] lists what a user namespace cannot provide, and nothing works around it.
 //! Only the user's own ID is mapped, because mapping more needs a privileged helper such as `newuidmap`.
 
-mod ground;
+mod holder;
 mod host_port;
 
 use std::{
@@ -30,9 +30,9 @@ use super::{
     process::Process,
     record::{self, Record, base_directory},
 };
-use ground::Ground;
-pub(super) use ground::{GROUND, hold as hold_ground};
-pub(super) use host_port::{DOOR, hold as hold_door};
+use holder::NamespaceHolder;
+pub(super) use holder::{HOLDER_COMMAND, run as run_holder};
+pub(super) use host_port::{FORWARDER_COMMAND, run as run_forwarder};
 
 /// Passes the address of the lab's host port to a command that runs in the holder's namespaces.
 const HOST_PORT_VARIABLE: &str = "RSWARM_LAB_DOOR";
@@ -43,13 +43,13 @@ const REEXECUTED_VARIABLE: &str = "RSWARM_LAB_ROOTLESS";
 /// What a lab command is about to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Intent<'a> {
-    /// Make this lab.
+    /// Create this lab.
     Up(&'a str),
-    /// Switch on a part of this lab.
+    /// Power on nodes of this lab.
     Start(&'a str),
     /// Remove this lab.
     Down(&'a str),
-    /// Look at labs, or change them.
+    /// Inspect or change labs.
     Use,
     /// Connect a client on the host to a lab, which needs no namespaces.
     Connect,
@@ -76,14 +76,14 @@ pub fn enter_namespaces(intent: Intent<'_>) -> Result<Option<ExitCode>> {
         _ if Lab::list(&base)?.is_empty() => Ok(None),
         Intent::Start(name) => start(&base, name).map(Some),
         Intent::Use => {
-            let ground = ground::claim(&base)?.ground()?;
-            Err(itself(&base, ground)?.exec()).context("cannot re-execute inside the user namespace")
+            let holder = holder::acquire_lock(&base)?.ensure_holder()?;
+            Err(reexec_command(&base, holder)?.exec()).context("cannot re-execute inside the user namespace")
         }
     }
 }
 
 /// The host address that forwards to the lab, for a command that runs in the holder's namespaces.
-pub fn door() -> Option<String> {
+pub fn host_address() -> Option<String> {
     std::env::var(HOST_PORT_VARIABLE).ok()
 }
 
@@ -95,18 +95,18 @@ pub(super) fn is_reexecuted() -> bool {
 /// If the user is not root, moves this process into the user namespace of the labs in `base`. It stays in the host's
 /// network. Call it before a second thread is started.
 pub(super) fn enter_user_namespace(base: &Path) -> Result<()> {
-    if nix::unistd::geteuid().is_root() { Ok(()) } else { ground::existing(base)?.enter_user() }
+    if nix::unistd::geteuid().is_root() { Ok(()) } else { holder::existing(base)?.enter_user() }
 }
 
 /// Whether this process is in a user namespace, where root has fewer privileges.
-pub fn is_inside() -> bool {
+pub fn is_in_user_namespace() -> bool {
     let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     !map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-/// The limits of a lab in the user namespace of this process, a sentence each.
-pub fn lacks() -> Vec<String> {
-    let mut lacks = vec![
+/// The limitations of a lab in the user namespace of this process, a sentence each.
+pub fn limitations() -> Vec<String> {
+    let mut limitations = vec![
         format!(
             "Node addresses are not reachable from this machine; one local port is forwarded to port \
              {DEMO_PORT} on the nodes."
@@ -120,51 +120,51 @@ pub fn lacks() -> Vec<String> {
             .to_string(),
     ];
     if fs::File::options().read(true).write(true).open("/dev/net/tun").is_err() {
-        lacks.push(
+        limitations.push(
             "You cannot open /dev/net/tun: containers on different nodes cannot reach each other, \
              but published ports work (fix: run chmod 0666 /dev/net/tun as root)."
                 .to_string(),
         );
     }
-    lacks
+    limitations
 }
 
 fn up(base: &Path, name: &str) -> Result<ExitCode> {
     record::check_name(name)?;
-    let claim = ground::claim(base)?;
-    let ground = claim.ground()?;
+    let lock = holder::acquire_lock(base)?;
+    let holder = lock.ensure_holder()?;
     let directory = base.join(name);
     // From here on, there is a lab that needs the namespace holder.
-    record::private_directory(&directory)?;
-    let mut command = itself(base, ground)?;
+    record::create_private_directory(&directory)?;
+    let mut command = reexec_command(base, holder)?;
     if !is_lab(&directory) {
         let port = host_port::ensure(base, name)?;
         command.env(HOST_PORT_VARIABLE, format!("127.0.0.1:{port}"));
     }
-    drop(claim);
-    let status = follow(&mut command)?;
+    drop(lock);
+    let status = run_forwarding_signals(&mut command)?;
     if !status.success() && !is_lab(&directory) {
-        clear(base, name)?;
+        clean_up(base, name)?;
     }
     if status.success() {
         ensure_egress(&directory)?;
     }
-    Ok(code(status))
+    Ok(exit_code(status))
 }
 
 fn start(base: &Path, name: &str) -> Result<ExitCode> {
     record::check_name(name)?;
-    let claim = ground::claim(base)?;
-    let ground = claim.ground()?;
+    let lock = holder::acquire_lock(base)?;
+    let holder = lock.ensure_holder()?;
     let directory = base.join(name);
     if is_lab(&directory) {
         host_port::ensure(base, name)?;
     }
-    drop(claim);
-    let status = follow(&mut itself(base, ground)?)?;
+    drop(lock);
+    let status = run_forwarding_signals(&mut reexec_command(base, holder)?)?;
     // A command that fails may still have started the switch and some nodes.
     ensure_egress(&directory)?;
-    Ok(code(status))
+    Ok(exit_code(status))
 }
 
 /// Gives a lab its Internet access, if it should have it. Only a process in the host's network can do that.
@@ -182,22 +182,22 @@ fn down(base: &Path, name: &str) -> Result<ExitCode> {
     record::check_name(name)?;
     if !base.join(name).is_dir() {
         if base.is_dir() {
-            clear(base, name)?;
+            clean_up(base, name)?;
         }
         println!("lab \"{name}\" does not exist; nothing to remove");
         return Ok(ExitCode::SUCCESS);
     }
-    let ground = ground::claim(base)?.ground()?;
-    let status = follow(&mut itself(base, ground)?)?;
+    let holder = holder::acquire_lock(base)?.ensure_holder()?;
+    let status = run_forwarding_signals(&mut reexec_command(base, holder)?)?;
     if status.success() {
-        clear(base, name)?;
+        clean_up(base, name)?;
     }
-    Ok(code(status))
+    Ok(exit_code(status))
 }
 
 /// Removes a lab's remains from the host, and stops the namespace holder if no lab is left.
-fn clear(base: &Path, name: &str) -> Result<()> {
-    let claim = ground::claim(base)?;
+fn clean_up(base: &Path, name: &str) -> Result<()> {
+    let lock = holder::acquire_lock(base)?;
     host_port::close(base, name)?;
     // The directory still holds a lock and a log.
     match fs::remove_dir_all(base.join(name)) {
@@ -206,7 +206,7 @@ fn clear(base: &Path, name: &str) -> Result<()> {
         }
         _ => {}
     }
-    if Lab::list(base)?.is_empty() { claim.end() } else { Ok(()) }
+    if Lab::list(base)?.is_empty() { lock.stop_holder() } else { Ok(()) }
 }
 
 fn is_lab(directory: &Path) -> bool {
@@ -214,12 +214,12 @@ fn is_lab(directory: &Path) -> bool {
 }
 
 /// This process's command line, to be run in the holder's namespaces.
-fn itself(base: &Path, ground: Ground) -> Result<Command> {
+fn reexec_command(base: &Path, holder: NamespaceHolder) -> Result<Command> {
     let program = own_program()?;
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let mut command = Command::new(program);
     command.args(arguments).env("RSWARM_LAB_DIR", base).env(REEXECUTED_VARIABLE, "1");
-    ground.put(&mut command)?;
+    holder.enter_on_exec(&mut command)?;
     Ok(command)
 }
 
@@ -228,21 +228,21 @@ fn own_program() -> Result<PathBuf> {
 }
 
 /// The process to which termination signals are forwarded.
-static FOLLOWED: AtomicI32 = AtomicI32::new(0);
+static CHILD_PID: AtomicI32 = AtomicI32::new(0);
 
 /// Runs a command to completion. Signals from the terminal reach it directly, and termination signals are
 /// forwarded; this process only waits for it to exit.
-fn follow(command: &mut Command) -> Result<ExitStatus> {
+fn run_forwarding_signals(command: &mut Command) -> Result<ExitStatus> {
     extern "C" fn forward_signal(number: i32) {
-        let pid = FOLLOWED.load(Ordering::Relaxed);
+        let pid = CHILD_PID.load(Ordering::Relaxed);
         if pid > 0 {
             // SAFETY: `kill` is async-signal-safe, and the child is not reaped before the PID is cleared.
             unsafe { nix::libc::kill(pid, number) };
         }
     }
     let mut child = command.spawn().context("cannot re-execute inside the user namespace")?;
-    FOLLOWED.store(child.id() as i32, Ordering::Relaxed);
-    let mut before = Vec::new();
+    CHILD_PID.store(child.id() as i32, Ordering::Relaxed);
+    let mut previous_actions = Vec::new();
     for (number, handler) in [
         (Signal::SIGINT, SigHandler::SigIgn),
         (Signal::SIGQUIT, SigHandler::SigIgn),
@@ -251,28 +251,28 @@ fn follow(command: &mut Command) -> Result<ExitStatus> {
     ] {
         let action = SigAction::new(handler, SaFlags::SA_RESTART, SigSet::empty());
         // SAFETY: the handler reads an atomic and makes one system call.
-        before.push((
+        previous_actions.push((
             number,
             unsafe { sigaction(number, &action) }.context("cannot install a signal handler")?,
         ));
     }
     let process = Process::find(child.id() as i32);
     while process.is_some_and(|process| !process.wait(Duration::from_secs(3600)).unwrap_or(true)) {}
-    FOLLOWED.store(0, Ordering::Relaxed);
+    CHILD_PID.store(0, Ordering::Relaxed);
     let status = child.wait().context("cannot wait for the command")?;
-    for (number, action) in before {
-        // SAFETY: puts back what was there.
+    for (number, action) in previous_actions {
+        // SAFETY: restores the previous handler.
         unsafe { sigaction(number, &action) }.context("cannot restore a signal handler")?;
     }
     Ok(status)
 }
 
-fn code(status: ExitStatus) -> ExitCode {
+fn exit_code(status: ExitStatus) -> ExitCode {
     ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
 }
 
 /// The default directory of a user's labs: one that outlives the session, if there is one.
-pub(super) fn home() -> PathBuf {
+pub(super) fn default_base_directory() -> PathBuf {
     let owned = |path: &Path| {
         use std::os::unix::fs::MetadataExt;
         fs::metadata(path).is_ok_and(|found| found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw())
@@ -286,11 +286,11 @@ pub(super) fn home() -> PathBuf {
     }
 }
 
-/// Makes the user's directory, and refuses one that belongs to another user: every user can write to
+/// Creates the user's directory, and rejects one that belongs to another user: every user can write to
 /// `/var/tmp`.
-fn own_directory(base: &Path) -> Result<()> {
+fn ensure_user_directory(base: &Path) -> Result<()> {
     use std::os::unix::fs::MetadataExt;
-    record::private_directory(base)?;
+    record::create_private_directory(base)?;
     let found = fs::symlink_metadata(base).with_context(|| format!("cannot stat {}", base.display()))?;
     if !found.is_dir() || found.uid() != nix::unistd::geteuid().as_raw() {
         bail!("{} belongs to another user; set RSWARM_LAB_DIR to a directory of your own", base.display());

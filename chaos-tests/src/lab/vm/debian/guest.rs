@@ -25,52 +25,53 @@ use super::{
 };
 use crate::{
     lab::{
-        machine::{ORDERS, SOCKET, SYSTEM_PATH},
+        machine::{CONTROL_SOCKET, SOCKET, SYSTEM_PATH},
+        switch::with_netlink,
         vm::{
             agent,
-            inside::{self, READY, step_clock},
+            guest_init::{self, READY_MESSAGE, step_clock},
         },
-        wire::on_links,
     },
-    vm::qemu::UP,
+    vm::qemu::UP_MESSAGE,
 };
 
 /// `lab-guest`: runs the guest agent.
-pub(in crate::lab) const GUEST: &str = "lab-guest";
+pub(in crate::lab) const GUEST_COMMAND: &str = "lab-guest";
 /// The device of the agent link.
 const DEVICE: &str = "eth2";
 /// Exists once the agent has run in this boot.
 const RUN_DIRECTORY: &str = "/run/lab";
 
-/// Runs the hidden command [`GUEST`].
+/// Runs the hidden command [`GUEST_COMMAND`].
 pub(in crate::lab) fn serve() -> Result<ExitCode> {
     anyhow::ensure!(
         std::env::current_exe().is_ok_and(|path| path.starts_with("/opt/rswarm-lab")),
         "this command only runs in a Debian node of a lab"
     );
-    announce(UP)?;
-    let facts = inside::facts()?;
-    if fs::create_dir(RUN_DIRECTORY).is_ok() && facts.clock_ms != 0 {
-        step_clock(facts.clock_ms)?;
+    announce(UP_MESSAGE)?;
+    let boot_config = guest_init::read_boot_config()?;
+    if fs::create_dir(RUN_DIRECTORY).is_ok() && boot_config.clock_ms != 0 {
+        step_clock(boot_config.clock_ms)?;
     }
     // An earlier agent of this boot may have left its socket.
-    let _ = fs::remove_file(ORDERS);
-    let orders = UnixListener::bind(ORDERS).with_context(|| format!("cannot listen on {ORDERS}"))?;
+    let _ = fs::remove_file(CONTROL_SOCKET);
+    let control_listener =
+        UnixListener::bind(CONTROL_SOCKET).with_context(|| format!("cannot listen on {CONTROL_SOCKET}"))?;
     thread::spawn(move || {
-        for client in orders.incoming().flatten() {
-            let result = agent::line(&client).and_then(|order| execute(&order));
+        for client in control_listener.incoming().flatten() {
+            let result = agent::read_line(&client).and_then(|command| execute(&command));
             let response = result.unwrap_or_else(|error| format!("error: {error:#}"));
             // A client that has disconnected needs no response.
             let _ = writeln!(&client, "{}", response.replace('\n', " "));
         }
     });
     let listener = listen()?;
-    let environment: Vec<(OsString, OsString)> = (facts.environment.into_iter())
+    let environment: Vec<(OsString, OsString)> = (boot_config.environment.into_iter())
         .map(|(name, value)| (name.into(), value.into()))
         .chain([("PATH".into(), SYSTEM_PATH.into()), ("HOME".into(), "/root".into())])
         .collect();
-    announce(READY)?;
-    agent::accept(&listener, &facts.key, &environment)
+    announce(READY_MESSAGE)?;
+    agent::accept(&listener, &boot_config.key, &environment)
 }
 
 /// Writes a line of its own to the console, which systemd writes to as well.
@@ -90,17 +91,17 @@ fn listen() -> Result<TcpListener> {
     });
     let (namespace, listener) = isolated.join().map_err(|_| anyhow!("the namespace thread panicked"))??;
     let target = LinkAttribute::NetNsFd(namespace.as_raw_fd());
-    on_links(&Netns::current()?, async |links| set_link(&links, DEVICE, target).await)?;
-    on_links(&namespace, async |links| {
+    with_netlink(&Netns::current()?, async |links| set_link(&links, DEVICE, target).await)?;
+    with_netlink(&namespace, async |links| {
         links.ensure_address(DEVICE, AGENT_ADDRESS.into(), AGENT_PREFIX_LEN).await?;
         Ok(links.set_up(DEVICE).await?)
     })?;
     Ok(listener)
 }
 
-fn execute(order: &str) -> Result<String> {
-    match order.split_once(' ') {
-        None if order == "status" => daemon_status(),
+fn execute(command: &str) -> Result<String> {
+    match command.split_once(' ') {
+        None if command == "status" => daemon_status(),
         Some(("clock", by_ms)) => {
             step_clock(by_ms.parse().context("not a number of milliseconds")?).map(|()| "set".into())
         }

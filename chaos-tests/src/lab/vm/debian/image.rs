@@ -55,7 +55,7 @@ const ERROR_LINES: usize = 15;
 pub(in crate::lab) fn link_into(lab: &Path, progress: Progress<'_>, interrupted: &AtomicBool) -> Result<()> {
     let sources = Sources::of_this_machine()?;
     let cache = lab.with_file_name(CACHE);
-    record::private_directory(&cache)?;
+    record::create_private_directory(&cache)?;
     let _lock = record::lock(&cache)?;
     let mut hasher = DefaultHasher::new();
     (&sources, PACKAGES, CUSTOMIZE, ROOT_SIZE_BYTES).hash(&mut hasher);
@@ -63,9 +63,9 @@ pub(in crate::lab) fn link_into(lab: &Path, progress: Progress<'_>, interrupted:
     if !image.exists() {
         remove_directories(&cache)?;
         progress("image", &format!("building {}; this takes a few minutes, once", image.display()));
-        let draft = tempfile::tempdir_in(&cache).context("cannot create a directory for the image")?;
-        build(&sources, draft.path(), progress, interrupted).context("cannot build the Debian image")?;
-        fs::rename(draft.path().join("image"), &image)
+        let work_dir = tempfile::tempdir_in(&cache).context("cannot create a directory for the image")?;
+        build(&sources, work_dir.path(), progress, interrupted).context("cannot build the Debian image")?;
+        fs::rename(work_dir.path().join("image"), &image)
             .with_context(|| format!("cannot write {}", image.display()))?;
     }
     for name in [ROOT, KERNEL, INITRD] {
@@ -133,7 +133,7 @@ fn build(sources: &Sources, work: &Path, progress: Progress<'_>, interrupted: &A
 
     progress("image", "writing the disk image");
     let (root, image) = (work.join("root"), work.join("image"));
-    record::private_directory(&image)?;
+    record::create_private_directory(&image)?;
     for name in [KERNEL, INITRD] {
         fs::rename(root.join("boot").join(name), image.join(name))
             .with_context(|| format!("the installed system has no /boot/{name}"))?;

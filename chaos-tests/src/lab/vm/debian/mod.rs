@@ -1,4 +1,4 @@
-//! VM nodes that boot Debian with systemd, for rehearsing on a real distribution.
+//! VM nodes that boot Debian with systemd, for testing on a real distribution.
 //!
 //! Each node boots a copy-on-write overlay of a cached [`image`], and [`setup`] configures it on its first boot.
 //! The lab does not run the daemon there: `rswarm init` and `rswarm join` do, as on a server.
@@ -27,13 +27,13 @@ pub use setup::HostService;
 
 use super::{find_tool, is_emulated};
 use crate::{
-    lab::{Lab, Node, Ran, orders::order, record::Record, running},
+    lab::{CommandOutput, Lab, Node, control::send_command, record::Record, running_init},
     vm::qemu,
 };
 
 /// The default memory of a node, in MiB.
-pub const MEMORY: u32 = 1024;
-/// The least memory of a node, in MiB.
+pub const DEFAULT_MEMORY_MIB: u32 = 1024;
+/// The minimum memory of a node, in MiB.
 pub(super) const MEMORY_MIN: u32 = 512;
 /// The time allowed for a boot, a shutdown or a command that starts units, on an emulated CPU of a busy host.
 pub(in crate::lab) const TIMEOUT: Duration = Duration::from_secs(900);
@@ -76,29 +76,31 @@ impl Lab {
     /// Runs `systemctl reboot` on a Debian node, and returns once systemd has started all units again.
     pub fn reboot(&self, name: &str) -> Result<()> {
         let record = self.record()?;
-        let case = running(record.node(name)?)?;
+        let supervisor = running_init(record.node(name)?)?;
         ensure!(
             record.backend.is_debian(),
             "{name} has no init system to shut it down: use `rswarm lab reset {name}`, or create the lab with \
              --backend vm --distro debian"
         );
         // The lab stays unlocked meanwhile, so that another command can cut the power during the shutdown.
-        let before = order(case, "reboots")?;
+        let before = send_command(supervisor, "reboots")?;
         self.node(name).exec_within(&["systemctl", "reboot"], TIMEOUT)?.ok()?;
         let deadline = Instant::now() + TIMEOUT;
-        while order(case, "reboots").with_context(|| format!("{name} went off during its reboot"))? == before
+        while send_command(supervisor, "reboots")
+            .with_context(|| format!("{name} powered off during its reboot"))?
+            == before
         {
             if Instant::now() > deadline {
-                let console = self.directory.join(name).join(super::CONSOLE);
+                let console = self.directory.join(name).join(super::CONSOLE_LOG);
                 bail!("{name} did not shut down within {TIMEOUT:?}; see {}", console.display());
             }
             thread::sleep(POLL_INTERVAL);
         }
-        self.change(|record| {
+        self.update_record(|record| {
             record.node_mut(name)?.boots += 1;
             Ok(())
         })?;
-        self.begin(&record, &[name.to_owned()], &mut |_, _| (), &AtomicBool::new(false))
+        self.start_daemons(&record, &[name.to_owned()], &mut |_, _| (), &AtomicBool::new(false))
     }
 }
 
@@ -127,14 +129,14 @@ pub(super) fn prepare_lab(directory: &Path, record: &Record) -> Result<()> {
     let files = tempfile::tempdir_in(directory).context("cannot create a temporary directory")?;
     let size = fs::copy(&record.program, files.path().join("rswarm"))
         .with_context(|| format!("cannot copy {}", record.program.display()))?;
-    let draft = path.with_extension("new");
-    create_file_system(&draft, size + size / 8 + (64 << 20), files.path())?;
-    fs::rename(&draft, &path).with_context(|| format!("cannot write {}", path.display()))
+    let temp_path = path.with_extension("new");
+    create_file_system(&temp_path, size + size / 8 + (64 << 20), files.path())?;
+    fs::rename(&temp_path, &path).with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// Creates the root disk in a node's directory, unless it exists.
-pub(super) fn prepare_node(own: &Path) -> Result<()> {
-    let path = own.join(OVERLAY);
+pub(super) fn prepare_node(node_dir: &Path) -> Result<()> {
+    let path = node_dir.join(OVERLAY);
     if path.exists() {
         return Ok(());
     }
@@ -143,7 +145,7 @@ pub(super) fn prepare_node(own: &Path) -> Result<()> {
 }
 
 /// Waits until systemd has started all units of a node whose agent is up, and configures the node on its first
-/// boot. Returns the system's state, such as `running` or `degraded`.
+/// boot. Returns the system's state, such as `running_init` or `degraded`.
 pub(in crate::lab) fn finish_boot(lab: &Lab, name: &str) -> Result<String> {
     let node = lab.node(name);
     let state = node.exec_within(&["systemctl", "is-system-running", "--wait"], TIMEOUT)?;
@@ -153,8 +155,8 @@ pub(in crate::lab) fn finish_boot(lab: &Lab, name: &str) -> Result<String> {
     if !marker.exists() {
         let record = lab.record()?;
         let script = setup::script(&record, record.node(name)?, is_emulated(&lab.directory))?;
-        let ran = node.exec_within(&["sh", "-ec", &script], TIMEOUT)?;
-        Ran { command: format!("the first-boot setup of {name}"), ..ran }.ok()?;
+        let result = node.exec_within(&["sh", "-ec", &script], TIMEOUT)?;
+        CommandOutput { command: format!("the first-boot setup of {name}"), ..result }.ok()?;
         fs::write(&marker, "").with_context(|| format!("cannot write {}", marker.display()))?;
     }
     Ok(state.trim().to_owned())

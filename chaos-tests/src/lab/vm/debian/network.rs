@@ -31,16 +31,17 @@ use rtnetlink::{
 
 use super::server;
 use crate::lab::{
-    Lab, connected, groups_of,
-    machine::{announce_ready, become_child, close_inherited, leave_caller},
-    node::reach,
+    Lab, cgroups_of,
+    machine::{announce_ready, close_inherited, detach_from_caller, fork_and_report},
+    node::is_reachable,
     record::Record,
-    vm::case::open_tap,
-    wire::{network_of, on_links},
+    switch::{network_of, with_netlink},
+    switch_and_subnet,
+    vm::supervisor::open_tap,
 };
 
 /// `lab-private LAB_DIRECTORY`: holds the private network and runs its server until it is killed.
-pub(in crate::lab) const PRIVATE: &str = "lab-private";
+pub(in crate::lab) const PRIVATE_NETWORK_COMMAND: &str = "lab-private";
 
 /// The address of the HTTP and DNS server on the private network.
 pub const PRIVATE_SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 5);
@@ -51,7 +52,7 @@ const BRIDGE_MAC: [u8; 6] = [0x52, 0x54, 0, 0x72, 0, 5];
 
 /// The guest's end of the agent link.
 pub(in crate::lab::vm) const AGENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 2);
-const CASE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 1);
+const SUPERVISOR_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 1);
 pub(super) const AGENT_PREFIX_LEN: u8 = 30;
 
 /// A node's addresses on the private network. The IPv6 address ends in the same digits as the IPv4 address.
@@ -60,18 +61,18 @@ pub(super) fn private_addresses(number: u8) -> (Ipv4Addr, String) {
     (Ipv4Addr::new(10, 0, 0, last), format!("fd00:10::{last}"))
 }
 
-/// Runs the hidden command [`PRIVATE`].
-pub(in crate::lab) fn hold(arguments: &[OsString]) -> Result<ExitCode> {
-    let [directory] = arguments else { bail!("usage: {PRIVATE} LAB_DIRECTORY") };
+/// Runs the hidden command [`PRIVATE_NETWORK_COMMAND`].
+pub(in crate::lab) fn run(arguments: &[OsString]) -> Result<ExitCode> {
+    let [directory] = arguments else { bail!("usage: {PRIVATE_NETWORK_COMMAND} LAB_DIRECTORY") };
     close_inherited()?;
-    leave_caller()?;
-    groups_of(Path::new(directory)).enter()?;
+    detach_from_caller()?;
+    cgroups_of(Path::new(directory)).enter()?;
     unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
-    if !become_child()? {
+    if !fork_and_report()? {
         return Ok(ExitCode::SUCCESS);
     }
     let has_ipv6 = Path::new("/proc/sys/net/ipv6").exists();
-    on_links(&Netns::current()?, async |links| {
+    with_netlink(&Netns::current()?, async |links| {
         links.ensure_bridge(BRIDGE).await?;
         set_link(&links, BRIDGE, LinkAttribute::Address(BRIDGE_MAC.into())).await?;
         links.ensure_address(BRIDGE, PRIVATE_SERVER.into(), 16).await?;
@@ -97,17 +98,17 @@ pub(in crate::lab::vm) fn private_namespace(record: &Record) -> Result<Netns> {
 /// agent link.
 pub(in crate::lab::vm) fn plug(private: &Netns, node: &str) -> Result<[OwnedFd; 2]> {
     let private_tap = open_tap(private, node)?;
-    on_links(private, async |links| {
+    with_netlink(private, async |links| {
         links.set_bridge(node, BRIDGE).await?;
         Ok(links.set_up(node).await?)
     })?;
     unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
-    let own = Netns::current()?;
-    let agent_tap = open_tap(&own, node)?;
-    on_links(&own, async |links| {
+    let namespace = Netns::current()?;
+    let agent_tap = open_tap(&namespace, node)?;
+    with_netlink(&namespace, async |links| {
         // The kernel reports an unreachable guest through the loopback device.
         links.set_up("lo").await?;
-        links.ensure_address(node, CASE_ADDRESS.into(), AGENT_PREFIX_LEN).await?;
+        links.ensure_address(node, SUPERVISOR_ADDRESS.into(), AGENT_PREFIX_LEN).await?;
         Ok(links.set_up(node).await?)
     })?;
     Ok([private_tap, agent_tap])
@@ -129,7 +130,7 @@ impl Lab {
     pub fn routes_to_private_network(&self, name: &str, timeout: Duration) -> Result<bool> {
         let record = self.record()?;
         let number = record.node(name)?.number;
-        let (switch, subnet) = connected(&record)?;
+        let (switch, subnet) = switch_and_subnet(&record)?;
         let (switch, private) = (network_of(switch)?, private_namespace(&record)?);
         let via = |to: Ipv4Addr, gateway: Ipv4Addr, device: &str| Route {
             gateway: Some(gateway.into()),
@@ -141,11 +142,12 @@ impl Lab {
             (&private, via(subnet.switch(), private_addresses(number).0, BRIDGE)),
         ];
         for (namespace, route) in &routes {
-            on_links(namespace, async |links| Ok(links.ensure_route(route).await?))?;
+            with_netlink(namespace, async |links| Ok(links.ensure_route(route).await?))?;
         }
-        let reached = switch.run(|| reach(SocketAddr::from((PRIVATE_SERVER, server::HTTP_PORT)), timeout));
+        let reached =
+            switch.run(|| is_reachable(SocketAddr::from((PRIVATE_SERVER, server::HTTP_PORT)), timeout));
         for (namespace, route) in &routes {
-            on_links(namespace, async |links| Ok(links.remove_route(route).await?))?;
+            with_netlink(namespace, async |links| Ok(links.remove_route(route).await?))?;
         }
         reached?.with_context(|| format!("cannot connect to {PRIVATE_SERVER} through {name}"))
     }

@@ -15,8 +15,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use super::{OPERATION_TIMEOUT, machine, process::Process};
 
-/// Starts one of the program's hidden commands that leave a process behind, and returns that process once it
-/// is ready.
+/// Runs a hidden subcommand that daemonizes, and returns the background process once it is ready.
 pub(super) fn spawn(
     program: &Path,
     command: &str,
@@ -55,22 +54,22 @@ pub(super) fn spawn(
     if let Some(process) = process.filter(|_| ready) {
         return Ok(process);
     }
-    let why = tail(log, 3);
-    Err(anyhow!("{command} failed: {}", if why.is_empty() { "no output" } else { why.trim() }))
+    let reason = tail(log, 3);
+    Err(anyhow!("{command} failed: {}", if reason.is_empty() { "no output" } else { reason.trim() }))
 }
 
 /// Sends one control command to a node's init process, and returns its response.
-pub(super) fn order(init: Process, order: &str) -> Result<String> {
-    order_within(init, order, OPERATION_TIMEOUT)
+pub(super) fn send_command(init: Process, command: &str) -> Result<String> {
+    send_command_within(init, command, OPERATION_TIMEOUT)
 }
 
-/// Like [`order`], with a custom timeout.
-pub(super) fn order_within(init: Process, order: &str, bound: Duration) -> Result<String> {
-    let path = format!("/proc/{}/root{}", init.pid, machine::ORDERS);
+/// Like [`send_command`], with a custom timeout.
+pub(super) fn send_command_within(init: Process, command: &str, timeout: Duration) -> Result<String> {
+    let path = format!("/proc/{}/root{}", init.pid, machine::CONTROL_SOCKET);
     let request = || -> Result<String> {
         let stream = UnixStream::connect(&path)?;
-        stream.set_read_timeout(Some(bound))?;
-        writeln!(&stream, "{order}")?;
+        stream.set_read_timeout(Some(timeout))?;
+        writeln!(&stream, "{command}")?;
         let mut response = String::new();
         BufReader::new((&stream).take(10_000)).read_line(&mut response)?;
         Ok(response.trim().to_string())
@@ -86,9 +85,9 @@ pub(super) fn order_within(init: Process, order: &str, bound: Duration) -> Resul
 
 /// Waits until `condition` holds, for at most [`OPERATION_TIMEOUT`].
 pub(super) fn eventually(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
-    let end = Instant::now() + OPERATION_TIMEOUT;
+    let deadline = Instant::now() + OPERATION_TIMEOUT;
     while !condition()? {
-        ensure!(Instant::now() <= end, "timed out after {OPERATION_TIMEOUT:?} waiting until {what}");
+        ensure!(Instant::now() <= deadline, "timed out after {OPERATION_TIMEOUT:?} waiting until {what}");
         thread::sleep(Duration::from_millis(2));
     }
     Ok(())

@@ -27,124 +27,132 @@ use rswarm_netoverlay::device::{netns::Netns, tun};
 use serde_json::json;
 
 use super::{
-    DOOR,
+    GUEST_SOCKET,
     agent::{self, Request},
     debian::network,
-    emulator::{DISK, FACTS, MONITOR, Parts, break_disk, kill},
-    inside::{Facts, READY},
+    emulator::{BOOT_CONFIG_PATH, DRIVE_ID, EmulatorConfig, MONITOR_SOCKET, kill, set_disk_failing},
+    guest_init::{BootConfig, READY_MESSAGE},
     monitor,
 };
 use crate::{
     lab::{
-        cgroup::Groups,
+        cgroup::Cgroups,
         disks,
         machine::{
-            DOCKER_SOCKET, ORDERS, SOCKET, announce_ready, become_child, clock_of, kept_environment,
-            leave_caller,
+            CONTROL_SOCKET, DOCKER_SOCKET, SOCKET, announce_ready, detach_from_caller, fork_and_report,
+            inherited_environment, read_clock_offset,
         },
         record::{NodeRecord, Record},
     },
-    vm::qemu::UP,
+    vm::qemu::UP_MESSAGE,
 };
 
-/// Time for a running machine to accept a connection.
+/// The timeout for a running machine to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The size of the disk that holds the VM's boot settings, in bytes.
-const FACTS_LEN: usize = 128 << 10;
+const BOOT_CONFIG_BYTES: usize = 128 << 10;
 /// The kernel's last message before a reboot.
-const REBOOTING: &str = "reboot: Restarting system";
+const REBOOT_MESSAGE: &str = "reboot: Restarting system";
 
-/// Boots a machine, and stays until it is off.
-pub(in crate::lab) fn hold(
+/// Boots a VM, and supervises it until it powers off.
+pub(in crate::lab) fn run(
     directory: &Path,
     record: &Record,
     node: &NodeRecord,
-    groups: &Groups,
+    cgroups: &Cgroups,
 ) -> Result<ExitCode> {
     let memory_mib = record.backend.memory_mib().context("this lab has no VMs")?;
     let subnet = record.subnet.context("the lab has no network yet")?;
     let switch = record.switch.context("the lab has no switch yet")?;
     let is_debian = record.backend.is_debian();
     let private = is_debian.then(|| network::private_namespace(record)).transpose()?;
-    leave_caller()?;
-    groups.enter()?;
+    detach_from_caller()?;
+    cgroups.enter()?;
     let network = File::open(format!("/proc/{}/ns/net", switch.pid)).context("the switch is gone")?;
     setns(network, CloneFlags::CLONE_NEWNET).context("cannot enter the switch's network")?;
-    unshare(CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWIPC).context("cannot make namespaces")?;
-    if !become_child()? {
+    unshare(CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWIPC).context("cannot create namespaces")?;
+    if !fork_and_report()? {
         return Ok(ExitCode::SUCCESS);
     }
     unshare(CloneFlags::CLONE_NEWNS).context("cannot create a mount namespace")?;
-    let own = directory.join(&node.name);
-    set_up_mounts(directory, &own)?;
-    let facts = Facts {
+    let node_dir = directory.join(&node.name);
+    set_up_mounts(directory, &node_dir)?;
+    let boot_config = BootConfig {
         name: node.name.clone(),
         address: subnet.node(node.number),
         hosts: record.nodes.iter().map(|node| (subnet.node(node.number), node.name.clone())).collect(),
-        key: fresh_key()?,
+        key: generate_key()?,
         capacity: node.capacity,
-        clock_ms: clock_of(&own),
+        clock_ms: read_clock_offset(&node_dir),
         daemon: record.daemon.clone(),
         config: record.config.clone(),
-        environment: kept_environment(),
+        environment: inherited_environment(),
     };
-    write_facts(&facts)?;
-    let mut cables = vec![open_tap(&Netns::current()?, &node.name)?];
+    write_boot_config(&boot_config)?;
+    let mut taps = vec![open_tap(&Netns::current()?, &node.name)?];
     if let Some(private) = private {
-        cables.extend(network::plug(&private, &node.name)?);
+        taps.extend(network::plug(&private, &node.name)?);
     }
     let listen = |path| UnixListener::bind(path).with_context(|| format!("cannot listen on {path}"));
-    let doors = [
-        (ORDERS, listen(ORDERS)?),
+    let listeners = [
+        (CONTROL_SOCKET, listen(CONTROL_SOCKET)?),
         (SOCKET, listen(SOCKET)?),
         (DOCKER_SOCKET, listen(DOCKER_SOCKET)?),
-        (DOOR, listen(DOOR)?),
+        (GUEST_SOCKET, listen(GUEST_SOCKET)?),
     ];
     announce_ready()?;
-    let case = Arc::new(Supervisor {
-        own: own.clone(),
-        agent_address: if is_debian { network::AGENT_ADDRESS } else { facts.address },
+    let supervisor = Arc::new(Supervisor {
+        node_dir: node_dir.clone(),
+        agent_address: if is_debian { network::AGENT_ADDRESS } else { boot_config.address },
         is_debian,
-        facts,
-        calls: Mutex::default(),
+        boot_config,
+        connections: Mutex::default(),
         state: Mutex::default(),
         changed: Condvar::new(),
         emulator: AtomicI32::new(0),
     });
-    for (path, listener) in doors {
-        let case = case.clone();
-        thread::spawn(move || case.serve(path, &listener));
+    for (path, listener) in listeners {
+        let supervisor = supervisor.clone();
+        thread::spawn(move || supervisor.serve(path, &listener));
     }
-    let pid = &case.emulator;
-    let parts = Parts { lab: directory, own: &own, memory_mib, is_debian, number: node.number, cables, pid };
+    let pid = &supervisor.emulator;
+    let emulator_config = EmulatorConfig {
+        lab: directory,
+        node_dir: &node_dir,
+        memory_mib,
+        is_debian,
+        number: node.number,
+        taps,
+        pid,
+    };
     // Each boot of Debian gets a new emulator. After a reset, QEMU still has translations of the code that was in
     // memory, and writes to those pages are so slow that loading the kernel takes minutes.
     loop {
-        let reboots = case.state().reboots;
-        parts.run(&mut |line, accelerated| case.hear(line, accelerated))?;
-        if !is_debian || case.state().reboots == reboots {
+        let reboots = supervisor.state().reboots;
+        emulator_config.run(&mut |line, accelerated| supervisor.handle_console_line(line, accelerated))?;
+        if !is_debian || supervisor.state().reboots == reboots {
             break;
         }
     }
-    eprintln!("the machine is off");
+    eprintln!("the VM is off");
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes a mount namespace with a `/run` of its own, where other commands look for the node.
-fn set_up_mounts(directory: &Path, own: &Path) -> Result<()> {
+/// Sets up a mount namespace with a `/run` of its own, where other commands look for the node.
+fn set_up_mounts(directory: &Path, node_dir: &Path) -> Result<()> {
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
         .context("cannot make mounts private")?;
     crate::lab::machine::unmount_namespaces()?;
-    disks::unmount_other_disks(directory, own)?;
+    disks::unmount_other_disks(directory, node_dir)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some("tmpfs"), "/run", Some("tmpfs"), flags, Some("mode=700")).context("cannot mount on /run")?;
     for directory in ["/run/lab", "/run/rswarm"] {
-        fs::create_dir(directory).with_context(|| format!("cannot make {directory}"))?;
+        fs::create_dir(directory).with_context(|| format!("cannot create {directory}"))?;
     }
     Ok(())
 }
 
-fn fresh_key() -> Result<String> {
+fn generate_key() -> Result<String> {
     let mut bytes = [0; 32];
     rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
         .context("cannot generate a key")?;
@@ -152,37 +160,37 @@ fn fresh_key() -> Result<String> {
 }
 
 /// Writes the boot settings, which the VM sees as a disk.
-fn write_facts(facts: &Facts) -> Result<()> {
-    let mut text = serde_json::to_vec(facts)?;
-    ensure!(text.len() <= FACTS_LEN, "the VM configuration exceeds {FACTS_LEN} bytes");
-    text.resize(FACTS_LEN, b' ');
-    fs::write(FACTS, text).with_context(|| format!("cannot write {FACTS}"))
+fn write_boot_config(boot_config: &BootConfig) -> Result<()> {
+    let mut text = serde_json::to_vec(boot_config)?;
+    ensure!(text.len() <= BOOT_CONFIG_BYTES, "the VM configuration exceeds {BOOT_CONFIG_BYTES} bytes");
+    text.resize(BOOT_CONFIG_BYTES, b' ');
+    fs::write(BOOT_CONFIG_PATH, text).with_context(|| format!("cannot write {BOOT_CONFIG_PATH}"))
 }
 
-/// Creates the host's end of one of the machine's network devices.
+/// Creates the host's end of one of the VM's network devices.
 pub(super) fn open_tap(namespace: &Netns, name: &str) -> Result<OwnedFd> {
     let options = tun::Options { persist: false, offload: false, ethernet: true, ..tun::Options::default() };
-    tun::open(namespace, name, options)?.pop().context("a device has a queue")
+    tun::open(namespace, name, options)?.pop().context("the device has no queue")
 }
 
 struct Supervisor {
-    own: PathBuf,
-    facts: Facts,
+    node_dir: PathBuf,
+    boot_config: BootConfig,
     agent_address: Ipv4Addr,
     is_debian: bool,
-    /// Open connections to the machine, and the number of the next one.
-    calls: Mutex<(u64, BTreeMap<u64, TcpStream>)>,
+    /// Open connections to the VM, and the number of the next one.
+    connections: Mutex<(u64, BTreeMap<u64, TcpStream>)>,
     state: Mutex<State>,
     changed: Condvar,
     emulator: AtomicI32,
 }
 
 struct State {
-    began: Instant,
+    started_at: Instant,
     /// Once the VM is up: how long it took to boot, and whether it uses KVM.
     up: Option<(Duration, bool)>,
     is_paused: bool,
-    /// How often the machine has rebooted or was reset.
+    /// How often the VM has rebooted or was reset.
     reboots: u64,
 }
 
@@ -194,7 +202,7 @@ impl State {
 
 impl Default for State {
     fn default() -> Self {
-        Self { began: Instant::now(), up: None, is_paused: false, reboots: 0 }
+        Self { started_at: Instant::now(), up: None, is_paused: false, reboots: 0 }
     }
 }
 
@@ -204,15 +212,15 @@ impl Supervisor {
     }
 
     /// Handles a line of the console.
-    fn hear(&self, line: &str, accelerated: bool) -> ControlFlow<()> {
+    fn handle_console_line(&self, line: &str, accelerated: bool) -> ControlFlow<()> {
         let mut state = self.state();
         match line {
-            UP => state.up = None,
-            READY => state.up = Some((state.began.elapsed(), accelerated)),
-            _ if self.is_debian && line.ends_with(REBOOTING) => {
+            UP_MESSAGE => state.up = None,
+            READY_MESSAGE => state.up = Some((state.started_at.elapsed(), accelerated)),
+            _ if self.is_debian && line.ends_with(REBOOT_MESSAGE) => {
                 state.restart();
-                self.hang_up();
-                if let Err(error) = self.refresh_facts() {
+                self.close_connections();
+                if let Err(error) = self.refresh_boot_config() {
                     eprintln!("{error:#}");
                 }
                 return ControlFlow::Break(());
@@ -227,77 +235,83 @@ impl Supervisor {
     }
 
     /// Gives the next boot the current clock offset.
-    fn refresh_facts(&self) -> Result<()> {
-        write_facts(&Facts { clock_ms: clock_of(&self.own), ..self.facts.clone() })
+    fn refresh_boot_config(&self) -> Result<()> {
+        write_boot_config(&BootConfig {
+            clock_ms: read_clock_offset(&self.node_dir),
+            ..self.boot_config.clone()
+        })
     }
 
     fn serve(self: Arc<Self>, path: &str, listener: &UnixListener) {
         loop {
             let Ok((stream, _)) = listener.accept() else { return };
-            let (case, path) = (self.clone(), path.to_owned());
+            let (supervisor, path) = (self.clone(), path.to_owned());
             // A client that disconnects or sends an invalid command affects only itself.
             thread::spawn(move || {
-                let done = match path.as_str() {
-                    ORDERS => case.obey(&stream),
-                    SOCKET => case.forward(stream, &Request::Daemon),
-                    DOCKER_SOCKET => case.forward(stream, &Request::Docker),
-                    _ => agent::line(&stream).and_then(|request| case.lead(stream, &request)),
+                let result = match path.as_str() {
+                    CONTROL_SOCKET => supervisor.handle_command(&stream),
+                    SOCKET => supervisor.forward(stream, &Request::Daemon),
+                    DOCKER_SOCKET => supervisor.forward(stream, &Request::Docker),
+                    _ => {
+                        agent::read_line(&stream).and_then(|request| supervisor.forward_raw(stream, &request))
+                    }
                 };
-                if let Err(error) = done {
+                if let Err(error) = result {
                     eprintln!("{path}: {error:#}");
                 }
             });
         }
     }
 
-    fn call(&self, request: &str) -> Result<TcpStream> {
-        ensure!(self.state().up.is_some(), "the machine is still booting");
-        agent::call(self.agent_address, &self.facts.key, request, CONNECT_TIMEOUT)
+    fn connect_to_agent(&self, request: &str) -> Result<TcpStream> {
+        ensure!(self.state().up.is_some(), "the VM is still booting");
+        agent::connect(self.agent_address, &self.boot_config.key, request, CONNECT_TIMEOUT)
             .context("the VM is not responding")
     }
 
     fn forward(&self, stream: UnixStream, request: &Request) -> Result<()> {
-        self.lead(stream, &serde_json::to_string(request)?)
+        self.forward_raw(stream, &serde_json::to_string(request)?)
     }
 
-    fn lead(&self, stream: UnixStream, request: &str) -> Result<()> {
-        let there = self.call(request)?;
-        let twin = there.try_clone().context("cannot duplicate a socket")?;
+    fn forward_raw(&self, stream: UnixStream, request: &str) -> Result<()> {
+        let upstream = self.connect_to_agent(request)?;
+        let duplicate = upstream.try_clone().context("cannot duplicate a socket")?;
         let number = {
-            let mut calls = self.calls();
-            calls.0 += 1;
-            let number = calls.0;
-            calls.1.insert(number, twin);
+            let mut connections = self.connections();
+            connections.0 += 1;
+            let number = connections.0;
+            connections.1.insert(number, duplicate);
             number
         };
-        let done = agent::join(stream, there);
-        self.calls().1.remove(&number);
-        done
+        let result = agent::relay(stream, upstream);
+        self.connections().1.remove(&number);
+        result
     }
 
     /// Closes all connections. A VM that is reset does not close them, so its clients would wait forever.
-    fn hang_up(&self) {
-        for call in self.calls().1.values() {
-            let _ = call.shutdown(Shutdown::Both);
+    fn close_connections(&self) {
+        for connection in self.connections().1.values() {
+            let _ = connection.shutdown(Shutdown::Both);
         }
     }
 
-    fn calls(&self) -> MutexGuard<'_, (u64, BTreeMap<u64, TcpStream>)> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    fn connections(&self) -> MutexGuard<'_, (u64, BTreeMap<u64, TcpStream>)> {
+        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Handles one control command: one request line, one response line. Unknown commands are forwarded to the VM.
-    fn obey(&self, stream: &UnixStream) -> Result<()> {
+    fn handle_command(&self, stream: &UnixStream) -> Result<()> {
         stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
-        let order = agent::line(stream)?;
-        let response = self.execute(order.trim()).unwrap_or_else(|error| format!("error: {error:#}"));
+        let command_line = agent::read_line(stream)?;
+        let response = self.execute(command_line.trim()).unwrap_or_else(|error| format!("error: {error:#}"));
         let mut stream = stream;
         Ok(writeln!(stream, "{}", response.replace('\n', " "))?)
     }
 
-    fn execute(&self, order: &str) -> Result<String> {
-        let request = |command: &str, arguments| monitor::ask(Path::new(MONITOR), command, &arguments);
-        match order.split(' ').collect::<Vec<_>>()[..] {
+    fn execute(&self, command_line: &str) -> Result<String> {
+        let request =
+            |command: &str, arguments| monitor::execute(Path::new(MONITOR_SOCKET), command, &arguments);
+        match command_line.split(' ').collect::<Vec<_>>()[..] {
             ["booted"] => Ok(self.wait_until_up()),
             ["reboots"] => Ok(self.state().reboots.to_string()),
             ["power"] => Ok(if self.state().is_paused { "paused" } else { "on" }.into()),
@@ -313,51 +327,51 @@ impl Supervisor {
             }
             ["reset"] => {
                 self.state().restart();
-                self.refresh_facts()?;
+                self.refresh_boot_config()?;
                 if self.is_debian {
                     kill(&self.emulator)?;
-                    self.hang_up();
+                    self.close_connections();
                     return Ok("booting".into());
                 }
                 request("system_reset", json!({}))?;
-                self.hang_up();
+                self.close_connections();
                 request("cont", json!({}))?;
                 Ok("booting".into())
             }
             ["throttle", writes] => {
                 let writes: u32 = writes.parse().context("invalid number of writes")?;
-                let none =
+                let unlimited =
                     ["bps", "bps_rd", "bps_wr", "iops", "iops_rd"].map(|key| (key.to_owned(), json!(0)));
-                let mut limits: serde_json::Map<String, serde_json::Value> = none.into_iter().collect();
+                let mut limits: serde_json::Map<String, serde_json::Value> = unlimited.into_iter().collect();
                 limits.insert("iops_wr".into(), json!(writes));
-                limits.insert("device".into(), json!(DISK));
+                limits.insert("device".into(), json!(DRIVE_ID));
                 request("block_set_io_throttle", limits.into())?;
                 Ok("throttled".into())
             }
-            ["disk", how] => {
-                break_disk(&self.emulator, how == "fails")?;
-                Ok(how.into())
+            ["disk", mode] => {
+                set_disk_failing(&self.emulator, mode == "fails")?;
+                Ok(mode.into())
             }
             ["status"] if self.state().up.is_none() => Ok("booting".into()),
-            _ => self.pass_on(order),
+            _ => self.forward_command(command_line),
         }
     }
 
     fn wait_until_up(&self) -> String {
         let mut state = self.state();
         loop {
-            if let Some((took, accelerated)) = state.up {
-                let how = if accelerated { "KVM" } else { "an emulated processor" };
-                return format!("booted in {:.1}s on {how}", took.as_secs_f32());
+            if let Some((boot_time, accelerated)) = state.up {
+                let mode = if accelerated { "KVM" } else { "an emulated CPU" };
+                return format!("booted in {:.1}s on {mode}", boot_time.as_secs_f32());
             }
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
 
-    fn pass_on(&self, order: &str) -> Result<String> {
-        let mut stream = self.call(&serde_json::to_string(&Request::Orders)?)?;
+    fn forward_command(&self, command_line: &str) -> Result<String> {
+        let mut stream = self.connect_to_agent(&serde_json::to_string(&Request::Control)?)?;
         stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
-        writeln!(stream, "{order}")?;
+        writeln!(stream, "{command_line}")?;
         let mut response = String::new();
         BufReader::new(stream.take(agent::LINE_MAX)).read_line(&mut response)?;
         ensure!(!response.is_empty(), "the VM sent no response");

@@ -24,37 +24,37 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::agent::{AGENT, KEY, PORT};
+use super::agent::{AGENT_COMMAND, KEY_VARIABLE, PORT};
 use crate::{
     lab::{
         NodeConfig,
-        machine::{Log, Machine, SOCKET},
+        machine::{Log, NodeInit, SOCKET},
         record::Capacity,
     },
-    vm::{init, qemu::UP},
+    vm::{init, qemu::UP_MESSAGE},
 };
 
 /// A marker file that tells the init process that it runs in a VM.
-pub(super) const MARK: &str = "/rswarm-lab-machine";
-/// The path of the program in a machine.
+pub(super) const MARKER_FILE: &str = "/rswarm-lab-machine";
+/// The path of the program in a VM.
 pub(super) const PROGRAM: &str = "/bin/rswarm";
 /// `lab-inside`: the init process, after switching to the final root.
-pub(in crate::lab) const INSIDE: &str = "lab-inside";
+pub(in crate::lab) const GUEST_INIT_COMMAND: &str = "lab-inside";
 /// The line that signals readiness for control commands.
-pub(super) const READY: &str = "rswarm-lab: ready";
+pub(super) const READY_MESSAGE: &str = "rswarm-lab: ready";
 
-const DISK: &str = "vda";
-const FACTS: &str = "vdb";
+const DISK_DEVICE: &str = "vda";
+const BOOT_CONFIG_DEVICE: &str = "vdb";
 /// The mount point of the disk.
-pub(in crate::lab) const DISK_POINT: &str = "/var/lib";
+pub(in crate::lab) const DISK_MOUNT_POINT: &str = "/var/lib";
 /// The name prefix of the virtio port that carries the daemon's log. The kernel appends a number.
 const LOG_PORT: &str = "vport";
-/// Time for a device to appear.
+/// The timeout for a device to appear.
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The settings that a VM receives at boot.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Facts {
+pub(super) struct BootConfig {
     pub name: String,
     pub address: Ipv4Addr,
     /// All nodes of the lab.
@@ -75,11 +75,11 @@ pub(super) struct Facts {
 
 /// If this is the init process of a lab VM, runs it and never returns.
 pub(in crate::lab) fn dispatch() -> Option<ExitCode> {
-    (std::process::id() == 1 && Path::new(MARK).exists()).then(|| {
-        let is_home = std::env::args_os().nth(1).is_some_and(|word| word == INSIDE);
-        let done = if is_home { live() } else { switch_root() };
-        if let Err(error) = done {
-            eprintln!("the machine cannot be set up: {error:#}");
+    (std::process::id() == 1 && Path::new(MARKER_FILE).exists()).then(|| {
+        let has_switched_root = std::env::args_os().nth(1).is_some_and(|arg| arg == GUEST_INIT_COMMAND);
+        let result = if has_switched_root { run() } else { switch_root() };
+        if let Err(error) = result {
+            eprintln!("cannot set up the VM: {error:#}");
         }
         nix::unistd::sync();
         // Returns only on failure; the VM also stops when its init process exits.
@@ -88,16 +88,16 @@ pub(in crate::lab) fn dispatch() -> Option<ExitCode> {
     })
 }
 
-/// Moves to a root on which containers can be made, and starts again from there, which frees the memory of the
-/// image.
+/// Switches to a root file system that supports containers, and re-executes from there to free the memory of the
+/// initramfs.
 fn switch_root() -> Result<()> {
-    println!("{UP}");
+    println!("{UP_MESSAGE}");
     init::switch_root()?;
-    let error = Command::new(PROGRAM).arg(INSIDE).exec();
+    let error = Command::new(PROGRAM).arg(GUEST_INIT_COMMAND).exec();
     Err(error).with_context(|| format!("cannot run {PROGRAM}"))
 }
 
-fn live() -> Result<()> {
+fn run() -> Result<()> {
     init::mount_all()?;
     let console = File::options().read(true).write(true).open("/dev/console").context("no console")?;
     nix::unistd::dup2_stdin(&console)?;
@@ -105,31 +105,31 @@ fn live() -> Result<()> {
     nix::unistd::dup2_stderr(&console)?;
     drop(console);
     // A kernel without security modules does not have this file system.
-    let _ = init::file_system("securityfs", "/sys/kernel/security", "");
+    let _ = init::mount_file_system("securityfs", "/sys/kernel/security", "");
     init::load_modules()?;
     init::delegate()?;
-    let facts = facts()?;
-    settle(&facts)?;
-    for (name, value) in &facts.environment {
+    let boot_config = read_boot_config()?;
+    configure_system(&boot_config)?;
+    for (name, value) in &boot_config.environment {
         // SAFETY: there is no other thread.
         unsafe { std::env::set_var(name, value) };
     }
-    connect(facts.address)?;
+    configure_network(boot_config.address)?;
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).context("cannot listen for commands")?;
-    let log = awaited(LOG_PORT)?;
+    let log = wait_for_device(LOG_PORT)?;
     let log =
         File::options().write(true).open(&log).with_context(|| format!("cannot open {}", log.display()))?;
-    let words = facts.daemon.unwrap_or_else(|| {
-        let words = [PROGRAM, "daemon", "--socket", SOCKET, "--listen-addr", "0.0.0.0:2377"];
-        let pace = is_emulated().then_some("--patient");
-        words.into_iter().chain(pace).map(String::from).collect()
+    let args = boot_config.daemon.unwrap_or_else(|| {
+        let args = [PROGRAM, "daemon", "--socket", SOCKET, "--listen-addr", "0.0.0.0:2377"];
+        let timeout_flag = is_emulated().then_some("--patient");
+        args.into_iter().chain(timeout_flag).map(String::from).collect()
     });
-    let mut machine = Machine::inside(words, Log::Open(log), facts.capacity)?;
+    let mut node_init = NodeInit::for_vm(args, Log::Open(log), boot_config.capacity)?;
     let mut agent = Command::new(PROGRAM);
-    agent.arg(AGENT).env(KEY, &facts.key).stdin(Stdio::from(OwnedFd::from(listener)));
-    Machine::without_mask(&mut agent).spawn().context("cannot start the agent")?;
-    println!("{READY}");
-    machine.run()?;
+    agent.arg(AGENT_COMMAND).env(KEY_VARIABLE, &boot_config.key).stdin(Stdio::from(OwnedFd::from(listener)));
+    NodeInit::clear_signal_mask(&mut agent).spawn().context("cannot start the agent")?;
+    println!("{READY_MESSAGE}");
+    node_init.run()?;
     bail!("the init process was asked to exit")
 }
 
@@ -144,36 +144,36 @@ fn is_emulated() -> bool {
     false
 }
 
-pub(super) fn facts() -> Result<Facts> {
+pub(super) fn read_boot_config() -> Result<BootConfig> {
     let mut text = String::new();
-    File::open(awaited(FACTS)?)?
+    File::open(wait_for_device(BOOT_CONFIG_DEVICE)?)?
         .take(1 << 20)
         .read_to_string(&mut text)
         .context("cannot read the VM configuration")?;
     serde_json::from_str(text.trim_end()).context("cannot parse the VM configuration")
 }
 
-/// Sets the machine's name, disk and clock.
-fn settle(facts: &Facts) -> Result<()> {
-    nix::unistd::sethostname(&facts.name).context("cannot set the hostname")?;
-    for directory in ["/etc/rswarm", "/root", "/run/lab", "/run/rswarm", "/run/lock", DISK_POINT] {
-        fs::create_dir_all(directory).with_context(|| format!("cannot make {directory}"))?;
+/// Sets the hostname, writes the configuration files, mounts the disk and sets the clock.
+fn configure_system(boot_config: &BootConfig) -> Result<()> {
+    nix::unistd::sethostname(&boot_config.name).context("cannot set the hostname")?;
+    for directory in ["/etc/rswarm", "/root", "/run/lab", "/run/rswarm", "/run/lock", DISK_MOUNT_POINT] {
+        fs::create_dir_all(directory).with_context(|| format!("cannot create {directory}"))?;
     }
-    let hosts = facts.hosts.iter().map(|(address, name)| format!("{address} {name}\n"));
+    let hosts = boot_config.hosts.iter().map(|(address, name)| format!("{address} {name}\n"));
     let hosts = ["127.0.0.1 localhost\n::1 localhost\n".to_owned()].into_iter().chain(hosts);
     fs::write("/etc/hosts", hosts.collect::<String>()).context("cannot write /etc/hosts")?;
-    fs::write("/etc/hostname", format!("{}\n", facts.name)).context("cannot write /etc/hostname")?;
-    if let Some(config) = &facts.config {
+    fs::write("/etc/hostname", format!("{}\n", boot_config.name)).context("cannot write /etc/hostname")?;
+    if let Some(config) = &boot_config.config {
         fs::write("/etc/rswarm/rswarm.toml", config.text()).context("cannot write rswarm.toml")?;
     }
-    let disk = awaited(DISK)?;
+    let disk = wait_for_device(DISK_DEVICE)?;
     // Otherwise the tables of unused blocks would be written as well, and fill the image.
-    mount(Some(&disk), DISK_POINT, Some("ext4"), MsFlags::empty(), Some("noinit_itable"))
+    mount(Some(&disk), DISK_MOUNT_POINT, Some("ext4"), MsFlags::empty(), Some("noinit_itable"))
         .with_context(|| format!("cannot mount {}", disk.display()))?;
-    step_clock(facts.clock_ms)
+    step_clock(boot_config.clock_ms)
 }
 
-/// Sets the machine's clock ahead by so much, or back.
+/// Steps the VM's clock by `by_ms`, which may be negative.
 pub(in crate::lab) fn step_clock(by_ms: i64) -> Result<()> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let nanos = i128::try_from(now.as_nanos())? + i128::from(by_ms) * 1_000_000;
@@ -184,7 +184,7 @@ pub(in crate::lab) fn step_clock(by_ms: i64) -> Result<()> {
     clock_settime(ClockId::Realtime, time).context("cannot set the clock")
 }
 
-fn connect(address: Ipv4Addr) -> Result<()> {
+fn configure_network(address: Ipv4Addr) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let links = Links::open(&Netns::current()?)?;
@@ -196,28 +196,29 @@ fn connect(address: Ipv4Addr) -> Result<()> {
 }
 
 /// Waits for a device with this prefix, which appears once its driver is ready.
-fn awaited(name: &str) -> Result<PathBuf> {
+fn wait_for_device(name: &str) -> Result<PathBuf> {
     let find = || {
         let devices = fs::read_dir("/dev").into_iter().flatten().flatten();
         let mut named = devices.filter(|device| device.file_name().as_bytes().starts_with(name.as_bytes()));
         named.next().map(|device| device.path())
     };
-    let update = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)
+    let watcher = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)
         .context("cannot watch for devices")?;
-    inotify::add_watch(&update, c"/dev", inotify::WatchFlags::CREATE).context("cannot watch /dev")?;
-    let end = Instant::now() + DEVICE_TIMEOUT;
+    inotify::add_watch(&watcher, c"/dev", inotify::WatchFlags::CREATE).context("cannot watch /dev")?;
+    let deadline = Instant::now() + DEVICE_TIMEOUT;
     loop {
         if let Some(device) = find() {
             return Ok(device);
         }
-        let left = end.saturating_duration_since(Instant::now());
-        ensure!(!left.is_zero(), "there is no device {name}");
-        let left = Timespec { tv_sec: left.as_secs() as i64, tv_nsec: left.subsec_nanos().into() };
-        match poll(&mut [PollFd::new(&update, PollFlags::IN)], Some(&left)) {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        ensure!(!remaining.is_zero(), "there is no device {name}");
+        let remaining =
+            Timespec { tv_sec: remaining.as_secs() as i64, tv_nsec: remaining.subsec_nanos().into() };
+        match poll(&mut [PollFd::new(&watcher, PollFlags::IN)], Some(&remaining)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error).context("cannot wait for devices"),
         }
         let mut events = [0; 4096];
-        while rustix::io::read(&update, &mut events).is_ok_and(|length| length > 0) {}
+        while rustix::io::read(&watcher, &mut events).is_ok_and(|length| length > 0) {}
     }
 }

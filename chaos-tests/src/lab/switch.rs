@@ -66,14 +66,14 @@ pub(super) struct Port {
 /// Chooses the given subnet, or the first to which the host has no route, and claims it by creating the host's end
 /// of the veth pair to `switch`.
 pub(super) fn connect_host(switch: Process, fixed: Option<Subnet>) -> Result<Subnet> {
-    let there = network_of(switch)?;
-    let end = Instant::now() + LINK_REMOVAL_TIMEOUT;
-    on_links(&here()?, async |links| {
+    let switch_namespace = network_of(switch)?;
+    let deadline = Instant::now() + LINK_REMOVAL_TIMEOUT;
+    with_netlink(&current_namespace()?, async |links| {
         loop {
-            match claim(&links, &there, fixed).await? {
+            match claim_subnet(&links, &switch_namespace, fixed).await? {
                 Some(subnet) => return Ok(subnet),
                 // The link of a switch that has just died disappears a moment later.
-                None if fixed.is_some() && Instant::now() < end => tokio::time::sleep(RETRY_DELAY).await,
+                None if fixed.is_some() && Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
                 None => break,
             }
         }
@@ -87,13 +87,19 @@ pub(super) fn connect_host(switch: Process, fixed: Option<Subnet>) -> Result<Sub
 }
 
 /// Creates an unconnected link in place of the one to the host.
-pub(super) fn without_host(switch: Process) -> Result<()> {
-    const NOWHERE: &str = "nowhere";
-    let there = network_of(switch)?;
-    on_links(&there, async |links| Ok(links.create_veth(NOWHERE, MTU, HOST_PORT, &there).await?))
+pub(super) fn create_detached_host_port(switch: Process) -> Result<()> {
+    const UNCONNECTED_END: &str = "nowhere";
+    let switch_namespace = network_of(switch)?;
+    with_netlink(&switch_namespace, async |links| {
+        Ok(links.create_veth(UNCONNECTED_END, MTU, HOST_PORT, &switch_namespace).await?)
+    })
 }
 
-async fn claim(links: &Links, there: &Netns, fixed: Option<Subnet>) -> Result<Option<Subnet>> {
+async fn claim_subnet(
+    links: &Links,
+    switch_namespace: &Netns,
+    fixed: Option<Subnet>,
+) -> Result<Option<Subnet>> {
     let routes = links.routes(false, None).await?;
     let taken: Vec<_> = routes.iter().filter_map(|route| route.destination).collect();
     let free = |subnet: &Subnet| {
@@ -109,7 +115,7 @@ async fn claim(links: &Links, there: &Netns, fixed: Option<Subnet>) -> Result<Op
         if links.find(&name).await?.is_some() {
             continue;
         }
-        match links.create_veth(&name, MTU, HOST_PORT, there).await {
+        match links.create_veth(&name, MTU, HOST_PORT, switch_namespace).await {
             Err(error) if error.is_present() => continue,
             claimed => claimed?,
         }
@@ -121,12 +127,12 @@ async fn claim(links: &Links, there: &Netns, fixed: Option<Subnet>) -> Result<Op
 }
 
 /// Sets up the switch's end of the link to the host.
-pub(super) fn ready_switch(switch: Process, subnet: Subnet) -> Result<()> {
-    on_links(&network_of(switch)?, async |links| {
+pub(super) fn set_up_host_port(switch: Process, subnet: Subnet) -> Result<()> {
+    with_netlink(&network_of(switch)?, async |links| {
         // Without an address, the switch could not resolve others.
         links.ensure_address("lo", subnet.switch().into(), 32).await?;
         links.set_up("lo").await?;
-        ready_port(&links, HOST_PORT).await?;
+        set_up_port(&links, HOST_PORT).await?;
         Ok(links.ensure_route(&Route::direct(subnet.host().into(), 32, HOST_PORT)).await?)
     })
 }
@@ -134,18 +140,18 @@ pub(super) fn ready_switch(switch: Process, subnet: Subnet) -> Result<()> {
 /// Removes the link between the host and a switch. This is done from the switch's side, where it cannot be confused
 /// with another lab's link. Does nothing if it is gone.
 pub(super) fn disconnect_host(switch: Process) -> Result<()> {
-    on_links(&network_of(switch)?, async |links| Ok(links.delete(HOST_PORT).await?))
+    with_netlink(&network_of(switch)?, async |links| Ok(links.delete(HOST_PORT).await?))
 }
 
 /// Connects a node to the switch.
 pub(super) fn plug(switch: Process, node: Process, port: &Port, subnet: Subnet) -> Result<()> {
-    let inside = network_of(node)?;
-    on_links(&network_of(switch)?, async |links| {
+    let node_namespace = network_of(node)?;
+    with_netlink(&network_of(switch)?, async |links| {
         links.delete(&port.name).await?;
-        links.create_veth(&port.name, MTU, NODE_DEVICE, &inside).await?;
-        ready_port(&links, &port.name).await
+        links.create_veth(&port.name, MTU, NODE_DEVICE, &node_namespace).await?;
+        set_up_port(&links, &port.name).await
     })?;
-    on_links(&inside, async |links| {
+    with_netlink(&node_namespace, async |links| {
         links.set_up("lo").await?;
         links.ensure_address(NODE_DEVICE, subnet.node(port.number).into(), 24).await?;
         Ok(links.set_up(NODE_DEVICE).await?)
@@ -155,59 +161,66 @@ pub(super) fn plug(switch: Process, node: Process, port: &Port, subnet: Subnet) 
 /// Makes the switch the default gateway of a node.
 pub(super) fn add_default_route(node: Process, subnet: Subnet) -> Result<()> {
     let route = Route::default_via(subnet.switch().into());
-    on_links(&network_of(node)?, async |links| Ok(links.ensure_route(&route).await?))
+    with_netlink(&network_of(node)?, async |links| Ok(links.ensure_route(&route).await?))
 }
 
 /// Sets up the switch's end of the link to a VM.
-pub(super) fn ready_plugged(switch: Process, port: &Port) -> Result<()> {
-    on_links(&network_of(switch)?, async |links| ready_port(&links, &port.name).await)
+pub(super) fn set_up_vm_port(switch: Process, port: &Port) -> Result<()> {
+    with_netlink(&network_of(switch)?, async |links| set_up_port(&links, &port.name).await)
 }
 
-/// Removes a node's cable from the switch. Does nothing if it is gone.
+/// Removes a node's link from the switch. Does nothing if it is gone.
 pub(super) fn unplug(switch: Process, name: &str) -> Result<()> {
-    on_links(&network_of(switch)?, async |links| Ok(links.delete(name).await?))
+    with_netlink(&network_of(switch)?, async |links| Ok(links.delete(name).await?))
 }
 
 /// The faults of a switch: links that pass no packets, and, by sender and receiver, links with other faults.
-pub(super) struct Passing<'a> {
+pub(super) struct LinkFaults<'a> {
     pub cuts: &'a BTreeSet<Cut>,
-    pub worse: BTreeSet<(String, String)>,
+    pub degraded: BTreeSet<(String, String)>,
 }
 
-pub(super) fn has(switch: Process, device: &str) -> Result<bool> {
-    on_links(&network_of(switch)?, async |links| Ok(links.find(device).await?.is_some()))
+pub(super) fn has_device(switch: Process, device: &str) -> Result<bool> {
+    with_netlink(&network_of(switch)?, async |links| Ok(links.find(device).await?.is_some()))
 }
 
 /// Makes the switch forward all packets between `ports`, except on cut links. Packets on degraded links are routed
 /// through the TUN device.
-pub(super) fn pass(switch: Process, ports: &[Port], passing: &Passing<'_>, subnet: Subnet) -> Result<()> {
-    on_links(&network_of(switch)?, async |links| {
-        if !passing.worse.is_empty() {
-            ready_worse(&links).await?;
+pub(super) fn apply_routes(
+    switch: Process,
+    ports: &[Port],
+    faults: &LinkFaults<'_>,
+    subnet: Subnet,
+) -> Result<()> {
+    with_netlink(&network_of(switch)?, async |links| {
+        if !faults.degraded.is_empty() {
+            set_up_shaper_device(&links).await?;
         }
         let has_device = links.find(DEVICE).await?.is_some();
-        let way_to = |port: &Port| Route::direct(subnet.node(port.number).into(), 32, &port.name);
+        let route_to = |port: &Port| Route::direct(subnet.node(port.number).into(), 32, &port.name);
         for from in ports {
-            links.ensure_route(&way_to(from)).await?;
+            links.ensure_route(&route_to(from)).await?;
             let table = TABLE_BASE + u32::from(from.number);
             let in_table = |route: Route| Route { table: Some(table), ..route };
             let host = Route::direct(subnet.host().into(), 32, HOST_PORT);
             links.ensure_route(&in_table(host)).await?;
             for to in ports.iter().filter(|to| to.number != from.number) {
-                let is_worse = passing.worse.contains(&(from.name.clone(), to.name.clone()));
-                let around = Route::direct(subnet.node(to.number).into(), 32, DEVICE);
-                if !passing.cuts.contains(&Cut { from: from.name.clone(), to: to.name.clone() }) {
-                    links.ensure_route(&in_table(if is_worse { around } else { way_to(to) })).await?;
+                let is_degraded = faults.degraded.contains(&(from.name.clone(), to.name.clone()));
+                let via_shaper = Route::direct(subnet.node(to.number).into(), 32, DEVICE);
+                if !faults.cuts.contains(&Cut { from: from.name.clone(), to: to.name.clone() }) {
+                    links
+                        .ensure_route(&in_table(if is_degraded { via_shaper } else { route_to(to) }))
+                        .await?;
                     continue;
                 }
-                links.remove_route(&in_table(way_to(to))).await?;
+                links.remove_route(&in_table(route_to(to))).await?;
                 if has_device {
-                    links.remove_route(&in_table(around)).await?;
+                    links.remove_route(&in_table(via_shaper)).await?;
                 }
             }
             ensure_rule(&links, &from.name, table, RuleAction::ToTable, Some(table)).await?;
-            let swallow = BLACKHOLE_BASE + u32::from(from.number);
-            ensure_rule(&links, &from.name, swallow, RuleAction::Blackhole, None).await?;
+            let blackhole_priority = BLACKHOLE_BASE + u32::from(from.number);
+            ensure_rule(&links, &from.name, blackhole_priority, RuleAction::Blackhole, None).await?;
         }
         Ok(())
     })
@@ -215,7 +228,7 @@ pub(super) fn pass(switch: Process, ports: &[Port], passing: &Passing<'_>, subne
 
 /// Runs `work` with the links of a namespace, on a thread of its own, because the caller may be inside a
 /// runtime already.
-pub(super) fn on_links<T, W, F>(namespace: &Netns, work: W) -> Result<T>
+pub(super) fn with_netlink<T, W, F>(namespace: &Netns, work: W) -> Result<T>
 where
     T: Send,
     W: FnOnce(Links) -> F + Send,
@@ -231,7 +244,7 @@ where
     })
 }
 
-fn here() -> Result<Netns> {
+fn current_namespace() -> Result<Netns> {
     Ok(Netns::current()?)
 }
 
@@ -243,11 +256,11 @@ pub(super) fn network_of(process: Process) -> Result<Netns> {
     Ok(namespace)
 }
 
-/// Waits for the device that the switch's process makes, and sets it up.
-async fn ready_worse(links: &Links) -> Result<()> {
-    let end = Instant::now() + LINK_REMOVAL_TIMEOUT;
+/// Waits for the device that the switch's process creates, and sets it up.
+async fn set_up_shaper_device(links: &Links) -> Result<()> {
+    let deadline = Instant::now() + LINK_REMOVAL_TIMEOUT;
     while links.find(DEVICE).await?.is_none() {
-        if Instant::now() > end {
+        if Instant::now() > deadline {
             return Err(anyhow!("the switch did not create device {DEVICE}; see its log"));
         }
         tokio::time::sleep(RETRY_DELAY).await;
@@ -256,7 +269,7 @@ async fn ready_worse(links: &Links) -> Result<()> {
     Ok(links.set_up(DEVICE).await?)
 }
 
-async fn ready_port(links: &Links, name: &str) -> Result<()> {
+async fn set_up_port(links: &Links, name: &str) -> Result<()> {
     links.set_proxy_arp(name)?;
     links.netns().set_sysctls(&[(&format!("net/ipv4/conf/{name}/rp_filter"), "0")])?;
     Ok(links.set_up(name).await?)
@@ -283,8 +296,8 @@ async fn ensure_rule(
     }
 }
 
-/// Makes the settings of the whole switch. Called by the process that holds its namespace.
-pub(super) fn settle_switch() -> Result<()> {
+/// Sets the switch's global sysctls. Called by the process that holds its namespace.
+pub(super) fn set_sysctls() -> Result<()> {
     for (file, value) in [
         ("ipv4/ip_forward", "1"),
         ("ipv4/conf/all/rp_filter", "0"),
@@ -294,7 +307,7 @@ pub(super) fn settle_switch() -> Result<()> {
         let file = format!("/proc/sys/net/{file}");
         fs::write(&file, value).with_context(|| format!("cannot write {file}"))?;
     }
-    // A kernel without this protocol has no such setting.
+    // A kernel without IPv6 has no such setting.
     let _ = fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1");
     Ok(())
 }
