@@ -12,7 +12,7 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
 }
 
 /// Like [`write_atomically`]; `reach` is called after each step, so that tests can crash the process there.
-pub fn write_by_steps(path: &Path, bytes: &[u8], reach: impl Fn(&str)) -> Result<()> {
+pub fn write_with_failpoints(path: &Path, bytes: &[u8], reach: impl Fn(&str)) -> Result<()> {
     replace(path, bytes, true, reach)
 }
 

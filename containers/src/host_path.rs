@@ -52,7 +52,7 @@ pub async fn ensure_responsive(path: &Path) -> io::Result<()> {
     tokio::time::timeout(STALL_TIMEOUT * 2, probe(path)).await.map(drop).map_err(|_| {
         io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("the file system of {} does not respond", path.display()),
+            format!("the file system of {} is not responding", path.display()),
         )
     })
 }
@@ -69,7 +69,7 @@ pub async fn run<T: Send + 'static>(
         let _permit = permit;
         let _ = sender.send(work());
     })?;
-    result.await.map_err(|_| io::Error::other(format!("the access to {file_system} has panicked")))
+    result.await.map_err(|_| io::Error::other(format!("the thread that accesses {file_system} panicked")))
 }
 
 /// Awaits an access to `path`. Once that takes too long, calls `on_stall` and lists the path in [`stalled_paths`].

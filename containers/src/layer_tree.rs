@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use rswarm_shim::{in_user_namespace, overlay_takes_single_layers};
+use rswarm_shim::{in_user_namespace, overlay_supports_lowerdir_append};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_flag,
     fsconfig_set_string, fsmount, fsopen, open_tree,
@@ -19,7 +19,7 @@ use crate::files;
 /// Mounts the layers, topmost first, and opens the root of the tree. An empty helper directory is created in `tmp`.
 pub fn open(layers: &[PathBuf], tmp: &Path) -> io::Result<OwnedFd> {
     const MOUNT_METHODS: [MountMethod; 2] = [mount_per_layer, mount_legacy];
-    let first = usize::from(!overlay_takes_single_layers());
+    let first = usize::from(!overlay_supports_lowerdir_append());
     open_in(layers, tmp, &MOUNT_METHODS[first..])
 }
 
@@ -80,7 +80,7 @@ fn mount_legacy(layers: &[&Path], mount_point: &Path) -> io::Result<OwnedFd> {
     };
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("layer-tree".into()).spawn_scoped(scope, attached)?;
-        thread.join().unwrap_or_else(|_| Err(io::Error::other("its thread has panicked")))
+        thread.join().unwrap_or_else(|_| Err(io::Error::other("the thread that mounts the layers panicked")))
     })
 }
 
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kernel_without_the_new_option_takes_the_second_way() {
+    fn a_kernel_without_lowerdir_append_uses_the_fallback() {
         if !rustix::process::geteuid().is_root() {
             rswarm_testing::skip!("an overlay needs root");
             return;

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_system_is_in_memory_and_there_as_long_as_its_files() {
+    fn the_memory_file_system_stays_mounted_while_it_has_files() {
         if !rustix::process::geteuid().is_root() {
             rswarm_testing::skip!("a mount needs root");
             return;

@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_and_numbers_are_the_same_moments() {
+    fn timestamps_round_trip() {
         for millis in [0, 951_782_399_999, 951_782_400_000, 1_795_222_923_123, 4_107_542_400_000] {
             assert_eq!(
                 parse_nanos(&format_millis(millis)),
@@ -37,7 +37,7 @@ mod tests {
     }
 
     #[test]
-    fn rubbish_is_no_moment() {
+    fn invalid_timestamps_are_rejected() {
         for text in [
             "",
             "Z",

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_forward_makes_no_delay_end_at_once() {
+    fn a_forward_clock_jump_does_not_expire_delays() {
         let clock = TestClock::new();
         let hour = 3_600_000;
         assert_eq!(clock.after(0, 1_000, 0), 1_000);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_never_set_is_believed_once_it_is() {
+    fn a_clock_that_was_never_set_is_trusted_once_it_is() {
         let clock = TestClock::new();
         assert_eq!(clock.after(0, 5_000, 0), 5_000, "1970");
         let today = 1_795_000_000_000;

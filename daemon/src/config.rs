@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_control_group_lies_below_the_root() {
+    fn a_cgroup_path_must_be_below_the_root() {
         assert_eq!(cgroup_parent(Some("/lab/n1".into())).unwrap(), "lab/n1");
         assert_eq!(cgroup_parent(None).unwrap(), "rswarm");
         for bad in ["", "/", "../x", "a//b"] {
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_file_with_an_unknown_key_is_refused_by_name() {
+    fn a_configuration_file_with_an_unknown_key_is_rejected_by_name() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("rswarm.toml");
         std::fs::write(&path, "statedir = \"/x\"").unwrap();

@@ -53,10 +53,10 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     if let Err(error) = crate::machine::raise_file_limit() {
         tracing::warn!(%error, "cannot raise the open file limit");
     }
-    if let Err(error) = crate::machine::without_huge_pages() {
+    if let Err(error) = crate::machine::disable_transparent_huge_pages() {
         tracing::warn!(%error, "cannot disable transparent huge pages; memory usage will be higher");
     }
-    if let Err(error) = crate::machine::without_dumped_memory() {
+    if let Err(error) = crate::machine::exclude_memory_from_core_dumps() {
         tracing::warn!(%error, "cannot exclude memory from core dumps; they may contain secrets");
     }
     let mut service = systemd::SystemdService::detect();
@@ -252,7 +252,7 @@ fn lock_directory(dir: &Path, name: &str, what: &str, flag: &str) -> Result<File
     loop {
         let mut options = File::options();
         let file = options.write(true).create(true).truncate(false).open(&path);
-        let file = file.with_context(|| format!("cannot write in the {what} {}", dir.display()))?;
+        let file = file.with_context(|| format!("cannot write to the {what} {}", dir.display()))?;
         match file.try_lock() {
             // A daemon that was stopping may have deleted the file after it was opened here.
             Ok(()) if std::fs::metadata(&path).is_ok_and(|now| is_same(&now, &file)) => return Ok(file),

@@ -50,7 +50,7 @@ pub fn check(state: &State, changes: &[Change]) -> Result<(), Rejection> {
 }
 
 fn parse(secret: &str, bytes: &[u8], is_renewed: bool, checks_key: bool) -> Result<HostsCertificate> {
-    let pem = str::from_utf8(bytes).ok().context("it is not PEM")?;
+    let pem = str::from_utf8(bytes).ok().context("it is not in PEM format")?;
     let hosts = rswarm_gateway::certificate_names(pem)?;
     if checks_key {
         rswarm_gateway::check_key_pair(pem)?;

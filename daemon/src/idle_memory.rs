@@ -15,7 +15,7 @@ const BUSY_DIVISOR: u32 = 10;
 static RELEASE_HOOK: OnceLock<fn()> = OnceLock::new();
 
 thread_local! {
-    static WORK: Cell<Option<BusyTime>> = const { Cell::new(None) };
+    static BUSY_TIME: Cell<Option<BusyTime>> = const { Cell::new(None) };
 }
 
 /// Sets the function that releases the calling thread's free memory. Only the binary knows its allocator.
@@ -31,13 +31,14 @@ pub fn watch(runtime: &mut Builder) -> &mut Builder {
 
 fn resume() {
     let now = Instant::now();
-    WORK.set(Some(WORK.get().map_or(BusyTime::new(now), |work| BusyTime { resumed_at: now, ..work })));
+    BUSY_TIME
+        .set(Some(BUSY_TIME.get().map_or(BusyTime::new(now), |work| BusyTime { resumed_at: now, ..work })));
 }
 
 fn pause() {
     let now = Instant::now();
-    let (work, is_due) = WORK.get().unwrap_or(BusyTime::new(now)).pause(now);
-    WORK.set(Some(work));
+    let (work, is_due) = BUSY_TIME.get().unwrap_or(BusyTime::new(now)).pause(now);
+    BUSY_TIME.set(Some(work));
     if is_due && let Some(release) = RELEASE_HOOK.get() {
         release();
     }
@@ -76,14 +77,14 @@ mod tests {
     fn releases(busy_ms: u64) -> usize {
         let begun = Instant::now();
         let mut work = BusyTime::new(begun);
-        let turns = (0..600).map(|turn| {
-            let resumed = begun + Duration::from_millis(100 * turn);
+        let iterations = (0..600).map(|iteration| {
+            let resumed = begun + Duration::from_millis(100 * iteration);
             let (next, is_due) =
                 BusyTime { resumed_at: resumed, ..work }.pause(resumed + Duration::from_millis(busy_ms));
             work = next;
             is_due
         });
-        turns.filter(|is_due| *is_due).count()
+        iterations.filter(|is_due| *is_due).count()
     }
 
     #[test]

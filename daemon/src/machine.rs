@@ -64,7 +64,7 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
 /// The machine's huge pages, as resources that tasks can reserve.
 fn huge_pages(sizes: Vec<u64>, count: impl Fn(u64) -> u64) -> GenericResources {
     let there = sizes.into_iter().map(|size| (kind(size), GenericResource::Count(count(size))));
-    there.filter(|(_, stock)| !stock.is_empty()).collect()
+    there.filter(|(_, inventory)| !inventory.is_empty()).collect()
 }
 
 /// For mixed-version tests: caps the feature level that this daemon reports.
@@ -93,14 +93,14 @@ fn cpu_count() -> u64 {
 
 /// Disables transparent huge pages for this process, because the daemon's many small allocations would double its
 /// memory usage. Children inherit the setting; a container's shim resets it.
-pub fn without_huge_pages() -> std::io::Result<()> {
+pub fn disable_transparent_huge_pages() -> std::io::Result<()> {
     Ok(nix::sys::prctl::set_thp_disable(true)?)
 }
 
 /// Keeps this process's own memory, which may hold secrets, out of its core dumps. Children inherit the setting; a
 /// container's shim resets it.
-pub fn without_dumped_memory() -> std::io::Result<()> {
-    rswarm_shim::dump_own_memory(false)
+pub fn exclude_memory_from_core_dumps() -> std::io::Result<()> {
+    rswarm_shim::include_memory_in_core_dumps(false)
 }
 
 /// Raises this process's limit of open files to its maximum: a leader holds a connection to every node.
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn huge_pages_are_there_to_be_reserved_by_their_size() {
+    fn huge_pages_are_reservable_by_size() {
         let there = huge_pages(vec![2 << 20, 1 << 30], |size| if size == 2 << 20 { 8 } else { 0 });
         assert_eq!(there, [("hugepages-2MB".to_owned(), GenericResource::Count(8))].into());
     }

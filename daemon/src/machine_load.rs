@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processors_are_in_use_when_they_neither_idle_nor_wait() {
+    fn cpu_usage_excludes_idle_and_iowait() {
         let then = CpuTicks::read("cpu  100 10 50 800 40 0 0 0 30 0\ncpu0 1 2 3 4\n");
         assert_eq!(then, CpuTicks { busy: 160, total: 1000 });
         let now = CpuTicks::read("cpu  120 10 60 850 55 3 2 0 30 0\n");
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_that_can_be_given_back_is_not_in_use() {
+    fn memory_usage_excludes_reclaimable_memory() {
         let text = "MemTotal:        8000 kB\nMemFree:          100 kB\nMemAvailable:    5000 kB\n";
         assert_eq!(read_memory(text), (8000 * 1024, 3000 * 1024));
         assert_eq!(read_memory(""), (0, 0));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_uses_something() {
+    fn this_machine_reports_nonzero_usage() {
         assert!(CpuTicks::now().total > 0);
         let (total, used) = memory_total_and_used();
         assert!(0 < used && used < total, "{used} of {total}");

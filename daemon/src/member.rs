@@ -240,7 +240,7 @@ impl Member {
     /// The reason why the cluster rejects this node in its current role, if it does.
     pub fn denial(&self) -> Option<Denial> {
         let denial = self.denial.borrow().clone();
-        denial.or_else(|| self.agent.is_left_behind().then(Denial::missed_root_rotation))
+        denial.or_else(|| self.agent.distrusts_all_managers().then(Denial::missed_root_rotation))
     }
 
     /// Returns once the cluster rejects this node in its current role.

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_servers_are_found_among_other_lines() {
+    fn dns_servers_are_found_among_other_lines() {
         let text = "# comment\nsearch lan\nnameserver 192.0.2.53\nnameserver\t2001:db8::53\nnameserver nonsense\n\
                     nameserver 192.0.2.54 # office\n nameserver 192.0.2.55;\n#nameserver 192.0.2.56\n\
                     nameserver\nnameservers 192.0.2.57\nnameserver fe80::1%lo\nnameserver fe80::1%absent\n";

@@ -46,7 +46,7 @@ static PANICS: Mutex<PanicRecords> = Mutex::new(PanicRecords::new());
 
 thread_local! {
     /// The component that this thread is currently running.
-    static PART: Cell<&'static str> = const { Cell::new("") };
+    static CURRENT_COMPONENT: Cell<&'static str> = const { Cell::new("") };
 }
 
 fn records() -> MutexGuard<'static, PanicRecords> {
@@ -62,10 +62,10 @@ pub fn panics() -> Vec<Panic> {
 pub fn panic_warning() -> Option<String> {
     let records = records();
     let last = records.values().max_by_key(|panic| panic.last_ms)?;
-    let Panic { component: part, location: place, message, .. } = last;
+    let Panic { component: part, location, message, .. } = last;
     let times: u64 = records.values().map(|panic| panic.count).sum();
     let times = if times == 1 { "once".to_owned() } else { format!("{times} times") };
-    Some(format!("{PANIC_WARNING_PREFIX} {times} since it started, last in `{part}`: {message} ({place})"))
+    Some(format!("{PANIC_WARNING_PREFIX} {times} since it started, last in `{part}`: {message} ({location})"))
 }
 
 /// Records all panics from now on, including those that only fail a single call.
@@ -83,22 +83,22 @@ pub fn watch() {
 fn record_panic(panic: &PanicHookInfo<'_>) {
     let thread = std::thread::current();
     let file = panic.location().map_or("", |at| at.file());
-    let part = match (PART.get(), thread.name()) {
+    let part = match (CURRENT_COMPONENT.get(), thread.name()) {
         ("", Some("tokio-rt-worker" | "main") | None) => crate_name(file),
         ("", Some(thread)) => thread,
         (part, _) => part,
     };
-    let place = format!("{file}:{}", panic.location().map_or(0, |at| at.line()));
+    let source_location = format!("{file}:{}", panic.location().map_or(0, |at| at.line()));
     let message = panic.payload_as_str().unwrap_or("no message").chars().take(MESSAGE_MAX).collect();
     let now_ms = crate::clock::now().0;
     let mut records = records();
-    let key = (part.to_owned(), place.clone());
+    let key = (part.to_owned(), source_location.clone());
     if records.len() >= LOCATIONS_MAX && !records.contains_key(&key) {
         return;
     }
     let new = || Panic {
         component: key.0.clone(),
-        location: place,
+        location: source_location,
         message: String::new(),
         count: 0,
         first_ms: now_ms,
@@ -141,15 +141,15 @@ impl Supervised {
         };
         let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
         let ended = poll_fn(|cx| {
-            let before = PART.replace(name);
+            let before = CURRENT_COMPONENT.replace(name);
             let polled = work.as_mut().poll(cx);
-            PART.set(before);
+            CURRENT_COMPONENT.set(before);
             polled
         });
         if ended.await.is_ok() || self.stop.is_cancelled() {
             return false;
         }
-        let pause = self.pause_after(began.elapsed());
+        let pause = self.next_delay(began.elapsed());
         tracing::error!(part = name, ?pause, "a daemon component panicked; restarting it");
         tokio::select! {
             () = self.stop.cancelled() => false,
@@ -157,7 +157,7 @@ impl Supervised {
         }
     }
 
-    fn pause_after(&mut self, ran: Duration) -> Duration {
+    fn next_delay(&mut self, ran: Duration) -> Duration {
         if ran >= BACKOFF_RESET_AFTER {
             self.pause = Duration::ZERO;
         }
@@ -176,13 +176,13 @@ pub fn supervise<'a, W: Future<Output = ()> + Send + 'a>(
     begin: impl Fn() -> W + Send + 'a,
 ) -> BoxFuture<'a, ()> {
     let begin = move || -> BoxFuture<'a, ()> { Box::pin(begin()) };
-    Box::pin(keep_boxed(name, stop, Box::new(begin)))
+    Box::pin(supervise_boxed(name, stop, Box::new(begin)))
 }
 
 /// Starts the work of a component.
 type StartFn<'a> = Box<dyn Fn() -> BoxFuture<'a, ()> + Send + 'a>;
 
-async fn keep_boxed(name: &'static str, stop: CancellationToken, begin: StartFn<'_>) {
+async fn supervise_boxed(name: &'static str, stop: CancellationToken, begin: StartFn<'_>) {
     let mut part = Supervised::new(name, &stop);
     while part.run_catching_panic(begin()).await {}
 }
@@ -192,13 +192,13 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    fn told(part: &str) -> Vec<(u64, String)> {
+    fn recorded_panics(part: &str) -> Vec<(u64, String)> {
         let of_part = panics().into_iter().filter(|panic| panic.component == part);
         of_part.map(|panic| (panic.count, panic.message)).collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_part_that_panics_restarts_beside_the_others_and_is_remembered() {
+    async fn a_panicking_component_restarts_alone_and_the_panic_is_recorded() {
         watch();
         let (stop, begun) = (CancellationToken::new(), AtomicU32::new(0));
         let other = tokio::spawn(supervise("other part", stop.clone(), {
@@ -213,14 +213,14 @@ mod tests {
         })
         .await;
         assert_eq!(begun.into_inner(), 4);
-        assert_eq!(told("tried part"), [(3, "attempt 2".to_owned())]);
-        assert!(!other.is_finished() && told("other part").is_empty());
+        assert_eq!(recorded_panics("tried part"), [(3, "attempt 2".to_owned())]);
+        assert!(!other.is_finished() && recorded_panics("other part").is_empty());
         stop.cancel();
         other.await.expect("it ends when it is told to");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_part_that_panics_while_the_daemon_stops_is_not_begun_again() {
+    async fn a_component_that_panics_during_shutdown_is_not_restarted() {
         let (stop, begun) = (CancellationToken::new(), AtomicU32::new(0));
         let work = || async {
             begun.fetch_add(1, Ordering::Relaxed);
@@ -232,9 +232,9 @@ mod tests {
     }
 
     #[test]
-    fn the_pause_grows_to_its_limit_and_is_reset_after_a_long_run() {
+    fn the_restart_delay_grows_to_its_limit_and_resets_after_a_long_run() {
         let mut part = Supervised::new("any", &CancellationToken::new());
-        let mut after = |ran| part.pause_after(Duration::from_secs(ran)).as_millis();
+        let mut after = |ran| part.next_delay(Duration::from_secs(ran)).as_millis();
         assert_eq!([1; 11].map(&mut after), [0, 50, 100, 200, 400, 800, 1600, 3200, 6400, 10_000, 10_000]);
         assert_eq!([60, 1].map(after), [0, 50]);
     }

@@ -102,7 +102,7 @@ impl SystemdService {
     pub fn release(&self, pid: u32) {
         let Some(cgroup) = self.cgroup.as_deref().and_then(holder_cgroup) else { return };
         if let Err(error) = cgroup.add(pid.cast_signed()) {
-            tracing::debug!(%error, pid, "a process stays in the daemon's cgroup");
+            tracing::debug!(%error, pid, "cannot move a process out of the daemon's cgroup");
         }
     }
 

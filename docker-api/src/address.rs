@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_version_is_taken_off_the_path() {
+    fn only_the_version_prefix_is_stripped_from_the_path() {
         assert_eq!(version("v1.41"), Some((1, 41)));
         assert_eq!((version("volumes"), version("v1"), version("1.41")), (None, None, None));
         let listed = read("/v1.41/tasks/?a=b+c&a&&").expect("it is whole");
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_name_names_nothing() {
+    fn an_empty_path_segment_is_rejected() {
         assert_eq!((read("/v1.41/services//update"), read("//services")), (Err(400), Err(400)));
     }
 }

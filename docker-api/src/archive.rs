@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_file_is_described_behind_its_attributes() {
+    fn the_first_entry_is_found_after_extended_headers() {
         let mut archive = header(b'x', "", "00000000010", "");
         archive.extend([0; TAR_BLOCK_SIZE]);
         assert_eq!(stat_first_entry("/etc", &archive), None);

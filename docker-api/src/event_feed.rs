@@ -100,7 +100,7 @@ mod tests {
         sender.send(Ok(batch)).await.expect("the feed reads");
     }
 
-    async fn heard(client: &mut broadcast::Receiver<Update>) -> Vec<u64> {
+    async fn received(client: &mut broadcast::Receiver<Update>) -> Vec<u64> {
         match client.recv().await.expect("the feed goes on") {
             Update::Events(events) => events.iter().map(|event| event.index).collect(),
             Update::Broken(message) => panic!("{message}"),
@@ -115,16 +115,16 @@ mod tests {
         let none = async { Err::<ReceiverStream<Sent>, _>(Failure::invalid("another stream was opened")) };
         let mut second = feed.join(none).await.expect("it shares the stream of the first");
         update(&sender, 7).await;
-        assert_eq!((heard(&mut first).await, heard(&mut second).await), (vec![7], vec![7]));
+        assert_eq!((received(&mut first).await, received(&mut second).await), (vec![7], vec![7]));
         drop(first);
         update(&sender, 8).await;
-        assert_eq!(heard(&mut second).await, [8]);
+        assert_eq!(received(&mut second).await, [8]);
         drop(second);
         sender.closed().await;
         let (sender, events) = stream();
         let mut third = feed.join(async { Ok(events) }).await.expect("it opens another");
         update(&sender, 9).await;
-        assert_eq!(heard(&mut third).await, [9]);
+        assert_eq!(received(&mut third).await, [9]);
     }
 
     #[tokio::test]
@@ -138,6 +138,6 @@ mod tests {
         let (sender, events) = stream();
         let mut next = feed.join(async { Ok(events) }).await.expect("it opens another");
         update(&sender, 3).await;
-        assert_eq!(heard(&mut next).await, [3]);
+        assert_eq!(received(&mut next).await, [3]);
     }
 }

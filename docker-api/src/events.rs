@@ -272,7 +272,7 @@ mod tests {
         }
     }
 
-    fn heard(filters: &str, event: &pb::Event) -> Option<Json> {
+    fn filtered(filters: &str, event: &pb::Event) -> Option<Json> {
         let filters = Filters::read(filters, &FILTERS).expect("these are filters");
         let event = Event::read(event)?;
         let listener = Subscription { filters, node: "n1".into(), after_index: 16, local_since_ms: u64::MAX };
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn an_event_of_a_service_has_the_attributes_that_swarm_cronjob_reads() {
-        let report = heard(r#"{"type":{"service":true}}"#, &event("service")).expect("it is wanted");
+        let report = filtered(r#"{"type":{"service":true}}"#, &event("service")).expect("it is wanted");
         assert_eq!(report["Actor"]["Attributes"], json!({ "name": "web", "updatestate.new": "completed" }));
         assert_eq!((&report["Type"], &report["scope"]), (&json!("service"), &json!("swarm")));
         assert_eq!(
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_are_those_of_this_node() {
+    fn container_events_are_limited_to_this_node() {
         let mut die = pb::Event {
             action: "die".into(),
             name: "web.1".into(),
@@ -299,16 +299,16 @@ mod tests {
             node: "n1".into(),
             ..event("container")
         };
-        let report = heard(r#"{"service":["web"],"event":["die"]}"#, &die).expect("it is wanted");
+        let report = filtered(r#"{"service":["web"],"event":["die"]}"#, &die).expect("it is wanted");
         assert_eq!((&report["status"], &report["scope"]), (&json!("die"), &json!("local")));
         assert_eq!(report["id"], container_id::container_id(TaskId(9)));
         assert_eq!(report["Actor"]["Attributes"]["com.docker.swarm.service.name"], "web");
         die.node = "n2".into();
-        assert_eq!(heard("", &die), None);
+        assert_eq!(filtered("", &die), None);
     }
 
     #[test]
-    fn a_worker_hears_of_its_own_containers_once() {
+    fn a_worker_reports_its_own_container_events_once() {
         let filters = Filters::default();
         let begun = event("container").at_ms;
         let listener = Subscription { filters, node: "n1".into(), after_index: 0, local_since_ms: begun };
@@ -323,12 +323,12 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_wanted_and_known_to_docker_is_told() {
-        assert!(heard(r#"{"label":["name=web"],"scope":["swarm"]}"#, &event("service")).is_some());
+    fn only_matching_events_of_docker_types_are_sent() {
+        assert!(filtered(r#"{"label":["name=web"],"scope":["swarm"]}"#, &event("service")).is_some());
         for no in [r#"{"service":["db"]}"#, r#"{"event":["create"]}"#, r#"{"volume":["data"]}"#] {
-            assert_eq!(heard(no, &event("service")), None, "{no}");
+            assert_eq!(filtered(no, &event("service")), None, "{no}");
         }
-        assert!(heard("", &event("task")).is_none() && heard("", &event("swarm")).is_none());
-        assert_eq!(heard("", &pb::Event { index: 16, ..event("service") }), None);
+        assert!(filtered("", &event("task")).is_none() && filtered("", &event("swarm")).is_none());
+        assert_eq!(filtered("", &pb::Event { index: 16, ..event("service") }), None);
     }
 }

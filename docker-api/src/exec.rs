@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_runs_once_and_keeps_its_exit_code() {
+    fn an_exec_runs_once_and_keeps_its_exit_code() {
         let execs = ExecRegistry::default();
         execs.add(exec("a")).expect("there is room");
         assert!(execs.begin("b").is_err() && execs.begin("a").is_ok() && execs.begin("a").is_err());
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_without_a_client_does_not_count_as_running() {
+    fn an_exec_without_a_client_does_not_count_as_running() {
         let execs = Arc::new(ExecRegistry::default());
         let run = |id: &str| {
             execs.add(exec(id)).expect("there is room");
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_that_run_are_not_forgotten() {
+    fn running_execs_are_not_evicted() {
         let execs = ExecRegistry::default();
         for number in 0..EXECS_MAX {
             execs.add(exec(&number.to_string())).expect("there is room");
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn long_descriptions_do_not_fill_the_memory() {
+    fn memory_for_exec_configs_is_bounded() {
         let execs = ExecRegistry::default();
         let long = |id: &str, bytes| {
             let mut long = exec(id);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_read_from_its_description() {
+    fn an_exec_config_is_parsed() {
         let body = json!({
             "Cmd": ["ls", "-l"], "Env": null, "Tty": true, "ConsoleSize": [40, 0], "User": "www", "AttachStdin": false,
         });

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_mean_the_same() {
+    fn both_filter_encodings_are_equivalent() {
         let read = |text| Filters::read(text, &["label", "name"]);
         let new = read(r#"{"label":{"a=b":false}}"#).expect("it is a filter");
         assert_eq!(new, read(r#"{"label":["a=b"]}"#).expect("so is this"));

@@ -20,8 +20,8 @@ const FILTERS: [&str; 4] = ["id", "label", "name", "until"];
 pub fn address(bytes: &[u8]) {
     let Ok(Ok(address)) = Uri::try_from(bytes).map(|uri| RequestUri::read(&uri)) else { return };
     // Escaping may make it exceed the maximum URI length.
-    if let Ok(uri) = Uri::try_from(written(&address)) {
-        assert_eq!(RequestUri::read(&uri).ok(), Some(address.clone()), "{uri} is another address");
+    if let Ok(uri) = Uri::try_from(encode_uri(&address)) {
+        assert_eq!(RequestUri::read(&uri).ok(), Some(address.clone()), "{uri} does not round-trip");
     }
     for (_, value) in &address.query {
         filters(value);
@@ -33,7 +33,7 @@ pub fn address(bytes: &[u8]) {
 pub fn body(bytes: &[u8]) {
     let Ok(json) = serde_json::from_slice::<Json>(bytes) else { return };
     if let Ok((draft, _)) = read::parse_service(&json, AbsentKeys::Default) {
-        again(&draft.spec);
+        check_round_trip(&draft.spec);
     }
     let _ = read::parse_network(&json);
     for kind in [ContentKind::Secret, ContentKind::Config] {
@@ -44,7 +44,7 @@ pub fn body(bytes: &[u8]) {
 }
 
 /// Checks a round trip, because clients update a service by sending back a modified copy.
-fn again(spec: &ServiceSpec) {
+fn check_round_trip(spec: &ServiceSpec) {
     let text = Value::from(sparse_spec(spec)).to_json();
     let json = serde_json::from_str(&text).expect("services are written as JSON");
     let _ = read::parse_service(&json, AbsentKeys::Kept(spec));
@@ -62,7 +62,7 @@ fn filters(text: &str) {
 }
 
 /// Serializes a URI, percent-encoding all bytes and not only the reserved ones.
-fn written(address: &RequestUri) -> String {
+fn encode_uri(address: &RequestUri) -> String {
     let mut text = address.version.map(|(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
     for part in &address.path {
         text.push('/');
@@ -107,29 +107,29 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_the_fuzzer_kept_do_no_harm() {
+    fn request_fuzz_corpus_passes() {
         replay("docker_address", address);
         replay("docker_body", body);
     }
 
     proptest! {
         #[test]
-        fn an_address_is_read_as_it_was_written(
+        fn a_uri_round_trips(
             path in prop::collection::vec("\\PC{1,8}", 0..5),
             query in prop::collection::vec(("\\PC{0,8}", "\\PC{0,8}"), 0..5),
         ) {
             let sent = RequestUri { version: Some((1, 41)), path, query };
-            let uri = Uri::try_from(written(&sent)).expect("it is an address");
+            let uri = Uri::try_from(encode_uri(&sent)).expect("it is an address");
             prop_assert_eq!(RequestUri::read(&uri).ok(), Some(sent));
         }
 
         #[test]
-        fn no_address_makes_the_reader_panic(path in "[/v0-9.%a-f+]{0,16}", query in "[a-f%+&={}\":\\[\\]]{0,32}") {
+        fn uri_parsing_never_panics(path in "[/v0-9.%a-f+]{0,16}", query in "[a-f%+&={}\":\\[\\]]{0,32}") {
             address(format!("/{path}?{query}").as_bytes());
         }
 
         #[test]
-        fn no_filters_make_the_reader_panic(name in "id|label|size", value in "\\PC{0,16}", on in any::<bool>()) {
+        fn filter_parsing_never_panics(name in "id|label|size", value in "\\PC{0,16}", on in any::<bool>()) {
             let mut values = json!({});
             values[value.as_str()] = json!(on);
             for values in [values, json!([value]), json!(value)] {

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_greedy_container_leaves_places_for_others() {
+    fn one_container_cannot_take_all_permits() {
         let (greedy, other, machine) =
             (SocketLimits::for_container(), SocketLimits::for_container(), SocketLimits::for_host());
         let kinds: [fn(&SocketLimits) -> Limiter; 3] =
@@ -104,10 +104,10 @@ mod tests {
     }
 
     #[test]
-    fn containers_have_a_bound_together() {
+    fn containers_share_a_total_limit() {
         static COMMON: Semaphore = Semaphore::const_new(3);
         let containers = [(); 2].map(|()| Limiter::new(2, Some(&COMMON)));
-        let taken = containers.each_ref().map(|places| (places.try_acquire(), places.try_acquire()));
+        let taken = containers.each_ref().map(|limiter| (limiter.try_acquire(), limiter.try_acquire()));
         assert!(matches!(taken, [(Some(_), Some(_)), (Some(_), None)]));
     }
 }

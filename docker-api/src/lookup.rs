@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_ids_win_over_names_and_names_over_beginnings() {
+    fn full_ids_take_precedence_over_names_and_names_over_prefixes() {
         let all = [("ab1", "web"), ("ab2", "ab"), ("ab", "db"), ("cd1", "twin"), ("cd2", "twin")];
         let found = |text: &str| {
             let found = find("node", text, &all, |(id, name)| (vec![(*id).into()], vec![(*name).into()]));

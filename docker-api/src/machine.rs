@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_found_among_others() {
+    fn values_are_parsed_from_proc_files() {
         assert_eq!(parse_mem_total("MemTotal:        2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
         assert_eq!(parse_mem_total(""), None);
     }

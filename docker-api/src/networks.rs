@@ -213,7 +213,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     #[test]
-    fn filters_choose_and_clients_find_their_keys() {
+    fn networks_are_filtered_and_have_the_keys_that_clients_expect() {
         let network = Network {
             id: NetworkId(6),
             meta: Meta::default(),

@@ -81,12 +81,12 @@ pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, 
 }
 
 /// Parses a node availability.
-pub(crate) fn parse_availability(word: &Json) -> Result<pb::Availability, Failure> {
-    match word.as_str().map(str::to_lowercase).as_deref() {
+pub(crate) fn parse_availability(availability_json: &Json) -> Result<pb::Availability, Failure> {
+    match availability_json.as_str().map(str::to_lowercase).as_deref() {
         Some("active") => Ok(pb::Availability::Active),
         Some("pause") => Ok(pb::Availability::Pause),
         Some("drain") => Ok(pb::Availability::Drain),
-        _ => Err(Failure::invalid(format!("invalid Availability: {word}"))),
+        _ => Err(Failure::invalid(format!("invalid Availability: {availability_json}"))),
     }
 }
 
@@ -148,7 +148,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_node_is_written_with_dockers_words() {
+    fn a_node_is_rendered_in_docker_format() {
         let rest = pb::ListNodesResponse { leader_id: node().id.to_string(), ..Default::default() };
         let nodes = Nodes { all: vec![node()], managers: rest, root: "PEM".into() };
         let json: Json = serde_json::from_str(&nodes.render(&nodes.all[0]).to_json()).expect("it is JSON");

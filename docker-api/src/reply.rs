@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_long_answer_arrives_whole() {
+    async fn a_long_response_arrives_whole() {
         let bytes: Bytes = (0..CHUNK_BYTES + 9).map(|at| at as u8).collect();
         let reply = Reply::new(StatusCode::CREATED, "text/plain", bytes.clone());
         assert_eq!(reply.0.status(), StatusCode::CREATED);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unread_answer_does_not_stay_in_memory() {
+    async fn an_unread_response_does_not_stay_in_memory() {
         let bytes = Bytes::from(vec![7; 3 * CHUNK_BYTES]);
         let (sender, mut receiver) = mpsc::channel(1);
         tokio::spawn(send_chunks(split_chunks(bytes.clone()), Duration::from_millis(20), sender));

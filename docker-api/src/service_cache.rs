@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_services_that_are_asked_for_stay_and_others_go() {
+    fn requested_services_stay_cached_and_others_are_evicted() {
         let mut cache = Generations::default();
         let text: Arc<str> = "x".repeat(GENERATION_BYTES / 4).into();
         let key = |number: u64| ("web".to_owned(), number);
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shown_value_changes_the_key() {
+    fn each_rendered_value_changes_the_cache_key() {
         let known = ServiceCache::for_networks(&BTreeMap::new());
         let service = pb::Service { id: "one".into(), revision: 1, ..Default::default() };
         let status = pb::ServiceStatus { running: 1, ..Default::default() };

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_is_known_looks_as_it_does_alone() {
+    fn a_cached_service_renders_like_an_uncached_one() {
         let (service, networks, filters) = (service(), BTreeMap::new(), Filters::default());
         let status = pb::ServiceStatus { running: 1, desired: 2, ..Default::default() };
         for status in [None, Some(status)] {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_in_the_state_looks_as_it_does_alone_after_each_change() {
+    fn a_service_rendered_from_state_matches_a_direct_render_after_each_change() {
         let filters = Filters::default();
         for version in 0..3 {
             let mut service = service();

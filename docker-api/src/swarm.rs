@@ -75,9 +75,9 @@ pub(crate) async fn init(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     if !request.force_new_cluster {
         check_not_member(&mut client).await?;
     }
-    let made = client.local.init(request).await?.into_inner();
+    let response = client.local.init(request).await?.into_inner();
     changes.apply(&mut client).await?;
-    Ok(Reply::json(&made.node_id.into()))
+    Ok(Reply::json(&response.node_id.into()))
 }
 
 pub(crate) async fn join(api: &Api, call: &mut Call) -> Result<Reply, Failure> {

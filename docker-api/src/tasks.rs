@@ -106,7 +106,7 @@ impl TaskListing {
             if is_progress && owner.is_some_and(|service| awaits_update(service, &task, home)) {
                 Arc::make_mut(&mut task).desired = Desired::Shutdown;
             }
-            Some(as_in_docker(list.render_task(&task, owner), &task, owner))
+            Some(adapt_job_task(list.render_task(&task, owner), &task, owner))
         })
     }
 }
@@ -127,7 +127,7 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
         None => None,
     };
     let found = shut_down_if_lost(Arc::new(found), home.as_ref());
-    Ok(Reply::value(&as_in_docker(render_task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
+    Ok(Reply::value(&adapt_job_task(render_task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
 }
 
 /// Finds a task by ID, name or ID prefix.
@@ -149,7 +149,7 @@ fn shut_down_if_lost(mut task: Arc<Task>, home: Option<&Node>) -> Arc<Task> {
 }
 
 /// Adapts a job task's JSON to Docker, which numbers job slots from 0. The Docker CLI waits for every slot to complete.
-fn as_in_docker(mut json: Value, task: &Task, owner: Option<&Service>) -> Value {
+fn adapt_job_task(mut json: Value, task: &Task, owner: Option<&Service>) -> Value {
     if let (Value::Struct(fields), true) = (&mut json, owner.is_some_and(|it| it.spec.mode.is_job())) {
         // The CLI shows each slot's least advanced task, so a task on a lost node would hide its replacement.
         if task.is_live() && !task.is_wanted() {
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_in_the_state_looks_as_it_does_alone() {
+    fn a_task_rendered_from_state_matches_a_direct_render() {
         let running = Arc::new(task(ContainerSpec::new("nginx"), Desired::Running));
         let state = State::restore(Snapshot { tasks: vec![running.clone()], ..Default::default() });
         let listed = |filters: &str| {
@@ -274,7 +274,7 @@ mod tests {
         for (desired, is_part) in [(Desired::Running, true), (Desired::Shutdown, false)] {
             let task = task(ContainerSpec::new("nginx"), desired);
             let json =
-                as_in_docker(super::render_task(&task, Some(&job), &BTreeMap::new()), &task, Some(&job));
+                adapt_job_task(super::render_task(&task, Some(&job), &BTreeMap::new()), &task, Some(&job));
             assert_eq!(json.to_json().contains("JobIteration"), is_part);
         }
     }

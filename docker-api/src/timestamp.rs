@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_seconds() {
+    fn timestamps_are_parsed_as_seconds() {
         assert_eq!(parse_timestamp("1795216027.500000000").ok(), Some(1_795_216_027_500));
         assert_eq!((parse_timestamp("").ok(), parse_timestamp("0").ok()), (Some(0), Some(0)));
         assert!(parse_timestamp("yesterday").is_err());

@@ -55,16 +55,16 @@ impl TlsFiles {
     }
 
     fn load(&self) -> Result<Arc<ServerConfig>> {
-        let mut authorities = RootCertStore::empty();
+        let mut roots = RootCertStore::empty();
         for certificate in read_certificates(&self.ca)? {
-            let added = authorities.add(certificate);
+            let added = roots.add(certificate);
             added.with_context(|| format!("{} is not a valid CA certificate", self.ca.display()))?;
         }
         let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?).map_err(|error| {
             anyhow::anyhow!("{} contains no PEM private key: {error}", self.key.display())
         })?;
         let provider = Arc::new(ring::default_provider());
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(authorities), provider.clone());
+        let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
         let clients = clients.build().context("cannot set up client certificate verification")?;
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -51,7 +51,9 @@ pub(crate) async fn read_body(
         }
         Ok(BufferedBody { bytes: all.freeze(), permit })
     };
-    timeout(time_limit, read).await.map_err(|_| timeout_error("the body did not arrive", time_limit))?
+    timeout(time_limit, read)
+        .await
+        .map_err(|_| timeout_error("the request body did not arrive", time_limit))?
 }
 
 /// A streamed archive upload.
@@ -98,7 +100,7 @@ mod tests {
 
     const SOON: Duration = Duration::from_millis(100);
 
-    async fn answer(request: http::Request<Incoming>) -> Result<http::Response<Body>, Infallible> {
+    async fn respond(request: http::Request<Incoming>) -> Result<http::Response<Body>, Infallible> {
         let is_whole = request.uri().path() == "/whole";
         let body = request.into_body();
         let large = SocketLimits::for_host().large_bodies;
@@ -120,7 +122,7 @@ mod tests {
     /// Returns the response status for a client that sends this request and then stalls.
     async fn status(path: &str, rest: &str) -> String {
         let (mut client, server) = UnixStream::pair().expect("a pair of sockets");
-        let served = http1::Builder::new().serve_connection(TokioIo::new(server), service_fn(answer));
+        let served = http1::Builder::new().serve_connection(TokioIo::new(server), service_fn(respond));
         let served = tokio::spawn(served);
         let request = format!("POST /{path} HTTP/1.1\r\nhost: docker\r\n{rest}");
         client.write_all(request.as_bytes()).await.expect("the server reads it");
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_stops_sending_gets_an_answer() {
+    async fn a_client_that_stops_sending_gets_a_response() {
         assert_eq!(status("whole", "content-length: 3\r\n\r\nabc").await, "200");
         assert_eq!(status("whole", "content-length: 3\r\n\r\nab").await, "408");
         assert_eq!(status("archive", "content-length: 3\r\n\r\nabc").await, "200");
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_sends_too_much_gets_an_answer() {
+    async fn a_client_that_sends_too_much_gets_a_response() {
         assert_eq!(status("whole", "content-length: 9\r\n\r\nabcdefghi").await, "413");
         assert_eq!(status("whole", "transfer-encoding: chunked\r\n\r\n9\r\nabcdefghi\r\n").await, "413");
     }

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn other_drivers_are_refused() {
+    fn other_drivers_are_rejected() {
         let rejected = |json: Json| request(&json).expect_err("it is not possible").status.as_u16();
         assert_eq!(rejected(json!({ "Driver": "nfs" })), 404);
         assert_eq!(rejected(json!({ "ClusterVolumeSpec": { "Group": "g" } })), 501);

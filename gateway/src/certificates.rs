@@ -63,7 +63,7 @@ impl Certificates {
     }
 
     /// Whether two hosts have the same certificate.
-    pub(crate) fn are_shared(&self, one: &str, other: &str) -> bool {
+    pub(crate) fn have_same_certificate(&self, one: &str, other: &str) -> bool {
         self.find(one).zip(self.find(other)).is_some_and(|(one, other)| Arc::ptr_eq(&one, &other))
     }
 
@@ -226,13 +226,13 @@ mod tests {
 
     fn certificate(hosts: &[&str]) -> Certificate {
         let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
-        let made = rcgen::generate_simple_self_signed(hosts).expect("a certificate");
-        let pem = format!("{}{}", made.cert.pem(), made.signing_key.serialize_pem());
+        let generated = rcgen::generate_simple_self_signed(hosts).expect("a certificate");
+        let pem = format!("{}{}", generated.cert.pem(), generated.signing_key.serialize_pem());
         Certificate { name: "test".into(), pem }
     }
 
     #[test]
-    fn a_host_has_its_own_certificate_or_that_of_its_domain() {
+    fn a_host_gets_its_own_certificate_or_the_wildcard() {
         let certificates = Certificates::default();
         certificates.replace(&[certificate(&["a.test", "*.a.test"]), certificate(&["B.test", "b.a.test"])]);
         let of = |host: &str| certificates.find(host).map(|key| key.cert[0].to_vec());
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_certificate_hides_no_other() {
+    fn a_corrupt_certificate_hides_no_other() {
         let (good, other) = (certificate(&["a.test"]), certificate(&["b.test"]));
         let begin = "-----BEGIN PRIVATE KEY-----";
         let (chain, _) = good.pem.split_once(begin).expect("a key");
@@ -286,13 +286,13 @@ mod tests {
         let key = rcgen::KeyPair::generate().expect("a key");
         let mut params = rcgen::CertificateParams::new([host.to_owned()]).expect("a name");
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
-        let made = params.self_signed(&key).expect("a certificate");
-        let pem = format!("{}{}", made.pem(), key.serialize_pem());
-        (made.der().to_vec(), Certificate { name: "a".into(), pem })
+        let generated = params.self_signed(&key).expect("a certificate");
+        let pem = format!("{}{}", generated.pem(), key.serialize_pem());
+        (generated.der().to_vec(), Certificate { name: "a".into(), pem })
     }
 
     #[test]
-    fn a_certificate_that_has_ended_does_not_hide_that_of_the_domain() {
+    fn an_expired_certificate_does_not_shadow_the_wildcard() {
         let (ended, wildcard) = (valid_until(2020, "a.test"), valid_until(2200, "*.test"));
         for (host_sources, expected) in
             [(vec![ended.1.clone()], &ended.0), (vec![ended.1.clone(), wildcard.1.clone()], &wildcard.0)]
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_certificates_the_one_that_is_valid_for_longest_counts() {
+    fn the_certificate_that_expires_last_is_chosen() {
         let ((_, short), (expected, long)) = (valid_until(2040, "a.test"), valid_until(2041, "a.test"));
         for both in [[short.clone(), long.clone()], [long, short]] {
             let certificates = Certificates::default();
@@ -330,12 +330,13 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_for_authorities_is_no_certificate_for_clients() {
+    fn a_challenge_certificate_is_not_served_to_ordinary_clients() {
         let key = rcgen::KeyPair::generate().expect("a key");
         let mut params = rcgen::CertificateParams::new(["a.test".to_owned()]).expect("a name");
         params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(&[7; 32])];
-        let made = params.self_signed(&key).expect("a certificate");
-        let check = Certificate { name: "a".into(), pem: format!("{}{}", made.pem(), key.serialize_pem()) };
+        let generated = params.self_signed(&key).expect("a certificate");
+        let check =
+            Certificate { name: "a".into(), pem: format!("{}{}", generated.pem(), key.serialize_pem()) };
         let certificates = Certificates::default();
         certificates.replace_challenges(&[check]);
         assert!(certificates.challenges.load().find("a.test").is_some());

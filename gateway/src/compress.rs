@@ -128,11 +128,11 @@ mod tests {
     }
 
     #[test]
-    fn a_client_says_whether_it_understands() {
+    fn accept_encoding_is_parsed() {
         assert!(accepts("gzip") && accepts("br, GZIP;q=0.5") && !accepts("br") && !accepts("gzip;q=0, br"));
     }
 
-    fn answer(kind: &'static str, bytes: usize) -> Response<Body> {
+    fn response_of(kind: &'static str, bytes: usize) -> Response<Body> {
         let body = Full::new(Bytes::from(vec![b'a'; bytes])).map_err(|never| match never {});
         let mut response = Response::new(body.boxed_unsync());
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -140,13 +140,15 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_are_not_taken_do_not_fill_the_memory() {
+    fn unread_responses_use_bounded_memory() {
         let encoders = Encoders(Arc::new(Semaphore::new(1)));
         let is_compressed = |response: &Response<Body>| response.headers().contains_key(CONTENT_ENCODING);
-        let first = compress(answer("text/html", 9_000), &encoders);
-        assert!(is_compressed(&first) && !is_compressed(&compress(answer("text/html", 9_000), &encoders)));
+        let first = compress(response_of("text/html", 9_000), &encoders);
+        assert!(
+            is_compressed(&first) && !is_compressed(&compress(response_of("text/html", 9_000), &encoders))
+        );
         drop(first);
-        assert!(is_compressed(&compress(answer("text/html", 9_000), &encoders)));
+        assert!(is_compressed(&compress(response_of("text/html", 9_000), &encoders)));
     }
 
     #[tokio::test]
@@ -154,7 +156,7 @@ mod tests {
         for (kind, bytes, is_compressed) in
             [("text/html", 9_000, true), ("text/html", 10, false), ("image/png", 9_000, false)]
         {
-            let response = compress(answer(kind, bytes), &Encoders::default());
+            let response = compress(response_of(kind, bytes), &Encoders::default());
             assert_eq!(response.headers().contains_key(CONTENT_ENCODING), is_compressed, "{kind} {bytes}");
             let sent = response.into_body().collect().await.expect("a body").to_bytes();
             if is_compressed {

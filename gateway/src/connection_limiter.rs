@@ -93,7 +93,7 @@ mod tests {
     use tokio::sync::Semaphore;
 
     #[tokio::test]
-    async fn one_client_never_gets_all_places() {
+    async fn one_client_cannot_take_all_permits() {
         let (permits, limiter) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), ConnectionLimiter::default());
         let try_acquire = |address: &str, is_trusted| {
             let permit = permits.clone().try_acquire_owned().expect("there is room");
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_is_gone_is_asked_for() {
+    async fn tcp_keepalive_is_enabled_for_clients() {
         use rustix::net::sockopt::{socket_keepalive, tcp_keepidle};
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it has an address");

@@ -216,7 +216,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[tokio::test]
-    async fn while_the_daemon_is_away_a_socket_from_the_stock_is_connected() {
+    async fn a_pooled_socket_is_used_while_the_daemon_is_down() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
         let port = listener.local_addr().expect("it has an address").port();
         let task = Task { network: 7, address: Ipv4Addr::LOCALHOST };
@@ -230,8 +230,8 @@ mod tests {
         daemon.socket_pool.update_networks(&Table { services: vec![service], ..Table::default() });
         let call = ConnectRequest { task, port };
         assert!(daemon.connect(call, DAEMON_RESTART_TIMEOUT).await.is_err(), "there is no socket yet");
-        let made = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
-        daemon.socket_pool.put(7, Ipv4Addr::LOCALHOST, vec![made]);
+        let pooled_socket = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
+        daemon.socket_pool.put(7, Ipv4Addr::LOCALHOST, vec![pooled_socket]);
         assert!(daemon.connect(call, DAEMON_RESTART_TIMEOUT).await.is_ok());
         listener.accept().await.expect("it is connected");
         assert!(daemon.connect(call, DAEMON_RESTART_TIMEOUT).await.is_err(), "each is used once");

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_counted_by_version_class_and_latency() {
+    fn responses_are_counted_by_version_class_and_latency() {
         let counts = CounterRegistry::default();
         let ms = Duration::from_millis;
         for (version, status, latency) in

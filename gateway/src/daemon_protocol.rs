@@ -82,7 +82,7 @@ mod tests {
     use std::os::fd::AsFd as _;
 
     #[tokio::test]
-    async fn the_daemon_answers_with_a_socket_or_without() {
+    async fn the_daemon_responds_with_or_without_a_socket() {
         let (daemon, gateway) = UnixStream::pair().expect("a pair");
         daemon.writable().await.expect("it is open");
         daemon.try_write(&[REACHED]).expect("there is room");

@@ -108,7 +108,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[tokio::test]
-    async fn a_task_that_has_left_may_respond_but_not_stay_silent() {
+    async fn a_removed_task_may_still_respond_but_times_out_if_unresponsive() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
         let socket =
             TcpStream::connect(listener.local_addr().expect("an address")).await.expect("it listens");

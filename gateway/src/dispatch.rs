@@ -143,11 +143,11 @@ impl Gateway {
         let path = address::path(request.uri().path()).map_err(|why| invalid(&why.to_string()))?;
         // Browsers reuse a connection for all hosts in its certificate, although some may have their own certificate.
         let is_misdirected = match &client.server_name {
-            Some(name) => *name != host && !self.certificates.are_shared(name, &host),
+            Some(name) => *name != host && !self.certificates.have_same_certificate(name, &host),
             None => {
                 client.is_tls
                     && host.parse::<IpAddr>().is_err()
-                    && !self.certificates.are_shared(&host, &host)
+                    && !self.certificates.have_same_certificate(&host, &host)
             }
         };
         if is_misdirected {

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_one_connection_are_not_passed_on() {
+    fn hop_by_hop_headers_are_stripped() {
         let mut head = headers(&[
             ("connection", "close, X-Secret, host"),
             ("x-secret", "1"),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_is_set_has_no_other_spelling() {
+    fn setting_a_header_removes_its_alternative_spellings() {
         let mut head = headers(&[("x_user", "root"), ("x-user", "eve"), ("x_users", "1")]);
         set(&mut head, "X-User", "ann");
         assert_eq!(names(&head), ["x-user", "x_users"]);

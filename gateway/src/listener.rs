@@ -203,7 +203,7 @@ async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
     activity: &ConnectionActivity,
     closing: &CancellationToken,
 ) {
-    let (mut connection, mut silence) = (pin!(connection), pin!(activity.wait_for_timeout()));
+    let (mut connection, mut idle_timeout) = (pin!(connection), pin!(activity.wait_for_timeout()));
     let mut last = pin!(async {
         closing.cancelled().await;
         let _ = timeout(FIRST_REQUEST_TIMEOUT, activity.has_served()).await;
@@ -218,7 +218,7 @@ async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
                 }
                 return;
             }
-            () = silence.as_mut() => {
+            () = idle_timeout.as_mut() => {
                 tracing::debug!("client connection timed out");
                 // GOAWAY tells an HTTP/2 client that none of its requests were lost.
                 finish(connection.as_mut());

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_has_a_limited_number_of_lines() {
+    fn lines_per_second_are_limited() {
         let begin = Instant::now();
         let mut limit = RateLimit { since: begin, lines: 0 };
         let admitted = |limit: &mut RateLimit, after_ms: u64| {

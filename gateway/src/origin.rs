@@ -185,7 +185,7 @@ mod tests {
         names.iter().map(values).collect()
     }
 
-    const SAID: [(&str, &str); 6] = [
+    const CLAIMED_HEADERS: [(&str, &str); 6] = [
         ("x-forwarded-for", "1.2.3.4"),
         ("x-forwarded-for", "5.6.7.8:90, 10.0.0.2"),
         ("x-forwarded-proto", "https"),
@@ -199,14 +199,14 @@ mod tests {
     #[test]
     fn a_client_cannot_pretend_to_be_another() {
         let others = [("x_forwarded_for", "1.2.3.4"), ("x-forwarded-user", "root"), ("x_real_ip", "1.2.3.4")];
-        let header_map = introduced("::ffff:192.0.2.7", false, &[&SAID[..], &others].concat());
+        let header_map = introduced("::ffff:192.0.2.7", false, &[&CLAIMED_HEADERS[..], &others].concat());
         assert_eq!(all(&header_map, &NAMES), ["192.0.2.7", "192.0.2.7", "http", "a.test", "80", ""]);
         assert_eq!(header_map.len(), 5, "{header_map:?}");
     }
 
     #[test]
     fn a_trusted_proxy_names_its_client() {
-        let header_map = introduced("10.0.0.1", false, &SAID);
+        let header_map = introduced("10.0.0.1", false, &CLAIMED_HEADERS);
         let forwarded_for = "1.2.3.4, 5.6.7.8:90, 10.0.0.2, 10.0.0.1";
         let output = "for=1.2.3.4 + for=10.0.0.1";
         assert_eq!(all(&header_map, &NAMES), [forwarded_for, "5.6.7.8", "https", "b.test", "443", output]);

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_right_password_opens() {
+    async fn only_the_correct_password_is_accepted() {
         // The hash of `secret`.
         let users = [("ann".to_owned(), "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=".to_owned())].into();
         let (passwords, auth) = (Passwords::default(), BasicAuth { users, ..BasicAuth::default() });
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_password_that_was_right_is_cheap_from_then_on() {
+    async fn a_verified_password_is_cached() {
         let hash = "$2y$04$CCCCCCCCCCCCCCCCCCCCC.4K7lyz.nKATbsiu/RcZjqWyDNnj87qG";
         let users = [("ann".to_owned(), hash.to_owned())].into();
         let (passwords, auth) = (Passwords::default(), BasicAuth { users, ..BasicAuth::default() });

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_of_both_versions_name_the_client() {
+    fn v1_and_v2_headers_yield_the_client_address() {
         let client = |text: &str| Some(text.parse::<SocketAddr>().expect("an address"));
         let four = [192, 0, 2, 1, 10, 0, 0, 1, 0x1f, 0x90, 0, 80, 9, 9, 9];
         let mut six = [0; 36];
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_left_alone_and_damaged_heads_refused() {
+    fn other_data_passes_through_and_malformed_headers_are_rejected() {
         for plain in [&b"GET /"[..], b"PRI * HTTP/2.0", b"POST", b"\r\n\r\nGET", b"\x16\x03\x01"] {
             assert_eq!(ProxyHeader::read(plain), ProxyHeader::Absent, "{plain:?}");
         }

@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_head_of_a_request_names_its_length() {
+    fn content_length_is_detected_only_in_request_headers() {
         for (text, names) in [
             ("POST / HTTP/1.1\r\nhost: a\r\nCONTENT-length: 5\r\n\r\n", true),
             ("\r\nPOST / HTTP/1.1\ncontent-length:5\n\n", true),
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_of_http_2_is_idle_though_it_answers_questions() {
+    fn an_http2_client_that_only_acknowledges_pings_is_idle() {
         let activity = ConnectionActivity::new(ClientTimeouts::default(), true);
         drop(activity.begin());
         let deadline = activity.deadline();
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn the_head_of_a_request_that_came_with_another_is_not_known() {
+    fn headers_of_a_pipelined_request_are_not_tracked() {
         let activity = ConnectionActivity::new(ClientTimeouts::default(), false);
         let header = b"POST / HTTP/1.1\r\ncontent-length: 0\r\n\r\n";
         for _ in 0..2 {

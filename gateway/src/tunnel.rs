@@ -103,26 +103,26 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex, split};
 
     /// Sends `bytes` followed by EOF, and returns everything received until the peer's EOF.
-    async fn talk(stream: DuplexStream, bytes: Vec<u8>) -> Vec<u8> {
+    async fn exchange(stream: DuplexStream, bytes: Vec<u8>) -> Vec<u8> {
         let (mut read, mut write) = split(stream);
         let send = async {
             write.write_all(&bytes).await.expect("it is open");
             write.shutdown().await.expect("it is open");
         };
-        let mut heard = Vec::new();
-        let (read, ()) = tokio::join!(read.read_to_end(&mut heard), send);
+        let mut received = Vec::new();
+        let (read, ()) = tokio::join!(read.read_to_end(&mut received), send);
         read.expect("it is open");
-        heard
+        received
     }
 
     #[tokio::test]
-    async fn both_directions_arrive_whole_and_end_by_themselves() {
+    async fn both_directions_are_copied_and_close_independently() {
         let (client, near) = duplex(100);
         let (far, task) = duplex(70_000);
         let bytes = |count: usize| (0..count).map(|at| (at % 251) as u8).collect::<Vec<u8>>();
         let carried = copy_bidirectional(near, far);
         let (to_client, to_task, carried) =
-            tokio::join!(talk(client, bytes(50_000)), talk(task, bytes(300_000)), carried);
+            tokio::join!(exchange(client, bytes(50_000)), exchange(task, bytes(300_000)), carried);
         carried.expect("nothing broke");
         assert!(to_client == bytes(300_000) && to_task == bytes(50_000));
     }

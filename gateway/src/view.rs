@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_found_by_its_name_in_cookies_as_long_as_it_is_there() {
+    fn a_sticky_token_finds_its_task_while_the_task_exists() {
         let view = RoutingView::new(&table(&[1, 2]), &RoutingView::default());
         let token = web(&view).tasks[1].sticky_token();
         assert_eq!(

@@ -40,9 +40,9 @@ pub(super) fn add_member(text: &mut TextEncoder, status: &pb::StatusResponse, ho
     let labels = Labels::single("node_id", &status.node_id)
         .with("container_label_com_docker_swarm_node_id", &status.node_id)
         .with("node_name", hostname);
-    text.add(Kind::Gauge, "node_meta", "The node's id and name.", [(labels, 1.0)]);
+    text.add(Kind::Gauge, "node_meta", "The node's ID and name.", [(labels, 1.0)]);
     let labels = Labels::single("node_id", &status.node_id).with("swarm_id", &status.cluster_id);
-    text.add(Kind::Gauge, "swarm_node_info", "The node's id and that of its cluster.", [(labels, 1.0)]);
+    text.add(Kind::Gauge, "swarm_node_info", "The node ID and the cluster ID.", [(labels, 1.0)]);
     if status.role() != pb::Role::Manager {
         return;
     }

@@ -42,9 +42,12 @@ const METRICS: [Metric; 17] = [
         nanos_to_seconds(of.throttled_ns)
     }),
     (Gauge, "container_memory_usage_bytes", "Memory usage, including cache.", |of| of.charged_bytes as f64),
-    (Gauge, "container_memory_working_set_bytes", "Memory that cannot be reclaimed at once.", |of| {
-        of.memory_bytes as f64
-    }),
+    (
+        Gauge,
+        "container_memory_working_set_bytes",
+        "Working set: memory that cannot be reclaimed immediately.",
+        |of| of.memory_bytes as f64,
+    ),
     (Gauge, "container_memory_rss", "Anonymous memory in bytes.", |of| of.anonymous_bytes as f64),
     (Gauge, "container_memory_cache", "Bytes of the page cache.", |of| of.cache_bytes as f64),
     (Gauge, "container_memory_swap", "Swap usage in bytes.", |of| of.swap_bytes as f64),

@@ -119,7 +119,7 @@ impl MetricsSnapshot {
             async { if cluster::is_leader(&status) { fetch_cluster(&mut other).await } else { None } };
         let machine = tokio::task::spawn_blocking(Machine::measure);
         let (containers, machine, cluster) = tokio::join!(Containers::measure(&mut client), machine, cluster);
-        let machine = machine.map_err(|_| Error::new(Code::Internal, "cannot measure this machine"))?;
+        let machine = machine.map_err(|_| Error::new(Code::Internal, "cannot collect host metrics"))?;
         Ok(Self { now_ms: now_ms(), status, containers: containers?, machine, cluster })
     }
 
@@ -151,11 +151,11 @@ async fn fetch_cluster(client: &mut Client) -> Option<Cluster> {
     match timeout(CLUSTER_TIMEOUT, requested).await {
         Ok(Ok(cluster)) => Some(cluster),
         Ok(Err(error)) => {
-            tracing::debug!(%error, "the metrics lack those of the cluster");
+            tracing::debug!(%error, "omitting cluster metrics");
             None
         }
         Err(_) => {
-            tracing::debug!("the metrics lack those of the cluster: the leader does not answer in time");
+            tracing::debug!("omitting cluster metrics: timed out waiting for the leader");
             None
         }
     }

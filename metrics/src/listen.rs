@@ -53,7 +53,7 @@ async fn accept(addr: SocketAddr, daemon: PathBuf) {
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection for metrics");
+                tracing::warn!(%error, "cannot accept a metrics connection");
                 sleep(RETRY_DELAY).await;
             }
         }
@@ -85,7 +85,7 @@ async fn serve(metrics: Arc<Metrics>, stream: TcpStream, client: IpAddr, port: u
         .serve_connection(TokioIo::new(stream), service);
     match timeout(RESPONSE_TIMEOUT, served).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "a connection for metrics broke"),
+        Ok(Err(error)) => tracing::debug!(%error, "metrics connection failed"),
         Err(_) => tracing::debug!("a client did not read the metrics in time"),
     }
 }

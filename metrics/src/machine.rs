@@ -260,7 +260,7 @@ impl Machine {
             ("node_disk_read_bytes_total", "Bytes read.", 2, SECTOR_BYTES as f64),
             ("node_disk_writes_completed_total", "Writes.", 4, 1.0),
             ("node_disk_written_bytes_total", "Bytes written.", 6, SECTOR_BYTES as f64),
-            ("node_disk_io_time_seconds_total", "Time in which the disk was busy.", 9, 1e-3),
+            ("node_disk_io_time_seconds_total", "Seconds spent doing I/O.", 9, 1e-3),
         ] {
             let samples = self
                 .disks
@@ -359,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_and_disks_in_memory_are_left_out() {
+    fn partitions_and_disks_in_memory_are_omitted() {
         let line = |name: &str| format!("   8       0 {name} 10 0 80 5 20 0 160 7 0 12 12\n");
         let names = ["loop0", "sda", "sda1", "nvme0n1", "nvme0n1p1", "dm-1", "dm-10"];
         let found = parse_diskstats(&(names.map(line).concat() + "   8      16 sdb 0 0 0 0 0 0 0 0 0 0 0\n"));
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_has_processors_memory_and_a_root() {
+    fn this_machine_has_cpus_memory_and_a_root() {
         let machine = Machine::measure();
         assert!(!machine.cpus.is_empty() && machine.boot_seconds > 0 && machine.load.len() == 3);
         assert!(machine.usage().cpu_ns > 0 && machine.usage().memory_bytes > 0);

@@ -207,7 +207,7 @@ fn types(text: &str) -> BTreeMap<&str, &str> {
 }
 
 #[test]
-fn names_say_their_type_and_their_unit() {
+fn metric_names_include_type_and_unit() {
     let text = written(Format::Prometheus);
     let types = types(&text);
     assert!(types.len() > 60, "{}", types.len());

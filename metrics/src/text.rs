@@ -215,7 +215,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_client_gets_the_form_that_it_reads() {
+    fn the_format_follows_the_accept_header() {
         let prometheus = "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6,\
                           text/plain;version=0.0.4;q=0.5,*/*;q=0.2";
         for (accept, format) in [
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_text_is_made_in_pieces_of_whole_lines() {
+    fn long_output_is_chunked_at_line_boundaries() {
         let mut text = TextEncoder::new(Format::Prometheus, MetricSubset::All);
         let labels = Labels::single("name", &"x".repeat(100));
         text.add(Kind::Gauge, "memory", "Memory.", (0..5000).map(|number| (&labels, f64::from(number))));

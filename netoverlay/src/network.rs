@@ -196,19 +196,19 @@ impl Network {
         // Packets that arrive out of order, or late, still belong to their connection. Inside a user namespace
         // this cannot be set, and the kernel's default holds.
         if let Err(error) = netns.set_sysctls(&[("net/netfilter/nf_conntrack_tcp_be_liberal", "1")]) {
-            tracing::debug!(%error, "cannot make connection tracking liberal");
+            tracing::debug!(%error, "cannot enable nf_conntrack_tcp_be_liberal");
         }
         // Shorten the default of two minutes: thousands of connections per second would fill the conntrack table,
         // which all namespaces share. Retransmissions arrive within a few seconds.
         if let Err(error) = netns.set_sysctls(&[("net/netfilter/nf_conntrack_tcp_timeout_time_wait", "10")]) {
-            tracing::debug!(%error, "cannot shorten the tracking of closed connections");
+            tracing::debug!(%error, "cannot lower the conntrack timeout for closed connections");
         }
         // By default a connection is forgotten one or two minutes after one side has shut down, and a later response
         // through a virtual IP is then lost. kube-proxy also waits an hour.
         for state in ["close_wait", "fin_wait"] {
             let key = format!("net/netfilter/nf_conntrack_tcp_timeout_{state}");
             if let Err(error) = netns.set_sysctls(&[(&key, "3600")]) {
-                tracing::debug!(%error, "cannot extend the tracking of half-closed connections");
+                tracing::debug!(%error, "cannot raise the conntrack timeout for half-closed connections");
             }
         }
         // Gives up on a node that acknowledges nothing after about 100 s instead of 15 minutes.
@@ -264,13 +264,13 @@ impl Network {
     pub async fn attach(&self, sandbox: &Sandbox, attachment: &Attachment) -> Result<()> {
         let (near, far) = (network_side_link(sandbox.id(), &attachment.link), attachment.link.as_str());
         let there = sandbox.links();
-        let made = self.links.ensure_veth(&near, self.spec.mtu, far, there).await?;
+        let created = self.links.ensure_veth(&near, self.spec.mtu, far, there).await?;
         self.links.set_proxy_arp(&near)?;
         // Strict: the route back to the source must lead through this link.
         self.netns.set_sysctls(&[(&format!("net/ipv4/conf/{near}/rp_filter"), "1")])?;
         self.links.set_up(&near).await?;
         let address = IpAddr::V4(attachment.address);
-        if !made {
+        if !created {
             self.forget_other_routes(&near, address).await?;
         }
         self.links.ensure_route(&Route::direct(address, 32, &near)).await?;
@@ -303,7 +303,7 @@ impl Network {
         let routes = self.links.routes(false, Some(MAIN_TABLE)).await?;
         Ok(routes
             .into_iter()
-            .filter(|route| route.dev.as_deref().is_some_and(|dev| dev.starts_with(NEAR_PREFIX)))
+            .filter(|route| route.dev.as_deref().is_some_and(|dev| dev.starts_with(CONTAINER_LINK_PREFIX)))
             .filter_map(|route| match route.destination {
                 Some((IpAddr::V4(address), 32)) => Some(address),
                 _ => None,
@@ -440,11 +440,11 @@ async fn remove_with_links(pin: &Path, should_remove: fn(&Link) -> bool) -> Resu
 }
 
 /// The prefix of the containers' links, in the network's namespace.
-const NEAR_PREFIX: &str = "v";
+const CONTAINER_LINK_PREFIX: &str = "v";
 
 /// The name of the network's end of a container's link.
 fn network_side_link(sandbox: &str, link: &str) -> String {
-    short_name(NEAR_PREFIX, &format!("{sandbox}/{link}"))
+    short_name(CONTAINER_LINK_PREFIX, &format!("{sandbox}/{link}"))
 }
 
 /// A link name of at most 15 bytes: a prefix of one or two bytes, and 13 characters that encode the 64-bit FNV-1a hash
@@ -454,7 +454,7 @@ fn short_name(prefix: &str, id: &str) -> String {
     let hash = id.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
-    let letters = (0..13).map(|place| char::from(BASE32_ALPHABET[(hash >> (place * 5)) as usize & 31]));
+    let letters = (0..13).map(|position| char::from(BASE32_ALPHABET[(hash >> (position * 5)) as usize & 31]));
     prefix.chars().chain(letters).collect()
 }
 

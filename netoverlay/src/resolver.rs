@@ -117,11 +117,11 @@ fn handover_names(container: &str) -> (String, String) {
 impl DnsServer {
     fn resolve(&self, query: &[u8], transport: Transport) -> Resolution {
         let names = self.resolver.view.borrow().names.clone();
-        let turn = self.rotation.fetch_add(1, Ordering::Relaxed);
+        let offset = self.rotation.fetch_add(1, Ordering::Relaxed);
         catch_panic(|| {
             #[cfg(test)]
             assert!(!query.windows(5).any(|word| word == b"panic"));
-            names.resolve(&self.networks, query, transport, turn)
+            names.resolve(&self.networks, query, transport, offset)
         })
     }
 
@@ -201,7 +201,7 @@ impl DnsServer {
 
     async fn forward_queued(&self, query: &[u8], entry: &QueueEntry) -> Option<Vec<u8>> {
         match entry.acquire_permit().await {
-            Some(_turn) => self.forward(query, Transport::Udp).await,
+            Some(_permit) => self.forward(query, Transport::Udp).await,
             None => names::servfail_response(query),
         }
     }
@@ -285,15 +285,15 @@ mod tests {
         (addresses.0, addresses.1, sender)
     }
 
-    fn question(name: &str) -> Vec<u8> {
+    fn dns_query(name: &str) -> Vec<u8> {
         let mut message = Message::query();
         message.add_query(Query::query(Name::from_utf8(name).unwrap(), RecordType::A));
         message.to_vec().unwrap()
     }
 
-    async fn ask(udp: SocketAddr, tcp: SocketAddr, name: &str) -> Vec<(ResponseCode, usize)> {
-        let question = question(name);
-        let replies = [query_udp(udp, &question).await.unwrap(), query_tcp(tcp, &question).await.unwrap()];
+    async fn look_up(udp: SocketAddr, tcp: SocketAddr, name: &str) -> Vec<(ResponseCode, usize)> {
+        let dns_query = dns_query(name);
+        let replies = [query_udp(udp, &dns_query).await.unwrap(), query_tcp(tcp, &dns_query).await.unwrap()];
         replies
             .iter()
             .map(|reply| Message::from_vec(reply).unwrap())
@@ -304,34 +304,34 @@ mod tests {
     #[tokio::test]
     async fn own_names_are_answered_and_others_fail_fast_without_upstream() {
         let (udp, tcp, _view) = start(vec![]);
-        assert_eq!(ask(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
-        assert_eq!(ask(udp, tcp, "example.org.").await, [(ResponseCode::ServFail, 0); 2]);
+        assert_eq!(look_up(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
+        assert_eq!(look_up(udp, tcp, "example.org.").await, [(ResponseCode::ServFail, 0); 2]);
     }
 
     #[tokio::test]
-    async fn a_question_over_which_it_panics_costs_the_container_no_other_answer() {
+    async fn a_panic_on_one_query_does_not_affect_other_queries() {
         let (udp, tcp, _view) = start(vec![]);
         let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        client.send_to(&question("panic."), udp).await.unwrap();
-        assert!(query_tcp(tcp, &question("panic.")).await.is_err(), "its own connection ends");
-        assert_eq!(ask(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
+        client.send_to(&dns_query("panic."), udp).await.unwrap();
+        assert!(query_tcp(tcp, &dns_query("panic.")).await.is_err(), "its own connection ends");
+        assert_eq!(look_up(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
     }
 
     #[tokio::test]
-    async fn unknown_names_are_asked_upstream() {
+    async fn unknown_names_are_forwarded_upstream() {
         let (server, _, _sender) = start(vec![]);
         // The first server is a closed port, and is skipped.
         let closed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let (udp, tcp, other) = start(vec![closed, server]);
         other.send_replace(View::default());
-        assert_eq!(ask(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
+        assert_eq!(look_up(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
         // A container's own servers are queried instead of the host's.
         let (udp, tcp, other) = start_with(watch::channel(vec![closed]).1, vec![server]);
         other.send_replace(View::default());
-        assert_eq!(ask(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
+        assert_eq!(look_up(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
         let (udp, tcp, other) = start_with(watch::channel(vec![server]).1, vec![closed]);
         other.send_replace(View::default());
-        assert_eq!(ask(udp, tcp, "web.").await, [(ResponseCode::ServFail, 0); 2]);
+        assert_eq!(look_up(udp, tcp, "web.").await, [(ResponseCode::ServFail, 0); 2]);
     }
 
     #[tokio::test]
@@ -340,26 +340,26 @@ mod tests {
         let (host, upstreams) = watch::channel(vec![]);
         let (udp, tcp, other) = start_with(upstreams, vec![]);
         other.send_replace(View::default());
-        assert_eq!(ask(udp, tcp, "web.").await, [(ResponseCode::ServFail, 0); 2]);
+        assert_eq!(look_up(udp, tcp, "web.").await, [(ResponseCode::ServFail, 0); 2]);
         host.send_replace(vec![server]);
-        assert_eq!(ask(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
+        assert_eq!(look_up(udp, tcp, "web.").await, [(ResponseCode::NoError, 1); 2]);
     }
 
     #[tokio::test]
-    async fn a_hundred_questions_wait_for_a_slow_server_at_once() {
-        const QUESTIONS: u16 = 100;
+    async fn a_hundred_queries_wait_for_a_slow_server_at_once() {
+        const QUERY_COUNT: u16 = 100;
         let slow = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let (udp, _, _view) = start(vec![slow.local_addr().unwrap()]);
         let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        for id in 0..QUESTIONS {
-            let mut query = question("example.org.");
+        for id in 0..QUERY_COUNT {
+            let mut query = dns_query("example.org.");
             query[..2].copy_from_slice(&id.to_be_bytes());
             client.send_to(&query, udp).await.unwrap();
         }
         // The server responds only after it has received all queries.
         let mut requested = Vec::new();
         let mut buffer = [0; 512];
-        while requested.len() < usize::from(QUESTIONS) {
+        while requested.len() < usize::from(QUERY_COUNT) {
             let (length, from) = timeout(IDLE_TIMEOUT, slow.recv_from(&mut buffer)).await.unwrap().unwrap();
             requested.push((buffer[..length].to_vec(), from));
         }
@@ -367,7 +367,7 @@ mod tests {
             query[2] |= 0x80;
             slow.send_to(&query, from).await.unwrap();
         }
-        for _ in 0..QUESTIONS {
+        for _ in 0..QUERY_COUNT {
             let length = timeout(IDLE_TIMEOUT, client.recv(&mut buffer)).await.unwrap().unwrap();
             let reply = Message::from_vec(&buffer[..length]).unwrap();
             assert_eq!(reply.metadata.response_code, ResponseCode::NoError);

@@ -66,7 +66,7 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     #[tokio::test]
-    async fn a_part_that_panics_restarts_until_it_ends() {
+    async fn a_panicking_component_restarts_until_it_finishes() {
         let begun = AtomicU32::new(0);
         supervise("test", || async {
             tokio::task::yield_now().await;
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pause_grows_to_its_limit_and_is_reset_after_a_long_run() {
+    fn the_restart_delay_grows_to_its_limit_and_resets_after_a_long_run() {
         let mut restart_delay = RestartDelay::default();
         let mut after = |ran| restart_delay.next_delay(Duration::from_millis(ran)).as_millis();
         assert_eq!([5, 5, 5, 5, 5, 5, 5, 9_999].map(&mut after), [0, 25, 50, 100, 200, 400, 400, 400]);

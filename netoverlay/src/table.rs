@@ -431,14 +431,14 @@ mod tests {
     }
 
     #[test]
-    fn an_address_outside_its_network_is_refused() {
+    fn an_address_outside_its_network_is_rejected() {
         let mut table = table();
         table.endpoints[0].address = [10, 51, 0, 2].into();
         assert!(matches!(table.check(), Err(InvalidTable::Outside { .. })));
     }
 
     #[test]
-    fn an_endpoint_on_an_unknown_node_is_refused() {
+    fn an_endpoint_on_an_unknown_node_is_rejected() {
         let mut table = table();
         table.endpoints[0].node = NodeId::new("b");
         assert!(matches!(table.check(), Err(InvalidTable::Missing { .. })));

@@ -26,7 +26,7 @@ pub(crate) async fn limit_memory(core: Arc<Core>) {
     while let Some(max_bytes) = wait_until_over_limit(&core, &mut status).await {
         let now = status.borrow_and_update().clone();
         let keep = core.config.keep_entries.min(LARGE_LOG_RETAINED_MAX);
-        let surplus = core.store.last_before_newest(max_bytes / 2).max(now.applied.saturating_sub(keep));
+        let surplus = core.store.purge_index_for_size(max_bytes / 2).max(now.applied.saturating_sub(keep));
         let upto = surplus.min(now.snapshot).min(now.applied);
         let trigger = core.raft.trigger();
         let triggered = if upto > now.purged {

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gauge_tells_the_usual_from_the_present() {
+    fn the_gauge_separates_typical_from_current_sync_time() {
         let gauge = DiskGauge::default();
         assert_eq!(gauge.disk_status(), DiskStatus::default());
         for _ in 0..SYNC_SAMPLES {

@@ -142,9 +142,9 @@ impl Core {
     /// The disks of the other voters that this leader hears from.
     pub(crate) fn disks_of_voters(&self) -> BTreeMap<RaftId, DiskStatus> {
         let metrics = self.raft.metrics().current();
-        let heard = self.acked_within(&metrics, self.config.election_max);
+        let acked = self.acked_within(&metrics, self.config.election_max);
         let disks = self.context.disks.lock().expect("nothing panics while it holds this lock");
-        let voters = metrics.membership_config.voter_ids().filter(|id| heard.contains(id)).map(RaftId);
+        let voters = metrics.membership_config.voter_ids().filter(|id| acked.contains(id)).map(RaftId);
         voters.map(|id| (id, disks.get(&id).copied().unwrap_or_default())).collect()
     }
 
@@ -231,8 +231,8 @@ impl Core {
 
     /// The other members that have acknowledged a message of this leader within `time`.
     pub(crate) fn acked_within(&self, metrics: &Metrics, time: Duration) -> BTreeSet<u64> {
-        let heard = metrics.heartbeat.iter().flatten();
-        heard
+        let acked = metrics.heartbeat.iter().flatten();
+        acked
             .filter(|(id, at)| **id != self.config.id.0 && at.is_some_and(|at| at.elapsed() < time))
             .map(|(id, _)| *id)
             .collect()

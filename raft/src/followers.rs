@@ -24,14 +24,14 @@ impl Log {
     pub fn followers(&self) -> Vec<Follower> {
         let core = self.core();
         let metrics = core.raft.metrics().current();
-        let heard = |id: u64| metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
+        let last_ack = |id: u64| metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
         let replication = metrics.replication.iter().flatten();
         replication
             .filter(|(id, _)| **id != core.config.id.0)
             .map(|(id, matched)| Follower {
                 id: RaftId(*id),
                 matched: matched.map_or(0, |matched| matched.index),
-                since_last_ack: heard(*id).map(|at| at.elapsed()),
+                since_last_ack: last_ack(*id).map(|at| at.elapsed()),
             })
             .collect()
     }

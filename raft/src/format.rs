@@ -310,7 +310,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_entry_is_encoded_the_same_where_it_lies(
+        fn zero_copy_encoding_of_an_entry_gives_the_same_bytes(
             term in any::<u64>(), leader in any::<u64>(), index in any::<u64>(), payload in payload(),
         ) {
             let entry = Entry { log_id: LogId { leader_id: LeaderId { term, node_id: leader }, index }, payload };

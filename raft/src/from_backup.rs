@@ -49,16 +49,16 @@ pub fn begin_with(config: &Config, me: &Member, index: u64, state: Box<dyn Froze
     write().map_err(io)?;
 
     let (wal, _) = open_wal(&dir, config)?;
-    let written = write_through(&wal, |done| Op::Vote { vote: Vote::new(TERM, me.id.0), done })
+    let written = write_and_sync(&wal, |done| Op::Vote { vote: Vote::new(TERM, me.id.0), done })
         .and_then(|()| check_failpoint("begin.purge"))
-        .and_then(|()| write_through(&wal, |done| Op::Purge { upto: last, done }))
+        .and_then(|()| write_and_sync(&wal, |done| Op::Purge { upto: last, done }))
         .and_then(|()| check_failpoint("begun"));
     wal.close();
     written.map_err(io)
 }
 
 /// Writes a record, and waits until it is durable.
-fn write_through(wal: &Wal, op: impl FnOnce(Completion) -> Op) -> std::io::Result<()> {
+fn write_and_sync(wal: &Wal, op: impl FnOnce(Completion) -> Op) -> std::io::Result<()> {
     let (done, completion) = oneshot::channel();
     wal.push(op(Completion::Notify(done)));
     let ended = || std::io::Error::other("the WAL writer stopped unexpectedly");

@@ -27,7 +27,7 @@ pub fn frame(bytes: &[u8]) {
     let Ok((from, body)) = wire::open(identity, me, frame) else { return };
     let again = wire::open(identity, me, wire::encode_envelope(identity, from, me, body.clone()));
     assert_eq!(again, Ok((from, body.clone())), "the frame does not round-trip");
-    wire::understand(body);
+    wire::convert_to_openraft(body);
 }
 
 /// The files of a log, in `dir`, which is empty before and after. The first byte decides whether the rest is
@@ -36,7 +36,7 @@ pub fn frame(bytes: &[u8]) {
 pub fn log(dir: &Path, bytes: &[u8]) {
     let Some((first, rest)) = bytes.split_first() else { return };
     match first % 2 {
-        0 => wal::fuzz::as_it_is(dir, rest),
+        0 => wal::fuzz::write_raw_segment(dir, rest),
         _ => wal::fuzz::sealed(dir, rest),
     }
     wal::fuzz::recover_twice(dir);
@@ -84,17 +84,17 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_the_fuzzer_kept_do_no_harm() {
+    fn frame_fuzz_corpus_passes() {
         replay("raft_frame", |_, bytes| frame(bytes));
     }
 
     #[test]
-    fn logs_that_the_fuzzer_kept_do_no_harm() {
+    fn log_fuzz_corpus_passes() {
         replay("raft_log", log);
     }
 
     #[test]
-    fn snapshots_that_the_fuzzer_kept_do_no_harm() {
+    fn snapshot_fuzz_corpus_passes() {
         replay("raft_snapshot", snapshot);
     }
 }

@@ -92,9 +92,9 @@ impl ClusterEpoch {
     pub fn restored(self, unix_seconds: u64, tail: u32) -> Self {
         const EPOCH: u64 = 1_767_225_600;
         /// The minimum increment, in case the machine's clock is wrong.
-        const LEAP_MIN: u64 = 1000;
+        const INCREMENT_MIN: u64 = 1000;
         let by_clock = Some(unix_seconds.saturating_sub(EPOCH)).filter(|seconds| *seconds < 1 << 31);
-        Self(((self.0 >> 32) + LEAP_MIN).max(by_clock.unwrap_or(0)) << 32 | u64::from(tail))
+        Self(((self.0 >> 32) + INCREMENT_MIN).max(by_clock.unwrap_or(0)) << 32 | u64::from(tail))
     }
 
     /// The position in the sequence of epochs, from 1.

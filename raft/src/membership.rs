@@ -48,10 +48,10 @@ pub(crate) async fn finish_changes(core: Arc<Core>) {
             // Wait for any change in progress in this term: the lock holder completes its own change.
             let _guard = core.membership_lock.lock().await;
             if unfinished(&core.status.borrow()) {
-                tracing::info!("finishing a change of voters that an earlier leader began");
+                tracing::info!("completing a membership change that a previous leader started");
                 let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
                 if let Err(error) = core.raft.change_membership(nothing, false).await {
-                    tracing::warn!(%error, "the change of voters cannot be finished yet");
+                    tracing::warn!(%error, "cannot complete the membership change yet");
                 }
             }
         }

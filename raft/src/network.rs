@@ -184,7 +184,7 @@ impl PeerContext {
     /// An append request, with the information that a leader adds to it.
     fn append(&self, to: RaftId, request: &AppendEntriesRequest<Types>) -> Bytes {
         let full = self.full_members(true).into_iter().map(|id| id.0).collect();
-        wire::seal_append(self.identity, self.local_id, to, request, full)
+        wire::encode_append(self.identity, self.local_id, to, request, full)
     }
 
     /// The members whose log disk is full. A leader uses the followers' reports; other members use the leader's.

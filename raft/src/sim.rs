@@ -229,16 +229,16 @@ thread_local! {
 /// Calls `strike` once, the next time this thread reaches `point`, and makes the interrupted operation fail. `point`
 /// is one of [`FAILPOINTS`] or [`OFFLINE_FAILPOINTS`].
 pub fn arm(point: &str, strike: impl FnOnce() + 'static) {
-    assert!(is_point(point), "unknown failpoint {point}");
+    assert!(is_failpoint(point), "unknown failpoint {point}");
     ARMED.set(Some((point.to_owned(), Box::new(strike))));
 }
 
-fn is_point(point: &str) -> bool {
+fn is_failpoint(point: &str) -> bool {
     FAILPOINTS.contains(&point) || OFFLINE_FAILPOINTS.contains(&point)
 }
 
 pub(crate) fn check_failpoint(point: &'static str) -> io::Result<()> {
-    debug_assert!(is_point(point), "failpoint {point} is not registered");
+    debug_assert!(is_failpoint(point), "failpoint {point} is not registered");
     let armed = ARMED.with_borrow_mut(|armed| armed.take_if(|(at, _)| at == point));
     let Some((_, strike)) = armed else { return Ok(()) };
     strike();

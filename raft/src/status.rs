@@ -99,11 +99,11 @@ impl Status {
     /// Replaces the status by `next`, and returns whether to notify watchers.
     fn replace_with(&mut self, mut next: Self) -> bool {
         // A heartbeat alone does not notify watchers.
-        let heard = next.quorum_seen_at.take();
+        let seen_at = next.quorum_seen_at.take();
         self.quorum_seen_at = None;
         let wait_for_change = *self != next;
         *self = next;
-        self.quorum_seen_at = heard;
+        self.quorum_seen_at = seen_at;
         wait_for_change
     }
 }

@@ -384,7 +384,7 @@ const APPEND_TAG: u32 = 5;
 const ENTRIES_TAG: u32 = 4;
 
 /// Like [`encode_envelope`], for an append request, whose entries are encoded without a copy.
-pub(crate) fn seal_append(
+pub(crate) fn encode_append(
     identity: ClusterIdentity,
     from: RaftId,
     to: RaftId,
@@ -460,7 +460,7 @@ pub(crate) fn open(
 
 /// Converts a message for openraft.
 #[cfg(any(test, feature = "fuzz"))]
-pub(crate) fn understand(body: Body) {
+pub(crate) fn convert_to_openraft(body: Body) {
     use crate::types::{SnapshotMeta, Vote};
     match body {
         Body::Append(append) => drop(AppendRequest::try_from(append)),
@@ -503,7 +503,7 @@ mod tests {
     use crate::types::Vote;
 
     #[test]
-    fn a_message_for_another_is_refused() {
+    fn a_message_for_another_recipient_is_rejected() {
         let body = || Body::ReadIndex(Empty {});
         let identity = |cluster| ClusterIdentity { cluster: ClusterTag(cluster), epoch: ClusterEpoch::FIRST };
         let frame = encode_envelope(identity(1), RaftId(2), RaftId(3), body());
@@ -515,17 +515,17 @@ mod tests {
     }
 
     #[test]
-    fn a_message_of_another_incarnation_is_refused_and_a_later_one_ends_ours() {
+    fn a_message_from_another_epoch_is_rejected_and_a_later_epoch_supersedes_ours() {
         let identity = |epoch| ClusterIdentity { cluster: ClusterTag(1), epoch };
         let (first, second) = (ClusterEpoch::FIRST, ClusterEpoch::FIRST.next(7));
         let sealed = |of| encode_envelope(identity(of), RaftId(2), RaftId(3), Body::ReadIndex(Empty {}));
-        let heard = |of, by| open(identity(by), RaftId(3), sealed(of)).map_err(|unfit| unfit.newer_epoch);
-        assert!(heard(second, second).is_ok());
-        assert_eq!(heard(second, first), Err(Some(second)));
-        assert_eq!(heard(first, second), Err(None));
+        let receive = |of, by| open(identity(by), RaftId(3), sealed(of)).map_err(|unfit| unfit.newer_epoch);
+        assert!(receive(second, second).is_ok());
+        assert_eq!(receive(second, first), Err(Some(second)));
+        assert_eq!(receive(first, second), Err(None));
         // Two epochs were started from the same one, so neither supersedes the other.
-        assert_eq!(heard(first.next(8), second), Err(None));
-        assert_eq!(heard(second.next(0), first.next(8)), Err(Some(second.next(0))));
+        assert_eq!(receive(first.next(8), second), Err(None));
+        assert_eq!(receive(second.next(0), first.next(8)), Err(Some(second.next(0))));
     }
 
     proptest! {
@@ -548,7 +548,7 @@ mod tests {
         ];
         for entries in [Vec::new(), entries] {
             let request = sent(entries.clone());
-            let frame = seal_append(identity, RaftId(1), RaftId(2), &request, vec![3, 400]);
+            let frame = encode_append(identity, RaftId(1), RaftId(2), &request, vec![3, 400]);
             let (from, body) = open(identity, RaftId(2), frame).unwrap();
             let Body::Append(append) = body else { panic!("{body:?}") };
             assert_eq!((from, &append.full[..]), (RaftId(1), &[3, 400][..]));
@@ -558,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_with_a_hole_are_refused() {
+    fn entries_with_a_hole_are_rejected() {
         let vote: Vote = Vote::new_committed(1, 1);
         let entry = |index| {
             EntryPb::from(&Entry {

@@ -123,7 +123,7 @@ mod tests {
 
     #[rustfmt::skip]
     #[test]
-    fn the_best_fitting_offer_is_chosen() {
+    fn the_best_matching_platform_is_chosen() {
         for (wanted, offers, chosen) in [
             ("linux/arm64",  &["linux/amd64", "linux/arm64/v8"][..],                   Some("linux/arm64/v8")),
             ("linux/amd64",  &["linux/amd64/v3", "linux/amd64"],                       Some("linux/amd64")),

@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn long_names_and_data_come_back() {
+    fn long_names_and_data_round_trip() {
         let long = format!("{}/file", "d".repeat(150));
         let bytes = archive(|tar| {
             let mut header = tar::Header::new_gnu();
@@ -408,13 +408,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_end_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..2048)) {
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..2048)) {
             let mut reader = Reader::new(&bytes[..]);
             while let Ok(Some(_)) = reader.next() {}
         }
 
         #[test]
-        fn any_header_ends_without_panic(mut block in proptest::collection::vec(any::<u8>(), 512), kind in 0_u8..=255) {
+        fn arbitrary_headers_never_panic(mut block in proptest::collection::vec(any::<u8>(), 512), kind in 0_u8..=255) {
             block[156] = kind;
             let sum: u32 = block.iter().enumerate().map(|(i, b)| if (148..156).contains(&i) { 32 } else { u32::from(*b) }).sum();
             block[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());

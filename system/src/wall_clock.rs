@@ -70,14 +70,14 @@ mod tests {
     #[test]
     fn a_clock_has_the_offset_of_the_file_or_none() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let says = |text: &str| {
+        let offset_for = |text: &str| {
             std::fs::write(file.path(), text).unwrap();
             offset_ms(&File::open(file.path()).unwrap())
         };
-        assert_eq!(says("-2700000             \n"), Some(-2_700_000));
-        assert_eq!(says("60000"), Some(60_000));
+        assert_eq!(offset_for("-2700000             \n"), Some(-2_700_000));
+        assert_eq!(offset_for("60000"), Some(60_000));
         for nonsense in ["", "an hour", "99999999999999999999999"] {
-            assert_eq!(says(nonsense), None, "{nonsense}");
+            assert_eq!(offset_for(nonsense), None, "{nonsense}");
         }
         let time = UNIX_EPOCH + Duration::from_secs(100);
         assert_eq!(add_millis(time, -1_000), UNIX_EPOCH + Duration::from_secs(99));

@@ -47,7 +47,7 @@ fn read_seccomp_filters(path: &Path) -> Result<Vec<Vec<libc::sock_filter>>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(StartFailure::from_io(format_args!("read {}", path.display()), &error)),
     };
-    let damaged = || StartFailure::setup_error(format!("{} is damaged", path.display()));
+    let damaged = || StartFailure::setup_error(format!("{} is corrupt", path.display()));
     let mut filters = Vec::new();
     let mut rest = &bytes[..];
     while let Some((count, after)) = rest.split_first_chunk::<4>() {

@@ -150,9 +150,9 @@ pub enum MissingController {
 
 impl Limits {
     /// Returns these limits, minus any that the machine cannot enforce.
-    pub fn without_unsupported(mut self, lacks: &[MissingController]) -> Self {
-        for lack in lacks {
-            match lack {
+    pub fn without_unsupported(mut self, unsupported: &[MissingController]) -> Self {
+        for missing_controller in unsupported {
+            match missing_controller {
                 MissingController::Memory => self.memory_bytes = None,
                 MissingController::Cpu => self.nano_cpus = None,
                 MissingController::Pids => self.pids = None,
@@ -214,7 +214,7 @@ impl Cgroup {
         files
             .into_iter()
             .filter(|(_, controller, file)| missing(controller, file))
-            .map(|(lack, ..)| lack)
+            .map(|(missing_controller, ..)| missing_controller)
             .collect()
     }
 
@@ -360,8 +360,9 @@ impl Cgroup {
     fn stale_device_limits(&self, controller: &str, file: &str, limits: &[IoLimit]) -> Vec<String> {
         let text = self.read(controller, file);
         let devices = text.lines().filter_map(|line| line.split(' ').next());
-        let kept = |device: &&str| limits.iter().any(|at| format!("{}:{}", at.major, at.minor) == **device);
-        devices.filter(|device| device.contains(':') && !kept(device)).map(str::to_owned).collect()
+        let is_limited =
+            |device: &&str| limits.iter().any(|at| format!("{}:{}", at.major, at.minor) == **device);
+        devices.filter(|device| device.contains(':') && !is_limited(device)).map(str::to_owned).collect()
     }
 
     /// Restricts device access to the `allowed` rules.

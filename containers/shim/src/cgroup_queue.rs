@@ -24,7 +24,7 @@ impl CgroupOperation {
             Self::Freeze(frozen) => cgroup.set_frozen(*frozen),
             Self::Limit(limits) => {
                 cgroup.apply_limits(limits)?;
-                cgroup.lift_huge_pages(limits);
+                cgroup.clear_stale_huge_page_limits(limits);
                 Ok(())
             }
         }

@@ -117,7 +117,7 @@ fn exec_container(
     };
     match launch.tty {
         None => process::exec_program(&program),
-        Some(size) => process::become_program_on_terminal(&program, size, report),
+        Some(size) => process::exec_on_terminal(&program, size, report),
     }
 }
 

@@ -115,7 +115,7 @@ fn enter_container(target: &OwnedFd, program: &ProcessLaunch<'_>, reports: &Owne
             check(unsafe { libc::setsid() }, "setsid")?;
             match program.tty_size {
                 None => process::exec_program(program),
-                Some(size) => process::become_program_on_terminal(program, size, reports),
+                Some(size) => process::exec_on_terminal(program, size, reports),
             }
         }),
         ForkResult::Parent(child) => {

@@ -258,8 +258,9 @@ impl ExecTable {
 
     /// Aborts the pending starts that `which` selects.
     fn abort(&mut self, which: impl Fn(&ExecSession) -> bool) -> Vec<ExecSession> {
-        let (gone, kept) = std::mem::take(&mut self.starting).into_iter().partition(|(_, exec)| which(exec));
-        self.starting = kept;
+        let (gone, remaining) =
+            std::mem::take(&mut self.starting).into_iter().partition(|(_, exec)| which(exec));
+        self.starting = remaining;
         let gone: Vec<(PendingExec, ExecSession)> = gone;
         let given_up = |(pending_exec, mut exec): (PendingExec, ExecSession)| {
             pending_exec.abort();

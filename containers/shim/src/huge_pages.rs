@@ -112,7 +112,7 @@ impl Cgroup {
     }
 
     /// Removes the limits for page sizes that are no longer in `limits`.
-    pub fn lift_huge_pages(&self, limits: &Limits) {
+    pub fn clear_stale_huge_page_limits(&self, limits: &Limits) {
         let Some(controller) = self.layout.hugetlb_hierarchy() else { return };
         for size in supported_sizes().into_iter().filter(|size| !limits.huge_pages.contains_key(size)) {
             let none = if controller.is_empty() { "max" } else { "-1" };
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_called_as_the_kernel_calls_them() {
+    fn page_sizes_use_the_kernel_names() {
         for (bytes, text) in [(64 << 10, "64KB"), (2 << 20, "2MB"), (512 << 20, "512MB"), (16 << 30, "16GB")]
         {
             assert_eq!(name(bytes), text);

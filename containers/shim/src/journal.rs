@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_of_any_bytes_are_fields() {
+    fn journal_fields_can_hold_binary_values() {
         let mut fields = Vec::new();
         append_field(&mut fields, "A", b"b=c");
         append_field(&mut fields, "D", b"e\nf");

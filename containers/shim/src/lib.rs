@@ -36,7 +36,7 @@ pub fn in_user_namespace() -> bool {
 
 /// Whether overlayfs supports `lowerdir+`, one option per layer (Linux 6.8 and later). Older kernels reject the mount
 /// and log an error.
-pub fn overlay_takes_single_layers() -> bool {
+pub fn overlay_supports_lowerdir_append() -> bool {
     std::fs::read_to_string("/proc/sys/kernel/osrelease").is_ok_and(|release| version(&release) >= (6, 8))
 }
 
@@ -48,7 +48,7 @@ fn version(release: &str) -> (u32, u32) {
 }
 
 /// Sets whether core dumps of this process and its future children include their memory (`coredump_filter`).
-pub fn dump_own_memory(dumped: bool) -> std::io::Result<()> {
+pub fn include_memory_in_core_dumps(dumped: bool) -> std::io::Result<()> {
     const COREDUMP_FILTER_PATH: &str = "/proc/self/coredump_filter";
     const DUMP_ANON_PRIVATE: u32 = 1;
     let text = std::fs::read_to_string(COREDUMP_FILTER_PATH)?;

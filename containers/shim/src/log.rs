@@ -155,14 +155,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_line_waits_for_its_end() {
+    fn a_partial_line_is_buffered_until_its_newline() {
         let (lines, rest) = format(Stream::Stderr, b"one\ntwo", "T");
         assert_eq!(lines, b"T stderr F one\n");
         assert_eq!(rest, 3);
     }
 
     #[test]
-    fn a_long_line_is_kept_in_parts() {
+    fn a_long_line_is_split_into_fragments() {
         let text = vec![b'x'; LINE_MAX + 1];
         let (lines, rest) = format(Stream::Stdout, &text, "T");
         assert!(lines.starts_with(b"T stdout P x"));

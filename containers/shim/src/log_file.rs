@@ -83,8 +83,9 @@ impl LogFile {
             return;
         };
         let unfinished = self.temp_archive_path();
-        let kept = index < self.options.files_max;
-        if status != 0 || !kept || fs::rename(&unfinished, compressed_path(&self.path, index)).is_err() {
+        let is_retained = index < self.options.files_max;
+        if status != 0 || !is_retained || fs::rename(&unfinished, compressed_path(&self.path, index)).is_err()
+        {
             let _ = fs::remove_file(unfinished);
             return;
         }
@@ -122,7 +123,7 @@ impl LogFile {
         // Log followers identify files by inode, so the gzip comment records the original file's inode. It also
         // records the mtime, in case the inode is reused.
         let data = from.metadata()?;
-        let made_of = format!("{} {} {}", data.ino(), data.mtime(), data.mtime_nsec());
+        let source_identity = format!("{} {} {}", data.ino(), data.mtime(), data.mtime_nsec());
         // SAFETY: the shim is single-threaded, so the child may keep using the allocator; the calls affect only
         // the child.
         match unsafe { libc::fork() } {
@@ -132,7 +133,7 @@ impl LogFile {
                     sys::keep_only(&[from.as_raw_fd(), to.as_raw_fd()]);
                     // SAFETY: a call on this process only. Compression gets the lowest priority.
                     let _ = unsafe { libc::nice(19) };
-                    let mut out = GzBuilder::new().comment(made_of).write(&to, Compression::fast());
+                    let mut out = GzBuilder::new().comment(source_identity).write(&to, Compression::fast());
                     io::copy(&mut from, &mut out)?;
                     out.finish()?;
                     Ok(())
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_rotated_and_the_oldest_goes() {
+    fn a_full_file_is_rotated_and_the_oldest_deleted() {
         let directory = std::env::temp_dir().join(format!("rswarm-shim-log-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
         let path = directory.join("log");
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compressed_file_takes_the_place_its_original_has_by_then() {
+    fn a_compressed_file_gets_the_current_rotation_index_of_its_original() {
         let directory = std::env::temp_dir().join(format!("rswarm-shim-gz-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
         let path = directory.join("log");
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_drops_and_counts() {
+    fn output_is_dropped_and_counted_when_the_disk_is_full() {
         if !Path::new("/dev/full").exists() {
             return rswarm_testing::skip!("no /dev/full");
         }

@@ -89,7 +89,7 @@ fn main() -> ExitCode {
         libc::chdir(c"/".as_ptr());
     }
     // Undo the daemon's setting that excludes memory from core dumps. Without `/proc`, there is nothing to undo.
-    let _ = rswarm_shim::dump_own_memory(true);
+    let _ = rswarm_shim::include_memory_in_core_dumps(true);
     match bundle.and_then(|bundle| run(&bundle, &run_directory)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

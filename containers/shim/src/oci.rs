@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn names_become_numbers_and_only_root_has_capabilities_in_effect() {
+    fn user_names_resolve_to_ids_and_only_root_has_effective_capabilities() {
         let web = of(&user(33), true);
         assert_eq!(web["root"]["path"], "/there/rootfs");
         assert_eq!(
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_the_shim_applies_or_the_machine_refuses_are_left_out() {
+    fn settings_that_the_shim_applies_or_the_machine_rejects_are_omitted() {
         let free = of(&user(0), true);
         assert_eq!(free["linux"]["resources"], json!({"devices": [{"allow": false}]}));
         assert_eq!(free["linux"]["sysctl"], json!({"kernel.shmmax": "7"}));

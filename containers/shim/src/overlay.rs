@@ -24,8 +24,8 @@ fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
         let tree = sys::open_tree(libc::AT_FDCWD, &path.to_string_lossy(), true)?;
         return sys::move_mount(&tree, &target);
     }
-    if !rswarm_shim::overlay_takes_single_layers() {
-        return mount_overlay_in_one(bundle, mount_point);
+    if !rswarm_shim::overlay_supports_lowerdir_append() {
+        return mount_with_option_string(bundle, mount_point);
     }
     let overlay = FileSystem::open("overlay")?;
     let set = |key: &str, path: &Path| {
@@ -46,7 +46,7 @@ fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
 }
 
 /// Mounts the overlay with a single option string. That is limited to one page, so layers are passed as descriptors.
-fn mount_overlay_in_one(bundle: &Bundle, mount_point: &Path) -> Result<()> {
+fn mount_with_option_string(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let launch = &bundle.launch_options;
     let directories = launch.lower.iter().chain([&launch.upper, &launch.work]);
     let opened: Vec<OwnedFd> =

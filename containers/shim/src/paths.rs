@@ -109,8 +109,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_lead_to_places_beneath_the_root() {
-        for (path, target, place) in [
+    fn symlinks_resolve_beneath_the_root() {
+        for (path, target, expected) in [
             (
                 "/etc/resolv.conf",
                 "../run/systemd/resolve/stub-resolv.conf",
@@ -120,7 +120,7 @@ mod tests {
             ("/etc/a", "./b//c", "/etc/b/c"),
             ("/a", "../../../b", "/b"),
         ] {
-            assert_eq!(resolve_link_target(path, target), place);
+            assert_eq!(resolve_link_target(path, target), expected);
         }
     }
 }

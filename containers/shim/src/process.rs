@@ -93,11 +93,7 @@ pub fn kill_and_reap(child: &Child) {
 }
 
 /// Executes the command on a new terminal, after sending the master side to the shim.
-pub fn become_program_on_terminal(
-    program: &ProcessLaunch<'_>,
-    size: WindowSize,
-    report: &OwnedFd,
-) -> Result<()> {
+pub fn exec_on_terminal(program: &ProcessLaunch<'_>, size: WindowSize, report: &OwnedFd) -> Result<()> {
     let (master, slave) = terminal::open(size)?;
     sys::send_with_fds(report.as_raw_fd(), b"T", &[master.as_raw_fd()])
         .map_err(|error| StartFailure::from_io("hand over the terminal", &error))?;
@@ -302,8 +298,8 @@ fn switch_user(user: &User, users: Option<&UserNamespace>, capabilities: u64) ->
         check(libc::setresgid(user.gid, user.gid, user.gid), "setresgid")?;
         check(libc::setresuid(user.uid, user.uid, user.uid), "setresuid")?;
         check(libc::prctl(libc::PR_SET_KEEPCAPS, 0), "PR_SET_KEEPCAPS")?;
-        let kept = if user.uid == 0 { capabilities } else { 0 };
-        let (low, high) = (kept as u32, (kept >> 32) as u32);
+        let retained = if user.uid == 0 { capabilities } else { 0 };
+        let (low, high) = (retained as u32, (retained >> 32) as u32);
         let header: [u32; 2] = [CAPABILITY_VERSION_3, 0];
         // The effective, permitted and inheritable sets: first their low 32 bits, then their high 32 bits.
         let data: [u32; 6] = [low, low, 0, high, high, 0];

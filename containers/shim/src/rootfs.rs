@@ -27,7 +27,7 @@ pub fn build(bundle: &Bundle, users: Option<&UserNamespace>) -> Result<()> {
     let mut propagating = clone_propagating_mounts(bundle)?;
     mount_legacy(None, c"/", None, libc::MS_PRIVATE | libc::MS_REC, None, "make mounts private")?;
     if let Some(users) = users {
-        users.make_as_root()?;
+        users.create_files_as_root()?;
         // The container sees the files of its own directory through this mapped view.
         users.mount_idmapped_view(&bundle.directory)?;
         bundle.launch_options.lower.iter().try_for_each(|layer| users.mount_idmapped_view(layer))?;
@@ -63,7 +63,7 @@ pub fn build(bundle: &Bundle, users: Option<&UserNamespace>) -> Result<()> {
     bundle.spec.linux.devices.iter().try_for_each(|device| make_device(&root, device))?;
     if !bundle.spec.process.cwd.is_empty() {
         create_path(&root, &bundle.spec.process.cwd, true).map_err(|error| {
-            StartFailure::from_io(format_args!("make workdir {}", bundle.spec.process.cwd), &error)
+            StartFailure::from_io(format_args!("create workdir {}", bundle.spec.process.cwd), &error)
         })?;
     }
     set_sysctls(bundle, &root)?;
@@ -101,7 +101,7 @@ fn pivot_into(mount_point: &Path) -> Result<()> {
         check(libc::chdir(name.as_ptr()), "enter the root")?;
         let dot = c".".as_ptr();
         let pivoted = libc::syscall(libc::SYS_pivot_root, dot, dot);
-        check(pivoted, "pivot_root (a root on the initial ramdisk cannot be left: use switch_root first)")?;
+        check(pivoted, "pivot_root (not possible on the initial ramdisk: use switch_root first)")?;
         // The old root is now stacked on the new one at the same place.
         check(libc::umount2(dot, libc::MNT_DETACH), "detach the old root")?;
         check(libc::chdir(c"/".as_ptr()), "chdir /")?;
@@ -267,8 +267,8 @@ fn populate_dev(dev: &OwnedFd) -> Result<()> {
         let name = c_string(name)?;
         let (at, device) = (dev.as_raw_fd(), libc::makedev(major, minor));
         // SAFETY: `name` is a C string that outlives the call; `at` is an open directory.
-        let made = unsafe { libc::mknodat(at, name.as_ptr(), libc::S_IFCHR | 0o666, device) };
-        check(made, "create device node")?;
+        let result = unsafe { libc::mknodat(at, name.as_ptr(), libc::S_IFCHR | 0o666, device) };
+        check(result, "create device node")?;
     }
     for (target, name) in DEV_SYMLINKS {
         let (target, name) = (c_string(target)?, c_string(name)?);

@@ -314,7 +314,7 @@ fn receive_terminal(listener: &UnixListener, size: WindowSize) -> Result<OwnedFd
     stream.set_nonblocking(true).map_err(failed)?;
     let (_, mut descriptors) = sys::receive_with_fds(stream.as_raw_fd(), &mut [0; 4096]).map_err(failed)?;
     let terminal =
-        descriptors.pop().ok_or_else(|| StartFailure::setup_error("the runtime has sent no terminal"))?;
+        descriptors.pop().ok_or_else(|| StartFailure::setup_error("the runtime did not send a terminal"))?;
     let window = libc::winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: an open descriptor and a size that outlives the call.
     check(
@@ -355,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_runtimes_words_are_found_in_its_log() {
+    fn the_runtime_error_is_read_from_its_log() {
         let runc = "{\"level\":\"warning\",\"msg\":\"old\"}\n{\"level\":\"error\",\"msg\":\"runc create failed: \
                     exec: \\\"x\\\": executable file not found in $PATH\",\"time\":\"now\"}\n";
         assert_eq!(code(&last_error(runc).unwrap()), 127);

@@ -86,7 +86,7 @@ impl UserNamespace {
 
     /// From now on, files that this process creates belong to the container's root. The process keeps its
     /// privileges.
-    pub fn make_as_root(&self) -> Result<()> {
+    pub fn create_files_as_root(&self) -> Result<()> {
         const VERSION_3: u32 = 0x2008_0522;
         let header: [u32; 2] = [VERSION_3, 0];
         // The effective, permitted and inheritable sets: first their low 32 bits, then their high 32 bits.

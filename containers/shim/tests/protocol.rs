@@ -3,7 +3,7 @@
 mod hostile;
 
 #[test]
-fn lines_that_the_fuzzer_kept_do_no_harm() {
+fn protocol_fuzz_corpus_passes() {
     let corpus = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/shim_line");
     let mut count = 0;
     for file in std::fs::read_dir(&corpus).unwrap() {

@@ -246,13 +246,13 @@ mod tests {
 
     fn read(files: &[(&str, serde_json::Value)]) -> (tempfile::TempDir, DeviceRegistry) {
         let base = tempfile::tempdir().unwrap();
-        let places = ["etc", "run"].map(|name| base.path().join(name));
+        let spec_dirs = ["etc", "run"].map(|name| base.path().join(name));
         for (name, text) in files {
             let path = base.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text.to_string()).unwrap();
         }
-        let devices = DeviceRegistry::read(&places);
+        let devices = DeviceRegistry::read(&spec_dirs);
         (base, devices)
     }
 
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_directory_overrides_an_earlier_one_and_duplicates_in_one_are_refused() {
+    fn a_later_directory_overrides_an_earlier_one_and_duplicates_in_one_are_rejected() {
         let spec = |env: &str| json!({"cdiVersion": "0.5.0", "kind": "a.b/c", "devices": [{"name": "x", "containerEdits": {"env": [env]}}]});
         let (_base, devices) = read(&[("etc/a.json", spec("WHO=etc")), ("run/a.json", spec("WHO=run"))]);
         assert!(give(&devices, "a.b/c=x").unwrap().env.contains(&"WHO=run".to_owned()));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsupported_edit_is_refused_by_name() {
+    fn an_unsupported_edit_is_rejected_by_name() {
         let spec = |edits: serde_json::Value| json!({"cdiVersion": "1.1.0", "kind": "a.b/c", "devices": [{"name": "x", "containerEdits": edits}]});
         for (edits, message) in [
             (json!({"hooks": [{"hookName": "createContainer", "path": "/bin/true"}]}), "--runtime"),

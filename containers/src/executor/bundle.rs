@@ -221,7 +221,7 @@ fn build_oci_spec(
         .collect();
     // As with Docker, processes of any user may listen on port 80.
     let mut sysctls = serde_json::Map::new();
-    if !shares_our_network(request) {
+    if !uses_daemon_netns(request) {
         sysctls.insert("net.ipv4.ip_unprivileged_port_start".into(), json!("0"));
         sysctls.insert("net.ipv4.ping_group_range".into(), json!("0 2147483647"));
     }
@@ -336,7 +336,7 @@ fn numeric_gids(groups: &[String]) -> Vec<u32> {
 }
 
 /// Whether the container joins the daemon's network namespace, whose settings it must not change.
-fn shares_our_network(request: &ContainerRequest) -> bool {
+fn uses_daemon_netns(request: &ContainerRequest) -> bool {
     if request.options.host_network {
         return true;
     }

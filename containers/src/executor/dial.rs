@@ -46,5 +46,5 @@ fn create_netns_sockets(running: &RunningRecord) -> io::Result<(OwnedFd, Option<
         };
         Ok((socket(AddressFamily::INET)?, socket(AddressFamily::INET6).ok()))
     })?;
-    visit.join().map_err(|_| io::Error::other("the thread that enters the container has panicked"))?
+    visit.join().map_err(|_| io::Error::other("the thread that enters the container panicked"))?
 }

@@ -104,8 +104,8 @@ impl ContainerEntry {
         match timeout(REPLY_TIMEOUT, response).await {
             Ok(Ok(Reply::Failed { message, .. })) => Err(failed(message)),
             Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(error)) => Err(failed(format!("cannot reach its shim: {error}"))),
-            Err(_) => Err(failed("its shim is not responding".into())),
+            Ok(Err(error)) => Err(failed(format!("cannot reach the container's shim: {error}"))),
+            Err(_) => Err(failed("the container's shim is not responding".into())),
         }
     }
 

@@ -55,11 +55,11 @@ impl Executor {
         }
         let program =
             ShimBinary::create_sealed().map_err(io_error("cannot load the shim binary into memory"))?;
-        let (layout, lacks, unlimited) = match usable_cgroups(&config) {
-            Ok((layout, lacks)) if lacks.is_empty() => (Some(layout), lacks, None),
-            Ok((layout, lacks)) => {
-                let reason = format!("missing cgroup controllers: {lacks:?}");
-                (Some(layout), lacks, Some(reason))
+        let (layout, missing, unlimited) = match usable_cgroups(&config) {
+            Ok((layout, missing)) if missing.is_empty() => (Some(layout), missing, None),
+            Ok((layout, missing)) => {
+                let reason = format!("missing cgroup controllers: {missing:?}");
+                (Some(layout), missing, Some(reason))
             }
             Err(reason) => (None, Vec::new(), Some(reason)),
         };
@@ -68,8 +68,8 @@ impl Executor {
                 let found = OciRuntime::find(path, layout.as_ref()).await;
                 Some(found.map_err(|error| {
                     // Keep the cgroups if containers from a previous daemon still exist.
-                    let kept = fs::read_dir(containers(&config.root_dir));
-                    if kept.is_ok_and(|mut kept| kept.next().is_none()) {
+                    let outcome = fs::read_dir(containers(&config.root_dir));
+                    if outcome.is_ok_and(|mut outcome| outcome.next().is_none()) {
                         remove_idle_cgroups(layout.as_ref(), &config);
                     }
                     Error::Runtime(error)
@@ -88,7 +88,7 @@ impl Executor {
             config,
             shim_binary: program,
             cgroup_layout: layout,
-            missing_controllers: lacks,
+            missing_controllers: missing,
             unenforced_limits_reason: unlimited,
             runtime,
             apparmor: run_blocking(apparmor::AppArmor::open).await,
@@ -288,8 +288,8 @@ impl Executor {
         }
         // Containers may have exited while no daemon was running.
         let needs = |id: &str| self.entry(id).is_ok_and(|entry| !matches!(entry.state(), State::Exited(_)));
-        let kept = self.inner.memory_files.retain(needs);
-        kept.map_err(io_error("cannot remove the secrets and configs of former containers"))
+        let outcome = self.inner.memory_files.retain(needs);
+        outcome.map_err(io_error("cannot remove the secrets and configs of former containers"))
     }
 
     /// Recovers the state of a container after a period without a daemon.

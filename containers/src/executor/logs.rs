@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reused_inode_is_recognised_as_another_file() {
+    fn a_reused_inode_is_recognized_as_another_file() {
         let directory = rotated();
         let path = directory.path();
         let reused = fs::metadata(path.join("log.1")).unwrap().ino();
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_before_since_are_left_out() {
+    fn entries_before_since_are_omitted() {
         let directory = rotated();
         let query = LogQuery { since: Some("2026-01-01T00:00:04".into()), ..LogQuery::default() };
         assert_eq!(texts(directory.path(), query), ["line 4", "line 5"]);

@@ -485,8 +485,9 @@ impl Executor {
                 }
             }
             let root = &inner.config.root_dir;
-            let made = [&containers(root), &inner.base_layer, inner.trash.directory(), &inner.config.run_dir];
-            for directory in made {
+            let directories =
+                [&containers(root), &inner.base_layer, inner.trash.directory(), &inner.config.run_dir];
+            for directory in directories {
                 remove_directory(directory)?;
             }
             Ok(())
@@ -498,11 +499,11 @@ impl Executor {
     /// Why huge page limits cannot be enforced on this host, if so. Unlike other limits they are never ignored,
     /// because an application that sets one needs huge pages.
     fn lacks_huge_pages(&self, limits: &Limits) -> Option<String> {
-        let lacks = |size: &u64| match &self.inner.cgroup_layout {
+        let unsupported_reason = |size: &u64| match &self.inner.cgroup_layout {
             Some(layout) => layout.lacks_huge_pages(*size),
             None => Some("huge pages cannot be limited on this node: cgroups are unavailable".into()),
         };
-        limits.huge_pages.keys().find_map(lacks)
+        limits.huge_pages.keys().find_map(unsupported_reason)
     }
 
     fn lock_entries(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Arc<ContainerEntry>>> {

@@ -233,7 +233,7 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
     let files = request.memory_files.iter().map(|file| (&file.target, "secret or config"));
     for (target, what) in files.chain(request.api_socket_paths.iter().map(|target| (target, "socket"))) {
         if !is_target(target) || target.ends_with('/') || Path::new(target).starts_with("/proc") {
-            return reject(format!("{target:?} cannot be the path of a {what}"));
+            return reject(format!("{target:?} is not a valid path for a {what}"));
         }
     }
     if request.log_options.driver == LogDriver::Journald && !Path::new(JOURNAL_SOCKET).exists() {

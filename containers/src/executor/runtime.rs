@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runtimes_are_recognised_by_their_version_text() {
+    fn runtimes_are_recognized_by_their_version_text() {
         assert_eq!(read_version("runc version 1.1.5+ds1\ncommit: x\n"), Some(("runc", [1, 1])));
         assert_eq!(read_version("crun version 1.8.1\n"), Some(("crun", [1, 8])));
         assert_eq!(read_version("youki version: 0.5.7\n"), Some(("youki", [0, 5])));

@@ -64,7 +64,8 @@ impl ShimBinary {
         // The lock is passed as standard input, so it is held exactly as long as the shim lives.
         command.stdin(Stdio::from(lock)).stdout(Stdio::piped()).stderr(Stdio::from(shim_log));
         let mut child = command.spawn()?;
-        let mut stdout = child.stdout.take().ok_or_else(|| io::Error::other("the shim has no output"))?;
+        let mut stdout =
+            child.stdout.take().ok_or_else(|| io::Error::other("the shim has no stdout pipe"))?;
         // The process that was started only forks the shim and exits, so this does not wait for the
         // container.
         child.wait()?;

@@ -156,11 +156,11 @@ impl Executor {
     /// Calls `read` for each container, and collects the results that are not `None`.
     fn filter_map_entries<T>(&self, read: impl Fn(&ContainerEntry) -> Option<T>) -> BTreeMap<String, T> {
         let entries: Vec<Arc<ContainerEntry>> = self.lock_entries().values().cloned().collect();
-        let kept = max_cached_containers(getrlimit(Resource::Nofile).current);
+        let cached_max = max_cached_containers(getrlimit(Resource::Nofile).current);
         let mut found = BTreeMap::new();
         for entry in entries {
             let Some(value) = read(&entry) else { continue };
-            if found.len() >= kept {
+            if found.len() >= cached_max {
                 entry.stat_files.close(|| ());
             }
             found.insert(entry.id.clone(), value);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn kept_files_show_the_present_use_in_both_kinds_of_hierarchies() {
+    fn cached_stat_files_report_current_usage_on_cgroup_v1_and_v2() {
         let unified = tempfile::tempdir().unwrap();
         write(
             unified.path(),
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn most_files_that_can_be_opened_are_left_to_others() {
+    fn the_cache_uses_a_small_share_of_the_open_file_limit() {
         assert_eq!(max_cached_containers(Some(1024)) * FILES_PER_CONTAINER, 256);
         assert_eq!([None, Some(1 << 20)].map(max_cached_containers), [CACHED_CONTAINERS_MAX; 2]);
     }

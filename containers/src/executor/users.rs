@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_range_is_refused() {
+    fn an_invalid_range_is_rejected() {
         for text in ["", "5", "a:b", "0:65536", "100000:1", "4294967295:65536"] {
             assert!(text.parse::<UserIds>().is_err(), "{text}");
         }

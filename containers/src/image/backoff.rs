@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registry_chooses_the_pause_within_bounds() {
+    fn retry_after_is_honored_within_bounds() {
         let busy = |seconds: Option<u64>| RequestError::Status {
             status: 429,
             error_message: String::new(),

@@ -43,7 +43,7 @@ impl Store {
     /// # Errors
     /// [`Error::InUse`], [`Error::NotFound`], or [`Error::Ambiguous`] if several ids begin with `name`.
     pub fn remove(&self, name: &str, force: bool) -> Result<SweepResult> {
-        let (reference, kept) = (name.parse::<Reference>().ok(), self.service_images());
+        let (reference, in_use) = (name.parse::<Reference>().ok(), self.service_images());
         // Under the lock, finding the image, checking its leases and removing it are one step.
         self.update(|index| {
             let digest = match reference.as_ref().and_then(|reference| index.find(reference)) {
@@ -67,7 +67,7 @@ impl Store {
             let held = leases.values().any(|image| *image == digest);
             let holders =
                 leases.iter().filter(|(_, image)| **image == digest).map(|(holder, _)| holder.clone());
-            let holders: Vec<String> = holders.chain(retained::services(index, &kept, &digest)).collect();
+            let holders: Vec<String> = holders.chain(retained::services(index, &in_use, &digest)).collect();
             if last && !holders.is_empty() && !force {
                 return Err(Error::InUse { image: name.into(), holders: holders.join(", ") });
             }
@@ -93,7 +93,7 @@ impl Store {
         unwanted: impl Fn(&Image, &ImageConfig) -> bool,
     ) -> Result<PruneResult> {
         let named_by_services = self.service_images();
-        let (images, kept) = self.update(|index| {
+        let (images, in_use) = self.update(|index| {
             let named: BTreeSet<Digest> =
                 if all { BTreeSet::new() } else { index.references.values().cloned().collect() };
             let held: BTreeSet<Digest> = self.leases()?.into_values().collect();
@@ -107,15 +107,15 @@ impl Store {
                 let services = retained::services(index, &named_by_services, &image.digest);
                 (image, services)
             };
-            let (gone, kept): (Vec<_>, Vec<_>) =
+            let (gone, in_use): (Vec<_>, Vec<_>) =
                 gone.map(services).partition(|(_, services)| services.is_empty());
             let gone: Vec<Image> = gone.into_iter().map(|(image, _)| image).collect();
             index.images.retain(|digest, _| gone.iter().all(|image| image.digest != *digest));
             let images = &index.images;
             index.references.retain(|_, digest| images.contains_key(digest));
-            Ok((gone, kept))
+            Ok((gone, in_use))
         })?;
-        Ok(PruneResult { images, retained: kept, sweep_result: self.sweep_unreferenced()? })
+        Ok(PruneResult { images, retained: in_use, sweep_result: self.sweep_unreferenced()? })
     }
 
     /// Protects `image` from removal until [`Store::release`]. `holder` is a container ID. The lease survives a restart
@@ -220,8 +220,8 @@ impl Store {
     }
 
     fn lease_path(&self, holder: &str) -> Result<PathBuf> {
-        let word = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-        if !(1..=128).contains(&holder.len()) || holder.starts_with('.') || !holder.bytes().all(word) {
+        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
+        if !(1..=128).contains(&holder.len()) || holder.starts_with('.') || !holder.bytes().all(is_allowed) {
             return rejected_error("image lease", format!("invalid holder name `{holder}`"));
         }
         Ok(self.inner.directory.join("leases").join(holder))

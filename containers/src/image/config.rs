@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nulls_and_absences_are_empty() {
+    fn null_and_missing_fields_are_empty() {
         let bytes = br#"{"os":"linux","architecture":"amd64","config":{"Cmd":null,"Env":["A=b"],"ExposedPorts":{"80/tcp":{}},
             "Healthcheck":{"Test":["CMD","/x"],"Interval":5000000000,"Retries":0}},"rootfs":{"type":"layers","diff_ids":null}}"#;
         let (config, layers) = parse(&Digest::compute(bytes), bytes).unwrap();
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_images_and_nonsense_are_refused() {
+    fn windows_images_and_invalid_input_are_rejected() {
         for (bytes, why) in
             [(&br#"{"os":"windows","rootfs":{}}"#[..], "not Linux"), (b"{", "EOF"), (b"{}", "rootfs")]
         {

@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_is_kept_for_its_owner_alone_and_forgotten() {
+    fn a_login_is_stored_with_private_permissions_and_can_be_removed() {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("logins.json");
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clusters_credentials_help_a_node_without_a_login() {
+    fn a_node_without_a_login_uses_the_cluster_credentials() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("logins.json");
         let registries = RegistrySettings { login_file: Some(file.clone()), ..RegistrySettings::default() };
@@ -351,7 +351,7 @@ mod tests {
         assert_eq!(find(&registries, "lan"), Credentials::None);
         save_credentials(&file, "lan:5000", "own", "password").unwrap();
         assert_eq!(Some(find(&registries, "lan:5000")), basic("own", "password"));
-        let given = registries.with_given("lan:5000", Credentials::Token("g".into()));
+        let given = registries.with_request_credentials("lan:5000", Credentials::Token("g".into()));
         assert_eq!(find(&given, "lan:5000"), Credentials::Token("g".into()));
         assert_eq!(find(&given, "docker.io"), Credentials::Token("t".into()));
     }
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_do_not_show() {
+    fn secrets_are_redacted() {
         assert!(!format!("{:?}", basic("u", "hunter2")).contains("hunter2"));
     }
 }

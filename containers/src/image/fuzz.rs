@@ -51,7 +51,7 @@ pub fn document(bytes: &[u8]) {
 pub fn reference(bytes: &[u8]) {
     let Ok(Ok(reference)) = str::from_utf8(bytes).map(str::parse::<Reference>) else { return };
     for text in [reference.to_string(), reference.familiar_string()] {
-        assert_eq!(text.parse().as_ref(), Ok(&reference), "{text:?} is another image");
+        assert_eq!(text.parse().as_ref(), Ok(&reference), "{text:?} does not round-trip");
     }
 }
 
@@ -82,13 +82,13 @@ mod tests {
     }
 
     #[test]
-    fn layers_that_the_fuzzer_kept_do_no_harm() {
+    fn layer_fuzz_corpus_passes() {
         let dir = tempfile::tempdir().unwrap();
         replay("image_layer", |bytes| layer(dir.path(), bytes));
     }
 
     #[test]
-    fn other_image_inputs_that_the_fuzzer_kept_do_no_harm() {
+    fn other_image_fuzz_corpora_pass() {
         replay("image_document", document);
         replay("image_reference", reference);
         replay("registry_challenge", challenge);

@@ -151,7 +151,7 @@ impl Store {
             // If the archive has both formats, the OCI one is used, because it keeps the images' manifests,
             // and so their digests.
             (Some(_), Some(_)) => match self.oci_images(&contents) {
-                Ok(images) if !images.is_empty() => self.named_by_docker(images, &contents)?,
+                Ok(images) if !images.is_empty() => self.add_docker_names(images, &contents)?,
                 _ => self.docker_images(&contents)?,
             },
             (Some(_), None) => self.docker_images(&contents)?,
@@ -221,7 +221,7 @@ impl Store {
     }
 
     /// For an archive in both OCI and Docker format, adds the image names found in the Docker metadata.
-    fn named_by_docker(
+    fn add_docker_names(
         &self,
         mut images: Vec<(Digest, Vec<Reference>)>,
         contents: &ArchiveContents,
@@ -485,7 +485,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manifest_in_the_old_format_is_refused_with_the_cure() {
+    fn a_manifest_in_the_old_format_is_rejected_with_the_fix() {
         let old = br#"{"schemaVersion":1,"name":"x","fsLayers":[{"blobSum":"sha256:0"}]}"#;
         let manifest = Manifest::parse("manifest", old).unwrap();
         let error = manifest.for_platform("image `x`", &Platform::host()).unwrap_err().to_string();
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_in_archives_are_normalised_or_refused() {
+    fn paths_in_archives_are_normalized_or_rejected() {
         assert_eq!(normalize_path("", "./a//b").as_deref(), Some("a/b"));
         assert_eq!(normalize_path("x/y", "../z/layer.tar").as_deref(), Some("x/z/layer.tar"));
         assert_eq!(normalize_path("", "../a"), None);

@@ -87,10 +87,10 @@ impl Store {
         registries: &'a RegistrySettings,
     ) -> BoxFuture<'a, Result<ResolvedImage, NotFound>> {
         // Boxed, so that the future is compiled once here instead of in every crate that awaits it.
-        Box::pin(self.look_up_at_any(reference, registries))
+        Box::pin(self.resolve_at_any_host(reference, registries))
     }
 
-    async fn look_up_at_any(
+    async fn resolve_at_any_host(
         &self,
         reference: &Reference,
         registries: &RegistrySettings,
@@ -105,7 +105,7 @@ impl Store {
                 continue;
             }
             match self
-                .look_up_at(
+                .resolve_at_host(
                     host,
                     reference,
                     registries,
@@ -121,7 +121,7 @@ impl Store {
         Err(why)
     }
 
-    async fn look_up_at(
+    async fn resolve_at_host(
         &self,
         host: &str,
         reference: &Reference,
@@ -138,9 +138,9 @@ impl Store {
             match source.remote.digest(&source.name()).await {
                 Ok(digest) => Ok((source, digest)),
                 Err(request_error) => {
-                    let lacks = matches!(request_error, RequestError::Status { status: 404, .. });
+                    let is_not_found = matches!(request_error, RequestError::Status { status: 404, .. });
                     Err(NotFound {
-                        is_confirmed_missing: lacks,
+                        is_confirmed_missing: is_not_found,
                         error_message: source.handle_request_error(&request_error).to_string(),
                     })
                 }
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_registry_that_failed_slowly_is_not_asked_again() {
+    fn only_a_registry_that_failed_slowly_is_not_retried() {
         let unresponsive = UnresponsiveHosts::default();
         unresponsive.record_failure("fast", Duration::from_millis(3), "refused");
         unresponsive.record_failure("slow", RESOLVE_TIMEOUT, "it does not answer");

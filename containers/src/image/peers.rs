@@ -113,8 +113,8 @@ enum PeerError {
 }
 
 impl PeerFetcher {
-    pub fn new(neighbours: Arc<dyn BlobPeers>) -> Self {
-        Self { peers: neighbours, bad_peers: Mutex::default() }
+    pub fn new(blob_peers: Arc<dyn BlobPeers>) -> Self {
+        Self { peers: blob_peers, bad_peers: Mutex::default() }
     }
 
     /// Copies a blob of `size` bytes, or a document of unknown size, into the store.

@@ -25,7 +25,7 @@ pub struct Reference {
 
 /// The reason why a string is not a valid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` is not an image name: {reason}")]
+#[error("`{text}` is not a valid image name: {reason}")]
 pub struct ReferenceError {
     text: String,
     reason: &'static str,
@@ -157,10 +157,10 @@ fn has_upper(text: &str) -> bool {
 }
 
 fn is_tag(tag: &str) -> bool {
-    let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
+    let is_word_char = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
     (1..=TAG_MAX).contains(&tag.len())
-        && tag.bytes().next().is_some_and(word)
-        && tag.bytes().all(|b| word(b) || b == b'.' || b == b'-')
+        && tag.bytes().next().is_some_and(is_word_char)
+        && tag.bytes().all(|b| is_word_char(b) || b == b'.' || b == b'-')
 }
 
 /// Checks for runs of letters and digits, separated by one `.`, one or two `_`, or any number of dashes.
@@ -181,10 +181,10 @@ fn is_host(registry: &str) -> bool {
     }
     let (host, port) = registry.split_once(':').map_or((registry, None), |(host, port)| (host, Some(port)));
     let label = |label: &str| {
-        let word = |b: u8| b.is_ascii_alphanumeric();
-        label.bytes().next().is_some_and(word)
-            && label.bytes().last().is_some_and(word)
-            && label.bytes().all(|b| word(b) || b == b'-')
+        let is_word_char = |b: u8| b.is_ascii_alphanumeric();
+        label.bytes().next().is_some_and(is_word_char)
+            && label.bytes().last().is_some_and(is_word_char)
+            && label.bytes().all(|b| is_word_char(b) || b == b'-')
     };
     host.split('.').all(label) && port.is_none_or(is_port)
 }
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn short_names_are_shown_short() {
+    fn names_are_displayed_in_familiar_form() {
         for text in ["nginx:1", "a/b:2", "localhost:5000/library/x:3", "ghcr.io/a/b:4"] {
             assert_eq!(text.parse::<Reference>().unwrap().familiar_string(), text);
         }
@@ -255,7 +255,7 @@ mod tests {
 
     #[rustfmt::skip]
     #[test]
-    fn nonsense_is_refused_with_the_reason() {
+    fn invalid_input_is_rejected_with_the_reason() {
         let long = "a".repeat(300);
         for (text, why) in [
             ("",                     "empty"),

@@ -81,7 +81,7 @@ impl RegistrySettings {
 
     /// The same settings with the credentials that came with a request.
     #[must_use]
-    pub fn with_given(&self, registry: &str, credentials: Credentials) -> Self {
+    pub fn with_request_credentials(&self, registry: &str, credentials: Credentials) -> Self {
         Self { request_credentials: Some((registry.to_owned(), credentials)), ..self.clone() }
     }
 
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_has_a_form_for_the_cluster() {
+    fn a_login_can_be_serialized_for_the_cluster() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("logins.json");
         credentials::save_credentials(&file, "lan:5000", "u", "p").unwrap();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_http_is_for_loopback_and_the_configured() {
+    fn plain_http_is_used_for_loopback_and_insecure_registries() {
         let mut registries = RegistrySettings {
             ca_files: [("localhost:5443".to_owned(), "/ca.pem".into())].into(),
             ..RegistrySettings::default()
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mirror_may_be_a_url_and_its_scheme_counts() {
+    fn the_scheme_of_a_mirror_url_is_honored() {
         let mut registries = RegistrySettings::default();
         for mirror in ["https://mirror.lan/", "http://old.lan:5000", "https://127.0.0.1:5443", "plain.lan"] {
             registries.add_mirror("docker.io", mirror).unwrap();

@@ -220,8 +220,8 @@ impl Store {
     }
 
     /// Sets the peers from which blobs are fetched before falling back to a registry.
-    pub fn set_peers(&self, neighbours: Option<Arc<dyn BlobPeers>>) {
-        self.inner.peer_fetcher.store(neighbours.map(|at| Arc::new(PeerFetcher::new(at))));
+    pub fn set_peers(&self, blob_peers: Option<Arc<dyn BlobPeers>>) {
+        self.inner.peer_fetcher.store(blob_peers.map(|at| Arc::new(PeerFetcher::new(at))));
     }
 
     /// All images, by name.

@@ -25,7 +25,7 @@ use super::{Digest, SizeLimits};
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
 const OPAQUE_WHITEOUT: &[u8] = b".wh..wh..opq";
 /// The maximum number of directories whose modification time is restored. This is cosmetic, and costs memory.
-const DATED_DIRECTORIES_MAX: usize = 100_000;
+const DIRECTORY_MTIMES_MAX: usize = 100_000;
 /// The buffer size for copying a file, in bytes.
 const COPY_BUFFER_BYTES: u64 = 1 << 17;
 /// The devices null, zero, full, random, urandom and tty.
@@ -296,7 +296,7 @@ impl<'a> Unpacker<'a> {
                     .map_err(|_| invalid_layer_error("cannot replace a directory that is not empty"))?;
             }
             (Some(ExistingKind::Whiteout | ExistingKind::Other), Kind::HardLink)
-                if self.is_itself(entry, parent, name)? =>
+                if self.is_self_link(entry, parent, name)? =>
             {
                 return Ok(());
             }
@@ -313,11 +313,11 @@ impl<'a> Unpacker<'a> {
                     return Err(invalid_layer_error("the link has no target"));
                 }
                 symlinkat(&entry.link[..], parent, name)?;
-                self.own_by_name(entry, parent, name)
+                self.set_owner_by_name(entry, parent, name)
             }
             Kind::Fifo => {
                 mknodat(parent, name, FileType::Fifo, Mode::from_raw_mode(0o600), 0)?;
-                self.own_with_mode(entry, parent, name)
+                self.set_owner_and_mode(entry, parent, name)
             }
             Kind::Device => self.create_device(entry, parent, name),
         }
@@ -372,7 +372,7 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Whether a hard link links a file to itself.
-    fn is_itself(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<bool> {
+    fn is_self_link(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<bool> {
         let (directory, target) = self.link_target(entry)?;
         let of = |directory: &OwnedFd, name: &[u8]| {
             statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).map(|stat| (stat.st_dev, stat.st_ino)).ok()
@@ -388,7 +388,7 @@ impl<'a> Unpacker<'a> {
         self.chown(|uid, gid| fchown(&directory, uid, gid), entry)?;
         set_xattrs(entry, directory.as_fd())?;
         fchmod(&directory, Mode::from_raw_mode(entry.mode))?;
-        if self.directory_mtimes.len() < DATED_DIRECTORIES_MAX {
+        if self.directory_mtimes.len() < DIRECTORY_MTIMES_MAX {
             self.directory_mtimes.push((
                 PathBuf::from(OsStr::from_bytes(&split_components(&entry.path)?.join(&b'/'))),
                 entry.mtime,
@@ -406,19 +406,19 @@ impl<'a> Unpacker<'a> {
         };
         let mode = Mode::from_raw_mode(0o600);
         match mknodat(parent, name, FileType::CharacterDevice, mode, makedev(major, minor)) {
-            Ok(()) => self.own_with_mode(entry, parent, name),
+            Ok(()) => self.set_owner_and_mode(entry, parent, name),
             // Device nodes cannot be created in a user namespace.
             Err(Errno::PERM) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    fn own_with_mode(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
-        self.own_by_name(entry, parent, name)?;
+    fn set_owner_and_mode(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
+        self.set_owner_by_name(entry, parent, name)?;
         Ok(rustix::fs::chmodat(parent, name, Mode::from_raw_mode(entry.mode), AtFlags::empty())?)
     }
 
-    fn own_by_name(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
+    fn set_owner_by_name(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         self.chown(|uid, gid| chownat(parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW), entry)?;
         Ok(utimensat(parent, name, &timestamps(entry.mtime), AtFlags::SYMLINK_NOFOLLOW)?)
     }

@@ -169,7 +169,7 @@ impl Store {
                 fs::rename(path, &trash).and_then(|()| remove(&trash))?;
             }
         }
-        let (kept, unused): (Vec<_>, Vec<_>) = self
+        let (in_use, unused): (Vec<_>, Vec<_>) = self
             .list(MANIFESTS_DIR)?
             .into_iter()
             .partition(|(digest, _)| retained.contains(digest) || is_recent(digest));
@@ -177,7 +177,7 @@ impl Store {
             return Ok(());
         }
         let mut needed = BTreeSet::new();
-        for (digest, _) in kept {
+        for (digest, _) in in_use {
             needed.extend(self.manifest(&digest)?.blobs().into_keys().map(str::to_owned));
         }
         let blobs = self.list(BLOBS_DIR)?.into_iter().filter(|(digest, _)| !needed.contains(digest));

@@ -67,11 +67,16 @@ impl VolumeStore {
         };
         // Container preparation may be retried. Files are copied without the lock, which would block other containers.
         if self.record(&name)?.is_none() {
-            let made = self.temp_path();
+            let staging = self.temp_path();
             let make = || {
-                fs::create_dir_all(made.join(DATA_DIR))?;
+                fs::create_dir_all(staging.join(DATA_DIR))?;
                 if let Some(layers) = image.filter(|_| !is_external) {
-                    self.copy_from_image(layers, target, &made.join(DATA_DIR), copy::tree_without_sync)?;
+                    self.copy_from_image(
+                        layers,
+                        target,
+                        &staging.join(DATA_DIR),
+                        copy::copy_tree_without_sync,
+                    )?;
                 }
                 let VolumeSpec { labels, options } = spec.clone();
                 let record = VolumeRecord {
@@ -82,11 +87,11 @@ impl VolumeStore {
                     ..VolumeRecord::default()
                 };
                 let bytes = serde_json::to_vec(&record)?;
-                write_atomically(&made.join(RECORD_FILE), &bytes).map_err(io::Error::other)?;
-                fs::rename(&made, self.path(&name))
+                write_atomically(&staging.join(RECORD_FILE), &bytes).map_err(io::Error::other)?;
+                fs::rename(&staging, self.path(&name))
             };
             let what = format!("create it from the image's files at {target}");
-            io_context(&name, &what, make().inspect_err(|_| drop(fs::remove_dir_all(&made))))?;
+            io_context(&name, &what, make().inspect_err(|_| drop(fs::remove_dir_all(&staging))))?;
         }
         let path =
             if is_external { self.mount_point(container, &name)? } else { self.path(&name).join(DATA_DIR) };

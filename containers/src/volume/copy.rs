@@ -36,13 +36,13 @@ pub(super) fn directory_flags() -> OFlags {
 /// # Errors
 /// On an I/O error, or if the tree is too deep. `to` is then incomplete.
 pub fn copy_tree(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
-    tree_without_sync(from, to)?;
+    copy_tree_without_sync(from, to)?;
     rustix::fs::syncfs(to)?;
     Ok(())
 }
 
 /// Like [`copy_tree`], without syncing.
-pub fn tree_without_sync(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
+pub fn copy_tree_without_sync(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
     copy_children(from, to, Path::new(""), &mut HardLinks { root: to, first_paths: HashMap::new() })
 }
 

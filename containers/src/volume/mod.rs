@@ -464,9 +464,9 @@ impl VolumeStore {
             return Err(Error::SnapshotExists { volume: name.into(), snapshot: snapshot.into() });
         }
         let home = self.path(name).join(SNAPSHOTS_DIR);
-        self.copy(name, &self.path(name).join(DATA_DIR), |made| {
+        self.copy(name, &self.path(name).join(DATA_DIR), |created| {
             fs::create_dir_all(&home)?;
-            fs::rename(made, home.join(snapshot))
+            fs::rename(created, home.join(snapshot))
         })
     }
 
@@ -496,10 +496,10 @@ impl VolumeStore {
         let _changing = self.lock_changes();
         let (from, volume) = (self.snapshot_path(name, snapshot)?, self.get(name)?);
         self.ensure_unused(name, users)?;
-        self.copy(name, &from, |made| {
+        self.copy(name, &from, |created| {
             let here = rustix::fs::CWD;
-            renameat_with(here, made, here, &volume.path, RenameFlags::EXCHANGE)?;
-            fs::remove_dir_all(made)
+            renameat_with(here, created, here, &volume.path, RenameFlags::EXCHANGE)?;
+            fs::remove_dir_all(created)
         })?;
         match self.record(name)? {
             Some(record) => self.write(name, &VolumeRecord { fresh: false, ..record }),
@@ -549,8 +549,8 @@ impl VolumeStore {
         generation: u64,
     ) -> Result<VolumeRecord> {
         backing_file_system(name, &spec)?;
-        let made = self.temp_path();
-        io_context(name, "create it", fs::create_dir_all(made.join(DATA_DIR)))?;
+        let created = self.temp_path();
+        io_context(name, "create it", fs::create_dir_all(created.join(DATA_DIR)))?;
         let VolumeSpec { labels, options } = spec;
         let record = VolumeRecord {
             created_at_ms: now_ms,
@@ -563,8 +563,8 @@ impl VolumeStore {
         };
         let bytes = serde_json::to_vec(&record).map_err(io::Error::other);
         let write = bytes.and_then(|bytes| {
-            write_atomically(&made.join(RECORD_FILE), &bytes).map_err(io::Error::other)?;
-            fs::rename(&made, self.path(name))?;
+            write_atomically(&created.join(RECORD_FILE), &bytes).map_err(io::Error::other)?;
+            fs::rename(&created, self.path(name))?;
             // The managers treat a reported generation as a guarantee that the copy exists.
             if generation == 0 { Ok(()) } else { fs::File::open(&self.directory)?.sync_all() }
         });
@@ -593,16 +593,16 @@ impl VolumeStore {
 
     /// Copies a tree to a temporary directory, and calls `publish` to move the copy to its destination.
     fn copy(&self, name: &str, from: &Path, publish: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
-        let made = self.temp_path();
+        let created = self.temp_path();
         let copy = || {
-            fs::create_dir(&made)?;
-            copy::copy_tree(&copy::open_directory(from)?, &copy::open_directory(&made)?)?;
-            publish(&made)
+            fs::create_dir(&created)?;
+            copy::copy_tree(&copy::open_directory(from)?, &copy::open_directory(&created)?)?;
+            publish(&created)
         };
         let copied = copy();
         if copied.is_err() {
             // If this fails, the next start removes the copy.
-            let _ = fs::remove_dir_all(&made);
+            let _ = fs::remove_dir_all(&created);
         }
         io_context(name, "copy it", copied)
     }
@@ -659,7 +659,7 @@ mod tests {
     use super::*;
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 
-    fn room() -> (tempfile::TempDir, Arc<VolumeStore>) {
+    fn temp_store() -> (tempfile::TempDir, Arc<VolumeStore>) {
         let directory = tempfile::tempdir().unwrap();
         let volumes =
             VolumeStore::open(directory.path().join("volumes"), directory.path().join("mounts")).unwrap();
@@ -683,12 +683,12 @@ mod tests {
     }
 
     #[test]
-    fn another_file_system_is_mounted_while_a_container_begins_and_never_removed_with_the_volume() {
+    fn an_external_file_system_is_mounted_for_container_start_and_never_deleted_with_the_volume() {
         if !rustix::process::geteuid().is_root() {
             rswarm_testing::skip!("mounting needs root");
             return;
         }
-        let (directory, volumes) = room();
+        let (directory, volumes) = temp_store();
         let files = directory.path().join("files");
         fs::create_dir(&files).unwrap();
         fs::write(files.join("file"), "theirs").unwrap();
@@ -724,15 +724,15 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_made_once_and_removed_when_no_container_has_it() {
-        let (_directory, volumes) = room();
+    fn a_volume_is_created_once_and_removed_when_no_container_has_it() {
+        let (_directory, volumes) = temp_store();
         let labels = BTreeMap::from([("tier".to_owned(), "db".to_owned())]);
         let labelled = VolumeSpec { labels, ..VolumeSpec::default() };
-        let made = volumes.create("data", labelled.clone(), 7).unwrap();
-        assert_eq!(volumes.create("data", labelled, 9).unwrap(), made);
+        let created = volumes.create("data", labelled.clone(), 7).unwrap();
+        assert_eq!(volumes.create("data", labelled, 9).unwrap(), created);
         assert!(matches!(volumes.create("data", plain(), 9), Err(Error::Differs(_))));
         let (path, hold) = volumes.prepare_volume("data", &plain(), ("c1", "/x"), None, (9, 0)).unwrap();
-        assert_eq!(path, made.path);
+        assert_eq!(path, created.path);
         let error = volumes.remove("data", nobody).unwrap_err().to_string();
         assert!(error.contains("being prepared"), "{error}");
         drop(hold);
@@ -749,8 +749,8 @@ mod tests {
 
     #[test]
     fn volumes_that_a_service_may_need_again_have_a_name_and_have_been_used() {
-        let (directory, volumes) = room();
-        let kept = |volumes: &VolumeStore| {
+        let (directory, volumes) = temp_store();
+        let retained = |volumes: &VolumeStore| {
             volumes.retained_names().unwrap().into_iter().collect::<Vec<_>>().join(" ")
         };
         let mut changes = volumes.watch_retained();
@@ -764,27 +764,27 @@ mod tests {
         let nfs = [("type", "nfs"), ("device", "192.0.2.1:/x")];
         let options = nfs.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         volumes.create("remote", VolumeSpec { options, ..plain() }, 0).unwrap();
-        assert_eq!((kept(&volumes), has_changed()), ("made".into(), true));
+        assert_eq!((retained(&volumes), has_changed()), ("made".into(), true));
         let _held = volumes.prepare_volume("data", &plain(), ("c1", "/x"), None, (0, 0)).unwrap();
-        assert_eq!(kept(&volumes), "made", "its container may never begin, and another node be tried");
+        assert_eq!(retained(&volumes), "made", "its container may never begin, and another node be tried");
         has_changed();
         volumes.mark_started(&["data".to_owned()]).unwrap();
-        assert_eq!((kept(&volumes), has_changed()), ("data made".into(), true));
+        assert_eq!((retained(&volumes), has_changed()), ("data made".into(), true));
         volumes.mark_started(&["data".to_owned(), "gone".to_owned()]).unwrap();
         assert!(!has_changed());
         volumes.remove("made", nobody).unwrap();
-        assert_eq!((kept(&volumes), has_changed()), ("data".into(), true));
+        assert_eq!((retained(&volumes), has_changed()), ("data".into(), true));
         // A record of an earlier version, and one that a crash has damaged.
         let record = directory.path().join("volumes/data/volume.json");
         for text in [r#"{"created_at_ms":1,"labels":{},"fresh":false}"#, "{"] {
             fs::write(&record, text).unwrap();
-            assert_eq!(kept(&volumes), "data");
+            assert_eq!(retained(&volumes), "data");
         }
     }
 
     #[test]
     fn a_snapshot_restores_the_files() {
-        let (directory, volumes) = room();
+        let (directory, volumes) = temp_store();
         let path = volumes.create("data", plain(), 0).unwrap().path;
         fs::create_dir(path.join("deep")).unwrap();
         fs::write(path.join("deep/file"), "one").unwrap();
@@ -817,7 +817,7 @@ mod tests {
             rswarm_testing::skip!("an overlay needs root");
             return;
         }
-        let (directory, volumes) = room();
+        let (directory, volumes) = temp_store();
         let (upper, lower) = (directory.path().join("upper"), directory.path().join("lower"));
         fs::create_dir_all(lower.join("usr/share/www")).unwrap();
         fs::create_dir_all(upper.join("usr/share/www")).unwrap();

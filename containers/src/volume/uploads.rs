@@ -18,11 +18,11 @@ impl VolumeStore {
 
     /// Checks that a snapshot of the volume fits on its disk.
     pub fn check_snapshot_space(&self, name: &str) -> Result<()> {
-        const SHARING_BLOCKS: [u32; 2] = [0x5846_5342, 0x9123_683e]; // XFS and btrfs
+        const REFLINK_FS_MAGICS: [u32; 2] = [0x5846_5342, 0x9123_683e]; // XFS and btrfs
         let check = |data: &Path| {
             let (disk, needed) = (rustix::fs::statfs(data)?, super::sync::measure_tree(data)?.bytes);
             let free = disk.f_bavail.saturating_mul(disk.f_frsize as u64);
-            if needed <= free || SHARING_BLOCKS.contains(&(disk.f_type as u32)) {
+            if needed <= free || REFLINK_FS_MAGICS.contains(&(disk.f_type as u32)) {
                 return Ok(());
             }
             Err(io::Error::other(format!(

@@ -1,6 +1,6 @@
 //! Tests of containers whose daemon or shim is killed.
 
-use super::bench::{Bench, Claim, TIMEOUT, claims, config, inside_words, signal, until};
+use super::bench::{Bench, Claim, TIMEOUT, claims, config, inside_command, signal, until};
 use rswarm_containers::executor::{ContainerRequest, Event, Executor, State};
 use std::fs::{self, File};
 use std::io::BufRead;
@@ -9,21 +9,21 @@ use std::process::{Command, ExitCode, Stdio};
 
 pub const CLAIMS: &[Claim] = claims![
     a_container_survives_its_starter_and_is_adopted,
-    an_unwatched_end_is_known_after_a_restart,
+    an_unobserved_exit_is_known_after_a_restart,
     a_container_dies_with_its_shim_and_is_known_to_be_lost,
-    a_half_made_container_is_swept_away,
+    a_partially_created_container_is_cleaned_up,
 ];
 
 /// Starts a container in a process that is then killed: `starter ROOT RUN CGROUP IMAGE ID WORDS...`.
 pub fn starter(args: &[String]) -> ExitCode {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let [root, run, cgroup, image, id, words @ ..] = args else {
+    let [root, run, cgroup, image, id, argv @ ..] = args else {
         panic!("starter ROOT RUN CGROUP IMAGE ID WORDS...");
     };
     runtime.block_on(async {
         let executor = Executor::open(config(root, run, cgroup)).await.unwrap();
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let mut request = ContainerRequest::new(id, vec![image.into()], inside_words(&words));
+        let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
+        let mut request = ContainerRequest::new(id, vec![image.into()], inside_command(&argv));
         request.labels.insert("task".into(), "t1".into());
         executor.create(request).await.unwrap();
         println!("{}", executor.start(id).await.unwrap().pid);
@@ -33,13 +33,13 @@ pub fn starter(args: &[String]) -> ExitCode {
 }
 
 /// Starts a container from a process that is then killed, and returns the container's PID.
-fn orphan(bench: &Bench, id: &str, words: &[&str]) -> i32 {
+fn orphan(bench: &Bench, id: &str, argv: &[&str]) -> i32 {
     let config = &bench.config;
     let mut starter = Command::new(std::env::current_exe().unwrap())
         .arg("starter")
         .args([&config.root_dir, &config.run_dir, &PathBuf::from(&config.cgroup_parent), &bench.image()])
         .arg(id)
-        .args(words)
+        .args(argv)
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
@@ -55,14 +55,14 @@ fn a_container_survives_its_starter_and_is_adopted(bench: &mut Bench) {
     bench.reopen();
     assert_eq!(bench.pid("orphan"), pid);
     assert_eq!(bench.executor.inspect("orphan").unwrap().labels["task"], "t1");
-    bench.until_said("orphan", "ready");
+    bench.wait_for_output("orphan", "ready");
     let mut events = bench.executor.events();
     let exit = bench.wait(bench.executor.stop("orphan", TIMEOUT)).unwrap().unwrap();
     assert_eq!(exit.code, 7);
     assert_eq!(bench.wait(events.next()), Some(Event::Exited { id: "orphan".into(), exit }));
 }
 
-fn an_unwatched_end_is_known_after_a_restart(bench: &mut Bench) {
+fn an_unobserved_exit_is_known_after_a_restart(bench: &mut Bench) {
     let pid = orphan(bench, "orphan", &["wait-for", "/data/go"]);
     File::create(format!("/proc/{pid}/root/data/go")).unwrap();
     let record = bench.config.root_dir.join("containers/orphan/exit.json");
@@ -108,7 +108,7 @@ fn a_container_dies_with_its_shim_and_is_known_to_be_lost(bench: &mut Bench) {
     }
 }
 
-fn a_half_made_container_is_swept_away(bench: &mut Bench) {
+fn a_partially_created_container_is_cleaned_up(bench: &mut Bench) {
     let request = bench.request(&["exit", "0"]);
     let id = request.id.clone();
     bench.wait(bench.executor.create(request)).unwrap();

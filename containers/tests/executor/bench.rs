@@ -37,7 +37,7 @@ pub struct Bench {
     pub directory: tempfile::TempDir,
     pub config: Config,
     pub executor: Executor,
-    pub made: usize,
+    pub request_count: usize,
 }
 
 impl Bench {
@@ -60,7 +60,7 @@ impl Bench {
         let cgroup = format!("rswarm-test-{}-{name}", std::process::id());
         let config = config(directory.path().join("root"), directory.path().join("run"), &cgroup);
         let executor = runtime.block_on(Executor::open(config.clone())).unwrap();
-        Self { runtime, directory, config, executor, made: 0 }
+        Self { runtime, directory, config, executor, request_count: 0 }
     }
 
     pub fn wait<T>(&self, future: impl Future<Output = T>) -> T {
@@ -74,9 +74,9 @@ impl Bench {
     }
 
     /// A request for a container that runs this test binary with `inside` and these arguments.
-    pub fn request(&mut self, words: &[&str]) -> ContainerRequest {
-        self.made += 1;
-        ContainerRequest::new(format!("c{}", self.made), vec![self.image()], inside_words(words))
+    pub fn request(&mut self, argv: &[&str]) -> ContainerRequest {
+        self.request_count += 1;
+        ContainerRequest::new(format!("c{}", self.request_count), vec![self.image()], inside_command(argv))
     }
 
     /// Asserts that a request with this change is rejected with a message that contains `message`.
@@ -99,8 +99,8 @@ impl Bench {
     }
 
     /// Starts this test binary with `inside` and these arguments in a new container.
-    pub fn begin(&mut self, words: &[&str]) -> String {
-        let request = self.request(words);
+    pub fn begin(&mut self, argv: &[&str]) -> String {
+        let request = self.request(argv);
         self.start(request).unwrap()
     }
 
@@ -135,7 +135,7 @@ impl Bench {
     }
 
     /// Waits for a line of the container's output.
-    pub fn until_said(&self, id: &str, message: &str) {
+    pub fn wait_for_output(&self, id: &str, message: &str) {
         let mut logs = self.executor.logs(id, LogQuery { follow: true, ..LogQuery::default() }).unwrap();
         self.wait(async {
             while let Some(entry) = logs.next().await {
@@ -158,7 +158,7 @@ impl Bench {
     /// machines are emulated.
     pub fn time_to_begin(&self, id: &str) -> Duration {
         let begun = Instant::now();
-        let probe = Probe::Exec { args: inside_words(&["exit", "0"]) };
+        let probe = Probe::Exec { args: inside_command(&["exit", "0"]) };
         let well = self.wait(self.executor.probe(id, &probe, TIMEOUT));
         assert!(well.is_healthy, "{well:?}");
         Duration::from_millis(50 + 10 * begun.elapsed().as_millis() as u64)
@@ -199,8 +199,8 @@ pub fn processes() -> Vec<String> {
         .collect()
 }
 
-pub fn inside_words(words: &[&str]) -> Vec<String> {
-    ["/bin/inside", "inside"].iter().chain(words).map(ToString::to_string).collect()
+pub fn inside_command(argv: &[&str]) -> Vec<String> {
+    ["/bin/inside", "inside"].iter().chain(argv).map(ToString::to_string).collect()
 }
 
 pub fn monotonic_ns() -> u64 {

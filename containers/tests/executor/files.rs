@@ -11,12 +11,12 @@ use std::time::Duration;
 
 pub const CLAIMS: &[Claim] = claims![
     mounts_are_what_was_asked_for,
-    links_in_the_image_do_not_lead_out,
-    files_are_mounted_where_an_image_has_links_to_nothing,
+    symlinks_in_the_image_cannot_escape_the_root,
+    files_can_be_mounted_over_dangling_symlinks,
     an_image_may_have_a_hundred_layers,
-    programs_that_watch_the_machine_are_given_its_files,
-    later_mounts_spread_as_far_as_asked,
-    files_are_copied_out_of_containers_and_their_remains,
+    monitoring_agents_can_mount_host_files,
+    mounts_propagate_as_requested,
+    files_are_copied_out_of_running_and_exited_containers,
     files_are_copied_into_a_container_and_nowhere_else,
 ];
 
@@ -63,7 +63,7 @@ fn mounts_are_what_was_asked_for(bench: &mut Bench) {
     assert_eq!(bench.run(request).0, 0, "another container sees what the first has written");
 }
 
-fn links_in_the_image_do_not_lead_out(bench: &mut Bench) {
+fn symlinks_in_the_image_cannot_escape_the_root(bench: &mut Bench) {
     let outside = bench.directory.path().join("outside");
     fs::create_dir(&outside).unwrap();
     let layer = bench.directory.path().join("links");
@@ -101,7 +101,7 @@ fn links_in_the_image_do_not_lead_out(bench: &mut Bench) {
 }
 
 /// Full OS images contain such dangling symlinks.
-fn files_are_mounted_where_an_image_has_links_to_nothing(bench: &mut Bench) {
+fn files_can_be_mounted_over_dangling_symlinks(bench: &mut Bench) {
     let zone = bench.directory.path().join("zone");
     fs::write(&zone, "UTC").unwrap();
     let etc = bench.image().join("etc");
@@ -126,8 +126,8 @@ fn an_image_may_have_a_hundred_layers(bench: &mut Bench) {
     layers.iter().for_each(|layer| fs::create_dir(layer).unwrap());
     // Before Linux 6.5, mount options are limited to one page. With one option per layer, certain layer counts would
     // fit, but leave no space for the writable layer.
-    let most = 4096 / ("lowerdir+=,".len() + layers[0].as_os_str().len());
-    for number in [100, most, most - 1, most - 2] {
+    let layers_max = 4096 / ("lowerdir+=,".len() + layers[0].as_os_str().len());
+    for number in [100, layers_max, layers_max - 1, layers_max - 2] {
         let mut request = bench.request(&["exit", "3"]);
         request.lower_dirs.extend_from_slice(&layers[..number]);
         let (code, output) = bench.run(request);
@@ -135,7 +135,7 @@ fn an_image_may_have_a_hundred_layers(bench: &mut Bench) {
     }
 }
 
-fn programs_that_watch_the_machine_are_given_its_files(bench: &mut Bench) {
+fn monitoring_agents_can_mount_host_files(bench: &mut Bench) {
     let uptime = bench.directory.path().join("uptime");
     fs::write(&uptime, "1.00 1.00\n").unwrap();
     let mut request = bench.request(&["open", "/sys/kernel/uevent_seqnum", "/proc/uptime"]);
@@ -148,7 +148,7 @@ fn programs_that_watch_the_machine_are_given_its_files(bench: &mut Bench) {
     assert!(output.contains("/proc/uptime read ok\n/proc/uptime write EROFS\n"), "{output}");
 }
 
-fn later_mounts_spread_as_far_as_asked(bench: &mut Bench) {
+fn mounts_propagate_as_requested(bench: &mut Bench) {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
     let (fixture, none) = (bench.directory.path().join("shared"), None::<&str>);
     fs::create_dir(&fixture).unwrap();
@@ -191,7 +191,7 @@ fn copy_out(bench: &Bench, id: &str, path: &str) -> Result<tempfile::TempDir, St
     Ok(to)
 }
 
-fn files_are_copied_out_of_containers_and_their_remains(bench: &mut Bench) {
+fn files_are_copied_out_of_running_and_exited_containers(bench: &mut Bench) {
     let mut request = bench.request(&["write-and-wait", "/data/own", "/scratch/own"]);
     let volume = bench.directory.path().join("volume");
     fs::create_dir_all(volume.join("deep")).unwrap();
@@ -208,7 +208,7 @@ fn files_are_copied_out_of_containers_and_their_remains(bench: &mut Bench) {
         Mount::Bind { source: volume.join("deep/file"), target: "/data/volume/one".into(), readonly: true },
     ];
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "written");
+    bench.wait_for_output(&id, "written");
     let read = |directory: tempfile::TempDir| fs::read_to_string(directory.path().join("copy")).unwrap();
     assert_eq!(read(copy_out(bench, &id, "/data/own").unwrap()), "from inside");
     assert_eq!(read(copy_out(bench, &id, "/scratch/own").unwrap()), "from inside");

@@ -1,6 +1,6 @@
 //! Tests that nothing is left behind, even after many starts and killed daemons.
 
-use super::bench::{Bench, Claim, claims, config, inside_words, monotonic_ns, until};
+use super::bench::{Bench, Claim, claims, config, inside_command, monotonic_ns, until};
 use rswarm_containers::executor::{ContainerRequest, Executor};
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,8 +28,8 @@ pub fn churn(args: &[String]) -> ExitCode {
                 }
             }
             let id = format!("k{seed}-{number}");
-            let words: &[&str] = if random.below(2) == 0 { &["hang"] } else { &["exit", "0"] };
-            let mut request = ContainerRequest::new(&id, vec![image.into()], inside_words(words));
+            let argv: &[&str] = if random.below(2) == 0 { &["hang"] } else { &["exit", "0"] };
+            let mut request = ContainerRequest::new(&id, vec![image.into()], inside_command(argv));
             request.init = random.below(2) == 0;
             executor.create(request).await.unwrap();
             executor.start(&id).await.unwrap();
@@ -57,8 +57,9 @@ impl Random {
 
 /// `LEAKS=10000` sets the number of starts, and `SEED=7` sets the random seed.
 fn daemons_killed_at_random_leave_nothing_behind(bench: &mut Bench) {
-    let setting =
-        |name: &str, usual: u64| std::env::var(name).map_or(usual, |text| text.parse().expect("a number"));
+    let setting = |name: &str, default_value: u64| {
+        std::env::var(name).map_or(default_value, |text| text.parse().expect("a number"))
+    };
     let (wanted, seed) = (setting("LEAKS", 60), setting("SEED", 1));
     let mut random = Random(seed);
     let state = || {
@@ -80,8 +81,8 @@ fn daemons_killed_at_random_leave_nothing_behind(bench: &mut Bench) {
             .unwrap();
         // Kills the daemon after a few starts and a short time, at a random point of its work.
         let mut lines = std::io::BufReader::new(daemon.stdout.take().unwrap()).lines();
-        let turns = 1 + random.below(12);
-        for _ in 0..turns {
+        let rounds = 1 + random.below(12);
+        for _ in 0..rounds {
             let Some(line) = lines.next() else {
                 let mut message = String::new();
                 daemon.stderr.take().unwrap().read_to_string(&mut message).unwrap();
@@ -124,7 +125,7 @@ fn thirty_starts_leave_nothing(bench: &mut Bench) {
         let (code, output) = bench.run(request);
         assert_eq!(code, 0);
         latencies.push(output.trim().parse::<u64>().unwrap() - begun);
-        let id = format!("c{}", bench.made);
+        let id = format!("c{}", bench.request_count);
         bench.wait(bench.executor.remove(&id)).unwrap();
         if round == 0 {
             before = descriptors();

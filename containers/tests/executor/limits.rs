@@ -1,8 +1,8 @@
 //! Tests of cgroups: container resource limits, and updates to them.
 
 use super::bench::{Bench, Claim, claims};
-use super::beside::another_program_runs_inside;
-use super::ends::an_unwilling_program_is_killed_after_its_grace;
+use super::exec::exec_runs_a_process_in_the_container;
+use super::exits::a_process_that_ignores_the_stop_signal_is_killed_after_its_grace_period;
 use rswarm_containers::executor::Limits;
 use rswarm_shim::cgroup::CgroupLayout;
 use std::fs;
@@ -13,14 +13,14 @@ pub const CLAIMS: &[Claim] = claims![
     memory_is_limited_and_its_exhaustion_is_reported,
     processes_are_limited,
     cpu_is_limited_and_updated,
-    files_for_measurements_are_open_until_a_container_ends,
+    stat_files_stay_open_until_the_container_exits,
     a_unified_hierarchy_serves_as_well,
     a_device_that_was_made_cannot_be_opened,
     limits_are_seen_from_inside,
     limits_are_changed_while_it_runs,
-    the_limits_that_were_asked_for_last_hold,
-    huge_pages_are_limited_or_the_limit_is_refused,
-    written_bytes_are_limited_or_the_limit_is_refused,
+    the_latest_requested_limits_apply,
+    huge_pages_are_limited_or_the_limit_is_rejected,
+    written_bytes_are_limited_or_the_limit_is_rejected,
 ];
 
 fn memory_is_limited_and_its_exhaustion_is_reported(bench: &mut Bench) {
@@ -85,7 +85,7 @@ fn cpu_is_limited_and_updated(bench: &mut Bench) {
     });
 }
 
-fn files_for_measurements_are_open_until_a_container_ends(bench: &mut Bench) {
+fn stat_files_stay_open_until_the_container_exits(bench: &mut Bench) {
     if unlimited(bench) {
         return;
     }
@@ -120,8 +120,8 @@ fn a_unified_hierarchy_serves_as_well(bench: &mut Bench) {
     bench.reopen();
     assert!(bench.executor.unenforced_limits_reason().unwrap().contains("Memory"));
     a_device_that_was_made_cannot_be_opened(bench);
-    an_unwilling_program_is_killed_after_its_grace(bench);
-    another_program_runs_inside(bench);
+    a_process_that_ignores_the_stop_signal_is_killed_after_its_grace_period(bench);
+    exec_runs_a_process_in_the_container(bench);
     let request = bench.request(&["profile"]);
     assert_eq!(bench.run(request).0, 0);
     bench.wait(bench.executor.purge()).unwrap();
@@ -153,7 +153,7 @@ fn limits_are_changed_while_it_runs(bench: &mut Bench) {
     let mut request = bench.request(&["eat-and-wait", "40"]);
     request.limits = Limits { memory_bytes: Some(128 << 20), pids: Some(50), ..Limits::default() };
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "eaten");
+    bench.wait_for_output(&id, "eaten");
     let pid = bench.pid(&id);
     let update = |limits: Limits| bench.wait(bench.executor.update(&id, limits));
     let limit = || bench.wait(bench.executor.stats(&id)).unwrap().memory_limit_bytes;
@@ -171,7 +171,7 @@ fn limits_are_changed_while_it_runs(bench: &mut Bench) {
     assert_eq!(bench.pid(&id), pid, "it goes on");
 }
 
-fn huge_pages_are_limited_or_the_limit_is_refused(bench: &mut Bench) {
+fn huge_pages_are_limited_or_the_limit_is_rejected(bench: &mut Bench) {
     const PAGE: u64 = 2 << 20;
     let of = |bytes| Limits { huge_pages: [(PAGE, bytes)].into(), ..Limits::default() };
     let mut request = bench.request(&["huge-and-wait", "3"]);
@@ -187,7 +187,7 @@ fn huge_pages_are_limited_or_the_limit_is_refused(bench: &mut Bench) {
     }
     let pages = Pages::make(8);
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "mapped");
+    bench.wait_for_output(&id, "mapped");
     let limit = || {
         let groups = fs::read_to_string(format!("/proc/{}/cgroup", bench.pid(&id))).unwrap();
         let path = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap().to_owned();
@@ -226,30 +226,30 @@ fn disk_with_quotas() -> Option<String> {
 /// Printed if quotas cannot be tested.
 pub const NO_QUOTAS: &str = "skipped in part: no disk here keeps quotas of projects";
 
-fn written_bytes_are_limited_or_the_limit_is_refused(bench: &mut Bench) {
-    const MOST: u64 = 4 << 20;
+fn written_bytes_are_limited_or_the_limit_is_rejected(bench: &mut Bench) {
+    const QUOTA_BYTES: u64 = 4 << 20;
     let mut request = bench.request(&["fill", "/data/file", "8"]);
-    request.layer_bytes = Some(MOST);
+    request.layer_bytes = Some(QUOTA_BYTES);
     let Some(disk) = disk_with_quotas() else {
         let rejected = bench.start(request).unwrap_err().to_string();
         assert!(rejected.contains("mounted with prjquota"), "{rejected}");
         return eprintln!("{NO_QUOTAS}");
     };
     let directory = tempfile::tempdir_in(disk).unwrap();
-    let usual = std::mem::replace(&mut bench.config.root_dir, directory.path().join("root"));
+    let original_root = std::mem::replace(&mut bench.config.root_dir, directory.path().join("root"));
     bench.reopen();
     for _ in 0..2 {
         let (code, output) = bench.run(request.clone());
         assert_eq!(code, 0);
         let written: u64 = output.trim().parse().unwrap();
-        assert!((MOST / 2..=MOST).contains(&written), "{written} bytes were written");
+        assert!((QUOTA_BYTES / 2..=QUOTA_BYTES).contains(&written), "{written} bytes were written");
         bench.wait(bench.executor.remove(&request.id)).unwrap();
         bench.wait(bench.executor.wait_for_deletions());
     }
     request.layer_bytes = None;
     assert_eq!(bench.run(request).1.trim(), (8 << 20).to_string());
     bench.wait(bench.executor.purge()).unwrap();
-    bench.config.root_dir = usual;
+    bench.config.root_dir = original_root;
     bench.reopen();
 }
 
@@ -278,7 +278,7 @@ impl Drop for Pages {
     }
 }
 
-fn the_limits_that_were_asked_for_last_hold(bench: &mut Bench) {
+fn the_latest_requested_limits_apply(bench: &mut Bench) {
     if unlimited(bench) {
         return;
     }

@@ -13,7 +13,7 @@ pub const CLAIMS: &[Claim] = claims![
     a_long_log_is_rotated_and_followed,
     a_log_is_compressed_and_read_as_before,
     a_full_disk_of_logs_does_not_block_containers,
-    a_log_may_be_kept_nowhere_or_in_the_journal,
+    the_none_and_journald_log_drivers_work,
 ];
 
 fn both_streams_are_kept_in_order(bench: &mut Bench) {
@@ -65,7 +65,7 @@ fn a_log_is_compressed_and_read_as_before(bench: &mut Bench) {
     request.log_options =
         LogOptions { file_bytes_max: 200_000, files_max: 50, compress: true, ..LogOptions::default() };
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "19999");
+    bench.wait_for_output(&id, "19999");
     let directory = bench.config.root_dir.join("containers").join(&id);
     let names = || -> Vec<String> {
         let names = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().file_name());
@@ -128,7 +128,7 @@ fn a_full_disk_of_logs_does_not_block_containers(bench: &mut Bench) {
     held.unwrap();
 }
 
-fn a_log_may_be_kept_nowhere_or_in_the_journal(bench: &mut Bench) {
+fn the_none_and_journald_log_drivers_work(bench: &mut Bench) {
     let mut request = bench.request(&["speak"]);
     request.log_options.driver = LogDriver::None;
     let id = bench.start(request).unwrap();
@@ -152,7 +152,7 @@ fn a_log_may_be_kept_nowhere_or_in_the_journal(bench: &mut Bench) {
         other => panic!("{other:?}"),
     }
     // The test stands in for journald.
-    let made = ["/run/systemd", "/run/systemd/journal"].map(|path| (path, fs::create_dir(path).is_ok()));
+    let created = ["/run/systemd", "/run/systemd/journal"].map(|path| (path, fs::create_dir(path).is_ok()));
     let journal = std::os::unix::net::UnixDatagram::bind(socket).unwrap();
     journal.set_read_timeout(Some(TIMEOUT)).unwrap();
     let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -169,6 +169,6 @@ fn a_log_may_be_kept_nowhere_or_in_the_journal(bench: &mut Bench) {
         assert_eq!(bench.wait(bench.executor.wait(&id)).unwrap().code, 0);
     }));
     fs::remove_file(socket).unwrap();
-    made.iter().rev().filter(|(_, made)| *made).for_each(|(path, _)| fs::remove_dir(path).unwrap());
+    created.iter().rev().filter(|(_, created)| *created).for_each(|(path, _)| fs::remove_dir(path).unwrap());
     held.unwrap();
 }

@@ -3,8 +3,8 @@
 
 mod adoption;
 mod bench;
-mod beside;
-mod ends;
+mod exec;
+mod exits;
 mod files;
 mod inside;
 mod leaks;
@@ -23,19 +23,19 @@ use std::time::Instant;
 
 /// The test cases that depend on the kernel and its cgroups.
 const ON_ANOTHER_KERNEL: [&[Claim]; 6] =
-    [ends::CLAIMS, limits::CLAIMS, profile::CLAIMS, files::CLAIMS, memory_files::CLAIMS, users::CLAIMS];
+    [exits::CLAIMS, limits::CLAIMS, profile::CLAIMS, files::CLAIMS, memory_files::CLAIMS, users::CLAIMS];
 
 /// All test cases, in execution order.
 const THEMES: [&[Claim]; 14] = [
     starts::CLAIMS,
-    ends::CLAIMS,
+    exits::CLAIMS,
     logs::CLAIMS,
     adoption::CLAIMS,
     limits::CLAIMS,
     profile::CLAIMS,
     files::CLAIMS,
     memory_files::CLAIMS,
-    beside::CLAIMS,
+    exec::CLAIMS,
     streams::CLAIMS,
     users::CLAIMS,
     leaks::CLAIMS,

@@ -34,15 +34,15 @@ fn inside(bench: &Bench, id: &str, path: &str) -> PathBuf {
     format!("/proc/{}/root{path}", bench.pid(id)).into()
 }
 
-/// Collects the files under `directory` that contain `words`.
-fn holders(directory: PathBuf, words: &[u8], found: &mut Vec<PathBuf>) {
+/// Collects the files under `directory` that contain `needle`.
+fn holders(directory: PathBuf, needle: &[u8], found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let kind = entry.file_type().unwrap();
         if kind.is_dir() {
-            holders(entry.path(), words, found);
+            holders(entry.path(), needle, found);
         } else if kind.is_file() {
             let bytes = fs::read(entry.path()).unwrap();
-            found.extend(bytes.windows(words.len()).any(|part| part == words).then(|| entry.path()));
+            found.extend(bytes.windows(needle.len()).any(|part| part == needle).then(|| entry.path()));
         }
     }
 }
@@ -76,7 +76,7 @@ fn a_changed_file_is_whole_and_its_container_gets_the_signal(bench: &mut Bench) 
     let other = MemoryFile { target: "/etc/deep/other.conf".into(), ..file("other") };
     request.memory_files = vec![file("old"), other.clone()];
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "ready");
+    bench.wait_for_output(&id, "ready");
     let path = inside(bench, &id, TARGET);
     let mounts = |bench: &Bench| {
         let all = fs::read_to_string(format!("/proc/{}/mountinfo", bench.pid(&id))).unwrap();

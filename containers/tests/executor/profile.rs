@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 pub const CLAIMS: &[Claim] = claims![
     the_default_profile_holds_inside,
-    dangerous_system_calls_are_refused,
-    a_capability_opens_its_system_calls,
+    dangerous_system_calls_are_rejected,
+    a_capability_allows_its_system_calls,
     a_users_policy_replaces_the_default_one,
     a_32_bit_program_runs,
     a_program_whose_file_asks_for_a_capability_runs,
@@ -20,12 +20,12 @@ pub const CLAIMS: &[Claim] = claims![
     a_network_namespace_is_joined,
     a_container_on_its_nodes_network_sees_the_nodes_interfaces_and_names,
     names_are_generated,
-    a_domain_completes_the_host_name,
+    a_domain_completes_the_hostname,
     privileges_are_given_only_when_asked_for,
     options_of_a_container_hold_inside,
     annotations_are_in_the_specification,
     a_device_gives_only_the_requested_access,
-    invalid_devices_and_settings_of_the_machine_are_refused,
+    invalid_devices_and_settings_of_the_machine_are_rejected,
 ];
 
 fn restricts_devices() -> bool {
@@ -73,7 +73,7 @@ fn the_default_profile_holds_inside(bench: &mut Bench) {
     );
 }
 
-fn dangerous_system_calls_are_refused(bench: &mut Bench) {
+fn dangerous_system_calls_are_rejected(bench: &mut Bench) {
     let request = bench.request(&["calls"]);
     let output = bench.succeeds(request);
     assert!(output.lines().count() > 20);
@@ -84,7 +84,7 @@ fn dangerous_system_calls_are_refused(bench: &mut Bench) {
     }
 }
 
-fn a_capability_opens_its_system_calls(bench: &mut Bench) {
+fn a_capability_allows_its_system_calls(bench: &mut Bench) {
     let mut request = bench.request(&["grasp"]);
     request.options.cap_add = vec!["SYS_ADMIN".into()];
     let output = bench.succeeds(request);
@@ -181,12 +181,12 @@ fn the_user_is_looked_up_in_the_image(bench: &mut Bench) {
 }
 
 fn a_network_namespace_is_joined(bench: &mut Bench) {
-    let (made, namespace) = std::sync::mpsc::channel();
+    let (sender, namespace) = std::sync::mpsc::channel();
     let (done, wait) = std::sync::mpsc::channel::<()>();
     let owner = std::thread::spawn(move || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         let path = format!("/proc/{}/task/{}/ns/net", std::process::id(), nix::unistd::gettid());
-        made.send(PathBuf::from(path)).unwrap();
+        sender.send(PathBuf::from(path)).unwrap();
         // The thread exits when the sender is dropped.
         let _ = wait.recv();
     });
@@ -202,8 +202,8 @@ fn a_network_namespace_is_joined(bench: &mut Bench) {
 }
 
 fn a_container_on_its_nodes_network_sees_the_nodes_interfaces_and_names(bench: &mut Bench) {
-    let mut on_host = |words: &[&str]| {
-        let mut request = bench.request(words);
+    let mut on_host = |argv: &[&str]| {
+        let mut request = bench.request(argv);
         request.options.host_network = true;
         request.options.hosts = vec![("db".into(), "10.0.0.9".parse().unwrap())];
         bench.succeeds(request)
@@ -258,7 +258,7 @@ fn names_are_generated(bench: &mut Bench) {
     }
 }
 
-fn a_domain_completes_the_host_name(bench: &mut Bench) {
+fn a_domain_completes_the_hostname(bench: &mut Bench) {
     let mut request = bench.request(&["names"]);
     request.hostname = "web-1".into();
     request.addresses = vec!["10.0.0.7".parse().unwrap()];
@@ -354,7 +354,7 @@ fn a_device_gives_only_the_requested_access(bench: &mut Bench) {
     }
 }
 
-fn invalid_devices_and_settings_of_the_machine_are_refused(bench: &mut Bench) {
+fn invalid_devices_and_settings_of_the_machine_are_rejected(bench: &mut Bench) {
     let device = |source: &str, target: &str| Device {
         source: source.into(),
         target: target.into(),

@@ -2,7 +2,7 @@
 //! inside and outside, except for the differences listed here with their reasons.
 
 use super::bench::{self, Bench, Claim, claims};
-use super::{adoption, beside, ends, limits, streams};
+use super::{adoption, exec, exits, limits, streams};
 use rswarm_containers::executor::{Config, ContainerRequest, Error, Executor, Hook, Mount};
 use rswarm_control::model::{Device, Seccomp, Ulimit, Userns};
 use std::collections::BTreeSet;
@@ -13,11 +13,11 @@ use std::time::Duration;
 
 pub const CLAIMS: &[Claim] = claims![
     a_container_looks_the_same_inside_as_one_of_runc,
-    ends_are_reported_as_for_a_container_of_runc,
+    exits_are_reported_the_same_as_with_runc,
     claims_about_containers_hold_for_runc_too,
-    options_that_another_runtime_lacks_are_refused,
+    options_that_another_runtime_lacks_are_rejected,
     hooks_are_run_by_another_runtime_only,
-    an_unusable_runtime_is_refused_at_once,
+    an_unusable_runtime_is_rejected_at_once,
 ];
 
 /// The path of an installed runtime.
@@ -68,7 +68,7 @@ const MEANT: &[(&str, &str, &str)] = &[
 type Change = fn(&mut ContainerRequest);
 
 /// Requests for containers with different settings.
-const ASKED: &[(&str, Change)] = &[
+const REQUEST_CASES: &[(&str, Change)] = &[
     ("nothing", |_| {}),
     ("a user", |request| {
         request.user = "web".into();
@@ -161,7 +161,7 @@ fn seen(bench: &mut Bench) -> Vec<(String, BTreeSet<String>)> {
     };
     let mut found = Vec::new();
     for message in ["probe", "profile", "calls"] {
-        for (what, change) in ASKED {
+        for (what, change) in REQUEST_CASES {
             let mut request = bench.request(&[message]);
             request.hostname = "same".into();
             change(&mut request);
@@ -175,10 +175,10 @@ fn seen(bench: &mut Bench) -> Vec<(String, BTreeSet<String>)> {
     found
 }
 
-fn ends_are_reported_as_for_a_container_of_runc(bench: &mut Bench) {
-    let ours = told(bench);
+fn exits_are_reported_the_same_as_with_runc(bench: &mut Bench) {
+    let ours = observed_exits(bench);
     if by_runc(bench) {
-        let theirs = told(bench);
+        let theirs = observed_exits(bench);
         for (ours, theirs) in ours.iter().zip(&theirs) {
             assert_eq!(ours, theirs);
         }
@@ -191,19 +191,19 @@ fn ends_are_reported_as_for_a_container_of_runc(bench: &mut Bench) {
 }
 
 /// The ways in which containers exit: exit code, signal, and whether they were OOM-killed.
-fn told(bench: &mut Bench) -> Vec<(&'static str, i32, Option<i32>, bool)> {
+fn observed_exits(bench: &mut Bench) -> Vec<(&'static str, i32, Option<i32>, bool)> {
     type Act = fn(&Bench, &str);
     let limited = bench.executor.unenforced_limits_reason().is_none();
     let signalled = |number| -> Act {
         match number {
             9 => |bench, id| bench.wait(bench.executor.kill(id, 9)).unwrap(),
             _ => |bench, id| {
-                bench.until_said(id, "ready");
+                bench.wait_for_output(id, "ready");
                 bench.wait(bench.executor.kill(id, 15)).unwrap();
             },
         }
     };
-    let ways: &[(&'static str, &[&str], Act)] = &[
+    let cases: &[(&'static str, &[&str], Act)] = &[
         ("well", &["exit", "0"], |_, _| {}),
         ("not well", &["exit", "42"], |_, _| {}),
         ("by its own hand", &["abort"], |_, _| {}),
@@ -213,7 +213,7 @@ fn told(bench: &mut Bench) -> Vec<(&'static str, i32, Option<i32>, bool)> {
         ("no more lease", &["hang"], |_, _| {}),
     ];
     let mut found = Vec::new();
-    for (what, text, act) in ways.iter().filter(|(what, ..)| limited || *what != "want of memory") {
+    for (what, text, act) in cases.iter().filter(|(what, ..)| limited || *what != "want of memory") {
         let mut request = bench.request(text);
         request.limits.memory_bytes = limited.then_some(48 << 20);
         request.lease_duration = (*what == "no more lease").then_some(Duration::from_millis(300));
@@ -246,7 +246,7 @@ fn claims_about_containers_hold_for_runc_too(bench: &mut Bench) {
     if !by_runc(bench) {
         return;
     }
-    let all = [ends::CLAIMS, adoption::CLAIMS, beside::CLAIMS, streams::CLAIMS, limits::CLAIMS];
+    let all = [exits::CLAIMS, adoption::CLAIMS, exec::CLAIMS, streams::CLAIMS, limits::CLAIMS];
     for (name, claim) in all.into_iter().flatten() {
         if let Some((_, why)) = NOT_OF_RUNC.iter().find(|(other, _)| other == name) {
             println!("    {name}: not looked at: {why}");
@@ -262,11 +262,11 @@ fn claims_about_containers_hold_for_runc_too(bench: &mut Bench) {
 
 /// The test cases that do not apply to `runc`, with the reasons.
 const NOT_OF_RUNC: &[(&str, &str)] = &[(
-    "every_kind_of_end_is_recorded_and_explained",
+    "every_kind_of_exit_is_recorded_and_explained",
     "it needs an init of ours, and runc has its own words; the codes are compared above",
 )];
 
-fn options_that_another_runtime_lacks_are_refused(bench: &mut Bench) {
+fn options_that_another_runtime_lacks_are_rejected(bench: &mut Bench) {
     if !by_runc(bench) {
         return;
     }
@@ -310,7 +310,7 @@ fn hooks_are_run_by_another_runtime_only(bench: &mut Bench) {
     }
 }
 
-fn an_unusable_runtime_is_refused_at_once(bench: &mut Bench) {
+fn an_unusable_runtime_is_rejected_at_once(bench: &mut Bench) {
     let program = |name: &str, text: &str, mode: u32| {
         let path = bench.directory.path().join(name);
         fs::write(&path, text).unwrap();

@@ -9,7 +9,7 @@ use std::time::Duration;
 pub const CLAIMS: &[Claim] = claims![
     a_program_that_cannot_be_executed_is_explained,
     a_failed_setup_is_explained,
-    invalid_requests_are_refused,
+    invalid_requests_are_rejected,
     operations_may_be_repeated,
     a_cancelled_start_is_still_watched,
     an_init_reaps_and_passes_signals_on,
@@ -66,7 +66,7 @@ fn a_failed_setup_is_explained(bench: &mut Bench) {
     explained(&|request| request.netns = Some("/no/such/netns".into()), "open /no/such/netns: no such file");
 }
 
-fn invalid_requests_are_refused(bench: &mut Bench) {
+fn invalid_requests_are_rejected(bench: &mut Bench) {
     let bind = |source: &str, target: &str| {
         vec![Mount::Bind { source: source.into(), target: target.into(), readonly: true }]
     };
@@ -129,7 +129,7 @@ fn an_init_reaps_and_passes_signals_on(bench: &mut Bench) {
     request.init = true;
     request.user = "web".into();
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "ready");
+    bench.wait_for_output(&id, "ready");
     assert!(bench.output(&id).contains("my parent is rswarm-init, none is dead"), "{}", bench.output(&id));
     let exit = bench.wait(bench.executor.stop(&id, TIMEOUT)).unwrap().unwrap();
     assert_eq!((exit.code, exit.signal), (7, None));

@@ -27,7 +27,7 @@ fn attached_clients_write_to_standard_input(bench: &mut Bench) {
     let mut request = bench.request(&["echo"]);
     request.options.stdin = true;
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "ready");
+    bench.wait_for_output(&id, "ready");
     let (mut attached, mut reader) = listen(bench, &id);
     let mut input = File::from(attached.take_input().expect("its standard input"));
     input.write_all(b"one\n").unwrap();
@@ -63,19 +63,19 @@ fn a_containers_own_terminal_is_attached_to(bench: &mut Bench) {
     let init = bench.config.runtime.is_none();
     (request.tty, request.init) = (true, init);
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "24x80 on /dev/pts/0\r");
+    bench.wait_for_output(&id, "24x80 on /dev/pts/0\r");
     let (mut attached, mut reader) = listen(bench, &id);
     let terminal = attached.take_input().expect("its terminal");
     let size = rustix::termios::Winsize { ws_row: 9, ws_col: 33, ws_xpixel: 0, ws_ypixel: 0 };
     rustix::termios::tcsetwinsize(&terminal, size).unwrap();
     let mut terminal = File::from(terminal);
     terminal.write_all(b"\n").unwrap();
-    let mut heard = Vec::new();
-    while !String::from_utf8_lossy(&heard).contains("9x33 on /dev/pts/0") {
+    let mut received = Vec::new();
+    while !String::from_utf8_lossy(&received).contains("9x33 on /dev/pts/0") {
         let mut buffer = [0; 64];
         let count = reader.read(&mut buffer).unwrap();
         assert!(count > 0, "it has ended");
-        heard.extend_from_slice(&buffer[..count]);
+        received.extend_from_slice(&buffer[..count]);
     }
     // Ctrl-C reaches the process.
     terminal.write_all(b"\x03").unwrap();
@@ -116,9 +116,9 @@ fn an_awaited_client_gets_all_output_and_slows_the_container_down(bench: &mut Be
     request.options.awaits_listener = true;
     let id = bench.start(request).unwrap();
     let (mut attached, mut reader) = listen(bench, &id);
-    let mut heard = String::new();
-    reader.read_to_string(&mut heard).unwrap();
-    assert!(heard.lines().map(|line| line.parse::<u32>().unwrap()).eq(0..200_000), "something is missing");
+    let mut received = String::new();
+    reader.read_to_string(&mut received).unwrap();
+    assert!(received.lines().map(|line| line.parse::<u32>().unwrap()).eq(0..200_000), "something is missing");
     match bench.wait(attached.wait()).unwrap() {
         AttachEnd::Exited(exit) => assert_eq!(exit.code, 0),
         AttachEnd::Lagging => panic!("it is waited for"),

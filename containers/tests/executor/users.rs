@@ -1,7 +1,7 @@
 //! Tests of containers with a user namespace: root in the container has no privileges on the host, and files on disk
 //! keep their container IDs.
 
-use super::bench::{Bench, Claim, TIMEOUT, claims, inside_words};
+use super::bench::{Bench, Claim, TIMEOUT, claims, inside_command};
 use rswarm_containers::executor::{Error, ExecOptions, Mount, State};
 use rswarm_containers::files;
 use rswarm_control::model::{Seccomp, Userns};
@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub const CLAIMS: &[Claim] = claims![
-    root_in_a_user_namespace_has_no_rights_outside,
-    files_keep_the_numbers_that_users_have_inside,
-    the_default_profile_holds_for_users_of_its_own,
-    files_are_copied_as_its_own_users_have_them,
+    root_in_a_user_namespace_has_no_privileges_outside,
+    files_keep_their_container_uids,
+    the_default_profile_applies_in_a_user_namespace,
+    files_are_copied_with_container_uids,
     two_containers_never_share_a_range_of_user_ids,
 ];
 
@@ -43,13 +43,13 @@ fn status(bench: &Bench, id: &str, name: &str) -> String {
 
 fn first(bench: &Bench, id: &str) -> u32 {
     let map = fs::read_to_string(format!("/proc/{}/uid_map", bench.pid(id))).unwrap();
-    let words: Vec<u32> = map.split_whitespace().map(|word| word.parse().unwrap()).collect();
-    assert_eq!((words[0], words[2]), (0, 65_536), "{map}");
-    assert!(words[1] >= 0x7000_0000, "{map}");
-    words[1]
+    let fields: Vec<u32> = map.split_whitespace().map(|word| word.parse().unwrap()).collect();
+    assert_eq!((fields[0], fields[2]), (0, 65_536), "{map}");
+    assert!(fields[1] >= 0x7000_0000, "{map}");
+    fields[1]
 }
 
-fn root_in_a_user_namespace_has_no_rights_outside(bench: &mut Bench) {
+fn root_in_a_user_namespace_has_no_privileges_outside(bench: &mut Bench) {
     if cannot(bench) {
         return;
     }
@@ -72,7 +72,7 @@ fn root_in_a_user_namespace_has_no_rights_outside(bench: &mut Bench) {
             let (mut reader, writer) = std::io::pipe().unwrap();
             let null = || OwnedFd::from(File::open("/dev/null").unwrap());
             let exec = ExecOptions {
-                args: inside_words(&["who"]),
+                args: inside_command(&["who"]),
                 user: Some(user.into()),
                 ..ExecOptions::default()
             };
@@ -99,7 +99,7 @@ fn root_in_a_user_namespace_has_no_rights_outside(bench: &mut Bench) {
     }
 }
 
-fn files_keep_the_numbers_that_users_have_inside(bench: &mut Bench) {
+fn files_keep_their_container_uids(bench: &mut Bench) {
     if cannot(bench) {
         return;
     }
@@ -167,7 +167,7 @@ fn files_keep_the_numbers_that_users_have_inside(bench: &mut Bench) {
     }
 }
 
-fn the_default_profile_holds_for_users_of_its_own(bench: &mut Bench) {
+fn the_default_profile_applies_in_a_user_namespace(bench: &mut Bench) {
     if cannot(bench) {
         return;
     }
@@ -203,15 +203,15 @@ fn the_default_profile_holds_for_users_of_its_own(bench: &mut Bench) {
     let mut request = bench.request(&["orphans"]);
     (request.options.userns, request.init) = (Userns::Auto, true);
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "ready");
+    bench.wait_for_output(&id, "ready");
     assert_eq!(bench.wait(bench.executor.stop(&id, TIMEOUT)).unwrap().unwrap().code, 7);
     let mut request = bench.request(&["terminal"]);
     (request.options.userns, request.tty, request.user) = (Userns::Auto, true, "web".into());
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "24x80 on /dev/pts/0\r");
+    bench.wait_for_output(&id, "24x80 on /dev/pts/0\r");
 }
 
-fn files_are_copied_as_its_own_users_have_them(bench: &mut Bench) {
+fn files_are_copied_with_container_uids(bench: &mut Bench) {
     if cannot(bench) {
         return;
     }

@@ -223,9 +223,9 @@ impl Fixture {
 
     /// Asserts that nothing was written outside the store, and that it contains no partial files.
     pub fn assert_tidy(&self, what: &str) {
-        let beside: Vec<_> =
+        let siblings: Vec<_> =
             fs::read_dir(&self.directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(beside.len(), 2, "{what}: {beside:?}");
+        assert_eq!(siblings.len(), 2, "{what}: {siblings:?}");
         assert_eq!(fs::read_to_string(self.directory.path().join("canary")).unwrap(), "untouched", "{what}");
         assert_eq!(self.count("tmp"), 0, "{what}");
     }

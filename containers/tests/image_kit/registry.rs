@@ -122,10 +122,10 @@ impl Registry {
                 std::thread::spawn(move || {
                     let stream = stream?;
                     match tls {
-                        None => answer(stream, &base, &shelves),
+                        None => respond(stream, &base, &shelves),
                         Some(tls) => {
                             let connection = rustls::ServerConnection::new(tls).map_err(io::Error::other)?;
-                            answer(rustls::StreamOwned::new(connection, stream), &base, &shelves)
+                            respond(rustls::StreamOwned::new(connection, stream), &base, &shelves)
                         }
                     }
                 });
@@ -178,7 +178,7 @@ impl Registry {
 
 /// The parts of a request that matter here.
 #[derive(Default)]
-struct Asked {
+struct ParsedRequest {
     method: String,
     path: String,
     query: String,
@@ -189,8 +189,8 @@ struct Asked {
     body: Vec<u8>,
 }
 
-fn read<S: Read>(stream: &mut io::BufReader<S>) -> io::Result<Asked> {
-    let (mut requested, mut first) = (Asked::default(), true);
+fn read<S: Read>(stream: &mut io::BufReader<S>) -> io::Result<ParsedRequest> {
+    let (mut requested, mut first) = (ParsedRequest::default(), true);
     loop {
         let mut line = String::new();
         if stream.read_line(&mut line)? == 0 {
@@ -222,7 +222,7 @@ fn read<S: Read>(stream: &mut io::BufReader<S>) -> io::Result<Asked> {
     Ok(requested)
 }
 
-fn answer<S: Read + Write>(stream: S, base: &str, shelves: &Mutex<Shelves>) -> io::Result<()> {
+fn respond<S: Read + Write>(stream: S, base: &str, shelves: &Mutex<Shelves>) -> io::Result<()> {
     let mut stream = io::BufReader::new(stream);
     let requested = read(&mut stream)?;
     let (head, body, fault) = {
@@ -238,7 +238,7 @@ fn answer<S: Read + Write>(stream: S, base: &str, shelves: &Mutex<Shelves>) -> i
                 (format!("{status} No{after}"), Vec::new(), None)
             }
             fault => {
-                let (head, body) = shelves.answer(&requested, base);
+                let (head, body) = shelves.respond(&requested, base);
                 (head, body, fault)
             }
         }
@@ -274,7 +274,7 @@ impl Shelves {
         until
     }
 
-    fn answer(&mut self, requested: &Asked, base: &str) -> (String, Vec<u8>) {
+    fn respond(&mut self, requested: &ParsedRequest, base: &str) -> (String, Vec<u8>) {
         let json = "Content-Type: application/json";
         if requested.path == "/old-token" {
             return (
@@ -344,7 +344,7 @@ impl Shelves {
         }
     }
 
-    fn get(&self, requested: &Asked) -> (String, Vec<u8>) {
+    fn get(&self, requested: &ParsedRequest) -> (String, Vec<u8>) {
         let Some((kind, bytes)) = self.content.get(&requested.path) else {
             let words = br#"{"errors":[{"code":"MANIFEST_UNKNOWN","message":"manifest unknown"}]}"#;
             return ("404 Not Found\r\nContent-Type: application/json".into(), words.to_vec());

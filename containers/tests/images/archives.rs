@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tar::EntryType;
 
 /// An OCI archive whose index has an image with this `ref.name`, plus the entries in `others`.
-fn archive_beside(name: &str, others: &[Value], more: Vec<(String, Vec<u8>)>) -> Vec<u8> {
+fn archive_with_extras(name: &str, others: &[Value], more: Vec<(String, Vec<u8>)>) -> Vec<u8> {
     let (manifest, blobs) = oci_blobs(&[Layer::new().file("a", "").end()], gzip);
     let mut entries = others.to_vec();
     entries.push(json!({
@@ -36,14 +36,14 @@ fn a_tag_alone_does_not_name_an_image() {
         ("web:1.27", Some("web:1.27")),
         ("shop/web", Some("shop/web:latest")),
     ] {
-        let loaded = Fixture::new().load(archive_beside(name, &[], Vec::new())).unwrap().remove(0);
+        let loaded = Fixture::new().load(archive_with_extras(name, &[], Vec::new())).unwrap().remove(0);
         let expected: Vec<Reference> = expected.into_iter().map(|name| name.parse().unwrap()).collect();
         assert_eq!(loaded.references, expected, "{name}");
     }
 }
 
 #[test]
-fn signatures_and_unknown_documents_beside_an_image_are_left_out() {
+fn signatures_and_unknown_documents_beside_an_image_are_omitted() {
     let signature = json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
@@ -60,13 +60,13 @@ fn signatures_and_unknown_documents_beside_an_image_are_left_out() {
     ];
     let path = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::compute(bytes).hex());
     let more = [b"<x/>".to_vec(), b"{}".to_vec(), signature].map(|bytes| (path(&bytes), bytes)).to_vec();
-    let loaded = Fixture::new().load(archive_beside("shop/web:1", &others, more)).unwrap();
+    let loaded = Fixture::new().load(archive_with_extras("shop/web:1", &others, more)).unwrap();
     assert_eq!(loaded.len(), 1);
     assert_eq!(loaded[0].references[0].familiar_string(), "shop/web:1");
 }
 
 #[test]
-fn a_zstd_layer_may_begin_with_a_frame_to_skip() {
+fn a_zstd_layer_may_start_with_a_skippable_frame() {
     let parallel = |bytes: &[u8]| {
         let frame = [&[0x50, 0x2a, 0x4d, 0x18, 4, 0, 0, 0][..], b"size"].concat();
         let (one, two) = bytes.split_at(bytes.len() / 2);

@@ -53,7 +53,7 @@ fn an_upload_states_its_length_from_the_beginning() {
 }
 
 #[test]
-fn a_placeholder_in_a_challenge_does_not_decide_what_a_token_is_for() {
+fn a_placeholder_in_a_challenge_does_not_set_the_token_scope() {
     let registry = Registry::start();
     let push = Habits { scope: Some("repository%3Ax%3Apull%2Cpush"), ..Habits::default() };
     registry.guard(Auth::Bearer("Basic dTpw".into()));
@@ -69,12 +69,12 @@ fn a_placeholder_in_a_challenge_does_not_decide_what_a_token_is_for() {
 }
 
 #[test]
-fn a_registry_may_not_know_the_method_head() {
+fn a_registry_without_head_support_works() {
     round_trip(&Registry::start(), Habits { no_head: true, ..Habits::default() }).unwrap();
 }
 
 #[test]
-fn a_registry_behind_a_proxy_may_forget_its_tls_and_passwords_stay_encrypted() {
+fn http_urls_from_a_proxied_registry_are_upgraded_to_tls() {
     // The registry only accepts TLS, so a plaintext request would fail.
     round_trip(&Registry::start_tls(), Habits { forgets_tls: true, ..Habits::default() }).unwrap();
 }
@@ -85,7 +85,7 @@ fn a_token_server_may_redirect() {
 }
 
 #[test]
-fn a_name_that_does_not_exist_is_not_only_a_matter_of_credentials() {
+fn a_missing_repository_is_not_reported_only_as_an_auth_error() {
     let registry = Registry::start();
     registry.guard(Auth::Bearer("Basic dTpw".into()));
     registry.shelves.lock().unwrap().habits.hides_names = true;
@@ -99,7 +99,7 @@ fn a_name_that_does_not_exist_is_not_only_a_matter_of_credentials() {
 }
 
 #[test]
-fn a_self_signed_certificate_is_its_own_authority_but_not_for_other_names_or_dates() {
+fn a_self_signed_certificate_is_its_own_ca_but_not_for_other_names_or_dates() {
     for (name, year, why) in [
         ("127.0.0.1", 4000, None),
         ("registry.lan", 4000, Some("not valid for name")),
@@ -160,7 +160,7 @@ fn a_self_signed_certificate_may_be_among_those_of_the_machine() {
 }
 
 #[test]
-fn a_registry_that_wants_a_long_pause_is_not_asked_again_meanwhile() {
+fn a_registry_is_not_contacted_during_a_long_retry_after() {
     let registry = Registry::start();
     registry.offer("x", "1", &small());
     registry.shelves.lock().unwrap().habits.retry_after = Some(3600);

@@ -151,7 +151,7 @@ fn credential_helpers_are_asked() {
 }
 
 #[test]
-fn a_blob_that_breaks_off_again_and_again_arrives_by_parts() {
+fn a_repeatedly_interrupted_blob_is_resumed_until_complete() {
     for no_ranges in [false, true] {
         let (registry, fixture) = (Registry::start(), Fixture::new());
         let (_, blobs) = registry.offer("x", "1", &two_layers());
@@ -174,7 +174,7 @@ fn a_blob_that_breaks_off_again_and_again_arrives_by_parts() {
 }
 
 #[test]
-fn a_registry_that_falls_silent_is_asked_again_and_one_that_stays_so_is_given_up() {
+fn a_stalled_registry_is_retried_a_limited_number_of_times() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
     let (_, blobs) = registry.offer("x", "1", &two_layers());
     let path = format!("/v2/x/blobs/{}", blobs[0]);
@@ -192,7 +192,7 @@ fn a_registry_that_falls_silent_is_asked_again_and_one_that_stays_so_is_given_up
 }
 
 #[test]
-fn a_registry_that_is_overloaded_is_asked_again_and_a_refusal_is_final() {
+fn a_registry_that_is_overloaded_is_retried_and_a_refusal_is_final() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("x", "1", &small());
     registry.spoil("/v2/x/manifests/1", &[Fault::Status(503), Fault::Status(429), Fault::Cut(10)]);
@@ -208,7 +208,7 @@ fn a_registry_that_is_overloaded_is_asked_again_and_a_refusal_is_final() {
 }
 
 #[test]
-fn a_manifest_is_refused_for_its_size_before_it_is_read() {
+fn a_manifest_is_rejected_for_its_size_before_it_is_read() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
     let huge = vec![b' '; 5 << 20];
     let kind = "application/vnd.oci.image.manifest.v1+json".to_owned();
@@ -224,7 +224,7 @@ fn a_manifest_is_refused_for_its_size_before_it_is_read() {
 }
 
 #[test]
-fn a_blob_may_lie_elsewhere_and_credentials_stay_at_home() {
+fn blob_redirects_are_followed_without_forwarding_credentials() {
     let (registry, elsewhere, fixture) = (Registry::start(), Registry::start(), Fixture::new());
     let (_, blobs) = registry.offer("x", "1", &two_layers());
     registry.guard(Auth::Basic("Basic dTpw".into()));
@@ -311,9 +311,9 @@ impl Drop for Real {
 }
 
 #[test]
-fn debians_registry_takes_gives_and_guards() {
+fn debian_registry_supports_push_pull_and_auth() {
     let auth = "auth: {htpasswd: {realm: vault, path: DIRECTORY/htpasswd}}\n";
-    let Some(real) = Real::start("debians_registry_takes_gives_and_guards", auth) else { return };
+    let Some(real) = Real::start("debian_registry_supports_push_pull_and_auth", auth) else { return };
     let (fixture, reference) = (Fixture::new(), real.reference("shop/web:1"));
     let error = pull(&fixture, &reference).unwrap_err().to_string();
     assert!(error.contains("authentication required") && error.contains("rswarm login"), "{error}");
@@ -342,8 +342,8 @@ fn debians_registry_takes_gives_and_guards() {
 }
 
 #[test]
-fn debians_registry_with_a_damaged_blob_is_found_out() {
-    let Some(real) = Real::start("debians_registry_with_a_damaged_blob_is_found_out", "") else { return };
+fn a_corrupt_blob_in_the_debian_registry_is_detected() {
+    let Some(real) = Real::start("a_corrupt_blob_in_the_debian_registry_is_detected", "") else { return };
     let (fixture, reference) = (Fixture::new(), real.reference("web:1"));
     fixture.load(docker_archive(&[&reference.to_string()], &two_layers())).unwrap();
     push(&fixture, &reference, &RegistrySettings::default()).unwrap();
@@ -492,7 +492,7 @@ fn only_unwanted_images_are_pruned() {
 }
 
 #[test]
-fn a_name_is_looked_up_at_mirrors_first_and_a_silent_one_is_left_alone() {
+fn mirrors_are_tried_first_and_an_unresponsive_one_is_skipped() {
     let (mirror, registry) = (Registry::start(), Registry::start());
     let (digest, _) = registry.offer("x", "1", &small());
     let (mute, reference) = (TcpListener::bind("127.0.0.1:0").unwrap(), registry.reference("x:1"));
@@ -517,7 +517,7 @@ fn a_name_is_looked_up_at_mirrors_first_and_a_silent_one_is_left_alone() {
 }
 
 #[test]
-fn a_registry_that_expects_tls_is_recognised_by_the_words_of_its_web_server() {
+fn a_registry_that_requires_tls_is_recognized_by_its_error_page() {
     for words in [
         "Client sent an HTTP request to an HTTPS server.",
         "<center>The plain HTTP request was sent to HTTPS port</center>",

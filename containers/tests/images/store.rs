@@ -40,8 +40,8 @@ fn is_opaque(path: &Path) -> bool {
 // ---- hostile and odd layers ----
 
 #[test]
-fn hostile_layers_are_refused_and_leave_nothing() {
-    if !is_root("hostile_layers_are_refused_and_leave_nothing") {
+fn hostile_layers_are_rejected_and_leave_nothing() {
+    if !is_root("hostile_layers_are_rejected_and_leave_nothing") {
         return;
     }
     let l = Layer::new;
@@ -156,8 +156,8 @@ fn hostile_layers_are_refused_and_leave_nothing() {
 }
 
 #[test]
-fn wicked_but_harmless_layers_stay_inside() {
-    if !is_root("wicked_but_harmless_layers_stay_inside") {
+fn unusual_but_valid_layers_stay_inside_the_root() {
+    if !is_root("unusual_but_valid_layers_stay_inside_the_root") {
         return;
     }
     let fixture = Fixture::new();
@@ -213,7 +213,7 @@ fn wicked_but_harmless_layers_stay_inside() {
 }
 
 #[test]
-fn bombs_meet_their_bounds() {
+fn decompression_bombs_hit_the_size_limits() {
     let small =
         SizeLimits { layer_bytes: 1 << 20, layer_entries: 100, blob_bytes: 1 << 20, archive_bytes: 4 << 20 };
     let zeros = vec![0; 600_000];
@@ -265,15 +265,15 @@ fn owners_modes_times_and_attributes_are_kept() {
         .end();
     fixture.load(docker_archive(&["x"], &[layer])).unwrap();
     let root = fixture.top_layer("x");
-    let look = |path: &str| fs::symlink_metadata(root.join(path)).unwrap();
-    let setuid = look("setuid");
+    let stat = |path: &str| fs::symlink_metadata(root.join(path)).unwrap();
+    let setuid = stat("setuid");
     assert_eq!((setuid.mode() & 0o7777, setuid.uid(), setuid.gid()), (0o4755, 12, 3_000_000_000));
     assert_eq!(
-        (look("tmp").mode() & 0o7777, look("tmp").uid(), look("tmp").mtime()),
+        (stat("tmp").mode() & 0o7777, stat("tmp").uid(), stat("tmp").mtime()),
         (0o1777, 5, 1_000_000_000)
     );
-    assert_eq!(look("tmp/f").mtime(), 1_000_000_000);
-    assert!(look("pipe").file_type().is_fifo() && look("pipe").permissions().mode() & 0o777 == 0o620);
+    assert_eq!(stat("tmp/f").mtime(), 1_000_000_000);
+    assert!(stat("pipe").file_type().is_fifo() && stat("pipe").permissions().mode() & 0o777 == 0o620);
     let mut value = [0; 64];
     let n = rustix::fs::getxattr(root.join("ping"), "security.capability", &mut value[..]).unwrap();
     assert_eq!(value[..n], capability);
@@ -352,7 +352,7 @@ fn overlayfs_shows_the_merged_layers() {
     let userxattr = if fixture.store.needs_userxattr() { ",userxattr" } else { "" };
     let options = format!("lowerdir={}{userxattr}", lowerdir.join(":"));
     // The mount namespace belongs to this thread, so the mount disappears when the thread exits.
-    let looked = std::thread::spawn(move || {
+    let checker = std::thread::spawn(move || {
         use nix::mount::{MsFlags, mount};
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
@@ -363,7 +363,7 @@ fn overlayfs_shows_the_merged_layers() {
         assert!(exists("data/new") && !exists("data/old"));
         assert!(!exists("dir"));
     });
-    looked.join().unwrap();
+    checker.join().unwrap();
     fs::remove_dir(target).unwrap();
 }
 
@@ -401,7 +401,7 @@ fn a_tree_deeper_than_open_files_allow_is_removed_again() {
 // ---- archives ----
 
 #[test]
-fn archives_of_both_kinds_load_and_say_the_same() {
+fn docker_and_oci_archives_load_the_same_image() {
     let layers = [Layer::new().file("a", "1").end(), Layer::new().file("b", "2").end()];
     let plain = |bytes: &[u8]| bytes.to_vec();
     let zstd = |bytes: &[u8]| zstd::encode_all(bytes, 1).unwrap();
@@ -533,7 +533,7 @@ fn corrupt_archives_give_one_clear_error_and_leave_nothing() {
 }
 
 #[test]
-fn a_blob_that_is_not_its_digest_is_refused() {
+fn a_blob_with_a_digest_mismatch_is_rejected() {
     let layers = [Layer::new().file("a", "1").end()];
     let (manifest, blobs) = oci_blobs(&layers, gzip);
     for victim in blobs.keys().chain([&Digest::compute(&manifest)]) {
@@ -550,7 +550,7 @@ fn a_blob_that_is_not_its_digest_is_refused() {
 }
 
 #[test]
-fn a_layer_cut_off_inside_a_valid_blob_is_refused() {
+fn a_layer_cut_off_inside_a_valid_blob_is_rejected() {
     let layer = Layer::new().mode("a", &[7; 50_000], 0o644).end();
     let cut = |bytes: &[u8]| gzip(bytes)[..40].to_vec();
     for (what, compress) in
@@ -708,7 +708,7 @@ fn leftovers_of_a_crash_are_cleared_at_the_next_start() {
 }
 
 #[test]
-fn a_damaged_index_is_reported_with_the_cure() {
+fn a_corrupt_index_is_reported_with_the_fix() {
     let fixture = Fixture::new();
     fs::write(fixture.directory.path().join("store/index.json"), "{").unwrap();
     let error = Store::open(fixture.directory.path().join("store")).err().unwrap().to_string();
@@ -774,7 +774,7 @@ fn an_image_is_pulled_once_and_pinned() {
 }
 
 #[test]
-fn an_image_that_a_service_has_brought_is_known_by_its_name_too() {
+fn an_image_pulled_for_a_service_is_also_found_by_name() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
     let layers = |text: &str| [Layer::new().file("a", text).end()];
     let name = registry.reference("x:1");
@@ -856,7 +856,7 @@ fn an_interrupted_blob_is_resumed_where_it_broke_off() {
 }
 
 #[test]
-fn the_answers_of_a_registry_are_checked() {
+fn the_responses_of_a_registry_are_checked() {
     let registry = Registry::start();
     let (digest, blobs) = registry.offer("x", "1", &two_layers());
     let spoil = |path: &str, change: &dyn Fn(&mut Vec<u8>)| {
@@ -916,7 +916,7 @@ fn credentials_come_from_dockers_configuration() {
 }
 
 #[test]
-fn a_mirror_is_asked_first_and_may_be_out() {
+fn a_mirror_is_tried_first_and_may_be_down() {
     let (registry, fixture) = (Registry::start(), Fixture::new());
     registry.offer("library/x", "1", &[Layer::new().file("a", "").end()]);
     let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
@@ -973,14 +973,14 @@ fn the_builtin_image_is_always_the_same() {
 }
 
 #[test]
-fn the_builtin_image_is_made_once_by_pull_too_and_again_after_removal() {
+fn the_builtin_image_is_created_once_by_pull_too_and_again_after_removal() {
     let fixture = Fixture::new();
     let image = pull(&fixture, &"rswarm/demo:2".parse().unwrap()).unwrap();
     let layer = fixture.store.layer_dirs(&image).unwrap().remove(0);
-    let made = fs::metadata(&layer).unwrap().ino();
+    let inode = fs::metadata(&layer).unwrap().ino();
     fixture.store.resolve("rswarm/demo:3").unwrap();
     Store::open(fixture.directory.path().join("store")).unwrap().resolve("rswarm/demo").unwrap();
-    assert_eq!(fs::metadata(&layer).unwrap().ino(), made, "not made anew");
+    assert_eq!(fs::metadata(&layer).unwrap().ino(), inode, "not made anew");
     fixture.store.remove("rswarm/demo:2", false).unwrap();
     assert_eq!(fixture.store.resolve("rswarm/demo:2").unwrap().digest, image.digest);
     let error = fixture.store.resolve("rswarm/demo:99").unwrap_err().to_string();

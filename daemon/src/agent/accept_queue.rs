@@ -83,7 +83,7 @@ mod tests {
     use std::time::Instant;
 
     #[test]
-    fn listeners_with_a_queue_and_half_open_connections_wait() {
+    fn queued_and_half_open_connections_count_as_waiting() {
         for (line, waiting) in [
             ("  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt", false),
             ("   0: 00000000:0050 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0", false),

@@ -31,7 +31,7 @@ impl PendingTableAck {
     /// when [due](Self::wait_until_due).
     pub(super) fn begin(&mut self, generation: u64, gateway: &RouteSender) {
         self.open = Some(generation);
-        if gateway.has_answers() {
+        if gateway.has_challenges() {
             self.finish(gateway);
         } else {
             self.deadline.get_or_insert(Instant::now() + GATEWAY_TIMEOUT);
@@ -53,7 +53,7 @@ impl PendingTableAck {
 
     /// Acknowledges the latest table.
     pub(super) fn finish(&mut self, gateway: &RouteSender) {
-        if gateway.has_answers() {
+        if gateway.has_challenges() {
             self.deadline = None;
         }
         if let Some(generation) = self.open.take() {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_for_an_authority_are_confirmed_once_the_gateway_has_them() {
+    async fn acme_challenges_are_acknowledged_once_the_gateway_has_them() {
         let (mut tables, outbox, listener) = tables();
         apply_pending(&mut tables, 3, "t").await;
         assert_eq!(outbox.take(), [], "the authority would look too early");
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_gateway_that_gets_no_answers_holds_up_one_table() {
+    async fn a_gateway_that_misses_its_challenges_delays_only_one_table() {
         let (mut tables, outbox, _listener) = tables();
         let began = Instant::now();
         for (generation, token) in [(3, "t"), (4, "u"), (5, "v")] {

@@ -120,7 +120,7 @@ mod tests {
     use rswarm_shim::protocol::ExitRecord;
 
     #[test]
-    fn an_ended_container_says_how_and_when() {
+    fn an_exited_container_reports_its_status_and_exit_time() {
         let exit = ExitRecord {
             code: 137,
             signal: Some(9),

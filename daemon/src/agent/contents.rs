@@ -39,8 +39,8 @@ impl TaskRunner {
         let mut all = Vec::new();
         for spec in &task.spec.containers {
             for (kind, file) in spec.options.content_files() {
-                let made = build_memory_file(payloads, spec, (kind, file), &placeholders);
-                all.push(made.with_context(|| format!("cannot prepare {kind} {} for the task", file.name))?);
+                let built = build_memory_file(payloads, spec, (kind, file), &placeholders);
+                all.push(built.with_context(|| format!("cannot prepare {kind} {} for the task", file.name))?);
             }
         }
         Ok(all)
@@ -106,8 +106,8 @@ fn eval_expression(
     expression: &str,
     placeholders: &Placeholders<'_>,
 ) -> Result<String> {
-    if let Some(word) = placeholders.lookup(expression) {
-        return Ok(word);
+    if let Some(expanded) = placeholders.lookup(expression) {
+        return Ok(expanded);
     }
     let (function, argument) = template::call(expression)?;
     let (kind, files) = match function {

@@ -65,14 +65,14 @@ mod tests {
 
     fn nodes(number: u64, whole: bool) -> PartDelta {
         let (id, addr) = (NodeId(number), "192.0.2.1:2377".into());
-        let place = NodeEntry {
+        let entry = NodeEntry {
             id,
             addr,
             status: NodeStatus::Ready,
             without_http: false,
             hostname: Default::default(),
         };
-        PartDelta::Nodes(NodesDelta { is_snapshot: whole, upserted: vec![(number, place)], removed: vec![] })
+        PartDelta::Nodes(NodesDelta { is_snapshot: whole, upserted: vec![(number, entry)], removed: vec![] })
     }
 
     fn update(follows: u64, generation: u64, chunks: &[PartDelta]) -> pb::TableUpdate {
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn editions_are_applied_in_order_and_a_whole_directory_at_any_time() {
+    fn deltas_apply_in_order_and_a_snapshot_at_any_time() {
         let mut follower = DirectoryReplica::default();
         assert_eq!(follower.apply_delta(&update(3, 4, &[])), Err(DeltaError::Missed { had: 0 }));
         assert_eq!(follower.apply_delta(&update(0, 3, &[nodes(1, true)])), Ok(()));
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn after_an_edition_about_unknown_endpoints_all_are_refused_until_the_whole_comes() {
+    fn after_a_delta_with_unknown_endpoints_deltas_are_rejected_until_a_snapshot() {
         let mut follower = DirectoryReplica::default();
         assert_eq!(follower.apply_delta(&update(0, 3, &[nodes(1, true)])), Ok(()));
         let turned = vec![((4096, [10, 0, 0, 2].into()), TrafficState::Serving)];
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn noise_is_refused_and_changes_nothing() {
+    fn invalid_input_is_rejected_and_changes_nothing() {
         let mut follower = DirectoryReplica::default();
         assert_eq!(follower.apply_delta(&update(0, 3, &[nodes(1, true)])), Ok(()));
         let noise = pb::TableUpdate { parts: vec![vec![0xff; 9].into()], ..update(3, 4, &[]) };

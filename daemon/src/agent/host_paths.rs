@@ -59,7 +59,7 @@ impl MountedVolumes {
             names.iter().map(|name| store.get(name)).collect::<Result<Vec<_>, _>>()
         });
         let mut mounted = None;
-        for volume in found.await.context("the volume store has panicked")?? {
+        for volume in found.await.context("the volume store panicked")?? {
             let Some(files) = volume.spec.file_system().map_err(anyhow::Error::msg)? else { continue };
             if files.is_directory() {
                 await_paths(vec![files.device.into()], progress).await;

@@ -397,7 +397,7 @@ impl Agent {
     }
 
     /// Whether this node distrusts the certificates of all known managers.
-    pub fn is_left_behind(&self) -> bool {
+    pub fn distrusts_all_managers(&self) -> bool {
         self.managers.lock().unwrap_or_else(PoisonError::into_inner).are_all_untrusted(&self.node)
     }
 

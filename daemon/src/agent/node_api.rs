@@ -253,7 +253,7 @@ impl pb::agent_server::Agent for NodeApi {
     async fn find_image(&self, request: Request<pb::FindImageRequest>) -> Reply<pb::FindImageResponse> {
         let (images, name) = (self.images.clone(), request.into_inner().name);
         let found = crate::background::spawn_blocking(move || images.find_stored_image(&name)).await;
-        let found = found.map_err(|_| Status::internal("the image store has panicked"))?;
+        let found = found.map_err(|_| Status::internal("the image store panicked"))?;
         let response = found.map(|known| pb::FindImageResponse {
             digest: known.digest.to_string(),
             os: known.os,
@@ -289,7 +289,7 @@ impl pb::agent_server::Agent for NodeApi {
         let removed =
             crate::background::spawn_blocking(move || set_volumes::remove(&executor, &volumes, &request))
                 .await;
-        let removed = removed.map_err(|_| Status::internal("the volume store has panicked"))?;
+        let removed = removed.map_err(|_| Status::internal("the volume store panicked"))?;
         removed.map(Response::new).map_err(|error| Status::failed_precondition(error.to_string()))
     }
 }

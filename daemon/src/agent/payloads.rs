@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn payloads_outlive_the_daemon_and_go_with_their_assignment() {
+    fn payloads_survive_a_daemon_restart_and_are_removed_with_their_assignment() {
         if !rustix::process::geteuid().is_root() {
             rswarm_testing::skip!("a mount needs root");
             return;

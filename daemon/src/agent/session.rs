@@ -217,8 +217,9 @@ impl KnownManagers {
         // The round robin covers all managers, including the skipped one, so that each is tried regardless of
         // the order of failures.
         let count = self.addresses.len();
-        let in_turn = || (0..count).filter_map(|next| self.addresses.get(attempt.wrapping_add(next) % count));
-        in_turn().find(|manager| !has_failed(manager)).or_else(|| in_turn().next())
+        let round_robin =
+            || (0..count).filter_map(|next| self.addresses.get(attempt.wrapping_add(next) % count));
+        round_robin().find(|manager| !has_failed(manager)).or_else(|| round_robin().next())
     }
 }
 
@@ -342,7 +343,7 @@ impl Session {
 
     fn record_attempt(&self, node: &str, ended: &Result<SessionOutcome>) {
         let mut managers = self.lock_managers();
-        let (answered, untrusted) = (ended.is_ok(), ended.as_ref().is_err_and(is_untrusted));
+        let (responded, untrusted) = (ended.is_ok(), ended.as_ref().is_err_and(is_untrusted));
         match untrusted {
             true => managers.untrusted.insert(node.to_owned()),
             false => managers.untrusted.remove(node),
@@ -352,7 +353,7 @@ impl Session {
             managers.rejection_reason = Some(status.message().to_owned());
         }
         let missing = managers.unreachable_since.entry(node.to_owned()).or_default();
-        *missing = if answered { None } else { missing.or_else(|| Some(Instant::now())) };
+        *missing = if responded { None } else { missing.or_else(|| Some(Instant::now())) };
     }
 
     async fn run_session(&self, manager: &ManagerAddr, connect_timeout: Duration) -> Result<SessionOutcome> {
@@ -591,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_asked_and_without_one_all_in_turn() {
+    fn the_leader_is_preferred_and_otherwise_managers_are_tried_round_robin() {
         assert_eq!(chosen(&managers(Some("b")), None), ["b", "b", "b", "b"]);
         assert_eq!(chosen(&managers(Some("b")), Some("a")), ["b", "b", "b", "b"]);
         assert_eq!(chosen(&managers(None), None), ["a", "b", "c", "a"]);
@@ -599,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manager_that_has_just_failed_is_skipped_even_if_it_is_said_to_lead() {
+    fn a_recently_failed_manager_is_skipped_despite_a_leader_hint() {
         assert_eq!(chosen(&managers(Some("a")), Some("a")), ["b", "b", "c", "b"]);
         assert_eq!(chosen(&managers(None), Some("b")), ["a", "c", "c", "a"]);
         let mut alone = managers(None);
@@ -610,7 +611,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_manager_that_answers_is_found_whichever_failed_before() {
+    fn the_only_manager_that_responds_is_found_whichever_failed_before() {
         let managers = managers(None);
         for (begin, alive) in (0..3).flat_map(|begin| ["a", "b", "c"].map(|alive| (begin, alive))) {
             let mut failed = None;

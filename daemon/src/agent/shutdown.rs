@@ -81,7 +81,7 @@ impl Agent {
     /// Opens a session with an announcement. Returns whether a leader has accepted it within `limit`.
     async fn announce(&self, announcement: &AtomicBool, limit: Duration) -> bool {
         announcement.store(true, Ordering::Relaxed);
-        if self.time_since_contact().is_some_and(|silence| silence > limit) {
+        if self.time_since_contact().is_some_and(|elapsed| elapsed > limit) {
             return false;
         }
         // Every session begins with an assignment.

@@ -1,7 +1,7 @@
 //! Translates the leader's table into the overlay's own types.
 
 use super::route_ports::TargetPorts;
-use rswarm_control::endpoints as told;
+use rswarm_control::endpoints as cluster_table;
 use rswarm_control::ids::{NetworkId, NodeId, ServiceId};
 use rswarm_control::model::{Allow, Protocol};
 use rswarm_control::policy;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Translates a table. Entries that the overlay cannot represent are left out and logged, so that they do not
 /// invalidate the others.
 pub fn to_overlay_table(
-    table: &told::EndpointTable,
+    table: &cluster_table::EndpointTable,
     targets: &TargetPorts,
     generation: u64,
     me: NodeId,
@@ -53,9 +53,10 @@ pub fn to_overlay_table(
         let mut service_names: BTreeMap<ServiceId, Arc<str>> = BTreeMap::new();
         for service in &entry.services {
             // Tables from older versions contain no names.
-            let is_unnamed =
-                |it: &&told::Backend| entry.routes.get(&it.address).is_some_and(|to| to.dns_names.is_empty());
-            for told::Backend { address, slot, .. } in service.backends.iter().filter(is_unnamed) {
+            let is_unnamed = |it: &&cluster_table::Backend| {
+                entry.routes.get(&it.address).is_some_and(|to| to.dns_names.is_empty())
+            };
+            for cluster_table::Backend { address, slot, .. } in service.backends.iter().filter(is_unnamed) {
                 let name = &service.name;
                 names.insert(*address, vec![format!("{name}.{slot}"), format!("{slot}.{name}")]);
             }
@@ -74,7 +75,7 @@ pub fn to_overlay_table(
         }
         for (address, route) in entry.routes.iter().filter(|(_, route)| is_routable(&route.node)) {
             let owner = |id| match id {
-                told::GATEWAY_SERVICE_ID => overlay::GATEWAY_SERVICE.into(),
+                cluster_table::GATEWAY_SERVICE_ID => overlay::GATEWAY_SERVICE.into(),
                 // A deleted service gets a placeholder name that cannot collide with a real service name.
                 _ => service_names.entry(id).or_insert_with(|| format!("gone.{id}").into()).clone(),
             };
@@ -121,13 +122,13 @@ pub fn to_overlay_table(
 
 /// The ports of a service to which gateways connect.
 fn gateway_target_ports(
-    service: &told::RoutedService,
+    service: &cluster_table::RoutedService,
     targets: &TargetPorts,
     is_routable: &impl Fn(&NodeId) -> bool,
 ) -> Vec<overlay::RoutedPort> {
     let Some(network) = overlay::NetworkId::new(service.vni) else { return Vec::new() };
     let backends = service.backends.iter().filter(|backend| is_routable(&backend.node));
-    let backend = |backend: &told::Backend| overlay::Backend {
+    let backend = |backend: &cluster_table::Backend| overlay::Backend {
         node: to_overlay_node_id(backend.node),
         address: backend.address,
     };
@@ -137,7 +138,11 @@ fn gateway_target_ports(
 }
 
 /// Which clients may connect to a service's tasks. A route's port counts as published: gateways are always allowed.
-fn access_policy(isolated: bool, service: &told::ServiceEntry, targets: &TargetPorts) -> overlay::Access {
+fn access_policy(
+    isolated: bool,
+    service: &cluster_table::ServiceEntry,
+    targets: &TargetPorts,
+) -> overlay::Access {
     let allow = &service.allow_list;
     if !policy::is_closed(isolated, allow) {
         return overlay::Access::Open;
@@ -171,7 +176,7 @@ mod tests {
 
     #[test]
     fn gateways_may_connect_to_the_port_of_a_route_also_on_an_isolated_network() {
-        let service = told::ServiceEntry {
+        let service = cluster_table::ServiceEntry {
             service: ServiceId(7),
             name: "web".into(),
             aliases: Default::default(),

@@ -108,17 +108,17 @@ mod tests {
             EndpointTable { peers: (0..peers).map(peer).collect(), ..EndpointTable::default() }
         };
         let dir = tempfile::tempdir().expect("a directory");
-        let mut kept = TableCache::new(dir.path().join("table.pb"));
-        assert_eq!(kept.load().await, None);
+        let mut cache = TableCache::new(dir.path().join("table.pb"));
+        assert_eq!(cache.load().await, None);
         for tables in [1..2, 2..9] {
             for peers in tables {
-                kept.queue_write(table(peers), peers);
+                cache.queue_write(table(peers), peers);
             }
-            kept.wait_until_due().await;
-            kept.write();
+            cache.wait_until_due().await;
+            cache.write();
         }
-        kept.finish().await;
-        assert_eq!(kept.load().await, Some(table(8)));
+        cache.finish().await;
+        assert_eq!(cache.load().await, Some(table(8)));
         assert_eq!(TableCache::new(dir.path().join("table.pb")).load().await, Some(table(8)));
     }
 }

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn clients_are_told_the_ports_of_the_table_in_force() {
+    async fn clients_get_the_ports_of_the_applied_table() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut tables, _, overlay) = tables(&dir);
         let port = rswarm_control::endpoints::PublishedPort {
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_table_that_the_overlay_refuses_is_neither_confirmed_nor_kept() {
+    async fn a_table_that_the_overlay_rejects_is_neither_confirmed_nor_kept() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut tables, outbox, overlay) = tables(&dir);
         tables.update(&update(0, 3));
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_an_unreadable_edition_the_whole_is_requested_once() {
+    async fn an_undecodable_delta_triggers_one_resync() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut tables, outbox, overlay) = tables(&dir);
         let noise = |update| pb::TableUpdate { parts: vec![vec![0xff; 9].into()], ..update };
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_several_waiting_tables_only_the_last_is_put_in_force() {
+    async fn only_the_latest_pending_table_is_applied() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut tables, outbox, overlay) = tables(&dir);
         tables.update(&update(0, 1));

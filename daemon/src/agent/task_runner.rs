@@ -145,13 +145,13 @@ impl TaskRunner {
             }
         };
         let (created, served) = tokio::join!(self.executor.create(request), served);
-        let made =
+        let result =
             created.map_err(Into::into).and(served.context("cannot start the DNS server for the task"));
         drop(held);
-        if made.is_err() {
+        if result.is_err() {
             let _ = self.remove(task.id).await;
         }
-        made
+        result
     }
 
     /// Starts the task's container, after refreshing its secrets and configs from `assigned`: the spec may have changed
@@ -255,7 +255,7 @@ impl TaskRunner {
         self.api_sockets.close(&id);
         let (volumes, container) = (self.volumes.clone(), id.clone());
         let unmounted = crate::background::spawn_blocking(move || volumes.unmount(&container));
-        unmounted.await.context("the volume store has panicked")?;
+        unmounted.await.context("the volume store panicked")?;
         self.remove_anonymous_volumes(Some(id.clone())).await?;
         self.overlay.detach(&id).await.context("cannot remove the task's network")?;
         let (store, holder) = (self.images.clone(), image_lease_holder(&id));
@@ -268,7 +268,7 @@ impl TaskRunner {
         let in_use = move || executor.list().iter().flat_map(volume_reports::container_volumes).collect();
         let removed =
             crate::background::spawn_blocking(move || volumes.remove_anonymous(of.as_deref(), in_use));
-        Ok(removed.await.context("the volume store has panicked")??)
+        Ok(removed.await.context("the volume store panicked")??)
     }
 
     /// Returns the image, pulling it if this machine does not have it yet.
@@ -293,13 +293,13 @@ impl TaskRunner {
 
     /// Reconnects a container that an earlier daemon started to its networks and its DNS server.
     pub async fn resume(&self, container: &executor::Container) -> Result<()> {
-        let places = parse_network_addresses(&container.labels);
-        if places.is_empty() {
+        let attached = parse_network_addresses(&container.labels);
+        if attached.is_empty() {
             return Ok(());
         }
         Ok(self
             .overlay
-            .resume(build_attach_request(&container.id, places, &parse_dns_servers(&container.labels)))
+            .resume(build_attach_request(&container.id, attached, &parse_dns_servers(&container.labels)))
             .await?)
     }
 
@@ -399,7 +399,7 @@ impl TaskRunner {
                         .acquire_mount_permit(name, task.storage.needs_current_copy.contains(name), progress)
                         .await?,
                 );
-                if *read_only && self.node_volumes.is_elsewhere(name) {
+                if *read_only && self.node_volumes.is_on_another_node(name) {
                     request
                         .labels
                         .insert(format!("{}{name}", volume_reports::PLACEHOLDER_LABEL), String::new());
@@ -426,7 +426,7 @@ impl TaskRunner {
                     }
                 }
             });
-            let (name, mut source, hold) = ready.await.context("the volume store has panicked")??;
+            let (name, mut source, hold) = ready.await.context("the volume store panicked")??;
             if let Some(upload) = upload {
                 source = self.prepare_merge(task, (&name, upload), source, progress).await?;
             }
@@ -585,7 +585,7 @@ fn mount(mount: &Mount, placeholders: &Placeholders<'_>) -> Option<executor::Mou
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> image::Result<T> + Send + 'static,
 ) -> Result<T> {
-    Ok(crate::background::spawn_blocking(work).await.context("the image store has panicked")??)
+    Ok(crate::background::spawn_blocking(work).await.context("the image store panicked")??)
 }
 
 #[cfg(test)]

@@ -25,9 +25,8 @@ impl TaskRunner {
     ) -> Result<PathBuf> {
         self.fetch(upload, progress).await?;
         let (store, digest) = (self.upload_fetcher.store().clone(), upload.digest.clone());
-        let tree = spawn_blocking(move || store.ensure_tree(&digest))
-            .await
-            .context("the upload store has panicked")?;
+        let tree =
+            spawn_blocking(move || store.ensure_tree(&digest)).await.context("the upload store panicked")?;
         mount_source(tree.with_context(|| format!("cannot write the files of {}", upload.path))?, upload)
             .await
     }
@@ -81,7 +80,7 @@ impl TaskRunner {
                 _ => None,
             })
         });
-        pending.await.context("the volume store has panicked")?
+        pending.await.context("the volume store panicked")?
     }
 
     async fn merge(&self, volume: &str, upload: &Upload, progress: ProgressCallback<'_>) -> Result<()> {
@@ -93,7 +92,7 @@ impl TaskRunner {
             let _hold = hold;
             volumes.merge(&name, &store, &upload, crate::clock::now().0)
         });
-        Ok(merged.await.context("the volume store has panicked")??)
+        Ok(merged.await.context("the volume store panicked")??)
     }
 
     async fn fetch(&self, upload: &Upload, progress: ProgressCallback<'_>) -> Result<()> {

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificates_are_ordered_from_lets_encrypt_unless_another_authority_is_named() {
+    fn certificates_are_ordered_from_lets_encrypt_unless_another_ca_is_named() {
         let server = |email: &str, server: &str| {
             requested_acme_settings(pb::Acme {
                 email: email.into(),

@@ -227,7 +227,7 @@ fn with_author(author: String, operation: AdmissionRequest) -> AdmissionRequest 
     AdmissionRequest::By { author, request: Box::new(operation) }
 }
 
-fn keeping_volumes(keeps: bool, operation: AdmissionRequest) -> AdmissionRequest {
+fn with_keep_volumes(keeps: bool, operation: AdmissionRequest) -> AdmissionRequest {
     if keeps {
         AdmissionRequest::WithData { policy: DataPolicy::Keep, request: Box::new(operation) }
     } else {
@@ -435,7 +435,7 @@ impl pb::control_server::Control for Control {
         }
         let id = find_node(&state, &node).map_err(rejected)?.id;
         let operation =
-            keeping_volumes(keep_volumes, AdmissionRequest::RemoveNode { node: id.to_string(), force });
+            with_keep_volumes(keep_volumes, AdmissionRequest::RemoveNode { node: id.to_string(), force });
         let (_, after) = self.admit(request_id, operation).await?;
         Ok(Response::new(pb::RemoveNodeResponse {
             id: id.to_string(),
@@ -684,7 +684,7 @@ impl pb::control_server::Control for Control {
             node.parse().map_err(|error| Status::invalid_argument(format!("node `{node}`: {error}")))?;
         let before = self.cluster()?.state();
         let (_, after) = self
-            .admit(request_id, keeping_volumes(keep_volumes, AdmissionRequest::Leave { node, force }))
+            .admit(request_id, with_keep_volumes(keep_volumes, AdmissionRequest::Leave { node, force }))
             .await?;
         Ok(Response::new(pb::LeaveClusterResponse {
             warnings: volumes::data_loss_warnings(&before, &after, node),

@@ -18,7 +18,7 @@ const CLOCK_SKEW_MAX_MS: u64 = 2000;
 /// Packet loss above this rate is reported, in parts per thousand.
 const LOSS_PER_MILLE: u64 = 5;
 /// The fewest lost packets that are reported: a check sends only about a hundred, and a busy machine can drop one.
-const LOST_MIN: u64 = 3;
+const LOST_PACKETS_MIN: u64 = 3;
 
 /// A node and its response to the leader.
 struct NodeResult {
@@ -203,7 +203,7 @@ fn pair_problem(peer: &pb::OverlayPeer, is_responsive: bool, mtu: u32) -> String
 
 /// Whether the loss is higher than a healthy link's.
 fn is_lossy(lost: u64, sent: u64) -> bool {
-    lost >= LOST_MIN && lost.saturating_mul(1000) > sent.saturating_mul(LOSS_PER_MILLE)
+    lost >= LOST_PACKETS_MIN && lost.saturating_mul(1000) > sent.saturating_mul(LOSS_PER_MILLE)
 }
 
 #[cfg(test)]
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn each_trouble_is_named() {
+    fn each_link_problem_is_reported() {
         let node_report = |change: fn(&mut pb::OverlayPeer), is_responsive| {
             let mut peer = well();
             change(&mut peer);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_link_or_a_busy_machine_is_no_loss() {
+    fn a_healthy_link_or_a_busy_machine_reports_no_packet_loss() {
         for (lost, sent, answered) in [(0, 110, 50), (2, 110, 50), (0, 110, 45), (40, 10_000, 50)] {
             let peer = pb::OverlayPeer { packets_lost: lost, packets_sent: sent, answered, ..well() };
             assert_eq!(pair_problem(&peer, true, 1400), "", "{lost} of {sent}, {answered} answered");
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn each_way_is_measured_once_and_no_node_sends_or_receives_twice_at_a_time() {
+    fn each_direction_is_measured_once_and_no_node_sends_or_receives_twice_at_a_time() {
         let name = |at: usize| format!("n{at}");
         let peer = |to: usize| pb::PairReport {
             peer: Some(pb::OverlayPeer { node: name(to), connected: true, suspect: to == 4, ..well() }),

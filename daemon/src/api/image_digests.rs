@@ -152,13 +152,14 @@ impl Control {
         };
         let held =
             managers.iter().map(|manager| self.find_local_image(origin_node, manager, &container.image));
-        let (response, held) = tokio::join!(self.answer(origin_node, &managers, reference), join_all(held));
+        let (response, held) =
+            tokio::join!(self.query_registry_via_nodes(origin_node, &managers, reference), join_all(held));
         resolve_image(&container.image, response, held.into_iter().flatten().collect())
     }
 
     /// Queries the registry from the originating manager. If the image is not found, retries from the other managers,
     /// which might have different credentials or network access.
-    async fn answer(
+    async fn query_registry_via_nodes(
         &self,
         origin_node: &str,
         managers: &[Arc<Node>],

@@ -85,8 +85,9 @@ pub async fn prune(
     let (store, activity) = (host_services.images.clone(), host_services.activity.clone());
     blocking(move || {
         let unwanted = |image: &Image, config: &ImageConfig| {
-            let made = image.created.as_deref().and_then(parse_nanos).map_or(0, |nanos| nanos / 1_000_000);
-            let old = request.before_ms == 0 || made < request.before_ms;
+            let image_created_ms =
+                image.created.as_deref().and_then(parse_nanos).map_or(0, |nanos| nanos / 1_000_000);
+            let old = request.before_ms == 0 || image_created_ms < request.before_ms;
             let has = |label: &String| match label.split_once('=') {
                 Some((name, value)) => config.labels.get(name).is_some_and(|is| is == value),
                 None => config.labels.contains_key(label),
@@ -118,7 +119,7 @@ fn in_use_message(image: &Image, services: &[String]) -> String {
     let name =
         image.references.first().map_or_else(|| image.id.short_hex().to_owned(), Reference::familiar_string);
     let verb = if services.len() == 1 { "names" } else { "name" };
-    format!("{name}: {} {verb} it, or can go back to it", services.join(", "))
+    format!("{name}: {} {verb} it, or can roll back to it", services.join(", "))
 }
 
 /// The chunks of an archive.
@@ -241,7 +242,7 @@ fn registry_settings(
         return Ok(host_services.registries.clone());
     }
     let credentials = Credentials::from_json(credentials)?;
-    Ok(Arc::new(host_services.registries.with_given(reference.registry(), credentials)))
+    Ok(Arc::new(host_services.registries.with_request_credentials(reference.registry(), credentials)))
 }
 
 /// Docker's status strings for the progress of a layer.
@@ -369,5 +370,5 @@ pub async fn logout(host_services: &HostServices, request: pb::LogoutRequest) ->
 
 /// Runs disk I/O on a blocking thread.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    crate::background::spawn_blocking(work).await.context("the image store has panicked")?
+    crate::background::spawn_blocking(work).await.context("the image store panicked")?
 }

@@ -39,7 +39,8 @@ impl pb::insight_server::Insight for Control {
         let about = find_any(&state, &of, &r#type).map_err(rejected)?;
         // On a large cluster this takes milliseconds, which must not delay other calls.
         let response = crate::background::spawn_blocking(move || explain(&state, &heard, now, about)).await;
-        let response = response.map_err(|error| Status::internal(format!("cannot explain: {error}")))?;
+        let response =
+            response.map_err(|error| Status::internal(format!("cannot compute the explanation: {error}")))?;
         let response = response.ok_or_else(|| Status::not_found(format!("`{of}` has just been removed")))?;
         let kind = match about {
             ObjectRef::Task(_) => "task",

@@ -59,11 +59,11 @@ impl Local {
 impl pb::local_server::Local for Local {
     async fn init(&self, request: Request<pb::InitRequest>) -> Reply<pb::InitResponse> {
         let request = request.into_inner();
-        let made = match request.force_new_cluster {
+        let result = match request.force_new_cluster {
             true => self.force_new_cluster(request).await,
             false => self.init_cluster(request).await,
         };
-        made.map(Response::new).map_err(error_status)
+        result.map(Response::new).map_err(error_status)
     }
 
     async fn rejoin(&self, request: Request<pb::RejoinRequest>) -> Reply<pb::RejoinResponse> {
@@ -97,7 +97,7 @@ impl pb::local_server::Local for Local {
         let daemon = self.daemon.clone();
         let prepared =
             crate::background::spawn(async move { crate::shutdown::stop_tasks(&daemon).await }).await;
-        let stopped = prepared.context("the shutdown has panicked").flatten().map_err(error_status)?;
+        let stopped = prepared.context("the shutdown task panicked").flatten().map_err(error_status)?;
         Ok(Response::new(pb::PrepareShutdownResponse { stopped: stopped.try_into().unwrap_or(u32::MAX) }))
     }
 

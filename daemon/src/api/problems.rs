@@ -89,7 +89,7 @@ fn certificate_expiry_problem(subject: Subject, cert_pem: &str) -> Option<Proble
 }
 
 fn panic_problem(subject: Subject, panic: &supervisor::Panic) -> Problem {
-    let supervisor::Panic { component: part, location: place, message, count: times, first_ms, .. } = panic;
+    let supervisor::Panic { component: part, location, message, count: times, first_ms, .. } = panic;
     let times = if *times == 1 { "once".into() } else { format!("{times} times") };
     Problem {
         severity: Severity::Warning,
@@ -97,7 +97,7 @@ fn panic_problem(subject: Subject, panic: &supervisor::Panic) -> Problem {
         subject,
         since: Some(Timestamp(*first_ms)),
         message: format!(
-            "{} {times} in `{part}`, which was restarted: {message} ({place})",
+            "{} {times} in `{part}`, which was restarted: {message} ({location})",
             rswarm_control::model::legacy::PANIC_WARNING_PREFIX
         ),
         command: "journalctl -u rswarm".into(),
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sentences_keep_their_order_among_equally_severe_problems() {
+    fn problems_of_equal_severity_keep_their_order() {
         let of = |severity, kind, words: &str| Problem {
             severity,
             kind,

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_three_managers_names_the_missing_ones_and_both_cures() {
+    fn the_last_of_three_managers_names_the_missing_ones_and_both_fixes() {
         let message = no_leader_advice(&voters(&[None, Some(12), Some(300)]), Duration::from_secs(11));
         check(
             &message,
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn an_election_is_no_reason_to_type_anything() {
+    fn an_election_suggests_no_user_action() {
         let message = no_leader_advice(&voters(&[None, None, Some(2)]), Duration::from_secs(2));
         assert!(message.remedies.is_empty() && message.problems[0].contains("2 of 3"), "{message:?}");
     }
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_says_which_managers_answer() {
+    fn a_worker_reports_which_managers_respond() {
         let message = lost_contact_advice(&voters(&[None, Some(7)]), Some(Duration::from_secs(8)));
         check(
             &message,

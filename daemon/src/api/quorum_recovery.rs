@@ -73,9 +73,9 @@ async fn rejoin_at(member: &Member, addrs: &[String]) -> Result<()> {
     let mut orders = member.agent().assigned_role();
     orders.borrow_and_update();
     member.agent().set_manager_addresses(addrs)?;
-    let answered = tokio::time::timeout(READY_TIMEOUT, orders.changed());
+    let responded = tokio::time::timeout(READY_TIMEOUT, orders.changed());
     tokio::select! {
-        answered = answered => answered.map_err(|_| no_response_error(member, addrs))?.context("the agent has stopped")?,
+        responded = responded => responded.map_err(|_| no_response_error(member, addrs))?.context("the agent has stopped")?,
         met = probe_managers(member, addrs) => match met? {},
     }
     let outdated = matches!(&*orders.borrow(), AssignedRole::Outdated(_));

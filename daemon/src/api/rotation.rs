@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tonic::Status;
 
 /// The maximum number of pending nodes that are listed.
-const NAMED_MAX: usize = 20;
+const LISTED_NODES_MAX: usize = 20;
 
 fn cluster_settings(state: &State) -> Result<&Arc<Model>, Status> {
     state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))
@@ -48,7 +48,7 @@ pub fn next(state: &State) -> Result<NextRoot, Status> {
 pub fn rotation_progress(state: &State) -> Option<pb::RotationProgress> {
     let progress = root_ca::rotation_progress(state)?;
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-    let awaited = progress.pending_nodes.iter().filter_map(|node| state.node(*node)).take(NAMED_MAX);
+    let awaited = progress.pending_nodes.iter().filter_map(|node| state.node(*node)).take(LISTED_NODES_MAX);
     Some(pb::RotationProgress {
         rotating: true,
         digest: progress.digest,

@@ -32,9 +32,9 @@ impl Control {
         let mut set = read(request)?;
         set.compose.iter_mut().for_each(|project| project.node = origin_node.parse().ok());
         let before = self.read_linearizable().await?;
-        let looks_up = set_images::keep_existing_digests(&before, &mut set, resolve);
+        let needs_lookup = set_images::keep_existing_digests(&before, &mut set, resolve);
         let repeated = request_id.is_some_and(|id| before.stored_response(id).is_some());
-        let ResolvedImages { images, warnings } = match repeated || !looks_up {
+        let ResolvedImages { images, warnings } = match repeated || !needs_lookup {
             true => ResolvedImages::default(),
             false => self.pin_set_digests(&origin_node, &before, &mut set).await?,
         };
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_that_is_too_large_for_an_entry_is_refused() {
+    fn a_set_that_is_too_large_for_an_entry_is_rejected() {
         let (owner, origin) = ("shop".to_owned(), "x".repeat(SET_BYTES_MAX));
         let refusal =
             read(pb::DeclaredSet { owner, origin, ..Default::default() }).expect_err("it is too large");

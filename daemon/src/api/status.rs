@@ -218,8 +218,8 @@ fn manager_status(
     let up = started_at.elapsed().unwrap_or_default();
     let leaderless = raft.quorum_seen_at.map_or(up, |at| at.elapsed());
     let missing = |member_id: rswarm_raft::RaftId| -> Option<Duration> {
-        let heard = manager.cluster().log().last_contact(member_id);
-        let stale_for = heard.map_or(up, |at| Instant::now().saturating_duration_since(at));
+        let last_contact = manager.cluster().log().last_contact(member_id);
+        let stale_for = last_contact.map_or(up, |at| Instant::now().saturating_duration_since(at));
         // Followers talk to each other only during elections, so contact with the leader counts as contact
         // with every manager.
         (member_id != raft.id && stale_for >= UNRESPONSIVE_AFTER).then(|| stale_for.min(leaderless))

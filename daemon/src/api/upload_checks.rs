@@ -61,7 +61,7 @@ pub(super) async fn replicate_to_quorum(member: &Arc<Member>, state: &State, dig
             let pulled = async {
                 let mut client = client(&dialer, &node.id.to_string(), &node.addr).await?;
                 let pulled = tokio::time::timeout(PULL_TIMEOUT, client.pull(pb::UploadName { digest })).await;
-                pulled.context("it does not respond")?.map_err(remote_error)
+                pulled.context("the node did not respond")?.map_err(remote_error)
             };
             pulled.await.map(drop).map_err(|error| format!("{}: {error:#}", node.hostname))
         })
@@ -73,7 +73,7 @@ pub(super) async fn replicate_to_quorum(member: &Arc<Member>, state: &State, dig
             Some(Ok(Ok(()))) => needed -= 1,
             Some(Ok(Err(reason))) => reasons.push(reason),
             Some(Err(error)) => reasons.push(error.to_string()),
-            None => bail!("a majority of the managers must have them ({})", reasons.join("; ")),
+            None => bail!("a majority of the managers must store the files ({})", reasons.join("; ")),
         }
     }
     Ok(())
@@ -99,7 +99,7 @@ pub(super) async fn compare(
                 continue;
             }
             Some(Err(status)) if status.code() == Code::FailedPrecondition => status.message().to_owned(),
-            _ if request.manifest.is_empty() && !request.wants_base => "the node does not respond".to_owned(),
+            _ if request.manifest.is_empty() && !request.wants_base => "the node did not respond".to_owned(),
             _ => continue,
         };
         bail!("cannot check volume {} on {}: {why}", request.volume, node.hostname);

@@ -105,7 +105,7 @@ impl UploadTransfer for Uploads {
             let status = match send(&store, &request, &mut batcher).and_then(|()| batcher.flush()) {
                 Ok(()) => return,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    Status::not_found("it does not have them")
+                    Status::not_found("the node does not have the files")
                 }
                 Err(error) => error_status(error.into()),
             };

@@ -125,5 +125,5 @@ async fn blocking<T: Send + 'static>(
     let host_services = Arc::new(host_services.clone());
     crate::background::spawn_blocking(move || work(&host_services))
         .await
-        .context("the volume store has panicked")?
+        .context("the volume store panicked")?
 }

@@ -25,9 +25,9 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The disk space that an image needs, as a multiple of its download size. It covers both the compressed and the
 /// unpacked layers.
 const DISK_SPACE_FACTOR: u64 = 4;
-/// The disk space to keep free is the disk size divided by this value, capped at `FREE_BYTES`.
+/// The disk space to keep free is the disk size divided by this value, capped at `RESERVED_BYTES_MAX`.
 const FREE_SPACE_DIVISOR: u64 = 10;
-const FREE_BYTES: u64 = 2 << 30;
+const RESERVED_BYTES_MAX: u64 = 2 << 30;
 
 /// Keeps images on this machine while it is a manager.
 pub struct ImageReplicator {
@@ -65,12 +65,12 @@ impl ImageReplicator {
         self.images.retain_for_services(Some(Box::new(services)));
         tokio::select! {
             () = stop.cancelled() => {}
-            () = self.keep() => {}
+            () = self.replicate_loop() => {}
         }
         self.images.retain_for_services(None);
     }
 
-    async fn keep(&self) {
+    async fn replicate_loop(&self) {
         // Images that could not be copied, with each image's next retry time and backoff.
         let mut failed: BTreeMap<Reference, (Instant, Duration)> = BTreeMap::new();
         // The services version at which all images were last present. Avoids rechecking when only tasks change.
@@ -190,7 +190,7 @@ impl ImageReplicator {
         let Ok(disk) = rustix::fs::statvfs(self.images.directory()) else { return true };
         let (free, all) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
         free.saturating_sub(bytes.saturating_mul(DISK_SPACE_FACTOR))
-            > (all / FREE_SPACE_DIVISOR).min(FREE_BYTES)
+            > (all / FREE_SPACE_DIVISOR).min(RESERVED_BYTES_MAX)
     }
 }
 

@@ -63,7 +63,7 @@ impl DownloadScheduler {
         digest: &Digest,
         except: BTreeSet<NodeId>,
     ) -> Result<oneshot::Receiver<DownloadPermit>, TooManyDownloads> {
-        let (go, turn) = oneshot::channel();
+        let (sender, permit) = oneshot::channel();
         let mut blobs = self.lock();
         if blobs.len() >= BLOBS_MAX && !blobs.contains_key(digest) {
             let idle = |blob: &BlobDownloads| blob.active_downloads == 0 && blob.waiting.is_empty();
@@ -76,11 +76,11 @@ impl DownloadScheduler {
         if blob.waiting.len() >= WAITING_MAX {
             return Err(TooManyDownloads);
         }
-        blob.waiting.push_back(Waiter { node, excluded_nodes: except, grant: go });
+        blob.waiting.push_back(Waiter { node, excluded_nodes: except, grant: sender });
         let undelivered = self.grant_permits(digest, blob);
         drop(blobs);
         drop(undelivered);
-        Ok(turn)
+        Ok(permit)
     }
 
     /// Grants permits to the nodes that can start fetching now. Returns the permits of nodes that stopped waiting,
@@ -100,22 +100,22 @@ impl DownloadScheduler {
                 at += 1;
                 continue;
             }
-            let Some(Waiter { node, grant: go, .. }) = blob.waiting.remove(at) else { break };
+            let Some(Waiter { node, grant: sender, .. }) = blob.waiting.remove(at) else { break };
             if let Some(requested) = holders.first() {
                 blob.holders.retain(|holder| holder != requested);
                 blob.holders.push_back(*requested);
             }
             blob.active_downloads += 1;
-            let (turns, digest) = (self.clone(), digest.clone());
-            if let Err(turn) = go.send(DownloadPermit {
-                scheduler: turns,
+            let (download_scheduler, digest) = (self.clone(), digest.clone());
+            if let Err(permit) = sender.send(DownloadPermit {
+                scheduler: download_scheduler,
                 digest,
                 node,
                 holders,
                 is_complete: false,
                 is_relaying: false,
             }) {
-                undelivered.push(turn);
+                undelivered.push(permit);
             }
         }
         undelivered
@@ -165,89 +165,107 @@ impl Drop for DownloadPermit {
 mod tests {
     use super::*;
 
-    fn ask(turns: &Arc<DownloadScheduler>, node: u64, except: &[u64]) -> oneshot::Receiver<DownloadPermit> {
+    fn request(
+        download_scheduler: &Arc<DownloadScheduler>,
+        node: u64,
+        except: &[u64],
+    ) -> oneshot::Receiver<DownloadPermit> {
         let except = except.iter().map(|node| NodeId(*node)).collect();
-        turns.request_permit(NodeId(node), &Digest::compute(b"blob"), except).unwrap()
+        download_scheduler.request_permit(NodeId(node), &Digest::compute(b"blob"), except).unwrap()
     }
 
-    fn end(mut turn: DownloadPermit, fetched: bool) {
-        turn.is_complete = fetched;
+    fn finish(mut permit: DownloadPermit, fetched: bool) {
+        permit.is_complete = fetched;
     }
 
-    fn come(turn: &mut oneshot::Receiver<DownloadPermit>) -> DownloadPermit {
-        turn.try_recv().expect("it is its turn")
+    fn expect_permit(permit: &mut oneshot::Receiver<DownloadPermit>) -> DownloadPermit {
+        permit.try_recv().expect("it is its turn")
     }
 
     #[test]
     fn one_node_fetches_a_blob_and_the_others_learn_which_nodes_have_it() {
-        let turns = Arc::new(DownloadScheduler::default());
-        let mut all: Vec<_> = (1..=8).map(|node| ask(&turns, node, &[])).collect();
-        let first = come(&mut all[0]);
+        let download_scheduler = Arc::new(DownloadScheduler::default());
+        let mut all: Vec<_> = (1..=8).map(|node| request(&download_scheduler, node, &[])).collect();
+        let first = expect_permit(&mut all[0]);
         assert!(first.holders.is_empty());
-        assert!(all[1..].iter_mut().all(|turn| turn.try_recv().is_err()));
-        end(first, true);
-        let next: Vec<DownloadPermit> = all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
+        assert!(all[1..].iter_mut().all(|permit| permit.try_recv().is_err()));
+        finish(first, true);
+        let next: Vec<DownloadPermit> =
+            all[1..].iter_mut().filter_map(|permit| permit.try_recv().ok()).collect();
         assert_eq!(next.len(), DOWNLOADS_PER_HOLDER);
-        assert!(next.iter().all(|turn| turn.holders == [NodeId(1)]));
-        next.into_iter().for_each(|turn| end(turn, true));
-        assert_eq!(all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).count(), 3);
+        assert!(next.iter().all(|permit| permit.holders == [NodeId(1)]));
+        next.into_iter().for_each(|permit| finish(permit, true));
+        assert_eq!(all[1..].iter_mut().filter_map(|permit| permit.try_recv().ok()).count(), 3);
     }
 
     #[test]
-    fn when_a_node_fails_or_gives_up_the_next_one_gets_a_turn() {
-        let turns = Arc::new(DownloadScheduler::default());
-        let (mut one, gone, mut three) = (ask(&turns, 1, &[]), ask(&turns, 2, &[]), ask(&turns, 3, &[]));
-        let first = come(&mut one);
+    fn the_permit_passes_on_when_a_node_fails_or_cancels() {
+        let download_scheduler = Arc::new(DownloadScheduler::default());
+        let (mut one, gone, mut three) = (
+            request(&download_scheduler, 1, &[]),
+            request(&download_scheduler, 2, &[]),
+            request(&download_scheduler, 3, &[]),
+        );
+        let first = expect_permit(&mut one);
         drop(gone);
         assert!(three.try_recv().is_err());
-        end(first, false);
-        assert!(come(&mut three).holders.is_empty());
+        finish(first, false);
+        assert!(expect_permit(&mut three).holders.is_empty());
         // A node that gives up just as its permit is granted does not block the others.
-        let (four, mut five) = (ask(&turns, 4, &[]), ask(&turns, 5, &[]));
+        let (four, mut five) = (request(&download_scheduler, 4, &[]), request(&download_scheduler, 5, &[]));
         drop(four);
-        assert!(come(&mut five).holders.is_empty());
+        assert!(expect_permit(&mut five).holders.is_empty());
     }
 
     #[test]
     fn a_node_that_could_not_send_a_blob_is_not_named_again_nor_waited_for() {
-        let turns = Arc::new(DownloadScheduler::default());
-        end(come(&mut ask(&turns, 1, &[])), true);
-        let mut waiting: Vec<_> = (2..=5).map(|node| ask(&turns, node, &[])).collect();
-        let held: Vec<DownloadPermit> = waiting.iter_mut().map(come).collect();
-        assert!(come(&mut ask(&turns, 6, &[1])).holders.is_empty());
+        let download_scheduler = Arc::new(DownloadScheduler::default());
+        finish(expect_permit(&mut request(&download_scheduler, 1, &[])), true);
+        let mut waiting: Vec<_> = (2..=5).map(|node| request(&download_scheduler, node, &[])).collect();
+        let held: Vec<DownloadPermit> = waiting.iter_mut().map(expect_permit).collect();
+        assert!(expect_permit(&mut request(&download_scheduler, 6, &[1])).holders.is_empty());
         drop(held);
     }
 
     #[test]
     fn a_node_with_part_of_a_blob_is_a_source_while_more_may_arrive() {
-        let turns = Arc::new(DownloadScheduler::default());
-        let mut all: Vec<_> = (1..=6).map(|node| ask(&turns, node, &[])).collect();
-        let mut first = come(&mut all[0]);
+        let download_scheduler = Arc::new(DownloadScheduler::default());
+        let mut all: Vec<_> = (1..=6).map(|node| request(&download_scheduler, node, &[])).collect();
+        let mut first = expect_permit(&mut all[0]);
         first.mark_relaying();
         let mut followers: Vec<DownloadPermit> =
-            all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
+            all[1..].iter_mut().filter_map(|permit| permit.try_recv().ok()).collect();
         assert_eq!(followers.len(), DOWNLOADS_PER_HOLDER - 1, "it has itself to look after");
-        assert!(followers.iter().all(|turn| turn.holders == [NodeId(1)]));
+        assert!(followers.iter().all(|permit| permit.holders == [NodeId(1)]));
         followers[0].mark_relaying();
-        let rest: Vec<DownloadPermit> = all[1..].iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
+        let rest: Vec<DownloadPermit> =
+            all[1..].iter_mut().filter_map(|permit| permit.try_recv().ok()).collect();
         assert_eq!(rest.len(), 2);
         // After an interruption the node is no longer a holder. Once no other node is fetching, the next one
         // starts afresh.
-        end(first, false);
+        finish(first, false);
         drop((followers, rest));
-        assert!(come(&mut ask(&turns, 7, &[])).holders.is_empty());
+        assert!(expect_permit(&mut request(&download_scheduler, 7, &[])).holders.is_empty());
     }
 
     #[test]
     fn the_number_of_remembered_blobs_is_bounded() {
-        let turns = Arc::new(DownloadScheduler::default());
+        let download_scheduler = Arc::new(DownloadScheduler::default());
         for number in 0..BLOBS_MAX as u64 + 10 {
             let digest = Digest::compute(&number.to_le_bytes());
-            end(come(&mut turns.request_permit(NodeId(1), &digest, BTreeSet::new()).unwrap()), true);
+            finish(
+                expect_permit(
+                    &mut download_scheduler.request_permit(NodeId(1), &digest, BTreeSet::new()).unwrap(),
+                ),
+                true,
+            );
         }
-        assert_eq!(turns.lock().len(), BLOBS_MAX);
-        let held: Vec<_> = (0..=WAITING_MAX as u64).map(|node| ask(&turns, node, &[])).collect();
-        assert!(turns.request_permit(NodeId(1), &Digest::compute(b"blob"), BTreeSet::new()).is_err());
+        assert_eq!(download_scheduler.lock().len(), BLOBS_MAX);
+        let held: Vec<_> =
+            (0..=WAITING_MAX as u64).map(|node| request(&download_scheduler, node, &[])).collect();
+        assert!(
+            download_scheduler.request_permit(NodeId(1), &Digest::compute(b"blob"), BTreeSet::new()).is_err()
+        );
         drop(held);
     }
 }

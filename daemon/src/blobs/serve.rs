@@ -73,7 +73,9 @@ impl pb::blobs_server::Blobs for Blobs {
         };
         let digest = digest(&wanted.digest)?;
         if wanted.except.len() > EXCEPT_MAX {
-            return Err(Status::invalid_argument("the request excludes too many nodes"));
+            return Err(Status::invalid_argument(format!(
+                "the request excludes too many nodes (maximum {EXCEPT_MAX})"
+            )));
         }
         let except: BTreeSet<NodeId> = wanted.except.iter().filter_map(|node| node.parse().ok()).collect();
         let busy = |_| Status::resource_exhausted("too many blobs are being fetched");
@@ -119,7 +121,7 @@ impl pb::blobs_server::Blobs for Blobs {
             here.map(ToString::to_string).collect()
         };
         let digests = crate::background::spawn_blocking(check).await;
-        let digests = digests.map_err(|_| Status::internal("the image store has panicked"))?;
+        let digests = digests.map_err(|_| Status::internal("the image store panicked"))?;
         Ok(Response::new(pb::BlobList { digests }))
     }
 
@@ -137,7 +139,7 @@ impl pb::blobs_server::Blobs for Blobs {
             },
         };
         let found = crate::background::spawn_blocking(open).await;
-        let found = found.map_err(|_| Status::internal("the image store has panicked"))?;
+        let found = found.map_err(|_| Status::internal("the image store panicked"))?;
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let mut file = match found.map_err(|error| Status::not_found(error.to_string()))? {
             LocalBlob::Whole(file) => file,

@@ -24,14 +24,14 @@ pub(super) fn check(executor: Option<&Executor>) -> Check {
 
 /// The controllers that the executor cannot use.
 pub(crate) fn missing_controllers(executor: &Executor) -> Vec<&'static str> {
-    let name = |lack: &MissingController| match lack {
+    let name = |controller: &MissingController| match controller {
         MissingController::Memory => "memory",
         MissingController::Cpu => "cpu",
         MissingController::Pids => "pids",
     };
     match executor.missing_controllers() {
         [] if executor.unenforced_limits_reason().is_some() => CONTROLLERS.into(),
-        lacks => lacks.iter().map(name).collect(),
+        controllers => controllers.iter().map(name).collect(),
     }
 }
 

@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run_checks(config: &Config, was_full: bool) -> Vec<Check> {
     let Ok(disks) = tokio::time::timeout(TIMEOUT, measure_disks(config)).await else {
-        let message = format!("the file system of {} does not respond", config.state_dir.display());
+        let message = format!("the file system of {} is not responding", config.state_dir.display());
         return vec![failed_check(
             CHECK_NAME,
             NodeCondition::new(Kind::Host, message, "look for I/O errors with `dmesg`"),
@@ -92,7 +92,7 @@ pub(crate) fn pressure_condition(
 }
 
 /// The condition of a node that has run out of space while it fetched an image.
-pub(crate) fn no_space_for(image: &str) -> NodeCondition {
+pub(crate) fn image_disk_full_condition(image: &str) -> NodeCondition {
     NodeCondition::new(
         Kind::Disk,
         format!("there is not enough disk space for image {image}, so the node receives no new tasks"),

@@ -120,7 +120,7 @@ async fn machine_checks(config: &Config, executor: Option<&Executor>, was_disk_f
     let obsolete = config
         .obsolete_key_warnings
         .iter()
-        .map(|message| NodeCondition::new(Kind::Host, message, "remove the key"));
+        .map(|message| NodeCondition::new(Kind::Host, message, "remove the key from the configuration file"));
     checks.extend(obsolete.map(|condition| warning_check("config", condition)));
     checks
 }

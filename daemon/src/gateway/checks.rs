@@ -17,7 +17,7 @@ pub fn split(challenge_responses: &[ChallengeResponse]) -> (Vec<HttpChallenge>, 
         token: response.token.clone(),
         text: response.text.clone(),
     };
-    let made = |response: &ChallengeResponse| match challenge_certificate(response) {
+    let generated = |response: &ChallengeResponse| match challenge_certificate(response) {
         Ok(certificate) => Some(certificate),
         Err(error) => {
             tracing::warn!(
@@ -27,16 +27,16 @@ pub fn split(challenge_responses: &[ChallengeResponse]) -> (Vec<HttpChallenge>, 
             None
         }
     };
-    (by_http.into_iter().map(response).collect(), by_tls.into_iter().filter_map(made).collect())
+    (by_http.into_iter().map(response).collect(), by_tls.into_iter().filter_map(generated).collect())
 }
 
 /// A self-signed certificate for clients that send no SNI.
 pub fn default_certificate() -> Option<Certificate> {
     static DEFAULT: LazyLock<Option<Certificate>> = LazyLock::new(|| {
-        let made = rcgen::generate_simple_self_signed(["rswarm.invalid".to_owned()]).ok()?;
+        let generated = rcgen::generate_simple_self_signed(["rswarm.invalid".to_owned()]).ok()?;
         Some(Certificate {
             name: "default".into(),
-            pem: format!("{}{}", made.cert.pem(), made.signing_key.serialize_pem()),
+            pem: format!("{}{}", generated.cert.pem(), generated.signing_key.serialize_pem()),
         })
     });
     DEFAULT.clone()
@@ -47,8 +47,11 @@ fn challenge_certificate(response: &ChallengeResponse) -> Result<Certificate> {
     let mut params = CertificateParams::new([response.host.clone()]).context("invalid hostname")?;
     let expected = digest(&SHA256, response.text.as_bytes());
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(expected.as_ref())];
-    let made = params.self_signed(&key).context("cannot sign a certificate")?;
-    Ok(Certificate { name: response.host.clone(), pem: format!("{}{}", made.pem(), key.serialize_pem()) })
+    let generated = params.self_signed(&key).context("cannot sign a certificate")?;
+    Ok(Certificate {
+        name: response.host.clone(),
+        pem: format!("{}{}", generated.pem(), key.serialize_pem()),
+    })
 }
 
 #[cfg(test)]
@@ -56,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_answer_is_given_in_the_way_in_which_the_authority_asks() {
+    fn each_challenge_is_served_by_its_validation_method() {
         let response = |host: &str, by_tls| ChallengeResponse {
             host: host.into(),
             token: "t".into(),

@@ -68,7 +68,7 @@ mod tests {
     use rswarm_gateway::{ClientTimeouts, Connector};
 
     #[tokio::test]
-    async fn a_gateway_tells_its_counts() {
+    async fn a_gateway_reports_its_request_counts() {
         let run_dir = tempfile::tempdir().expect("a directory");
         let none = read_counts(run_dir.path()).await;
         assert!(none.counts.is_empty() && !none.latencies_ms.is_empty());

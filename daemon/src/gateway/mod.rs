@@ -127,8 +127,8 @@ impl GatewayReconciler {
     pub async fn run(self, overlay: Overlay, inputs: TableInputs, stop: CancellationToken) {
         // The unprivileged gateway can access only this directory.
         let readable = std::fs::Permissions::from_mode(0o755);
-        let made = std::fs::create_dir_all(&self.directory);
-        if let Err(error) = made.and_then(|()| std::fs::set_permissions(&self.directory, readable)) {
+        let created = std::fs::create_dir_all(&self.directory);
+        if let Err(error) = created.and_then(|()| std::fs::set_permissions(&self.directory, readable)) {
             tracing::warn!(%error, "cannot prepare {}, so the gateway has no sockets", self.directory.display());
         }
         tokio::select! {
@@ -250,7 +250,7 @@ impl GatewayReconciler {
         let mut stream = UnixStream::connect(self.directory.join(CONTROL_SOCKET)).await.ok()?;
         let Ok(hello) = timeout(RESPONSE_TIMEOUT, frames::receive(&mut stream)).await else {
             // An unresponsive gateway would hold its ports and keep a new one from starting.
-            tracing::warn!("the gateway does not respond; killing it");
+            tracing::warn!("the gateway is not responding; killing it");
             let group = self.cgroup_path.clone();
             let _ = tokio::task::spawn_blocking(move || sandbox::remove_cgroup(&group)).await;
             return None;
@@ -283,7 +283,7 @@ impl GatewayReconciler {
         command.env_clear().envs(inherited.filter_map(|name| Some((name, std::env::var_os(name)?))));
         // Tokio reaps the child when it exits.
         drop(tokio::process::Command::from(command).spawn().context("cannot start the gateway")?);
-        self.find().await.context("the new gateway does not respond")
+        self.find().await.context("the new gateway did not respond")
     }
 }
 
@@ -304,7 +304,7 @@ impl RunningGateway {
             ensure!(self.stream.read_u8().await? == 1, "the gateway rejected the routing table");
             Ok(())
         };
-        timeout(RESPONSE_TIMEOUT, sent).await.context("the gateway does not respond")?
+        timeout(RESPONSE_TIMEOUT, sent).await.context("the gateway did not respond")?
     }
 
     /// Takes the listeners back. The gateway exits once its connections have closed.

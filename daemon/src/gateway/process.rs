@@ -91,7 +91,8 @@ pub fn dispatch() -> Option<ExitCode> {
 fn run(directory: &Path, group: &str) -> Result<()> {
     // After dropping privileges, the process may be unable to traverse the parent directories.
     std::env::set_current_dir(directory).context("cannot enter the gateway directory")?;
-    let (names, sockets) = handover::take(io::stdin().as_fd()).context("the daemon has sent no sockets")?;
+    let (names, sockets) =
+        handover::take(io::stdin().as_fd()).context("the daemon did not send any sockets")?;
     let counts =
         counts::listen(Path::new(counts::SOCKET)).context("cannot listen on the request counts socket")?;
     LazyLock::force(&BINARY_ID);
@@ -264,14 +265,14 @@ mod tests {
         let table = Table { challenge_responses: vec![response], ..Table::default() };
         frames::send(&mut daemon, &table).await.expect("it listens");
         let mut response = String::new();
-        let answered = timeout(Duration::from_secs(10), client.read_to_string(&mut response)).await;
-        answered.expect("in time").expect("an answer");
+        let result = timeout(Duration::from_secs(10), client.read_to_string(&mut response)).await;
+        result.expect("in time").expect("an answer");
         assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
         gateway.abort();
     }
 
     #[test]
-    fn a_namespace_may_not_know_the_gateways_user() {
+    fn the_gateway_uid_may_be_unmapped_in_a_user_namespace() {
         assert!(is_mapped("         0          0 4294967295\n", GATEWAY_UID));
         assert!(is_mapped("0 1000 1\n1 100000 65536\n", GATEWAY_UID));
         assert!(!is_mapped("0 1000 1\n", GATEWAY_UID) && !is_mapped("", GATEWAY_UID));

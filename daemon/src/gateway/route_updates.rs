@@ -56,7 +56,7 @@ impl RouteSender {
     }
 
     /// Whether the gateway has the ACME challenge responses of the latest routes.
-    pub fn has_answers(&self) -> bool {
+    pub fn has_challenges(&self) -> bool {
         self.applied.borrow().has_challenges_of(&self.routes.borrow())
     }
 

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_on_unreachable_nodes_are_left_out_unless_there_are_no_others() {
+    fn tasks_on_unreachable_nodes_are_omitted_unless_there_are_no_others() {
         let backend = |node: u8| Backend {
             slot: Slot::Replica(node.into()),
             node: NodeId(node.into()),

@@ -76,8 +76,8 @@ async fn handle_request(mut stream: UnixStream, overlay: &Overlay) -> Result<()>
             distant.join(stream).await;
         }
         Err(error) => {
-            let is_no_way = error.downcast_ref::<ReachError>().is_some_and(|why| !why.is_rejection());
-            stream.write_u8(if is_no_way { UNREACHABLE } else { REFUSED }).await?;
+            let is_unreachable = error.downcast_ref::<ReachError>().is_some_and(|why| !why.is_rejection());
+            stream.write_u8(if is_unreachable { UNREACHABLE } else { REFUSED }).await?;
             return Err(error);
         }
     }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// How long a node must be suspect to count as unreachable. A daemon restart is shorter, and must not move sticky
 /// sessions.
-const SUSPECT_FOR: Duration = Duration::from_secs(2);
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 
 /// The nodes that the overlay suspects are down, each with the time at which it will count as unreachable.
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl UnreachableNodes {
     fn set_suspects(&mut self, suspects: BTreeSet<NodeId>) {
         self.0.retain(|node, _| suspects.contains(node));
         for node in suspects {
-            self.0.entry(node).or_insert_with(|| Instant::now() + SUSPECT_FOR);
+            self.0.entry(node).or_insert_with(|| Instant::now() + UNREACHABLE_AFTER);
         }
     }
 }
@@ -53,7 +53,7 @@ mod tests {
             [(&["a", "b"][..], &[][..]), (&["a"], &["a"]), (&["a", "b"], &["a"]), (&[], &[])]
         {
             unreachable.set_suspects(nodes(suspects));
-            tokio::time::advance(SUSPECT_FOR / 2).await;
+            tokio::time::advance(UNREACHABLE_AFTER / 2).await;
             assert_eq!(unreachable.nodes(), nodes(expected));
         }
     }

@@ -39,7 +39,7 @@ mod tests {
     use tokio::time::timeout;
 
     #[tokio::test]
-    async fn the_end_of_a_gateway_is_noticed_and_its_answers_are_not_taken_for_it() {
+    async fn a_gateway_exit_is_detected_and_not_confused_with_a_response() {
         let (mut daemon, gateway) = UnixStream::pair().expect("a pair");
         gateway.writable().await.expect("it is open");
         gateway.try_write(&[1]).expect("there is room");
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_port_is_worth_another_attempt_once_it_is_free() {
+    async fn a_port_is_retried_once_it_is_free() {
         let other = sockets::listen(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
         let ports = [other.local_addr().expect("it has an address")].into();
         assert!(timeout(10 * POLL_INTERVAL, wait_for_free_address(&ports)).await.is_err());

@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_names_the_node_it_was_signed_for_whatever_the_request_said() {
+    fn the_certificate_subject_is_the_node_regardless_of_the_csr() {
         let now = SystemTime::now();
         let root = RootCa::generate("c1", now).unwrap();
         let (_, csr) = request().unwrap();
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn rubbish_is_refused() {
+    fn invalid_input_is_rejected() {
         let now = SystemTime::now();
         let root = RootCa::generate("c1", now).unwrap();
         assert!(root.sign("rubbish", "n1", "c1", now, Duration::from_secs(1)).is_err());

@@ -134,7 +134,7 @@ impl Identity {
     /// Writes the file atomically and durably: after a power cut either the old or the new version exists.
     pub fn save(&self, dir: &Path) -> Result<()> {
         let json = serde_json::to_vec_pretty(self)?;
-        disk::write_by_steps(&dir.join(FILE), &json, |step| {
+        disk::write_with_failpoints(&dir.join(FILE), &json, |step| {
             failpoint::abort_if_armed(&format!("identity.{step}"))
         })
     }
@@ -188,21 +188,17 @@ mod tests {
     /// existing files are never rewritten.
     #[test]
     fn identities_of_all_versions_stay_readable() {
-        let kept = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/identity");
-        let today = kept.join(env!("CARGO_PKG_VERSION"));
+        let fixtures = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/identity");
+        let today = fixtures.join(env!("CARGO_PKG_VERSION"));
         if std::env::var_os("ADD_FORMS").is_some() && !today.exists() {
             identity().save(&today).unwrap();
         }
         let mut count = 0;
-        for version in fs::read_dir(&kept).unwrap() {
+        for version in fs::read_dir(&fixtures).unwrap() {
             let dir = version.unwrap().path();
             let read = Identity::load(&dir).unwrap().expect("it is there");
             let again = serde_json::to_vec_pretty(&read).unwrap();
-            assert!(
-                again == fs::read(dir.join(FILE)).unwrap(),
-                "{} says something else today",
-                dir.display()
-            );
+            assert!(again == fs::read(dir.join(FILE)).unwrap(), "{} no longer round-trips", dir.display());
             count += 1;
         }
         assert!(count > 0);

@@ -135,7 +135,7 @@ pub fn client(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ClientCo
 }
 
 /// The TLS configuration for certificate renewal and Raft connections, which accepts a manager's expired certificate.
-pub fn client_of_managers(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
+pub fn manager_client_config(credentials: Arc<Credentials>, alpn: &[u8]) -> Result<Arc<ClientConfig>> {
     client_config(credentials, ExpiryPolicy::Ignored, alpn)
 }
 
@@ -161,7 +161,7 @@ pub fn join_client_config(digest: &str, alpn: &[u8]) -> Result<Arc<ClientConfig>
         .with_protocol_versions(&[&rustls::version::TLS13])
         .context("TLS 1.3 is not available")?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ByDigest(digest.to_owned())))
+        .with_custom_certificate_verifier(Arc::new(RootDigestVerifier(digest.to_owned())))
         .with_no_client_auth();
     config.alpn_protocols = vec![alpn.to_vec()];
     Ok(Arc::new(config))
@@ -170,9 +170,9 @@ pub fn join_client_config(digest: &str, alpn: &[u8]) -> Result<Arc<ClientConfig>
 /// A verifier that trusts the root with this digest if the chain contains it, and then checks the chain as
 /// usual.
 #[derive(Debug)]
-struct ByDigest(String);
+struct RootDigestVerifier(String);
 
-impl ServerCertVerifier for ByDigest {
+impl ServerCertVerifier for RootDigestVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

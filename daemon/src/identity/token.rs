@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_survives_being_printed() {
+    fn a_token_round_trips_through_its_text_form() {
         let token = JoinToken::new(b"root", &generate_secret([7; 16]));
         assert_eq!(token.to_string().parse(), Ok(token));
     }

@@ -209,19 +209,19 @@ impl DeltaPublisher {
         due: &mut PendingChanges,
     ) {
         let (last, now) = (last.clone(), state.clone());
-        let made = threads::run_with_priority(move || {
+        let computed = threads::run_with_priority(move || {
             let changes = endpoints::deltas_between(&last, &now);
             let parts: BTreeMap<DirectoryPart, Bytes> =
                 changes.iter().map(|(part, change)| (*part, convert::encode_part(change))).collect();
             (affected_nodes::affected_between(&last, &now), parts)
         });
-        self.commit_delta(made.await, state, session_progress, due);
+        self.commit_delta(computed.await, state, session_progress, due);
     }
 
-    /// Publishes the changes in `made`. If computing them failed, all nodes get a full resync, so no change is lost.
+    /// Publishes the changes in `computed`. If computing them failed, all nodes get a full resync, so no change is lost.
     fn commit_delta(
         &self,
-        made: Result<(AffectedNodes, BTreeMap<DirectoryPart, Bytes>), JoinError>,
+        computed: Result<(AffectedNodes, BTreeMap<DirectoryPart, Bytes>), JoinError>,
         state: &Arc<State>,
         session_progress: &SessionProgress,
         due: &mut PendingChanges,
@@ -229,7 +229,7 @@ impl DeltaPublisher {
         let (affected, is_change) = {
             let mut deltas = self.lock_deltas();
             let number = deltas.latest.sequence + 1;
-            let (affected, parts) = made.unwrap_or_else(|error| {
+            let (affected, parts) = computed.unwrap_or_else(|error| {
                 tracing::error!(%error, "cannot compute a table delta; sending all nodes a full resync");
                 deltas.retained.clear();
                 deltas.last_dropped = number;
@@ -301,7 +301,7 @@ mod tests {
     use tokio::time::Instant;
 
     #[tokio::test]
-    async fn after_an_edition_that_could_not_be_computed_all_nodes_get_everything() {
+    async fn after_a_delta_that_could_not_be_computed_all_nodes_get_everything() {
         let tables = DeltaPublisher::new(Arc::default());
         let session_progress = SessionProgress::new([]);
         let (first, _) = tables.deltas_since(0);
@@ -323,7 +323,7 @@ mod tests {
         fsm: Fsm,
         view: StateView,
         control_loop: ControlLoop,
-        heard: Heartbeats,
+        heartbeats: Heartbeats,
     }
 
     const NOW: Timestamp = Timestamp(1_000_000);
@@ -336,13 +336,13 @@ mod tests {
             assert_eq!(self.view.state().applied_index(), index, "nobody else writes");
         }
 
-        fn ask(&mut self, request: &Request) {
+        fn submit(&mut self, request: &Request) {
             let (changes, _) = admission::admit(&self.view.state(), request, NOW).expect("it is allowed");
             self.commit(changes);
         }
 
-        fn turn(&mut self) {
-            let changes = self.control_loop.reconcile(&self.view.state(), &self.heard, NOW).changes;
+        fn run_control_loop(&mut self) {
+            let changes = self.control_loop.reconcile(&self.view.state(), &self.heartbeats, NOW).changes;
             if !changes.is_empty() {
                 self.commit(changes);
             }
@@ -350,7 +350,7 @@ mod tests {
 
         fn create(&mut self, name: &str, replicas: u32) {
             let spec = ServiceSpec::new(name, replicas, ContainerSpec::new("demo"));
-            self.ask(&Request::CreateService { spec, networks: vec![] });
+            self.submit(&Request::CreateService { spec, networks: vec![] });
         }
 
         fn nodes_of(&self, name: &str) -> BTreeSet<NodeId> {
@@ -363,7 +363,7 @@ mod tests {
     fn cluster(nodes: u8) -> Cluster {
         let (fsm, view) = Fsm::new();
         let mut cluster =
-            Cluster { fsm, view, control_loop: ControlLoop::default(), heard: Heartbeats::new(NOW) };
+            Cluster { fsm, view, control_loop: ControlLoop::default(), heartbeats: Heartbeats::new(NOW) };
         let capacity = Resources { nano_cpus: 64_000_000_000, memory_bytes: 64 << 30 };
         let description = Description { capacity, ..Description::default() };
         let init = ClusterInit {
@@ -388,19 +388,19 @@ mod tests {
             let (secret, description) = (SecretString("w".repeat(16)), description.clone());
             let availability = Availability::Active;
             let join = Request::Join(JoinRequest { secret, hostname, addr, availability, description });
-            cluster.ask(&join);
+            cluster.submit(&join);
         }
         let state = cluster.view.state();
         for node in state.nodes().filter(|node| node.availability == Availability::Active) {
             let (hostname, addr) = (node.hostname.clone(), node.addr.clone());
             let description = description.clone();
-            cluster.ask(&Request::OpenSession(admission::SessionRequest {
+            cluster.submit(&Request::OpenSession(admission::SessionRequest {
                 node: node.id,
                 hostname,
                 addr,
                 description,
             }));
-            cluster.heard.record_heartbeat(node.id, NOW);
+            cluster.heartbeats.record_heartbeat(node.id, NOW);
         }
         cluster
     }
@@ -410,7 +410,7 @@ mod tests {
         let mut cluster = cluster(100);
         let state = cluster.view.state();
         let (tables, session_progress) = (DeltaPublisher::new(state.clone()), SessionProgress::new([]));
-        let (report, mut tells) = mpsc::unbounded_channel();
+        let (report, mut reports) = mpsc::unbounded_channel();
         let sessions = state.nodes().map(|node| {
             let (id, session_progress, report, tables) =
                 (node.id, &session_progress, report.clone(), &tables);
@@ -429,17 +429,19 @@ mod tests {
         let publish = tables.publish(cluster.view.clone(), &session_progress);
         let story = async {
             cluster.create("large", 5_000);
-            cluster.turn();
-            while tells.recv().await.is_some_and(|(_, index)| index < cluster.view.state().applied_index()) {}
+            cluster.run_control_loop();
+            while reports.recv().await.is_some_and(|(_, index)| index < cluster.view.state().applied_index())
+            {
+            }
             let began = Instant::now();
             cluster.create("small", 10);
-            cluster.turn();
+            cluster.run_control_loop();
             let placed = cluster.view.state().applied_index();
             let mut small = cluster.nodes_of("small");
             assert_eq!(small.len(), 10);
             let mut others = 0;
             while others < 90 {
-                let (node, index) = tells.recv().await.expect("sessions");
+                let (node, index) = reports.recv().await.expect("sessions");
                 if index < placed {
                     continue;
                 }
@@ -468,8 +470,8 @@ mod tests {
         let (one, another) = (NodeId(1), NodeId(2));
         let commit_delta = |node, parts: &[DirectoryPart]| {
             let parts = parts.iter().map(|part| (*part, Bytes::from_static(b"news"))).collect();
-            let made = Ok((AffectedNodes::These([node].into()), parts));
-            tables.commit_delta(made, &first.state, &session_progress, &mut PendingChanges::default());
+            let computed = Ok((AffectedNodes::These([node].into()), parts));
+            tables.commit_delta(computed, &first.state, &session_progress, &mut PendingChanges::default());
         };
         commit_delta(one, &[]);
         for _ in 0..3 * RETAINED_MAX {

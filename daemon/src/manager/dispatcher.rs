@@ -436,7 +436,7 @@ mod tests {
     use rswarm_control::model::{Health, Observed};
 
     #[test]
-    fn the_more_reports_were_proposed_the_longer_the_next_ones_gather() {
+    fn the_batch_window_grows_with_the_previous_batch() {
         let gathered = [0, 1, 500, 1_000, BATCH_MAX, usize::MAX]
             .map(|proposed| batch_window_after(proposed).as_millis());
         assert_eq!(gathered, [20, 20, 100, 200, 200, 200]);

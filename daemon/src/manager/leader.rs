@@ -61,10 +61,10 @@ impl HeartbeatMonitor {
 
     /// Records a heartbeat from a node.
     pub fn record_heartbeat(&self, node: NodeId, now: Timestamp) {
-        let mut heard = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_new = heard.last_heartbeat_at(node).is_none();
-        heard.record_heartbeat(node, now);
-        drop(heard);
+        let mut last_heartbeats = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_new = last_heartbeats.last_heartbeat_at(node).is_none();
+        last_heartbeats.record_heartbeat(node, now);
+        drop(last_heartbeats);
         if is_new {
             // Waiting tasks may be placed on the new node.
             self.wake();
@@ -122,7 +122,7 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
         let now = clock::cluster_time_after(state.cluster_time());
         if due.is_ahead_of(now) || state.cluster_time().is_ahead_of(now) {
             let ahead_s = due.max(state.cluster_time()).since(now).as_secs();
-            tracing::info!(ahead_s, "the clock was ahead, and the cluster's time is set back");
+            tracing::info!(ahead_s, "the clock was ahead; setting the cluster time back");
             heartbeats.set_back(now);
         }
         if now.since(due) > SUSPECT_AFTER {
@@ -142,15 +142,15 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             heartbeats.record_resume(now.after(RECONNECT_GRACE));
         }
         // Runs on another thread, because it may take long and other calls must be served.
-        let (heard, mut turned) = (heartbeats.heartbeats(), control_loop);
+        let (last_heartbeats, mut moved_loop) = (heartbeats.heartbeats(), control_loop);
         let (began, snapshot) = (Instant::now(), state.clone());
-        let turn = move || {
-            let plan = turned.reconcile(&snapshot, &heard, now);
-            (plan, turned)
+        let reconcile_pass = move || {
+            let plan = moved_loop.reconcile(&snapshot, &last_heartbeats, now);
+            (plan, moved_loop)
         };
         let plan;
-        (plan, control_loop) = match threads::run_with_priority(turn).await {
-            Ok(turned) => turned,
+        (plan, control_loop) = match threads::run_with_priority(reconcile_pass).await {
+            Ok(moved_loop) => moved_loop,
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
                 Err(_) => return,
@@ -212,7 +212,7 @@ fn time_until(at: Timestamp, now: Timestamp) -> Duration {
 }
 
 /// Reconciles Raft membership with the managers' roles, one change at a time, until `stop`.
-pub async fn keep_membership(cluster: Cluster, stop: CancellationToken) {
+pub async fn reconcile_membership(cluster: Cluster, stop: CancellationToken) {
     let mut watch = cluster.view().watch();
     // The attempts that have failed since the last change.
     let mut failures = 0;

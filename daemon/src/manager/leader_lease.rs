@@ -32,12 +32,12 @@ impl LeaderLease {
                 continue;
             }
             let requested = Instant::now();
-            let answered = tokio::select! {
+            let is_confirmed = tokio::select! {
                 () = stop.cancelled() => return,
-                answered = cluster.log().read_index() => answered.is_ok(),
+                is_confirmed = cluster.log().read_index() => is_confirmed.is_ok(),
             };
             let status = cluster.log().status();
-            if answered && status.role == Role::Leader && status.term == term {
+            if is_confirmed && status.role == Role::Leader && status.term == term {
                 *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(requested);
             }
         }

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_has_begun_is_not_begun_again() {
+    fn an_initialized_log_is_not_initialized_again() {
         let dir = tempfile::tempdir().unwrap();
         claim_directory(dir.path(), 3).unwrap();
         check_before_open(dir.path(), 3).expect("it has yet to begin");
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_of_another_seat_makes_room() {
+    fn the_log_of_another_member_id_is_discarded() {
         let dir = tempfile::tempdir().unwrap();
         claim_directory(dir.path(), 3).unwrap();
         mark_opened(dir.path(), 3).unwrap();

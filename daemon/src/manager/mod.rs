@@ -108,7 +108,7 @@ impl Manager {
     ) -> Result<Arc<Self>> {
         log_identity::check_before_open(&location.state_dir, location.member_id)?;
         let (fsm, view) = Fsm::new();
-        let threads = threads::log_runtime().context("cannot start the threads of the manager's log")?;
+        let threads = threads::log_runtime().context("cannot start the Raft log threads")?;
         let (config, transport) =
             (location.config(), Arc::new(transport::GrpcTransport::new(dialer.clone())));
         let opened = threads.spawn(async move { Log::open(config, fsm, transport).await }).await;
@@ -187,7 +187,7 @@ async fn follow_leadership(
             && held != term
             && let Some(leadership) = sender.send_replace(None)
         {
-            tracing::info!(term = leadership.term, "no longer leading");
+            tracing::info!(term = leadership.term, "no longer the leader");
             leadership.stop.cancel();
         }
         if let Some(term) = term
@@ -222,7 +222,7 @@ async fn begin_leadership(
             return None;
         }
     }
-    if let Err(error) = start_anew(cluster).await {
+    if let Err(error) = start_new_epoch(cluster).await {
         tracing::warn!(%error, "cannot start the new cluster epoch yet");
         return None;
     }
@@ -245,11 +245,11 @@ async fn begin_leadership(
         Arc::new(HeartbeatMonitor::new(clock::cluster_time_after(state.cluster_time()), leaderless));
     let reports = dispatcher::PendingReports::new();
     // All components restart after a panic. Otherwise this manager would stay leader but do no work.
-    let (of, heard, until) = (cluster.clone(), heartbeats.clone(), stop.clone());
-    let lead = move || leader::run_leader(of.clone(), heard.clone(), until.clone());
+    let (of, monitor, until) = (cluster.clone(), heartbeats.clone(), stop.clone());
+    let lead = move || leader::run_leader(of.clone(), monitor.clone(), until.clone());
     tracker.spawn_on(supervisor::supervise("leader", stop.clone(), lead), threads);
     let (of, until) = (cluster.clone(), stop.clone());
-    let membership = move || leader::keep_membership(of.clone(), until.clone());
+    let membership = move || leader::reconcile_membership(of.clone(), until.clone());
     tracker.spawn(supervisor::supervise("managers", stop.clone(), membership));
     let (of, from, until) = (cluster.clone(), reports.clone(), stop.clone());
     let pump = move || dispatcher::propose_reports(of.clone(), from.clone(), until.clone());
@@ -279,8 +279,8 @@ async fn begin_leadership(
     });
     tracker.spawn(stop.clone().run_until_cancelled_owned(roster_reconciler));
     let leader_lease = leader_lease::LeaderLease::default();
-    let (of, asker, until) = (cluster.clone(), leader_lease.clone(), stop.clone());
-    let request = move || asker.clone().run(of.clone(), term, until.clone());
+    let (of, lease, until) = (cluster.clone(), leader_lease.clone(), stop.clone());
+    let request = move || lease.clone().run(of.clone(), term, until.clone());
     tracker.spawn(supervisor::supervise("leases", stop.clone(), request));
     Some(Arc::new(Leadership {
         term,
@@ -295,12 +295,12 @@ async fn begin_leadership(
 }
 
 /// Commits the first change of a new cluster epoch, before any node is served.
-async fn start_anew(cluster: &Cluster) -> Result<(), cluster::WriteError> {
+async fn start_new_epoch(cluster: &Cluster) -> Result<(), cluster::WriteError> {
     let status = cluster.log().status();
     let Some(me) = status.member(status.id) else { return Ok(()) };
     let Ok(node) = me.node.parse() else { return Ok(()) };
     let state = cluster.state();
-    let change = rswarm_control::membership::start_anew(&state, status.epoch.0, node, &me.addr);
+    let change = rswarm_control::membership::start_new_epoch(&state, status.epoch.0, node, &me.addr);
     if let Some(change) = change {
         tracing::warn!(epoch = %status.epoch, "re-creating the cluster from this manager's state");
         cluster.commit(vec![change], clock::cluster_time_after(state.cluster_time())).await?;

@@ -71,7 +71,7 @@ mod tests {
     use rswarm_control::model::RedactedBytes;
 
     #[test]
-    fn the_pieces_are_the_payload() {
+    fn chunks_reassemble_into_the_payload() {
         for length in [1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES] {
             let whole: Vec<u8> = (0..length).map(|index| index as u8).collect();
             let bytes = RedactedBytes(whole.as_slice().into());
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_queue_is_taken_when_it_is_empty_or_has_no_reader() {
+    async fn a_queue_counts_as_drained_when_empty_or_closed() {
         let (sender, mut receiver) = mpsc::channel(3);
         wait_until_drained(&sender).await;
         sender.send(1).await.unwrap();

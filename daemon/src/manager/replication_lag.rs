@@ -54,31 +54,31 @@ mod tests {
     }
 
     #[test]
-    fn a_manager_that_takes_no_entries_is_behind_since_it_last_took_one() {
+    fn lag_is_measured_from_the_last_accepted_entry() {
         let mut following = ReplicationLag::default();
-        let mut look = |second: u64, committed, follower: [Follower; 1]| {
+        let mut poll = |second: u64, committed, follower: [Follower; 1]| {
             following
                 .update_lagging(second * SECOND, committed, &follower)
                 .get(&RaftId(2))
                 .map(|since| since / SECOND)
         };
-        assert_eq!(look(1, 10, follower(10, 100)), None);
+        assert_eq!(poll(1, 10, follower(10, 100)), None);
         // The manager responds to heartbeats, but has accepted nothing since entry 10.
-        assert_eq!(look(2, 20, follower(10, 100)), None, "entries may be on their way");
+        assert_eq!(poll(2, 20, follower(10, 100)), None, "entries may be on their way");
         for second in 3..5 {
-            assert_eq!(look(second, 20, follower(10, 100)), None);
+            assert_eq!(poll(second, 20, follower(10, 100)), None);
         }
-        assert_eq!(look(5, 20, follower(10, 100)), Some(2));
-        assert_eq!(look(6, 20, follower(20, 100)), None, "it has caught up");
+        assert_eq!(poll(5, 20, follower(10, 100)), Some(2));
+        assert_eq!(poll(6, 20, follower(20, 100)), None, "it has caught up");
     }
 
     #[test]
-    fn a_silent_manager_is_behind_in_an_idle_cluster_too() {
+    fn an_unresponsive_manager_is_behind_in_an_idle_cluster_too() {
         let mut following = ReplicationLag::default();
-        let mut look = |second: u64| {
+        let mut poll = |second: u64| {
             let silent = [Follower { id: RaftId(2), matched: 10, since_last_ack: None }];
             following.update_lagging(second * SECOND, 10, &silent).len()
         };
-        assert_eq!([look(1), look(2), look(3), look(4)], [0, 0, 0, 1]);
+        assert_eq!([poll(1), poll(2), poll(3), poll(4)], [0, 0, 0, 1]);
     }
 }

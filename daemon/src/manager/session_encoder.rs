@@ -173,13 +173,13 @@ mod tests {
     use super::*;
     use http_body_util::BodyExt;
 
-    fn told(what: What) -> pb::ToNode {
+    fn to_node(what: What) -> pb::ToNode {
         pb::ToNode { what: Some(what) }
     }
 
     fn update(parts: &[usize], left: Vec<u64>) -> pb::ToNode {
         let parts = parts.iter().map(|length| Bytes::from(vec![7; *length])).collect();
-        told(What::Update(pb::TableUpdate { follows: 300, generation: u64::MAX, parts, left }))
+        to_node(What::Update(pb::TableUpdate { follows: 300, generation: u64::MAX, parts, left }))
     }
 
     fn read(chunks: &[Bytes]) -> pb::ToNode {
@@ -193,8 +193,13 @@ mod tests {
     fn every_message_can_be_decoded_and_large_parts_are_not_copied() {
         for message in [
             pb::ToNode::default(),
-            told(What::Heartbeat(pb::HeartbeatReply { sequence: 3, confirmed: 2, pause_ms: 0, now_ms: 0 })),
-            told(What::Managers(pb::ManagerList::default())),
+            to_node(What::Heartbeat(pb::HeartbeatReply {
+                sequence: 3,
+                confirmed: 2,
+                pause_ms: 0,
+                now_ms: 0,
+            })),
+            to_node(What::Managers(pb::ManagerList::default())),
             update(&[], vec![]),
             update(&[0, 1, COPY_THRESHOLD_BYTES - 1], vec![1, u64::MAX]),
             update(&[COPY_THRESHOLD_BYTES], vec![]),
@@ -211,7 +216,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_ends_with_its_status_and_nothing_comes_after_an_error() {
-        let beat = || Ok(told(What::Heartbeat(pb::HeartbeatReply::default())));
+        let beat = || Ok(to_node(What::Heartbeat(pb::HeartbeatReply::default())));
         let lost = || Err(Status::unavailable("it is gone"));
         for (responses, messages, status) in
             [(vec![beat(), beat()], 2, "0"), (vec![], 0, "0"), (vec![beat(), lost(), beat()], 1, "14")]

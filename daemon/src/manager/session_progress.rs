@@ -64,7 +64,7 @@ impl SessionWaker {
 
     /// Waits for an urgent signal. Other signals are consumed meanwhile.
     pub async fn wait_urgent(&self) {
-        while !self.take_hurry() {
+        while !self.take_urgent() {
             self.wait().await;
         }
     }
@@ -76,7 +76,7 @@ impl SessionWaker {
     }
 
     /// Whether the session has been signaled to check immediately. Resets the flag.
-    pub fn take_hurry(&self) -> bool {
+    pub fn take_urgent(&self) -> bool {
         self.is_hurried.swap(false, Ordering::Relaxed)
     }
 }
@@ -272,7 +272,12 @@ impl SessionProgress {
 
     /// Waits until every node's routes are current up to `index`. The timeout runs from `since`, and is longer for
     /// nodes that are alive.
-    pub async fn wait_until_settled(&self, index: u64, since: Instant, is_heard: impl Fn(NodeId) -> bool) {
+    pub async fn wait_until_settled(
+        &self,
+        index: u64,
+        since: Instant,
+        is_responsive: impl Fn(NodeId) -> bool,
+    ) {
         let mut settled = self.settled_index.subscribe();
         let wait = async {
             loop {
@@ -296,7 +301,8 @@ impl SessionProgress {
         if tokio::time::timeout_at(since + ACK_TIMEOUT, wait).await.is_ok() {
             return;
         }
-        while since.elapsed() < LIVE_NODE_ACK_TIMEOUT && self.lagging_nodes(index).into_iter().any(&is_heard)
+        while since.elapsed() < LIVE_NODE_ACK_TIMEOUT
+            && self.lagging_nodes(index).into_iter().any(&is_responsive)
         {
             if tokio::time::timeout(POLL_INTERVAL, settled.wait_for(|settled| *settled >= index))
                 .await
@@ -358,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn hurried_nodes_are_woken_first_and_the_others_later() {
+    async fn urgent_sessions_are_woken_first() {
         let session_progress = SessionProgress::new([]);
         let wakes = [A, B].map(|node| session_progress.open(node, 1).expect("there is no other"));
         for node in [A, B] {
@@ -366,7 +372,7 @@ mod tests {
         }
         session_progress.announce_delta(6, &AffectedNodes::default(), true, &[A].into());
         wakes[0].wait().await;
-        assert!(wakes[0].take_hurry() && !wakes[0].take_hurry(), "it is asked once");
+        assert!(wakes[0].take_urgent() && !wakes[0].take_urgent(), "it is asked once");
         assert!(wakes[1].wait().now_or_never().is_none());
         session_progress.record_checked(A, 1, 6, true);
         session_progress.record_confirmed(A, 1, 6);
@@ -382,7 +388,7 @@ mod tests {
 
         session_progress.wake(&AffectedNodes::default());
         wakes[1].wait().await;
-        assert!(!wakes[1].take_hurry());
+        assert!(!wakes[1].take_urgent());
         assert!(wakes[0].wait().now_or_never().is_none(), "a session that has looked is not woken again");
         session_progress.record_checked(B, 1, 6, true);
         session_progress.record_confirmed(B, 1, 6);
@@ -392,7 +398,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_has_not_taken_its_table_is_waited_for_a_second_or_longer_if_it_is_heard() {
+    async fn a_table_ack_is_awaited_for_a_second_or_longer_if_the_node_is_responsive() {
         let session_progress = SessionProgress::new([]);
         session_progress.open(A, 1);
         session_progress.open(B, 1);
@@ -497,7 +503,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_leader_expects_the_nodes_that_are_there_for_a_second() {
+    async fn a_new_leader_waits_a_second_for_existing_nodes() {
         let session_progress = SessionProgress::new([A, B]);
         let began = Instant::now();
         session_progress.open(A, 1);
@@ -523,7 +529,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_next_edition_can_wait_until_most_nodes_have_applied_the_last() {
+    async fn the_next_delta_can_wait_until_most_nodes_have_applied_the_last() {
         let session_progress = SessionProgress::new([]);
         for node in [A, B] {
             session_progress.open(node, 1);

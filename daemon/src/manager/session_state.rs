@@ -48,7 +48,7 @@ struct DeferredStops {
 
 impl SessionState {
     /// Whether the lists of managers and root certificates were derived from these same records.
-    pub fn is_as_of(&self, manager_list: &Arc<ManagerList>, node: &Arc<Node>) -> bool {
+    pub fn is_derived_from(&self, manager_list: &Arc<ManagerList>, node: &Arc<Node>) -> bool {
         self.as_of
             .as_ref()
             .is_some_and(|(old, known)| Arc::ptr_eq(old, manager_list) && Arc::ptr_eq(known, node))
@@ -169,7 +169,7 @@ mod tests {
         state: State,
         node: NodeId,
         control_loop: ControlLoop,
-        heard: Heartbeats,
+        heartbeats: Heartbeats,
     }
 
     const NOW: Timestamp = Timestamp(1_000_000);
@@ -197,13 +197,13 @@ mod tests {
             let (changes, response) = admission::init(&state, &init, NOW).expect("an empty state");
             let RequestResult::Node(node) = response else { panic!("init answers with the founder") };
             let mut bed =
-                Self { state, node, control_loop: ControlLoop::default(), heard: Heartbeats::new(NOW) };
+                Self { state, node, control_loop: ControlLoop::default(), heartbeats: Heartbeats::new(NOW) };
             bed.commit(changes);
             let hostname = "n1".into();
             let session =
                 admission::SessionRequest { node, hostname, addr: "192.0.2.1:2377".into(), description };
-            bed.ask(&Request::OpenSession(session));
-            bed.heard.record_heartbeat(node, NOW);
+            bed.submit(&Request::OpenSession(session));
+            bed.heartbeats.record_heartbeat(node, NOW);
             bed
         }
 
@@ -212,7 +212,7 @@ mod tests {
             self.state.apply(index, &Proposal { changes, proposed_at: NOW }).expect("nobody else writes");
         }
 
-        fn ask(&mut self, request: &Request) {
+        fn submit(&mut self, request: &Request) {
             let (changes, _) = admission::admit(&self.state, request, NOW).expect("it may be asked");
             self.commit(changes);
         }
@@ -229,9 +229,9 @@ mod tests {
             };
             let mut spec = ServiceSpec::new(name, replicas, ContainerSpec::new("web"));
             spec.endpoint.ports.push(port);
-            self.ask(&Request::CreateService { spec, networks: Vec::new() });
+            self.submit(&Request::CreateService { spec, networks: Vec::new() });
             loop {
-                let plan = self.control_loop.reconcile(&self.state, &self.heard, NOW);
+                let plan = self.control_loop.reconcile(&self.state, &self.heartbeats, NOW);
                 if plan.changes.is_empty() {
                     break;
                 }
@@ -269,7 +269,7 @@ mod tests {
         let mut session_state = SessionState::default();
         assert!(session_state.assignment_update(&bed.state, bed.node).0.is_some());
         let service = "old".to_owned();
-        bed.ask(&Request::ScaleService { service: service.clone(), replicas: 1 });
+        bed.submit(&Request::ScaleService { service: service.clone(), replicas: 1 });
         bed.run("new", 3);
         let (message, ends) = session_state.assignment_update(&bed.state, bed.node);
         let Some(Down::Difference(changes)) = message else { panic!("there is something new") };
@@ -285,7 +285,7 @@ mod tests {
         );
 
         // Tasks that have exited in the meantime are not told to stop.
-        bed.ask(&Request::ScaleService { service, replicas: 0 });
+        bed.submit(&Request::ScaleService { service, replicas: 0 });
         bed.run("newer", 1);
         session_state.assignment_update(&bed.state, bed.node);
         assert!(session_state.next_deferred_stop().is_some());
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_gets_the_same_table_by_every_edition_by_some_and_by_whole_tables() {
+    async fn all_deltas_some_deltas_and_snapshots_yield_the_same_table() {
         let mut bed = Testbed::new();
         let tables = DeltaPublisher::new(Arc::new(bed.state.clone()));
         let session_progress = SessionProgress::new([]);

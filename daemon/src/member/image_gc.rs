@@ -22,7 +22,7 @@ const BACKOFF: Duration = Duration::from_secs(25);
 /// The minimum time to retain an image that a user has pulled, since a service may be about to use it.
 const USER_IMAGE_AGE_MIN: Duration = Duration::from_secs(120);
 /// How long a node reports a full disk after an image did not fit. It then receives tasks again and retries.
-const REPORT_FOR: Duration = Duration::from_secs(60);
+const DISK_FULL_REPORT_PERIOD: Duration = Duration::from_secs(60);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until the member stops.
@@ -32,7 +32,7 @@ pub async fn run(member: Arc<Member>) {
         loop {
             sleep(INTERVAL).await;
             let unfitting = member.host_services().images.take_disk_full_image();
-            if reported.take_if(|at: &mut Instant| at.elapsed() >= REPORT_FOR).is_some() {
+            if reported.take_if(|at: &mut Instant| at.elapsed() >= DISK_FULL_REPORT_PERIOD).is_some() {
                 member.set_conditions("images", Vec::new());
             }
             if unfitting.is_none() && (Instant::now() < next_pass || !needs_gc(&member, false).await) {
@@ -43,7 +43,10 @@ pub async fn run(member: Arc<Member>) {
                 0
             });
             if let Some(image) = unfitting.filter(|_| removed == 0) {
-                member.set_conditions("images", vec![disk::no_space_for(&image.familiar_string())]);
+                member.set_conditions(
+                    "images",
+                    vec![disk::image_disk_full_condition(&image.familiar_string())],
+                );
                 reported = Some(Instant::now());
             }
             if needs_gc(&member, false).await {
@@ -70,7 +73,7 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
     let mut removed = 0;
     let store = member.host_services().images.clone();
     let needed =
-        timeout(LEADER_TIMEOUT, needed_images(member)).await.context("the leader does not respond")??;
+        timeout(LEADER_TIMEOUT, needed_images(member)).await.context("the leader did not respond")??;
     let (images, containers) = (store.clone(), member.host_services().executor.list());
     let find = move || {
         // An exited container is kept for its logs, but must not also pin the image of an old revision.

@@ -82,7 +82,7 @@ impl Member {
         let identity = self.identity();
         ensure!(
             subject == Some((identity.cluster, identity.node)),
-            "the manager has sent the certificate of another node"
+            "the manager sent the certificate of another node"
         );
         self.replace_credentials(|identity| {
             identity.cert_pem = issued.cert_pem;
@@ -120,7 +120,7 @@ impl Member {
         let request = pb::IssueCertificateRequest { csr_pem: csr_pem.to_owned(), ..Default::default() };
         let mut client = JoinClient::new(channel);
         let issued = tokio::time::timeout(ISSUE_TIMEOUT, client.issue_certificate(request)).await;
-        let issued = issued.with_context(|| format!("the manager at {} does not respond", manager.addr))?;
+        let issued = issued.with_context(|| format!("the manager at {} did not respond", manager.addr))?;
         Ok(issued
             .with_context(|| format!("the manager at {} did not issue a certificate", manager.addr))?
             .into_inner())

@@ -100,7 +100,8 @@ pub trait Roles: Send + Sync + 'static {
 /// Checks whether a client is allowed to make a call. [`container_access::admit`] handles clients in containers and
 /// workers that read the state.
 pub fn check(path: &str, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
-    let allow = rule_for_path(path).ok_or_else(|| Status::unimplemented(format!("no such call: {path}")))?;
+    let allow =
+        rule_for_path(path).ok_or_else(|| Status::unimplemented(format!("unknown RPC method: {path}")))?;
     let (node, expired) = match peer {
         Peer::Local | Peer::Container { .. } => (None, false),
         Peer::Remote { node, expired, .. } => (*node, *expired),
@@ -156,7 +157,7 @@ where
         let peer = request.extensions().get::<Peer>().cloned();
         let verdict = match peer {
             Some(peer) => container_access::admit(&mut request, &peer, &*self.roles),
-            None => Err(Status::internal("a connection without a peer")),
+            None => Err(Status::internal("the connection has no peer identity")),
         };
         match verdict {
             Ok(()) => Box::pin(self.inner.call(request)),
@@ -167,7 +168,11 @@ where
 
 /// The client of a request that has passed [`layer`].
 pub fn peer<T>(request: &tonic::Request<T>) -> Result<Peer, Status> {
-    request.extensions().get::<Peer>().cloned().ok_or_else(|| Status::internal("a connection without a peer"))
+    request
+        .extensions()
+        .get::<Peer>()
+        .cloned()
+        .ok_or_else(|| Status::internal("the connection has no peer identity"))
 }
 
 /// The node that has sent a request.

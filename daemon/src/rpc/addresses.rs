@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
 /// A node's list of former addresses is cleared when it reaches this size.
-const FORMER_MAX: usize = 16;
+const FORMER_ADDRESSES_MAX: usize = 16;
 
 /// Address overrides for nodes whose recorded address is out of date.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl KnownAddress {
         if self.current == addr {
             return;
         }
-        if self.former.len() >= FORMER_MAX {
+        if self.former.len() >= FORMER_ADDRESSES_MAX {
             self.former.clear();
         }
         let before = std::mem::replace(&mut self.current, addr.to_owned());
@@ -97,7 +97,7 @@ mod tests {
     const NEW: &str = "10.0.1.2:2377";
 
     #[test]
-    fn a_node_is_dialled_where_it_says_until_the_cluster_knows_better() {
+    fn a_node_is_dialed_at_its_announced_address_until_the_cluster_records_a_newer_one() {
         let addresses = Addresses::for_node("me", "10.0.1.1:2377");
         assert_eq!(addresses.current_address("other", OLD), OLD);
         addresses.record_move("other", OLD, NEW);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manager_that_missed_the_move_does_not_lead_others_astray() {
+    fn a_stale_manager_does_not_revert_an_address_change() {
         let addresses = Addresses::default();
         addresses.record_move("other", OLD, NEW);
         addresses.set_recorded("other", NEW);

@@ -163,7 +163,7 @@ mod tests {
     }
 
     /// Whether the client of a call is read-only; `None` if the call was rejected.
-    fn asked(call: &str, peer: &Peer, task: Option<u64>) -> Option<bool> {
+    fn access_for(call: &str, peer: &Peer, task: Option<u64>) -> Option<bool> {
         let mut request = Request::new(());
         *request.uri_mut() = format!("http://rswarm.local/rswarm.v1.{call}").parse().expect("an address");
         if let Some(task) = task {
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_looks_or_does_everything() {
+    fn a_container_has_read_only_or_admin_access() {
         let at = |socket| Peer::Container { task: TaskId(9), socket };
         let (viewer, admin, node) = (at(ApiSocket::Viewer), at(ApiSocket::Admin), at(ApiSocket::Node));
         for (call, may_viewer_call) in [
@@ -193,31 +193,43 @@ mod tests {
             ("Join/IssueCertificate", false),
             ("Tasks/Enter", false),
         ] {
-            assert_eq!(asked(call, &viewer, None), may_viewer_call.then_some(true), "{call}");
-            assert_eq!((asked(call, &admin, None), asked(call, &node, None)), (Some(false), None), "{call}");
+            assert_eq!(access_for(call, &viewer, None), may_viewer_call.then_some(true), "{call}");
+            assert_eq!(
+                (access_for(call, &admin, None), access_for(call, &node, None)),
+                (Some(false), None),
+                "{call}"
+            );
         }
     }
 
     #[test]
-    fn a_worker_is_believed_about_its_own_tasks_only() {
+    fn a_worker_is_trusted_only_for_its_own_tasks() {
         let from = |node: u64| Peer::Remote {
             addr: ([127, 0, 0, 1], 1).into(),
             node: Some(NodeId(node)),
             expired: false,
         };
         let (list, create) = ("Control/ListServices", "Control/CreateService");
-        assert_eq!(asked(list, &from(5), Some(1)), Some(true));
-        assert_eq!(asked(create, &from(5), Some(1)), None, "it may only look");
+        assert_eq!(access_for(list, &from(5), Some(1)), Some(true));
+        assert_eq!(access_for(create, &from(5), Some(1)), None, "it may only look");
         assert_eq!(
-            (asked(list, &from(5), Some(2)), asked(create, &from(5), Some(2))),
+            (access_for(list, &from(5), Some(2)), access_for(create, &from(5), Some(2))),
             (Some(false), Some(false))
         );
-        assert_eq!(asked(list, &from(5), Some(3)), None, "this task has another socket, or is elsewhere");
-        assert_eq!(asked(list, &from(4), Some(1)), None, "the task is on node 5");
-        assert_eq!(asked(list, &from(6), Some(2)), None, "the node was removed");
-        assert_eq!(asked(list, &from(6), None), None, "the node was removed");
-        assert_eq!(asked("Local/Leave", &from(5), Some(2)), None, "the manager's machine is not the cluster");
-        assert_eq!(asked("Raft/Append", &from(5), Some(2)), None);
+        assert_eq!(
+            access_for(list, &from(5), Some(3)),
+            None,
+            "this task has another socket, or is elsewhere"
+        );
+        assert_eq!(access_for(list, &from(4), Some(1)), None, "the task is on node 5");
+        assert_eq!(access_for(list, &from(6), Some(2)), None, "the node was removed");
+        assert_eq!(access_for(list, &from(6), None), None, "the node was removed");
+        assert_eq!(
+            access_for("Local/Leave", &from(5), Some(2)),
+            None,
+            "the manager's machine is not the cluster"
+        );
+        assert_eq!(access_for("Raft/Append", &from(5), Some(2)), None);
     }
 
     #[test]
@@ -234,8 +246,8 @@ mod tests {
             ("Containers/ListContainers", false),
             ("Tasks/Enter", false),
         ] {
-            assert_eq!(asked(call, &worker(false), None), may_call.then_some(true), "{call}");
-            assert_eq!(asked(call, &worker(true), None), None, "{call} with an old certificate");
+            assert_eq!(access_for(call, &worker(false), None), may_call.then_some(true), "{call}");
+            assert_eq!(access_for(call, &worker(true), None), None, "{call} with an old certificate");
         }
     }
 }

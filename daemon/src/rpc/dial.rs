@@ -69,7 +69,7 @@ impl Dialer {
     /// If the credentials do not yield a valid TLS configuration.
     pub fn new(credentials: Arc<Credentials>, cluster: String) -> Result<Self> {
         let config = tls::client(credentials.clone(), ALPN)?;
-        let expiry_tolerant = tls::client_of_managers(credentials.clone(), ALPN)?;
+        let expiry_tolerant = tls::manager_client_config(credentials.clone(), ALPN)?;
         Ok(Self {
             credentials,
             config,

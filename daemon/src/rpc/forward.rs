@@ -49,7 +49,7 @@ pub enum Leader {
 }
 
 /// The error for a stale read on a node that has no copy of the state.
-const NO_STATE: &str = "stale reads are served from a manager's local state, and this node has no copy of the \
+const NO_STATE_MESSAGE: &str = "stale reads are served from a manager's local state, and this node has no copy of the \
     cluster state\nhelp: run the command on a manager; `rswarm status` lists the managers";
 
 /// Finds the leader, waiting briefly for an election to finish.
@@ -135,7 +135,7 @@ where
         if let Some(why) = match (read, self.finder.reads(), may_be_stale) {
             // Serve the read locally; the leader only confirms the read index.
             (true, true, _) => return Box::pin(self.inner.call(request)),
-            (true, false, true) => Some(NO_STATE),
+            (true, false, true) => Some(NO_STATE_MESSAGE),
             (false, _, true) => Some(
                 "stale reads are only supported for lists of nodes, services, tasks, networks, secrets, configs and stacks",
             ),

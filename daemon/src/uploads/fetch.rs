@@ -41,7 +41,7 @@ impl Fetcher {
     /// Returns when this node has all files of an upload.
     pub async fn ensure_present(&self, digest: &str) -> Result<()> {
         let transfer_lock = self.transfer_lock(digest);
-        let _turn = transfer_lock.lock().await;
+        let _guard = transfer_lock.lock().await;
         let (store, name) = (self.store.clone(), digest.to_owned());
         // Storing the manifest again protects a long-unused upload from garbage collection.
         let renew = move || {
@@ -59,7 +59,7 @@ impl Fetcher {
         }
         match reasons.is_empty() {
             true => bail!("no manager has the files"),
-            false => bail!("no manager has sent the files ({})", reasons.join("; ")),
+            false => bail!("cannot fetch the files from any manager ({})", reasons.join("; ")),
         }
     }
 
@@ -90,7 +90,7 @@ impl Fetcher {
             rest.is_some()
         })
         .await?;
-        ensure!(due.is_empty(), "it has sent only some of the files");
+        ensure!(due.is_empty(), "the node sent only some of the files");
         Ok(())
     }
 
@@ -115,6 +115,6 @@ async fn request(
     blobs: Vec<String>,
 ) -> Result<Streaming<pb::UploadBatch>> {
     let fetch = client.fetch(pb::FetchUploadRequest { digest: digest.to_owned(), blobs });
-    let response = tokio::time::timeout(IDLE_TIMEOUT, fetch).await.context("it does not respond")?;
+    let response = tokio::time::timeout(IDLE_TIMEOUT, fetch).await.context("the node did not respond")?;
     Ok(response.map_err(remote_error)?.into_inner())
 }

@@ -27,7 +27,10 @@ pub async fn receive(
 ) -> Result<()> {
     let mut receiver = blocking(move || store.receive()).await?;
     while let Some(batch) = next(&mut batches).await? {
-        anyhow::ensure!(batch.chunks.iter().all(&mut is_wanted), "it sent files that were not requested");
+        anyhow::ensure!(
+            batch.chunks.iter().all(&mut is_wanted),
+            "the node sent files that were not requested"
+        );
         let add = move || {
             batch
                 .chunks
@@ -50,7 +53,7 @@ async fn next(batches: &mut Streaming<pb::UploadBatch>) -> Result<Option<pb::Upl
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T> {
-    Ok(crate::background::spawn_blocking(work).await.context("the upload store has panicked")??)
+    Ok(crate::background::spawn_blocking(work).await.context("the upload store panicked")??)
 }
 
 /// The error that another node has sent.

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_line_has_one_time_and_one_end() {
+    fn a_long_line_has_one_timestamp_and_one_newline() {
         let form = LineFormat { stdout: true, stderr: false, timestamps: true, tty: true, details: None };
         let line = |text: &'static str, partial, stderr| pb::TaskLogLine {
             at_ns: 1_795_216_027_500_000_000,

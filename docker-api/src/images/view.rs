@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_no_tag() {
+    fn a_registry_port_is_not_parsed_as_a_tag() {
         assert_eq!(repository_and_tag("127.0.0.1:5000/box"), ("127.0.0.1:5000/box", ""));
         assert_eq!(repository_and_tag("box:1@sha256:ab"), ("box", "1"));
     }

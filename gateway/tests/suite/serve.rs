@@ -34,10 +34,10 @@ impl Drop for Listener {
 }
 
 async fn listener(table: &Table, is_tls: bool, timeouts: ClientTimeouts) -> Listener {
-    door_of(Gateway::new(Connector::Direct, timeouts), table, is_tls).await
+    start_listener(Gateway::new(Connector::Direct, timeouts), table, is_tls).await
 }
 
-async fn door_of(gateway: Arc<Gateway>, table: &Table, is_tls: bool) -> Listener {
+async fn start_listener(gateway: Arc<Gateway>, table: &Table, is_tls: bool) -> Listener {
     gateway.apply(table);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("it has an address");
@@ -118,15 +118,15 @@ fn route(rule: &str, port: u16) -> Route {
 /// Sends a request and returns everything received until the connection closes.
 async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> String {
     let mut response = Vec::new();
-    let talk = async {
+    let round_trip = async {
         stream.write_all(request.as_bytes()).await?;
         stream.read_to_end(&mut response).await
     };
-    timeout(SOON, talk).await.expect("in time").expect("an answer");
+    timeout(SOON, round_trip).await.expect("in time").expect("an answer");
     String::from_utf8(response).expect("a text")
 }
 
-async fn ask(listener: &Listener, line: &str, host: &str) -> String {
+async fn send_request(listener: &Listener, line: &str, host: &str) -> String {
     let stream = TcpStream::connect(listener.port).await.expect("the gateway listens");
     exchange(
         stream,
@@ -146,7 +146,7 @@ async fn a_request_reaches_the_service_of_its_route() {
     let routes = vec![route("a.test/api", port), shut, guarded];
     let services = vec![service("web", routes, 1), service("idle", vec![route("idle.test", port)], 0)];
     let listener = listener(&Table { services, ..Table::default() }, false, ClientTimeouts::default()).await;
-    let response = ask(&listener, "GET /api/%78?y=1", "A.test").await;
+    let response = send_request(&listener, "GET /api/%78?y=1", "A.test").await;
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
     for line in ["GET /api/x?y=1 HTTP/1.1\r\n", "host: A.test\r\n", "x-forwarded-for: 127.0.0.1\r\n"] {
         assert!(response.contains(line), "{line} in {response}");
@@ -160,13 +160,13 @@ async fn a_request_reaches_the_service_of_its_route() {
         ("GET /", "guarded.test", 401),
         ("GET /", "idle.test", 503),
     ] {
-        let response = ask(&listener, line, host).await;
+        let response = send_request(&listener, line, host).await;
         assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{line} {host}: {response}");
     }
 }
 
 #[tokio::test]
-async fn an_authority_gets_the_answer_for_a_host_whatever_its_route() {
+async fn acme_challenges_are_served_regardless_of_the_route() {
     let (port, _) = tasks(&[Manner::Repeats]).await;
     let mut moved = route("a.test", port);
     moved.middlewares.push(Middleware::Blocked("auth@file".into()));
@@ -174,41 +174,41 @@ async fn an_authority_gets_the_answer_for_a_host_whatever_its_route() {
     let services = vec![service("web", vec![moved, route("b.test", port)], 1)];
     let table = Table { services, challenge_responses: vec![response], ..Table::default() };
     let listener = listener(&table, false, ClientTimeouts::default()).await;
-    let output = ask(&listener, "GET /.well-known/acme-challenge/x-7_Y", "a.test").await;
+    let output = send_request(&listener, "GET /.well-known/acme-challenge/x-7_Y", "a.test").await;
     assert!(output.starts_with("HTTP/1.1 200 ") && output.ends_with("\r\n\r\nx-7_Y.thumb\n"), "{output}");
-    let output = ask(&listener, "GET /.well-known/acme-challenge/x-7_Y", "b.test").await;
+    let output = send_request(&listener, "GET /.well-known/acme-challenge/x-7_Y", "b.test").await;
     assert!(output.contains("GET /.well-known/"), "the service answers for its own certificates: {output}");
-    let output = ask(&listener, "GET /.well-known/acme-challenge/other", "a.test").await;
+    let output = send_request(&listener, "GET /.well-known/acme-challenge/other", "a.test").await;
     assert!(output.starts_with("HTTP/1.1 503 "), "{output}");
 }
 
 #[tokio::test]
-async fn only_requests_that_tasks_may_see_twice_are_repeated() {
+async fn only_idempotent_requests_are_retried() {
     let (port, seen) = tasks(&[Manner::Dies, Manner::Repeats]).await;
     let table = Table { services: vec![service("web", vec![route("a.test", port)], 2)], ..Table::default() };
     let listener = listener(&table, false, ClientTimeouts::default()).await;
     let died = || seen[0].load(Ordering::SeqCst);
     while died() == 0 {
-        assert!(ask(&listener, "GET /", "a.test").await.starts_with("HTTP/1.1 200 "));
+        assert!(send_request(&listener, "GET /", "a.test").await.starts_with("HTTP/1.1 200 "));
     }
     // Each request that the first task has seen fails, and the second one sees only the others.
     let (mut failed, before) = (0, (died(), seen[1].load(Ordering::SeqCst)));
     for _ in 0..20 {
-        let response = ask(&listener, "POST /", "a.test").await;
+        let response = send_request(&listener, "POST /", "a.test").await;
         failed += usize::from(response.starts_with("HTTP/1.1 502 "));
     }
     assert_eq!((died() - before.0, seen[1].load(Ordering::SeqCst) - before.1), (failed, 20 - failed));
 }
 
 #[tokio::test]
-async fn a_request_without_a_way_to_its_task_goes_to_the_task_of_the_next_table() {
+async fn a_request_for_an_unreachable_task_is_retried_with_the_next_table() {
     let directory = tempfile::tempdir().expect("a directory");
     let socket = directory.path().join("tasks.sock");
     let daemon = UnixListener::bind(&socket).expect("a socket");
     let mut table =
         Table { services: vec![service("web", vec![route("a.test", 80)], 1)], ..Table::default() };
     let gateway = Gateway::new(Connector::Daemon(DaemonClient::at(socket)), ClientTimeouts::default());
-    let listener = door_of(gateway, &table, false).await;
+    let listener = start_listener(gateway, &table, false).await;
     let next = Task { network: 1, address: Ipv4Addr::new(127, 0, 0, 2) };
     let serve = async {
         for call in 1.. {
@@ -229,7 +229,7 @@ async fn a_request_without_a_way_to_its_task_goes_to_the_task_of_the_next_table(
             stream.write_u8(UNREACHABLE).await.expect("it listens");
         }
     };
-    let (response, served) = tokio::join!(ask(&listener, "POST /", "a.test"), timeout(SOON, serve));
+    let (response, served) = tokio::join!(send_request(&listener, "POST /", "a.test"), timeout(SOON, serve));
     assert!(response.starts_with("HTTP/1.1 204 ") && served.is_ok(), "{response}");
 }
 
@@ -292,7 +292,7 @@ async fn a_tunnel_outlives_other_routes_and_its_own() {
 }
 
 #[tokio::test]
-async fn a_client_that_stops_within_a_head_is_left() {
+async fn a_client_that_stalls_in_its_headers_is_disconnected() {
     let timeouts = ClientTimeouts { header_timeout: Duration::from_millis(50), ..ClientTimeouts::default() };
     let listener = listener(&Table::default(), false, timeouts).await;
     let stream = TcpStream::connect(listener.port).await.expect("the gateway listens");
@@ -300,11 +300,11 @@ async fn a_client_that_stops_within_a_head_is_left() {
 }
 
 #[tokio::test]
-async fn a_client_that_has_just_come_is_served_by_a_gateway_that_closes() {
+async fn a_closing_gateway_serves_newly_accepted_clients() {
     let listener = listener(&Table::default(), false, ClientTimeouts::default()).await;
     let mut stream = TcpStream::connect(listener.port).await.expect("the gateway listens");
     // A response on a later connection proves that the gateway has accepted this one.
-    assert!(ask(&listener, "GET /", "a.test").await.starts_with("HTTP/1.1 404 "));
+    assert!(send_request(&listener, "GET /", "a.test").await.starts_with("HTTP/1.1 404 "));
     listener.closing.cancel();
     let early = timeout(Duration::from_millis(100), stream.read_u8()).await;
     assert!(early.is_err(), "the connection has ended: {early:?}");
@@ -315,14 +315,14 @@ async fn a_client_that_has_just_come_is_served_by_a_gateway_that_closes() {
 #[tokio::test]
 async fn each_host_has_its_certificate() {
     let (port, _) = tasks(&[Manner::Repeats]).await;
-    let made = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
-    let pem = format!("{}{}", made.cert.pem(), made.signing_key.serialize_pem());
+    let generated = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
+    let pem = format!("{}{}", generated.cert.pem(), generated.signing_key.serialize_pem());
     let certificates = vec![Certificate { name: "a".into(), pem }];
     let services = vec![service("web", vec![route("a.test", port), route("b.test", port)], 1)];
     let table = Table { services, certificates, ..Table::default() };
     let listener = listener(&table, true, ClientTimeouts::default()).await;
     let mut roots = RootCertStore::empty();
-    roots.add(made.cert.der().clone()).expect("a certificate");
+    roots.add(generated.cert.der().clone()).expect("a certificate");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.expect("TLS").with_root_certificates(roots).with_no_client_auth();

@@ -125,8 +125,9 @@ fn json(value: &Value) -> Json {
 fn compare(group: &Json, from_docker: &[(&str, &Json, &str)], others: &[(&str, &str)]) {
     let mut expected: BTreeMap<String, String> =
         others.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    for (name, object, place) in from_docker {
-        let value = object.pointer(place).unwrap_or_else(|| panic!("{name}: no {place} in {object}"));
+    for (name, object, json_pointer) in from_docker {
+        let value =
+            object.pointer(json_pointer).unwrap_or_else(|| panic!("{name}: no {json_pointer} in {object}"));
         let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         expected.insert(format!("__meta_dockerswarm_{name}"), value);
     }
@@ -213,5 +214,5 @@ fn a_node_has_the_labels_that_prometheus_makes_of_dockers_api() {
         ("node_manager_address", "/ManagerStatus/Addr"),
         ("node_label_zone", "/Spec/Labels/zone"),
     ];
-    compare(&group, &from_docker.map(|(name, place)| (name, &of_docker, place)), &[]);
+    compare(&group, &from_docker.map(|(name, json_pointer)| (name, &of_docker, json_pointer)), &[]);
 }

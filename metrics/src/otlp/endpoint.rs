@@ -64,7 +64,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[test]
-    fn a_malformed_endpoint_is_refused_with_a_reason() {
+    fn a_malformed_endpoint_is_rejected_with_a_reason() {
         let new = |url: &str| OtlpEndpoint::new(url, &BTreeMap::new());
         new("https://otlp.example.com/team/").expect("it is sound");
         for (url, why) in [

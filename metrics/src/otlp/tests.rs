@@ -129,7 +129,7 @@ fn a_rollout_is_one_trace_with_its_tasks() {
 }
 
 #[test]
-fn a_silent_endpoint_is_reported_once_and_gets_everything_later() {
+fn an_unresponsive_endpoint_is_reported_once_and_gets_everything_later() {
     let mut progress = ExportProgress { since_ms: 5, is_failing: false };
     assert_eq!(progress.record_result(Ok(10)), None);
     let failure = || Err(anyhow::anyhow!("no answer"));

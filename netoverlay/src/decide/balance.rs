@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn suspects_are_left_out() {
+    fn suspects_are_omitted() {
         assert_eq!(usable_backends(&["a1", "b1", "b2"], &suspects(&["b"]), node), ["a1"]);
     }
 
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_a_backend_moves_only_its_own_places() {
+    fn removing_a_backend_moves_only_its_own_buckets() {
         let address = |last| Ipv4Addr::new(10, 50, 0, last);
         let five: BTreeSet<_> = (2..7).map(address).collect();
         let before = assign_buckets(&five);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_go_round_and_suspects_come_last() {
+    fn backends_rotate_round_robin_with_suspects_last() {
         let all = ["a1", "b1", "c1"];
         assert_eq!(round_robin_order(&all, 0, &suspects(&[]), node), ["a1", "b1", "c1"]);
         assert_eq!(round_robin_order(&all, 4, &suspects(&[]), node), ["b1", "c1", "a1"]);

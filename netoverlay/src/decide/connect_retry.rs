@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_far_node_is_asked_sooner_and_has_longer_to_answer() {
+    fn a_distant_node_is_pinged_sooner_and_gets_a_longer_timeout() {
         let ms = Duration::from_millis;
         let table = [
             (0, Some((100, 100))),

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_left_is_forgotten_if_it_returns_or_its_node_is_silent_or_its_address_gone() {
+    fn a_task_that_left_is_forgotten_if_it_returns_or_its_node_is_unresponsive_or_its_address_gone() {
         let (mut draining_tasks, now) = (DrainingTasks::default(), Instant::now());
         let suspects = BTreeSet::from([NodeId::new("2")]);
         draining_tasks.update(tasks(&[2, 3]), [], &BTreeSet::new(), now);

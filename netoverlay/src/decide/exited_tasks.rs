@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_task_gets_no_connections_until_the_managers_have_spoken() {
+    fn an_exited_task_gets_no_connections_until_the_managers_confirm() {
         let (now, report) = (Instant::now(), table(&[FIRST, SECOND]));
         let mut ended = ExitedTasks::default();
         assert!(ended.record_exit(&report, &NodeId::new("a"), (net(), FIRST), now));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_speaks_for_its_own_tasks_alone() {
+    fn a_node_can_report_exits_only_for_its_own_tasks() {
         let report = table(&[FIRST, SECOND]);
         let mut ended = ExitedTasks::default();
         assert!(!ended.record_exit(&report, &NodeId::new("a"), (net(), SECOND), Instant::now()));

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbouring_addresses_are_spread() {
+    fn adjacent_addresses_are_spread() {
         let build = BuildHasherDefault::<FastHasher>::default();
         let buckets: BTreeSet<u64> =
             (0..=255).map(|last| build.hash_one(Ipv4Addr::new(10, 50, 0, last)) % 1024).collect();

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_peer_is_asked_three_times_before_it_is_suspect() {
+    fn an_unresponsive_peer_is_pinged_three_times_before_it_is_suspect() {
         let start = Instant::now();
         let mut peer = Liveness::new(start);
         peer.record_packet(start, true);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_never_answered_has_more_time() {
+    fn a_peer_that_never_responded_has_more_time() {
         let start = Instant::now();
         let mut peer = Liveness::new(start);
         assert_eq!(peer.check(start + ms(1499)), None);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_sends_but_receives_nothing_is_suspect_until_it_answers() {
+    fn a_peer_that_sends_but_receives_nothing_is_suspect_until_it_responds() {
         let start = Instant::now();
         let mut peer = Liveness::new(start);
         peer.record_packet(start, true);

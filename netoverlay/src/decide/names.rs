@@ -354,7 +354,7 @@ mod tests {
         })
     }
 
-    fn ask(name: &str, kind: RecordType, networks: &[u32]) -> (ResponseCode, Vec<String>) {
+    fn look_up(name: &str, kind: RecordType, networks: &[u32]) -> (ResponseCode, Vec<String>) {
         let mut request = Message::query();
         request.metadata.recursion_desired = true;
         request.add_query(Query::query(Name::from_utf8(name).unwrap(), kind));
@@ -398,7 +398,7 @@ mod tests {
         ];
         for (name, kind, networks, code, answers) in table {
             assert_eq!(
-                ask(name, *kind, networks),
+                look_up(name, *kind, networks),
                 (*code, answers.iter().map(ToString::to_string).collect()),
                 "{name} {kind} in {networks:?}"
             );
@@ -440,10 +440,10 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_too_long_for_udp_is_shortened_and_marked() {
+    fn a_response_too_long_for_udp_is_shortened_and_marked() {
         let mut request = Message::query();
         request.add_query(Query::query(Name::from_utf8("many.").unwrap(), RecordType::A));
-        let answered = |request: &Message, transport| {
+        let response_summary = |request: &Message, transport| {
             let bytes = request.to_vec().unwrap();
             let Resolution::Reply(reply) =
                 names().resolve(&[(net(BLUE), Ipv4Addr::UNSPECIFIED)], &bytes, transport, 0)
@@ -454,19 +454,19 @@ mod tests {
             (reply.len(), message.answers.len(), message.metadata.truncation, message.edns.is_some())
         };
         // A header of 12 bytes, a question of 10, and records of 16.
-        assert_eq!(answered(&request, Transport::Udp), (502, 30, true, false));
-        assert_eq!(answered(&request, Transport::Tcp).1, 191);
-        assert!(!answered(&request, Transport::Tcp).2);
+        assert_eq!(response_summary(&request, Transport::Udp), (502, 30, true, false));
+        assert_eq!(response_summary(&request, Transport::Tcp).1, 191);
+        assert!(!response_summary(&request, Transport::Tcp).2);
         let mut edns = Edns::new();
         edns.set_max_payload(4096);
         request.set_edns(edns);
         // The same, and 11 bytes for the EDNS record.
-        assert_eq!(answered(&request, Transport::Udp), (1217, 74, true, true));
+        assert_eq!(response_summary(&request, Transport::Udp), (1217, 74, true, true));
     }
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
             let _ = names().resolve(&[(net(BLUE), Ipv4Addr::UNSPECIFIED)], &bytes, Transport::Udp, 1);
             let _ = servfail_response(&bytes);
         }

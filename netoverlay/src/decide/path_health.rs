@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// Loss is measured over windows of this length, and reported after two bad ones in a row.
 const WINDOW: Duration = Duration::from_secs(30);
 /// A window is bad if at least this many packets, and at least this percentage, were lost.
-const LOST_MIN: u64 = 3;
+const LOST_PACKETS_MIN: u64 = 3;
 const LOSS_PERCENT_MIN: u64 = 2;
 /// After a burst of loss, QUIC falls back to its smallest packets for a minute.
 const SMALL_MTU_MIN: Duration = Duration::from_secs(75);
@@ -44,7 +44,7 @@ impl PathHealth {
             // The counters restart with each connection.
             let (sent, lost) =
                 (sample.sent.saturating_sub(first.sent), sample.lost.saturating_sub(first.lost));
-            let is_bad = lost >= LOST_MIN && lost * 100 >= sent * LOSS_PERCENT_MIN;
+            let is_bad = lost >= LOST_PACKETS_MIN && lost * 100 >= sent * LOSS_PERCENT_MIN;
             self.bad_windows = if is_bad { self.bad_windows.saturating_add(1) } else { 0 };
             self.window_start = (now, sample);
         }

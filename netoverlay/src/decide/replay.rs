@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_packet_is_taken_once() {
+    fn a_packet_is_accepted_only_once() {
         let mut window = ReplayWindow::default();
         assert!(window.take(0) && !window.take(0));
         assert!(window.take(5) && window.take(3) && !window.take(5) && !window.take(3));
@@ -75,7 +75,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_agrees_with_a_set(
+        fn the_window_matches_a_reference_set(
             // The first number: the window wraps many times in a key's life.
             base in prop_oneof![Just(0), 0..1u32 << 23, Just(u32::MAX - 400_000)],
             steps in proptest::collection::vec(-300i64..700, 1..600),

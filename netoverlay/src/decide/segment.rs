@@ -108,7 +108,7 @@ impl<'p> Headers<'p> {
         let id = u16::from_be_bytes([into[4], into[5]]);
         put(into, 2, low16(self.ip) + transport);
         put(into, 4, id.wrapping_add(low16(index)));
-        seal_ip_header(&mut into[..self.ip]);
+        write_ip_checksum(&mut into[..self.ip]);
         let pseudo = pseudo_sum(into, self.protocol, transport);
         let l4 = &mut into[self.ip..];
         if self.protocol == TCP {
@@ -233,7 +233,7 @@ impl<'p> Coalescer<'p> {
             virtio[4..6].copy_from_slice(&low16(self.size).to_ne_bytes());
             let transport = low16(self.headers - 20 + self.total);
             put(head, 2, transport + 20);
-            seal_ip_header(&mut head[..20]);
+            write_ip_checksum(&mut head[..20]);
             let pseudo = pseudo_sum(head, head[9], transport);
             if tcp {
                 put(head, 36, pseudo);
@@ -340,7 +340,7 @@ pub(super) fn checksum(bytes: &[u8]) -> u16 {
 }
 
 /// Writes the checksum of an IPv4 header.
-pub(super) fn seal_ip_header(header: &mut [u8]) {
+pub(super) fn write_ip_checksum(header: &mut [u8]) {
     put(header, 10, 0);
     let checksum = checksum(header);
     put(header, 10, checksum);
@@ -376,7 +376,7 @@ mod tests {
         packet.extend_from_slice(payload);
         let length = packet.len() as u16;
         put(&mut packet, 2, length);
-        seal_ip_header(&mut packet[..20]);
+        write_ip_checksum(&mut packet[..20]);
         let pseudo = pseudo_sum(&packet, packet[9], length - 20);
         put(&mut packet, if tcp { 36 } else { 26 }, pseudo);
         let mut read = virtio_partial(20, tcp).to_vec();
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn every_piece_has_a_sound_ip_header_and_a_partial_checksum() {
+    fn every_segment_has_a_valid_ip_header_and_a_partial_checksum() {
         let read = super_packet(true, 3, 1348, ACK | PSH, &[7; 5000]);
         let packets = cut(&read);
         assert_eq!(packets.len(), 4);
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn other_flows_and_gaps_are_not_joined() {
+    fn other_flows_and_gaps_are_not_coalesced() {
         let one = cut(&super_packet(true, 0, 1000, ACK, &[1; 2000]));
         let mut other = one.clone();
         other[1].1[20] ^= 1;
@@ -459,7 +459,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn joining_undoes_cutting(
+        fn coalescing_reverses_segmentation(
             tcp: bool,
             options in 0usize..11,
             size in 1u16..1400,
@@ -477,12 +477,12 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_cutting_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn segmentation_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             let _ = split(&bytes, |_, _, _| ());
         }
 
         #[test]
-        fn no_bytes_are_lost_or_invented_by_joining(
+        fn coalescing_preserves_all_bytes(
             packets in proptest::collection::vec(
                 (0u8..2, proptest::collection::vec(any::<u8>(), 1..90), any::<bool>()), 0..20)
         ) {

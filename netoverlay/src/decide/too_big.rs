@@ -3,7 +3,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::segment::{checksum, seal_ip_header};
+use super::segment::{checksum, write_ip_checksum};
 
 const ICMP: u8 = 1;
 const IP_HEADER_LEN: usize = 20;
@@ -31,7 +31,7 @@ pub fn build_icmp_error(packet: &[u8], gateway: Ipv4Addr, mtu: u16) -> Option<Ve
     report[9] = ICMP;
     report[12..16].copy_from_slice(&gateway.octets());
     report[16..20].copy_from_slice(&header[12..16]);
-    seal_ip_header(&mut report[..IP_HEADER_LEN]);
+    write_ip_checksum(&mut report[..IP_HEADER_LEN]);
     report[IP_HEADER_LEN] = UNREACHABLE;
     report[IP_HEADER_LEN + 1] = FRAGMENTATION_NEEDED;
     report[IP_HEADER_LEN + 6..IP_HEADER_LEN + 8].copy_from_slice(&mtu.to_be_bytes());
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn only_later_fragments_and_reports_are_not_answered() {
+    fn only_later_fragments_and_icmp_errors_get_no_reply() {
         assert!(
             build_icmp_error(&packet(17, 0x20, &[7; 1380]), GATEWAY, 1156).is_some(),
             "the first fragment is"
@@ -85,7 +85,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
             let _ = build_icmp_error(&bytes, GATEWAY, 1156);
         }
     }

@@ -188,7 +188,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn nonsense_is_no_connection(bytes: Vec<u8>) {
+        fn malformed_entries_are_ignored(bytes: Vec<u8>) {
             let _ = (parse(&bytes), parse_tuple(&bytes));
         }
     }

@@ -137,7 +137,7 @@ impl Socket {
     /// error. At least one message must request an acknowledgment.
     pub(super) fn transact(&self, messages: &Writer) -> Result<()> {
         let failed = |source| Error::new("communicate with netfilter", &self.netns, source);
-        let _turn = self.acquire();
+        let _guard = self.acquire();
         self.send(&messages.bytes).map_err(failed)?;
         let mut acknowledged = false;
         let mut rejected: Option<(u32, io::Error, String)> = None;
@@ -182,7 +182,7 @@ impl Socket {
     pub(super) fn dump(&self, request: &Writer, mut each: impl FnMut(&[u8])) -> Result<()> {
         let action = request.labels.first().cloned().unwrap_or_default();
         let failed = |source| Error::new(action.clone(), &self.netns, source);
-        let _turn = self.acquire();
+        let _guard = self.acquire();
         self.send(&request.bytes).map_err(failed)?;
         let mut buffer = vec![0; READ_LEN];
         loop {
@@ -214,10 +214,10 @@ impl Socket {
 
     /// Waits until the socket is free, and discards what an earlier failure may have left unread.
     fn acquire(&self) -> MutexGuard<'_, ()> {
-        let turn = self.request_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let guard = self.request_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let mut buffer = [0; 4096];
         while self.receive(&mut buffer, libc::MSG_DONTWAIT).is_ok() {}
-        turn
+        guard
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<()> {
@@ -350,7 +350,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn nonsense_is_survived(bytes: Vec<u8>) {
+        fn malformed_messages_do_not_panic(bytes: Vec<u8>) {
             for message in parse_messages(&bytes) {
                 let _ = message.error();
                 for (_, value) in attributes(message.body) {

@@ -96,17 +96,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_is_answered_from_the_address_that_it_has_asked() {
-        let door = PortSocket::new(UdpSocket::bind("0.0.0.0:0").await.unwrap()).unwrap();
-        let port = door.0.local_addr().unwrap().port();
+    async fn replies_come_from_the_address_that_the_client_contacted() {
+        let port_socket = PortSocket::new(UdpSocket::bind("0.0.0.0:0").await.unwrap()).unwrap();
+        let port = port_socket.0.local_addr().unwrap().port();
         for last in 1..4 {
             let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             // A connected socket accepts datagrams from this address only.
             client.connect((Ipv4Addr::new(127, 0, 0, last), port)).await.unwrap();
             client.send(b"who").await.unwrap();
-            let (length, from, local) = door.receive(&mut [0; 9]).await.unwrap();
+            let (length, from, local) = port_socket.receive(&mut [0; 9]).await.unwrap();
             assert_eq!((length, from), (3, client.local_addr().unwrap()));
-            door.send_reply(b"me", from, local).await.unwrap();
+            port_socket.send_reply(b"me", from, local).await.unwrap();
             assert_eq!(client.recv(&mut [0; 9]).await.unwrap(), 2);
         }
     }

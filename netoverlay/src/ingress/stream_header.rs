@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn that_a_task_has_ended_survives_the_way() {
+    fn an_exit_notice_round_trips() {
         let network = NetworkId::new(0xabcdef).unwrap();
         let notice = exit_notice(network, [10, 50, 0, 2].into());
         assert_eq!(StreamHeader::decode(&notice), Some(StreamHeader::Ended(network, [10, 50, 0, 2].into())));
@@ -138,13 +138,13 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_bytes_make_the_decoder_panic(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..40)) {
+        fn decoding_never_panics(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..40)) {
             let _ = StreamHeader::decode(&bytes);
         }
     }
 
     #[test]
-    fn requests_survive_the_way() {
+    fn requests_round_trip() {
         for client in ["203.0.113.9:40000", "[2001:db8::1]:9"] {
             let request = Request {
                 protocol: Protocol::Udp,
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_another_version_or_length_is_none() {
+    fn a_request_with_a_wrong_version_or_length_is_rejected() {
         let request = Request {
             protocol: Protocol::Tcp,
             network: NetworkId::new(1).unwrap(),

@@ -227,8 +227,8 @@ impl Ingress {
             tokio::select! {
                 biased;
                 first = &mut first_event => return first,
-                answered = timeout(retry_times.ping_timeout, self.mesh.ping(node.clone())) => {
-                    if !matches!(answered, Ok(true)) {
+                responded = timeout(retry_times.ping_timeout, self.mesh.ping(node.clone())) => {
+                    if !matches!(responded, Ok(true)) {
                         return FirstEvent::Unresponsive;
                     }
                 }
@@ -263,9 +263,9 @@ impl Ingress {
         let Some(published) = view.port(Protocol::Tcp, port) else {
             return Err("the port is no longer published".into());
         };
-        let turn = self.rotation.fetch_add(1, Ordering::Relaxed);
+        let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
         let order = || -> VecDeque<Backend> {
-            let order = balance::backend_order(published, call.from.ip(), turn, &view.suspects);
+            let order = balance::backend_order(published, call.from.ip(), rotation, &view.suspects);
             order.into_iter().filter(|backend| !excluded.contains(backend)).collect()
         };
         let mut waiting = order();

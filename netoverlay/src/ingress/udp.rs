@@ -46,7 +46,7 @@ const FLOW_LIMITS: Limits = Limits { flows: 4096, per_source: 1024 };
 /// The maximum number of queued datagrams per flow; more are dropped.
 const QUEUE_MAX: usize = 64;
 /// The maximum bytes queued per client address: a share of the node's limit.
-const SOURCE_BYTES: usize = DATAGRAM_BYTES / 8;
+const BYTES_PER_SOURCE_MAX: usize = DATAGRAM_BYTES / 8;
 /// The overhead that is charged per datagram, in addition to its length.
 const DATAGRAM_COST: usize = 128;
 const DATAGRAM_MAX: usize = 1 << 16;
@@ -81,7 +81,7 @@ struct ByteBudget(Arc<Semaphore>);
 
 impl Default for ByteBudget {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(SOURCE_BYTES)))
+        Self(Arc::new(Semaphore::new(BYTES_PER_SOURCE_MAX)))
     }
 }
 
@@ -210,8 +210,8 @@ impl Ingress {
     async fn connect_upstream(&self, client: SocketAddr, port: Binding) -> Option<(Backend, Upstream)> {
         let view = self.view.borrow().clone();
         let published = view.port(Protocol::Udp, port)?;
-        let turn = self.rotation.fetch_add(1, Ordering::Relaxed);
-        for backend in balance::backend_order(published, client.ip(), turn, &view.suspects) {
+        let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
+        for backend in balance::backend_order(published, client.ip(), rotation, &view.suspects) {
             let target = SocketAddrV4::new(backend.address, published.target_port);
             if backend.node == self.node {
                 if let Ok(task) = self.connect_local(published.network, client, target) {
@@ -409,7 +409,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_datagrams_are_bounded_by_address_and_in_total_and_free_their_room() {
+    fn queued_datagrams_are_limited_per_address_and_in_total_and_release_their_budget() {
         let all = Arc::new(Semaphore::new(DATAGRAM_BYTES));
         let largest = vec![7; 65_507];
         let budget = ByteBudget::default();
@@ -422,9 +422,9 @@ mod tests {
             queues.push(queue);
         }
         let taken = DATAGRAM_BYTES - all.available_permits();
-        assert!((SOURCE_BYTES - 70_000..=SOURCE_BYTES).contains(&taken), "{taken}");
+        assert!((BYTES_PER_SOURCE_MAX - 70_000..=BYTES_PER_SOURCE_MAX).contains(&taken), "{taken}");
         let held: usize = queues.iter().map(mpsc::Receiver::len).sum();
-        assert!(held * largest.len() <= SOURCE_BYTES, "{held} datagrams");
+        assert!(held * largest.len() <= BYTES_PER_SOURCE_MAX, "{held} datagrams");
 
         // Other addresses can still queue datagrams, until the node's budget is exhausted.
         let mut others = vec![];

@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     /// The table's text without the many hash buckets of a service with client affinity.
-    fn places_cut(table: &str) -> String {
+    fn abbreviate_buckets(table: &str) -> String {
         let cut = |line: &str| match line.split_once("mod 1024 map { ") {
             Some((start, _)) => format!("{start}mod 1024 map {{ …\n"),
             None => format!("{line}\n"),
@@ -282,7 +282,7 @@ mod tests {
               }
             }
         "#]]
-        .assert_eq(&places_cut(&build_table(&spec, &backends).to_string()));
+        .assert_eq(&abbreviate_buckets(&build_table(&spec, &backends).to_string()));
     }
 
     #[test]

@@ -123,10 +123,10 @@ impl Sandbox {
 /// kernel rejects a range that ends at an unmapped one.
 fn max_mapped_gid() -> u32 {
     let map = fs::read_to_string("/proc/self/gid_map").unwrap_or_default();
-    last_group_of(&map).unwrap_or(0)
+    parse_max_gid(&map).unwrap_or(0)
 }
 
-fn last_group_of(map: &str) -> Option<u32> {
+fn parse_max_gid(map: &str) -> Option<u32> {
     map.lines().find_map(|line| {
         let mut numbers = line.split_whitespace().map(str::parse::<u32>);
         let (first, _, count) = (numbers.next()?.ok()?, numbers.next()?, numbers.next()?.ok()?);
@@ -158,14 +158,14 @@ mod tests {
 
     #[test]
     fn the_last_group_is_that_of_the_user_namespace() {
-        assert_eq!(last_group_of("         0          0 4294967295\n"), Some(2_147_483_647));
-        assert_eq!(last_group_of("0 1000 1\n"), Some(0));
-        assert_eq!(last_group_of("1 100000 65535\n0 1000 2"), Some(1));
-        assert_eq!(last_group_of("nonsense"), None);
+        assert_eq!(parse_max_gid("         0          0 4294967295\n"), Some(2_147_483_647));
+        assert_eq!(parse_max_gid("0 1000 1\n"), Some(0));
+        assert_eq!(parse_max_gid("1 100000 65535\n0 1000 2"), Some(1));
+        assert_eq!(parse_max_gid("nonsense"), None);
     }
 
     #[test]
-    fn queries_are_led_to_the_sockets() {
+    fn dns_queries_are_redirected_to_the_sockets() {
         expect![[r#"
             table ip rswarm_dns {
               chain queries {

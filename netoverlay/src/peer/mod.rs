@@ -294,9 +294,9 @@ impl Mesh {
         self.send_ping(node, PingKind::Path).await
     }
 
-    async fn send_ping(&self, node: NodeId, question: PingKind) -> bool {
+    async fn send_ping(&self, node: NodeId, ping_kind: PingKind) -> bool {
         let (reply, response) = oneshot::channel();
-        self.0.wake.send(Command::Ask(node, question, reply));
+        self.0.wake.send(Command::Ask(node, ping_kind, reply));
         response.await.is_ok()
     }
 
@@ -307,8 +307,8 @@ impl Mesh {
         loop {
             self.0.wake.send(Command::Barrier(node.clone(), reply.clone()));
             // Earlier barriers may still come back.
-            if let Ok(heard) = tokio::time::timeout(BARRIER_RETRY_INTERVAL, back.recv()).await {
-                return heard.unwrap_or(false);
+            if let Ok(acknowledged) = tokio::time::timeout(BARRIER_RETRY_INTERVAL, back.recv()).await {
+                return acknowledged.unwrap_or(false);
             }
         }
     }

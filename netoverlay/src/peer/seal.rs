@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_ends_by_number_and_by_time() {
+    fn a_key_expires_by_packet_count_and_by_age() {
         let now = Instant::now();
         let (mut from, _) = pair(now);
         assert!(from.can_seal(now) && !from.can_seal(now + KEY_LIFETIME), "by time");
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_is_repeated_ever_more_rarely_while_it_is_not_taken() {
+    fn an_unaccepted_key_offer_is_retried_with_backoff() {
         let now = Instant::now();
         let mut to = PacketKeys::default();
         assert_eq!(to.due_offer(now), None, "before the first");
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_used_key_is_followed_by_another_and_lingers() {
+    fn a_used_key_is_rotated_and_lingers() {
         let now = Instant::now();
         let (mut from, mut to) = pair(now);
         let (early, late) = (sealed(&mut from, b"early"), sealed(&mut from, b"late"));
@@ -529,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_was_taken_and_lost_before_its_first_use_is_followed_by_another() {
+    fn a_key_that_was_taken_and_lost_before_its_first_use_is_rotated() {
         let now = Instant::now();
         let (mut from, mut to) = pair(now);
         // The key is lost, either through expiry or through a forged "unknown key" message.
@@ -555,7 +555,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic_or_pass(bytes in proptest::collection::vec(any::<u8>(), 0..80), ours: bool) {
+        fn arbitrary_bytes_never_panic_or_authenticate(bytes in proptest::collection::vec(any::<u8>(), 0..80), ours: bool) {
             let now = Instant::now();
             let (_, mut to) = pair(now);
             let head = if ours { vec![KIND_SEALED, 0, 0, 0, 7] } else { vec![] };

@@ -156,14 +156,12 @@ impl Udp {
         let mut used = 0;
         if let Some(segment) = segment {
             let segment = u16::try_from(segment).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))?;
-            used += put_control(&mut control[used..], libc::SOL_UDP, libc::UDP_SEGMENT, segment);
+            used += write_cmsg(&mut control[used..], libc::SOL_UDP, libc::UDP_SEGMENT, segment);
         }
         let rest = &mut control[used..];
         used += match local {
-            Some(IpAddr::V4(ip)) => put_control(rest, libc::IPPROTO_IP, libc::IP_PKTINFO, ipv4_source(ip)),
-            Some(IpAddr::V6(ip)) => {
-                put_control(rest, libc::IPPROTO_IPV6, libc::IPV6_PKTINFO, ipv6_source(ip))
-            }
+            Some(IpAddr::V4(ip)) => write_cmsg(rest, libc::IPPROTO_IP, libc::IP_PKTINFO, ipv4_source(ip)),
+            Some(IpAddr::V6(ip)) => write_cmsg(rest, libc::IPPROTO_IPV6, libc::IPV6_PKTINFO, ipv6_source(ip)),
             None => 0,
         };
         message.msg_control = control.as_mut_ptr().cast();
@@ -254,7 +252,7 @@ pub(crate) fn ipv6_source(source: Ipv6Addr) -> libc::in6_pktinfo {
 }
 
 /// Writes a control message to the start of `control`, and returns the number of words that it takes.
-fn put_control<T: Copy>(control: &mut [u64], level: libc::c_int, kind: libc::c_int, value: T) -> usize {
+fn write_cmsg<T: Copy>(control: &mut [u64], level: libc::c_int, kind: libc::c_int, value: T) -> usize {
     let size = mem::size_of::<T>() as u32;
     // SAFETY: the slice is aligned for a header, and indexing checks that the header and the value fit.
     unsafe {

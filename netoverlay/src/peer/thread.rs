@@ -56,7 +56,7 @@ mod sealed;
 mod tests;
 
 /// The number of reads from each device per iteration, each up to 64 KiB.
-const DEVICE_READS: usize = 4;
+const DEVICE_READS_MAX: usize = 4;
 /// With more handshakes in progress than this, unknown clients must validate their address first (QUIC Retry).
 const HANDSHAKES_BEFORE_RETRY: usize = 64;
 /// The thread's nice value. All container traffic depends on it, so it has priority over the daemon's other threads.
@@ -306,7 +306,7 @@ impl Driver {
                         link.drive_stream(key.id);
                     }
                 }
-                Command::Ask(node, question, reply) => self.ping_peer(&node, question, reply, now),
+                Command::Ask(node, ping_kind, reply) => self.ping_peer(&node, ping_kind, reply, now),
                 Command::Barrier(node, reply) => self.send_barrier(&node, reply),
                 Command::Status(reply) => {
                     let _ = reply.send(self.status(now));
@@ -378,7 +378,7 @@ impl Driver {
         let mut buffer = mem::take(&mut self.buffer);
         for network in mem::take(&mut self.ready.devices) {
             let mut is_empty = false;
-            for _ in 0..DEVICE_READS {
+            for _ in 0..DEVICE_READS_MAX {
                 let length = match self.read_packet(network, &mut buffer, now) {
                     Read::Sent => continue,
                     Read::Packet(length) => length,
@@ -388,7 +388,7 @@ impl Driver {
                     }
                 };
                 #[cfg(test)]
-                restart::trap(restart::FROM_CONTAINER, &buffer[..length]);
+                restart::inject_panic(restart::FROM_CONTAINER, &buffer[..length]);
                 // The packet exceeds the path MTU, so its sender gets an ICMP error.
                 if let Some(fits) = self.send(network, &buffer[..length], now)
                     && let Some(gateway) = self.routes.gateway(network)
@@ -462,7 +462,7 @@ impl Driver {
                 Ok(Datagram::Padding) => {}
                 Ok(Datagram::Offer(offer)) => {
                     if link.keys.take_offer(&link.connection, &offer, now) {
-                        link.update_soon(now);
+                        link.schedule_key_update(now);
                     }
                 }
                 Ok(Datagram::Barrier(mark)) => self.barriers.take(handle, mark),

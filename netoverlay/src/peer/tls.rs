@@ -62,11 +62,11 @@ pub fn crypto_provider() -> CryptoProvider {
 /// recognizes packets of its earlier connections, and responds with a stateless reset.
 pub(super) fn endpoint_config(secret: Option<[u8; 32]>, underlay: Underlay) -> EndpointConfig {
     let mut config = EndpointConfig::default();
-    let made = || {
+    let generate = || {
         let mut secret = [0; 32];
         SystemRandom::new().fill(&mut secret).is_ok().then_some(secret)
     };
-    if let Some(secret) = secret.or_else(made) {
+    if let Some(secret) = secret.or_else(generate) {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &secret);
         let ids = hmac::sign(&key, b"connection ids");
         let ids = ids.as_ref().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));

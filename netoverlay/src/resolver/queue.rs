@@ -52,15 +52,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_question_waits_until_another_one_is_answered() {
+    async fn a_query_waits_until_another_one_is_answered() {
         let queue = Queue::new(1, 1);
         let (first, second) = (queue.try_enqueue().unwrap(), queue.try_enqueue().unwrap());
         assert!(queue.try_enqueue().is_none(), "there is no third place");
-        let turn = first.acquire_permit().await.unwrap();
+        let first_permit = first.acquire_permit().await.unwrap();
         let mut waiting = std::pin::pin!(second.acquire_permit());
         let is_waiting = poll_fn(|cx| Poll::Ready(waiting.as_mut().poll(cx).is_pending())).await;
         assert!(is_waiting, "the first question is under way");
-        drop(turn);
+        drop(first_permit);
         assert!(waiting.await.is_some());
         drop(first);
         assert!(queue.try_enqueue().is_some());

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_next_server_is_asked_unless_this_one_has_looked_the_name_up() {
+    async fn the_next_server_is_tried_unless_the_response_is_definitive() {
         use ResponseCode::{NXDomain, NoError, NotImp, Refused, ServFail};
         let mut query = Message::query();
         query.add_query(Query::query(Name::from_utf8("example.org.").unwrap(), RecordType::A));

@@ -137,7 +137,7 @@ fn an_incoming_packet_must_come_from_the_owner_of_its_source() {
 }
 
 #[test]
-fn a_source_of_another_network_is_not_believed() {
+fn a_source_address_from_another_network_is_rejected() {
     let mut table = table();
     let elsewhere = Ipv4Addr::new(10, 60, 0, 5);
     table.networks.push(Network::new(net(4), [10, 60, 0, 0], 24));
@@ -188,7 +188,7 @@ fn a_node_without_a_task_on_a_network_sends_nothing_into_it() {
 }
 
 #[test]
-fn bytes_that_are_no_packet_are_dropped() {
+fn malformed_packets_are_dropped() {
     let routes = routes();
     let good = packet(TCP, 10, 11, &[0; 20]);
     let mut longer = good.clone();
@@ -205,7 +205,7 @@ fn bytes_that_are_no_packet_are_dropped() {
 
 proptest! {
     #[test]
-    fn no_bytes_are_believed_beyond_the_table(mut bytes in proptest::collection::vec(any::<u8>(), 0..80), peer in 0u32..3) {
+    fn arbitrary_packets_cannot_bypass_the_table(mut bytes in proptest::collection::vec(any::<u8>(), 0..80), peer in 0u32..3) {
         let length = bytes.len() as u16;
         if bytes.len() >= 20 {
             bytes[0] = 0x45;
@@ -235,7 +235,7 @@ fn replay(target: &str, each: impl Fn(&[u8])) {
 }
 
 #[test]
-fn inputs_kept_by_the_fuzzer_do_no_harm() {
+fn fuzz_corpus_passes() {
     replay("overlay_datagrams", hostile::datagrams);
     replay("overlay_sealed", hostile::sealed);
     replay("overlay_packet", hostile::packet);
@@ -244,7 +244,7 @@ fn inputs_kept_by_the_fuzzer_do_no_harm() {
 
 proptest! {
     #[test]
-    fn no_bytes_do_harm(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn parsers_survive_arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         hostile::datagrams(&bytes);
         hostile::sealed(&bytes);
         hostile::packet(&bytes);

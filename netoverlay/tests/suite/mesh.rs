@@ -38,18 +38,18 @@ fn loopback() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
-fn start(authority: &TestCa, name: &str) -> Member {
-    start_as(authority, name, name, loopback())
+fn start(ca: &TestCa, name: &str) -> Member {
+    start_as(ca, name, name, loopback())
 }
 
 /// Starts the node `name` with the certificate of `holder`, and the Ethernet MTU.
-fn start_as(authority: &TestCa, name: &str, holder: &str, listen: SocketAddr) -> Member {
-    start_on(authority, name, holder, listen, 1500)
+fn start_as(ca: &TestCa, name: &str, holder: &str, listen: SocketAddr) -> Member {
+    start_on(ca, name, holder, listen, 1500)
 }
 
 /// The same on a link of that MTU.
-fn start_on(authority: &TestCa, name: &str, holder: &str, listen: SocketAddr, mtu: u32) -> Member {
-    let keys = authority.keys(holder, peer::crypto_provider());
+fn start_on(ca: &TestCa, name: &str, holder: &str, listen: SocketAddr, mtu: u32) -> Member {
+    let keys = ca.keys(holder, peer::crypto_provider());
     let id = NodeId::new(name);
     let (mesh, events, accept) = Mesh::start(Config {
         node: id.clone(),
@@ -57,7 +57,7 @@ fn start_on(authority: &TestCa, name: &str, holder: &str, listen: SocketAddr, mt
         server: keys.server,
         client: keys.client,
         server_name: SERVER_NAME.into(),
-        identity: Arc::new(authority.holder(NodeId::new)),
+        identity: Arc::new(ca.holder(NodeId::new)),
         reset_key: Some([7; 32]),
         underlay: Underlay::with_mtu(mtu, listen.ip()),
     })
@@ -140,8 +140,8 @@ async fn wait_for(member: &mut Member, wanted: Event) -> Instant {
 
 #[tokio::test]
 async fn packets_sent_before_there_is_a_connection_arrive() {
-    let authority = TestCa::new();
-    let (a, b) = (start(&authority, "a"), start(&authority, "b"));
+    let ca = TestCa::new();
+    let (a, b) = (start(&ca, "a"), start(&ca, "b"));
     let at_b = device(&b.mesh);
     // A mesh executes commands in order: `b` knows `a` before `a` dials, and `a` has routes for the packet.
     let table = table(&[("a", a.mesh.listen()), ("b", b.mesh.listen())]);
@@ -159,8 +159,8 @@ async fn packets_sent_before_there_is_a_connection_arrive() {
 
 #[tokio::test]
 async fn a_packet_too_large_for_the_path_is_answered_with_the_size_that_fits() {
-    let authority = TestCa::new();
-    let (mut a, b) = (start(&authority, "a"), start(&authority, "b"));
+    let ca = TestCa::new();
+    let (mut a, b) = (start(&ca, "a"), start(&ca, "b"));
     let at_a = device(&a.mesh);
     introduce(&[&a, &b]);
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
@@ -182,10 +182,10 @@ async fn a_packet_too_large_for_the_path_is_answered_with_the_size_that_fits() {
 
 #[tokio::test]
 async fn packets_are_as_large_as_the_smaller_of_two_links_allows() {
-    let authority = TestCa::new();
+    let ca = TestCa::new();
     for (mtus, fits) in [([9000, 9000], 8930), ([9000, 1500], 1430), ([1460, 9000], 1390)] {
-        let [a, b] = [("a", mtus[0]), ("b", mtus[1])]
-            .map(|(name, mtu)| start_on(&authority, name, name, loopback(), mtu));
+        let [a, b] =
+            [("a", mtus[0]), ("b", mtus[1])].map(|(name, mtu)| start_on(&ca, name, name, loopback(), mtu));
         let (at_a, at_b) = (device(&a.mesh), device(&b.mesh));
         introduce(&[&a, &b]);
         for mesh in [&a.mesh, &b.mesh] {
@@ -201,8 +201,8 @@ async fn packets_are_as_large_as_the_smaller_of_two_links_allows() {
 
 #[tokio::test]
 async fn packets_with_wrong_addresses_are_dropped_and_counted() {
-    let authority = TestCa::new();
-    let (a, b, c) = (start(&authority, "a"), start(&authority, "b"), start(&authority, "c"));
+    let ca = TestCa::new();
+    let (a, b, c) = (start(&ca, "a"), start(&ca, "b"), start(&ca, "c"));
     let (at_a, at_b) = (device(&a.mesh), device(&b.mesh));
     introduce(&[&a, &b, &c]);
     // This node does not send packets from addresses that are not its own.
@@ -240,7 +240,7 @@ async fn packets_with_wrong_addresses_are_dropped_and_counted() {
 }
 
 #[tokio::test]
-async fn a_foreign_certificate_is_refused() {
+async fn a_foreign_certificate_is_rejected() {
     let (ours, theirs) = (TestCa::new(), TestCa::new());
     let (mut b, mallory) = (start(&ours, "b"), start(&theirs, "a"));
     introduce(&[&b, &mallory]);
@@ -257,11 +257,11 @@ async fn a_foreign_certificate_is_refused() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_the_one_expected_is_refused() {
-    let authority = TestCa::new();
-    let mut a = start(&authority, "a");
-    let b = start_as(&authority, "b", "c", loopback());
-    let c = start(&authority, "c");
+async fn a_node_that_is_not_the_one_expected_is_rejected() {
+    let ca = TestCa::new();
+    let mut a = start(&ca, "a");
+    let b = start_as(&ca, "b", "c", loopback());
+    let c = start(&ca, "c");
     introduce(&[&a, &b, &c]);
     let rejected = async {
         loop {
@@ -276,9 +276,9 @@ async fn a_node_that_is_not_the_one_expected_is_refused() {
 }
 
 #[tokio::test]
-async fn a_node_taken_from_the_table_is_disconnected() {
-    let authority = TestCa::new();
-    let (mut a, b) = (start(&authority, "a"), start(&authority, "b"));
+async fn a_node_removed_from_the_table_is_disconnected() {
+    let ca = TestCa::new();
+    let (mut a, b) = (start(&ca, "a"), start(&ca, "b"));
     introduce(&[&a, &b]);
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
     b.mesh.set_routes(Routes::new(&table(&[("b", b.mesh.listen())]), &b.id));
@@ -292,8 +292,8 @@ async fn a_node_taken_from_the_table_is_disconnected() {
 
 #[tokio::test]
 async fn streams_carry_bytes_both_ways_to_their_end() {
-    let authority = TestCa::new();
-    let (mut a, mut b) = (start(&authority, "a"), start(&authority, "b"));
+    let ca = TestCa::new();
+    let (mut a, mut b) = (start(&ca, "a"), start(&ca, "b"));
     assert_eq!(a.mesh.open(b.id.clone()).await.unwrap_err(), OpenError::NotConnected);
     introduce(&[&a, &b]);
     // The node with the higher id opens streams as well, though it never dials.
@@ -325,8 +325,8 @@ async fn streams_carry_bytes_both_ways_to_their_end() {
 
 #[tokio::test]
 async fn a_stream_dropped_early_is_reset() {
-    let authority = TestCa::new();
-    let (mut a, mut b) = (start(&authority, "a"), start(&authority, "b"));
+    let ca = TestCa::new();
+    let (mut a, mut b) = (start(&ca, "a"), start(&ca, "b"));
     introduce(&[&a, &b]);
     wait_for(&mut a, Event::Connected(b.id.clone())).await;
     let mut stream = a.mesh.open(b.id.clone()).await.unwrap();
@@ -413,9 +413,9 @@ impl Drop for Wire {
 }
 
 #[tokio::test]
-async fn silence_is_noticed_within_a_second_and_the_first_packet_heals_it() {
-    let authority = TestCa::new();
-    let (mut a, mut b) = (start(&authority, "a"), start(&authority, "b"));
+async fn an_unresponsive_peer_is_detected_within_a_second_and_recovers_on_its_first_packet() {
+    let ca = TestCa::new();
+    let (mut a, mut b) = (start(&ca, "a"), start(&ca, "b"));
     let wire = Wire::new(b.mesh.listen());
     let (at_a, at_b) = (device(&a.mesh), device(&b.mesh));
     let nodes = table(&[("a", a.mesh.listen()), ("b", wire.address)]);
@@ -447,9 +447,9 @@ async fn silence_is_noticed_within_a_second_and_the_first_packet_heals_it() {
 }
 
 #[tokio::test]
-async fn a_path_that_carries_less_is_noticed_by_asking() {
-    let authority = TestCa::new();
-    let (mut a, b) = (start(&authority, "a"), start(&authority, "b"));
+async fn a_reduced_path_mtu_is_detected_by_probing() {
+    let ca = TestCa::new();
+    let (mut a, b) = (start(&ca, "a"), start(&ca, "b"));
     let wire = Wire::new(b.mesh.listen());
     let nodes = table(&[("a", a.mesh.listen()), ("b", wire.address)]);
     a.mesh.set_routes(Routes::new(&nodes, &a.id));
@@ -470,8 +470,8 @@ async fn a_path_that_carries_less_is_noticed_by_asking() {
 }
 
 /// Two nodes with devices and a path between them. Sends packets from a to b until one is sealed outside of QUIC.
-async fn sealed_pair(authority: &TestCa) -> ([Member; 2], Wire, [OwnedFd; 2]) {
-    let (mut a, b) = (start(authority, "a"), start(authority, "b"));
+async fn sealed_pair(ca: &TestCa) -> ([Member; 2], Wire, [OwnedFd; 2]) {
+    let (mut a, b) = (start(ca, "a"), start(ca, "b"));
     let wire = Wire::new(b.mesh.listen());
     let devices = [device(&a.mesh), device(&b.mesh)];
     let nodes = table(&[("a", a.mesh.listen()), ("b", wire.address)]);
@@ -496,9 +496,9 @@ async fn seal_one(wire: &Wire, devices: &[OwnedFd; 2]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_sealed_packet_is_taken_once_and_only_as_it_was_sealed() {
-    let authority = TestCa::new();
-    let ([_a, b], wire, devices) = sealed_pair(&authority).await;
+async fn a_sealed_packet_is_accepted_once_and_only_unmodified() {
+    let ca = TestCa::new();
+    let ([_a, b], wire, devices) = sealed_pair(&ca).await;
     let sealed = seal_one(&wire, &devices).await;
     let before = b.mesh.counters().received();
     let mut forgeries = vec![sealed.clone()];
@@ -519,9 +519,9 @@ async fn a_sealed_packet_is_taken_once_and_only_as_it_was_sealed() {
 }
 
 #[tokio::test]
-async fn a_forgotten_key_is_followed_by_another_and_nothing_is_lost() {
-    let authority = TestCa::new();
-    let ([_a, _b], wire, devices) = sealed_pair(&authority).await;
+async fn a_forgotten_key_is_rotated_and_nothing_is_lost() {
+    let ca = TestCa::new();
+    let ([_a, _b], wire, devices) = sealed_pair(&ca).await;
     let before = seal_one(&wire, &devices).await;
     // An "unknown key" message. It makes no difference whether b or an attacker sends it.
     let unknown = [&[2], &before[1..5]].concat();
@@ -530,9 +530,9 @@ async fn a_forgotten_key_is_followed_by_another_and_nothing_is_lost() {
 }
 
 #[tokio::test]
-async fn a_path_that_carries_less_than_both_links_is_measured() {
-    let authority = TestCa::new();
-    let [a, b] = ["a", "b"].map(|name| start_on(&authority, name, name, loopback(), 9000));
+async fn a_path_mtu_below_both_link_mtus_is_measured() {
+    let ca = TestCa::new();
+    let [a, b] = ["a", "b"].map(|name| start_on(&ca, name, name, loopback(), 9000));
     let wire = Wire::new(b.mesh.listen());
     // PPPoE on the path.
     wire.carries.store(1492 - 28, Ordering::Relaxed);
@@ -546,9 +546,9 @@ async fn a_path_that_carries_less_than_both_links_is_measured() {
 }
 
 #[tokio::test]
-async fn a_path_that_carries_less_is_noticed_while_packets_are_sealed() {
-    let authority = TestCa::new();
-    let ([a, _b], wire, devices) = sealed_pair(&authority).await;
+async fn a_reduced_path_mtu_is_detected_while_packets_are_sealed() {
+    let ca = TestCa::new();
+    let ([a, _b], wire, devices) = sealed_pair(&ca).await;
     wire.carries.store(1300, Ordering::Relaxed);
     let large = packet([10, 50, 0, 10], [10, 50, 0, 11], &[1; 1380]);
     eventually("it is noticed", async || {
@@ -561,15 +561,15 @@ async fn a_path_that_carries_less_is_noticed_while_packets_are_sealed() {
 #[tokio::test]
 async fn a_restarted_node_is_found_again() {
     for (first, second) in [("a", "b"), ("b", "a")] {
-        let authority = TestCa::new();
-        let (stays, goes) = (start(&authority, first), start(&authority, second));
+        let ca = TestCa::new();
+        let (stays, goes) = (start(&ca, first), start(&ca, second));
         let address = goes.mesh.listen();
         introduce(&[&stays, &goes]);
         let at_first = device(&stays.mesh);
         let mut stays = stays;
         wait_for(&mut stays, Event::Connected(goes.id.clone())).await;
         drop(goes);
-        let goes = start_as(&authority, second, second, address);
+        let goes = start_as(&ca, second, second, address);
         introduce(&[&goes, &stays]);
         let at_second = device(&goes.mesh);
         wait_for(&mut stays, Event::Connected(goes.id.clone())).await;

@@ -90,7 +90,7 @@ fn a_namespace_is_pinned_opened_and_removed() {
 }
 
 #[tokio::test]
-async fn links_addresses_and_routes_are_made_once() {
+async fn links_addresses_and_routes_are_created_once() {
     let Some(pins) = Pins::new() else { return };
     let (a, b) = (pins.netns("a"), pins.netns("b"));
     let (here, there) = (Links::open(&a).unwrap(), Links::open(&b).unwrap());
@@ -301,18 +301,18 @@ async fn a_container_cannot_use_the_address_of_another() {
     let (network, _tun) = pins.network("net").await;
     let (a, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
     a.links().ensure_address("eth0", IpAddr::V4(v4(77)), 32).await.unwrap();
-    let heard = b.netns().run(|| UdpSocket::bind(("0.0.0.0", PORT))).unwrap().unwrap();
-    heard.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let receiver = b.netns().run(|| UdpSocket::bind(("0.0.0.0", PORT))).unwrap().unwrap();
+    receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
     a.netns()
         .run(|| {
-            for (from, word) in [(v4(77), "false"), (v4(2), "true")] {
-                UdpSocket::bind((from, 0)).unwrap().send_to(word.as_bytes(), (v4(3), PORT)).unwrap();
+            for (from, payload) in [(v4(77), "false"), (v4(2), "true")] {
+                UdpSocket::bind((from, 0)).unwrap().send_to(payload.as_bytes(), (v4(3), PORT)).unwrap();
             }
         })
         .unwrap();
-    let mut word = [0; 8];
-    let (len, from) = heard.recv_from(&mut word).unwrap();
-    assert_eq!((&word[..len], from.ip()), (&b"true"[..], IpAddr::V4(v4(2))));
+    let mut payload = [0; 8];
+    let (len, from) = receiver.recv_from(&mut payload).unwrap();
+    assert_eq!((&payload[..len], from.ip()), (&b"true"[..], IpAddr::V4(v4(2))));
 }
 
 #[tokio::test]
@@ -367,21 +367,21 @@ async fn a_virtual_ip_spreads_and_keeps_the_clients_address() {
     assert!(network.render(&spread).unwrap().changed);
     assert!(!network.render(&spread).unwrap().changed);
 
-    let mut answers: BTreeMap<String, usize> = BTreeMap::new();
+    let mut responses: BTreeMap<String, usize> = BTreeMap::new();
     for _ in 0..10 {
-        *answers.entry(call(client.netns(), v4(100)).unwrap()).or_default() += 1;
+        *responses.entry(call(client.netns(), v4(100)).unwrap()).or_default() += 1;
     }
     assert_eq!(
-        answers,
+        responses,
         BTreeMap::from([("b saw 10.50.0.2".to_owned(), 5), ("c saw 10.50.0.2".to_owned(), 5)])
     );
     ping(client.netns(), v4(100)).unwrap();
 
     let stick = |backends: &[u8]| {
         network.render(&services(&[Vip { affinity: true, ..vip(100, backends) }])).unwrap();
-        let answers: BTreeSet<String> = (0..6).map(|_| call(client.netns(), v4(100)).unwrap()).collect();
-        assert_eq!(answers.len(), 1, "{answers:?}");
-        answers.into_iter().next().unwrap()[..1].to_owned()
+        let responses: BTreeSet<String> = (0..6).map(|_| call(client.netns(), v4(100)).unwrap()).collect();
+        assert_eq!(responses.len(), 1, "{responses:?}");
+        responses.into_iter().next().unwrap()[..1].to_owned()
     };
     // The client sticks to its task while others come and go, moves when its task leaves, and moves back when the
     // task returns.
@@ -509,11 +509,11 @@ async fn a_connection_answered_during_the_scan_is_kept() {
     let (client, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
     let server = b.netns().run(|| UdpSocket::bind(("0.0.0.0", PORT))).unwrap().unwrap();
     network.render(&services(&[vip(100, &[3])])).unwrap();
-    let asking = client.netns().run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
-    for socket in [&server, &asking] {
+    let client_socket = client.netns().run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
+    for socket in [&server, &client_socket] {
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     }
-    asking.send_to(b"?", (v4(100), PORT)).unwrap();
+    client_socket.send_to(b"?", (v4(100), PORT)).unwrap();
     let (_, from) = server.recv_from(&mut [0; 8]).unwrap();
 
     let conntrack = Conntrack::open(network.netns()).unwrap();
@@ -522,14 +522,14 @@ async fn a_connection_answered_during_the_scan_is_kept() {
         let is_stale = found.dnat && !found.has_reply;
         if is_stale && !std::mem::replace(&mut answered, true) {
             server.send_to(b"!", from).unwrap();
-            let (_, by) = asking.recv_from(&mut [0; 8]).unwrap();
+            let (_, by) = client_socket.recv_from(&mut [0; 8]).unwrap();
             assert_eq!(by.ip(), v4(100), "the client knows nobody else");
         }
         is_stale
     };
     assert_eq!(conntrack.delete(unanswered).unwrap(), 0);
     server.send_to(b"and again", from).unwrap();
-    assert_eq!(asking.recv_from(&mut [0; 16]).unwrap().1.ip(), v4(100));
+    assert_eq!(client_socket.recv_from(&mut [0; 16]).unwrap().1.ip(), v4(100));
 
     // The other connection gets no reply.
     let other = client.netns().run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
@@ -539,7 +539,7 @@ async fn a_connection_answered_during_the_scan_is_kept() {
 }
 
 #[tokio::test]
-async fn a_connection_in_the_making_goes_to_another_task_when_its_own_leaves() {
+async fn a_pending_connection_moves_to_another_task_when_its_task_leaves() {
     let Some(pins) = Pins::new() else { return };
     let (network, _tun) = pins.network("net").await;
     let (client, b) = (pins.container(&network, 2).await, pins.container(&network, 3).await);
@@ -608,7 +608,7 @@ fn datagram(netns: &Netns, to: Ipv4Addr) -> io::Result<usize> {
 }
 
 #[tokio::test]
-async fn a_policy_is_enforced_and_answers_pass() {
+async fn a_policy_is_enforced_and_replies_pass() {
     use table::Protocol::{Tcp, Udp};
 
     let Some(pins) = Pins::new() else { return };
@@ -692,7 +692,7 @@ async fn a_policy_takes_effect_on_connections_that_are_open() {
         }
         (near, far)
     };
-    let says = |from: &mut TcpStream, to: &mut TcpStream| {
+    let transfer = |from: &mut TcpStream, to: &mut TcpStream| {
         from.write_all(b"x")?;
         to.read_exact(&mut [0])
     };
@@ -705,8 +705,8 @@ async fn a_policy_takes_effect_on_connections_that_are_open() {
     // Connections that are still allowed stay open.
     render(only("web", Some((table::Protocol::Tcp, PORT))));
     for (near, far) in &mut open {
-        says(near, far).unwrap();
-        says(far, near).unwrap();
+        transfer(near, far).unwrap();
+        transfer(far, near).unwrap();
     }
     // Connections that are no longer allowed are closed at the next packet from either side.
     let rendered = render(only("other", None));
@@ -719,7 +719,7 @@ async fn a_policy_takes_effect_on_connections_that_are_open() {
     assert!(is_refused(web.netns(), v4(3)));
     render(Access::Open);
     let (mut near, mut far) = connect(v4(101));
-    says(&mut near, &mut far).unwrap();
+    transfer(&mut near, &mut far).unwrap();
 }
 
 #[tokio::test]
@@ -908,7 +908,7 @@ async fn a_restarted_daemon_finds_everything_as_it_was() {
 }
 
 #[tokio::test]
-async fn a_gateway_outside_of_the_subnet_is_refused() {
+async fn a_gateway_outside_of_the_subnet_is_rejected() {
     let Some(pins) = Pins::new() else { return };
     let spec = Spec { gateway: Ipv4Addr::new(10, 51, 0, 1), ..pins.spec("net") };
     let error = Network::open_or_create(spec).await.unwrap_err();
@@ -935,7 +935,7 @@ async fn a_removed_network_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn an_uplink_leads_out_and_leaves_nothing() {
+async fn an_uplink_provides_egress_and_is_removed_cleanly() {
     let Some(pins) = Pins::new() else { return };
     let (host, world) = (pins.netns("host"), pins.netns("world"));
     // A new namespace inherits this setting from the machine, where another program may have enabled

@@ -105,7 +105,7 @@ impl LogStore {
     }
 
     /// The index up to which to purge so that at most `bytes` of entries remain; 0 if all entries fit.
-    pub(crate) fn last_before_newest(&self, bytes: u64) -> u64 {
+    pub(crate) fn purge_index_for_size(&self, bytes: u64) -> u64 {
         let memory = self.read();
         let mut remaining = bytes;
         let fits = |entry: &&Entry| match remaining.checked_sub(payload_len(entry) as u64) {

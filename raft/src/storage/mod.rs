@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn openraft_finds_no_fault_with_the_storage() {
+    async fn storage_passes_the_openraft_test_suite() {
         let key = tempfile::tempdir().unwrap();
         MasterKey::load_or_create(key.path(), true).unwrap();
         Suite::test_all(Builder(key)).await.unwrap();
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_snapshot_is_passed_over_for_the_one_before() {
+    fn a_corrupt_snapshot_is_passed_over_for_the_one_before() {
         let root = tempfile::tempdir().unwrap();
         let dir = Arc::new(Dir::open(root.path(), IDENTITY).unwrap());
         let snapshots = Snapshots::open(dir.clone()).unwrap();

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_made_once_and_readable_by_its_owner_alone() {
+    fn a_key_is_created_once_and_readable_by_its_owner_alone() {
         let dir = tempfile::tempdir().unwrap();
         let first = MasterKey::load_or_create(dir.path(), true).unwrap();
         let second = MasterKey::load_or_create(dir.path(), true).unwrap();
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_key_file_is_refused() {
+    fn a_corrupt_key_file_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         MasterKey::load_or_create(dir.path(), true).unwrap();
         let path = dir.path().join(KEY_FILE);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_record_opens_only_where_it_was_put() {
+    fn a_sealed_record_decrypts_only_at_its_original_position() {
         let key = MasterKey([7; 32]).derive(&[1; SALT_BYTES], b"here");
         let mut body = b"..hello".to_vec();
         key.seal(3, b"aad", &mut body, 2);

@@ -99,12 +99,12 @@ fn bodies() -> Vec<Body> {
 }
 
 /// Round-trips a message through openraft's types, if the conversion is lossless.
-fn understood(body: Body) -> Body {
+fn round_trip(body: Body) -> Body {
     match body {
         Body::Append(append) => {
             let full = append.full.clone();
             let request = AppendRequest::try_from(append).expect("it made sense once");
-            let frame = seal_append(IDENTITY, RaftId(2), RaftId(3), &request, full);
+            let frame = encode_append(IDENTITY, RaftId(2), RaftId(3), &request, full);
             open(IDENTITY, RaftId(3), frame).expect("it was just sealed").1
         }
         Body::Vote(query) => Body::Vote(VoteRequest::from(query).into()),
@@ -123,7 +123,7 @@ fn root() -> PathBuf {
 }
 
 #[test]
-fn forms_of_messages_are_understood_for_good() {
+fn message_forms_of_all_versions_stay_decodable() {
     let here = root().join(env!("CARGO_PKG_VERSION"));
     let mut missing: BTreeMap<&str, Body> = bodies().into_iter().map(|body| (name(&body), body)).collect();
     assert_eq!(missing.len(), 17, "one of each kind");
@@ -136,9 +136,9 @@ fn forms_of_messages_are_understood_for_good() {
             .unwrap_or_else(|why| panic!("{path:?}: {}", why.message));
         assert_eq!(name(&body), stored);
         assert_eq!(
-            encode_envelope(IDENTITY, from, RaftId(3), understood(body)),
+            encode_envelope(IDENTITY, from, RaftId(3), round_trip(body)),
             bytes,
-            "{path:?} says something else today"
+            "{path:?} no longer round-trips"
         );
         missing.remove(stored);
     }

@@ -220,7 +220,7 @@ async fn managers_agree_on_one_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_that_is_too_large_is_refused() {
+async fn a_command_that_is_too_large_is_rejected() {
     let cluster = Cluster::start(1).await;
     let bytes = rswarm_raft::COMMAND_BYTES_MAX;
     cluster.log(1).propose(vec![1; bytes].into()).await.unwrap();
@@ -370,7 +370,7 @@ async fn a_follower_that_was_cut_off_is_caught_up_by_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_cut_off_from_the_majority_refuses_and_submits() {
+async fn a_partitioned_leader_rejects_proposals_and_steps_down() {
     let cluster = Cluster::start_tuned(3, |config| config.request_timeout = Duration::from_secs(60)).await;
     let old = cluster.leader().await;
     cluster.network.partition(&[RaftId(old)]);
@@ -528,7 +528,7 @@ async fn members_come_and_go() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joiner_that_never_answers_does_not_become_a_voter() {
+async fn a_joiner_that_never_responds_does_not_become_a_voter() {
     let cluster = Cluster::start(1).await;
     let missing = cluster.log(1).add(member(9), MemberRole::Voter, Duration::from_millis(300)).await;
     assert_eq!(missing, Err(ChangeError::NotCaughtUp));
@@ -537,7 +537,7 @@ async fn a_joiner_that_never_answers_does_not_become_a_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_manager_hears_of_it_and_may_join_again_under_a_new_id() {
+async fn a_removed_manager_is_notified_and_may_rejoin_under_a_new_id() {
     let mut cluster = Cluster::start(3).await;
     cluster.propose("before").await;
     if cluster.leader().await == 3 {
@@ -607,13 +607,13 @@ async fn an_idle_cluster_writes_nothing() {
             .collect()
     };
     // The last committed index and the next segment may still be written at first.
-    let heard = |id: u64| cluster.log(id).status().quorum_seen_at;
-    let (mut before, mut last, mut beats) = (files(), heard(1), 0);
+    let last_quorum_at = |id: u64| cluster.log(id).status().quorum_seen_at;
+    let (mut before, mut last, mut beats) = (files(), last_quorum_at(1), 0);
     eventually("ten heartbeats pass and nothing is written", || {
-        if heard(1) == last {
+        if last_quorum_at(1) == last {
             return None;
         }
-        last = heard(1);
+        last = last_quorum_at(1);
         let now = files();
         beats = if now == before { beats + 1 } else { 0 };
         before = now;

@@ -139,7 +139,7 @@ fn damage(bytes: &mut Vec<u8>, seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_files_of_a_manager_are_read_or_refused() {
+async fn corrupt_files_of_a_manager_are_read_or_rejected() {
     let today = corpus().join(env!("CARGO_PKG_VERSION"));
     if std::env::var_os("ADD_FORMS").is_some() && !today.exists() {
         write_corpus(&today).await;

@@ -32,7 +32,7 @@ async fn log_of(config: Config, entries: usize) -> (Network, Log) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_large_entries_take_the_room_of_a_few() {
+async fn memory_for_large_entries_is_bounded() {
     let root = tempfile::tempdir().expect("a directory");
     let mut config = Config::new(root.path(), RaftId(1), ClusterTag(7));
     (config.log_bytes_max, config.segment_bytes) = (LOG_BYTES_MAX, 4 << 20);
@@ -54,7 +54,7 @@ async fn many_large_entries_take_the_room_of_a_few() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quiet_log_does_not_hold_the_entries_of_busier_times() {
+async fn an_idle_log_releases_old_entries() {
     let root = tempfile::tempdir().expect("a directory");
     let mut config = Config::new(root.path(), RaftId(1), ClusterTag(7));
     (config.quiet_after, config.quiet_bytes_max) = (Duration::from_millis(50), 2 << 20);

@@ -96,7 +96,7 @@ async fn has(manager: &Manager, line: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_survivor_goes_on_alone_and_the_old_managers_are_no_second_truth() {
+async fn a_survivor_continues_alone_and_old_managers_cannot_cause_split_brain() {
     let site = Site::new();
     let mut managers = site.cluster(3).await;
     propose(&managers[0], "before").await;
@@ -140,7 +140,7 @@ async fn a_survivor_goes_on_alone_and_the_old_managers_are_no_second_truth() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_incarnation_outlives_restarts_and_compaction() {
+async fn the_epoch_survives_restarts_and_compaction() {
     let site = Site::new();
     let managers = site.cluster(2).await;
     propose(&managers[0], "before").await;
@@ -162,7 +162,7 @@ async fn an_incarnation_outlives_restarts_and_compaction() {
 }
 
 #[tokio::test]
-async fn nothing_is_forced_from_nothing() {
+async fn force_new_cluster_fails_without_existing_state() {
     let site = Site::new();
     let config = site.config(1);
     let forced =
@@ -213,7 +213,7 @@ async fn a_leader_lost_in_the_midst_of_a_change_leaves_none_half_done() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_begins_with_a_state_from_elsewhere_goes_on_from_there_and_takes_others_in() {
+async fn a_log_restored_from_a_backup_continues_and_accepts_new_members() {
     const INDEX: u64 = 1 << 30;
     let site = Site::new();
     let epoch = ClusterEpoch::FIRST.next(5);

@@ -33,7 +33,7 @@ impl IdRange {
 
     /// Makes this thread create files as the container's root user, while keeping its capabilities. The thread must
     /// exit afterward.
-    pub(super) fn make_as_root(self) -> io::Result<()> {
+    pub(super) fn create_files_as_root(self) -> io::Result<()> {
         setfsgid(Gid::from_raw(self.first));
         // Changing the id removes the file capabilities from the effective set; they are restored below.
         setfsuid(Uid::from_raw(self.first));

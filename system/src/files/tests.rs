@@ -84,7 +84,7 @@ fn a_copied_root_keeps_the_names_of_the_files_in_it() {
 }
 
 #[test]
-fn neither_links_nor_names_lead_out_of_the_root() {
+fn neither_symlinks_nor_paths_escape_the_root() {
     let (outside, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     fs::write(outside.path().join("secret"), "secret").unwrap();
     symlink(outside.path(), to.path().join("out")).unwrap();
@@ -126,7 +126,7 @@ fn neither_links_nor_names_lead_out_of_the_root() {
 }
 
 #[test]
-fn damage_is_an_error_and_no_panic() {
+fn a_corrupt_archive_fails_without_panicking() {
     let from = tree();
     let whole = packed(from.path(), "/src");
     // An archive may end between two entries.

@@ -35,14 +35,15 @@ pub struct Target {
 /// If the archive is damaged or contains paths that lead out of the target, if a directory is missing, or if
 /// a system call fails.
 pub fn unpack(root: &Root, path: &Path, target: &Target, archive: impl Read + Send) -> io::Result<()> {
-    let Some(ids) = root.ids else { return put_all(root, path, target, archive) };
+    let Some(ids) = root.ids else { return unpack_all(root, path, target, archive) };
     std::thread::scope(|scope| {
-        let work = scope.spawn(|| ids.make_as_root().and_then(|()| put_all(root, path, target, archive)));
-        work.join().unwrap_or_else(|_| Err(io::Error::other("the unpacking has panicked")))
+        let work =
+            scope.spawn(|| ids.create_files_as_root().and_then(|()| unpack_all(root, path, target, archive)));
+        work.join().unwrap_or_else(|_| Err(io::Error::other("the thread that unpacks the archive panicked")))
     })
 }
 
-fn put_all(root: &Root, path: &Path, target: &Target, archive: impl Read) -> io::Result<()> {
+fn unpack_all(root: &Root, path: &Path, target: &Target, archive: impl Read) -> io::Result<()> {
     let mut reader = Reader::new(archive);
     let Some(mut entry) = reader.next()? else {
         return Ok(());
@@ -81,7 +82,7 @@ struct Base {
 }
 
 /// The maximum number of directories whose mtime is restored; each stays open until unpacking finishes.
-const DATED_MAX: usize = 512;
+const DIRECTORY_MTIMES_MAX: usize = 512;
 
 impl Base {
     /// `entry` is the archive's first entry.
@@ -219,7 +220,7 @@ impl Base {
                 // As with `cp`, an existing directory keeps its permissions.
                 if present.is_none() {
                     fchmod(&directory, mode)?;
-                    if dated.len() < DATED_MAX {
+                    if dated.len() < DIRECTORY_MTIMES_MAX {
                         dated.push((directory, entry.mtime));
                     }
                 }

@@ -33,8 +33,8 @@ struct Entry {
     action: String,
     errno_ret: Option<u32>,
     args: Option<Vec<Argument>>,
-    includes: Option<Where>,
-    excludes: Option<Where>,
+    includes: Option<RuleScope>,
+    excludes: Option<RuleScope>,
 }
 
 #[derive(Deserialize)]
@@ -49,7 +49,7 @@ struct Argument {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Where {
+struct RuleScope {
     caps: Option<Vec<String>>,
     arches: Option<Vec<String>>,
     min_kernel: Option<String>,
@@ -87,8 +87,8 @@ impl Entry {
         let applies =
             only.arches.is_none_or(|list| list.is_empty() || list.iter().any(|at| at == NATIVE_NAME))
                 && !never.arches.is_some_and(|list| list.iter().any(|at| at == NATIVE_NAME))
-                && only.min_kernel.is_none_or(|min_version| is_kernel(&min_version))
-                && !never.min_kernel.is_some_and(|min_version| is_kernel(&min_version));
+                && only.min_kernel.is_none_or(|min_version| is_kernel_at_least(&min_version))
+                && !never.min_kernel.is_some_and(|min_version| is_kernel_at_least(&min_version));
         let conditions = self.args.into_iter().flatten().map(Argument::condition);
         let conditions = conditions.collect::<Result<Vec<_>, _>>().map_err(about)?;
         let bare = |caps: Option<Vec<String>>| -> Vec<String> {
@@ -154,7 +154,7 @@ fn parse_action(action: &str, errno: Option<u32>) -> Result<u32, String> {
 }
 
 /// Whether the running kernel is at least `min_version`, such as `4.8`.
-fn is_kernel(min_version: &str) -> bool {
+fn is_kernel_at_least(min_version: &str) -> bool {
     let version = |text: &str| -> Vec<u32> {
         text.split(|c: char| !c.is_ascii_digit()).take(2).map(|part| part.parse().unwrap_or(0)).collect()
     };

@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_could_escape_a_container_are_refused() {
+    fn calls_that_could_escape_a_container_are_rejected() {
         for name in "mount umount2 pivot_root setns unshare open_tree move_mount fsopen fsconfig fsmount \
                      mount_setattr bpf perf_event_open keyctl add_key request_key userfaultfd io_uring_setup \
                      io_uring_enter io_uring_register open_by_handle_at init_module finit_module delete_module \
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_capability_opens_the_calls_that_belong_to_it() {
+    fn a_capability_allows_its_syscalls() {
         for (capability, name) in [
             ("SYS_ADMIN", "mount"),
             ("SYS_ADMIN", "clone3"),
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn users_write_policies_as_for_docker() {
+    fn docker_seccomp_profiles_are_accepted() {
         let text = r#"{
             "defaultAction": "SCMP_ACT_ERRNO", "comment": "more keys are no fault",
             "archMap": [{"architecture": "SCMP_ARCH_X86_64", "subArchitectures": ["SCMP_ARCH_X86"]},

@@ -188,8 +188,8 @@ pub fn run(filter: &[sock_filter], (architecture, number): (u32, u32), arguments
                     0 => number,
                     4 => architecture,
                     argument => {
-                        let place = (argument - ARGUMENTS_OFFSET) as usize;
-                        (arguments[place / 8] >> (8 * (place % 8))) as u32
+                        let byte_offset = (argument - ARGUMENTS_OFFSET) as usize;
+                        (arguments[byte_offset / 8] >> (8 * (byte_offset % 8))) as u32
                     }
                 };
                 continue;

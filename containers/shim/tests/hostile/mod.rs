@@ -15,8 +15,8 @@ pub fn line(bytes: &[u8]) {
 }
 
 fn same<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
-    let Ok(heard) = serde_json::from_slice::<T>(bytes) else { return };
-    let output = serde_json::to_vec(&heard).expect("it can be said");
+    let Ok(parsed) = serde_json::from_slice::<T>(bytes) else { return };
+    let output = serde_json::to_vec(&parsed).expect("it can be said");
     let again: T = serde_json::from_slice(&output).expect("it can be heard");
     assert_eq!(serde_json::to_vec(&again).expect("it can be said"), output);
 }

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_come_under_either_name() {
+    fn token_and_access_token_are_both_accepted() {
         assert_eq!(parse_token(br#"{"token":"a","expires_in":300}"#).as_deref(), Some("a"));
         assert_eq!(parse_token(br#"{"access_token":"b"}"#).as_deref(), Some("b"));
         for nonsense in [&b"{}"[..], b"[]", b"", b"{\"token\":7}"] {

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_keeps_the_registrys_words_without_control_characters() {
+    fn a_rejection_keeps_the_registry_message_without_control_characters() {
         let errors = br#"{"errors":[{"code":"DENIED","message":"requested\u001b[2J access"},{"code":"X"}]}"#;
         assert_eq!(error_detail(errors).as_deref(), Some("requested[2J access (DENIED), X"));
         for response in [

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_is_a_number_or_a_date() {
+    fn retry_after_is_seconds_or_a_date() {
         assert_eq!(parse_http_date("Sun, 06 Nov 1994 08:49:37 GMT"), Some(784_111_777));
         for (after, expected) in [
             ("120", Some(120)),

@@ -77,11 +77,11 @@ impl ServerCertVerifier for CertVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let webpki = self.webpki.verify_server_cert(certificate, intermediates, name, ocsp, now);
         // The WebPKI verifier checks the validity period first, so these errors concern only the issuer.
-        let is_about_authority = matches!(
+        let is_ca_error = matches!(
             webpki,
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::Other(_)))
         );
-        if !is_about_authority || !self.is_trusted(certificate) {
+        if !is_ca_error || !self.is_trusted(certificate) {
             return webpki;
         }
         rustls::client::verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;

@@ -119,7 +119,7 @@ fn an_archive_restores_the_tree_and_a_truncated_one_is_an_error() {
 }
 
 #[test]
-fn no_change_leads_out_of_the_tree() {
+fn no_change_escapes_the_tree() {
     let (outside, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     fs::write(outside.path().join("secret"), "kept").unwrap();
     symlink(outside.path(), target.path().join("exit")).unwrap();

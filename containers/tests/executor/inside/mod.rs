@@ -1,6 +1,6 @@
 //! The commands that run in the test containers.
 
-mod looks;
+mod inspect;
 mod prober;
 
 use super::bench::{monotonic_ns, until};
@@ -11,8 +11,8 @@ use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
 pub fn main(args: &[String]) -> ExitCode {
-    let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    match words[..] {
+    let argv: Vec<&str> = args.iter().map(String::as_str).collect();
+    match argv[..] {
         ["exit", code] => return ExitCode::from(code.parse::<u8>().unwrap()),
         ["hang"] => loop {
             std::thread::park();
@@ -38,30 +38,30 @@ pub fn main(args: &[String]) -> ExitCode {
             std::hint::spin_loop();
         },
         ["stop-others"] => stop_others(),
-        ["owners", number] => looks::owners(number),
-        ["grasp"] => looks::grasp(),
+        ["owners", number] => inspect::owners(number),
+        ["grasp"] => inspect::grasp(),
         ["probe"] => prober::probe(),
-        ["profile"] => looks::profile(),
-        ["calls"] => looks::calls(),
-        ["compare"] => looks::compare(),
-        ["who"] => looks::who(),
-        ["mounts"] => looks::mounts(),
-        ["device"] => looks::device(),
-        ["limit", path] => looks::limit(Path::new(path)),
+        ["profile"] => inspect::profile(),
+        ["calls"] => inspect::calls(),
+        ["compare"] => inspect::compare(),
+        ["who"] => inspect::who(),
+        ["mounts"] => inspect::mounts(),
+        ["device"] => inspect::device(),
+        ["limit", path] => inspect::limit(Path::new(path)),
         ["write", path] => {
             File::create_new(path).unwrap();
         }
-        ["fill", path, mebibytes] => println!("{}", looks::fill(path, mebibytes.parse().unwrap())),
-        ["names"] => looks::names(),
-        ["interfaces"] => looks::interfaces().iter().for_each(|name| println!("{name}")),
+        ["fill", path, mebibytes] => println!("{}", inspect::fill(path, mebibytes.parse().unwrap())),
+        ["names"] => inspect::names(),
+        ["interfaces"] => inspect::interfaces().iter().for_each(|name| println!("{name}")),
         ["abort"] => {
             // Disable core dumps.
             nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_CORE, 0, 0).unwrap();
             // PID 1 ignores external signals that have no handler, but its own `abort` still kills it.
             std::process::abort()
         }
-        ["options"] => looks::options(),
-        ["open", ref paths @ ..] => paths.iter().for_each(|path| looks::open(path)),
+        ["options"] => inspect::options(),
+        ["open", ref paths @ ..] => paths.iter().for_each(|path| inspect::open(path)),
         ["orphans"] => return orphans(),
         ["echo"] => return echo(),
         ["gated", gate, "count", last] => {
@@ -89,11 +89,11 @@ pub fn main(args: &[String]) -> ExitCode {
                 std::hint::black_box(&memory);
             }
         }
-        ["terminal"] => looks::terminal(),
+        ["terminal"] => inspect::terminal(),
         ["brood", then] => brood(then),
         ["serve"] => serve(),
         ["network"] => println!("{}", fs::read_link("/proc/self/ns/net").unwrap().display()),
-        _ => panic!("{words:?} is nothing to do"),
+        _ => panic!("{argv:?} is nothing to do"),
     }
     ExitCode::SUCCESS
 }
@@ -224,7 +224,7 @@ fn threads(count: usize) {
 }
 
 /// Maps and touches 2 MB pages until a mapping fails. Returns the number of pages.
-fn huge_pages(most: usize) -> usize {
+fn huge_pages(pages_max: usize) -> usize {
     const BYTES: usize = 2 << 20;
     let page = || {
         let (read_write, flags) =
@@ -239,5 +239,5 @@ fn huge_pages(most: usize) -> usize {
         unsafe { at.cast::<u8>().write_volatile(1) };
         true
     };
-    (0..most).take_while(|_| page()).count()
+    (0..pages_max).take_while(|_| page()).count()
 }

@@ -115,7 +115,7 @@ fn devices(directory: &Path) {
 
 /// Prints the settings of the container's cgroups.
 fn values(directory: &Path) {
-    const TOLD: [&str; 14] = [
+    const REPORTED_FIELDS: [&str; 14] = [
         "cpu.cfs_period_us",
         "cpu.cfs_quota_us",
         "cpu.max",
@@ -138,7 +138,7 @@ fn values(directory: &Path) {
         let name = path.file_name().unwrap().to_str().unwrap();
         if path.is_dir() && !path.is_symlink() {
             values(&path);
-        } else if TOLD.contains(&name) {
+        } else if REPORTED_FIELDS.contains(&name) {
             let text = read(path.to_str().unwrap());
             let lines: BTreeSet<&str> = text.lines().collect();
             lines.iter().for_each(|line| println!("{name} {line}"));

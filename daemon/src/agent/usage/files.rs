@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_two_names_is_counted_once_and_links_lead_nowhere() {
+    fn hard_links_are_counted_once_and_symlinks_are_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let empty = disk_usage(dir.path(), soon()).unwrap();
         fs::create_dir(dir.path().join("a")).unwrap();
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_layer_is_looked_at_once_and_forgotten_when_it_has_gone() {
+    fn layer_sizes_are_cached_until_the_layer_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let layer = dir.path().join(LAYERS_DIR).join("aa");
         fs::create_dir_all(&layer).unwrap();

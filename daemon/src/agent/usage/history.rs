@@ -221,12 +221,12 @@ mod tests {
         }
     }
 
-    fn shown(history: &pb::UseHistory) -> &[u32] {
+    fn series_values(history: &pb::UseHistory) -> &[u32] {
         &history.series[0].milli_cpus
     }
 
     #[test]
-    fn the_day_has_the_means_of_five_minutes() {
+    fn daily_history_holds_five_minute_averages() {
         let history = History::default();
         measured(&history, 0..30);
         let now = Timestamp(10_000_000);
@@ -235,16 +235,19 @@ mod tests {
         measured(&history, 30..59);
         measured(&history, 125..127);
         let day = history.to_proto(now, true);
-        assert_eq!(shown(&day), [14, 44]);
+        assert_eq!(series_values(&day), [14, 44]);
         assert_eq!((day.step_ms, day.end_ms), (300_000, now.0 - 67 * 10_000));
         measured(&history, 127..30 * 400);
-        assert_eq!(shown(&history.to_proto(now, true)).len(), BUCKETS_PER_DAY);
+        assert_eq!(series_values(&history.to_proto(now, true)).len(), BUCKETS_PER_DAY);
         let hour = history.to_proto(now, false);
-        assert_eq!((shown(&hour).len(), hour.step_ms, hour.end_ms), (SAMPLES_PER_HOUR, 10_000, now.0));
+        assert_eq!(
+            (series_values(&hour).len(), hour.step_ms, hour.end_ms),
+            (SAMPLES_PER_HOUR, 10_000, now.0)
+        );
     }
 
     #[test]
-    fn the_next_daemon_goes_on_with_the_history() {
+    fn history_survives_a_daemon_restart() {
         let history = History::default();
         let (mut sockets, now) = (Sockets::new(), Timestamp(10_000_000));
         history.leave(&mut sockets, now);
@@ -259,12 +262,12 @@ mod tests {
         assert_eq!(next.to_proto(now, false), history.to_proto(now, false));
         measured(&next, 103..121);
         let (hour, day) = (next.to_proto(now, false), next.to_proto(now, true));
-        assert_eq!(shown(&hour)[98..105], [98, 99, u32::MAX, u32::MAX, u32::MAX, 103, 104]);
-        assert_eq!(shown(&day).len(), 4, "the part of the restart is there, too");
+        assert_eq!(series_values(&hour)[98..105], [98, 99, u32::MAX, u32::MAX, u32::MAX, 103, 104]);
+        assert_eq!(series_values(&day).len(), 4, "the part of the restart is there, too");
     }
 
     #[test]
-    fn a_broken_history_is_none() {
+    fn corrupt_history_is_discarded() {
         let mut file = File::from(memfd_create("rswarm-use", MemfdFlags::CLOEXEC).expect("a file"));
         file.write_all(b"nonsense").expect("it takes everything");
         let mut sockets = Sockets::from([(HANDOVER_NAME.to_owned(), file.into())]);

@@ -105,14 +105,14 @@ impl NodeVolumes {
                 _ = changes.changed() => {}
                 () = tokio::time::sleep(WAIT_NOTICE_DELAY), if !has_waited => {
                     has_waited = true;
-                    progress(format!("volume {name}, whose copy on this node is being exchanged"));
+                    progress(format!("volume {name}, whose copy on this node is being replaced"));
                 }
             }
         }
     }
 
     /// Whether the volume's current copy is on another node, so the local copy is only a placeholder for readers.
-    pub fn is_elsewhere(&self, name: &str) -> bool {
+    pub fn is_on_another_node(&self, name: &str) -> bool {
         self.assigned_volume(name)
             .is_some_and(|volume| matches!(volume.role, VolumeRole::Away | VolumeRole::Unknown))
     }
@@ -274,8 +274,5 @@ where
     T: Send + 'static,
     E: Into<anyhow::Error> + Send + 'static,
 {
-    crate::background::spawn_blocking(work)
-        .await
-        .context("the volume store has panicked")?
-        .map_err(Into::into)
+    crate::background::spawn_blocking(work).await.context("the volume store panicked")?.map_err(Into::into)
 }

@@ -157,7 +157,7 @@ fn send_round(mut scanner: Scanner, is_live: bool, sink: &Sink<pb::PullResponse>
 }
 
 fn not_assigned_error() -> Status {
-    Status::unavailable("the source does not know of this move")
+    Status::unavailable("this volume move is not assigned to the source node")
 }
 
 fn error_status(error: anyhow::Error) -> Status {

@@ -52,23 +52,32 @@ pub(super) fn encode(change: Change) -> pb::FileChange {
 }
 
 pub(super) fn decode(change: pb::FileChange) -> std::io::Result<Change> {
-    Ok(match change.what.ok_or_else(|| std::io::Error::other("the source has sent an unknown change"))? {
-        What::Entry(entry) => Change::Entry(Entry {
-            path: entry.path.to_vec(),
-            mode: entry.mode,
-            uid: entry.uid,
-            gid: entry.gid,
-            mtime: (entry.mtime_seconds, entry.mtime_nanos),
-            size: entry.size,
-            device: entry.device,
-            target: entry.target.to_vec(),
-            is_link: entry.is_link,
-            xattrs: entry.attributes.into_iter().map(|it| (it.name.to_vec(), it.value.to_vec())).collect(),
-        }),
-        What::Data(Data { offset, bytes }) => Change::Data { offset, bytes },
-        What::Hole(Hole { offset, length }) => Change::Hole { offset, length },
-        What::Remove(path) => Change::Remove(path.to_vec()),
-    })
+    Ok(
+        match change
+            .what
+            .ok_or_else(|| std::io::Error::other("the source node sent an unknown type of change"))?
+        {
+            What::Entry(entry) => Change::Entry(Entry {
+                path: entry.path.to_vec(),
+                mode: entry.mode,
+                uid: entry.uid,
+                gid: entry.gid,
+                mtime: (entry.mtime_seconds, entry.mtime_nanos),
+                size: entry.size,
+                device: entry.device,
+                target: entry.target.to_vec(),
+                is_link: entry.is_link,
+                xattrs: entry
+                    .attributes
+                    .into_iter()
+                    .map(|it| (it.name.to_vec(), it.value.to_vec()))
+                    .collect(),
+            }),
+            What::Data(Data { offset, bytes }) => Change::Data { offset, bytes },
+            What::Hole(Hole { offset, length }) => Change::Hole { offset, length },
+            What::Remove(path) => Change::Remove(path.to_vec()),
+        },
+    )
 }
 
 /// Encodes a file's entry, split into parts that each fit into a message.

@@ -114,7 +114,7 @@ fn all_nodes_trust_each_other_at_every_step_of_a_rotation() {
 }
 
 #[test]
-fn a_certificate_of_a_dropped_root_is_refused_on_the_next_connection() {
+fn a_certificate_of_a_dropped_root_is_rejected_on_the_next_connection() {
     let old = RootCa::generate(CLUSTER, SystemTime::now()).unwrap();
     let (new, cross) = old.next(CLUSTER, SystemTime::now()).unwrap();
     let mut server = node("server", &new, Some(&cross), &old, &[&new]);
@@ -176,18 +176,18 @@ fn a_certificate_from_the_future_is_trusted_and_an_expired_one_is_not() {
     let of = |identity: &Identity| Credentials::from_identity(identity).unwrap();
     for (caller, called) in [(&ended, &today), (&today, &ended), (&ended, &ended)] {
         let port = tls::control_server(of(called), b"t").unwrap();
-        let for_the_log = tls::client_of_managers(of(caller), b"t").unwrap();
+        let for_the_log = tls::manager_client_config(of(caller), b"t").unwrap();
         assert!(call(&for_the_log, &port, &called.node).is_ok(), "{} calls {}", caller.node, called.node);
     }
     let foreign = RootCa::generate(CLUSTER, now - DAYS).unwrap();
     let stranger = node_at(now - DAYS, "stranger", &foreign, None, &foreign, &[&old]);
     let port = tls::control_server(of(&today), b"t").unwrap();
-    let calls = tls::client_of_managers(of(&stranger), b"t").unwrap();
+    let calls = tls::manager_client_config(of(&stranger), b"t").unwrap();
     assert!(call(&calls, &port, "today").is_err(), "age is forgiven, another root is not");
 }
 
 #[test]
-fn a_certificate_is_taken_only_if_a_trusted_root_has_signed_it() {
+fn a_certificate_is_accepted_only_if_signed_by_a_trusted_root() {
     let now = SystemTime::now();
     let (root, other) = (RootCa::generate(CLUSTER, now).unwrap(), RootCa::generate(CLUSTER, now).unwrap());
     let check = |identity: &Identity| Credentials::from_identity(identity).unwrap().check();

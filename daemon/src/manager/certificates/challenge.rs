@@ -31,8 +31,8 @@ pub(super) fn retry_policy() -> RetryPolicy {
 
 /// Completes a challenge for the host, unless the CA already has a valid authorization.
 pub(super) async fn solve_challenge(orders: &OrderManager, host: &str, order: &mut Order) -> Result<()> {
-    let proof = certificates::challenge_method(&orders.cluster.state(), host);
-    match proof.context("no service or secret with the rswarm.dns label covers this domain")? {
+    let method = certificates::challenge_method(&orders.cluster.state(), host);
+    match method.context("no service or secret with the rswarm.dns label covers this domain")? {
         ChallengeMethod::Dns(writer) => {
             solve_dns01(&ChallengeRecords::new(orders, host, writer).await, order).await
         }

@@ -67,7 +67,7 @@ mod tests {
     use http::Response;
 
     #[test]
-    fn an_authority_can_ask_for_a_pause() {
+    fn retry_after_from_the_ca_is_honored() {
         let requested = |status: u16, after: &str| {
             let response = Response::builder().status(status).header(RETRY_AFTER, after).body(());
             retry_after_of(&response.expect("an answer").into_parts().0).map(|pause| pause.as_secs())

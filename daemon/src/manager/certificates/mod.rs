@@ -75,12 +75,12 @@ impl OrderManager {
     /// Obtains and renews certificates for as long as the future is polled.
     pub async fn run(self) {
         tokio::select! {
-            () = self.keep_ordering() => {}
-            () = self.follow_ca() => {}
+            () = self.run_order_loop() => {}
+            () = self.poll_renewal_info() => {}
         }
     }
 
-    async fn keep_ordering(&self) {
+    async fn run_order_loop(&self) {
         let (mut covered, mut busy, mut running) =
             (CertificateCoverage::default(), BTreeSet::new(), FuturesUnordered::new());
         let mut issuers = None;
@@ -217,7 +217,7 @@ impl OrderManager {
 
     /// Waits until all gateways have the challenge responses from a log entry.
     async fn await_gateways(&self, index: u64) {
-        let is_heard =
+        let is_responsive =
             |node| self.cluster.state().node(node).is_some_and(|node| node.status == NodeStatus::Ready);
         let ready = || {
             let state = self.cluster.state();
@@ -226,7 +226,7 @@ impl OrderManager {
         };
         self.tables.request_index(index);
         self.session_progress.wait_for_sessions(ready).await;
-        self.session_progress.wait_until_settled(index, Instant::now(), is_heard).await;
+        self.session_progress.wait_until_settled(index, Instant::now(), is_responsive).await;
     }
 
     /// Stores a certificate with its key, which distributes it to all gateways.

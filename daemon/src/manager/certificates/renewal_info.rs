@@ -36,7 +36,7 @@ pub(super) async fn fetch(account: &Account, pem: &str) -> Option<(Range<u64>, D
 
 impl OrderManager {
     /// Keeps renewal times and the account's contact address up to date until the future is dropped.
-    pub(super) async fn follow_ca(&self) {
+    pub(super) async fn poll_renewal_info(&self) {
         // Keyed by the host and its certificate's issue time.
         let mut next_polls: BTreeMap<(String, Timestamp), Instant> = BTreeMap::new();
         let mut failed: Option<(Acme, Instant)> = None;

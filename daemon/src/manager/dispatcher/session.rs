@@ -83,7 +83,7 @@ impl Session {
                     !missed && *taken.borrow() < *generation && Instant::now() < *until
                 });
                 // An urgent change does not wait for the node to acknowledge the previous one.
-                let is_hurried = wake.take_hurry();
+                let is_hurried = wake.take_urgent();
                 let may_follow = is_hurried || in_flight.is_none();
                 let is_change = session_state.table_version < latest.sequence;
                 if missed || (is_change && may_follow) {
@@ -127,13 +127,13 @@ impl Session {
             // messages.
             let ending = session_state.next_deferred_stop();
             let may_end = async {
-                let is_heard = |node| {
+                let is_responsive = |node| {
                     let state = self.manager.cluster().state();
                     state.node(node).is_some_and(|node| node.status == NodeStatus::Ready)
                 };
                 match ending {
                     Some((index, since)) => {
-                        self.leadership.session_progress.wait_until_settled(index, since, is_heard).await
+                        self.leadership.session_progress.wait_until_settled(index, since, is_responsive).await
                     }
                     None => std::future::pending().await,
                 }
@@ -154,7 +154,7 @@ impl Session {
         manager_list: Arc<ManagerList>,
         node: &Arc<Node>,
     ) -> Result<(), ()> {
-        if session_state.is_as_of(&manager_list, node) {
+        if session_state.is_derived_from(&manager_list, node) {
             return Ok(());
         }
         let managers = manager_list.for_node(&self.name, Some(node));
@@ -321,7 +321,7 @@ impl Session {
         let mut beats: VecDeque<(u64, Instant)> = VecDeque::new();
         while let Some(message) = incoming.next().await {
             let Ok(message) = message else { return "connection lost" };
-            let heard_at = Instant::now();
+            let received_at = Instant::now();
             let state = self.manager.cluster().state();
             self.leadership
                 .heartbeats
@@ -337,9 +337,10 @@ impl Session {
                     return text;
                 }
                 Some(Up::Heartbeat(heartbeat)) => {
-                    beats.push_back((heartbeat.sequence, heard_at));
+                    beats.push_back((heartbeat.sequence, received_at));
                     let led = self.leadership.leader_lease.confirmed_at();
-                    let known = |(_, heard): &&(u64, Instant)| led.is_some_and(|led| *heard <= led);
+                    let known =
+                        |(_, heartbeat_at): &&(u64, Instant)| led.is_some_and(|led| *heartbeat_at <= led);
                     let confirmed = beats.iter().take_while(known).last().map_or(0, |(number, _)| *number);
                     beats.retain(|(number, _)| *number >= confirmed);
                     if beats.len() > UNCONFIRMED_HEARTBEATS_MAX {

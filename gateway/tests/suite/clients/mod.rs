@@ -1,5 +1,5 @@
 //! Tests the gateway with common clients: curl, h2load and gRPC-style clients.
 
-mod place;
+mod fixture;
 mod programs;
 mod streams;

@@ -1,13 +1,13 @@
 //! The real curl and h2load. Tests are skipped where these are not installed.
 
-use super::place::{Fixture, soon};
+use super::fixture::{Fixture, soon};
 use rswarm_gateway::ClientTimeouts;
 use std::time::Duration;
 use tokio::process::Command;
 
 /// Runs a command, which must succeed, and returns its output; `None` if it is not installed.
-async fn output(program: &str, words: &[&str]) -> Option<String> {
-    let ran = soon(Command::new(program).args(words).kill_on_drop(true).output()).await;
+async fn output(program: &str, arguments: &[&str]) -> Option<String> {
+    let ran = soon(Command::new(program).args(arguments).kill_on_drop(true).output()).await;
     let Ok(output) = ran else {
         rswarm_testing::skip_optional!("{program} is not installed");
         return None;
@@ -18,7 +18,7 @@ async fn output(program: &str, words: &[&str]) -> Option<String> {
 }
 
 #[tokio::test]
-async fn curl_gets_an_answer_by_each_protocol() {
+async fn curl_gets_a_response_by_each_protocol() {
     let fixture = Fixture::new(ClientTimeouts::default()).await;
     let directory = tempfile::tempdir().expect("a directory");
     let certificate = directory.path().join("certificate.pem");
@@ -30,15 +30,15 @@ async fn curl_gets_an_answer_by_each_protocol() {
         ("https", fixture.tls.port(), "--http2", "2"),
     ] {
         let (url, resolve) = (format!("{scheme}://a.test:{port}/"), format!("a.test:{port}:127.0.0.1"));
-        let words = ["-sS", option, "--noproxy", "*", "--cacert", certificate, "--resolve", &resolve];
+        let arguments = ["-sS", option, "--noproxy", "*", "--cacert", certificate, "--resolve", &resolve];
         let more = ["-w", "%{http_version} %{http_code}", "-d", "12345", &url];
-        let Some(report) = output("curl", &[&words[..], &more].concat()).await else { return };
+        let Some(report) = output("curl", &[&arguments[..], &more].concat()).await else { return };
         assert_eq!(report, format!("5 bytes\n{version} 200"), "{url} {option}");
     }
 }
 
 #[tokio::test]
-async fn an_upload_may_take_longer_than_any_silence() {
+async fn an_upload_may_outlast_the_idle_timeout() {
     let timeouts = ClientTimeouts { body: Duration::from_secs(2), ..ClientTimeouts::default() };
     let fixture = Fixture::new(timeouts).await;
     let directory = tempfile::tempdir().expect("a directory");
@@ -58,7 +58,7 @@ async fn all_requests_of_h2load_succeed() {
     let fixture = Fixture::new(ClientTimeouts::default()).await;
     let at = format!("127.0.0.1:{}", fixture.tls.port());
     let to = format!("--connect-to={at}");
-    let words = ["-n", "20000", "-c", "10", "-m", "100", &to, "https://a.test/"];
-    let Some(report) = output("h2load", &words).await else { return };
+    let arguments = ["-n", "20000", "-c", "10", "-m", "100", &to, "https://a.test/"];
+    let Some(report) = output("h2load", &arguments).await else { return };
     assert!(report.contains("20000 succeeded, 0 failed") && report.contains("20000 2xx"), "{report}");
 }

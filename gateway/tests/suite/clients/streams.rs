@@ -1,6 +1,6 @@
 //! Responses with trailers, as used by gRPC.
 
-use super::place::{Fixture, soon};
+use super::fixture::{Fixture, soon};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
@@ -8,7 +8,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use rswarm_gateway::ClientTimeouts;
 
 #[tokio::test]
-async fn a_client_of_grpc_gets_the_status_behind_the_answer() {
+async fn a_grpc_client_receives_the_status_trailer() {
     let fixture = Fixture::new(ClientTimeouts::default()).await;
     let stream = TokioIo::new(fixture.connect().await);
     let connected = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream);

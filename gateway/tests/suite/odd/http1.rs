@@ -1,10 +1,10 @@
 //! HTTP/1.1: request smuggling, unbounded headers and truncated responses.
 
-use super::place::{Fixture, exchange};
+use super::fixture::{Fixture, exchange};
 use rswarm_routes::GatewaySettings;
 
 #[tokio::test]
-async fn requests_with_two_meanings_reach_no_task() {
+async fn ambiguous_requests_reach_no_task() {
     let fixture = Fixture::new(GatewaySettings::default()).await;
     let smuggled = "0\r\n\r\nGET /smuggled HTTP/1.1\r\nhost: a.test\r\n\r\n";
     for fields in [
@@ -28,7 +28,7 @@ async fn requests_with_two_meanings_reach_no_task() {
 }
 
 #[tokio::test]
-async fn heads_without_end_reach_no_task() {
+async fn unterminated_headers_reach_no_task() {
     let fixture = Fixture::new(GatewaySettings::default()).await;
     let begin = "GET / HTTP/1.1\r\nhost: a.test\r\n";
     let many = format!("{begin}{}\r\n", "x: 1\r\n".repeat(200));
@@ -42,7 +42,7 @@ async fn heads_without_end_reach_no_task() {
 }
 
 #[tokio::test]
-async fn tasks_see_one_spelling_of_a_path() {
+async fn tasks_receive_normalized_paths() {
     let fixture = Fixture::new(GatewaySettings::default()).await;
     for (path, seen) in
         [("//x/./y/../%7Ez", "/x/~z"), ("/a%2fb?c=%2f//", "/a%2Fb?c=%2f//"), ("/%2e%2e/x", "/x")]
@@ -54,7 +54,7 @@ async fn tasks_see_one_spelling_of_a_path() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_cut_short_does_not_look_whole() {
+async fn a_truncated_response_does_not_appear_complete() {
     let fixture = Fixture::new(GatewaySettings::default()).await;
     let query = async |path: &str| {
         let request = format!("GET {path} HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\n\r\n");

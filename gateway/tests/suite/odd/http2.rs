@@ -1,6 +1,6 @@
 //! HTTP/2 at the frame level: floods and WebSockets.
 
-use super::place::{Fixture, exchange, soon};
+use super::fixture::{Fixture, exchange, soon};
 use rswarm_routes::GatewaySettings;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -82,7 +82,7 @@ async fn flood(fixture: &Fixture, make: impl Fn(u32) -> Vec<u8>) -> Option<u32> 
 }
 
 #[tokio::test]
-async fn a_client_that_floods_the_gateway_is_left_and_others_are_served() {
+async fn a_flooding_client_is_disconnected_and_others_are_served() {
     let fixture = Fixture::new(GatewaySettings::default()).await;
     // Rapid Reset: many requests in one write, each canceled immediately.
     let resets = |number: u32| {
@@ -106,7 +106,7 @@ async fn a_client_that_floods_the_gateway_is_left_and_others_are_served() {
 }
 
 #[tokio::test]
-async fn a_web_socket_is_a_stream_of_a_connection() {
+async fn websockets_work_over_http2_streams() {
     let fixture = Fixture::new(GatewaySettings::default()).await;
     let mut stream = fixture.connect_tls("a.test", "h2", b"").await;
     let wish = fields(&[

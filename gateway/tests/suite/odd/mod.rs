@@ -1,6 +1,6 @@
 //! Malformed and hostile clients, and proxies in front of the gateway. Everything runs on the loopback interface.
 
+mod fixture;
 mod http1;
 mod http2;
-mod place;
 mod proxies;

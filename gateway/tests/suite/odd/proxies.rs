@@ -1,6 +1,6 @@
 //! Trusted proxies in front of the gateway, and their clients' addresses in the access log.
 
-use super::place::{Fixture, exchange, soon};
+use super::fixture::{Fixture, exchange, soon};
 use rswarm_routes::GatewaySettings;
 use std::time::Duration;
 
@@ -14,11 +14,14 @@ const REQUEST: &str = "GET /x?secret=1 HTTP/1.1\r\nhost: a.test\r\nuser-agent: \
 
 #[tokio::test]
 async fn only_a_trusted_proxy_names_another_client() {
-    for (is_trusting, way, scheme) in [(false, "127.0.0.1", "http"), (true, "192.0.2.1, 127.0.0.1", "https")]
+    for (is_trusting, forwarded_for, scheme) in
+        [(false, "127.0.0.1", "http"), (true, "192.0.2.1, 127.0.0.1", "https")]
     {
         let fixture = Fixture::new(trusting(is_trusting, false)).await;
         let response = exchange(fixture.connect().await, REQUEST.as_bytes()).await;
-        for line in [format!("x-forwarded-for: {way}\r\n"), format!("x-forwarded-proto: {scheme}\r\n")] {
+        for line in
+            [format!("x-forwarded-for: {forwarded_for}\r\n"), format!("x-forwarded-proto: {scheme}\r\n")]
+        {
             assert!(response.contains(&line), "{line} in {response}");
         }
     }

@@ -123,7 +123,7 @@ fn a_dial_that_completes_after_it_was_abandoned_does_not_replace_the_connection(
 }
 
 #[test]
-fn after_events_in_any_order_a_silent_peer_is_suspect_and_a_responsive_one_connected() {
+fn after_events_in_any_order_an_unresponsive_peer_is_suspect_and_a_responsive_one_connected() {
     for seed in 0..2000 {
         // Shown only if the test fails.
         println!("seed {seed}");

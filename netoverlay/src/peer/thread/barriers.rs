@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quinn_proto::ConnectionHandle;
 use tokio::sync::mpsc;
 
-use super::{DEVICE_READS, Driver};
+use super::{DEVICE_READS_MAX, Driver};
 use crate::{
     decide::{datagram::Barrier, fast::FastMap},
     table::NodeId,
@@ -107,7 +107,7 @@ impl Driver {
     pub(super) fn send_due_barriers(&mut self, all_read: bool) {
         for mut due in mem::take(&mut self.barriers.due) {
             due.iterations += 1;
-            if !all_read && due.iterations * DEVICE_READS < DEVICE_QUEUE_LEN {
+            if !all_read && due.iterations * DEVICE_READS_MAX < DEVICE_QUEUE_LEN {
                 self.barriers.due.push(due);
             } else if let Some(link) = self.links.get_mut(&due.handle) {
                 let _ = link.connection.datagrams().send(Bytes::from(due.barrier.to_datagram()), true);

@@ -119,7 +119,7 @@ impl Frames {
 
     /// Whether there is a prediction for the next packet.
     #[cfg(test)]
-    pub fn are_known(&self) -> bool {
+    pub fn has_prediction(&self) -> bool {
         self.shape.is_some()
     }
 }

@@ -21,13 +21,13 @@ use crate::{
 };
 
 /// The number of reads from the socket per iteration, each up to 64 KiB.
-const SOCKET_READS: usize = 8;
+const SOCKET_READS_MAX: usize = 8;
 
 impl Driver {
     pub(super) fn read_socket(&mut self, now: Instant) {
         let mut buffer = std::mem::take(&mut self.incoming);
         let mut opened = Vec::new();
-        for _ in 0..SOCKET_READS {
+        for _ in 0..SOCKET_READS_MAX {
             let Some(received) = self.socket.receive(&mut buffer) else { break };
             let datagrams = buffer[..received.length].chunks_mut(received.segment);
             for (at, datagram) in (0..).step_by(received.segment).zip(datagrams) {
@@ -37,7 +37,7 @@ impl Driver {
                     opened.push((slot, at + SEALED_HEADER_LEN..at + SEALED_HEADER_LEN + length));
                 }
             }
-            self.deliver(opened.drain(..).map(|(slot, place)| (slot, &buffer[place])));
+            self.deliver(opened.drain(..).map(|(slot, range)| (slot, &buffer[range])));
         }
         self.incoming = buffer;
     }
@@ -63,7 +63,7 @@ impl Driver {
         let mut count = 0;
         for (slot, datagram) in datagrams {
             #[cfg(test)]
-            super::restart::trap(super::restart::FROM_PEER, datagram);
+            super::restart::inject_panic(super::restart::FROM_PEER, datagram);
             let (flags, network, packet) = match datagram::read(datagram) {
                 Ok(Datagram::Packet { flags, network, packet }) => (flags, network, packet),
                 // These arrive as QUIC datagrams only.

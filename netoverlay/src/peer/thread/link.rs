@@ -156,7 +156,7 @@ impl Link {
     /// Schedules a QUIC key update after a packet key was replaced, so that an attacker who learns later QUIC keys
     /// cannot decrypt the offer of the new key. Only one side initiates updates: otherwise a side could get two updates
     /// ahead, and neither side could decrypt the other's packets.
-    pub fn update_soon(&mut self, now: Instant) {
+    pub fn schedule_key_update(&mut self, now: Instant) {
         if self.connection.side().is_client() {
             self.update_at.get_or_insert(now + KEY_UPDATE_DELAY);
         }
@@ -180,7 +180,7 @@ impl Link {
 
     /// Whether to probe the path now, which is done periodically while large unacknowledged packets are sent.
     /// QUIC notices if the test packet is lost.
-    pub fn try_path(&mut self, now: Instant) -> bool {
+    pub fn should_probe_path(&mut self, now: Instant) -> bool {
         let due = self.needs_mtu_probe && now.duration_since(self.mtu_probed_at) >= PATH_TEST_INTERVAL;
         if due {
             (self.mtu_probed_at, self.needs_mtu_probe) = (now, false);

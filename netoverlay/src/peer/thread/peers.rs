@@ -90,7 +90,7 @@ impl Driver {
                     let _ = self.events.send(Event::Suspect(peer));
                 }
                 Action::Report(Change::Recovered) => {
-                    tracing::info!(%peer, "overlay peer answers again");
+                    tracing::info!(%peer, "overlay peer is responding again");
                     let _ = self.events.send(Event::Recovered(peer));
                 }
             }
@@ -102,7 +102,7 @@ impl Driver {
         for slot in 0..self.peers.len() {
             self.handle_input(slot, Input::Tick, now);
             if let Some(handle) = self.peers[slot].state.current_connection()
-                && self.links.get_mut(&handle).is_some_and(|link| link.try_path(now))
+                && self.links.get_mut(&handle).is_some_and(|link| link.should_probe_path(now))
             {
                 self.ping(handle, true, now);
             }
@@ -113,7 +113,7 @@ impl Driver {
     pub(super) fn ping_peer(
         &mut self,
         node: &NodeId,
-        question: PingKind,
+        ping_kind: PingKind,
         reply: oneshot::Sender<()>,
         now: Instant,
     ) {
@@ -121,7 +121,7 @@ impl Driver {
         let Some(handle) = peer.state.current_connection() else { return };
         peer.ping_waiters.retain(|other| !other.is_closed());
         peer.ping_waiters.push(reply);
-        self.ping(handle, question == PingKind::Path, now);
+        self.ping(handle, ping_kind == PingKind::Path, now);
     }
 
     pub(super) fn status(&mut self, now: Instant) -> Vec<PeerStatus> {
@@ -202,8 +202,10 @@ impl Driver {
     /// Records that the peer behind `handle` is alive, if an authenticated packet has arrived.
     pub(super) fn record_activity(&mut self, handle: ConnectionHandle, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
-        let heard = link.authenticated_count();
-        if mem::replace(&mut link.last_received_count, heard) == heard || link.connection.is_closed() {
+        let received_count = link.authenticated_count();
+        if mem::replace(&mut link.last_received_count, received_count) == received_count
+            || link.connection.is_closed()
+        {
             return;
         }
         let Some(slot) = link.peer.map(|slot| slot as usize) else { return };

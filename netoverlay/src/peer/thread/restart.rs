@@ -90,7 +90,7 @@ pub(super) const FROM_CONTAINER: &[u8] = b"from a container: panic";
 pub(super) const FROM_PEER: &[u8] = b"from a peer: panic";
 
 #[cfg(test)]
-pub(super) fn trap(ending: &[u8], bytes: &[u8]) {
+pub(super) fn inject_panic(ending: &[u8], bytes: &[u8]) {
     assert!(!bytes.ends_with(ending), "{}", ending.escape_ascii());
 }
 

@@ -44,7 +44,7 @@ impl Driver {
                     return None;
                 };
                 if opened.replaces_key {
-                    link.update_soon(now);
+                    link.schedule_key_update(now);
                 }
                 return Some((slot, opened.length));
             }

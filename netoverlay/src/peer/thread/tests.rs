@@ -23,7 +23,7 @@ mod stalls;
 
 pub(super) const NAMES: [&str; 2] = ["a", "b"];
 /// The maximum number of iterations without advancing the clock.
-const TURNS: usize = 10_000;
+const STEPS_MAX: usize = 10_000;
 
 pub(super) fn net() -> NetworkId {
     NetworkId::new(7).unwrap()
@@ -70,15 +70,15 @@ fn number(packet: &[u8]) -> u64 {
 }
 
 /// The settings of a node on the loopback.
-pub(super) fn config(at: usize, authority: &TestCa, reset_key: Option<[u8; 32]>) -> Config {
-    let Keys { server, client } = authority.keys(NAMES[at], super::super::crypto_provider());
+pub(super) fn config(at: usize, ca: &TestCa, reset_key: Option<[u8; 32]>) -> Config {
+    let Keys { server, client } = ca.keys(NAMES[at], super::super::crypto_provider());
     Config {
         node: NodeId::new(NAMES[at]),
         listen: ([127, 0, 0, 1], 0).into(),
         server,
         client,
         server_name: SERVER_NAME.into(),
-        identity: Arc::new(authority.holder(NodeId::new)),
+        identity: Arc::new(ca.holder(NodeId::new)),
         reset_key,
         underlay: ethernet(),
     }
@@ -99,8 +99,8 @@ struct Node {
 }
 
 impl Node {
-    fn new(at: usize, authority: &TestCa) -> Self {
-        let config = config(at, authority, Some([at as u8; 32]));
+    fn new(at: usize, ca: &TestCa) -> Self {
+        let config = config(at, ca, Some([at as u8; 32]));
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (accepted, accept) = mpsc::channel(1);
         let socket = Udp::bind(config.listen).unwrap();
@@ -118,7 +118,7 @@ impl Node {
     }
 
     /// Runs one iteration if there is anything to do at `now`.
-    fn turn(&mut self, now: Instant) -> bool {
+    fn step(&mut self, now: Instant) -> bool {
         let due = mem::take(&mut self.driver.busy) || self.driver.next_deadline().is_some_and(|at| at <= now);
         self.driver.sleep(Some(Instant::now())).unwrap();
         let ready = &self.driver.ready;
@@ -161,12 +161,12 @@ struct Pair {
 }
 
 impl Pair {
-    fn new(authority: &TestCa) -> Self {
+    fn new(ca: &TestCa) -> Self {
         // On a single CPU, the loopback interface preserves the order of all packets.
         let mut here = CpuSet::new();
         here.set(sched_getcpu().unwrap()).unwrap();
         sched_setaffinity(Pid::this(), &here).unwrap();
-        let nodes = [0, 1].map(|at| Node::new(at, authority));
+        let nodes = [0, 1].map(|at| Node::new(at, ca));
         let barrier = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
         barrier.connect(barrier.local_addr().unwrap()).unwrap();
         barrier.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
@@ -185,13 +185,13 @@ impl Pair {
 
     /// Runs iterations until nothing is due.
     fn settle(&mut self) {
-        for _ in 0..TURNS {
+        for _ in 0..STEPS_MAX {
             // When this has arrived, so have all packets before it.
             self.barrier.send(b"all?").unwrap();
             self.barrier.recv(&mut [0; 8]).unwrap();
             let mut any = false;
             for node in &mut self.nodes {
-                any |= node.turn(self.now);
+                any |= node.step(self.now);
             }
             if !any {
                 return;
@@ -273,7 +273,7 @@ impl Pair {
     }
 
     /// The events of each node since the last call.
-    fn heard(&mut self) -> [Vec<Event>; 2] {
+    fn take_events(&mut self) -> [Vec<Event>; 2] {
         self.nodes.each_mut().map(Node::events)
     }
 }
@@ -282,7 +282,7 @@ impl Pair {
 fn a_connection_lasts_through_traffic_and_pauses_of_any_length() {
     let mut pair = Pair::new(&TestCa::new());
     pair.until_sealed();
-    assert!(pair.heard().iter().all(|events| matches!(events[..], [Event::Connected(_)])));
+    assert!(pair.take_events().iter().all(|events| matches!(events[..], [Event::Connected(_)])));
     let mut sealed = pair.opened();
     let first = pair.keys();
     // Far longer than the idle timeout of QUIC, and all of it sealed without QUIC.
@@ -311,11 +311,14 @@ fn a_connection_lasts_through_traffic_and_pauses_of_any_length() {
         }
         assert_eq!(pair.opened(), sealed.map(|count| count + 50), "after {pause} s");
     }
-    assert!(pair.heard().iter().all(Vec::is_empty), "one connection for all of it, and nobody was suspect");
+    assert!(
+        pair.take_events().iter().all(Vec::is_empty),
+        "one connection for all of it, and nobody was suspect"
+    );
 }
 
 #[test]
-fn a_key_is_followed_by_another_before_its_packets_run_out_and_after() {
+fn a_key_is_rotated_before_its_packets_run_out_and_after() {
     let mut pair = Pair::new(&TestCa::new());
     pair.until_sealed();
     for skipped in [1 << 22, (1 << 22) + 4100, (1 << 23) - 3, (1 << 22) - 1] {
@@ -366,21 +369,21 @@ fn packets_in_flight_while_a_connection_is_replaced_arrive_at_most_once() {
         assert_eq!(arrived.len(), before, "none twice");
         assert!(sent - arrived.len() <= 2, "{} of {sent} are lost", sent - arrived.len());
         pair.until_sealed();
-        let heard = pair.heard();
+        let per_node = pair.take_events();
         assert!(
-            heard.iter().all(|events| events.iter().all(|event| matches!(event, Event::Connected(_)))),
-            "{heard:?}"
+            per_node.iter().all(|events| events.iter().all(|event| matches!(event, Event::Connected(_)))),
+            "{per_node:?}"
         );
     }
 }
 
 #[test]
 fn packets_to_a_restarted_node_are_sealed_again() {
-    let authority = TestCa::new();
-    let mut pair = Pair::new(&authority);
+    let ca = TestCa::new();
+    let mut pair = Pair::new(&ca);
     pair.until_sealed();
     for restarts in [1, 0] {
-        pair.nodes[restarts] = Node::new(restarts, &authority);
+        pair.nodes[restarts] = Node::new(restarts, &ca);
         // A packet is in flight to the old instance; the new one has another address, as if the node had moved.
         pair.send(1 - restarts);
         pair.introduce();
@@ -404,14 +407,14 @@ fn a_barrier_comes_back_behind_all_earlier_packets_and_their_replies() {
     for count in [3, 60, 1, 200] {
         let sent: Vec<u64> = (0..count).map(|_| pair.send(0)).collect();
         let mut back = mark(&mut pair);
-        let mut turns = 0;
+        let mut steps = 0;
         while back.try_recv() != Ok(true) {
-            turns += 1;
-            assert!(turns < TURNS, "it never comes back");
+            steps += 1;
+            assert!(steps < STEPS_MAX, "it never comes back");
             pair.barrier.send(b"all?").unwrap();
             pair.barrier.recv(&mut [0; 8]).unwrap();
             for node in &mut pair.nodes {
-                node.turn(pair.now);
+                node.step(pair.now);
             }
             // The container responds immediately.
             for number in pair.nodes[1].arrived() {
@@ -428,17 +431,17 @@ fn a_barrier_waits_for_earlier_packets_but_not_forever_for_later_ones() {
     let mut pair = Pair::new(&TestCa::new());
     pair.until_sealed();
     let mut back = mark(&mut pair);
-    let mut turns = 0;
+    let mut steps = 0;
     while back.try_recv() != Ok(true) {
-        turns += 1;
-        assert!(turns < 300, "it never comes back");
+        steps += 1;
+        assert!(steps < 300, "it never comes back");
         for from in [0, 1] {
-            for _ in 0..DEVICE_READS {
+            for _ in 0..DEVICE_READS_MAX {
                 pair.send(from);
             }
         }
         for node in &mut pair.nodes {
-            node.turn(pair.now);
+            node.step(pair.now);
             node.arrived();
         }
     }
@@ -466,8 +469,8 @@ struct Earlier {
 }
 
 impl Earlier {
-    fn new(at: usize, authority: &TestCa) -> Self {
-        let keys = authority.keys(NAMES[at], super::super::crypto_provider());
+    fn new(at: usize, ca: &TestCa) -> Self {
+        let keys = ca.keys(NAMES[at], super::super::crypto_provider());
         let (server, client) = tls::quic_configs(&keys.server, &keys.client, ethernet()).unwrap();
         Self {
             endpoint: Endpoint::new(Arc::default(), Some(server), true, None),
@@ -488,7 +491,7 @@ impl Earlier {
         self.connection.as_mut().unwrap().1.datagrams().send(datagram.into(), true).unwrap();
     }
 
-    fn turn(&mut self, now: Instant) {
+    fn step(&mut self, now: Instant) {
         let mut out = vec![];
         while let Some(received) = self.socket.receive(&mut self.buffer) {
             for datagram in self.buffer[..received.length].chunks(received.segment) {
@@ -533,8 +536,8 @@ impl Earlier {
 #[test]
 fn a_node_of_a_version_without_sealed_packets_exchanges_them_by_quic() {
     for (here, there) in [(0, 1), (1, 0)] {
-        let authority = TestCa::new();
-        let (mut node, mut earlier) = (Node::new(here, &authority), Earlier::new(there, &authority));
+        let ca = TestCa::new();
+        let (mut node, mut earlier) = (Node::new(here, &ca), Earlier::new(there, &ca));
         let mut now = Instant::now();
         let mut underlays = [node.listen(); 2];
         underlays[there] = earlier.socket.local_addr().unwrap();
@@ -550,14 +553,14 @@ fn a_node_of_a_version_without_sealed_packets_exchanges_them_by_quic() {
                 node.send(&numbered(here, round));
                 sent.push(round);
             }
-            earlier.turn(now);
-            node.turn(now);
+            earlier.step(now);
+            node.step(now);
             arrived.extend(node.arrived());
             now += Duration::from_millis(10);
         }
         for _ in 0..100 {
-            earlier.turn(now);
-            node.turn(now);
+            earlier.step(now);
+            node.step(now);
             arrived.extend(node.arrived());
             now += Duration::from_millis(10);
         }

@@ -20,9 +20,9 @@ async fn add_ipv6(links: &Links, addresses: impl Iterator<Item = u16>) {
 }
 
 /// A node that listens on the wildcard address, at a port of its own.
-fn start_on_wildcard(authority: &Arc<TestCa>, number: u8, ingress: IpAddr, sockets: Sockets) -> Machine {
+fn start_on_wildcard(ca: &Arc<TestCa>, number: u8, ingress: IpAddr, sockets: Sockets) -> Machine {
     let pins = Arc::new(Pins(tempfile::tempdir().unwrap()));
-    Machine::start_with(authority, number, pins, |config| {
+    Machine::start_with(ca, number, pins, |config| {
         config.mesh.listen = (ANY, 2377 + u16::from(number)).into();
         (config.ingress, config.sockets) = (ingress, sockets);
     })
@@ -48,10 +48,10 @@ fn nodes_with_ipv4_and_ipv6_addresses_form_one_overlay() {
         for (number, address) in [ipv6(1), underlay(1).into(), ipv6(2)].into_iter().enumerate() {
             table.nodes[number].underlay = (address, 2377 + number as u16).into();
         }
-        let authority = Arc::new(TestCa::new());
+        let ca = Arc::new(TestCa::new());
         let (mut machines, mut containers) = (vec![], vec![]);
         for number in 0..3 {
-            let machine = start_on_wildcard(&authority, number, ANY, Sockets::new());
+            let machine = start_on_wildcard(&ca, number, ANY, Sockets::new());
             containers.push(machine.join(&table).await);
             serve(&containers[usize::from(number)], "task");
             machines.push(machine);

@@ -219,7 +219,7 @@ fn a_node_routes_only_once_another_program_turns_forwarding_on_and_never_turns_i
 }
 
 #[test]
-fn a_connection_that_was_routed_without_the_filter_does_not_go_on() {
+fn a_connection_that_was_routed_without_the_filter_does_not_continue() {
     with_firewall_tools(|links| async move {
         let neighbors = Neighbors::new(&links).await;
         let (machine, container) = node().await;
@@ -315,8 +315,8 @@ fn a_port_in_use_and_a_peer_behind_the_firewall_are_problems_with_stable_texts()
     with_firewall_tools(|_| async {
         let taken = TcpListener::bind((underlay(0), PORT)).unwrap();
         sh(&format!("iptables-nft -A INPUT -d {} -p udp -j DROP", underlay(0)));
-        let authority = Arc::new(TestCa::new());
-        let machines = vec![Machine::start(&authority, 0), Machine::start(&authority, 1)];
+        let ca = Arc::new(TestCa::new());
+        let machines = vec![Machine::start(&ca, 0), Machine::start(&ca, 1)];
         apply_everywhere(&machines, &table(2)).await;
         let problems = async || machines[0].overlay.problems().await;
         eventually("both are reported", async || problems().await.len() == 2).await;

@@ -28,8 +28,8 @@ fn routed(generation: u64) -> Table {
 
 /// Two machines that are connected, the second with its container.
 async fn machines() -> (Machine, Machine, Netns) {
-    let authority = Arc::new(TestCa::new());
-    let (near, far) = (Machine::start(&authority, 0), Machine::start(&authority, 1));
+    let ca = Arc::new(TestCa::new());
+    let (near, far) = (Machine::start(&ca, 0), Machine::start(&ca, 1));
     near.overlay.apply(routed(1)).await.unwrap();
     let container = far.join(&routed(1)).await;
     near.connected(1).await;
@@ -59,7 +59,7 @@ fn connections_of_a_gateway_outlive_the_daemons() {
         let sockets = near.overlay.shutdown().await;
         // Its SYN is lost, and retransmitted until the overlay is running again.
         let connecting = tokio::spawn(TcpSocket::from_std_stream(spare).connect(to.into()));
-        let near = Machine::start_in(&near.authority, 0, near.directory.clone(), sockets);
+        let near = Machine::start_in(&near.ca, 0, near.directory.clone(), sockets);
         near.overlay.apply(routed(2)).await.unwrap();
         near.connected(1).await;
         let mut second = blocking(connecting.await.unwrap().unwrap());

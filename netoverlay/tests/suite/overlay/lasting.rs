@@ -47,9 +47,9 @@ fn a_container_and_its_connections_outlive_a_daemon_that_has_not_kept_the_latest
         };
         let mut streams = [0; 4].map(connect);
         let before_its_service = Table { services: vec![], ports: vec![], ..table(2) };
-        for kept in [Table::default(), before_its_service] {
+        for cached in [Table::default(), before_its_service] {
             let zero = machines.remove(0).restart().await;
-            zero.overlay.apply(Table { generation: CACHED_GENERATION, ..kept }).await.unwrap();
+            zero.overlay.apply(Table { generation: CACHED_GENERATION, ..cached }).await.unwrap();
             zero.overlay.resume(zero.container()).await.unwrap();
             // The table that the leader sends once it is reached.
             zero.overlay.apply(table(2)).await.unwrap();
@@ -88,8 +88,8 @@ fn no_client_is_refused_while_a_stopping_daemon_is_replaced() {
 
         // The other node has no other task for its clients.
         let between = [0, 1].map(knock);
-        let requested = ask(&containers[0], &question("web.", RecordType::A));
-        let zero = Machine::start_in(&zero.authority, 0, zero.directory.clone(), sockets);
+        let requested = send_dns_query(&containers[0], &dns_query("web.", RecordType::A));
+        let zero = Machine::start_in(&zero.ca, 0, zero.directory.clone(), sockets);
         zero.join(&table).await;
         for mut stream in between {
             tokio::task::spawn_blocking(move || greeting(&mut stream).unwrap()).await.unwrap();
@@ -101,7 +101,7 @@ fn no_client_is_refused_while_a_stopping_daemon_is_replaced() {
 }
 
 #[test]
-fn an_ended_container_does_not_answer_for_the_next_task_at_its_address() {
+fn an_exited_container_does_not_answer_for_the_next_task_at_its_address() {
     on_a_host(|_| async {
         let (machines, containers) = cluster(2).await;
         let attach = async |node: usize, name: &str, address| {
@@ -134,12 +134,12 @@ fn an_ended_container_does_not_answer_for_the_next_task_at_its_address() {
         let mut moved = table(2);
         moved.generation = 2;
         moved.endpoints[0].node = id(1);
-        let neighbour = Ipv4Addr::new(10, 50, 0, 20);
-        moved.endpoints.push(Endpoint { address: neighbour, ..table(2).endpoints[0].clone() });
+        let neighbor = Ipv4Addr::new(10, 50, 0, 20);
+        moved.endpoints.push(Endpoint { address: neighbor, ..table(2).endpoints[0].clone() });
         apply_everywhere(&machines, &moved).await;
-        let neighbour = attach(0, "neighbour", neighbour).await;
+        let neighbor = attach(0, "neighbour", neighbor).await;
         attach(1, "a0", task(0)).await;
-        assert!(who(&neighbour).starts_with("a0"));
+        assert!(who(&neighbor).starts_with("a0"));
         assert_eq!(machines[0].overlay.pinned_sandboxes().unwrap(), ["neighbour"]);
 
         // The namespace of a container that is no longer in the table is removed after a short delay, even if an
@@ -164,15 +164,15 @@ fn longest_pause(from: &Netns, to: Ipv4Addr, stop: Arc<AtomicBool>) -> std::thre
     socket.connect((to, 9000)).unwrap();
     socket.set_read_timeout(Some(Duration::from_millis(2))).unwrap();
     std::thread::spawn(move || {
-        let (mut heard, mut longest) = (Instant::now(), Duration::ZERO);
+        let (mut last_received, mut longest) = (Instant::now(), Duration::ZERO);
         while !stop.load(Ordering::Relaxed) {
             let _ = socket.send(b"?");
             if socket.recv(&mut [0; 8]).is_ok() {
-                longest = longest.max(heard.elapsed());
-                heard = Instant::now();
+                longest = longest.max(last_received.elapsed());
+                last_received = Instant::now();
             }
         }
-        longest.max(heard.elapsed())
+        longest.max(last_received.elapsed())
     })
 }
 
@@ -212,8 +212,8 @@ fn churn_seconds() -> u64 {
     seconds("CHURN_SECONDS", 3)
 }
 
-fn seconds(variable: &str, unless_told: u64) -> u64 {
-    std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(unless_told)
+fn seconds(variable: &str, default_seconds: u64) -> u64 {
+    std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(default_seconds)
 }
 
 /// The size of a network's state in the kernel.
@@ -245,13 +245,13 @@ fn endpoints_that_change_all_the_time_leave_no_stale_backend_and_nothing_else() 
         serve(&containers[0], "zero");
         serve(&containers[1], "one");
         // Another service on the other node, whose endpoints change in every iteration.
-        let others = |turn: u64| {
-            let address = |n: u64| Ipv4Addr::new(10, 50, 0, 110 + ((turn + n) % 100) as u8);
+        let others = |round: u64| {
+            let address = |n: u64| Ipv4Addr::new(10, 50, 0, 110 + ((round + n) % 100) as u8);
             let endpoint = |n| Endpoint {
                 network: net(),
                 address: address(n),
                 node: id(1),
-                names: vec![format!("other.{}", turn + n)],
+                names: vec![format!("other.{}", round + n)],
                 service: Some("other".into()),
             };
             let service = Service {
@@ -301,7 +301,7 @@ fn endpoints_that_change_all_the_time_leave_no_stale_backend_and_nothing_else() 
             }
         });
         // The sender does not wait for the overlay, so tables sent in the meantime are coalesced.
-        let (tell, mut output) = tokio::sync::watch::channel(table(2));
+        let (table_sender, mut output) = tokio::sync::watch::channel(table(2));
         let teller = tokio::spawn({
             let served = served.clone();
             async move {
@@ -319,7 +319,7 @@ fn endpoints_that_change_all_the_time_leave_no_stale_backend_and_nothing_else() 
                     let (endpoints, service) = others(changes);
                     next.endpoints.extend(endpoints);
                     next.services.push(service);
-                    tell.send_replace(next);
+                    table_sender.send_replace(next);
                     let mut served = served.lock().unwrap();
                     if served.0 != serving {
                         *served = (serving, Instant::now());
@@ -392,8 +392,8 @@ fn a_connection_lasts_with_traffic_and_with_pauses() {
                 move || talks(pause)
             })
         });
-        for talk in all {
-            tokio::task::spawn_blocking(move || talk.join().unwrap()).await.unwrap();
+        for client_thread in all {
+            tokio::task::spawn_blocking(move || client_thread.join().unwrap()).await.unwrap();
         }
         for machine in &machines {
             let status = machine.overlay.status().await.unwrap();

@@ -130,7 +130,7 @@ struct Machine {
     number: u8,
     overlay: Overlay,
     events: mpsc::UnboundedReceiver<Event>,
-    authority: Arc<TestCa>,
+    ca: Arc<TestCa>,
     directory: Arc<Pins>,
 }
 
@@ -153,21 +153,21 @@ impl Drop for Pins {
 }
 
 impl Machine {
-    fn start(authority: &Arc<TestCa>, number: u8) -> Self {
-        Self::start_in(authority, number, Arc::new(Pins(tempfile::tempdir().unwrap())), Sockets::new())
+    fn start(ca: &Arc<TestCa>, number: u8) -> Self {
+        Self::start_in(ca, number, Arc::new(Pins(tempfile::tempdir().unwrap())), Sockets::new())
     }
 
-    fn start_in(authority: &Arc<TestCa>, number: u8, directory: Arc<Pins>, sockets: Sockets) -> Self {
-        Self::start_with(authority, number, directory, |config| config.sockets = sockets)
+    fn start_in(ca: &Arc<TestCa>, number: u8, directory: Arc<Pins>, sockets: Sockets) -> Self {
+        Self::start_with(ca, number, directory, |config| config.sockets = sockets)
     }
 
     fn start_with(
-        authority: &Arc<TestCa>,
+        ca: &Arc<TestCa>,
         number: u8,
         directory: Arc<Pins>,
         adjust: impl FnOnce(&mut Config),
     ) -> Self {
-        let keys = authority.keys(id(number).as_str(), peer::crypto_provider());
+        let keys = ca.keys(id(number).as_str(), peer::crypto_provider());
         let mut config = Config {
             mesh: peer::Config {
                 node: id(number),
@@ -175,7 +175,7 @@ impl Machine {
                 server: keys.server,
                 client: keys.client,
                 server_name: SERVER_NAME.into(),
-                identity: Arc::new(authority.holder(NodeId::new)),
+                identity: Arc::new(ca.holder(NodeId::new)),
                 reset_key: Some([number; 32]),
                 underlay: peer::Underlay::with_mtu(1500, [127, 0, 0, 1].into()),
             },
@@ -187,13 +187,13 @@ impl Machine {
         };
         adjust(&mut config);
         let (overlay, events) = Overlay::start(config).unwrap();
-        Self { number, overlay, events, authority: authority.clone(), directory }
+        Self { number, overlay, events, ca: ca.clone(), directory }
     }
 
     /// Stops the daemon and starts a new one.
     async fn restart(self) -> Self {
         let sockets = self.overlay.shutdown().await;
-        Self::start_in(&self.authority, self.number, self.directory.clone(), sockets)
+        Self::start_in(&self.ca, self.number, self.directory.clone(), sockets)
     }
 
     /// Applies the table and attaches the container.
@@ -237,8 +237,8 @@ async fn cluster(nodes: u8) -> (Vec<Machine>, Vec<Netns>) {
 }
 
 async fn cluster_by(table: &Table, nodes: u8) -> (Vec<Machine>, Vec<Netns>) {
-    let authority = Arc::new(TestCa::new());
-    let machines: Vec<_> = (0..nodes).map(|number| Machine::start(&authority, number)).collect();
+    let ca = Arc::new(TestCa::new());
+    let machines: Vec<_> = (0..nodes).map(|number| Machine::start(&ca, number)).collect();
     let mut containers = vec![];
     for machine in &machines {
         containers.push(machine.join(table).await);
@@ -338,31 +338,31 @@ fn ping(from: &Netns, to: Ipv4Addr) -> bool {
     matches!((&socket).read(&mut reply), Ok(12) if reply[0] == 0 && reply[8..12] == *b"ping")
 }
 
-fn question(name: &str, kind: RecordType) -> Vec<u8> {
-    let mut question = Message::query();
-    question.add_query(Query::query(Name::from_utf8(name).unwrap(), kind));
-    question.to_vec().unwrap()
+fn dns_query(name: &str, kind: RecordType) -> Vec<u8> {
+    let mut dns_query = Message::query();
+    dns_query.add_query(Query::query(Name::from_utf8(name).unwrap(), kind));
+    dns_query.to_vec().unwrap()
 }
 
 /// Sends a DNS query as a container does; the returned socket receives the response.
-fn ask(from: &Netns, question: &[u8]) -> UdpSocket {
+fn send_dns_query(from: &Netns, dns_query: &[u8]) -> UdpSocket {
     let socket = from.run(|| UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.connect("127.0.0.11:53").unwrap();
-    socket.send(question).unwrap();
+    socket.send(dns_query).unwrap();
     socket
 }
 
 /// The addresses of `name`, as a container's resolver finds them.
 fn resolve(from: &Netns, name: &str, kind: RecordType) -> (ResponseCode, Vec<String>) {
-    let question = question(name, kind);
+    let dns_query = dns_query(name, kind);
     let mut reply = [0; 1500];
-    let length = ask(from, &question).recv(&mut reply).unwrap();
+    let length = send_dns_query(from, &dns_query).recv(&mut reply).unwrap();
     let by_udp = Message::from_vec(&reply[..length]).unwrap();
     let stream = from.run(|| TcpStream::connect_timeout(&([127, 0, 0, 11], 53).into(), TIMEOUT)).unwrap();
     let mut stream = stream.unwrap();
-    stream.write_all(&(question.len() as u16).to_be_bytes()).unwrap();
-    stream.write_all(&question).unwrap();
+    stream.write_all(&(dns_query.len() as u16).to_be_bytes()).unwrap();
+    stream.write_all(&dns_query).unwrap();
     let mut length = [0; 2];
     stream.read_exact(&mut length).unwrap();
     let mut reply = vec![0; usize::from(u16::from_be_bytes(length))];
@@ -407,7 +407,7 @@ fn containers_reach_each_other_by_address_name_and_virtual_address() {
 }
 
 #[test]
-fn a_container_in_two_networks_has_the_names_of_both_and_a_way_out() {
+fn a_container_in_two_networks_resolves_names_in_both_and_has_egress() {
     on_a_host(|_| async {
         // The third node has an uplink.
         let machine = Machine::start(&Arc::new(TestCa::new()), 2);
@@ -447,7 +447,7 @@ fn a_container_in_two_networks_has_the_names_of_both_and_a_way_out() {
 }
 
 #[test]
-fn a_container_learns_that_the_path_carries_less_than_its_network() {
+fn a_container_learns_a_path_mtu_below_its_network_mtu() {
     on_a_host(|_| async {
         let mut jumbo = table(2);
         jumbo.networks[0].mtu = 9000;
@@ -477,7 +477,7 @@ fn the_throughput_between_nodes_is_measured() {
 }
 
 #[test]
-fn the_last_packets_of_a_task_arrive_after_the_news_of_its_end() {
+fn the_last_packets_of_a_task_arrive_after_its_exit_notice() {
     on_a_host(|_| async {
         let (machines, containers) = cluster(2).await;
         let listener = containers[1].run(|| TcpListener::bind("0.0.0.0:80").unwrap()).unwrap();
@@ -493,9 +493,10 @@ fn the_last_packets_of_a_task_arrive_after_the_news_of_its_end() {
         .await;
         last.write_all(b"goodbye\n").unwrap();
         drop(last);
-        let mut heard: Vec<String> = dials.into_iter().map(|mut one| greeting(&mut one).unwrap()).collect();
-        heard.sort();
-        assert_eq!(heard[0], "goodbye");
+        let mut greetings: Vec<String> =
+            dials.into_iter().map(|mut one| greeting(&mut one).unwrap()).collect();
+        greetings.sort();
+        assert_eq!(greetings[0], "goodbye");
         assert!(greeting(&mut dial(&from, VIP).unwrap()).unwrap().starts_with("zero"));
         let inside = Netns::open(&machines[0].directory.0.path().join("networks").join(net().to_string()));
         let tracked = conntrack::Conntrack::open(&inside.unwrap()).unwrap();
@@ -508,7 +509,7 @@ fn the_last_packets_of_a_task_arrive_after_the_news_of_its_end() {
 }
 
 #[test]
-fn an_ended_task_is_unrouted_everywhere_without_the_managers() {
+fn an_exited_task_is_unrouted_everywhere_without_the_managers() {
     on_a_host(|_| async {
         let (machines, containers) = cluster(3).await;
         for (container, name) in containers.iter().zip(["zero", "one", "two"]) {

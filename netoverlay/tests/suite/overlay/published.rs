@@ -117,7 +117,7 @@ fn a_task_behind_the_proxy_protocol_receives_both_addresses_first() {
 }
 
 #[test]
-fn published_udp_ports_answer_on_every_node_and_show_the_clients_address() {
+fn published_udp_ports_respond_on_every_node_and_show_the_clients_address() {
     on_a_host(|_| async {
         let (machines, containers) = cluster(2).await;
         let mut wider = table(2);
@@ -143,12 +143,12 @@ fn published_udp_ports_answer_on_every_node_and_show_the_clients_address() {
                 client.connect((underlay(node), PORT)).await.unwrap();
                 let mut buffer = vec![0; 2000];
                 let mut who = String::new();
-                for question in [&b""[..], b"?", &[b'x'; 1900]] {
-                    client.send(question).await.unwrap();
+                for payload in [&b""[..], b"?", &[b'x'; 1900]] {
+                    client.send(payload).await.unwrap();
                     let received = tokio::time::timeout(TIMEOUT, client.recv(&mut buffer)).await;
                     let length = received.expect("the task answers").unwrap();
-                    let (greeting, rest) = buffer[..length].split_at(length - question.len());
-                    assert_eq!(rest, question);
+                    let (greeting, rest) = buffer[..length].split_at(length - payload.len());
+                    assert_eq!(rest, payload);
                     let greeting = String::from_utf8(greeting.to_vec()).unwrap();
                     let (name, from) = greeting.trim_end().split_once(' ').unwrap();
                     assert_eq!(from, client.local_addr().unwrap().to_string(), "the task sees who calls");
@@ -237,14 +237,14 @@ fn a_client_by_udp_stays_with_its_task_and_moves_at_once_when_that_leaves() {
         let clients: Vec<UdpSocket> = (0..6).map(|at| udp_client(at % 3)).collect();
         let request = |clients: Vec<UdpSocket>| async {
             let requested = move || {
-                let answers: Vec<_> = clients.iter().map(answering_task).collect();
-                (clients, answers)
+                let responses: Vec<_> = clients.iter().map(answering_task).collect();
+                (clients, responses)
             };
             tokio::task::spawn_blocking(requested).await.unwrap()
         };
-        let (clients, answers) = request(clients).await;
-        let first = answers[0].0.clone();
-        assert!(answers.iter().all(|(who, _)| *who == first), "{answers:?}");
+        let (clients, responses) = request(clients).await;
+        let first = responses[0].0.clone();
+        assert!(responses.iter().all(|(who, _)| *who == first), "{responses:?}");
         // Through the virtual IP, from several source ports of one container.
         let callers: Vec<UdpSocket> = (0..6)
             .map(|_| {
@@ -253,9 +253,9 @@ fn a_client_by_udp_stays_with_its_task_and_moves_at_once_when_that_leaves() {
                 socket
             })
             .collect();
-        let (callers, answers) = request(callers).await;
-        let kept = answers[0].0.clone();
-        assert!(answers.iter().all(|(who, _)| *who == kept), "{answers:?}");
+        let (callers, responses) = request(callers).await;
+        let kept = responses[0].0.clone();
+        assert!(responses.iter().all(|(who, _)| *who == kept), "{responses:?}");
 
         // Both tasks leave the service but keep running. Open flows move too, all to the same task.
         let leaves = |who: &str, address: Ipv4Addr| address == task(who.parse().unwrap());
@@ -264,25 +264,25 @@ fn a_client_by_udp_stays_with_its_task_and_moves_at_once_when_that_leaves() {
         stays.services[0].backends.retain(|address| !leaves(&kept, *address));
         stays.services[0].draining = vec![task(kept.parse().unwrap())];
         apply_everywhere(&machines, &stays).await;
-        let (_clients, answers) = request(clients).await;
-        let second = answers[0].0.clone();
+        let (_clients, responses) = request(clients).await;
+        let second = responses[0].0.clone();
         assert_ne!(second, first);
         assert!(
-            answers.iter().all(|(who, took)| *who == second && *took < Duration::from_secs(1)),
-            "{answers:?}"
+            responses.iter().all(|(who, took)| *who == second && *took < Duration::from_secs(1)),
+            "{responses:?}"
         );
-        let (_callers, answers) = request(callers).await;
-        assert_ne!(answers[0].0, kept);
+        let (_callers, responses) = request(callers).await;
+        assert_ne!(responses[0].0, kept);
         assert!(
-            answers.iter().all(|(who, took)| *who == answers[0].0 && *took < Duration::from_secs(1)),
-            "{answers:?}"
+            responses.iter().all(|(who, took)| *who == responses[0].0 && *took < Duration::from_secs(1)),
+            "{responses:?}"
         );
         purge(machines).await;
     });
 }
 
 #[test]
-fn a_flow_of_datagrams_leaves_a_node_that_is_silent() {
+fn a_flow_of_datagrams_leaves_a_node_that_is_unresponsive() {
     on_a_host(|host| async move {
         let (machines, _containers, _) = udp_affinity().await;
         let client = udp_client(0);

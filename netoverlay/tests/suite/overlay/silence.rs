@@ -7,7 +7,7 @@ use rswarm_netoverlay::device::nft::{
 use super::*;
 
 #[test]
-fn a_silent_node_leaves_the_services_and_comes_back() {
+fn an_unresponsive_node_leaves_the_services_and_comes_back() {
     on_a_host(|links| async move {
         let (mut machines, containers) = cluster(2).await;
         serve(&containers[0], "zero");
@@ -49,17 +49,17 @@ fn a_silent_node_leaves_the_services_and_comes_back() {
 }
 
 #[test]
-fn a_conversation_outlives_a_silence_and_ends_when_the_managers_give_the_node_up() {
+fn a_connection_survives_an_outage_and_closes_when_the_managers_mark_the_node_down() {
     on_a_host(|links| async move {
         let (mut machines, containers) = cluster(2).await;
         serve(&containers[0], "zero");
         serve(&containers[1], "one");
         let from = containers[0].clone();
-        let talk = || {
+        let try_connect = || {
             let mut stream = dial(&from, VIP).unwrap();
             greeting(&mut stream).unwrap().starts_with("one").then_some(stream)
         };
-        let mut stream = (0..20).find_map(|_| talk()).expect("every other connection goes there");
+        let mut stream = (0..20).find_map(|_| try_connect()).expect("every other connection goes there");
         for is_given_up in [false, true] {
             eventually("nobody is suspect", async || {
                 machines[0].overlay.status().await.unwrap().peers.iter().all(|peer| !peer.suspect)
@@ -69,7 +69,7 @@ fn a_conversation_outlives_a_silence_and_ends_when_the_managers_give_the_node_up
             links.remove_address("lo", underlay(1).into(), 32).await.unwrap();
             machines[0].wait_for(|event| *event == Event::Peer(peer::Event::Suspect(id(1)))).await;
             stream.write_all(b"asked in the silence\n").unwrap();
-            assert!((0..4).all(|_| talk().is_none()), "new ones go elsewhere");
+            assert!((0..4).all(|_| try_connect().is_none()), "new ones go elsewhere");
             if is_given_up {
                 let mut without = table(2);
                 without.generation = 2;
@@ -94,7 +94,7 @@ fn a_conversation_outlives_a_silence_and_ends_when_the_managers_give_the_node_up
 }
 
 #[test]
-fn a_node_waits_for_packets_in_flight_but_not_from_silent_nodes() {
+fn a_node_waits_for_packets_in_flight_but_not_from_unresponsive_nodes() {
     on_a_host(|links| async move {
         let (machines, _containers) = cluster(3).await;
         let settled = async |time_limit: Duration| {
@@ -177,7 +177,7 @@ fn a_node_that_receives_nothing_leaves_the_services_though_it_sends() {
 }
 
 #[test]
-fn a_connection_by_a_published_port_outlives_a_silence() {
+fn a_connection_through_a_published_port_survives_an_outage() {
     on_a_host(|links| async move {
         let (mut machines, containers) = cluster(2).await;
         serve(&containers[1], "one");

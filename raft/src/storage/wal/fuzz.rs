@@ -10,7 +10,7 @@ const IDENTITY: Identity = Identity { cluster: ClusterTag(7), id: RaftId(1) };
 const NEXT: u16 = u16::MAX;
 
 /// Writes the bytes as the only segment.
-pub(crate) fn as_it_is(dir: &Path, bytes: &[u8]) {
+pub(crate) fn write_raw_segment(dir: &Path, bytes: &[u8]) {
     std::fs::write(segment_path(dir, 1), bytes).expect("the fuzzing directory should be writable");
 }
 

@@ -450,7 +450,7 @@ impl Writer {
         let segment = self.segment.as_ref().map_or(0, |segment| segment.number);
         let path = segment_path(&self.dir, segment);
         let reason = format!("cannot write {}: {error}; the log must be reopened", path.display());
-        tracing::error!(file = %path.display(), %error, "the log cannot be written any more");
+        tracing::error!(file = %path.display(), %error, "the Raft log is no longer writable");
         for done in self.waiting.drain(..) {
             done.complete(Err(io::Error::new(error.kind(), reason.clone())));
         }
@@ -501,7 +501,7 @@ impl Writer {
 
     /// Whether the next records may need another segment.
     #[cfg(feature = "sim")]
-    fn near_the_end(&self) -> bool {
+    fn is_segment_nearly_full(&self) -> bool {
         let used = self.segment.as_ref().map_or(0, |segment| segment.end_offset) + self.buffer.len() as u64;
         used + self.segment_bytes / 8 > self.segment_bytes
     }

@@ -62,9 +62,9 @@ pub(super) fn recover(
             // Truncate the unreadable tail now, since only the newest segment is allowed to have a torn tail.
             // Rewrite the readable part: after a failed sync, the page cache can hold data that is not on disk.
             let cut = || -> io::Result<()> {
-                let kept = std::fs::read(&path)?;
+                let contents = std::fs::read(&path)?;
                 let file = OpenOptions::new().write(true).open(&path)?;
-                file.write_all_at(&kept[..end], 0)?;
+                file.write_all_at(&contents[..end], 0)?;
                 file.set_len(end as u64)?;
                 file.sync_all()
             };

@@ -51,7 +51,7 @@ async fn run(shared: Shared, mut queue: UnboundedReceiver<Op>, disk: Disk, sim: 
     while let Some(first) = queue.recv().await {
         // Without space for another segment, the writer waits. This concerns the simulated disk, not the
         // machine's own.
-        while disk.is_full() && shared.writer().as_ref().is_some_and(Writer::near_the_end) {
+        while disk.is_full() && shared.writer().as_ref().is_some_and(Writer::is_segment_nearly_full) {
             tokio::time::sleep(DISK_FULL_POLL_INTERVAL).await;
         }
         let mut next = Some(first);

@@ -102,7 +102,7 @@ fn prepare_all(
                         return;
                     }
                 }
-                made => break made,
+                result => break result,
             }
         };
         patient = true;

@@ -30,14 +30,14 @@ fn open(dir: &Path) -> Result<(Wal, Recovered), OpenError> {
 
 type Notify = oneshot::Receiver<io::Result<()>>;
 
-fn told(op: impl FnOnce(Completion) -> Op, wal: &Wal) -> Notify {
+fn submit(op: impl FnOnce(Completion) -> Op, wal: &Wal) -> Notify {
     let (done, output) = oneshot::channel();
     wal.push(op(Completion::Notify(done)));
     output
 }
 
 fn append(wal: &Wal, entries: Vec<Entry>) -> Notify {
-    told(|done| Op::Append { entries, done }, wal)
+    submit(|done| Op::Append { entries, done }, wal)
 }
 
 /// A log of `count` entries of length `len`, each acknowledged before the next was written.
@@ -76,11 +76,11 @@ fn everything_comes_back_in_the_order_it_was_given() {
         let (wal, recovered) = open(dir.path()).unwrap();
         assert_eq!(recovered.next, 0);
         append(&wal, (0..10).map(|index| entry(1, index, 100)).collect());
-        told(|done| Op::Truncate { after: Some(log_id(1, 5)), done }, &wal);
+        submit(|done| Op::Truncate { after: Some(log_id(1, 5)), done }, &wal);
         append(&wal, (6..9).map(|index| entry(2, index, 100)).collect());
-        told(|done| Op::Vote { vote, done }, &wal);
+        submit(|done| Op::Vote { vote, done }, &wal);
         wal.push(Op::Committed(Some(log_id(1, 4))));
-        let purged = told(|done| Op::Purge { upto: log_id(1, 2), done }, &wal);
+        let purged = submit(|done| Op::Purge { upto: log_id(1, 2), done }, &wal);
         purged.blocking_recv().unwrap().unwrap();
     }
     for _ in 0..3 {
@@ -101,7 +101,7 @@ fn everything_comes_back_in_the_order_it_was_given() {
 fn segments_that_are_no_longer_needed_are_deleted() {
     let (dir, wal) = filled(200, 1000);
     assert!(segment_numbers(dir.path()).unwrap().len() > 10);
-    told(|done| Op::Purge { upto: log_id(1, 197), done }, &wal).blocking_recv().unwrap().unwrap();
+    submit(|done| Op::Purge { upto: log_id(1, 197), done }, &wal).blocking_recv().unwrap().unwrap();
     assert!(segment_numbers(dir.path()).unwrap().len() <= 2);
     drop(wal);
     let (_, recovered) = open(dir.path()).unwrap();
@@ -113,7 +113,7 @@ fn a_snapshot_may_reach_beyond_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = open(dir.path()).unwrap();
     append(&wal, vec![entry(1, 0, 10), entry(1, 1, 10)]);
-    told(|done| Op::Purge { upto: log_id(2, 50), done }, &wal);
+    submit(|done| Op::Purge { upto: log_id(2, 50), done }, &wal);
     append(&wal, vec![entry(2, 51, 10)]).blocking_recv().unwrap().unwrap();
     drop(wal);
     let (_, recovered) = open(dir.path()).unwrap();
@@ -150,7 +150,7 @@ fn a_torn_tail_is_cut_off() {
 }
 
 #[test]
-fn a_flipped_bit_anywhere_in_a_closed_log_is_refused() {
+fn a_flipped_bit_anywhere_in_a_closed_log_is_rejected() {
     let (dir, wal) = filled(5, 30);
     drop(wal);
     let path = newest(dir.path());
@@ -170,7 +170,7 @@ fn a_flipped_bit_anywhere_in_a_closed_log_is_refused() {
 }
 
 #[test]
-fn damage_in_an_older_segment_is_refused() {
+fn damage_in_an_older_segment_is_rejected() {
     let (dir, wal) = filled(100, 1000);
     drop(wal);
     let first = segment_path(dir.path(), 2);
@@ -186,7 +186,7 @@ fn damage_in_an_older_segment_is_refused() {
 }
 
 #[test]
-fn a_record_moved_to_another_place_is_refused() {
+fn a_record_moved_to_another_place_is_rejected() {
     let (dir, wal) = filled(3, 100);
     drop(wal);
     let path = newest(dir.path());

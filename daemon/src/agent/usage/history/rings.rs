@@ -136,7 +136,7 @@ mod tests {
         all.iter().map(one).collect()
     }
 
-    fn shown(rings: &RingBuffers) -> Vec<(String, Vec<u32>)> {
+    fn series_values(rings: &RingBuffers) -> Vec<(String, Vec<u32>)> {
         rings.to_proto().into_iter().map(|series| (series.task, series.milli_cpus)).collect()
     }
 
@@ -148,9 +148,9 @@ mod tests {
         let gap = u32::MAX;
         let wanted = [("", vec![10, gap, 30]), ("a", vec![1, gap, gap]), ("b", vec![3])];
         let wanted = wanted.map(|(of, values)| (of.to_owned(), values));
-        assert_eq!(shown(&rings), wanted);
+        assert_eq!(series_values(&rings), wanted);
         let again = RingBuffers::from_proto(STEPS, rings.end_step(), rings.to_proto());
-        assert_eq!(shown(&again), wanted);
+        assert_eq!(series_values(&again), wanted);
         let means = again.means_by_task(&(0..8));
         assert_eq!((means[""].milli_cpus, means["a"].milli_cpus), (20, 1), "gaps do not count");
         assert!(!again.means_by_task(&(6..8)).contains_key("a"));
@@ -163,9 +163,9 @@ mod tests {
         for step in 1..STEPS as u64 {
             rings.add(step, measured(&[("", step as u32)]));
         }
-        assert_eq!(shown(&rings).len(), 2);
+        assert_eq!(series_values(&rings).len(), 2);
         rings.add(STEPS as u64, measured(&[("", 9)]));
-        let left = shown(&rings);
+        let left = series_values(&rings);
         assert_eq!(left.len(), 1, "what ended an hour ago is forgotten");
         assert_eq!((left[0].1.len(), left[0].1[0], left[0].1[STEPS - 1]), (STEPS, 1, 9));
     }
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_from_another_daemon_does_no_harm() {
+    fn invalid_handover_data_is_tolerated() {
         let series = |task: &str, length: usize| pb::UseSeries {
             task: task.into(),
             milli_cpus: vec![u32::MAX; length],
@@ -200,7 +200,7 @@ mod tests {
         let mut long = series("long", 2 * STEPS);
         long.milli_cpus.fill(1);
         let rings = RingBuffers::from_proto(STEPS, 2, vec![series("", 0), series("gaps", 9), long]);
-        assert_eq!(shown(&rings), [("long".to_owned(), vec![1; STEPS])]);
+        assert_eq!(series_values(&rings), [("long".to_owned(), vec![1; STEPS])]);
         assert_eq!(rings.means_by_task(&(0..2))["long"].milli_cpus, 1);
     }
 }

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_does_not_say_so_succeeds_by_its_status() {
+    fn a_response_without_a_success_field_is_judged_by_its_status() {
         let read =
             |status, body: &str| parse_response(status, body.as_bytes()).map_err(|error| error.to_string());
         assert_eq!(read(StatusCode::OK, r#"{"result":{"id":"r1"}}"#), Ok(json!({ "id": "r1" })));
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_only_sent_where_nobody_else_can_read_it() {
+    fn the_token_is_only_sent_over_a_secure_connection() {
         assert!(Cloudflare::new("token", Some("http://a.test/client/v4")).is_err());
         assert!(Cloudflare::new("token", Some("http://127.0.0.1:14000/client/v4/")).is_ok());
         assert!(Cloudflare::new("token", None).is_ok());

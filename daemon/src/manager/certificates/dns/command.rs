@@ -45,9 +45,9 @@ pub(super) async fn run(
 ) -> Result<()> {
     let state = cluster.state();
     let name = state.service(service).map(|service| service.spec.name.clone()).unwrap_or_default();
-    let place = timeout(TASK_START_TIMEOUT, wait_for_task(cluster, service)).await.ok().flatten();
+    let running_task = timeout(TASK_START_TIMEOUT, wait_for_task(cluster, service)).await.ok().flatten();
     let (task, node, addr) =
-        place.with_context(|| format!("service {name} has no running, reachable task"))?;
+        running_task.with_context(|| format!("service {name} has no running, reachable task"))?;
     let channel = dialer.probed_channel(&node.to_string(), &addr, Purpose::Bulk).await?;
     let exec = pb::ExecStream { args, ..Default::default() };
     let open = pb::EnterOpen { task: task.to_string(), stream_kind: Some(StreamKind::Exec(exec)) };

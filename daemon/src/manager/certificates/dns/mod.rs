@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_servers_that_are_slow_get_more_time() {
+    fn dns_servers_that_are_slow_get_more_time() {
         assert_eq!([0, 1, 3, 1_000].map(|failures| propagation_delay(failures).as_secs()), [10, 20, 80, 80]);
     }
 }

@@ -24,8 +24,8 @@ struct Member {
 }
 
 impl Member {
-    fn start(authority: &TestCa, at: usize) -> Self {
-        let (mesh, events, accept) = Mesh::start(config(at, authority, None)).unwrap();
+    fn start(ca: &TestCa, at: usize) -> Self {
+        let (mesh, events, accept) = Mesh::start(config(at, ca, None)).unwrap();
         let (device, theirs) = device();
         mesh.add_device(net(), theirs);
         Self { mesh, events, _accept: accept, device }
@@ -74,8 +74,8 @@ async fn exchange(members: &[Member; 2], word: &str) -> Duration {
 
 #[tokio::test]
 async fn packets_arrive_within_half_a_second_of_a_panic_over_bytes_of_containers_or_peers() {
-    let authority = TestCa::new();
-    let mut members = [0, 1].map(|at| Member::start(&authority, at));
+    let ca = TestCa::new();
+    let mut members = [0, 1].map(|at| Member::start(&ca, at));
     let underlays = [0, 1].map(|at: usize| members[at].mesh.listen());
     for (at, member) in members.iter().enumerate() {
         member.mesh.set_routes(routes(underlays, at));

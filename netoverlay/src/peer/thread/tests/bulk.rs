@@ -90,12 +90,12 @@ fn large_packets_arrive_whole_whether_their_shape_was_foreseen_or_not() {
     for length in lengths {
         pair.stream(&mut stream, length);
         assert_eq!(stream.arrived, stream.sent, "after {length} bytes");
-        assert!(pair.nodes[0].driver.frames.are_known());
+        assert!(pair.nodes[0].driver.frames.has_prediction());
     }
     for _ in 0..10 {
         pair.stream(&mut stream, 100);
     }
-    assert!(!pair.nodes[0].driver.frames.are_known(), "small packets alone are read the plain way");
+    assert!(!pair.nodes[0].driver.frames.has_prediction(), "small packets alone are read the plain way");
     assert_eq!(stream.arrived, stream.sent);
 }
 

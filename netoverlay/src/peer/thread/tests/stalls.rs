@@ -6,10 +6,10 @@ impl Pair {
     /// Runs one node for `time` while the other is frozen.
     fn run_alone(&mut self, node: usize, time: Duration) {
         let until = self.now + time;
-        for _ in 0..TURNS {
+        for _ in 0..STEPS_MAX {
             self.barrier.send(b"all?").unwrap();
             self.barrier.recv(&mut [0; 8]).unwrap();
-            if self.nodes[node].turn(self.now) {
+            if self.nodes[node].step(self.now) {
                 continue;
             }
             if self.now == until {

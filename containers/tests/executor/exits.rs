@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 pub const CLAIMS: &[Claim] = claims![
     exit_codes_and_signals_are_reported,
-    a_willing_program_ends_within_its_grace,
+    a_cooperative_process_exits_within_its_grace_period,
     a_real_time_signal_can_stop_a_container,
-    an_unwilling_program_is_killed_after_its_grace,
+    a_process_that_ignores_the_stop_signal_is_killed_after_its_grace_period,
     a_later_stop_shortens_the_wait_of_an_earlier_one,
-    every_kind_of_end_is_recorded_and_explained,
-    the_end_of_a_container_does_not_sync_the_disk,
+    every_kind_of_exit_is_recorded_and_explained,
+    a_container_exit_does_not_sync_the_disk,
 ];
 
 fn exit_codes_and_signals_are_reported(bench: &mut Bench) {
@@ -28,9 +28,9 @@ fn exit_codes_and_signals_are_reported(bench: &mut Bench) {
     assert_eq!((exit.code, exit.signal), (137, Some(9)));
 }
 
-fn a_willing_program_ends_within_its_grace(bench: &mut Bench) {
+fn a_cooperative_process_exits_within_its_grace_period(bench: &mut Bench) {
     let id = bench.begin(&["obey"]);
-    bench.until_said(&id, "ready");
+    bench.wait_for_output(&id, "ready");
     let begun = Instant::now();
     let exit = bench.wait(bench.executor.stop(&id, TIMEOUT)).unwrap().unwrap();
     assert_eq!((exit.code, exit.signal), (7, None));
@@ -42,11 +42,11 @@ fn a_real_time_signal_can_stop_a_container(bench: &mut Bench) {
     let mut request = bench.request(&["obey", "37"]);
     request.stop_signal = 37;
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "ready");
+    bench.wait_for_output(&id, "ready");
     assert_eq!(bench.wait(bench.executor.stop(&id, TIMEOUT)).unwrap().unwrap().code, 7);
 }
 
-pub fn an_unwilling_program_is_killed_after_its_grace(bench: &mut Bench) {
+pub fn a_process_that_ignores_the_stop_signal_is_killed_after_its_grace_period(bench: &mut Bench) {
     let id = bench.begin(&["hang"]);
     let grace = Duration::from_millis(200);
     let begun = Instant::now();
@@ -66,7 +66,7 @@ fn a_later_stop_shortens_the_wait_of_an_earlier_one(bench: &mut Bench) {
     assert!(begun.elapsed() < grace, "the period counts from the first signal");
 }
 
-fn the_end_of_a_container_does_not_sync_the_disk(bench: &mut Bench) {
+fn a_container_exit_does_not_sync_the_disk(bench: &mut Bench) {
     let id = bench.begin(&["hang"]);
     let State::Running(running) = bench.executor.inspect(&id).unwrap().state else { panic!("it runs") };
     let mounts = fs::read_to_string(format!("/proc/{}/mounts", running.pid)).unwrap();
@@ -75,10 +75,10 @@ fn the_end_of_a_container_does_not_sync_the_disk(bench: &mut Bench) {
     assert!(root.contains("volatile"), "{root}");
 }
 
-fn every_kind_of_end_is_recorded_and_explained(bench: &mut Bench) {
+fn every_kind_of_exit_is_recorded_and_explained(bench: &mut Bench) {
     type Change = fn(&mut ContainerRequest);
     type Act = fn(&Bench, &str);
-    type Way = (&'static str, &'static [&'static str], Change, Act, i32, Option<i32>, &'static str);
+    type Case = (&'static str, &'static [&'static str], Change, Act, i32, Option<i32>, &'static str);
     let limited = bench.executor.unenforced_limits_reason().is_none();
     let no_change: Change = |_| {};
     let no_act: Act = |_, _| {};
@@ -100,7 +100,7 @@ fn every_kind_of_end_is_recorded_and_explained(bench: &mut Bench) {
             }
         }
     };
-    let table: &[Way] = &[
+    let table: &[Case] = &[
         ("exit", &["exit", "0"], no_change, no_act, 0, None, ""),
         ("code", &["exit", "42"], no_change, no_act, 42, None, ""),
         (

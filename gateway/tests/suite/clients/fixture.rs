@@ -64,13 +64,13 @@ impl Fixture {
         let task = Task { network: 1, address: Ipv4Addr::LOCALHOST };
         let (name, routes) = ("web".to_owned(), vec![route("a.test", one_at.port()), rpc]);
         let service = Service { name, routes, tasks: vec![task], ..Service::default() };
-        let made = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
-        let certificate = made.cert.pem();
-        let pem = format!("{certificate}{}", made.signing_key.serialize_pem());
+        let generated = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
+        let certificate = generated.cert.pem();
+        let pem = format!("{certificate}{}", generated.signing_key.serialize_pem());
         let certificates = vec![Certificate { name: "a".into(), pem }];
         let table = Table { services: vec![service], certificates, ..Table::default() };
         let mut roots = RootCertStore::empty();
-        roots.add(made.cert.der().clone()).expect("a certificate");
+        roots.add(generated.cert.der().clone()).expect("a certificate");
         let gateway = Gateway::new(Connector::Direct, timeouts);
         gateway.apply(&table);
         let closing = CancellationToken::new();
@@ -100,18 +100,18 @@ async fn run(listener: TcpListener, protocol: Protocol) {
         match protocol {
             Protocol::Http1 | Protocol::Https => {
                 let server = hyper::server::conn::http1::Builder::new();
-                tokio::spawn(server.serve_connection(stream, service_fn(answer)));
+                tokio::spawn(server.serve_connection(stream, service_fn(respond)));
             }
             Protocol::Http2 => {
                 let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-                tokio::spawn(server.serve_connection(stream, service_fn(answer)));
+                tokio::spawn(server.serve_connection(stream, service_fn(respond)));
             }
         }
     }
 }
 
 /// Reads the whole request body and responds with its length. With HTTP/2, a gRPC-style status trailer follows.
-async fn answer(
+async fn respond(
     request: Request<Incoming>,
 ) -> Result<Response<impl Body<Data = Bytes, Error = Infallible>>, Infallible> {
     let trailers = (request.version() == Version::HTTP_2).then(|| {

@@ -128,9 +128,9 @@ impl Fixture {
 
 fn certificate(hosts: &[&str]) -> (Certificate, CertificateDer<'static>) {
     let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
-    let made = rcgen::generate_simple_self_signed(hosts).expect("a certificate");
-    let pem = format!("{}{}", made.cert.pem(), made.signing_key.serialize_pem());
-    (Certificate { name: "test".into(), pem }, made.cert.der().clone())
+    let generated = rcgen::generate_simple_self_signed(hosts).expect("a certificate");
+    let pem = format!("{}{}", generated.cert.pem(), generated.signing_key.serialize_pem());
+    (Certificate { name: "test".into(), pem }, generated.cert.der().clone())
 }
 
 /// Sends bytes, and returns everything received until the connection is closed or reset.
@@ -144,12 +144,12 @@ pub async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[
 
 async fn run(listener: TcpListener, heads: Shared<Vec<String>>) {
     while let Ok((stream, _)) = listener.accept().await {
-        tokio::spawn(answer(stream, heads.clone()));
+        tokio::spawn(respond(stream, heads.clone()));
     }
 }
 
 /// Serves requests. The path selects the response.
-async fn answer(mut stream: TcpStream, heads: Shared<Vec<String>>) {
+async fn respond(mut stream: TcpStream, heads: Shared<Vec<String>>) {
     while let Some(head) = head(&mut stream).await {
         heads.change(|heads| heads.push(head.clone()));
         let (response, goes_on) = match head.split(' ').nth(1) {

@@ -1,6 +1,6 @@
 //! Tests of exec processes and probes in a running container.
 
-use super::bench::{Bench, Claim, TIMEOUT, claims, inside_words, processes, until};
+use super::bench::{Bench, Claim, TIMEOUT, claims, inside_command, processes, until};
 use rswarm_containers::executor::{Error, ExecOptions, Probe, State, WindowSize};
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -8,17 +8,17 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 pub const CLAIMS: &[Claim] = claims![
-    another_program_runs_inside,
+    exec_runs_a_process_in_the_container,
     a_probe_tells_healthy_containers_from_unhealthy_ones,
     a_probe_that_hangs_is_killed_with_its_children,
     a_port_is_probed_inside_the_containers_network,
-    a_program_beside_has_a_terminal_of_the_containers_own,
-    a_program_beside_is_signalled_and_listed,
+    an_exec_process_gets_a_terminal_inside_the_container,
+    an_exec_process_can_be_signaled_and_listed,
     a_blocked_exec_does_not_delay_other_calls,
     a_paused_container_stands_still_and_can_be_stopped,
 ];
 
-pub fn another_program_runs_inside(bench: &mut Bench) {
+pub fn exec_runs_a_process_in_the_container(bench: &mut Bench) {
     let mut request = bench.request(&["hang"]);
     request.env = vec!["COLOUR=blue".into()];
     let id = bench.start(request).unwrap();
@@ -31,8 +31,8 @@ pub fn another_program_runs_inside(bench: &mut Bench) {
         reader.read_to_string(&mut output).unwrap();
         (exit, output)
     };
-    let exec = |words: &[&str]| ExecOptions {
-        args: inside_words(words),
+    let exec = |argv: &[&str]| ExecOptions {
+        args: inside_command(argv),
         env: vec!["SHAPE=round".into()],
         ..ExecOptions::default()
     };
@@ -59,8 +59,8 @@ pub fn another_program_runs_inside(bench: &mut Bench) {
     // An exec process that is still running is killed when the main process exits.
     let executor = bench.executor.clone();
     let null = || OwnedFd::from(File::open("/dev/null").unwrap());
-    let (hanging, beside) = (exec(&["hang"]), id.clone());
-    bench.runtime.spawn(async move { executor.exec(&beside, hanging, [null(), null(), null()]).await });
+    let (hanging, exec_target) = (exec(&["hang"]), id.clone());
+    bench.runtime.spawn(async move { executor.exec(&exec_target, hanging, [null(), null(), null()]).await });
     bench.wait(async {
         while bench.executor.stats(&id).await.is_ok_and(|usage| usage.pids == 1) {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -71,8 +71,8 @@ pub fn another_program_runs_inside(bench: &mut Bench) {
 
 fn a_probe_tells_healthy_containers_from_unhealthy_ones(bench: &mut Bench) {
     let id = bench.begin(&["hang"]);
-    let probe = |words: &[&str]| {
-        let probe = Probe::Exec { args: inside_words(words) };
+    let probe = |argv: &[&str]| {
+        let probe = Probe::Exec { args: inside_command(argv) };
         bench.wait(bench.executor.probe(&id, &probe, TIMEOUT))
     };
     let well = probe(&["speak"]);
@@ -109,19 +109,19 @@ fn a_probe_that_hangs_is_killed_with_its_children(bench: &mut Bench) {
         }
     };
     // The child of the probe is in a session of its own, and holds the probe's output open.
-    let probe = Probe::Exec { args: inside_words(&["brood", "hang"]) };
+    let probe = Probe::Exec { args: inside_command(&["brood", "hang"]) };
     let limit = bench.time_to_begin(&id);
     let ill = bench.wait(bench.executor.probe(&id, &probe, limit));
     assert!(!ill.is_healthy && ill.output.contains(&format!("timed out after {limit:?}")), "{ill:?}");
     assert!(ill.output.contains("hatched"), "what it wrote is kept: {ill:?}");
     alone(bench);
     // A probe that exits normally leaves no process behind either.
-    let probe = Probe::Exec { args: inside_words(&["brood", "leave"]) };
+    let probe = Probe::Exec { args: inside_command(&["brood", "leave"]) };
     let well = bench.wait(bench.executor.probe(&id, &probe, TIMEOUT));
     assert!(well.is_healthy, "{well:?}");
     alone(bench);
     // Nor does a probe whose caller stops waiting.
-    let probe = Probe::Exec { args: inside_words(&["brood", "hang"]) };
+    let probe = Probe::Exec { args: inside_command(&["brood", "hang"]) };
     bench.wait(async {
         let mut probing = std::pin::pin!(bench.executor.probe(&id, &probe, TIMEOUT));
         let hatched = async {
@@ -143,7 +143,7 @@ fn a_port_is_probed_inside_the_containers_network(bench: &mut Bench) {
     let mut request = bench.request(&["serve"]);
     request.options.cap_add = vec!["NET_ADMIN".into()];
     let id = bench.start(request).unwrap();
-    bench.until_said(&id, "serving");
+    bench.wait_for_output(&id, "serving");
     let probe = |probe: Probe| bench.wait(bench.executor.probe(&id, &probe, TIMEOUT));
     let http = |path: &str| probe(Probe::Http { port: 80, path: path.into() });
     let well = http("/fine?really");
@@ -162,13 +162,13 @@ fn a_port_is_probed_inside_the_containers_network(bench: &mut Bench) {
     assert_eq!(fs::read_link("/proc/thread-self/ns/net").unwrap(), before);
 }
 
-fn a_program_beside_has_a_terminal_of_the_containers_own(bench: &mut Bench) {
+fn an_exec_process_gets_a_terminal_inside_the_container(bench: &mut Bench) {
     let id = bench.begin(&["hang"]);
     for user in ["root", "web"] {
         let size = WindowSize { rows: 33, columns: 101 };
         let user = Some(user.to_owned());
         let exec = ExecOptions {
-            args: inside_words(&["terminal"]),
+            args: inside_command(&["terminal"]),
             tty: Some(size),
             user,
             ..ExecOptions::default()
@@ -176,7 +176,7 @@ fn a_program_beside_has_a_terminal_of_the_containers_own(bench: &mut Bench) {
         let mut execution = bench.wait(bench.executor.begin(&id, exec, Vec::new())).unwrap();
         let mut terminal = File::from(execution.take_terminal().unwrap());
         let mut output = String::new();
-        let mut until_said = |message: &str, terminal: &mut File| {
+        let mut wait_for_output = |message: &str, terminal: &mut File| {
             let mut buffer = [0; 4096];
             while !output.contains(message) {
                 match terminal.read(&mut buffer) {
@@ -185,22 +185,22 @@ fn a_program_beside_has_a_terminal_of_the_containers_own(bench: &mut Bench) {
                 }
             }
         };
-        until_said("33x101 on /dev/pts/", &mut terminal);
+        wait_for_output("33x101 on /dev/pts/", &mut terminal);
         let larger = rustix::termios::Winsize { ws_row: 50, ws_col: 120, ws_xpixel: 0, ws_ypixel: 0 };
         rustix::termios::tcsetwinsize(&terminal, larger).unwrap();
         terminal.write_all(b"again\n").unwrap();
-        until_said("50x120 on /dev/pts/", &mut terminal);
+        wait_for_output("50x120 on /dev/pts/", &mut terminal);
         // Ctrl-C interrupts the process.
         terminal.write_all(b"\x03").unwrap();
         assert_eq!(bench.wait(execution.wait()).unwrap().code, 130);
     }
 }
 
-fn a_program_beside_is_signalled_and_listed(bench: &mut Bench) {
+fn an_exec_process_can_be_signaled_and_listed(bench: &mut Bench) {
     let id = bench.begin(&["hang"]);
     let (mut reader, writer) = std::io::pipe().unwrap();
     let null = OwnedFd::from(File::open("/dev/null").unwrap());
-    let exec = ExecOptions { args: inside_words(&["obey"]), ..ExecOptions::default() };
+    let exec = ExecOptions { args: inside_command(&["obey"]), ..ExecOptions::default() };
     let begun = bench.executor.begin(&id, exec, vec![null, OwnedFd::from(writer)]);
     let mut execution = bench.wait(begun).unwrap();
     let mut output = [0; 6];
@@ -209,22 +209,22 @@ fn a_program_beside_is_signalled_and_listed(bench: &mut Bench) {
     let listed = bench.wait(bench.executor.processes(&id)).unwrap();
     let commands: Vec<(i32, &str)> =
         listed.iter().map(|process| (process.pid, process.command.as_str())).collect();
-    let (first, beside) = (bench.pid(&id), execution.pid());
-    assert_eq!(commands, [(first, "/bin/inside inside hang"), (beside, "/bin/inside inside obey")]);
+    let (first, exec_target) = (bench.pid(&id), execution.pid());
+    assert_eq!(commands, [(first, "/bin/inside inside hang"), (exec_target, "/bin/inside inside obey")]);
     assert!(listed.iter().all(|process| process.uid == 0 && process.tty.is_none()), "{listed:?}");
-    bench.wait(bench.executor.signal(&id, beside, 15)).unwrap();
+    bench.wait(bench.executor.signal(&id, exec_target, 15)).unwrap();
     assert_eq!(bench.wait(execution.wait()).unwrap().code, 7);
-    bench.wait(bench.executor.signal(&id, beside, 15)).unwrap();
+    bench.wait(bench.executor.signal(&id, exec_target, 15)).unwrap();
 }
 
 fn a_blocked_exec_does_not_delay_other_calls(bench: &mut Bench) {
     // The main process repeatedly sends SIGSTOP to every other process in the container.
     let id = bench.begin(&["stop-others"]);
-    bench.until_said(&id, "ready");
+    bench.wait_for_output(&id, "ready");
     for _ in 0..3 {
         let timeout_ms = Some(300);
         let exec = ExecOptions {
-            args: inside_words(&["hang"]),
+            args: inside_command(&["hang"]),
             timeout_ms,
             contained: true,
             ..ExecOptions::default()
@@ -252,7 +252,7 @@ fn a_paused_container_stands_still_and_can_be_stopped(bench: &mut Bench) {
     let burning = bench.start(burning).unwrap();
     let obedient = bench.request(&["obey"]);
     let obedient = bench.start(obedient).unwrap();
-    bench.until_said(&obedient, "ready");
+    bench.wait_for_output(&obedient, "ready");
     let pause = |id: &str| bench.wait(bench.executor.pause(id));
     if let Err(error) = pause(&burning) {
         assert!(bench.cgroups().is_empty(), "{error}");
@@ -262,7 +262,7 @@ fn a_paused_container_stands_still_and_can_be_stopped(bench: &mut Bench) {
     let before = used();
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(used(), before);
-    let exec = ExecOptions { args: inside_words(&["exit", "0"]), ..ExecOptions::default() };
+    let exec = ExecOptions { args: inside_command(&["exit", "0"]), ..ExecOptions::default() };
     let rejected = bench.wait(bench.executor.begin(&burning, exec, Vec::new())).err().unwrap();
     assert!(rejected.to_string().contains("is paused"), "{rejected}");
     pause(&burning).unwrap();

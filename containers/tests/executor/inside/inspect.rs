@@ -140,13 +140,13 @@ pub fn profile() {
     if std::net::TcpListener::bind("0.0.0.0:80").is_ok() {
         println!("port 80 can be bound");
     }
-    let made = nix::sys::stat::mknod(
+    let created = nix::sys::stat::mknod(
         "/data/mem",
         nix::sys::stat::SFlag::S_IFCHR,
         nix::sys::stat::Mode::empty(),
         nix::sys::stat::makedev(1, 1),
     );
-    if made.is_err() || File::open("/data/mem").is_err() {
+    if created.is_err() || File::open("/data/mem").is_err() {
         println!("cannot use a new device node");
     }
 }
